@@ -1,7 +1,8 @@
-//! Names this build: the version, and a hash of everything that decides what a log entry does.
+//! Computes the name of this build: the version, and a hash of all code that determines the effect
+//! of a log entry.
 //!
-//! Two masters with the same name must apply the log alike. So a dependency whose sources cannot
-//! be found fails the build; it is never left out of the hash.
+//! Two masters with the same build name must apply the log identically. So the build fails if the
+//! sources of a dependency cannot be found; a dependency is never left out of the hash.
 
 use std::collections::BTreeSet;
 use std::fs;

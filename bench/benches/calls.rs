@@ -1,4 +1,4 @@
-//! How fast are the calls of Python's executor, beside a local pool, Ray and Dask?
+//! How fast are calls through the Python executor, compared with a local pool, Ray and Dask?
 
 fn main() -> std::process::ExitCode {
     bench::run_in_lab("calls")

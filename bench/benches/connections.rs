@@ -1,8 +1,7 @@
 //! What do 2,000 real connections cost one master and one load balancer?
 //!
-//! Each stand-in worker is a thread with its own key, encrypted sockets and the real core of a
-//! worker. They join a real cluster with an invitation. Then each runs chunks that only let time
-//! pass.
+//! Each stand-in worker is a thread with its own key, encrypted sockets and a real worker core. The
+//! workers join a real cluster with an invitation, and then run simulated chunks that only sleep.
 
 #![allow(clippy::disallowed_methods)]
 

@@ -22,8 +22,8 @@ const BUSYBOX: &str = "/bin/busybox";
 /// Time limit for the start of the first container.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// The baseline's loop. It hides the control groups, as a worker does, because crun refuses to run
-/// on machines that mount both cgroup versions.
+/// The baseline's loop. It hides the cgroups, as a worker does, because crun refuses to run on
+/// machines that mount both cgroup versions.
 const LOOP: &str = "set -e
 mount -t tmpfs none /sys/fs/cgroup
 for run in $(seq $1); do
@@ -95,7 +95,7 @@ fn copy_bundle(cluster: &BenchCluster, image: &Path, to: &Path) {
     )
     .expect("its settings are JSON");
 
-    // The worker shows a container its control group. The baseline has none.
+    // The worker mounts a container's cgroup inside the container. The baseline has no cgroup.
     let mounts = settings["mounts"].as_array_mut().expect("it has mounts");
     mounts.retain(|mount| mount["source"] != json!(from.join("groups")));
 

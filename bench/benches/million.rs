@@ -50,7 +50,7 @@ const MILLION: u32 = 1_000_000;
 /// Wall time in the entries.
 const NOW: u64 = 1_795_513_666_000_000;
 const JOB: JobId = JobId([7; 16]);
-/// Number of chunks in each turn of the part `masters`.
+/// Number of chunks in each round of the `masters` part of the benchmark.
 const PROCESSES: u32 = 4_000;
 const TURNS: usize = 5;
 const SUBMITS: usize = 20;
@@ -355,7 +355,7 @@ fn masters() {
     for turn in 0..=TURNS {
         for (cluster, rounds) in clusters.iter().zip(&mut rounds) {
             let spent = bench::time(|| cluster.run_true(PROCESSES as usize));
-            // The first turn is a warm-up.
+            // The first round is a warm-up.
             if turn > 0 {
                 rounds.push(spent);
             }

@@ -35,8 +35,8 @@ const MIB: usize = 1 << 20;
 const PAGE: usize = 4096;
 const BIG: u64 = 1 << 30;
 const HUGE: u64 = 10 << 30;
-/// Numbers of one-page files: in the directory that is stored as a tree, and passed as separate
-/// inputs.
+/// Number of one-page files in the directory that is stored as a tree, and number of those passed
+/// as separate inputs.
 const TREE_FILES: usize = 1_000;
 const PLAIN_FILES: usize = 200;
 const RANDOM_READS_WARM: u64 = 100_000;

@@ -1,7 +1,7 @@
-//! How close to the ideal schedule are real processes?
+//! How close do real processes come to the ideal schedule?
 //!
-//! Each case is one of `crates/sim/tests/scheduling.rs`, with chunks that sleep on workers that
-//! pretend to have more CPUs.
+//! The cases come from `crates/sim/tests/scheduling.rs`. The chunks sleep, and the workers
+//! advertise more CPUs than they have.
 
 #![allow(clippy::disallowed_methods)]
 
@@ -16,10 +16,10 @@ struct PlacementCase {
     cpus: u32,
     /// The options and the shell script of the jobs that are submitted first.
     before: &'static [(&'static str, &'static str)],
-    /// Seconds from then until the timed job is submitted.
+    /// Seconds between submitting the `before` jobs and submitting the timed job.
     pause: f64,
     timed: (&'static str, &'static str),
-    /// Seconds until it has ended.
+    /// Seconds until the timed job ends in the ideal schedule.
     ideal: f64,
 }
 
@@ -128,7 +128,7 @@ fn main() {
             "16G",
             "--no-gateway",
         ]);
-        // A worker counts as up shortly before the load balancer has its credit.
+        // A worker is listed as up shortly before the load balancer receives its credit.
         std::thread::sleep(Duration::from_secs(2));
 
         for (options, script) in before.iter() {

@@ -15,22 +15,22 @@ use wire::Duration;
 const WORKERS: [usize; 3] = [100, 1_000, 10_000];
 const JOBS: usize = 100_000;
 const ACCOUNTS: u64 = 1_000;
-/// The steady state is measured for at least so many starts and seconds.
+/// The steady state is measured for at least this many starts and seconds.
 const STARTS_MIN: usize = 5_000;
 const SECONDS_MIN: u32 = 10;
 const SECOND: Duration = Duration::from_secs(1);
 
 struct ScaleCosts {
     steps_per_start: f64,
-    /// The time of all timers and dispatches, divided by the starts.
+    /// Total time spent in timers and dispatching, divided by the number of starts.
     start: Duration,
-    /// Of the steady state: the longest turn, and the time per virtual second.
+    /// The longest turn in the steady state, and the real time used per virtual second.
     turn: Duration,
     busy: Duration,
     master_turn: Duration,
     master_busy: Duration,
-    /// The time that a new load balancer needs to read the snapshot, and then until it knows all
-    /// workers.
+    /// The time a new load balancer needs to read the snapshot, and the further time until all
+    /// workers have registered with it.
     snapshot: Duration,
     take_over: Duration,
 }
@@ -45,7 +45,7 @@ fn a_job(random: &mut Random) -> WorkloadJob {
         account: numbered_account(random.between(0, ACCOUNTS) as usize),
         chunks: *random.pick(&[1, 1, 2, 20]),
         cpus_milli: cpus * 1_000,
-        // With the CPUs, this makes about 450 shapes.
+        // Combined with the CPU counts, this yields about 450 shapes.
         memory: Some(u64::from(cpus) * random.between(1, 39) * GIB / 10),
         gpus_milli: 0,
         duration,

@@ -134,7 +134,7 @@ fn run_cores(
         cluster.add_account(job.account);
     }
     let begin = cluster.now;
-    // The position among the accepted jobs of each submitted one.
+    // For each submitted job, its index among the accepted jobs.
     let mut accepted = Vec::new();
     let mut positions = Vec::new();
     for job in jobs {

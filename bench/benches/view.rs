@@ -1,8 +1,8 @@
-//! What do a view and `--cache` cost a job that is repeated?
+//! What do a workspace and `--cache` cost when a job is repeated?
 //!
-//! Both sides run the same command in a project of many small files, which is stored already. The
-//! baseline has no view, and gets the project as a plain input. The
-//! baseline of `--cache` is the same job without it.
+//! Both sides run the same command in a project of many small files, which is already stored. The
+//! baseline has no workspace, and gets the project as a plain input. The baseline for `--cache` is
+//! the same job without that option.
 
 use std::fs;
 use std::path::Path;

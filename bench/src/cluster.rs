@@ -45,7 +45,7 @@ impl BenchCluster {
         zg
     }
 
-    /// Runs an array of `/bin/true` without a view, and waits for it.
+    /// Runs an array of `/bin/true` without a workspace, and waits for it.
     pub fn run_true(&self, chunks: usize) {
         let mut zg = self.zg();
         zg.args(["submit", "--wait", "--no-input"]);

@@ -1,5 +1,5 @@
-//! Starts a benchmark that needs machines, users or slow links, which the lab of the Python tests
-//! has.
+//! Starts a benchmark in the lab of the Python tests, which provides machines, users and slow
+//! network links.
 
 use std::path::Path;
 use std::process::{Command, ExitCode};

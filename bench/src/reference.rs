@@ -1,9 +1,9 @@
 //! A plain scheduler to compare with: one queue in the order of arrival, best fit, and EASY
 //! backfill.
 //!
-//! The first chunk of the queue that does not fit reserves the worker on which it fits soonest, by
-//! time limits. Later chunks start if they do not delay it. See Lifka, "The ANL/IBM SP scheduling
-//! system", 1995. Nothing takes time.
+//! The first chunk in the queue that does not fit reserves the worker on which it will fit soonest,
+//! according to the time limits. Later chunks start if they do not delay it. See Lifka, "The
+//! ANL/IBM SP scheduling system", 1995. Scheduling itself takes no time.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -20,7 +20,7 @@ const NEVER: Instant = Instant(u64::MAX);
 struct ReferenceWorker {
     kind: WorkerKind,
     room: WorkerRoom,
-    /// By the end that their time limits give them, and their number.
+    /// The running chunks, keyed by the time at which their time limit expires and by run number.
     runs: BTreeMap<(Instant, usize), (ChunkNeed, Vec<u32>)>,
 }
 
@@ -35,16 +35,16 @@ struct Reference<'a> {
     jobs: &'a [WorkloadJob],
     shapes: Vec<JobShape>,
     workers: Vec<ReferenceWorker>,
-    /// The position of each waiting job, and the number of its chunks that wait.
+    /// The index of each waiting job, and its number of waiting chunks.
     queue: VecDeque<(usize, u32)>,
-    /// By their true end and their number: the worker and the key of each run.
+    /// The worker and the key of each run, ordered by the run's actual end time and number.
     ends: BTreeMap<(Instant, usize), (usize, Instant)>,
     starts: Vec<ProgramStart>,
     now: Instant,
 }
 
 impl ReferenceWorker {
-    /// Its room without the runs whose time limits have passed at `at`.
+    /// The worker's free resources at `at`, assuming that runs end at their time limits.
     fn room_at(&self, at: Instant) -> WorkerRoom {
         let mut room = WorkerRoom::unused(&self.kind.total, u32::MAX);
         for (_, (need, devices)) in self.runs.iter().filter(|((end, _), _)| at < *end) {

@@ -1,4 +1,4 @@
-//! The real core of a worker, with programs that only let time pass.
+//! A real worker core with simulated programs that only sleep.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,8 +30,8 @@ impl StandIn {
         }
     }
 
-    /// Handles an event, and appends all actions of the core. Those about programs are performed
-    /// already.
+    /// Handles an event, and appends all of the core's actions. Actions that concern programs have
+    /// already been performed.
     pub fn step(&mut self, event: Event<'_>, now: Instant, actions: &mut Vec<Action>) {
         let mut next = actions.len();
         self.core.step(event, now, actions);
@@ -70,7 +70,7 @@ impl StandIn {
         self.ends.insert((end, run));
     }
 
-    /// Ends the programs whose time has come, and ends the turn.
+    /// Ends the programs whose sleep is over, and ends the turn.
     pub fn tick(&mut self, now: Instant, at: WallTime, actions: &mut Vec<Action>) {
         while let Some((end, run)) = self.ends.first().copied().filter(|(end, _)| *end <= now) {
             self.ends.pop_first();

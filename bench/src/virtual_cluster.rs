@@ -1,8 +1,8 @@
 //! The real cores of one master, one load balancer and any number of workers, in virtual time and
 //! without faults.
 //!
-//! Unlike the simulator it checks nothing and has no storage, so it reaches weeks of time or 10,000
-//! workers.
+//! Unlike the simulator, it checks no invariants and has no storage, so it can simulate weeks of
+//! time or 10,000 workers.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -21,11 +21,11 @@ use crate::workload::WorkloadJob;
 
 const LATENCY: Duration = Duration::from_micros(200);
 const WALL_AT_START_US: u64 = 1_800_000_000_000_000;
-/// As in the shell of a load balancer.
+/// The same limit as in the load balancer's shell.
 const EVENTS_PER_TURN_MAX: usize = 256;
 
-/// Each process has a number, which is also the id of every connection to it. Workers follow these
-/// three.
+/// Each process has a number, which is also the ID of every connection to it. Workers are numbered
+/// after these three.
 const MASTER: PeerId = PeerId(1);
 const BALANCER: PeerId = PeerId(2);
 const CLIENT: PeerId = PeerId(3);
@@ -42,7 +42,7 @@ struct VirtualMessage {
 /// The start of a program.
 #[derive(Clone, Copy, Debug)]
 pub struct ProgramStart {
-    /// The position of its job among the submitted ones.
+    /// The index of the program's job among the submitted jobs.
     pub job: usize,
     pub at: Instant,
 }
@@ -52,7 +52,7 @@ pub struct ProgramStart {
 pub struct TurnTimes {
     pub all: Duration,
     pub longest: Duration,
-    /// The part of `all` for timers, which includes the dispatch.
+    /// The part of `all` spent in timers, including dispatching.
     pub ticks: Duration,
 }
 
@@ -68,7 +68,7 @@ pub struct VirtualCluster {
     workers: Vec<StandIn>,
     heartbeat_interval: Duration,
     balancer_boots: u32,
-    /// In the order of arrival.
+    /// Undelivered messages, in the order of arrival.
     letters: VecDeque<VirtualMessage>,
     wakes: BTreeSet<(Instant, PeerId)>,
     /// The entry of each process in `wakes`.
@@ -203,7 +203,7 @@ impl VirtualCluster {
         workers.all(|process| self.balancer.credit_of(node_of(PeerId(process))).is_some())
     }
 
-    /// Replaces the load balancer with one that knows nothing.
+    /// Replaces the load balancer with a new one that has no state.
     pub fn restart_balancer(&mut self) {
         self.balancer_boots += 1;
         self.balancer = a_balancer(self.balancer_boots, self.heartbeat_interval, self.now);
@@ -231,7 +231,7 @@ impl VirtualCluster {
         }
     }
 
-    /// Sends a job of an account that exists.
+    /// Submits a job. Its account must exist.
     pub fn submit(&mut self, job: &WorkloadJob) {
         self.requests += 1;
         // A uuid of version 7, whose last bytes are the position of the job.
@@ -276,7 +276,7 @@ impl VirtualCluster {
             .max(self.now)
     }
 
-    /// Runs one turn of one process. It takes the messages for it that arrive next.
+    /// Runs one turn of one process, which handles the next messages addressed to it.
     fn step(&mut self) {
         self.now = self.next_time();
         let now = self.now;

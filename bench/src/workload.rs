@@ -14,7 +14,7 @@ pub struct WorkloadJob {
     pub arrival: Duration,
     pub account: AccountId,
     pub chunks: u32,
-    /// The needs of each chunk, in thousandths and bytes.
+    /// The resources that each chunk needs, in thousandths of a CPU and in bytes.
     pub cpus_milli: u32,
     pub memory: Option<u64>,
     pub gpus_milli: u64,
@@ -56,7 +56,7 @@ pub fn numbered_account(number: usize) -> AccountId {
 }
 
 /// Reads rows of arrival (s), account, chunks, CPUs, memory (MiB), GPUs, duration (s) and time
-/// limit (s), and returns them by arrival. Memory and time limit may be empty or 0.
+/// limit (s), and returns them sorted by arrival. Memory and time limit may be empty or 0.
 pub fn read_jobs(path: &Path) -> Result<Vec<WorkloadJob>, String> {
     let mut accounts = Vec::<String>::new();
     let mut jobs = read_rows(

@@ -9,7 +9,8 @@ fn main() {
     link_libzmq();
 }
 
-/// Tries the library first. Otherwise its absence would show only at the end of the whole build.
+/// Checks for the library first. Otherwise a missing library would be reported only at the end of
+/// the whole build.
 #[cfg(not(feature = "static-zmq"))]
 fn link_libzmq() {
     use std::env::var;

@@ -15,30 +15,31 @@ use wire::{Duration, NodeId};
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
-    /// Data directory: the identity of this node.
+    /// Data directory, which stores the identity of this node.
     pub dir: PathBuf,
     /// Uuid for a new directory. Default: a random one.
     #[serde(default, deserialize_with = "node::settings::optional_node")]
     #[schemars(with = "Option<String>")]
     pub node: Option<NodeId>,
-    /// Name that people see.
+    /// Display name of this node.
     pub name: String,
-    /// Its certificate with the secret key, in the format of ZeroMQ.
+    /// This node's certificate with its secret key, in ZeroMQ format.
     pub certificate: PathBuf,
     /// Directory with the public certificates (`*.key`) of peers to admit besides those that the
     /// masters list.
     pub certificates_dir: Option<PathBuf>,
-    /// Address of its control socket, such as `tcp://*:PORT` for all interfaces.
+    /// Address of the control socket, such as `tcp://*:PORT` for all interfaces.
     pub bind: String,
-    /// Host name or IP address at which other machines reach it. Default: the host in `bind`. If
-    /// that is `*`, all its addresses are announced too, unless this is a loopback address. If it
-    /// is `0.0.0.0`, the default is the one from which it reaches the masters.
+    /// Host name or IP address at which other machines reach this node. Default: the host in
+    /// `bind`. If that host is `*`, all of the machine's addresses are announced too, unless this
+    /// setting is a loopback address. If that host is `0.0.0.0`, the default is the local address
+    /// used to reach the masters.
     #[serde(default, deserialize_with = "node::settings::optional_host")]
     pub address: Option<String>,
-    /// The whole address that others connect to, if the port differs from that in `bind` too.
-    /// Overrides `address`.
+    /// The full address that other nodes connect to, for cases where the port also differs from the
+    /// port in `bind`. Overrides `address`.
     pub endpoint: Option<String>,
-    /// Address at which it serves `/metrics`, such as `127.0.0.1:9100`. Default: none.
+    /// Address on which `/metrics` is served, such as `127.0.0.1:9100`. Default: none.
     pub metrics: Option<SocketAddr>,
     /// The masters to contact first. `ZG_MASTERS` overrides them. Further masters are found
     /// automatically.
@@ -62,7 +63,7 @@ pub struct Timings {
     /// A worker that has been silent for this long counts as lost.
     #[serde(rename = "grace_ms", deserialize_with = "node::settings::milliseconds")]
     pub grace: Duration,
-    /// Time until an unanswered command is sent again. It doubles each time.
+    /// Time until an unanswered command is sent again. The wait doubles with each resend.
     #[serde(
         rename = "resend_wait_ms",
         deserialize_with = "node::settings::milliseconds"
@@ -88,7 +89,7 @@ impl Default for Timings {
 }
 
 impl Timings {
-    /// A worker that has been silent for this long gets no new chunks.
+    /// Returns the length of silence after which a worker gets no new chunks.
     pub fn quiet_after(&self) -> Duration {
         self.grace * 3 / 5
     }

@@ -13,7 +13,8 @@ use crate::core::{self, Action, Event, LoadBalancer};
 
 mod metrics;
 
-/// Messages processed before the next tick. Dispatch runs once per tick, for all of them together.
+/// Maximum number of messages that are processed before the next tick. Dispatch runs once per tick,
+/// for all of them together.
 const EVENTS_PER_TURN_MAX: usize = 256;
 /// Time to send the last messages before the process exits.
 const LINGER: Duration = Duration::from_millis(200);

@@ -482,7 +482,7 @@ fn a_late_answer_to_a_retract_does_not_start_the_next_attempt() {
 
 /// A worker holds two chunks, and the first fails. `waits` lists the retries that the log then
 /// records, each as an attempt number and a delay in milliseconds. The worker's next heartbeat
-/// offers room.
+/// reports free resources.
 fn after_a_failure(waits: &[(u32, u64)]) -> (Scenario, Worker) {
     let mut balancer = a_load_balancer();
     let mut one = Worker::number(1);

@@ -65,13 +65,13 @@ impl JobBuilder {
         )
     }
 
-    /// Each chunk has a file of its own.
+    /// Gives each chunk a file of its own.
     fn with_chunk_files(self) -> Self {
         let length = 4 * MIB * self.spec.array.count();
         self.with_tree(20, CHUNK_FILES_PATH, length)
     }
 
-    /// Each chunk reads the results of its counterpart.
+    /// Makes each chunk read the results of its counterpart in `job`.
     fn reading(mut self, job: JobId) -> Self {
         self.spec.inputs.results.push(ResultInput {
             job,
@@ -93,7 +93,8 @@ impl JobBuilder {
     }
 }
 
-/// A load balancer with workers, numbered from 1, that have one free CPU whenever the test says so.
+/// A load balancer and its workers, numbered from 1. The test controls when each worker has one
+/// free CPU.
 struct Cluster {
     balancer: Scenario,
     workers: Vec<Worker>,
@@ -110,8 +111,8 @@ fn a_cluster(workers: u8) -> Cluster {
 }
 
 impl Cluster {
-    /// Returns the assignments among these lines, such as `w1 j1 0+1`. Their workers accept them
-    /// and are full then.
+    /// Returns the assignments among `lines`, such as `w1 j1 0+1`. Their workers accept them and
+    /// are then full.
     fn accept(&mut self, lines: Vec<String>) -> Vec<String> {
         let mut assigned = Vec::new();
         for line in lines {
@@ -212,7 +213,8 @@ impl Cluster {
     }
 }
 
-/// Where `second` starts after `first` has run on worker 2, if worker 1 is the better fit.
+/// Returns where `second` starts after `first` has run on worker 2, when worker 1 is the better
+/// fit.
 fn worker_after(first: JobBuilder, second: JobBuilder) -> Vec<String> {
     let mut cluster = a_cluster(2);
     cluster.run(j(1), first, &[2]);
@@ -441,7 +443,7 @@ fn the_cost_of_a_range_does_not_grow_with_the_array() {
         cluster.run(j(1), job(), &[1, 2, 3].repeat(count / 3));
         cluster.submit(j(2), job());
         let before = cluster.balancer.core.steps();
-        // One worker runs all of its own chunks, and then those of the others.
+        // One worker runs all of its own chunks, and then the other workers' chunks.
         assert_eq!(cluster.free(&vec![3; count]).len(), count);
         (cluster.balancer.core.steps() - before) / count as u64
     };

@@ -8,8 +8,8 @@ use wire::event::LogEvent;
 use wire::job::JobSpec;
 use wire::*;
 
-/// A primary and two workers. The first worker has room for `credit` chunks. The second has no room
-/// until its next heartbeat.
+/// A primary and two workers. The first worker has capacity for `credit` chunks. The second has no
+/// capacity until its next heartbeat.
 fn two_workers(credit: u32) -> (Scenario, Worker, Worker) {
     let mut balancer = a_load_balancer();
     let mut one = Worker::number(1);

@@ -25,40 +25,41 @@ pub struct Config {
     #[serde(default, deserialize_with = "node::settings::optional_node")]
     #[schemars(with = "Option<String>")]
     pub node: Option<NodeId>,
-    /// Name that people see.
+    /// Display name of this node.
     pub name: String,
-    /// Its certificate with the secret key, in the format of ZeroMQ.
+    /// This node's certificate with its secret key, in ZeroMQ format.
     pub certificate: PathBuf,
     /// Directory with the public certificates (`*.key`) of the first nodes and operators. The
     /// leader imports them into the log.
     pub certificates_dir: Option<PathBuf>,
-    /// The Unix user who has started the cluster, as `USER:ID`. The jobs of the account `operator`
-    /// that have host options run as this user, until `zg user set-unix-user` changes that.
+    /// The Unix user who started the cluster, as `USER:ID`. The jobs of the account `operator` that
+    /// have host options run as this user, until `zg user set-unix-user` changes that.
     #[serde(default, deserialize_with = "starter")]
     #[schemars(with = "Option<String>")]
     pub starter: Option<NamedUser>,
-    /// Address of its control socket, such as `tcp://*:PORT` for all interfaces.
+    /// Address of the control socket, such as `tcp://*:PORT` for all interfaces.
     pub bind: String,
-    /// Host name or IP address at which other machines reach it. Default: the host in `bind`. If
-    /// that is `*`, all its addresses are announced too, unless this is a loopback address. If it
-    /// is `0.0.0.0`, the default is the one from which it reaches the masters.
+    /// Host name or IP address at which other machines reach this node. Default: the host in
+    /// `bind`. If that host is `*`, all of the machine's addresses are announced too, unless this
+    /// setting is a loopback address. If that host is `0.0.0.0`, the default is the local address
+    /// used to reach the masters.
     #[serde(default, deserialize_with = "node::settings::optional_host")]
     pub address: Option<String>,
-    /// The whole address that others connect to, if the port differs from that in `bind` too.
-    /// Overrides `address`.
+    /// The full address that other nodes connect to, for cases where the port also differs from the
+    /// port in `bind`. Overrides `address`.
     pub endpoint: Option<String>,
-    /// Address of the socket for other masters. Required in a group of several.
+    /// Address of the socket for other masters. Required if there are several masters.
     pub raft_bind: Option<String>,
-    /// The whole address at which other masters reach that socket. Overrides `address`.
+    /// The full address at which other masters reach the `raft_bind` socket. Overrides `address`.
     pub raft_endpoint: Option<String>,
-    /// Address at which it serves `/metrics`, such as `127.0.0.1:9100`. Default: none.
+    /// Address on which `/metrics` is served, such as `127.0.0.1:9100`. Default: none.
     pub metrics: Option<SocketAddr>,
     /// File with 64 hexadecimal digits, the same for all masters and storage nodes.
     pub receipt_key: PathBuf,
-    /// The other masters to contact first. Later ones are found automatically.
+    /// The other masters to contact first. Masters that join later are found automatically.
     #[serde(default)]
     pub masters: Vec<Master>,
-    /// Number of storage nodes that keep each file; the same for all masters.
+    /// Number of replicas of each file. Must be the same for all masters.
     #[serde(default = "default_copies", deserialize_with = "copies")]
     pub copies: u32,
     /// Percentage of a budget at which running chunks are stopped, and their jobs held; at least
@@ -68,10 +69,11 @@ pub struct Config {
         deserialize_with = "budget_stop_percent"
     )]
     pub budget_stop_percent: u32,
-    /// With less free disk space, new jobs are refused; with less than a quarter of it, all writes.
+    /// Minimum free disk space. Below it, new jobs are refused; below a quarter of it, all writes
+    /// are refused.
     #[serde(default = "default_free_bytes_min")]
     pub free_bytes_min: u64,
-    /// Directory into which it writes a backup each day. The last seven are kept. Default: none.
+    /// Directory for daily backups. The last seven are kept. Default: none.
     pub backup_dir: Option<PathBuf>,
     /// Time limits, and the interval of snapshots.
     #[serde(default)]
@@ -86,7 +88,7 @@ pub struct Config {
     /// How long ended jobs and unused files are kept.
     #[serde(default)]
     pub retention: Retention,
-    /// The text of this file, for backups.
+    /// The text of the settings file, for backups.
     #[serde(skip)]
     pub text: String,
 }
@@ -122,13 +124,13 @@ fn starter<'de, D: Deserializer<'de>>(from: D) -> Result<Option<NamedUser>, D::E
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Master {
-    /// Its uuid.
+    /// The master's uuid.
     #[serde(deserialize_with = "node::settings::text")]
     #[schemars(with = "String")]
     pub node: NodeId,
-    /// Address of its socket for other masters.
+    /// Address of the master's socket for other masters.
     pub endpoint: String,
-    /// Its public key.
+    /// The master's public key.
     #[serde(deserialize_with = "node::settings::public_key")]
     #[schemars(with = "String")]
     pub key: ClientKey,
@@ -146,17 +148,17 @@ struct LedgerTable {
     open_registration: bool,
     /// Number of workers that monitor each market agreement.
     tester_count: usize,
-    /// Blocks between changes of the testers; 0 = never.
+    /// Number of blocks between changes of the testers; 0 = never.
     rotate_testers_every: u64,
-    /// Blocks within which a worker must acknowledge an agreement.
+    /// Number of blocks within which a worker must acknowledge an agreement.
     ack_blocks: u64,
-    /// Blocks without a heartbeat after which a worker counts as down.
+    /// Number of blocks without a heartbeat after which a worker counts as down.
     heartbeat_window: u64,
-    /// Whether reservations are canceled that are not provided in time by all nodes.
+    /// Whether to cancel a reservation unless all its nodes provide their workloads in time.
     cancel_unprovisioned: bool,
     /// Whether node owners may confirm only payments that the ledger contains.
     farmer_payment_proof: bool,
-    /// Blocks between two recordings of a researcher's CPU time.
+    /// Number of blocks between two recordings of a researcher's CPU time.
     meter_flush_ticks: u64,
 }
 
@@ -254,14 +256,16 @@ pub struct Timings {
     /// Length of one Raft tick.
     #[serde(deserialize_with = "node::settings::milliseconds")]
     pub tick_ms: Duration,
-    /// Silence after which a worker may be declared lost.
+    /// Time without a heartbeat after which a worker may be declared lost.
     #[serde(deserialize_with = "node::settings::milliseconds")]
     pub grace_ms: Duration,
-    /// Silence after which the runs of a worker are given up if they work on the machine's paths or
-    /// may not be repeated. Other runs wait a tenth of their age, between `grace_ms` and this.
+    /// Time without a heartbeat after which a worker's runs are abandoned if they use the machine's
+    /// paths or must not be repeated. Other runs are abandoned after a tenth of their age, bounded
+    /// by `grace_ms` and this value.
     #[serde(deserialize_with = "node::settings::milliseconds")]
     pub give_up_ms: Duration,
-    /// Silence after which another load balancer becomes primary.
+    /// Time without a heartbeat from the primary load balancer after which another one becomes
+    /// primary.
     #[serde(deserialize_with = "node::settings::milliseconds")]
     pub load_balancer_silence_ms: Duration,
     /// Minimum time between two changes of the primary load balancer.
@@ -273,20 +277,21 @@ pub struct Timings {
     /// Results that arrive within this time share a log entry.
     #[serde(deserialize_with = "node::settings::milliseconds")]
     pub results_interval_ms: Duration,
-    /// Log entries between two snapshots.
+    /// Number of log entries between two snapshots.
     pub snapshot_entries: u64,
-    /// Time between two blocks of the ledger, while it has offers, leases or unpaid work.
+    /// Time between two blocks of the ledger, while it has offers, rentals or unpaid work.
     #[serde(deserialize_with = "node::settings::milliseconds")]
     pub ledger_tick_ms: Duration,
     /// Time after which a running chunk is added to the usage. Paid chunks, and those near the end
     /// of a budget, are added five times as often.
     #[serde(deserialize_with = "node::settings::milliseconds")]
     pub meter_ms: Duration,
-    /// Silence towards one leader after which a guest worker and its key are forgotten.
+    /// An ephemeral worker and its key are removed after one leader has received nothing from it
+    /// for this long.
     #[serde(deserialize_with = "node::settings::milliseconds")]
     pub guest_silence_ms: Duration,
-    /// Time in which the recent use of an account halves. Accounts are served in the order of this
-    /// use. The leader's value counts.
+    /// Half-life of an account's recent use. Accounts with less recent use are served first. The
+    /// leader's value applies.
     #[serde(deserialize_with = "half_life")]
     pub half_life_ms: Duration,
 }
@@ -326,10 +331,10 @@ impl Default for Timings {
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Records {
-    /// Chunks per archive file.
+    /// Number of chunks per archive file.
     #[serde(deserialize_with = "segment_chunks")]
     pub segment_chunks: u32,
-    /// Memory for records that are not archived. When it is full, results must wait.
+    /// Maximum memory for records that are not archived. At this limit, results must wait.
     pub bytes_max: u64,
     /// Bytes of the ledger's journal that masters collect before they store them as a file.
     pub journal_bytes: std::num::NonZeroUsize,
@@ -389,7 +394,7 @@ fn segment_chunks<'de, D: serde::Deserializer<'de>>(from: D) -> Result<u32, D::E
     )))
 }
 
-/// The name that `build.rs` has computed.
+/// Returns the build name that `build.rs` has computed.
 pub fn compiled_build() -> BuildName {
     env!("BUILD_NAME")
         .parse()
@@ -403,13 +408,14 @@ pub struct CoreConfig {
     pub boot: BootNonce,
     /// The build of this program.
     pub build: BuildName,
-    /// The installed build, if it is another one.
+    /// The installed build, if it differs from the running one.
     pub next_build: Option<BuildName>,
     /// See `NodeRecord::program_trouble`.
     pub program_trouble: Option<String>,
     /// See `NodeRecord::server_keys`.
     pub server_keys: Vec<ClientKey>,
-    /// The founders of the group, including this master. Empty if it joins an existing group.
+    /// The initial masters of the group, including this one. Empty if this master joins an existing
+    /// group.
     pub members: Vec<NodeId>,
     /// Seed for election timeouts, so that simulations are reproducible.
     pub seed: u64,
@@ -430,7 +436,7 @@ pub struct CoreConfig {
     pub starter: Option<NamedUser>,
     /// The key that verifies the receipts with which storage nodes confirm uploads.
     pub receipt_key: [u8; 32],
-    /// Number of storage nodes that keep a copy of each file.
+    /// Number of replicas of each file.
     pub copies: u32,
     /// See `Config::budget_stop_percent`.
     pub budget_stop_percent: u32,
@@ -479,37 +485,41 @@ impl CoreConfig {
 /// Limits of a core's memory. Requests beyond a limit are answered with `busy`.
 #[derive(Clone, Debug)]
 pub struct Limits {
-    /// Requests that are accepted but not applied.
+    /// Maximum number of requests that are accepted but not yet applied.
     pub backlog_max: usize,
-    /// Total size of the requests in the backlog, in bytes.
+    /// Maximum total size of the requests in the backlog, in bytes.
     pub backlog_bytes_max: usize,
-    /// Bytes per log entry, unless a single request is larger.
+    /// Maximum size of a log entry in bytes, unless a single request is larger.
     pub entry_bytes_max: usize,
-    /// Registered nodes.
+    /// Maximum number of registered nodes.
     pub nodes_max: usize,
-    /// Open watches.
+    /// Maximum number of open watches.
     pub watches_max: usize,
-    /// Requests that wait for the confirmation that this master still leads.
+    /// Maximum number of requests that wait for the confirmation that this master is still the
+    /// leader.
     pub reads_max: usize,
-    /// Bytes of past events that watchers can fetch.
+    /// Maximum size in bytes of the past events that watchers can fetch.
     pub event_bytes_max: usize,
-    /// Bytes of log entries between two snapshots.
+    /// Maximum size in bytes of the log entries between two snapshots.
     pub snapshot_log_bytes_max: usize,
-    /// Entries from before a snapshot that are kept for followers that lag slightly.
+    /// Number of entries from before a snapshot that are kept for followers that lag slightly.
     pub log_entries_kept: u64,
-    /// Total size of the entries kept from before a snapshot, in bytes.
+    /// Maximum total size of the entries kept from before a snapshot, in bytes.
     pub log_entry_bytes_kept: usize,
-    /// Chunks per archive file. Smaller jobs are archived only on request, or if `record_bytes_max`
-    /// requires it.
+    /// Number of chunks per archive file. Smaller jobs are archived only on request, or if
+    /// `record_bytes_max` requires it.
     pub segment_chunks: u32,
-    /// Bytes of records that are not archived. Above half of this, jobs and segments are archived
-    /// early.
+    /// Maximum size in bytes of the records that are not archived. Above half of this, jobs and
+    /// segments are archived early.
     pub record_bytes_max: u64,
-    /// Bytes of the definitions of ended jobs that are kept in memory. Older ones move to files.
+    /// Maximum size in bytes of the definitions of ended jobs that are kept in memory. Older
+    /// definitions move to files.
     pub definition_bytes_max: usize,
-    /// Rows of recorded work per ledger shard. A shard with more rows is archived.
+    /// Maximum number of rows of recorded work per ledger shard. A shard with more rows is
+    /// archived.
     pub shard_rows_max: usize,
-    /// Bytes of the ledger's journal in memory at which they move to a file.
+    /// Maximum size in bytes of the ledger's journal in memory. At this size, the records move to a
+    /// file.
     pub journal_bytes_max: usize,
     /// Log size in bytes up to which entries are kept for lagging followers. Beyond it, they
     /// receive a snapshot.

@@ -260,7 +260,7 @@ struct MemberConnection {
     key: ClientKey,
 }
 
-/// Why a core has ended.
+/// The reason why a core has ended.
 enum CoreEnd {
     Halted(String),
     NeedsBuild(BuildName),
@@ -370,7 +370,7 @@ impl Shell {
         self.disk.forward();
     }
 
-    /// Returns the error that tells `node::program` what to do next.
+    /// Returns the error from which `node::program` decides what to do next.
     fn end(self, ending: CoreEnd) -> Box<dyn Error> {
         let dir = self.dir.display();
         match ending {
@@ -383,7 +383,7 @@ impl Shell {
                 let (EntryError::OtherBuild { index, .. } | EntryError::Unreadable { index }) =
                     error;
                 let advice = format!(
-                    "If other masters run, replace this one: zg node remove-master. If all stop here, drop the log from \
+                    "If other masters run, replace this one: zg node remove-master NAME. If all stop here, drop the log from \
                      this entry on: zg restore {dir} --before {index}"
                 );
                 format!("{error}, so this master stops. {advice}").into()
@@ -410,7 +410,7 @@ impl Shell {
             return;
         }
         match daily.news.try_recv() {
-            // The thread waits for it, so the channel has room.
+            // The thread is waiting for the backup, so the channel is not full.
             Ok(BackupNews::Wanted) => drop(daily.backups.try_send(self.core.backup().encode())),
             Ok(BackupNews::Exists(at)) => self.step(Event::BackedUp { at }),
             Err(_) => {}
@@ -460,8 +460,8 @@ impl Shell {
 
     fn send_to_master(&mut self, to: NodeId, frame: Vec<u8>, payload: Vec<u8>) {
         let made = self.masters.get(&to).map(|reached| reached.peer);
-        // Fall back to the incoming connection: a master that has moved connects to this one before
-        // its new address is in the log.
+        // Fall back to the incoming connection: a master that has moved connects to this master
+        // before its new address is in the log.
         let open = made.filter(|peer| self.endpoint.is_connected(*peer));
         let Some(peer) = open.or_else(|| self.incoming.get(&to).copied()).or(made) else {
             return;

@@ -49,7 +49,7 @@ fn add(master: &mut Scenario, account: &str, key: ClientKey) {
     );
 }
 
-/// Ann has submitted job J1, and Bob is another account.
+/// Creates a scenario in which Ann has submitted job J1, and Bob is another account.
 fn ann_and_bob() -> Scenario {
     let mut master = a_master().build();
     add(&mut master, "ann", ANN);

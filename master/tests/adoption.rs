@@ -26,7 +26,8 @@ fn result_in(content: &[u8]) -> ChunkResult {
     }
 }
 
-/// Chunk 0 of J1 has finished and chunk 1 was canceled. J2 has `count` chunks.
+/// Creates a state in which chunk 0 of J1 has finished, chunk 1 was canceled, and J2 has `count`
+/// chunks.
 fn two_jobs(count: u32) -> State {
     let mut state = State::default();
     apply(&mut state, submit(1, J1, &a_spec(2)));

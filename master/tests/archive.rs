@@ -581,7 +581,7 @@ fn with_little_memory_small_jobs_and_then_parts_of_segments_are_archived() {
     assert_eq!(
         gone[2..],
         [(third, 10, 20)],
-        "then there is room: {}",
+        "then memory is free: {}",
         master.core.state().record_bytes
     );
 }
@@ -617,7 +617,7 @@ fn chunks_that_end_during_an_upload_are_archived_next() {
     assert_eq!(master.core.state().record_bytes, 0);
 }
 
-/// Returns the items of a page, and the key of the next one, or 0.
+/// Returns the items of a page, and the key of the next page (0 if there is none).
 fn ask<Q: ListQuestion>(master: &mut Scenario, question: Q) -> (Vec<Q::Item>, u64) {
     let page = master.asks(question).expect("a page");
     (page.items, page.next.unwrap_or(0))

@@ -1,4 +1,5 @@
-//! A master applies only the entries of its build, and a build names what it does not know.
+//! A master applies only the entries of its own build, and a build reports which record it cannot
+//! read.
 
 use master::config::compiled_build;
 use master::core::state::State;
@@ -9,7 +10,7 @@ use crate::scenario::frames::*;
 use crate::scenario::group::{Group, SECONDS, job};
 use crate::scenario::*;
 
-/// A field whose number is 30 above that of the last one, with the value 1.
+/// A field with the value 1, whose number is 30 above the previous field's number.
 const NEWER_FIELD: [u8; 2] = [30 << 2, 1];
 
 fn other_build() -> BuildName {

@@ -1,4 +1,4 @@
-//! Copies of a job: their placement, and the outcome of a chunk when they differ.
+//! Redundant runs of a job: their placement, and the outcome of a chunk when they differ.
 
 use master::core::entry::EpochGrant;
 use master::core::state::{AcceptedJob, RequestOutcome};
@@ -13,7 +13,8 @@ use crate::scenario::frames::*;
 const W3: NodeId = NodeId([0x13; 16]);
 const WORKERS: [NodeId; 3] = [W1, W2, W3];
 
-/// Three workers of different owners run the copies of a job of `count` chunks.
+/// Creates a job of `count` chunks, with one redundant run on each of three workers of different
+/// owners.
 fn three_copies(count: u32) -> (Replica, Vec<JobId>) {
     let mut replica = Replica::default();
     replica.apply(&[EpochGrant {
@@ -41,7 +42,7 @@ fn three_copies(count: u32) -> (Replica, Vec<JobId>) {
     (replica, copies)
 }
 
-/// The copies in the order of their workers.
+/// The redundant runs in the order of their workers.
 fn by_worker(replica: &Replica) -> Vec<JobId> {
     let runs = |worker: &NodeId| {
         let on = |job: &&AcceptedJob| {
@@ -54,7 +55,7 @@ fn by_worker(replica: &Replica) -> Vec<JobId> {
             .jobs
             .values()
             .find(on)
-            .expect("each worker has a copy")
+            .expect("each worker has a redundant run")
             .job
     };
     WORKERS.iter().map(runs).collect()
@@ -74,7 +75,7 @@ fn made(byte: u8) -> ChunkResult {
     }
 }
 
-/// Reports the outputs of a worker's copy, one for each chunk from `first` on.
+/// Reports the outputs of a worker's redundant run, one for each chunk from `first` on.
 fn reports(
     replica: &mut Replica,
     worker: usize,
@@ -95,7 +96,7 @@ fn copies_run_on_workers_of_different_owners_instead_of_the_job() {
     let (replica, copies) = three_copies(2);
     let held = "held, priority 0, cap 0, begin 0";
     let free = "priority 0, cap 0, begin 0";
-    // All copies have the number of the original job, because programs can read it.
+    // All redundant runs have the number of the original job, because programs can read it.
     let expected = [
         &["accepted 1"][..],
         &["accepted 1", "on ", free].repeat(3),
@@ -217,7 +218,7 @@ fn the_majority_decides_and_a_differing_copy_stays_visible() {
         results[0].result.bundle.expect("an output").file,
         a_file(&[7]).file
     );
-    // The second worker's copy is kept, and is now readable.
+    // The second worker's redundant run is kept, and is now readable.
     assert!(
         replica
             .state
@@ -230,7 +231,7 @@ fn the_majority_decides_and_a_differing_copy_stays_visible() {
     assert!(
         event
             .text
-            .contains("differ from those of other copies of job 1"),
+            .contains("differ from other redundant runs of job 1"),
         "{}",
         event.text
     );
@@ -274,7 +275,7 @@ fn failures_count_towards_the_majority_and_lost_workers_do_not() {
     replica.apply(&[fails(0), fails(1)]);
     let job = &replica.state.jobs[&J1];
     assert_eq!(job.results.read(job.range())[0].result.exit_code, Some(4));
-    // More chunks have failed than the job tolerates, so the copies stop too.
+    // More chunks have failed than the job tolerates, so the redundant runs stop too.
     assert_eq!((job.counts().failed, job.counts().aborted), (1, 1));
     assert!(replica.state.jobs_live.is_empty());
 

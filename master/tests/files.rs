@@ -330,7 +330,7 @@ fn a_node_may_not_drop_referenced_files_but_can_lose_them() {
     assert_eq!(
         log.state.files.get(needed).unwrap().copies,
         [],
-        "the file exists without copies"
+        "the file exists without replicas"
     );
     log.put(b"b");
     assert_eq!(log.state.files.get(needed).unwrap().copies, [STORAGE]);
@@ -348,7 +348,7 @@ fn an_unknown_copy_of_a_referenced_file_is_recorded() {
     assert_eq!(
         log.state.files.get(file).unwrap().copies,
         [W1],
-        "the copy is recorded"
+        "the replica is recorded"
     );
 }
 
@@ -384,7 +384,7 @@ fn copies_reported_by_storage_nodes_do_not_restore_a_file() {
     assert_eq!(log.apply(copied), changed(1));
     assert!(!log.is_known(file));
     assert_eq!(log.drop(STORAGE, false, &[file]), changed(1));
-    assert_eq!(log.state.files.by_number.len(), 1, "there is another copy");
+    assert_eq!(log.state.files.by_number.len(), 1, "there is another replica");
     assert_eq!(log.drop(W1, false, &[file]), changed(1));
     assert!(log.state.files.by_number.is_empty());
 }
@@ -471,14 +471,14 @@ fn a_drained_node_can_be_removed_when_its_files_have_other_copies() {
     assert_eq!(
         log.state.files.short,
         [alone].into(),
-        "with one remaining node, one copy is enough"
+        "with one remaining node, one replica is enough"
     );
     assert!(
         matches!(
             log.change_node(STORAGE, NodeStep::Forget { are_lost: false }),
             RequestOutcome::Refused(_)
         ),
-        "the node has the only copy of a file"
+        "the node has the only replica of a file"
     );
     log.apply(record_with(&[W1], b"alone"));
     assert!(log.state.files.short.is_empty());
@@ -548,7 +548,7 @@ fn removing_a_node_with_the_only_copy_of_a_file_needs_a_flag() {
             .record(file, AccountId::First)
             .map(|record| record.copies),
         Some(1),
-        "another node has a copy"
+        "another node has a replica"
     );
     log.apply(hello(1, &a_node(STORAGE, Role::Storage, 2)));
     log.put(b"a");

@@ -1,4 +1,4 @@
-//! Guest workers, and what allocators learn of the waiting jobs.
+//! Ephemeral workers, and the demand of waiting jobs that is reported to allocators.
 
 use wire::allocator::{AllocatorPlan, WorkerDemand};
 use wire::change::{AccessChange, JobStep, NewInvitation, NodeStep};
@@ -27,7 +27,8 @@ pub fn add_ann(mut master: Scenario) -> Scenario {
     master
 }
 
-/// Ann invites the guest of an allocation, which joins. Returns its record.
+/// Has Ann invite the ephemeral worker of an allocation, which then joins. Returns the worker's
+/// record.
 pub fn add_guest(master: &mut Scenario, number: u16) -> NodeRecord {
     let key = |kind: u8| {
         ClientKey(std::array::from_fn(|at| {
@@ -123,7 +124,8 @@ fn a_guest_is_forgotten_after_ten_minutes_of_silence_towards_one_leader() {
 const INVITATION: ClientKey = ClientKey([0xb0; 32]);
 const GUEST: ClientKey = ClientKey([0xb1; 32]);
 
-/// The first account starts an allocator, and invites the guest of an allocation.
+/// Creates a scenario in which the first account starts an allocator, and invites the ephemeral
+/// worker of an allocation.
 fn with_allocation(serves_all: bool) -> Scenario {
     let mut master = with_ann();
     let plan = AllocatorPlan {
@@ -151,8 +153,8 @@ fn guest_joins(master: &mut Scenario) -> String {
         .concat()
 }
 
-/// Registers a guest that offers to serve everybody. Returns the only account that it does serve,
-/// and whether it can read a job of Ann.
+/// Registers an ephemeral worker that offers to serve everybody. Returns the only account that it
+/// does serve, and whether it can read a job of Ann.
 fn reach_of_guest(serves_all: bool) -> (Option<AccountId>, bool) {
     let mut master = with_allocation(serves_all);
     master.receives_from(ANN, submit(1, job(1), &a_spec(1)));
@@ -190,7 +192,7 @@ fn the_invitation_of_an_allocation_is_valid_only_while_its_allocator_runs() {
     assert_eq!(guest_joins(&mut master), "1: committed #1 changed 1");
 }
 
-/// Ann's allocator starts workers with 8 CPUs that have an hour left.
+/// Returns the plan of Ann's allocator, which starts workers with 8 CPUs that have an hour left.
 fn a_plan() -> AllocatorPlan {
     let (name, system) = ("a".into(), "slurm".into());
     AllocatorPlan {
@@ -299,7 +301,7 @@ fn work_that_connected_workers_will_soon_do_needs_no_allocation() {
         (124, 1)
     );
 
-    // Chunks take a second, so a worker ends 480 in a minute.
+    // Chunks take a second, so a worker finishes 480 chunks in a minute.
     let result = ChunkResult {
         duration_us: 1_000_000,
         ..a_result()

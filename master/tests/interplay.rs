@@ -1,4 +1,4 @@
-//! Copies, agreements, dependencies, graphs, sharing and deletion, mixed at random.
+//! Redundant runs, agreements, dependencies, graphs, sharing and deletion, mixed at random.
 //!
 //! A panic while an entry is applied stops every master, and again at each restart. So no order of
 //! requests may cause one, or leave a state that cannot be restored from its snapshot. `Replica`
@@ -299,7 +299,7 @@ impl Cluster {
     }
 }
 
-/// One of a few uuids, including those that copies of the others will get.
+/// One of a few uuids, including the uuids that redundant runs of the other jobs will get.
 fn a_uuid(choice: u8) -> JobId {
     let job = JobId([1 + choice % 8; 16]);
     match choice / 8 % 8 {
@@ -361,7 +361,7 @@ fn removing_an_account_cancels_its_job_with_copies() {
     cluster.apply(from_account(ANN, &submit(1, job, &redundant())));
     assert!(
         cluster.copies(job).iter().any(|copy| *copy > job),
-        "a copy is canceled after its job"
+        "a redundant run is canceled after its job"
     );
     cluster.apply(remove_account("ann", None));
     assert_eq!(cluster.job(job).counts().canceled, u64::from(CHUNKS));

@@ -316,7 +316,7 @@ fn remains_are_deleted_first_when_storage_is_full() {
     assert_eq!(
         left(&master),
         [(false, false), (true, true)],
-        "there is room again"
+        "there is capacity again"
     );
 
     master.receives_frames(&[(W2_PEER, heartbeat(true))]);
@@ -487,8 +487,8 @@ fn a_cancel_is_logged_with_the_running_chunks() {
     master.receives(CLIENT_PEER, submit(1, J1, &a_spec(9)));
     master.receives(CLIENT_PEER, submit(2, J2, &a_spec(9)));
     let second = Duration::from_secs(1);
-    // The start time of chunk 2 comes from the first heartbeat. Chunk 3 has no age in these, so it
-    // does not run yet.
+    // The start time of chunk 2 comes from the first heartbeat. Chunk 3 has no age in these
+    // heartbeats, so it is not running yet.
     for age in [second, 3 * second] {
         master.receives(
             W1_PEER,

@@ -1,4 +1,4 @@
-//! The limits of accounts, and the counts of running chunks in a large cluster.
+//! Account quotas, and the counts of running chunks in a large cluster.
 
 use wire::change::{AccessChange, JobStep, PinStep};
 use wire::job::JobSpec;
@@ -12,7 +12,7 @@ use crate::scenario::*;
 
 const ANN: ClientKey = ClientKey([0xa1; 32]);
 
-/// A master on which the account `ann` has this limit.
+/// A master on which the account `ann` has this quota.
 fn with_limit(kind: LimitKind, amount: u64) -> Scenario {
     let (mut master, invitation) = (a_master().build(), ClientKey([0xa0; 32]));
     master.receives(CLIENT_PEER, invite(invitation, "ann", Role::Client));
@@ -50,7 +50,7 @@ fn large_jobs_are_refused_when_the_state_of_their_account_is_full_and_the_log_st
             .all(|number| submits(&mut master, job(*number), &spec).contains("job_accepted"))
     );
     let index = master.core.state().index;
-    assert!(submits(&mut master, job(3), &spec).contains("the limit 'state' of ann"));
+    assert!(submits(&mut master, job(3), &spec).contains("the quota 'state' of ann"));
     assert!(
         submits(&mut master, job(2), &spec).contains("job_accepted"),
         "a repeated request is not new work"
@@ -64,7 +64,7 @@ fn large_jobs_are_refused_when_the_state_of_their_account_is_full_and_the_log_st
     let mut master = master.crash_and_restart();
     master.receives_from(ANN, cancel(2, job(1), 0, 1));
     assert!(
-        submits(&mut master, job(3), &spec).contains("the limit 'state'"),
+        submits(&mut master, job(3), &spec).contains("the quota 'state'"),
         "an ended job is still kept"
     );
     master.receives_from(ANN, forget(3, job(1)));
@@ -78,7 +78,7 @@ fn results_are_kept_above_the_limit_of_stored_bytes_but_nothing_new_is_accepted(
     let (small, large) = (a_file(b"small"), a_file(b"larger than the limit"));
     assert!(master.receives_from(ANN, record_file(1, &small))[0].contains("committed"));
     assert!(
-        master.receives_from(ANN, record_file(2, &large))[0].contains("the limit 'stored' of ann")
+        master.receives_from(ANN, record_file(2, &large))[0].contains("the quota 'stored' of ann")
     );
     submits(&mut master, J1, &a_spec(1));
     let bundle = Some(wire::result::Bundle {
@@ -101,7 +101,7 @@ fn results_are_kept_above_the_limit_of_stored_bytes_but_nothing_new_is_accepted(
         master.receives(W1_PEER, results.file(large).frame()),
         ["3: confirmed 1"]
     );
-    assert!(submits(&mut master, J2, &a_spec(1)).contains("the limit 'stored' of ann"));
+    assert!(submits(&mut master, J2, &a_spec(1)).contains("the quota 'stored' of ann"));
     let pin = pin_file(
         small.file,
         PinStep::Pin {
@@ -109,7 +109,7 @@ fn results_are_kept_above_the_limit_of_stored_bytes_but_nothing_new_is_accepted(
             name: None,
         },
     );
-    assert!(master.receives_from(ANN, pin)[0].contains("the limit 'stored' of ann"));
+    assert!(master.receives_from(ANN, pin)[0].contains("the quota 'stored' of ann"));
 }
 
 #[test]
@@ -123,7 +123,7 @@ fn a_job_without_a_time_limit_gets_that_of_its_account_and_cannot_raise_it() {
     for limit in [None, Some(60_001)] {
         assert!(
             master.receives_from(ANN, change_job(J1, JobStep::SetTimeLimit(limit)))[0]
-                .contains("limit 'time'")
+                .contains("quota 'time'")
         );
     }
     assert!(
@@ -136,7 +136,7 @@ fn a_job_without_a_time_limit_gets_that_of_its_account_and_cannot_raise_it() {
 fn a_graph_counts_with_all_its_jobs() {
     let mut master = with_limit(LimitKind::Jobs, 1);
     let graph = submit_graph(1, job(9), b"graph", &[(J1, a_spec(1)), (J2, a_spec(1))]);
-    assert!(master.receives_from(ANN, graph)[0].contains("the limit 'jobs' of ann"));
+    assert!(master.receives_from(ANN, graph)[0].contains("the quota 'jobs' of ann"));
 }
 
 #[test]

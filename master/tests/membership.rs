@@ -449,7 +449,7 @@ fn one_of_two_copies_of_a_master_stops() {
 #[test]
 fn masters_of_other_groups_are_ignored() {
     let mut group = a_group(3, 1);
-    // Master 3 was configured as a founder of another group.
+    // Master 3 was configured as an initial master of another group.
     group.crash(3);
     group.members[3].config.members = (0..4).map(master).collect();
     group.start(3);

@@ -29,7 +29,8 @@ fn wrote(request: u64, bytes: &[u8]) -> Vec<u8> {
     .frame(W1, bytes)
 }
 
-/// Chunks 0 and 1 run on W1, which is connected, and chunk 2 runs on W2, which is not.
+/// Creates a master on which chunks 0 and 1 run on W1, which is connected, and chunk 2 runs on W2,
+/// which is not.
 fn a_busy_master() -> Scenario {
     let mut master = a_master().build();
     master.makes_primary(1);

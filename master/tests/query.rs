@@ -15,7 +15,7 @@ use wire::{
     NodeId, NodeState, Record, Role, WorkerSurvey, Writer,
 };
 
-/// Returns the items of a page, and the key of the next one, or 0.
+/// Returns the items of a page, and the key of the next page (0 if there is none).
 fn ask<Q: ListQuestion>(master: &mut Scenario, question: Q) -> (Vec<Q::Item>, u64) {
     let page = master.asks(question).expect("a page");
     (page.items, page.next.unwrap_or(0))
@@ -343,7 +343,7 @@ fn chunk_records_contain_start_and_cancel_times() {
     master.wait(Duration::from_millis(50));
     assert_eq!(answers(&mut master)[1], (Stopping, W1, started_at, 0));
 
-    // The workers never report, so their runs are given up.
+    // The workers never report, so their runs are abandoned.
     master.wait(Duration::from_secs(6));
     let expected = [
         (Canceled, nobody, 0, 0),

@@ -166,7 +166,7 @@ fn a_restart_from_a_snapshot_restores_the_same_state() {
     assert!(before.encode() == after.encode());
 }
 
-/// Time after which a lack of disk space is final.
+/// Time after which a lack of disk space is reported as a permanent error.
 const DISK_PATIENCE: Duration = Duration::from_secs(3);
 
 #[test]

@@ -9,7 +9,7 @@ use wire::{FixedPart, Kind, Reader, Record, SubmitJob, Writer};
 use crate::apply::Replica;
 use crate::scenario::frames::*;
 
-/// A field whose number is 128 above that of the last one, with the value 1.
+/// A field with the value 1, whose number is 128 above the previous field's number.
 const NEWER_FIELD: [u8; 3] = [0x80, 3, 1];
 
 #[test]

@@ -1,5 +1,5 @@
-//! Remains are outputs of a chunk other than its accepted result, such as those of a canceled run.
-//! They are kept, but never change the chunk's state.
+//! Partial outputs are outputs of a chunk other than its accepted result, such as the outputs of a
+//! canceled run. They are kept, but never change the chunk's state.
 
 use crate::scenario::frames::*;
 use master::core::entry::{ArchivedSegment, EpochGrant, Expiry};
@@ -27,7 +27,7 @@ impl Log {
         self.0.check_invariants();
         assert!(
             State::decode(&self.0.encode()).expect("a valid snapshot") == self.0,
-            "a snapshot contains all remains"
+            "a snapshot contains all partial outputs"
         );
         match outcome {
             RequestOutcome::Accepted { .. } => 0,
@@ -81,7 +81,7 @@ impl Log {
         self.0.jobs[&J1].ended_state(0)
     }
 
-    /// Lists the remains by attempt and worker.
+    /// Lists the partial outputs by attempt and worker.
     fn remains(&self) -> Vec<(u32, NodeId)> {
         let all = self.0.jobs[&J1].remains.read(ChunkRange::new(0, 9));
         all.iter()

@@ -59,7 +59,7 @@ fn reference(content: &[u8]) -> StoredFile {
     StoredFile::reference(a_file(content).file)
 }
 
-/// J1 and OTHER have finished. J2 waits, and names J1.
+/// Creates a state in which J1 and OTHER have finished, and J2 is waiting and names J1.
 fn three_jobs() -> State {
     let mut state = State::default();
     for (job, content) in [(J1, b"mine"), (OTHER, b"else")] {

@@ -1,4 +1,4 @@
-//! Opening streams to running chunks, and the room that executors have to make.
+//! Opening streams to running chunks, and the resources that executors have to free.
 
 use crate::scenario::frames::*;
 use crate::scenario::*;
@@ -29,7 +29,7 @@ fn starts(master: &mut Scenario, chunks: u32) -> Vec<String> {
     master.receives(W1_PEER, running)
 }
 
-/// Of the three chunks of J1, the first runs on W1.
+/// Creates a master on which the first of the three chunks of J1 runs on W1.
 fn a_master_with(relays: &[NodeId]) -> Scenario {
     let mut master = a_master().build();
     master.makes_primary(1);

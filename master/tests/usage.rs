@@ -19,7 +19,7 @@ use crate::scenario::*;
 const SECOND_US: u64 = 1_000_000;
 
 impl Cluster {
-    /// A worker reports a run of this length, with this exit code.
+    /// Has a worker report a run with the given length and exit code.
     fn reports(&mut self, worker: NodeId, job: JobId, chunk: u32, duration_us: u64, code: u8) {
         let result = ChunkResult {
             duration_us,

@@ -53,7 +53,8 @@ fn finish(state: &mut State, job: JobId, chunk: u32) {
     );
 }
 
-/// Two of the three chunks of J1 have finished, and PUT has written nothing yet.
+/// Creates a state in which two of the three chunks of J1 have finished, and PUT has written
+/// nothing yet.
 fn a_job_and_its_put() -> State {
     let mut put = JobSpec {
         array: a_spec(3).array,

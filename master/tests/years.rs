@@ -1,4 +1,4 @@
-//! One master over a long time: nothing only grows, and a wrong clock deletes nothing.
+//! One master over a long time: no state grows without bound, and a wrong clock deletes nothing.
 
 use master::core::Event;
 use wire::change::{NodeStep, PinStep};

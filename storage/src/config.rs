@@ -23,18 +23,19 @@ pub struct Config {
     #[serde(default, deserialize_with = "node::settings::optional_node")]
     #[schemars(with = "Option<String>")]
     pub node: Option<NodeId>,
-    /// Name that people see.
+    /// Display name of this node.
     pub name: String,
-    /// Its certificate with the secret key, in the format of ZeroMQ.
+    /// This node's certificate with its secret key, in ZeroMQ format.
     pub certificate: PathBuf,
     /// Directory with the public certificates (`*.key`) of peers to admit besides those that the
     /// masters list.
     pub certificates_dir: Option<PathBuf>,
-    /// Address of its control socket, such as `tcp://*:PORT` for all interfaces.
+    /// Address of the control socket, such as `tcp://*:PORT` for all interfaces.
     pub bind: String,
-    /// Host name or IP address at which other machines reach it. Default: the host in `bind`. If
-    /// that is `*`, all its addresses are announced too, unless this is a loopback address. If it
-    /// is `0.0.0.0`, the default is the one from which it reaches the masters.
+    /// Host name or IP address at which other machines reach this node. Default: the host in
+    /// `bind`. If that host is `*`, all of the machine's addresses are announced too, unless this
+    /// setting is a loopback address. If that host is `0.0.0.0`, the default is the local address
+    /// used to reach the masters.
     #[serde(default, deserialize_with = "node::settings::optional_host")]
     pub address: Option<String>,
     /// Address of the socket for file contents, `tcp://` or `ipc://`. Default: `bind` is used.
@@ -44,28 +45,31 @@ pub struct Config {
     #[serde(default)]
     #[schemars(with = "String")]
     pub bulk_encryption: BulkEncryption,
-    /// The whole address that others connect to, if the port differs from that in `bind` too.
-    /// Overrides `address`.
+    /// The full address that other nodes connect to, for cases where the port also differs from the
+    /// port in `bind`. Overrides `address`.
     pub endpoint: Option<String>,
-    /// The whole address at which others reach the socket for file contents. Overrides `address`.
+    /// The full address at which other nodes reach the socket for file contents. Overrides
+    /// `address`.
     pub bulk_endpoint: Option<String>,
-    /// Address at which it serves `/metrics`, such as `127.0.0.1:9100`. Default: none.
+    /// Address on which `/metrics` is served, such as `127.0.0.1:9100`. Default: none.
     pub metrics: Option<SocketAddr>,
     /// File with 64 hexadecimal digits, the same for all masters and storage nodes.
     pub receipt_key: PathBuf,
-    /// Its share of the files, relative to other nodes. Default: the size of its disk in GiB.
+    /// This node's share of the files, relative to other nodes. Default: the size of its disk in
+    /// GiB.
     pub weight: Option<u32>,
-    /// A rack or room. The copies of a file go to different domains if possible.
+    /// The failure domain of this node, such as a rack or a data center. The replicas of a file are
+    /// placed in different failure domains if possible.
     #[serde(default)]
     pub failure_domain: String,
-    /// How long a file is kept after it was reported to a peer as stored. Workers need at
-    /// least 1800.
+    /// Grace period for which a file is kept after it was reported to a peer as stored. Workers
+    /// need at least 1800.
     #[serde(
         default = "default_lease",
         deserialize_with = "node::settings::seconds"
     )]
     pub lease_s: Duration,
-    /// How long deleted files can be restored by hand, if there is room.
+    /// How long deleted files can be restored by hand, if there is enough disk space.
     #[serde(
         default = "default_trash",
         deserialize_with = "node::settings::seconds"

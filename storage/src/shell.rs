@@ -27,7 +27,7 @@ const EVENTS_PER_TURN_MAX: usize = 256;
 /// Time to send the last messages before the process exits.
 const LINGER: Duration = Duration::from_millis(200);
 
-/// Workers rely on a lease of at least this time.
+/// Minimum grace period that workers rely on.
 const LEASE_MIN: Duration = Duration::from_secs(1_800);
 
 /// Runs until SIGTERM or SIGINT. Prints `ready: CONTROL BULK`, with the addresses of both sockets,
@@ -140,8 +140,8 @@ fn open_endpoint(
     })
 }
 
-/// The addresses at which peers reach the control socket and the bulk socket. The second is empty
-/// if there is none.
+/// Returns the addresses at which peers reach the control socket and the bulk socket. The second
+/// address is empty if there is no bulk socket.
 fn announced_endpoints(config: &Config, endpoint: &Endpoint) -> (String, String) {
     let bound = endpoint.bound();
     let announcer = Announcer::new(
@@ -217,7 +217,8 @@ impl Shell {
         let mut messages = Vec::new();
         self.endpoint
             .drain(EVENTS_PER_TURN_MAX, &mut |from, identity, frames| {
-                // The masters decide what workers may read, even those that serve all accounts.
+                // The masters decide which files a worker may read, even for workers that serve all
+                // accounts.
                 let key = if identity.role == Role::Worker {
                     identity.key
                 } else {
@@ -246,8 +247,8 @@ impl Shell {
             content,
         }) = self.disk.next_finished()
         {
-            // An unusable store reports all files as missing. No peer may receive that. After
-            // a restart, the node finds out which files are on its disk.
+            // An unusable store reports all files as missing, and no peer may receive such a
+            // report. After a restart, the node finds out which files are on its disk.
             if !store.is_usable() {
                 return Err(format!(
                     "an fsync in {} has failed: start this node again, and check its disk",
@@ -261,8 +262,8 @@ impl Shell {
         Ok(())
     }
 
-    /// `content` is the payload of a message, or the data that was read. It is dropped unless an
-    /// action uses it.
+    /// Passes an event to the core, and performs its actions. `content` is the payload of a
+    /// message, or the data that was read. It is dropped unless an action uses it.
     fn step(&mut self, event: Event<'_>, mut content: Vec<Frame>) {
         let mut actions = std::mem::take(&mut self.actions);
         self.core.step(event, self.now, &mut actions);

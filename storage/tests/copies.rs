@@ -1,4 +1,4 @@
-//! Copies of files on other storage nodes, made before the client gets its receipts or at the
+//! Replicas of files on other storage nodes, made before the client gets its receipts or at the
 //! request of the leader.
 
 use std::collections::BTreeMap;
@@ -28,7 +28,7 @@ fn list_others(node: &mut Scenario, others: &[(u8, u64)]) -> Vec<String> {
     list_nodes(node, COPIES_DEFAULT, listed)
 }
 
-/// Delivers the master's list of storage nodes and the required number of copies.
+/// Delivers the master's list of storage nodes and the required number of replicas.
 fn list_nodes(
     node: &mut Scenario,
     copies: u32,
@@ -78,7 +78,7 @@ fn copied(node: &mut Scenario, ticket: u64, files: Vec<Sealed>) -> Vec<String> {
     )
 }
 
-/// Reports that the copy failed because the other node is unavailable.
+/// Reports that replication failed because the other node is unavailable.
 fn not_copied(node: &mut Scenario, ticket: u64) -> Vec<String> {
     node.performed(
         ticket,
@@ -159,7 +159,7 @@ fn files_that_the_leader_lists_are_copied_and_reported() {
         "not from the leader"
     );
     assert_eq!(copy_files(&mut node, M1, &files), ["#1 copy 2 to s2"]);
-    // The leader repeats the list, which is ignored while the copies are made.
+    // The leader repeats the list, which is ignored while the replicas are made.
     assert_eq!(copy_files(&mut node, M1, &files), [""; 0]);
     let reported = copied(&mut node, 1, vec![sealed(7)]);
     assert_eq!(reported, ["to 101: record 1 on [9, 2]"]);
@@ -172,7 +172,7 @@ fn files_that_the_leader_lists_are_copied_and_reported() {
     assert_eq!(copy_files(&mut node, M1, &files), ["#4 copy 2 to s3"]);
 }
 
-/// Requests copies of 200 files, and returns how many go to each of the other nodes.
+/// Requests replicas of 200 files, and returns how many go to each of the other nodes.
 fn shares(node: &mut Scenario) -> BTreeMap<String, u32> {
     let files: Vec<FileId> = (1..=200).map(|n| FileId([n; 16])).collect();
     let orders = copy_files(node, M1, &files);

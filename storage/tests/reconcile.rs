@@ -1,5 +1,5 @@
 //! Comparison with the masters' list of files: deletions, reports of missing and damaged files, and
-//! leases, which protect a file from deletion for a while.
+//! grace periods, which protect a file from deletion for a while.
 
 use storage::DiskOutput;
 use wire::{
@@ -14,14 +14,14 @@ use crate::scenario::*;
 const A: FileId = FileId([0xA; 16]);
 const B: FileId = FileId([0xB; 16]);
 
-/// A registered node without leases.
+/// A registered node on which no file is in its grace period.
 fn a_node_without_leases() -> Scenario {
     let mut node = a_new_node();
     run(&mut node, LEASE);
     node
 }
 
-/// A node that has just registered. All its files have a lease.
+/// A node that has just registered. All its files are in their grace period.
 fn a_new_node() -> Scenario {
     let mut node = a_storage_node(limits(), &[M1]);
     node.wait(Duration::ZERO);
@@ -227,7 +227,7 @@ fn no_file_is_deleted_soon_after_a_start_or_a_new_registration() {
     welcome(&mut node);
     assert_eq!(page(&mut node, &[(A, true)], &[], &[]), [""; 0]);
     run(&mut node, LEASE);
-    // A welcome that only brings a new list of nodes does not renew the leases.
+    // A welcome that only brings a new list of nodes does not renew the grace periods.
     welcome(&mut node);
     assert_eq!(
         page(&mut node, &[(A, true)], &[], &[]),

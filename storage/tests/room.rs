@@ -1,4 +1,4 @@
-//! An upload begins only if its account has room for it.
+//! An upload begins only if it fits into its account's storage quota.
 
 use content::hash_bytes;
 use storage::{DiskOutput, Sealed, StorageLimits};
@@ -14,7 +14,7 @@ use crate::scenario::*;
 const MAL: ClientKey = ClientKey([1; 32]);
 const LIMIT: u64 = 100;
 
-/// A storage node, and what the masters know of the account `mal`.
+/// A storage node, and the masters' state for the account `mal`.
 struct Cluster {
     node: Scenario,
     room: AccountRoom,
@@ -70,7 +70,7 @@ impl Cluster {
             .receives(M1, &answer.frame(MASTER, &rights.to_record()))
     }
 
-    /// Returns true if the upload has begun.
+    /// Tries to begin an upload, and returns true if it has begun.
     fn begins(&mut self, upload: u64, content: u64, file_length: u64) -> bool {
         let begin = PutBegin {
             upload,

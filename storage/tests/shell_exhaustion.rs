@@ -123,7 +123,8 @@ impl Drop for Mounted {
 #[test]
 fn a_node_whose_fsync_fails_acknowledges_nothing_and_exits() {
     xtask::needs!(Root, LoopDevices, Program("mkfs.ext4"));
-    // The disk has 512 MiB, but only 16 MiB behind it. Writes succeed, and their fsync fails.
+    // The disk has a size of 512 MiB, but only 16 MiB of backing storage. Writes succeed, and their
+    // fsync fails.
     let site = Site::new();
     let tmpfs = ["-t", "tmpfs", "-o", "size=16m"];
     let backing = Mounted::at(site.path("backing"), &tmpfs, Path::new("tmpfs"));

@@ -186,7 +186,7 @@ fn a_full_disk_ends_the_upload_with_an_error() {
         node.finished(2, disk_refuses(ErrorCode::DiskFull)),
         ["to 1: error disk_full request 5 regarding 32"]
     );
-    // The sender has already received an error, so the second one is not sent.
+    // The sender has already received an error, so the second error is not sent.
     assert_eq!(
         node.finished(3, disk_refuses(ErrorCode::UploadUnknown)),
         [""; 0]

@@ -40,7 +40,8 @@ fn a_placeholder_in_the_arguments_is_replaced_on_request() {
         sorted("cd fa && ls *.fa | zg run --each-line /dev/stdin -I {} --input {} -- wc -l {}"),
         expected
     );
-    // An input keeps its directory prefix, and without a view it is alone there.
+    // An input keeps its directory prefix. Without a workspace, it is the only file in that
+    // directory.
     let line = "find . -name '[ab].fa' | zg run --no-input --each-line - -I {} --input {} -- sh -c 'wc -l {}; ls fa | wc -l'";
     assert_eq!(sorted(line), "1\n1\n1 ./fa/a.fa\n2 ./fa/b.fa\n");
     assert_eq!(

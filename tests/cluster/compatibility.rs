@@ -1,5 +1,6 @@
-//! This version restores the backup of every release, and then answers as that release did. It may
-//! add fields. The age of a backup does not matter, because a restored cluster deletes nothing.
+//! This version must restore the backup of every release, and then give the same responses as that
+//! release did. It may add fields. The age of a backup does not matter, because a restored cluster
+//! deletes nothing.
 //!
 //! A fresh record of this version is checked too. `cargo xtask release` sets `RECORD_RELEASE` to
 //! the directory that keeps it.
@@ -34,7 +35,7 @@ const HISTORY: &[&str] = &[
     "store|add|s3://lab",
     "submit|--no-input|--hold|--nodes|2|--wait-for-workers|--|true",
 ];
-/// Later commands, whose jobs have a view of the folder `notes`.
+/// Later commands, whose jobs have the directory `notes` as their workspace.
 const HISTORY_IN_NOTES: &[&str] = &[
     "run|--cache|--|cat|note",
     "submit|--hold|--project|lab|--preemptible|--|cat|note",
@@ -48,7 +49,7 @@ const FILES: &[(&str, &str)] = &[
         "[default]\naws_access_key_id=worthless\naws_secret_access_key=worthless\n",
     ),
 ];
-/// The commands whose answers are recorded.
+/// The commands whose output is recorded.
 const QUESTIONS: &[&str] = &[
     "job list --all --all-users",
     "job info 1",
@@ -108,7 +109,8 @@ fn start_worker(me: &Operator, name: &str) -> Process {
 fn run_history(me: &Operator, history: &[&str], directory: &Path) {
     for line in history {
         let (first, rest) = line.split_once('|').expect("several words");
-        // Jobs keep their environment, and that of this test must not become part of a release.
+        // Jobs keep their environment, and this test's environment must not become part of a
+        // release.
         let mut command = me.command(first);
         command
             .current_dir(directory)

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use crate::support::{Dev, Mark, an_image, typed, until};
 
-/// Starts a cluster whose folder has the image `plain.tar`.
+/// Starts a cluster whose project directory has the image `plain.tar`.
 fn with_plain_image(workers: u32) -> Dev {
     let dev = Dev::start(workers);
     an_image(dev.folder(), "plain", "{}", &[]);
@@ -283,7 +283,8 @@ fn a_hostile_image_fails_its_chunks_and_says_why() {
     dev.zg(&["run", "--image", "text", "--", "true"])
         .expect_error(126, &["image", "docker save"]);
 
-    // A link created in a container never resolves outside it, even when its outputs are collected.
+    // A symlink created in a container never resolves outside it, even when its outputs are
+    // collected.
     let script =
         "/bin/busybox ln -s /etc link; /bin/busybox ln -s /etc/passwd \"$ZG_OUTPUT_DIR/passwd\"";
     let outcome = dev.zg(&[

@@ -1,4 +1,4 @@
-//! Unreferenced files are deleted from every disk, and a damaged copy is replaced.
+//! Unreferenced files are deleted from every disk, and a damaged replica is replaced.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -30,7 +30,7 @@ fn put(dev: &Dev, name: &str, pinned: &str) -> String {
         .to_owned()
 }
 
-/// The paths of all copies of a file.
+/// The paths of all replicas of a file.
 fn copies(dev: &Dev, file: &str) -> Vec<PathBuf> {
     STORAGES
         .iter()
@@ -104,7 +104,7 @@ fn a_damaged_copy_is_found_and_replaced() {
     dev.wait_until("there are two copies", || copies(&dev, &file).len() == 2);
     let all = dev.zg(&["file", "fsck"]).expect_success().text();
     assert!(all.contains("all replicas are intact"), "{all}");
-    // Corrupt a copy without changing its modification time.
+    // Corrupt a replica without changing its modification time.
     let damaged = &copies(&dev, &file)[1];
     let (mut bytes, metadata) = (
         fs::read(damaged).expect("read"),

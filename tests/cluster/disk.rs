@@ -93,7 +93,7 @@ fn a_job_is_accepted_right_after_the_master_has_seen_a_full_disk() {
     let dev = Dev::start_on(&disk);
     let held = dev.submit(&["--no-input", "--hold", "--", "true"]);
 
-    // The master looks at its disk when it writes.
+    // The master checks its disk when it writes.
     fs::write(disk.path("flood"), vec![0; 220 << 20]).expect("written");
     dev.zg(&["job", "cancel", &held]).expect_success();
     fs::remove_file(disk.path("flood")).expect("removed");
@@ -121,7 +121,7 @@ fn a_chunk_that_takes_all_inodes_fails_alone_and_says_why() {
         dev.job(&neighbour)["state"] == "running"
     });
 
-    // Each of them ignores its errors, and keeps what it has taken.
+    // Each script ignores its errors, and keeps the space that it has used.
     let files = "for n in $(seq 5000); do true >$n; done";
     let name = "d".repeat(250);
     let floods = [
@@ -154,7 +154,7 @@ fn outputs_too_large_for_storage_fail_only_their_own_chunk() {
     let disk = SmallDisk::mount(256);
     let dev = Dev::start_on(&disk);
 
-    // The disk has room for one copy of the output, but not for two plus the reserve.
+    // The disk has space for one copy of the output, but not for two plus the reserve.
     let large = dev.submit(&[
         "--",
         "sh",
@@ -184,7 +184,7 @@ fn outputs_too_large_for_storage_fail_only_their_own_chunk() {
         .expect_success()
         .text();
     assert!(
-        logs.contains("storage has no room for the outputs"),
+        logs.contains("storage has no disk space for the outputs"),
         "{logs}"
     );
     assert_eq!(

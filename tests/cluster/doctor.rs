@@ -1,4 +1,4 @@
-//! Each fault is held until `zg doctor` names it.
+//! Each fault is kept in place until `zg doctor` reports it.
 
 use std::fs;
 use std::net::UdpSocket;
@@ -10,7 +10,7 @@ use crate::support::{
     worker_of,
 };
 
-/// Waits until the doctor has found a problem, and has said all of these words.
+/// Waits until the doctor reports a problem, and its output contains all of these words.
 fn expect_named(mut doctor: impl FnMut() -> Command, words: &[&str]) {
     wait_until(&format!("the doctor prints {words:?}"), || {
         let output = run(&mut doctor());

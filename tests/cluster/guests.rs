@@ -1,4 +1,4 @@
-//! Guest workers, and `zg alloc` with a back end of local processes. `tests/deploy` has a real
+//! Ephemeral workers, and `zg alloc` with a back end of local processes. `tests/deploy` has a real
 //! Slurm and Kubernetes.
 
 use std::fs;
@@ -12,14 +12,15 @@ const LOCAL: &str = concat!(
     "/../../examples/alloc/local.toml"
 );
 
-/// Starts a cluster with the account `ann` that forgets a silent guest after five seconds.
+/// Starts a cluster with the account `ann`. The cluster removes an unresponsive ephemeral worker
+/// after five seconds.
 fn with_short_guest_timeout() -> Dev {
     let dev = Dev::start_with(1, &["--user", "ann", "--no-gateway"]);
     dev.configure(&["master1"], |settings| {
         format!("{settings}[timings]\nguest_silence_ms = 5000\n")
     });
 
-    // The restarted master refuses no job until a worker has reached it.
+    // The restarted master refuses no job until a worker has connected to it.
     dev.zg(&["run", "--", "true"]).expect_success();
     dev
 }
@@ -172,7 +173,7 @@ mod soak {
     fn an_allocator_with_gpus_counts_only_jobs_with_gpus() {
         as_root!();
         let dev = with_short_guest_timeout();
-        // No worker ever comes, so the demand stays.
+        // No worker ever registers, so the demand remains.
         let allocator = start_allocator(&dev, &["--gpus", "1", "--program", "/nowhere/zg"]);
         let mut ann = crate::support::connect(&dev.cluster.join("users/ann"));
         let name = ann.allocators(None).expect("a list").remove(0).plan.name;

@@ -1,4 +1,5 @@
-//! One login is all that a person needs for the ledger, and its end is the end of its signing key.
+//! A single login is all that a user needs for the ledger, and revoking the login also revokes its
+//! signing key.
 
 use std::process::Command;
 
@@ -188,7 +189,7 @@ fn an_audit_refuses_a_history_without_the_record_that_it_has_verified() {
     .expect_success();
     let dev = restart(dev, "rm -r cluster/master1; mv backup cluster/master1");
 
-    // Also when the new history has become longer than the old one.
+    // This also holds when the new history has become longer than the old one.
     for _ in 0..2 {
         dev.zg(&["ledger", "audit"])
             .expect_error(1, &["the history was changed", "audited"]);

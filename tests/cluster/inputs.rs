@@ -153,8 +153,8 @@ fn a_large_input_is_read_from_the_storage_node_of_this_machine() {
     assert_eq!(hash().expect_success().text(), hashed);
     assert_eq!(fetched(), before);
 
-    // Corrupt a byte of the only copy. No job reads the damaged copy, and putting the file again
-    // repairs it, even if it still has the modification time of a sealed file.
+    // Corrupt a byte of the only replica. No job reads the damaged replica, and putting the file
+    // again repairs it, even if it still has the modification time of a sealed file.
     let stored = dev.path_in("storage1", &id);
     let script = r#"chmod 600 "$0" && printf X | dd of="$0" bs=1 seek=9000000 conv=notrunc 2>&1"#;
     for is_seen in [true, false] {

@@ -1,4 +1,5 @@
-//! A program never runs twice in one directory. The judge is a file that all its copies append to.
+//! A program never runs twice at once in one directory. All its runs append to one file, which
+//! shows any overlap.
 
 use std::fs;
 use std::path::PathBuf;
@@ -11,7 +12,7 @@ use crate::support::{Dev, Gate, Mark, signal, try_signal};
 const WRITER: &str = r#"i=0
 until [ -e go ]; do i=$((i + 1)); echo "$ZG_ATTEMPT $i" >> lines; sleep 0.05; done"#;
 
-/// Two workers, whose leased runs are frozen after 5.6 s of silence and given up after 7 s.
+/// Two workers, whose leased runs are frozen after 5.6 s without contact and abandoned after 7 s.
 fn a_cluster() -> Dev {
     let dev = Dev::start_with(2, &["--no-borrow", "--no-gateway"]);
     dev.configure(&["master1"], |settings| {

@@ -62,7 +62,7 @@ fn a_stopped_cluster_resumes_and_neither_stop_nor_kill_leaves_anything_behind() 
         told.contains("waiting for a master at tcp://") && told.contains("zg job info 3"),
         "{told}"
     );
-    // A client gives up on a request after 30 s.
+    // A client's request times out after 30 s.
     assert!(
         clock.now().since(killed_at) < wire::Duration::from_secs(15),
         "a waiting command reports the wait promptly"

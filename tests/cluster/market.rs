@@ -438,7 +438,8 @@ mod soak {
         let dev = Dev::start(1);
         let _workers = open_market(&dev);
 
-        // Not at once: of two commands of a key that cross, the ledger refuses the older one.
+        // Run these one at a time: if two commands of a key arrive out of order, the ledger refuses
+        // the older one.
         for (seller, verb) in [("bob", "submit --follow"), ("carol", "run")] {
             let agreement = buy(&dev, &[seller], "8");
             let line = format!("by alice {verb} --agreement {agreement} -- sleep 1000");

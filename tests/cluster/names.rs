@@ -1,4 +1,4 @@
-//! The names that an account chooses for its workers and projects take nothing from anybody else.
+//! The names that an account chooses for its workers and projects do not affect other accounts.
 
 use serde_json::Value;
 

@@ -1,5 +1,5 @@
-//! Chunks go to their data, judged by the bytes that workers fetch. No worker reads a storage
-//! node's directory.
+//! Chunks are placed near their data, as measured by the bytes that workers fetch. No worker reads
+//! a storage node's directory.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -58,7 +58,7 @@ fn fetched_by(dev: &Dev, run: impl FnOnce()) -> u64 {
     fetched() - before
 }
 
-/// Runs a job without the folder, and returns its number.
+/// Runs a job without the project directory, and returns its number.
 fn run(dev: &Dev, options: &[&str], script: &str) -> String {
     let job = submit(dev, options, script);
     dev.expect_finished(&job);

@@ -1,5 +1,5 @@
-//! What folders, software and tables cost, and how they fare on unusual workers. `../project`
-//! compares ordinary runs with local ones.
+//! The cost of project directories, software and tables, and their behavior on unusual workers.
+//! `../project` compares ordinary runs with local ones.
 
 use std::fs;
 
@@ -7,7 +7,7 @@ use crate::support::{Dev, sample, typed};
 
 const MIB: f64 = (1 << 20) as f64;
 
-/// Runs a script in a new folder, and returns its output.
+/// Runs a script in a new project directory, and returns its output.
 fn in_folder(dev: &Dev, name: &str, script: &str) -> String {
     typed(
         dev,

@@ -150,7 +150,7 @@ fn a_backup_with_files_moves_a_cluster_and_the_old_master_stops() {
     let _new = me.start("b", "server run --dir b");
     me.expect_logged(
         "a",
-        "the cluster was restored, and goes on without this master",
+        "the cluster was restored, and continues without this master",
     );
     old.stop();
 

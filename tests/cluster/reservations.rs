@@ -86,7 +86,7 @@ fn a_reserved_container_serves_its_port_survives_its_worker_and_ends_with_the_re
     as_carol(&["ledger", "reservation", "create", "order.json"])
         .expect_error(1, &["identical reservation"]);
 
-    // The container gets its place although the worker has no room for more chunks.
+    // The container is started even though the worker has no free resources for more chunks.
     let busy = dev.submit(&["--array", "1-1000", "--", "sleep", "300"]);
     dev.wait_until("the array runs", || {
         dev.job(&busy)["chunks"]["running"] == 2

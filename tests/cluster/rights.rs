@@ -1,4 +1,4 @@
-//! Whose job it is, and which Unix user and secrets it gets: for each command, caller and owner.
+//! Checks the owner, the Unix user and the secrets of a job, for each command, caller and owner.
 
 use std::fs;
 
@@ -41,13 +41,13 @@ enum Door {
     Resubmit,
     ResubmitFailed,
     ResubmitWithDependents,
-    /// The call behind the button of the web page.
+    /// The REST call behind the dashboard's button.
     Rest,
     /// The owner passes on the job file, and the caller submits it.
     JobFile,
 }
 
-/// What a job has turned out to be.
+/// The identity that a job actually ran with.
 #[derive(PartialEq, Debug)]
 struct Identity {
     account: String,
@@ -150,7 +150,7 @@ fn go_through(dev: &Dev, door: Door, caller: Person, owner: Person, job: &str) -
 fn check_door(door: Door) {
     let dev = with_people();
     let mut reruns_of_others = Vec::new();
-    // Sharing a job does not give its view.
+    // Sharing a job does not share its workspace.
     let files = if door == Door::JobFile {
         "--no-input"
     } else {
@@ -404,7 +404,8 @@ fn the_rights_of_an_operator_are_granted_and_withdrawn() {
     by(&dev, "olga", &line).expect_success();
     assert!(word(by(&dev, "olga", "zg whoami")).starts_with("olga, an operator"));
 
-    // Her worker belongs to the cluster, and outlives her rights. Her open invitation does not.
+    // The worker belongs to the cluster, and outlives the inviter's operator rights. Her unused
+    // invitation does not.
     typed(&dev, "ln -s ../olga olga").expect_success();
     let _worker = worker_of(&dev, "olga");
     dev.zg(&["user", "set-operator", "olga", "false"])

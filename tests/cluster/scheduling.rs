@@ -1,5 +1,5 @@
-//! Resources on real workers: GPUs, labels, pools, the shared memory, limits of accounts, and the
-//! reasons for waiting.
+//! Resources on real workers: GPUs, labels, pools, shared memory, account quotas, and the reasons
+//! for waiting.
 //!
 //! The order and the times of starts are tested in `crates/sim/tests/scheduling.rs`.
 
@@ -59,7 +59,7 @@ fn cancel_all(dev: &Dev) {
     });
 }
 
-/// Adds a worker with a label, further settings, arguments and variables.
+/// Adds a worker with a label, further settings, arguments and environment variables.
 fn add_worker(
     dev: &Dev,
     label: &str,
@@ -208,8 +208,8 @@ fn an_account_is_held_to_its_limits() {
         .expect_success();
     dev.zg(&words("user limit ann --cpus 1 --jobs 1"))
         .expect_success();
-    ann("submit --cpus 2 -- true").expect_error(1, &["the limit 'cpus' of ann is 1"]);
-    ann("submit --time-limit 2h -- true").expect_error(1, &["the limit 'time' of ann"]);
+    ann("submit --cpus 2 -- true").expect_error(1, &["the quota 'cpus' of ann is 1"]);
+    ann("submit --time-limit 2h -- true").expect_error(1, &["the quota 'time' of ann"]);
 
     let job = submit_as(
         &dev,
@@ -218,7 +218,7 @@ fn an_account_is_held_to_its_limits() {
     );
     until_explained(&dev, &job, "the quota 'cpus' of ann is 1");
     until_running(&dev, &job, 1);
-    ann("submit -- true").expect_error(1, &["the limit 'jobs' of ann is 1"]);
+    ann("submit -- true").expect_error(1, &["the quota 'jobs' of ann is 1"]);
     let own: Value = serde_json::from_slice(&ann("--json whoami").stdout).expect("JSON");
     assert_eq!(
         own["caller"]["limits"]["jobs"],
@@ -242,7 +242,7 @@ fn an_account_is_held_to_its_limits() {
     dev.zg_as("mal", &["run", "--", "sh", "-c", big])
         .expect_success();
     dev.zg_as("mal", &words("submit -- true"))
-        .expect_error(1, &["the limit 'stored' of mal"]);
+        .expect_error(1, &["the quota 'stored' of mal"]);
     dev.zg(&words("user limit mal --stored none"))
         .expect_success();
 }

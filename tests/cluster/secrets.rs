@@ -1,5 +1,5 @@
-//! Secrets: who gets a value, and where it must never appear. `members.rs` replaces all masters
-//! that have known one.
+//! Secrets: who receives a value, and where it must never appear. `members.rs` tests replacing all
+//! masters that knew a secret.
 
 use std::process::Command;
 
@@ -225,7 +225,7 @@ fn a_worker_of_another_account_gets_a_value_only_if_it_is_named() {
     .expect_success();
     assert_eq!(bought_run(submit), format!("{}\n", VALUE.len()));
 
-    // No permission holds for a store, also if a job file names it.
+    // No permission applies to a store's credentials, even if a job file names them.
     let store = format!(
         "echo '{VALUE}' | zg secret set store:s3://lab --allow-node bob/{node}; \
         printf '[[job]]\\nshell = \"true\"\\nstores = [\"s3://lab\"]' > store.toml"

@@ -15,12 +15,12 @@ srun -O -n 2 sh -c 'echo step $SLURM_PROCID of $SLURM_NTASKS'
 exit $1
 ";
 
-/// Starts a cluster whose folder has Slurm's commands in `bin`, and the script `job.sh`.
+/// Starts a cluster whose project directory has Slurm's commands in `bin`, and the script `job.sh`.
 fn with_slurm_commands() -> Dev {
     let dev = Dev::start(1);
     dev.write("job.sh", SCRIPT);
 
-    // Scripts call `srun`, a link to `zg`, and see nothing below `/tmp` but their directory.
+    // Scripts call `srun`, a symlink to `zg`, and see nothing below `/tmp` but their directory.
     let program = dev.folder().join("zg");
     copy_program(ZG, &program);
     let links = dev.folder().join("bin");
@@ -116,7 +116,7 @@ fn scancel_cancels_nothing_that_it_was_not_asked_to() {
 mod soak {
     use super::*;
 
-    /// The calls and the patterns are those of `SlurmExecutor` in Nextflow 26.
+    /// The calls and the patterns are taken from `SlurmExecutor` in Nextflow 26.
     #[test]
     #[ignore = "soak"]
     fn nextflow_can_parse_the_output_of_its_calls() {

@@ -1,4 +1,4 @@
-//! What a person sees in a terminal.
+//! The output that a user sees in a terminal.
 
 use std::io::Write;
 use std::process::{Child, Stdio};

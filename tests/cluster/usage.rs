@@ -188,7 +188,8 @@ fn an_admitted_worker_is_paid_for_what_it_held_whatever_the_program_does() {
         "{statement}"
     );
 
-    // Neither her other jobs nor, after its dismissal, those of the project run there.
+    // Her other jobs never run there, and neither do the project's jobs once the worker is
+    // dismissed.
     let jobs = "by eve submit -- true; by eve project dismiss primes bob/bob-pc; by eve submit --project primes -- true";
     shell(&dev, &format!("{jobs}; sleep 2")).expect_success();
     let listed = json(&dev, "by eve --json job list")["jobs"].clone();

@@ -1,5 +1,5 @@
-//! `finished` means that everything was kept, and `failed` that the program failed: the engine's
-//! trouble is never charged to a chunk.
+//! `finished` means that all outputs were kept, and `failed` means that the program failed. A
+//! problem in the engine never counts against a chunk.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -209,7 +209,7 @@ fn chunks_wait_while_storage_is_away() {
     as_root!();
     let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
 
-    // Reads give up, and the chunks run again although they have no retries.
+    // Reads time out, and the chunks run again although they have no retries.
     dev.configure(&["worker1"], |settings| {
         format!("read_timeout_ms = 2000\nstage_timeout_ms = 2000\n{settings}")
     });
@@ -518,12 +518,12 @@ mod soak {
         dev.write("large", vec![7; 240 << 20]);
         let output = dev.zg(&["run", "--input", "large", "--", "wc", "-c", "large"]);
         assert!(
-            output.stderr.contains("480.0 MiB") && output.stderr.contains("which has room for"),
+            output.stderr.contains("480.0 MiB") && output.stderr.contains("which has only"),
             "{output:?}"
         );
         assert_eq!(dev.chunks("last")[0]["attempt"], 1);
 
-        // The copies of ended jobs give way.
+        // Cached inputs of ended jobs are evicted.
         for number in 0..3 {
             dev.write("large", vec![number; 100 << 20]);
             dev.expect_finished(&dev.submit(&["--input", "large", "--", "wc", "-c", "large"]));

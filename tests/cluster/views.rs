@@ -1,5 +1,5 @@
-//! Questions about views, with a dishonest asker and with faults. `../project` compares views with
-//! local runs.
+//! File requests for workspaces, from a malicious worker and with faults. `../project` compares
+//! workspaces with local runs.
 
 use std::fs;
 use std::path::Path;
@@ -10,14 +10,14 @@ use wire::query::AskView;
 
 use crate::support::{Dev, command_lines, connect, signal, typed};
 
-/// Runs a script in the project of a user whose home is in the cluster's folder.
+/// Runs a script in the project of a user whose home is in the test's directory.
 fn at_home(dev: &Dev, script: &str) -> String {
     let enter = "mkdir -p ../home/project; cd ../home; export HOME=$PWD; cd project";
     let ended = typed(dev, &format!("set -e; {enter}; {script}"));
     ended.expect_success().text()
 }
 
-/// All paths below a directory, as the names of links and through them.
+/// All paths below a directory, including symlinks and the paths reached through them.
 fn paths_below(directory: &Path, depth: usize, paths: &mut Vec<Vec<u8>>) {
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         paths.push(entry.path().into_os_string().into_encoded_bytes());
@@ -54,7 +54,7 @@ fn a_worker_that_asks_for_everything_gets_no_byte_that_is_not_allowed() {
     paths_below(&dev.folder().join("outside"), 1, &mut paths);
     paths.retain(|path| !path.ends_with(b"ballast"));
 
-    // The masters take the owner's questions like those of a worker.
+    // The masters accept file requests from the job's owner just as from a worker.
     let mut connection = connect(&dev.cluster);
     let dotted = format!("{}/home/data/../top", dev.folder().display());
     let known = 0;
@@ -68,7 +68,7 @@ fn a_worker_that_asks_for_everything_gets_no_byte_that_is_not_allowed() {
             .is_err()
     );
 
-    // Each round can reach one directory further. Only questions that need consent stay open.
+    // Each round can reach one directory further. Only requests that need consent stay pending.
     for round in 0..6 {
         let mark = format!("/round-{round}").into_bytes();
         let paths = [&paths[..], std::slice::from_ref(&mark)].concat();
@@ -77,7 +77,7 @@ fn a_worker_that_asks_for_everything_gets_no_byte_that_is_not_allowed() {
             .ask(&AskView { job, known, paths })
             .expect("it asks");
 
-        // This job is in the log after the questions.
+        // This job is in the log after the file requests.
         dev.expect_finished(&dev.submit(&["--noop"]));
         dev.wait_until("the questions are answered", || {
             let open = connection.view_news(job, 0).expect("news").open;
@@ -110,7 +110,7 @@ fn is_stored(dev: &Dev, word: &str) -> bool {
 fn all_chunks_see_the_same_bytes_while_client_leader_and_worker_are_killed() {
     as_root!();
     let dev = Dev::start_with(2, &["--phase", "3", "--no-gateway"]);
-    // Each directory is too far from the others to come with their answers.
+    // The directories are too far apart for one to be uploaded along with another.
     let script = r#"
         for n in $(seq 0 59); do mkdir -p ~/set$n/deep; echo first$n > ~/set$n/deep/a; done
         zg allow ~/set* > /dev/null

@@ -1,4 +1,4 @@
-//! The short helps. The long ones of all commands are in doc/reference/commands.md.
+//! The short help texts. The long help of all commands is in doc/reference/commands.md.
 
 use std::os::unix::process::CommandExt;
 

@@ -1,4 +1,5 @@
-//! Compares a generated page with that in doc/reference, or writes it if `WRITE_REFERENCE` is set.
+//! Compares a generated page with the page in doc/reference, or writes it if `WRITE_REFERENCE` is
+//! set.
 
 use std::fs;
 use std::path::Path;

@@ -94,7 +94,7 @@ fn commands_and_job_options() {
     hold_equal("job-options", "Job options", &options);
 }
 
-/// A table of the fields of a struct. With `is_nested`, it has the fields of those fields too.
+/// A table of the fields of a struct. With `is_nested`, it also includes nested fields.
 fn table_of<T: JsonSchema>(is_nested: bool) -> String {
     let settings = schemars::generate::SchemaSettings::default()
         .with(|settings| settings.inline_subschemas = true);

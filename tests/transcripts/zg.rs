@@ -91,7 +91,7 @@ impl Help {
     }
 }
 
-/// The helps of all commands, each before those of its own commands.
+/// The help texts of all commands. Each command comes before its subcommands.
 pub fn all_helps() -> &'static [Help] {
     static HELPS: OnceLock<Vec<Help>> = OnceLock::new();
     HELPS.get_or_init(|| {

@@ -1,36 +1,38 @@
-//! What a worker has found out about its machine.
+//! The capabilities of a worker's machine.
 //!
-//! A worker tries each ability when it starts. It runs jobs without those that it lacks, more slowly
-//! or at another path. None of this is in the log: it is true of one boot only.
+//! A worker probes each capability when it starts. If one is missing, jobs still run, but more
+//! slowly or at a different path. None of this is in the log, because it is valid for one boot
+//! only.
 
-/// The results of a worker's trials.
+/// The results of a worker's capability probes.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct Abilities {
-    /// At most one for each ability.
+    /// The missing capabilities, each listed at most once.
     #[bilrost(1)]
     pub lacks: Vec<Lack>,
-    /// The path at which the worker's user finds the mount on its machine; `None` = it has none.
+    /// The path at which the worker's user can access the mount on its machine; `None` if there is
+    /// no mount.
     #[bilrost(2)]
     pub mount: Option<String>,
-    /// The directory of its cache and its slots.
+    /// The directory that holds the worker's cache and slots.
     #[bilrost(3)]
     pub scratch: String,
 }
 
-/// An ability whose trial has failed.
+/// A missing capability.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct Lack {
     #[bilrost(1)]
     pub ability: Ability,
-    /// The error of the trial, in one line.
+    /// The error from the probe, in one line.
     #[bilrost(2)]
     pub why: String,
-    /// What to do on the worker's machine, in one line.
+    /// How to fix the problem on the worker's machine, in one line.
     #[bilrost(3)]
     pub cure: String,
 }
 
-/// Something that a machine may allow or deny.
+/// A capability that a machine may or may not provide.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, bilrost::Enumeration)]
 pub enum Ability {
     Sandbox = 0,
@@ -41,26 +43,26 @@ pub enum Ability {
 }
 
 impl Ability {
-    /// Its name, which fits after "has no".
+    /// Returns the capability's name, worded to follow "has no".
     pub fn name(self) -> &'static str {
         match self {
             Self::Sandbox => "sandbox",
             Self::Mount => "FUSE mount",
             Self::Overlay => "overlay",
-            Self::ControlGroups => "control groups",
+            Self::ControlGroups => "cgroups",
             Self::LocalDisk => "local disk",
         }
     }
 
-    /// What happens on a worker that lacks it.
+    /// Returns the effect on a worker if this capability is missing.
     pub fn consequence(self) -> &'static str {
         match self {
             Self::Sandbox => {
-                "programs run at another path than their folder, and see the machine and each other"
+                "programs run at a different path than their project directory, and can see the machine and each other"
             }
             Self::Mount => "all inputs are fetched before a job starts",
-            Self::Overlay => "the folder of a job is copied for each slot",
-            Self::ControlGroups => "limits of CPUs and memory are weaker",
+            Self::Overlay => "a job's project directory is copied for each slot",
+            Self::ControlGroups => "CPU and memory limits are enforced less strictly",
             Self::LocalDisk => "its cache and slots are in memory or on a network file system",
         }
     }

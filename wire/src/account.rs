@@ -12,14 +12,15 @@ use crate::tagged::field_as;
 /// Maximum length of a user name, and of the full name of a project, in bytes.
 const NAME_LENGTH_MAX: usize = 32;
 
-/// The name under which people know the first account.
+/// The display name of the first account.
 pub const FIRST_ACCOUNT_NAME: &str = "operator";
 
 /// An account of the cluster. Names are never used again, so the name identifies the account.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub enum AccountId {
     /// The account with which a cluster starts. It is always an operator, and it owns the nodes of
-    /// the cluster. Its name is empty in messages, and `FIRST_ACCOUNT_NAME` for people.
+    /// the cluster. Its name is empty in protocol messages, and is displayed as
+    /// `FIRST_ACCOUNT_NAME`.
     #[default]
     First,
     User(UserName),
@@ -49,7 +50,7 @@ pub enum ProjectNameError {
 }
 
 impl UserName {
-    /// `text` has at most `NAME_LENGTH_MAX` bytes.
+    /// Creates a name from `text`, which must have at most `NAME_LENGTH_MAX` bytes.
     fn new(text: &str) -> Self {
         let mut name = [0; NAME_LENGTH_MAX];
         name[..text.len()].copy_from_slice(text.as_bytes());
@@ -73,7 +74,7 @@ impl fmt::Debug for UserName {
 }
 
 impl AccountId {
-    /// Reads what `Display` writes: a user name, or `FIRST_ACCOUNT_NAME`.
+    /// Parses the output of `Display`: a user name, or `FIRST_ACCOUNT_NAME`.
     pub fn from_display(text: &str) -> Result<Self, UserNameError> {
         if text == FIRST_ACCOUNT_NAME {
             return Ok(Self::First);
@@ -95,12 +96,12 @@ impl AccountId {
         Ok(Self::User(UserName::new(text)))
     }
 
-    /// The name that this account's project has if it calls it `name`.
+    /// Returns the full name of this account's project called `name`.
     pub fn project(self, name: Self) -> Result<Self, ProjectNameError> {
         Self::from_project(&format!("{self}/{name}"))
     }
 
-    /// The `OWNER` of a project's name `OWNER/NAME`. `None` for a plain name.
+    /// Returns the `OWNER` of a project's name `OWNER/NAME`. Returns `None` for a plain name.
     pub fn prefix(self) -> Option<Self> {
         let (owner, _) = self.name()?.split_once('/')?;
         Self::from_display(owner).ok()
@@ -110,7 +111,8 @@ impl AccountId {
         self == Self::First
     }
 
-    /// The name, padded with zeros, as packed messages have it. The first account has only zeros.
+    /// Returns the name padded with zeros, as it appears in packed messages. For the first account
+    /// it is all zeros.
     pub fn padded(self) -> [u8; NAME_LENGTH_MAX] {
         match self {
             Self::First => [0; NAME_LENGTH_MAX],
@@ -118,7 +120,7 @@ impl AccountId {
         }
     }
 
-    /// Reads what `padded` returns. `None` if it is not a valid name.
+    /// Parses the output of `padded`. Returns `None` if it is not a valid name.
     pub fn from_padded(bytes: &[u8; NAME_LENGTH_MAX]) -> Option<Self> {
         let name = str::from_utf8(bytes).ok()?.trim_end_matches('\0');
         if name.is_empty() {
@@ -128,7 +130,7 @@ impl AccountId {
         }
     }
 
-    /// The user name. `None` for the first account.
+    /// Returns the user name. Returns `None` for the first account.
     pub fn name(&self) -> Option<&str> {
         match self {
             Self::First => None,
@@ -167,7 +169,7 @@ field_as!(
     from |name| if name.is_empty() { Some(AccountId::First) } else { AccountId::from_project(&name).ok() }
 );
 
-/// Those with whom a job is shared, or whom a worker may serve.
+/// The accounts that a job is shared with, or that a worker may serve.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, bilrost::Oneof, bilrost::Message)]
 pub enum Audience {
     Everybody,

@@ -2,7 +2,7 @@
 //! them.
 //!
 //! An allocator records its plan with the masters, and renews it while it runs. Until the plan
-//! expires, jobs that only its workers fit are accepted, and wait.
+//! expires, jobs that fit only on the allocator's workers are accepted, and wait.
 
 use std::collections::BTreeMap;
 
@@ -17,17 +17,17 @@ pub const PLAN_LIFETIME: Duration = Duration::from_secs(60);
 /// The workers that an allocator starts.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct AllocatorPlan {
-    /// Identifies the allocator among those of its account. The names of its allocations begin with
-    /// it.
+    /// Identifies the allocator within its account. The names of its allocations begin with this
+    /// name.
     #[bilrost(1)]
     pub name: String,
     /// The other system, such as `slurm`.
     #[bilrost(2)]
     pub system: String,
-    /// Thousandths of a CPU of each worker.
+    /// CPUs of each worker, in thousandths.
     #[bilrost(3)]
     pub cpus_milli: u32,
-    /// Bytes of each worker.
+    /// Memory of each worker, in bytes.
     #[bilrost(4)]
     pub memory: u64,
     #[bilrost(5)]
@@ -62,7 +62,7 @@ pub struct AllocatorRecord {
 /// What the waiting jobs need from an allocator.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct WorkerDemand {
-    /// Number of workers beyond those that are connected.
+    /// Number of workers needed in addition to the connected ones.
     #[bilrost(1)]
     pub workers: u64,
     /// The allocations of this allocator whose workers have registered, each with the worker's
@@ -82,7 +82,7 @@ impl AllocatorPlan {
         self.offer.check()
     }
 
-    /// True if `allocation` is the name of one of this allocator's allocations.
+    /// Returns true if `allocation` is the name of one of this allocator's allocations.
     pub fn owns(&self, allocation: &str) -> bool {
         allocation
             .strip_prefix(&self.name)
@@ -91,13 +91,13 @@ impl AllocatorPlan {
 }
 
 impl AllocatorRecord {
-    /// True if its workers run the jobs of `owner`.
+    /// Returns true if the allocator's workers run the jobs of `owner`.
     pub fn serves(&self, owner: AccountId) -> bool {
         self.plan.serves_all || self.account == owner
     }
 
-    /// False if it starts no worker for such a job, even if the job fits. GPUs are too scarce to
-    /// be allocated for work that does not use them.
+    /// Returns false if the allocator starts no worker for such a job, even if the job fits. GPUs
+    /// are too scarce to be allocated for work that does not use them.
     pub fn counts(&self, shape: &JobShape) -> bool {
         self.plan.offer.gpus == 0 || shape.requirements.gpus_milli > 0
     }
@@ -112,7 +112,7 @@ impl AllocatorRecord {
         )
     }
 
-    /// The facts of a worker that has just started. `kind` is its kind.
+    /// Returns the properties of a newly started worker of this `kind`.
     pub fn facts<'a>(&'a self, kind: &'a WorkerKind) -> WorkerFacts<'a> {
         let time_left = Some(Duration::from_millis(self.plan.time_left_ms));
         WorkerFacts {

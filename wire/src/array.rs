@@ -11,7 +11,7 @@ use crate::{DecodeError, Reader, Writer};
 pub struct ArraySpec {
     /// `(first, last, step)` in the order given. No number is listed twice.
     pub parts: Vec<(u64, u64, u64)>,
-    /// Maximum number of chunks that run at once; `None` = no limit.
+    /// Maximum number of chunks that run at once; `None` if there is no limit.
     pub running_max: Option<u32>,
 }
 
@@ -108,7 +108,8 @@ fn first_common_number(a: (u64, u64, u64), b: (u64, u64, u64)) -> Option<u64> {
         .filter(|number| *number <= a.1.min(b.1))
 }
 
-/// Returns the greatest common divisor `d` of both, and the inverse of `a / d` modulo `b / d`.
+/// Returns the greatest common divisor `d` of `a` and `b`, and the inverse of `a / d` modulo `b /
+/// d`.
 fn divisor_and_inverse(a: u64, b: u64) -> (u64, u128) {
     let mut rest = i128::from(a);
     let mut next = i128::from(b);
@@ -214,7 +215,7 @@ impl ArraySpec {
         Ok(())
     }
 
-    /// An array of `count` chunks, numbered from 0.
+    /// Returns an array of `count` chunks, numbered from 0.
     pub fn plain(count: u32) -> Self {
         if count == 0 {
             Self::default()
@@ -233,7 +234,7 @@ impl ArraySpec {
             .sum()
     }
 
-    /// The number of the chunk with this index.
+    /// Returns the number of the chunk with this index.
     pub fn number(&self, index: u32) -> u64 {
         let mut index = u64::from(index);
         for (first, last, step) in &self.parts {
@@ -246,7 +247,7 @@ impl ArraySpec {
         index
     }
 
-    /// The number of a chunk with leading zeros, so that all have the same length.
+    /// Returns the number of a chunk with leading zeros, so that all have the same length.
     pub fn padded(&self, index: u32) -> String {
         let last = self
             .parts
@@ -258,8 +259,8 @@ impl ArraySpec {
         format!("{:0width$}", self.number(index))
     }
 
-    /// The name of the directory with the results of a chunk. `None` if the job is not an array,
-    /// because only arrays have a directory per chunk.
+    /// Returns the name of the directory with the results of a chunk. Returns `None` if the job is
+    /// not an array, because only arrays have a directory per chunk.
     pub fn directory(&self, index: u32) -> Option<String> {
         (self.count() > 1 || self.number(0) != 0).then(|| self.padded(index))
     }
@@ -301,7 +302,7 @@ impl ArraySpec {
         found
     }
 
-    /// The index of the chunk with this number.
+    /// Returns the index of the chunk with this number.
     pub fn index(&self, number: u64) -> Option<u32> {
         let mut before = 0;
         for (first, last, step) in &self.parts {

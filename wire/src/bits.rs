@@ -12,7 +12,7 @@ pub fn bits(each: impl IntoIterator<Item = bool>) -> Vec<u8> {
     bytes
 }
 
-/// True if the bit at this position is set. Bits beyond the end are not set.
+/// Returns true if the bit at this position is set. Bits beyond the end are not set.
 pub fn bit(bytes: &[u8], at: usize) -> bool {
     bytes
         .get(at / 8)

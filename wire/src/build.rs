@@ -12,8 +12,8 @@ pub const DATA_FORMAT: u32 = 3;
 /// The first bytes of a backup. The number of its format ends that line.
 pub const BACKUP_MAGIC: &str = "ziggurat backup ";
 
-/// Names the rules of a master, such as `0.1.0+3fa2c1d9e8b7a6f5`: a version, and a hash of the
-/// sources.
+/// Identifies a build of the master's logic, such as `0.1.0+3fa2c1d9e8b7a6f5`: a version, and a
+/// hash of the sources.
 ///
 /// It is safe to print and to use as a file name.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -24,7 +24,7 @@ pub struct BuildName(String);
 pub struct BuildNameError;
 
 impl BuildName {
-    /// In bytes.
+    /// Maximum length in bytes.
     pub const SIZE_MAX: usize = 96;
 
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
@@ -35,7 +35,7 @@ impl BuildName {
         &self.0
     }
 
-    /// The version, such as `0.1.0`.
+    /// Returns the version, such as `0.1.0`.
     pub fn release(&self) -> &str {
         self.0.split('+').next().unwrap_or_default()
     }
@@ -64,7 +64,7 @@ impl fmt::Display for BuildName {
     }
 }
 
-// Records have it only as an `Option`, so the empty value never occurs.
+// Records contain a build name only as an `Option`, so the empty value never occurs.
 field_as!(
     BuildName, String, General,
     empty BuildName(String::new()),

@@ -12,23 +12,23 @@ use crate::{AccountId, Audience, ClientKey, NodeId, Role, Scope, WallTime, choic
 /// The body of `change_job`: a change of how the chunks of a job are started.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Oneof)]
 pub enum JobStep {
-    /// Start nothing more.
+    /// Start no more chunks.
     #[bilrost(tag(1), message)]
     Hold,
     #[bilrost(tag(2), message)]
     Release,
     #[bilrost(3)]
     SetPriority(i32),
-    /// Number of chunks that may run at the same time; `None` = no limit.
+    /// Sets the maximum number of chunks that run at the same time; `None` removes the limit.
     #[bilrost(tag(4), message)]
     SetRunningMax(Option<u32>),
-    /// `None` = now.
+    /// Sets the earliest start time; `None` means now.
     #[bilrost(tag(5), message)]
     BeginAt(Option<WallTime>),
-    /// In milliseconds; `None` = no limit.
+    /// Sets the time limit, in milliseconds; `None` removes the limit.
     #[bilrost(tag(6), message)]
     SetTimeLimit(Option<u64>),
-    /// In bytes.
+    /// Sets the memory limit, in bytes.
     #[bilrost(7)]
     SetMemory(u64),
     #[bilrost(8)]
@@ -69,7 +69,7 @@ pub enum PinStep {
     #[bilrost(tag(1), message)]
     Pin {
         seconds: u64,
-        /// The name that `zg file ls` shows, at most 255 bytes; `None` = keep the current name.
+        /// The name that `zg file ls` shows, at most 255 bytes; `None` keeps the current name.
         #[bilrost(encoding(plainbytes))]
         name: Option<Vec<u8>>,
     },
@@ -91,7 +91,7 @@ pub enum NodeStep {
     /// The node gets work and files again.
     #[bilrost(tag(2), message)]
     Undrain,
-    /// Removes the node and revokes its key. Refused if it has the only copy of a file, unless
+    /// Removes the node and revokes its key. Refused if it has the only replica of a file, unless
     /// `are_lost` accepts the loss of such files.
     #[bilrost(tag(3), message)]
     Forget { are_lost: bool },
@@ -99,7 +99,7 @@ pub enum NodeStep {
     #[bilrost(tag(4), message)]
     Leave { boot: BootNonce },
     /// This boot of a worker finishes its running chunks, and then starts the installed program.
-    /// `Undrain` undoes it.
+    /// `Undrain` cancels the restart.
     #[bilrost(tag(5), message)]
     Restart { boot: BootNonce },
 }
@@ -148,10 +148,12 @@ pub enum AccessChange {
     Join {
         key: ClientKey,
         node: NodeId,
-        /// True for a worker whose key is dropped when it leaves, or has been silent for long.
+        /// True for an ephemeral worker, whose key is dropped when it leaves or has been silent for
+        /// a long time.
         is_guest: bool,
     },
-    /// Removes an account and cancels its jobs. Without an heir, only operators can use its files.
+    /// Removes an account and cancels its jobs. Unless another account inherits its files, only
+    /// operators can use them.
     #[bilrost(tag(3), message)]
     Remove {
         account: AccountId,
@@ -161,19 +163,19 @@ pub enum AccessChange {
     #[bilrost(tag(4), message)]
     Revoke {
         key: ClientKey,
-        /// Also revokes the keys that joined through it, except those of masters.
+        /// Also revokes the keys that joined through it, except the keys of masters.
         with_joined: bool,
     },
     #[bilrost(5)]
     AddToken(NewToken),
-    /// Sets the Unix user that runs the programs of an account. `None` = the id that the cluster
-    /// has allocated.
+    /// Sets the Unix user that runs the programs of an account. `None` selects the id that the
+    /// cluster has allocated.
     #[bilrost(tag(6), message)]
     SetUnixUser {
         account: AccountId,
         user: Option<NamedUser>,
     },
-    /// Changes the limits of accounts, or the pools of the cluster.
+    /// Changes the quotas of accounts, or the pools of the cluster.
     #[bilrost(tag(7), message)]
     SetQuotas { changes: Vec<QuotaChange> },
     /// Records or renews the plan of an allocator of the sender's account.
@@ -202,7 +204,7 @@ pub enum AccessChange {
     /// Records that an operator has written a backup.
     #[bilrost(tag(15), message)]
     NoteBackup,
-    /// Ends a session of the web page that was begun with the token of this key.
+    /// Ends a dashboard session that was started with this key's token.
     #[bilrost(tag(16), message)]
     EndPageSession { key: ClientKey, session: u64 },
     /// Grants or withdraws the rights of an operator.
@@ -233,20 +235,21 @@ pub struct NewInvitation {
     /// Number of keys that can be registered with the invitation.
     #[bilrost(4)]
     pub uses: u32,
-    /// Time until it expires.
+    /// Number of seconds until the invitation expires.
     #[bilrost(5)]
     pub seconds: u64,
-    /// The name of the allocation whose guest worker is invited. Such an invitation admits only
-    /// guests.
+    /// The name of the allocation whose ephemeral worker is invited. Such an invitation admits only
+    /// ephemeral workers.
     #[bilrost(6)]
     pub allocation: Option<String>,
-    /// True if workers of the first account serve only that account, as those of all others do.
+    /// If true, workers of the first account serve only that account, like the workers of any other
+    /// account.
     #[bilrost(7)]
     pub is_private: bool,
 }
 
 impl NewInvitation {
-    /// An invitation for one use.
+    /// Creates an invitation for one use.
     pub fn new(account: AccountId, key: ClientKey, role: Role, seconds: u64) -> Self {
         Self {
             account,
@@ -269,7 +272,7 @@ pub struct NewToken {
     pub key: ClientKey,
     #[bilrost(3)]
     pub scope: Scope,
-    /// Time until it expires; `None` = never.
+    /// Number of seconds until the token expires; `None` if it never expires.
     #[bilrost(4)]
     pub seconds: Option<u64>,
     #[bilrost(5)]

@@ -29,7 +29,7 @@ impl ChunkRange {
         }
     }
 
-    /// One past the last index. A u64, because a range may end at 2^32.
+    /// Returns one past the last index. The result is a u64, because a range may end at 2^32.
     pub fn end(self) -> u64 {
         u64::from(self.first) + u64::from(self.count)
     }
@@ -42,7 +42,7 @@ impl ChunkRange {
         self.end() <= u64::from(chunk_count)
     }
 
-    /// The chunks that are in both ranges; `None` if there are none.
+    /// Returns the chunks that are in both ranges; `None` if there are none.
     pub fn within(self, other: ChunkRange) -> Option<ChunkRange> {
         let first = self.first.max(other.first);
         let count = self
@@ -87,7 +87,7 @@ impl ChunkSet {
         Self::default()
     }
 
-    /// All chunks of a job.
+    /// Returns the set of all chunks of a job.
     pub fn full(chunk_count: u32) -> Self {
         let mut set = Self::new();
         set.insert(ChunkRange::new(0, chunk_count));
@@ -124,7 +124,7 @@ impl ChunkSet {
         self.0.is_empty()
     }
 
-    /// How many chunks of `range` are in the set.
+    /// Returns how many chunks of `range` are in the set.
     pub fn count_in(&self, range: ChunkRange) -> u64 {
         bounds(range).map_or(0, |bounds| self.0.range_cardinality(bounds))
     }
@@ -137,12 +137,12 @@ impl ChunkSet {
         self.0.iter()
     }
 
-    /// Chunks from index `from` on, in order.
+    /// Iterates over the chunks from index `from` on, in order.
     pub fn iter_from(&self, from: u32) -> impl Iterator<Item = u32> + '_ {
         self.0.range(from..)
     }
 
-    /// The ranges of neighbouring chunks in the set, in order.
+    /// Returns the ranges of neighbouring chunks in the set, in order.
     pub fn ranges(&self) -> impl Iterator<Item = ChunkRange> + '_ {
         let mut iter = self.0.iter();
         std::iter::from_fn(move || {
@@ -151,7 +151,7 @@ impl ChunkSet {
         })
     }
 
-    /// The ranges of neighbouring chunks in the set, cut to `within`, in order.
+    /// Returns the ranges of neighbouring chunks in the set, cut to `within`, in order.
     pub fn ranges_in(&self, within: ChunkRange) -> impl Iterator<Item = ChunkRange> + '_ {
         let mut iter = bounds(within).map(|bounds| self.0.range(bounds));
         std::iter::from_fn(move || {
@@ -197,7 +197,7 @@ impl ChunkSet {
     }
 }
 
-/// The first and last index of a range; `None` if it is empty.
+/// Returns the first and last index of a range; `None` if it is empty.
 fn bounds(range: ChunkRange) -> Option<RangeInclusive<u32>> {
     let last = range.end().min(1 << 32).checked_sub(1)?;
     (range.count > 0).then_some(range.first..=last as u32)

@@ -14,19 +14,21 @@ use crate::{AccountId, DecodeError, Duration, Instant, JobId, Reader, Record, Re
 /// The amount of work that may be prefetched behind each chunk that holds resources.
 pub const PREFETCH_TIME: Duration = Duration::from_millis(100);
 
-/// Younger runs are left out of `JobCredit::open_ended`, so that short ones do not change the credit.
+/// Runs younger than this are omitted from `JobCredit::open_ended`, so that short runs do not
+/// change the credit.
 pub const OPEN_ENDED_AGE_MIN: Duration = Duration::from_secs(5);
 /// Maximum number of prefetched chunks of a job on one worker, however short they are.
 pub const PREFETCHED_MAX: u64 = 4096;
-/// Maximum of `Credit::chunks`. Far from the limit of unconfirmed results, the credit does not
-/// change with them.
+/// Maximum of `Credit::chunks`. The cap keeps the credit constant while the worker is far from its
+/// limit of unconfirmed results.
 pub const CREDIT_CHUNKS_MAX: u32 = 2 * PREFETCHED_MAX as u32;
 /// Maximum number of programs that run on one worker.
 pub const SLOTS_MAX: u32 = 4096;
 /// Number of slots per CPU. More than one, because a chunk may need only a fraction of a CPU.
 pub const SLOTS_PER_CPU: u64 = 32;
 
-/// All times are on the worker's monotonic clock; see `CreditReport::clock`.
+/// A worker's free resources, and the resources that each job holds on it. All times are on the
+/// worker's monotonic clock; see `CreditReport::clock`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct Credit {
     #[bilrost(1)]
@@ -37,16 +39,18 @@ pub struct Credit {
     /// The jobs that have chunks on the worker, ordered by uuid.
     #[bilrost(3)]
     pub jobs: Vec<JobCredit>,
-    /// The end of the worker; `None` = it has none.
+    /// The worker's end time, if it has one.
     #[bilrost(4)]
     pub ends_at: Option<Instant>,
     /// The last `REFUSED_MAX` jobs that the worker cannot run. It holds none of their chunks.
     #[bilrost(5)]
     pub refused: Vec<JobId>,
-    /// Those of `refused` whose Unix user it cannot take. It cannot decode the others.
+    /// The jobs in `refused` whose Unix user the worker cannot switch to. The other jobs were
+    /// refused because it cannot decode them.
     #[bilrost(6)]
     pub refused_users: BTreeMap<JobId, UserRefusal>,
-    /// The room without preemptible chunks; `None` = there are none.
+    /// The free resources if all preemptible chunks were stopped; `None` if there are no such
+    /// chunks.
     #[bilrost(7)]
     pub room_if_preempted: Option<WorkerRoom>,
     /// The accounts whose latest runs have failed here, at most `STREAKS_MAX`.
@@ -54,7 +58,8 @@ pub struct Credit {
     pub streaks: BTreeMap<AccountId, FailureStreak>,
 }
 
-/// With so many failures in a row, a worker is *failing* for an account, or for one job.
+/// After this many consecutive failures, a worker counts as *failing* for an account, or for one
+/// job.
 pub const FAILING_STREAK: usize = 5;
 /// Number of the latest failures that a streak lists.
 pub const STREAK_LENGTH_MAX: usize = 12;
@@ -64,7 +69,7 @@ pub const STREAKS_MAX: usize = 64;
 /// The runs of one account that have failed in a row on a worker.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct FailureStreak {
-    /// The newest is last.
+    /// The failures, with the newest last.
     #[bilrost(1)]
     pub failures: Vec<StreakFailure>,
     /// True if a chunk of the account has started since the streak began, and has not ended, or if
@@ -75,22 +80,23 @@ pub struct FailureStreak {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct StreakFailure {
-    /// Rises with each failure of this boot.
+    /// A counter that rises with each failure in this boot of the worker.
     #[bilrost(1)]
     pub number: u64,
     #[bilrost(2)]
     pub job: JobId,
-    /// True if it counts only for its own job, because another job has succeeded here since.
+    /// True if the failure counts only against its own job, because another job has succeeded here
+    /// since.
     #[bilrost(3)]
     pub is_excused: bool,
 }
 
-/// True if a worker with these failures is failing for all jobs of their account.
+/// Returns true if a worker with these failures is failing for all jobs of their account.
 pub fn fails_account(failures: &[StreakFailure]) -> bool {
     failures.iter().filter(|it| !it.is_excused).count() >= FAILING_STREAK
 }
 
-/// True if a worker with these failures is failing for this job.
+/// Returns true if a worker with these failures is failing for this job.
 pub fn fails_job(failures: &[StreakFailure], job: JobId) -> bool {
     fails_account(failures) || failures.iter().filter(|it| it.job == job).count() >= FAILING_STREAK
 }
@@ -108,17 +114,17 @@ pub struct PreemptibleRun {
     pub is_ending: bool,
 }
 
-/// No more commands than this are unacknowledged, so the credit that acknowledges an assignment
-/// lists its job.
+/// Maximum number of refused jobs in a credit. At most this many commands are unacknowledged, so
+/// the credit that acknowledges a refused assignment still lists its job.
 pub const REFUSED_MAX: usize = 64;
 
-/// The resources of a worker that no chunk holds.
+/// The free resources of a worker, which no chunk holds.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct WorkerRoom {
-    /// It names all pools of the worker, also the empty ones.
+    /// The free amount of each resource. Lists all pools of the worker, including empty ones.
     #[bilrost(1)]
     pub free: Resources,
-    /// One for each GPU.
+    /// The free capacity of each GPU.
     #[bilrost(2)]
     pub devices: Vec<DeviceRoom>,
     /// Number of further programs that can run.
@@ -132,10 +138,10 @@ pub struct WorkerRoom {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct DeviceRoom {
-    /// Thousandths of the device.
+    /// The free part of the device, in thousandths.
     #[bilrost(1)]
     pub free_milli: u64,
-    /// The account that uses the rest; `None` = the device is unused.
+    /// The account that uses the rest of the device; `None` if the device is unused.
     #[bilrost(2)]
     pub account: Option<AccountId>,
 }
@@ -148,37 +154,40 @@ pub struct JobCredit {
     /// Number of chunks that hold resources.
     #[bilrost(2)]
     pub holding: u32,
-    /// What they hold together, including amounts from the pools of the cluster.
+    /// The total resources that the job's chunks hold, including amounts from the pools of the
+    /// cluster.
     #[bilrost(3)]
     pub held: Resources,
-    /// For each of them whose end is known, the time by which it has ended.
+    /// The latest possible end time of each chunk that holds resources, if known.
     #[bilrost(tag(4), encoding(packed))]
     pub ends_at: Vec<Instant>,
     /// Number of prefetched chunks.
     #[bilrost(5)]
     pub prefetched: u32,
-    /// Arrival of the oldest chunk that is prefetched, or cannot start although it holds resources.
+    /// Arrival time of the oldest chunk that is prefetched, or cannot start although it holds
+    /// resources.
     #[bilrost(6)]
     pub queued_at: Option<Instant>,
-    /// The mean time that a successful chunk takes here, in microseconds. `None` = it is unknown,
-    /// or most runs have been going for longer than `PREFETCH_TIME`.
+    /// The mean time that a successful chunk takes on this worker, in microseconds. `None` if it is
+    /// unknown, or if most runs have already taken longer than `PREFETCH_TIME`.
     #[bilrost(7)]
     pub chunk_time_us: Option<u64>,
     /// True if a chunk has succeeded here, or has been running for a minute.
     #[bilrost(9)]
     pub has_succeeded: bool,
-    /// Its runs, if the job is preemptible.
+    /// The job's runs, if the job is preemptible.
     #[bilrost(10)]
     pub preemptible: Vec<PreemptibleRun>,
-    /// Number of its runs whose time limit cannot be extended.
+    /// Number of the job's runs whose time limit cannot be extended.
     #[bilrost(11)]
     pub backfilled: u32,
-    /// The starts of its runs whose ends are unknown, from the age `OPEN_ENDED_AGE_MIN` on.
+    /// The start times of the job's runs that have no known end time and are at least
+    /// `OPEN_ENDED_AGE_MIN` old.
     #[bilrost(tag(12), encoding(packed))]
     pub open_ended: Vec<Instant>,
 }
 
-/// What one chunk of a job holds on a particular worker.
+/// The resources that one chunk of a job holds on a particular worker.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ChunkNeed {
     pub resources: Resources,
@@ -190,7 +199,7 @@ pub struct ChunkNeed {
 }
 
 impl JobCredit {
-    /// Number of chunks that may be prefetched behind `holding` chunks of this job.
+    /// Returns the number of chunks that may be prefetched behind `holding` chunks of this job.
     pub fn prefetch_window(&self, holding: u32) -> u64 {
         let each = self
             .chunk_time_us
@@ -205,7 +214,8 @@ impl DeviceRoom {
         account: None,
     };
 
-    /// Number of chunks that fit, each of which needs `milli` thousandths of this device.
+    /// Returns the number of chunks that fit, each of which needs `milli` thousandths of this
+    /// device.
     fn count_of(&self, milli: u64, account: AccountId) -> u64 {
         if self.account.is_none_or(|user| user == account) {
             self.free_milli / milli
@@ -216,7 +226,7 @@ impl DeviceRoom {
 }
 
 impl WorkerRoom {
-    /// The room of a worker without chunks.
+    /// Returns the free resources of an idle worker.
     pub fn unused(total: &Resources, slots: u32) -> Self {
         let devices = vec![DeviceRoom::UNUSED; (total.gpus_milli / WHOLE) as usize];
         Self {
@@ -227,8 +237,8 @@ impl WorkerRoom {
         }
     }
 
-    /// Number of chunks with this need that can start. A fraction of a GPU never spans devices, and
-    /// a device never serves two accounts at once.
+    /// Returns the number of chunks with this need that can start. A fraction of a GPU never spans
+    /// devices, and a device never serves two accounts at once.
     pub fn count_of(&self, need: &ChunkNeed) -> u64 {
         let ChunkNeed {
             resources,
@@ -257,8 +267,8 @@ impl WorkerRoom {
         count
     }
 
-    /// The positions of the devices for a chunk. A fraction goes to the fullest device that has
-    /// room for it.
+    /// Returns the indexes of the devices for a chunk. A fraction is placed on the fullest device
+    /// on which it fits.
     pub fn choose_devices(&self, need: &ChunkNeed) -> Vec<u32> {
         let milli = need.resources.gpus_milli;
         if milli == 0 {
@@ -273,7 +283,8 @@ impl WorkerRoom {
         positions
     }
 
-    /// Takes the resources of a chunk that uses these devices, as far as they are free.
+    /// Allocates the resources of a chunk that uses these devices, to the extent that they are
+    /// free.
     pub fn take_on(&mut self, need: &ChunkNeed, devices: &[u32]) {
         self.free.subtract(&need.resources, 1);
         self.slots = self.slots.saturating_sub(1);
@@ -284,7 +295,7 @@ impl WorkerRoom {
         }
     }
 
-    /// Takes the resources of `count` chunks, as far as they are free.
+    /// Allocates the resources of `count` chunks, to the extent that they are free.
     pub fn take(&mut self, need: &ChunkNeed, count: u32) {
         for _ in 0..count {
             self.take_on(need, &self.choose_devices(need));
@@ -295,7 +306,7 @@ impl WorkerRoom {
 /// The credit at the start of a message's body. Its record is decoded only if its number is new.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CreditReport<'a> {
-    /// Rises whenever the credit of this boot changes.
+    /// A version number that rises whenever the credit of this boot changes.
     pub number: u64,
     /// The worker's monotonic clock when it sent the message.
     pub clock: Instant,
@@ -314,8 +325,8 @@ impl<'a> CreditReport<'a> {
         (to.bytes, length)
     }
 
-    /// Splits a body into the report, which has `length` bytes, and the rest. Without bytes there
-    /// is no report.
+    /// Splits a body into the report, which has `length` bytes, and the rest. If `length` is 0,
+    /// there is no report.
     pub fn split(body: &'a [u8], length: u32) -> Result<(Option<Self>, &'a [u8]), DecodeError> {
         let cut_off = DecodeError::Body {
             what: "the credit is longer than the body",
@@ -338,11 +349,12 @@ impl<'a> CreditReport<'a> {
         ))
     }
 
-    /// Decodes the credit, and moves its times to the receiver's clock, which shows `now`.
+    /// Decodes the credit, and converts its times to the receiver's clock, which shows `now`.
     pub fn read(&self, now: Instant) -> Result<Credit, DecodeError> {
         let mut credit = Credit::from_record_lenient(self.record)?;
 
-        // The work of a load balancer grows with these numbers, and any account can run a worker.
+        // Clamp these numbers, because a load balancer's work grows with them and any account can
+        // run a worker.
         credit.chunks = credit.chunks.min(CREDIT_CHUNKS_MAX);
         for room in std::iter::once(&mut credit.room).chain(&mut credit.room_if_preempted) {
             room.slots = room.slots.min(SLOTS_MAX);

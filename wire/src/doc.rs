@@ -11,9 +11,9 @@ pub struct FieldRow {
     pub name: &'static str,
     pub type_name: &'static str,
     pub offset: usize,
-    /// In bytes.
+    /// Size of the field in bytes.
     pub size: usize,
-    /// The default as source text; empty = zero.
+    /// The default as source text; empty if the default is zero.
     pub default: &'static str,
     pub doc: &'static str,
 }
@@ -35,7 +35,7 @@ pub struct KindRow {
 const HEAD: &str = include_str!("doc/head.md");
 const BODIES: &str = include_str!("doc/bodies.md");
 
-/// The whole document.
+/// Returns the whole document.
 pub fn markdown() -> String {
     let mut text = String::from(HEAD);
     let _ = writeln!(

@@ -4,7 +4,7 @@
 use crate::DecodeError;
 use crate::status::numbered;
 
-/// Declares the codes, each with its number, word, HTTP status, exit code and explanation.
+/// Declares the codes, each with its number, name, HTTP status, exit code and explanation.
 macro_rules! error_codes {
     ($($code:ident = $number:literal $word:literal http $status:literal exit $exit:literal: $meaning:literal,)*) => {
         numbered!(
@@ -13,17 +13,17 @@ macro_rules! error_codes {
         );
 
         impl ErrorCode {
-            /// The status of a gateway's response.
+            /// Returns the status of a gateway's response.
             pub fn http_status(self) -> u16 {
                 match self { $(Self::$code => $status),* }
             }
 
-            /// The exit code of `zg`.
+            /// Returns the exit code of `zg`.
             pub fn exit_code(self) -> u8 {
                 match self { $(Self::$code => $exit),* }
             }
 
-            /// The explanation in the manual.
+            /// Returns the explanation in the manual.
             pub fn meaning(self) -> &'static str {
                 match self { $(Self::$code => $meaning),* }
             }
@@ -52,9 +52,10 @@ error_codes! {
     UnknownNode = 18 "unknown_node" http 404 exit 3: "no such node",
     Excluded = 20 "excluded" http 400 exit 3: "this node was removed, or another process uses the identity of this master",
 
-    // Clients and gateways find these themselves, so no `error` message has them.
+    // Clients and gateways detect these errors themselves, so they never appear in an `error`
+    // message.
     Usage = 100 "usage" http 400 exit 2: "the command line is wrong",
-    NotFound = 101 "not_found" http 404 exit 3: "something that was named does not exist",
+    NotFound = 101 "not_found" http 404 exit 3: "the named item does not exist",
     FieldInvalid = 102 "field_invalid" http 400 exit 2: "a field, parameter or option has an invalid value",
     FieldUnknown = 103 "field_unknown" http 400 exit 2: "there is no such field",
     NodeUnknown = 104 "node_unknown" http 404 exit 3: "no node has this name",
@@ -76,7 +77,7 @@ error_codes! {
     LocalFile = 120 "local_file" http 500 exit 1: "a file of this machine cannot be read or written",
     Exists = 121 "exists" http 409 exit 1: "a file would be overwritten",
     InUse = 122 "in_use" http 409 exit 1: "another process uses the directory",
-    System = 123 "system" http 500 exit 1: "the operating system has refused",
+    System = 123 "system" http 500 exit 1: "the operating system refused an operation",
     Library = 124 "library" http 500 exit 1: "the ZeroMQ library lacks a feature",
     RoleFailed = 125 "role_failed" http 500 exit 1: "a process of `zg dev` or of a server has failed",
     NotStarted = 126 "not_started" http 409 exit 1: "the chunk has not started",
@@ -92,19 +93,19 @@ error_codes! {
     OriginRefused = 136 "origin_refused" http 403 exit 1: "the request comes from a page of another site",
     PathUnknown = 137 "path_unknown" http 404 exit 3: "the API has no such path",
     MethodNotAllowed = 138 "method_not_allowed" http 405 exit 2: "the path does not have this method",
-    Moved = 139 "moved" http 308 exit 1: "the page is at another address",
+    Moved = 139 "moved" http 308 exit 1: "the resource has moved to another address",
     LimitInvalid = 140 "limit_invalid" http 400 exit 2: "the size of the page is out of range",
     JsonMalformed = 141 "json_malformed" http 400 exit 2: "the body is not a JSON object",
     BodyMalformed = 142 "body_malformed" http 400 exit 1: "the body is incomplete",
     BodyTooLarge = 143 "body_too_large" http 413 exit 2: "the body exceeds its limit",
-    ContentTypeUnsupported = 144 "content_type_unsupported" http 415 exit 2: "the body is a form",
+    ContentTypeUnsupported = 144 "content_type_unsupported" http 415 exit 2: "the body is form data instead of the file's content",
     PartMissing = 145 "part_missing" http 409 exit 1: "a part of an upload would leave a gap",
     RangeInvalid = 146 "range_invalid" http 416 exit 2: "the range is outside the file",
     TasksUnavailable = 147 "tasks_unavailable" http 503 exit 1: "the gateway cannot sign for the task API",
 }
 
 impl DecodeError {
-    /// Code of the `error` that answers the frame.
+    /// Returns the code of the `error` that answers the frame.
     pub fn code(self) -> ErrorCode {
         match self {
             Self::UnknownType { .. } => ErrorCode::UnknownType,

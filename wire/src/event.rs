@@ -83,8 +83,8 @@ pub enum LogEvent<'a> {
     /// before it is released by this event.
     #[bilrost(tag(9), message)]
     ChunksReleased { job: JobId, ranges: Vec<ChunkRange> },
-    /// These waiting chunks do not start until they are released: they need an answer about the
-    /// job's view.
+    /// These waiting chunks do not start until they are released: they need a file of the job's
+    /// workspace to be uploaded.
     #[bilrost(tag(15), message)]
     ChunksBlocked { job: JobId, ranges: Vec<ChunkRange> },
     /// The job's scheduling settings have changed.
@@ -99,7 +99,7 @@ pub enum LogEvent<'a> {
         is_exclusive: bool,
         admitted: Vec<(NodeId, u64)>,
     },
-    /// The limits of accounts or the pools of the cluster have changed.
+    /// The quotas of accounts or the pools of the cluster have changed.
     #[bilrost(tag(13), message)]
     QuotasChanged { quotas: Quotas },
     /// This boot of a worker holds the lease of these chunks, so no other worker can start them.
@@ -142,7 +142,7 @@ impl<'a> LogEvent<'a> {
         Self::from_record(from.string()?)
     }
 
-    /// The job that the event belongs to, if any.
+    /// Returns the job that the event belongs to, if any.
     pub fn job(&self) -> Option<JobId> {
         match self {
             LogEvent::JobAccepted { frame, .. } => submitted_job(frame),

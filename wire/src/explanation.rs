@@ -1,4 +1,4 @@
-//! The answer of the primary load balancer to the question why a job waits.
+//! The primary load balancer's explanation of why a job is waiting.
 
 use crate::quota::LimitKind;
 
@@ -13,7 +13,7 @@ pub struct Explanation {
     /// Number of the owner's waiting jobs that are served before this one.
     #[bilrost(3)]
     pub jobs_ahead: u64,
-    /// The owner's part of the recent use of all accounts, in billionths.
+    /// The owner's share of the recent usage of all accounts, in billionths.
     #[bilrost(4)]
     pub share: u64,
     /// The owner's weight, in thousandths.
@@ -22,20 +22,20 @@ pub struct Explanation {
     /// Number of the job's chunks that hold resources on workers.
     #[bilrost(6)]
     pub holding: u64,
-    /// The name of the worker that is kept for the job's next chunk.
+    /// The name of the worker that is reserved for the job's next chunk.
     #[bilrost(7)]
     pub kept_worker: Option<String>,
-    /// Time until time limits free enough room on some worker, in milliseconds; `None` = they do
-    /// not, or another waiting job may get that room.
+    /// Time until time limits free enough resources on some worker, in milliseconds. `None` if they
+    /// never do, or if another waiting job may get those resources.
     #[bilrost(8)]
     pub room_in_ms: Option<u64>,
-    /// Workers on which the owner's chunks keep failing, and which get one at a time.
+    /// Workers on which the owner's chunks keep failing, and which get only one chunk at a time.
     #[bilrost(9)]
     pub paused_workers: Vec<PausedWorker>,
     /// Workers that cannot decode the job, and get none of its chunks.
     #[bilrost(10)]
     pub unreadable_on: Vec<String>,
-    /// Workers that cannot take the job's Unix user, and get none of its chunks.
+    /// Workers that cannot switch to the job's Unix user, and get none of its chunks.
     #[bilrost(11)]
     pub refused_by: Vec<RefusingWorker>,
     /// Number of the job's running chunks whose time limit cannot be extended.
@@ -62,9 +62,9 @@ pub enum Obstacle {
         kind: LimitKind,
         held: u64,
         limit: u64,
-        /// What one chunk counts as.
+        /// The amount that one chunk counts against the quota.
         each: u64,
-        /// What is kept for earlier jobs.
+        /// The amount that is reserved for earlier jobs.
         kept: u64,
     },
     #[bilrost(tag(5), message)]
@@ -72,23 +72,24 @@ pub enum Obstacle {
         name: String,
         held: u64,
         size: u64,
-        /// What is kept for earlier jobs.
+        /// The amount that is reserved for earlier jobs.
         kept: u64,
     },
-    /// All workers that could run a chunk are busy. Most of them lack this resource.
+    /// All workers that could run a chunk are busy. `resource` is the resource that most of them
+    /// are short of.
     #[bilrost(tag(6), message)]
     Scarce { resource: String },
-    /// A worker has room, but it is kept for a chunk that is served earlier.
+    /// A worker has free resources, but they are reserved for a chunk that is served earlier.
     #[bilrost(tag(7), message)]
     Kept {
         worker: String,
         /// The longest time limit with which a chunk would start there.
         time_limit_ms: Option<u64>,
     },
-    /// The workers that have room are among `Explanation::paused_workers`.
+    /// The workers with free resources are among `Explanation::paused_workers`.
     #[bilrost(tag(8), message)]
     Paused,
-    /// A worker has room, but its free GPUs keep it.
+    /// A worker has free resources, but they are reserved for its free GPUs.
     #[bilrost(tag(9), message)]
     KeptForGpus { worker: String },
 }

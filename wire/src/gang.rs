@@ -7,7 +7,7 @@ use crate::limit::NAME_SIZE_MAX;
 use crate::result::ChunkResult;
 use crate::{Hash, JobId};
 
-/// The directory with the files of a member's agent, in that of its slot.
+/// The directory with the files of a member's agent, inside the slot's directory.
 pub const AGENT_DIRECTORY: &str = "members";
 
 /// Maximum number of members of a chunk.
@@ -19,10 +19,10 @@ pub const PEERS_MAX: u64 = 1_024;
 /// How the other members reach a member.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct MemberAddress {
-    /// The name of its worker.
+    /// The name of the member's worker.
     #[bilrost(1)]
     pub name: String,
-    /// The host name of its machine.
+    /// The host name of the member's machine.
     #[bilrost(2)]
     pub host_name: String,
     #[bilrost(3)]
@@ -33,7 +33,7 @@ pub struct MemberAddress {
     /// A port for the program.
     #[bilrost(5)]
     pub free_port: u16,
-    /// The CPUs that it holds, rounded up.
+    /// Number of CPUs that the member holds, rounded up.
     #[bilrost(6)]
     pub cpus: u32,
     #[bilrost(7)]
@@ -50,11 +50,11 @@ impl MemberAddress {
     }
 }
 
-/// How far a started gang has got. It leaves `Running` once.
+/// The phase of a started gang. Once it has left `Running`, it never changes again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Enumeration)]
 pub enum GangPhase {
     Running = 0,
-    /// A member has failed, was stopped, or is gone. The others get their grace period.
+    /// A member has failed, was stopped, or was lost. The others get their grace period.
     Stopping = 1,
     /// The program of member 0 has succeeded. The processes of the others are killed.
     Finished = 2,
@@ -69,15 +69,15 @@ pub struct MemberReport {
     pub chunk: u32,
     #[bilrost(3)]
     pub attempt: u32,
-    /// Set while it asks to join the gang.
+    /// Set while the member is requesting to join the gang.
     #[bilrost(4)]
     pub address: Option<MemberAddress>,
-    /// The phase that follows from its own run.
+    /// The phase according to the member's own run.
     #[bilrost(5)]
     pub phase: GangPhase,
 }
 
-/// The end of a `lease_request`.
+/// The last part of a `lease_request`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct MemberReports {
     #[bilrost(1)]
@@ -87,7 +87,7 @@ pub struct MemberReports {
 /// A started gang, as one member gets it. It never changes.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct GangStart {
-    /// The position of that member in `members`.
+    /// The position of the receiving member in `members`.
     #[bilrost(1)]
     pub rank: u32,
     #[bilrost(2)]
@@ -100,7 +100,7 @@ pub struct GangStart {
 /// How a member has ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct MemberEnd {
-    /// `None` if it was lost, or its worker has returned it.
+    /// The member's result; `None` if the member was lost, or its worker has returned it.
     #[bilrost(1)]
     pub result: Option<ChunkResult>,
 }
@@ -118,19 +118,21 @@ pub struct GangState {
     pub start: GangStart,
     #[bilrost(5)]
     pub phase: GangPhase,
-    /// For member 0, once all others have ended: their ends, from rank 1 on.
+    /// How the other members ended, from rank 1 on. Only sent to member 0, once all others have
+    /// ended.
     #[bilrost(6)]
     pub ends: Vec<MemberEnd>,
 }
 
-/// The end of a `lease_reply`.
+/// The last part of a `lease_reply`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct GangStates {
     #[bilrost(1)]
     pub all: Vec<GangState>,
 }
 
-/// The directory of a result with those files of a member whose names a lower rank has taken.
+/// Returns the directory in a result for a member's files whose names conflict with files of a
+/// lower rank.
 pub fn rank_directory(rank: u32) -> String {
     format!("zg-rank-{rank}")
 }
@@ -147,7 +149,7 @@ pub fn counts_text(counts: &[u32]) -> String {
     parts.join(",")
 }
 
-/// The reverse of `counts_text`. `None` if the text has another form.
+/// Parses the output of `counts_text`. Returns `None` if the text has another form.
 pub fn parse_counts(text: &str) -> Option<Vec<u32>> {
     let mut counts = Vec::new();
     for part in text.split(',') {

@@ -82,7 +82,7 @@ impl GenericMessage {
 /// The header of a received message. `FixedPart::frame` ignores it and writes a new one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Header {
-    /// Not converted, because most receivers do not need it.
+    /// The sender's uuid in wire form. It is not converted, because most receivers do not need it.
     node_uuid: UuidHalves,
     /// Length of the fixed part as received, in bytes. Older senders omit the newest fields.
     pub length: u64,
@@ -153,7 +153,7 @@ pub trait FixedPart: Copy + 'static {
 
     fn unpack(layout: &Self::Layout) -> Self;
 
-    /// Number of the request or of the batch of results; 0 = none.
+    /// Returns the number of the request or of the batch of results, or 0 if there is none.
     fn request(&self) -> u64;
 
     /// Splits a frame of this kind into its fixed part and its body, and passes both to `message`.
@@ -181,7 +181,7 @@ pub trait FixedPart: Copy + 'static {
         build(self, size_of::<Self::Layout>(), sender, body)
     }
 
-    /// Builds the frame with only the fields of the first version, for peers of any age.
+    /// Builds the frame with only the fields of the first version, for peers of any version.
     fn seed_frame(&self, sender: NodeId, body: &[u8]) -> Vec<u8> {
         build(self, Self::SIZE_MIN, sender, body)
     }

@@ -1,4 +1,5 @@
-//! What a master says about itself, even without a leader. `zg doctor` asks each master for it.
+//! A master's report on its own health, available even without a leader. `zg doctor` requests it
+//! from each master.
 
 use crate::record::NodeRecord;
 use crate::{NodeId, WallTime};
@@ -11,7 +12,7 @@ pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 pub enum DiskState {
     #[default]
     Ok = 0,
-    /// There is too little room for new work.
+    /// There is too little disk space for new work.
     Full = 1,
     /// A write has been pending for seconds.
     Stalled = 2,
@@ -38,7 +39,7 @@ impl DiskState {
 /// The file system on which a node keeps its files, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct DiskSpace {
-    /// What users other than root can still write.
+    /// Bytes available to users other than root.
     #[bilrost(1)]
     pub free: u64,
     #[bilrost(2)]
@@ -51,12 +52,13 @@ pub struct MasterHealth {
     pub node: NodeId,
     #[bilrost(2)]
     pub name: String,
-    /// The clock of its machine.
+    /// The wall clock time on the master's machine.
     #[bilrost(3)]
     pub wall: WallTime,
     #[bilrost(4)]
     pub is_leader: bool,
-    /// Index of the last entry that it has applied. The following fields are as of that entry.
+    /// Index of the last entry that the master has applied. The following fields are as of that
+    /// entry.
     #[bilrost(5)]
     pub index: u64,
     #[bilrost(6)]
@@ -64,12 +66,12 @@ pub struct MasterHealth {
     /// Masters, load balancers and storage nodes.
     #[bilrost(7)]
     pub nodes: Vec<NodeRecord>,
-    /// Only for operators.
+    /// Maintenance information. Only sent to operators.
     #[bilrost(8)]
     pub upkeep: Option<Upkeep>,
 }
 
-/// What operators must attend to.
+/// Maintenance information for operators.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct Upkeep {
     /// The newest backup that this master knows of.
@@ -86,14 +88,14 @@ pub struct Upkeep {
 /// How full a table of the masters is.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct TableUse {
-    /// What it counts, in the plural.
+    /// The name of the table's items, in the plural.
     #[bilrost(1)]
     pub what: String,
     #[bilrost(2)]
     pub used: u64,
     #[bilrost(3)]
     pub max: u64,
-    /// How to make room.
+    /// How to free capacity in the table.
     #[bilrost(4)]
     pub remedy: String,
 }

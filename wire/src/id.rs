@@ -40,7 +40,7 @@ macro_rules! uuid_id {
                 Self(Uuid::from_u64_pair(upper, lower).into_bytes())
             }
 
-            /// The two big-endian halves, `(upper, lower)`.
+            /// Returns the two big-endian halves, `(upper, lower)`.
             pub fn halves(self) -> (u64, u64) {
                 Uuid::from_bytes(self.0).as_u64_pair()
             }
@@ -135,29 +135,30 @@ impl JobId {
         Self(bytes)
     }
 
-    /// True if `account` may use this id: it is not derived from another account's idempotency key.
+    /// Returns true if `account` may use this id: it is not derived from another account's
+    /// idempotency key.
     pub fn is_free_for(self, account: AccountId) -> bool {
         let is_keyed = self.0[6] >> 4 == 8 && self.0[9..12] == *KEYED_MARK;
         !is_keyed || self.0[9..] == Self::keyed(Hash::NIL, account).0[9..]
     }
 
-    /// The id in hexadecimal, without hyphens.
+    /// Returns the id in hexadecimal, without hyphens.
     pub fn simple(self) -> String {
         Uuid::from_bytes(self.0).as_simple().to_string()
     }
 }
 
 impl FileId {
-    /// Id of the content with this hash: the first 16 bytes, with version 8 and the variant of
-    /// RFC 9562.
+    /// Returns the id of the content with this hash: the first 16 bytes, with version 8 and the
+    /// variant of RFC 9562.
     pub fn of(hash: Hash) -> Self {
         let mut bytes = [0; 16];
         bytes.copy_from_slice(&hash.0[..16]);
         Self(Uuid::new_v8(bytes).into_bytes())
     }
 
-    /// True if this id belongs to content with this hash. Only 122 bits are compared; the file
-    /// record has the whole hash.
+    /// Returns true if this id belongs to content with this hash. Only 122 bits are compared; the
+    /// file record has the whole hash.
     pub fn names(self, hash: Hash) -> bool {
         Self::of(hash) == self
     }
@@ -240,16 +241,16 @@ pub struct BootNonce(pub u64);
 field_as!(BootNonce, u64, Varint, empty BootNonce::NONE, to |boot| boot.0, from |number| Some(BootNonce(number)));
 
 impl BootNonce {
-    /// No boot; less than every real one.
+    /// A value that stands for no boot. It is less than every real boot nonce.
     pub const NONE: Self = Self(0);
 
-    /// `start_counter` starts at 1. `random` distinguishes two nodes that started from clones of
-    /// the same disk.
+    /// Creates a boot nonce. `start_counter` starts at 1. `random` distinguishes two nodes that
+    /// started from clones of the same disk.
     pub fn new(start_counter: u32, random: u32) -> Self {
         Self(u64::from(start_counter) << 32 | u64::from(random))
     }
 
-    /// Number of starts of the node, this one included.
+    /// Returns the number of starts of the node, this one included.
     pub fn start_counter(self) -> u32 {
         (self.0 >> 32) as u32
     }
@@ -263,13 +264,13 @@ pub struct PeerId(pub u64);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct FileAddress {
     pub file: FileId,
-    /// `(offset, length)` in bytes; `None` = the whole file.
+    /// `(offset, length)` in bytes; `None` for the whole file.
     pub piece: Option<(u64, u64)>,
 }
 
 impl FileAddress {
-    /// This piece without its first `offset` bytes. `None` if nothing remains, or if it is a whole
-    /// file.
+    /// Returns this piece without its first `offset` bytes. `None` if nothing remains, or if it is
+    /// a whole file.
     pub fn skip(self, offset: u64) -> Option<Self> {
         let (begin, length) = self.piece?;
         (offset < length).then(|| Self {

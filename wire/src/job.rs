@@ -1,9 +1,9 @@
 //! The job body: the part of `submit_job` and `worker_request` after their fixed fields.
 //!
 //! It consists of the program's bytes (none if the spec names the program), the uuids of the input
-//! files, the spec, which describes everything else, and what the masters have added. The same
-//! bytes travel from the client through the log to the load balancer and the worker. Each of them
-//! refuses a job with a field that it does not know.
+//! files, the spec, which describes everything else, and the masters' additions. The same bytes
+//! travel from the client through the log to the load balancer and the worker. Each of them refuses
+//! a job with a field that it does not know.
 
 mod addition;
 mod cache;
@@ -97,7 +97,7 @@ impl<'a> JobBody<'a> {
         }
     }
 
-    /// Reads what the masters have added, and the spec with the values that they override.
+    /// Reads the masters' additions, and the spec with their overrides applied.
     pub fn read(&self) -> Result<(JobSpec, JobAdditions), DecodeError> {
         let mut spec = self.submitted_spec()?;
         let additions = JobAdditions::from_record(self.additions)?;

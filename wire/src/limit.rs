@@ -8,39 +8,40 @@ pub const MIB: usize = 1024 * KIB;
 pub const FRAME_SIZE_MAX: usize = 2 * MIB;
 /// The largest piece of file content in one frame: the unit of file transfer.
 pub const BLOCK_SIZE: usize = MIB;
-/// Maximum bytes of a running chunk's output in one answer.
+/// Maximum number of bytes of a running chunk's output in one answer.
 pub const OUTPUT_READ_SIZE_MAX: usize = 64 * KIB;
-/// Maximum frames in one multipart message: the header, and up to 64 MiB of content in answer to a
-/// 41-byte `file_request`.
+/// Maximum number of frames in one multipart message: the header, and up to 64 MiB of content in
+/// answer to a 41-byte `file_request`.
 pub const FRAMES_MAX: usize = 1 + 64;
 /// The largest file that is sent whole in answer to a 41-byte `file_request`.
 pub const WHOLE_FILE_SIZE_MAX: u64 = 64 * MIB as u64;
 
-/// Default number of storage nodes that hold each file.
+/// Default number of replicas of each file.
 pub const COPIES_DEFAULT: u32 = 2;
-/// Maximum number of storage nodes that hold each file.
+/// Maximum number of replicas of each file.
 pub const COPIES_MAX: u32 = 8;
 
-/// Maximum chunks in a job. Both the count and every index fit in a u32.
+/// Maximum number of chunks in a job. Both the count and every index fit in a u32.
 pub const CHUNKS_MAX: u64 = u32::MAX as u64;
-/// Maximum chunks in a job with `%{CHUNK_ID}`. Each takes a job number, and those should stay small.
+/// Maximum number of chunks in a job with `%{CHUNK_ID}`. Each takes a job number, and those should
+/// stay small.
 pub const CHUNK_IDS_MAX: u64 = 100_000;
 /// The largest program that is sent in a request. A larger one is sent as a stored file.
 pub const PROGRAM_SIZE_MAX: usize = MIB;
-/// Maximum inputs of a job. More files can be given as a directory.
+/// Maximum number of inputs of a job. More files can be given as a directory.
 pub const INPUTS_MAX: usize = 10_000;
 /// Maximum total size of a job's arguments and environment, in bytes. Linux allows 2 MiB.
 pub const ARGUMENTS_SIZE_MAX: usize = MIB;
 /// Maximum size of a `submit_job`, in bytes. It must fit into a frame together with the header of a
 /// `watch_batch`.
 pub const SUBMIT_SIZE_MAX: usize = FRAME_SIZE_MAX - 64 * KIB;
-/// Maximum labels and pools of a worker, and of those that a job asks for.
+/// Maximum number of labels and pools that a worker has, or that a job requests.
 pub const LABELS_MAX: usize = 64;
-/// Maximum names of workers in a job.
+/// Maximum number of workers that a job can name.
 pub const NAMED_NODES_MAX: usize = 10_000;
-/// Maximum GPUs of a worker.
+/// Maximum number of GPUs of a worker.
 pub const GPUS_MAX: u32 = 256;
-/// Maximum jobs in a graph.
+/// Maximum number of jobs in a graph.
 pub const GRAPH_JOBS_MAX: usize = 10_000;
 /// Maximum total size of a graph's jobs before compression, in bytes.
 pub const GRAPH_SIZE_MAX: u64 = 64 * MIB as u64;
@@ -50,22 +51,22 @@ pub const NAME_SIZE_MAX: usize = 255;
 pub const TAGS_SIZE_MAX: usize = 2048;
 /// Maximum length of an input's path under the input directory, in bytes.
 pub const PATH_SIZE_MAX: usize = 4096;
-/// Maximum bytes of events in one `watch_batch`. A batch is larger only if a single log entry
-/// exceeds the limit.
+/// Maximum number of bytes of events in one `watch_batch`. A batch is larger only if a single log
+/// entry exceeds the limit.
 pub const WATCH_BATCH_SIZE_MAX: usize = 256 * KIB;
-/// Maximum runs of chunks in one batch of results.
+/// Maximum number of runs of chunks in one batch of results.
 pub const RESULT_RUNS_MAX: usize = 1024;
-/// Maximum results in one batch; neighbouring chunks with the same result count once. This bounds
-/// the cost of finding the results for a range of chunks, which is a linear search.
+/// Maximum number of results in one batch; neighbouring chunks with the same result count once.
+/// This bounds the cost of finding the results for a range of chunks, which is a linear search.
 pub const RESULTS_MAX: usize = 4096;
 /// Maximum size of one batch of results, in bytes.
 pub const RESULT_BATCH_SIZE_MAX: usize = 256 * KIB;
-/// Maximum chunks that one `lease_request` can ask to start.
+/// Maximum number of chunks that one `lease_request` can ask to start.
 pub const LEASES_PER_REQUEST_MAX: usize = crate::credit::SLOTS_MAX as usize;
-/// A worker that holds this many leased or stopping chunks is granted no more.
+/// Maximum number of leased or stopping chunks that a worker can hold.
 pub const HELD_CHUNKS_MAX: usize = 65_536;
-/// Maximum chunks in one segment.
+/// Maximum number of chunks in one segment.
 pub const SEGMENT_CHUNKS_MAX: u32 = 65_536;
 
-/// Pools of a cluster.
+/// Maximum number of pools in a cluster.
 pub const POOLS_MAX: usize = 1_000;

@@ -1,6 +1,6 @@
 //! Layout of a log entry: the name of the build that wrote it, then a record with the leader's time
-//! stamp and the accepted requests as received. The place of the name never changes; the record
-//! belongs to that build.
+//! stamp and the accepted requests as received. The position of the name never changes; the format
+//! of the record is specific to that build.
 
 use crate::{BuildName, DecodeError, Reader, Record, WallTime, Writer};
 

@@ -31,7 +31,7 @@ impl MasterAddress {
         })
     }
 
-    /// The address in a node record, if the node is a master and has an endpoint.
+    /// Returns the address in a node record, if the node is a master and has an endpoint.
     pub fn of(record: &NodeRecord) -> Option<Self> {
         let is_reachable = !record.endpoint.is_empty() && record.public_key != ClientKey::default();
         let address = || Self {
@@ -110,7 +110,8 @@ impl Masters {
         }
     }
 
-    /// The leader, or the master to try while no leader is known. `None` = there are no masters.
+    /// Returns the leader, or the master to try while no leader is known. Returns `None` if there
+    /// are no masters.
     pub fn target(&self) -> Option<PeerId> {
         self.target
     }
@@ -126,7 +127,7 @@ impl Masters {
         self.target = next.or(self.target);
     }
 
-    /// All masters but the target, beginning with the next.
+    /// Returns all masters but the target, beginning with the next.
     pub fn others(&self) -> impl Iterator<Item = PeerId> {
         let is_other = |peer: &PeerId| Some(*peer) != self.target;
         self.peers()
@@ -143,7 +144,8 @@ impl Masters {
         self.peers().any(|known| known == peer)
     }
 
-    /// True if both connections lead to the same master. A master may be known by two addresses.
+    /// Returns true if both connections lead to the same master. A master may be known by two
+    /// addresses.
     pub fn is_same(&self, one: PeerId, other: PeerId) -> bool {
         let key = |peer| {
             self.connections
@@ -154,14 +156,14 @@ impl Masters {
         one == other || key(one).is_some_and(|of_one| key(other) == Some(of_one))
     }
 
-    /// The connections with their addresses.
+    /// Returns the connections with their addresses.
     pub fn addresses(&self) -> impl Iterator<Item = (PeerId, &MasterAddress)> {
         self.connections
             .iter()
             .map(|connection| (connection.peer, &connection.address))
     }
 
-    /// The connection to this address.
+    /// Returns the connection to this address.
     pub fn at(&self, address: &MasterAddress) -> Option<PeerId> {
         self.connections
             .iter()
@@ -183,7 +185,8 @@ impl Masters {
         is_new
     }
 
-    /// True if this address is not connected yet and there is room for another master.
+    /// Returns true if this address is not connected yet and the limit on masters has not been
+    /// reached.
     pub fn is_new(&self, address: &MasterAddress) -> bool {
         self.at(address).is_none()
             && self

@@ -7,8 +7,8 @@
 //! only if a leader has no record of this boot, or to fetch a newer list of nodes, which comes with
 //! the welcome.
 //!
-//! After a restore, masters of two generations may run. The link follows only those of the highest
-//! that it has seen.
+//! After a restore, masters of two generations may run. The link follows only the masters of the
+//! highest generation that it has seen.
 
 use std::collections::BTreeSet;
 
@@ -32,10 +32,10 @@ const MISSED_HEARTBEATS_MAX: u32 = 3;
 pub struct NodeNames {
     #[bilrost(1)]
     pub name: String,
-    /// Control endpoint; empty = none.
+    /// Control endpoint; empty if there is none.
     #[bilrost(2)]
     pub endpoint: String,
-    /// Endpoint for file transfers; empty = none.
+    /// Endpoint for file transfers; empty if there is none.
     #[bilrost(3)]
     pub bulk_endpoint: String,
     #[bilrost(4)]
@@ -56,7 +56,8 @@ pub struct NodeNames {
     pub server_keys: Vec<crate::ClientKey>,
 }
 
-/// See the module documentation. Each method appends its actions to `actions`.
+/// A node's connection to the masters; see the module documentation. Each method appends its
+/// actions to `actions`.
 #[derive(Debug)]
 pub struct MasterLink {
     masters: Masters,
@@ -78,10 +79,10 @@ pub struct MasterLink {
     /// See `node_welcome.seal_key`.
     seal_key: Hash,
     is_registered: bool,
-    /// Time of the next hello. `None` = the last one is answered.
+    /// Time of the next hello; `None` if the last hello was answered.
     hello_at: Option<Instant>,
     hello_interval: Duration,
-    /// The masters whose last message with a generation had that of `contacts`.
+    /// The masters whose last reported generation equals the generation in `contacts`.
     of_generation: BTreeSet<PeerId>,
     is_outdated: bool,
 }
@@ -134,24 +135,24 @@ impl MasterLink {
         self.masters.peers()
     }
 
-    /// The key with which load balancers seal assignments; nil until a leader has welcomed this
-    /// boot.
+    /// Returns the key with which load balancers seal assignments; nil until a leader has welcomed
+    /// this boot.
     pub fn seal_key(&self) -> Hash {
         self.seal_key
     }
 
-    /// True once a leader has welcomed this boot.
+    /// Returns true once a leader has welcomed this boot.
     pub fn is_registered(&self) -> bool {
         self.is_registered
     }
 
-    /// True if the cluster was restored since this boot has registered. What the node knows is then
-    /// wrong, and it must start afresh.
+    /// Returns true if the cluster was restored since this boot registered. The node's state is
+    /// then invalid, and it must restart.
     pub fn is_outdated(&self) -> bool {
         self.is_outdated
     }
 
-    /// The generation of a master, if its message names it.
+    /// Returns the generation of a master, if its message names it.
     pub fn generation_in(frame: &[u8]) -> Option<u64> {
         match Message::decode(frame).ok()? {
             Message::NodeWelcome(fixed, _) => Some(fixed.generation),
@@ -207,17 +208,18 @@ impl MasterLink {
         !self.is_outdated
     }
 
-    /// The leader, if one is known.
+    /// Returns the leader, if one is known.
     pub fn leader(&self) -> Option<PeerId> {
         self.target().filter(|_| self.is_leading)
     }
 
-    /// The leader, or the master to try while no leader is known. `None` = there are no masters.
+    /// Returns the leader, or the master to try while no leader is known. Returns `None` if there
+    /// are no masters.
     pub fn target(&self) -> Option<PeerId> {
         self.masters.target()
     }
 
-    /// The leader, or every master while no leader is known.
+    /// Returns the leader, or every master while no leader is known.
     pub fn recipients(&self) -> Vec<PeerId> {
         self.leader()
             .map_or_else(|| self.peers().collect(), |leader| vec![leader])
@@ -229,7 +231,7 @@ impl MasterLink {
         self.masters.try_next();
     }
 
-    /// Time at which `tick` must be called.
+    /// Returns the time at which `tick` must be called.
     pub fn next_deadline(&self) -> Option<Instant> {
         let silent_at = self.is_leading.then(|| self.silent_at());
         self.hello_at.into_iter().chain(silent_at).min()
@@ -265,7 +267,7 @@ impl MasterLink {
         if !self.masters.insert(peer, address) {
             actions.push(MasterAction::Disconnect { peer }.into());
         } else if !self.is_leading {
-            // Try it next: another master has just named it as the leader.
+            // Try this master next: another master has just named it as the leader.
             self.masters.turn_to(peer);
         }
     }
@@ -308,7 +310,7 @@ impl MasterLink {
         Some(listed)
     }
 
-    /// The keys that the masters listed last.
+    /// Returns the keys that the masters listed last.
     pub fn keys(&self) -> &[AdmittedKey] {
         &self.contacts.keys
     }

@@ -51,9 +51,11 @@ messages! {
         behind: u32;
         /// Name of the job's account, padded with zeros; empty for the first account.
         account: [u8; 32];
-        /// The worker belongs to another account than the job, so the job sees neither its files nor its network.
+        /// The worker belongs to a different account than the job, so the job has no access to the
+        /// worker's files or network.
         is_foreign: bool;
-        /// The chunks use room that is kept for another job, so their time limit cannot be extended.
+        /// The chunks use resources that are reserved for another job, so their time limit cannot
+        /// be extended.
         is_backfill: bool;
     } body "The job body (see below): program, input uuids, spec. Omitted if `is_known` is set, or if `count` is 0."
 
@@ -92,20 +94,21 @@ messages! {
         bytes_served: u64;
         /// Input bytes fetched from storage.
         bytes_fetched: u64;
-        /// The disk is almost full: a storage node takes no new input files, a worker starts no chunks.
+        /// The disk is almost full: a storage node accepts no new input files, and a worker starts
+        /// no chunks.
         is_full: bool;
         num_seals: u32;
         /// Opens of input files whose content was not in the worker's cache, counted like `opens_cached`.
         opens_missed: u64;
         /// Disk space that the worker's cache uses, in bytes.
         cache_bytes: u64;
-        /// The quota of that cache, in bytes.
+        /// The quota of the worker's cache, in bytes.
         cache_bytes_max: u64;
-        /// A write to the disk takes many seconds, so the node takes no new work.
+        /// A write to the disk takes many seconds, so the node accepts no new work.
         is_stalled: bool;
         /// Bytes that are free on the disk of a worker or storage node.
         disk_free: u64;
-        /// Size of that disk, in bytes; 0 = unknown.
+        /// Size of the node's disk, in bytes; 0 = unknown.
         disk_size: u64;
         /// The worker's `health_command` has not passed, so it starts no chunks.
         is_unhealthy: bool;
@@ -119,7 +122,10 @@ messages! {
         length: u64 = crate::limit::BLOCK_SIZE as u64;
         /// Chosen by the sender and repeated in the answer.
         request: u64;
-        /// The part to read: 0 = the content; 1 = the outline; 2 = the content, even from a copy that was found damaged. The outline is the list of the 32-byte BLAKE3 chaining values of the file's 1 MiB blocks, and is empty for a file of one block. `offset` and `length` refer to the chosen part.
+        /// The part to read: 0 = the content; 1 = the outline; 2 = the content, even from a replica
+        /// that was found damaged. The outline is the list of the 32-byte BLAKE3 chaining values of
+        /// the file's 1 MiB blocks, and is empty for a file of one block. `offset` and `length`
+        /// refer to the chosen part.
         part: u32;
         /// The answer may be compressed.
         accepts_compressed: Bit32;
@@ -138,7 +144,8 @@ messages! {
         status: u32;
         /// The range is part of the outline.
         is_outline: Bit32;
-        /// 0 = the range follows as it is. Otherwise it follows as one Zstandard frame, and this is its length.
+        /// 0 = the range follows uncompressed. Otherwise it follows as one Zstandard frame, and
+        /// this is its uncompressed length.
         plain_length: u32;
     } body "None; content in further frames."
 
@@ -163,7 +170,7 @@ messages! {
         pid: u32;
         /// Thousandths of a cpu.
         cpus_milli: u32;
-        /// Bytes.
+        /// Memory in bytes.
         memory: u64;
         /// The node that registers. Repeats `node_uuid` from the header, so that a forwarded copy still identifies the node.
         subject: NodeId;
@@ -171,7 +178,8 @@ messages! {
         weight: u32;
         /// Workers only: how programs are isolated from the machine: 0 none, 1 user (unprivileged user namespaces), 2 full (namespaces created by root).
         sandbox: u8;
-        /// Workers only: it cannot keep the programs of different accounts apart, so it serves only the account that invited it.
+        /// Workers only: the worker cannot isolate the programs of different accounts from each
+        /// other, so it serves only the account that invited it.
         serves_one_account: bool;
     } body "The record `NodeNames`."
 
@@ -184,7 +192,8 @@ messages! {
         epoch: u64;
         /// Version of the list of nodes; rises with each change.
         nodes_version: u64;
-        /// Number of storage nodes that should hold each file, if the cluster has that many.
+        /// Number of replicas that each file should have, if the cluster has that many storage
+        /// nodes.
         copies: u32 = crate::limit::COPIES_DEFAULT;
         /// Load balancers and storage nodes only: number of keys in the body.
         num_keys: u32;
@@ -288,7 +297,7 @@ messages! {
         workers_seen: u32;
         num_suspects: u32;
         num_unready: u32;
-    } body "`num_suspects` uuids of workers on which the chunks of an account keep failing, unlike on others. Then, from the primary, `num_unready` uuids of the workers that are registered at `index` but do not answer its commands. Then the record `Suspicions`: the sold workers on which the jobs of one buyer do so."
+    } body "`num_suspects` uuids of workers on which the chunks of an account keep failing, unlike on others. Then, from the primary, `num_unready` uuids of the workers that are registered at `index` but do not answer its commands. Then the record `Suspicions`: the sold workers on which the jobs of one buyer keep failing."
 
     /// Answers heartbeats.
     17 LeaderHeartbeat "leader_heartbeat" from [Master] min 58 {
@@ -398,9 +407,9 @@ messages! {
         request: u64;
         /// Upload number, chosen by the sender.
         upload: u64;
-        /// Bytes; u64::MAX = not known yet.
+        /// Length of the file in bytes; u64::MAX = not known yet.
         file_length: u64 = u64::MAX;
-        /// Zero = not known yet.
+        /// Hash of the file; zero = not known yet.
         hash: Hash;
         class: u16;
         /// If the file already exists, read and verify it again before relying on it.
@@ -426,7 +435,8 @@ messages! {
     32 PutBlock "put_block" from [Master Worker Storage Gateway Client] min 41 {
         upload: u64;
         offset: u64;
-        /// 0 = the block follows as it is. Otherwise it follows as one Zstandard frame, and this is its length.
+        /// 0 = the block follows uncompressed. Otherwise it follows as one Zstandard frame, and
+        /// this is its uncompressed length.
         plain_length: u32;
     } body "None; the block follows in the second frame, at most 1 MiB."
 
@@ -443,7 +453,8 @@ messages! {
         upload: u64;
         file_length: u64;
         hash: Hash;
-        /// The upload is a copy from another storage node, so the receiver makes no further copies.
+        /// The upload is a replica from another storage node, so the receiver does not replicate it
+        /// further.
         is_copy: Bit32;
     } body "None."
 
@@ -520,24 +531,27 @@ messages! {
         subject: NodeId;
     } body "The record `MasterStep`."
 
-    /// Lists files that have too few copies. The receiver sends copies to other storage nodes and registers them with `record_file`.
+    /// Lists files that have too few replicas. The receiver replicates them to other storage nodes
+    /// and registers the replicas with `record_file`.
     43 CopyFiles "copy_files" from [Master] min 29 {
         num_files: u32;
     } body "`num_files` uuids of 16 bytes."
 
     /// Lists the files that the receiver should hold according to the log, so that it can compare them with its disk. One message covers the uuids above `after`, up to and including `last`.
     44 ReconcileFiles "reconcile_files" from [Master] min 61 {
-        /// Zero = start with the first file.
+        /// The uuid after which the covered range starts; zero = start with the first file.
         after: FileId;
         last: FileId;
         num_files: u32;
         /// Identifies the group of masters, derived from the uuids of its first members.
         group: u64;
-        /// Users have deleted these files, so the receiver frees their space sooner than usual.
+        /// Users have deleted the listed files, so the receiver frees their space sooner than
+        /// usual.
         are_removed: bool;
         /// The generation of the cluster: see `RestoreRecord`.
         generation: u64;
-        /// Deletion is paused after a restore. The receiver only reports the files that it lacks.
+        /// Deletion is paused after a restore. The receiver only reports the files that it is
+        /// missing.
         keeps_all: bool;
     } body "`num_files` uuids of 16 bytes, in order; then ceil(num_files / 8) bytes with one bit per file, lowest bit first: 1 = delete the file."
 
@@ -649,11 +663,12 @@ messages! {
         was_running: bool;
     } body "None."
 
-    /// Makes results of an earlier job with the same owner and array the results of the same chunks of a job, unless these have ended. Answered with `committed`.
+    /// Adopts the results of an earlier job with the same owner and array for the corresponding
+    /// chunks of a job, unless those chunks have ended. Answered with `committed`.
     61 AdoptResults "adopt_results" from [Client Gateway] min 49 {
         request: u64;
         job_uuid: JobId;
-    } body "A segment with up to 4,096 records of the earlier job. Those of finished chunks are adopted."
+    } body "A segment with up to 4,096 records of the earlier job. The records of finished chunks are adopted."
 
     /// Asks why a job waits. The leader forwards the request to the primary load balancer.
     62 ExplainJob "explain_job" from [Master Gateway Client] min 49 {
@@ -673,7 +688,7 @@ messages! {
         /// Index of the chunk.
         chunk: u32;
         attempt: u32;
-        /// Chosen by the client. A run does not get the signal of a repeated request again.
+        /// Chosen by the client, so that a repeated request does not deliver the signal twice.
         nonce: u64;
         /// Number of the signal in Linux, from 1 to 31.
         signal: u8;
@@ -688,7 +703,9 @@ messages! {
         was_running: bool;
     } body "None."
 
-    /// Tells a master what Raft's messages cannot. A restored master sends it to the masters of its backup, which then stop. A master whose disk is full or stalled sends it to the others each second.
+    /// Carries information between masters that Raft's messages cannot. A restored master sends it
+    /// to the masters in its backup, which then stop. A master whose disk is full or stalled sends
+    /// it to the others each second.
     66 MasterNotice "master_notice" from [Master] min 49 {
         boot: BootNonce;
         /// See `raft_message`.
@@ -724,12 +741,15 @@ messages! {
         num_items: u32;
     } body "`num_items` chunk items, then the record `GangStates`."
 
-    /// Reports what a worker's machine lacks, and which addresses it cannot reach. It is sent to each new leader, after each change, and every 10 s. There is no answer.
+    /// A worker's capability report: the missing capabilities of its machine, and the addresses
+    /// that it cannot reach. It is sent to each new leader, after each change, and every 10 s.
+    /// There is no answer.
     70 WorkerSurvey "worker_survey" from [Worker] min 33 {
         boot: BootNonce;
     } body "The record `Survey`."
 
-    /// Adds a layer to the view of a job, and settles questions of its workers. Answered with `committed`.
+    /// Adds a layer to the workspace of a job, and resolves file requests of its workers. Answered
+    /// with `committed`.
     71 AnswerView "answer_view" from [Client] min 49 {
         request: u64;
         job_uuid: JobId;
@@ -758,11 +778,12 @@ messages! {
         worker_uuid: NodeId;
         /// Identifies this run of the chunk.
         run: u64;
-        /// The stream cannot be opened later either: the chunk has ended, or the stream has.
+        /// The stream cannot be opened later either, because the chunk or the stream has ended.
         is_over: bool;
     } body "From the leader, if the stream is open: the record `RelayAddress`."
 
-    /// Carries bytes of a stream and acknowledges those of the other direction. Each end sends one at least every second. A storage node forwards it to the other end.
+    /// Carries bytes of a stream and acknowledges the bytes of the other direction. Each end sends
+    /// a packet at least every second. A storage node forwards it to the other end.
     74 StreamPacket "stream_packet" from [Worker Storage Gateway Client] min 77 {
         stream: StreamId;
         /// Offset of the body in the stream.

@@ -1,8 +1,8 @@
-//! Decides which node a name stands for.
+//! Resolves the names of nodes.
 //!
-//! Every account chooses the names of its own workers, so a name alone identifies nothing. A plain
-//! name means a node of the cluster or of the account that uses the name. The worker of another
-//! account is `OWNER/NAME`. No account can then capture the jobs or commands of another.
+//! Every account chooses the names of its own workers, so a name alone is not unique. A plain name
+//! means a node of the cluster or of the account that uses the name. The worker of another account
+//! is `OWNER/NAME`. This way no account can capture the jobs or commands of another.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -20,7 +20,7 @@ pub struct NodeName<'a> {
 }
 
 impl<'a> NodeName<'a> {
-    /// `served` is the only account whose jobs the node runs, if there is one.
+    /// Creates a node name. `served` is the only account whose jobs the node runs, if there is one.
     pub fn new(served: Option<AccountId>, name: &'a str) -> Self {
         Self {
             owner: served.unwrap_or_default(),
@@ -28,17 +28,18 @@ impl<'a> NodeName<'a> {
         }
     }
 
-    /// True if the node belongs to the cluster or to `user`, who then need not name its owner.
+    /// Returns true if the node belongs to the cluster or to `user`, who then need not name its
+    /// owner.
     pub fn is_local_to(self, user: AccountId) -> bool {
         self.owner.is_first() || self.owner == user
     }
 
-    /// True if `word` stands for this node when `user` uses it.
+    /// Returns true if the name `word` refers to this node when `user` uses it.
     pub fn matches(self, word: &str, user: AccountId) -> bool {
         self.any_word(user, |known| known == word)
     }
 
-    /// True if one of `words` stands for this node when `user` uses it.
+    /// Returns true if one of the names in `words` refers to this node when `user` uses it.
     pub fn is_among(self, words: &BTreeSet<String>, user: AccountId) -> bool {
         !words.is_empty() && self.any_word(user, |known| words.contains(known))
     }
@@ -48,7 +49,8 @@ impl<'a> NodeName<'a> {
             || is_given(&format!("{}/{}", self.owner, self.name))
     }
 
-    /// A name with a slash would look like the worker of another account.
+    /// Returns true if the name may be used without its owner. A name with a slash may not, because
+    /// it would look like the worker of another account.
     fn has_plain_form(self) -> bool {
         !self.name.contains('/')
     }
@@ -69,17 +71,17 @@ impl NodeRecord {
         NodeName::new(self.account, &self.name)
     }
 
-    /// The name to show: `NAME` for a node of the cluster, and `OWNER/NAME` for any other.
+    /// Returns the name to show: `NAME` for a node of the cluster, and `OWNER/NAME` for any other.
     pub fn full_name(&self) -> String {
         self.node_name().to_string()
     }
 }
 
-/// The nodes that `word` stands for when `user` selects a single node. More than one means that it
-/// is ambiguous.
+/// Returns the nodes that the name or uuid `word` refers to when `user` selects a single node. More
+/// than one means that it is ambiguous.
 ///
-/// A worker also chooses its uuid. So names come before the beginnings of uuids, and these select
-/// no worker of another account.
+/// A worker also chooses its own uuid. So names take precedence over uuid prefixes, and a uuid
+/// prefix never selects a worker of another account.
 pub fn select_nodes<'a>(
     nodes: &'a [NodeRecord],
     word: &str,

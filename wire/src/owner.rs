@@ -1,7 +1,8 @@
 //! The account of a job, and the Unix user that runs its programs.
 //!
-//! The user comes from the account alone, never from its rights. The masters state it, and a worker
-//! that cannot take it refuses the job. See `doc/decisions/0029-stated-rights.md`.
+//! The user depends only on the account, never on its permissions. The masters specify the user,
+//! and a worker that cannot switch to it refuses the job. See
+//! `doc/decisions/0029-stated-rights.md`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -54,7 +55,7 @@ impl FromStr for NamedUser {
     }
 }
 
-/// `USER:ID`, as `from_str` reads it.
+/// Formats the user as `USER:ID`, which `from_str` parses.
 impl fmt::Display for NamedUser {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}", self.name, self.id)
@@ -67,13 +68,13 @@ pub struct JobOwner {
     #[bilrost(1)]
     pub account: AccountId,
     /// Unix user id under which the job's programs run, on workers that can change their user;
-    /// `None` = no user is stated.
+    /// `None` if no user is stated.
     #[bilrost(2)]
     pub user_id: Option<u32>,
-    /// Name of this Unix user. `None` = the cluster allocated the id to the account.
+    /// Name of this Unix user. `None` if the cluster allocated the id to the account.
     #[bilrost(3)]
     pub user_name: Option<String>,
-    /// The id that the cluster allocated to the account, if `user_id` is that of a named user.
+    /// The id that the cluster allocated to the account, if `user_id` belongs to a named user.
     #[bilrost(4)]
     pub allocated_id: Option<u32>,
     /// True if the named user runs only the jobs with host options.
@@ -82,7 +83,7 @@ pub struct JobOwner {
 }
 
 impl JobOwner {
-    /// An account whose programs run under the id that the cluster allocated.
+    /// Creates the owner for an account whose programs run under the id that the cluster allocated.
     pub fn allocated(account: AccountId, id: u32) -> Self {
         Self {
             account,
@@ -91,7 +92,7 @@ impl JobOwner {
         }
     }
 
-    /// The same account, with a user of the workers' machines.
+    /// Returns the same account, mapped to a Unix user of the workers' machines.
     pub fn mapped_to(self, user: NamedUser) -> Self {
         Self {
             allocated_id: self.allocated_id.or(self.user_id),
@@ -101,7 +102,7 @@ impl JobOwner {
         }
     }
 
-    /// The same account, under its allocated id.
+    /// Returns the same account, running under its allocated id.
     pub fn unmapped(&self) -> Self {
         let id = if self.user_name.is_some() {
             self.allocated_id
@@ -124,7 +125,7 @@ impl JobOwner {
     }
 }
 
-/// Why a worker cannot take the Unix user of a job.
+/// Why a worker cannot switch to the Unix user of a job.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Oneof, bilrost::Message)]
 pub enum UserRefusal {
     /// The user is root, and the worker's settings do not allow that.
@@ -144,7 +145,7 @@ pub enum UserRefusal {
 }
 
 impl UserRefusal {
-    /// Says what is wrong and how to mend it. The subject of the sentence is the worker.
+    /// Describes the problem and how to fix it. The subject of the sentence is the worker.
     pub fn text(self, owner: &JobOwner) -> String {
         let account = owner.account;
         let name = owner.user_name.as_deref().unwrap_or_default();

@@ -1,8 +1,8 @@
-//! The sessions of the web page that their users have ended.
+//! The dashboard sessions that their users have ended.
 //!
 //! Gateways keep no data, so the masters record with each token which of its cookies are no longer
 //! valid. The number of a session is the time at which it began. That keeps the record small: when
-//! it is full, all sessions older than those in it count as ended too.
+//! it is full, all sessions older than the listed ones count as ended too.
 
 /// Maximum number of sessions that are listed for one token.
 const LISTED_MAX: usize = 32;

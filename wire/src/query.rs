@@ -57,11 +57,11 @@ pub trait ListQuestion: Question<Answer = Page<Self::Item>> {
 /// Selects a page of a list.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct Paging {
-    /// The key at which the page starts, usually `Page::next` of the page before; `None` = the
+    /// The key at which the page starts, usually `Page::next` of the previous page; `None` for the
     /// first page.
     #[bilrost(1)]
     pub start: Option<u64>,
-    /// Maximum number of items; `None` = `PAGE_ITEMS_MAX`.
+    /// Maximum number of items. Defaults to `PAGE_ITEMS_MAX`.
     #[bilrost(2)]
     pub limit: Option<u32>,
 }
@@ -87,13 +87,13 @@ impl Paging {
 pub struct Page<T> {
     #[bilrost(1)]
     pub items: Vec<T>,
-    /// The key of the next page; `None` = this is the last one.
+    /// The key of the next page; `None` if this is the last page.
     #[bilrost(2)]
     pub next: Option<u64>,
 }
 
-/// Lists jobs and graphs. The key is the number of the job before the page. Those of other accounts
-/// have neither name nor command.
+/// Lists jobs and graphs. The key is the number of the job before the page. Jobs of other accounts
+/// are listed without name and command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct ListJobs {
     #[bilrost(1)]
@@ -113,13 +113,14 @@ pub struct GetJob {
     pub job: JobId,
 }
 
-/// Finds a job or a graph by a word: a uuid, a number or `last`, else the name of the sender's
-/// newest job or graph that has it, else the beginning of a uuid. `name:X` is always a name.
+/// Finds a job or a graph by an identifier. The identifier is tried as a uuid, a number or `last`,
+/// then as a name (selecting the sender's newest job or graph with that name), and finally as a
+/// uuid prefix. `name:X` is always a name.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct FindJob {
     #[bilrost(1)]
     pub word: String,
-    /// Refuses a name that several unfinished jobs have.
+    /// If true, a name that is shared by several unfinished jobs is refused.
     #[bilrost(2)]
     pub is_for_change: bool,
 }
@@ -204,7 +205,7 @@ pub enum DefinitionPlace {
 
 choice_record!(DefinitionPlace, 1 - 2);
 
-/// Lists the chunks that run on a worker, as of its last heartbeat, those of the newest jobs first.
+/// Lists the chunks that run on a worker as of its last heartbeat, starting with the newest job.
 /// There is only one page.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct ListRunning {
@@ -247,7 +248,7 @@ pub struct ListFileUsers {
     pub page: Paging,
 }
 
-/// For storage nodes: checks what the holder of a key may do.
+/// For storage nodes: checks the permissions of a key.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct CheckReadable {
     #[bilrost(1)]
@@ -260,32 +261,32 @@ pub struct CheckReadable {
 /// The answer to `CheckReadable`.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct KeyRights {
-    /// One for each file of the query, in order.
+    /// Whether access is allowed, for each file of the query, in order.
     #[bilrost(tag(1), encoding(packed))]
     pub are_allowed: Vec<bool>,
-    /// Set if the query asks about storing, and the key's account has the limit `stored`.
+    /// Set if the query asks about storing, and the key's account has a `stored` quota.
     #[bilrost(2)]
     pub room: Option<AccountRoom>,
 }
 
-/// What an account may store.
+/// An account's storage quota and usage.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct AccountRoom {
     #[bilrost(1)]
     pub account: AccountId,
-    /// Bytes.
+    /// The quota in bytes.
     #[bilrost(2)]
     pub limit: u64,
-    /// Bytes of its recorded files.
+    /// Total size of the account's recorded files, in bytes.
     #[bilrost(3)]
     pub used: u64,
-    /// The files of the query that it has recorded, even if it has deleted them since, with their
-    /// lengths.
+    /// The files in the query that the account has recorded, even if it has since deleted them,
+    /// with their lengths.
     #[bilrost(4)]
     pub recorded: BTreeMap<FileId, u64>,
 }
 
-/// For workers: checks which files the trees among a job's inputs may show.
+/// For workers: checks which files the trees among a job's inputs may expose.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct CheckShown {
     #[bilrost(1)]
@@ -304,7 +305,7 @@ pub struct CheckStored {
 
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct FileVerdicts {
-    /// One for each file of the query, in order.
+    /// The result for each file of the query, in order.
     #[bilrost(tag(1), encoding(packed))]
     pub are_allowed: Vec<bool>,
 }
@@ -322,12 +323,12 @@ pub struct ListInputCounts {
     pub page: Paging,
 }
 
-/// Lists what workers have found out about their machines. A worker gets only its own survey.
+/// Lists the capability reports of workers. A worker gets only its own report.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct ListSurveys {
     #[bilrost(1)]
     pub page: Paging,
-    /// `None` = all workers.
+    /// The worker whose report is requested; `None` for all workers.
     #[bilrost(2)]
     pub node: Option<NodeId>,
 }
@@ -356,7 +357,7 @@ pub struct FindTokenOwner {
 
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct TokenAccount {
-    /// `None` = there is no such token.
+    /// The token's account; `None` if there is no such token.
     #[bilrost(1)]
     pub account: Option<AccountRecord>,
     #[bilrost(2)]
@@ -387,7 +388,7 @@ pub struct GetGatewayKey;
 /// Lists the allocators whose workers run jobs of the sender.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct ListAllocators {
-    /// Lists those whose workers could run this job instead.
+    /// If set, lists the allocators whose workers could run this job instead.
     #[bilrost(1)]
     pub job: Option<JobId>,
     #[bilrost(2)]
@@ -402,8 +403,8 @@ pub struct GetDemand {
 }
 
 /// Lists the newest of the sender's cached jobs that have finished chunks and this name or this
-/// command. If there are too many, those with both are preferred, and then those with the name.
-/// None is older than such a job with `--cache=refresh`. There is only one page.
+/// command. If there are too many, jobs that match both are preferred, and then jobs that match the
+/// name. Jobs older than a matching job with `--cache=refresh` are omitted. There is only one page.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct ListCachedJobs {
     #[bilrost(tag(1), encoding(plainbytes))]
@@ -444,13 +445,14 @@ pub struct GetRegistryLogin {
     pub registry: String,
 }
 
-/// Sums the usage that the sender may see: all for an operator, otherwise that of its own jobs, of
-/// the projects that it owns, and on its own nodes.
+/// Sums the usage that the sender may see. An operator sees all usage; other accounts see the usage
+/// of their own jobs, of the projects that they own, and on their own nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct ListUsage {
     #[bilrost(1)]
     pub by: UsageGroup,
-    /// The first day, counted from 1970. A month that is no longer kept by days counts as a whole.
+    /// The first day, counted from 1970. A month whose daily totals have been merged is counted as
+    /// a whole.
     #[bilrost(2)]
     pub since: u32,
     /// Only the jobs of this account or project.
@@ -460,7 +462,8 @@ pub struct ListUsage {
     pub page: Paging,
 }
 
-/// Lists all budgets for an operator, and for others those of their accounts and projects.
+/// Lists budgets. An operator sees all of them; other accounts see the budgets of their account and
+/// projects.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct ListBudgets {
     #[bilrost(1)]
@@ -476,7 +479,7 @@ pub struct ListProjects {
 /// Reads a view of the ledger.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct ViewLedger {
-    /// Such as `market/workers?idle=true`.
+    /// The path of the view, such as `market/workers?idle=true`.
     #[bilrost(1)]
     pub path: String,
 }
@@ -501,10 +504,12 @@ pub struct ReadJournal {
 
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct JournalPart {
-    /// Empty at the end of the journal, and if the part is in a file.
+    /// The requested part of the journal. Empty at the end of the journal, and if the part is in a
+    /// stored file.
     #[bilrost(tag(1), encoding(plainbytes))]
     pub bytes: Vec<u8>,
-    /// The stored file that has the byte, and the position of that file in the journal.
+    /// The stored file that contains the requested position, and the position of that file in the
+    /// journal.
     #[bilrost(2)]
     pub file: Option<(FileId, u64)>,
 }
@@ -516,7 +521,8 @@ pub struct GetHealth;
 /// For operators: reads a backup of the leader, with its secret keys, from this byte on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct ReadBackup {
-    /// Chosen by the sender. The leader makes a backup when it gets position 0 with a new number.
+    /// Identifies the backup; chosen by the sender. The leader makes a backup when it gets position
+    /// 0 with a new number.
     #[bilrost(1)]
     pub number: u64,
     #[bilrost(2)]
@@ -527,26 +533,29 @@ pub struct ReadBackup {
 pub struct BackupPart {
     #[bilrost(tag(1), encoding(plainbytes))]
     pub bytes: Vec<u8>,
-    /// Of the whole backup, in bytes.
+    /// Length of the whole backup, in bytes.
     #[bilrost(2)]
     pub length: u64,
 }
 
-/// For the owner of a job and its workers: reads the questions and answers about its view.
+/// For the owner of a job and its workers: reads the file requests and uploads of the job's
+/// workspace.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct AskView {
     #[bilrost(1)]
     pub job: JobId,
-    /// Number of the answers that the sender has.
+    /// Number of uploads that the sender already has.
     #[bilrost(2)]
     pub known: u32,
-    /// Real paths that these answers lack. They become questions, unless there are newer answers.
+    /// Real paths that are missing from these uploads. They become file requests, unless there are
+    /// newer uploads.
     #[bilrost(tag(3), encoding(plainbytes))]
     pub paths: Vec<Vec<u8>>,
 }
 
-/// For the workers of a job's account: tells which blocks of an environment programs have read, and
-/// asks which they have read on other workers. Only the leader remembers that, and only as a hint.
+/// For the workers of a job's account: reports which blocks of an environment programs have read,
+/// and returns the blocks that programs have read on other workers. Only the leader keeps this
+/// information, and only as a hint.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct ShareReads {
     #[bilrost(1)]
@@ -554,35 +563,35 @@ pub struct ShareReads {
     /// The layer of the environment.
     #[bilrost(2)]
     pub layer: FileId,
-    /// The same for jobs that probably read the same.
+    /// A hash that is equal for jobs that probably read the same blocks.
     #[bilrost(3)]
     pub command: Hash,
     #[bilrost(4)]
     pub read: LayerReads,
 }
 
-/// Finds the sender's unfinished jobs whose views come from one computer.
+/// Finds the sender's unfinished jobs whose workspaces come from one computer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct ListAsking {
     /// See `ViewOrigin::computer`.
     #[bilrost(1)]
     pub computer: Hash,
-    /// True while that computer uploads an answer, so that runs go on waiting.
+    /// True while that computer is uploading, so that runs keep waiting.
     #[bilrost(2)]
     pub is_uploading: bool,
 }
 
-/// Asks for which of these workers the chunks of other accounts wait.
+/// Finds out which of the listed workers the chunks of other accounts are waiting for.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct FindWanted {
-    /// A worker is listed once for each chunk of the sender that could make room.
+    /// A worker is listed once for each chunk of the sender that could release resources there.
     #[bilrost(tag(1), encoding(packed))]
     pub workers: Vec<NodeId>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct WantedWorkers {
-    /// The items of `FindWanted::workers` whose room is needed.
+    /// The items of `FindWanted::workers` whose resources are needed.
     #[bilrost(tag(1), encoding(packed))]
     pub workers: Vec<NodeId>,
 }
@@ -615,7 +624,7 @@ macro_rules! questions {
         choice_record!(AnyQuestion, $($number),*);
 
         impl AnyQuestion {
-            /// The subject, for messages.
+            /// Returns the subject of the query, for use in messages.
             pub fn word(&self) -> &'static str {
                 match self { $(Self::$name(_) => $word),* }
             }

@@ -1,4 +1,4 @@
-//! The limits that operators set for accounts, and the pools of the cluster.
+//! The quotas that operators set for accounts, and the pools of the cluster.
 
 use std::collections::BTreeMap;
 
@@ -10,9 +10,10 @@ use crate::status::numbered;
 const STATE_DEFAULT: u64 = 1 << 30;
 
 numbered!(
-    /// A limit of an account, by the name of its option. `Cpus` and `Gpus` are the thousandths that its chunks may
-    /// hold, `Weight` is its weight in thousandths, `Stored` its bytes on storage, `Jobs` the number of its jobs that
-    /// have not ended, `Time` its longest time limit in milliseconds, and `State` its bytes in the masters.
+    /// A quota of an account, named after its option. `Cpus` and `Gpus` are the thousandths that
+    /// its chunks may hold, `Weight` is its weight in thousandths, `Stored` its bytes on storage,
+    /// `Jobs` the number of its jobs that have not ended, `Time` its longest time limit in
+    /// milliseconds, and `State` its bytes in the masters.
     LimitKind: u8 { Cpus = 0 "cpus", Gpus = 1 "gpus", Weight = 2 "weight", Stored = 3 "stored", Jobs = 4 "jobs",
         Time = 5 "time", State = 6 "state" }
 );
@@ -29,7 +30,8 @@ impl LimitKind {
     }
 }
 
-/// The reason for refusing a request that needs `more` of a limit `max`, of which `used` is used.
+/// Returns the error message for a request that needs `more` of a quota `max`, of which `used` is
+/// already used.
 pub fn limit_refusal(
     account: AccountId,
     kind: LimitKind,
@@ -51,26 +53,26 @@ pub fn limit_refusal(
     let max = kind.text(max);
     let used = kind.text(used);
     format!(
-        "the limit '{kind}' of {account} is {max}, and it uses {used}{needs}: {remedy}, or ask an operator (zg user \
+        "the quota '{kind}' of {account} is {max}, and it uses {used}{needs}: {remedy}, or ask an operator (zg user \
          limit)"
     )
 }
 
-/// A limit that an operator has set.
+/// A quota that an operator has set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct LimitSetting {
-    /// `None` = there is no limit.
+    /// The quota; `None` if there is no limit.
     #[bilrost(1)]
     pub amount: Option<u64>,
 }
 
-/// The limits that were set for one account, or for all.
+/// The quotas that were set for one account, or for all accounts.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct LimitSettings(#[bilrost(1)] pub BTreeMap<LimitKind, LimitSetting>);
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct Quotas {
-    /// They apply wherever an account has no setting of its own.
+    /// The quotas that apply wherever an account has no setting of its own.
     #[bilrost(1)]
     pub default: LimitSettings,
     #[bilrost(2)]
@@ -84,14 +86,14 @@ pub struct Quotas {
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Oneof, bilrost::Message)]
 pub enum QuotaChange {
     Nothing,
-    /// `account: None` changes the default, and `setting: None` removes the setting.
+    /// Sets a quota. `account: None` changes the default, and `setting: None` removes the setting.
     #[bilrost(tag(1), message)]
     Limit {
         account: Option<AccountId>,
         kind: LimitKind,
         setting: Option<LimitSetting>,
     },
-    /// `amount: None` removes the pool.
+    /// Sets the size of a pool. `amount: None` removes the pool.
     #[bilrost(tag(2), message)]
     Pool {
         name: String,
@@ -103,7 +105,7 @@ impl QuotaChange {
     /// Returns the rule that the change breaks, if any.
     pub fn check(&self) -> Result<(), String> {
         match self {
-            Self::Nothing => Err("the change of a limit is missing".into()),
+            Self::Nothing => Err("the quota change is empty".into()),
             Self::Limit {
                 kind: kind @ (LimitKind::Weight | LimitKind::Time),
                 setting: Some(LimitSetting { amount: Some(0) }),
@@ -116,7 +118,7 @@ impl QuotaChange {
 }
 
 impl Quotas {
-    /// The limit that applies to an account; `None` = there is none.
+    /// Returns the quota that applies to an account; `None` if it is unlimited.
     pub fn limit(&self, account: AccountId, kind: LimitKind) -> Option<u64> {
         match self.accounts.get(&account).and_then(|own| own.0.get(&kind)) {
             Some(setting) => setting.amount,
@@ -124,7 +126,7 @@ impl Quotas {
         }
     }
 
-    /// The limit of accounts without a setting of their own.
+    /// Returns the quota for accounts without a setting of their own.
     pub fn default_limit(&self, kind: LimitKind) -> Option<u64> {
         let built_in = (kind == LimitKind::State).then_some(STATE_DEFAULT);
         self.default
@@ -133,14 +135,14 @@ impl Quotas {
             .map_or(built_in, |setting| setting.amount)
     }
 
-    /// True if the account has a limit of CPUs or GPUs.
+    /// Returns true if the account has a CPU or GPU quota.
     pub fn is_limited(&self, account: AccountId) -> bool {
         [LimitKind::Cpus, LimitKind::Gpus]
             .into_iter()
             .any(|kind| self.limit(account, kind).is_some())
     }
 
-    /// The weight of an account, in thousandths.
+    /// Returns the weight of an account, in thousandths.
     pub fn weight(&self, account: AccountId) -> u64 {
         self.limit(account, LimitKind::Weight)
             .unwrap_or(WHOLE)

@@ -30,8 +30,8 @@ impl<V: Copy + PartialEq> RangeMap<V> {
         self.runs.is_empty()
     }
 
-    /// True if the runs are not empty, do not overlap, and contain only valid chunks. A map that
-    /// was read from a record must be checked before it is used.
+    /// Returns true if the runs are not empty, do not overlap, and contain only valid chunks. A map
+    /// that was read from a record must be checked before it is used.
     pub fn is_valid(&self) -> bool {
         let mut end_before = 0;
         for (first, (end, _)) in &self.runs {
@@ -46,19 +46,19 @@ impl<V: Copy + PartialEq> RangeMap<V> {
         true
     }
 
-    /// Number of runs.
+    /// Returns the number of runs.
     pub fn len(&self) -> usize {
         self.runs.len()
     }
 
-    /// All runs, in order.
+    /// Returns all runs, in order.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (ChunkRange, V)> + '_ {
         self.runs
             .iter()
             .map(|(first, (end, value))| (between(u64::from(*first), *end), *value))
     }
 
-    /// The parts of runs that lie in `range`, in order.
+    /// Returns the parts of runs that lie in `range`, in order.
     pub fn pieces(&self, range: ChunkRange) -> impl Iterator<Item = (ChunkRange, V)> + '_ {
         let first = u64::from(range.first);
         let end = range.end();
@@ -79,7 +79,7 @@ impl<V: Copy + PartialEq> RangeMap<V> {
         })
     }
 
-    /// The parts of `range` without a value, in order.
+    /// Returns the parts of `range` without a value, in order.
     pub fn gaps(&self, range: ChunkRange) -> Vec<ChunkRange> {
         complement(range, self.pieces(range).map(|(piece, _)| piece))
     }
@@ -149,20 +149,20 @@ impl<V: Copy + PartialEq> RangeMap<V> {
         self.runs.insert(first, (end, value));
     }
 
-    /// The run that contains `chunk`.
+    /// Returns the run that contains `chunk`.
     pub fn with(&self, chunk: u32) -> Option<(ChunkRange, V)> {
         let (first, (end, value)) = self.runs.range(..=chunk).next_back()?;
         (u64::from(chunk) < *end).then(|| (between(u64::from(*first), *end), *value))
     }
 
-    /// The first chunk from `from` on that has a value.
+    /// Returns the first chunk from `from` on that has a value.
     pub fn next(&self, from: u32) -> Option<u32> {
         self.pieces(ChunkRange::new(from, u32::MAX - from))
             .next()
             .map(|(piece, _)| piece.first)
     }
 
-    /// The value at `chunk`, if any, and the end of the run or gap that contains it.
+    /// Returns the value at `chunk`, if any, and the end of the run or gap that contains it.
     pub fn run_at(&self, chunk: u32) -> (Option<V>, u64) {
         if let Some((run, value)) = self.with(chunk) {
             return (Some(value), run.end());
@@ -176,7 +176,7 @@ impl<V: Copy + PartialEq> RangeMap<V> {
     }
 }
 
-/// The parts of `whole` outside `parts`, which must be in order and within `whole`.
+/// Returns the parts of `whole` outside `parts`, which must be in order and within `whole`.
 pub fn complement(
     whole: ChunkRange,
     parts: impl IntoIterator<Item = ChunkRange>,

@@ -1,5 +1,5 @@
-//! What a cached run has read. A later chunk with the same key takes its result if all of that is
-//! unchanged. See `doc/decisions/0023-reusing-results.md`.
+//! The reads of a cached run. A later chunk with the same key reuses the run's result if everything
+//! that it read is unchanged. See `doc/decisions/0023-reusing-results.md`.
 //!
 //! ```text
 //! in the stored file of a result:  the bundle | length of the record u32 | a `ReadRecord`
@@ -13,11 +13,12 @@ use crate::{DecodeError, FileAddress, FileId, Hash, Record};
 /// Maximum size of a record, in bytes. A run that has read more is not reused.
 pub const RECORD_SIZE_MAX: usize = 64 << 20;
 
-/// Python's directory of bytecode, which any local run may create. It does not count in a listing:
-/// it has only what Python would compile from the sources, and those count.
+/// Python's bytecode directory, which any local run may create. It is ignored in listings, because
+/// its contents are derived from the sources, which are tracked.
 pub const BYTECODE_DIRECTORY: &str = "__pycache__";
 
-/// Nothing shows which variables a program reads, so its files are searched for these words.
+/// There is no way to observe which environment variables a program reads, so its files are
+/// searched for these names.
 pub const NUMBER_WORD: &str = "ZG_CHUNK";
 pub const COUNT_WORD: &str = "ZG_CHUNK_COUNT";
 
@@ -26,23 +27,23 @@ const LENGTH_SIZE: u64 = 4;
 /// How a run has used a path.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, bilrost::Enumeration)]
 pub enum Access {
-    /// It has looked the path up in the view, and may have read the file.
+    /// The run looked up the path in the workspace, and may have read the file.
     Entry = 0,
-    /// It has looked up a file that was never sent, so it has seen only its size and time.
+    /// The run looked up a file that was never uploaded, so it saw only the file's size and time.
     Attributes = 1,
-    /// It has listed a directory of the view.
+    /// The run listed a directory of the workspace.
     Listing = 2,
-    /// It may have read anything below a directory of the view.
+    /// The run may have read anything below a directory of the workspace.
     Tree = 3,
-    /// Its command names this path of the worker's machine.
+    /// The run's command names this path on the worker's machine.
     Machine = 4,
-    /// It may have read `$ZG_CHUNK`. The path is that of a file which has this word.
+    /// The run may have read `$ZG_CHUNK`. The path names a file that mentions this variable.
     ChunkNumber = 5,
-    /// The same for `$ZG_CHUNK_COUNT`.
+    /// Like `ChunkNumber`, for `$ZG_CHUNK_COUNT`.
     ChunkCount = 6,
-    /// Only as a miss: the files of the earlier result were dropped.
+    /// Used only as the reason for a cache miss: the files of the earlier result were dropped.
     Dropped = 7,
-    /// It has got files from an earlier attempt, and what that one has read is unknown.
+    /// The run received files from an earlier attempt, whose reads are unknown.
     EarlierAttempt = 8,
 }
 
@@ -50,10 +51,10 @@ pub enum Access {
 pub struct Read {
     #[bilrost(1)]
     pub access: Access,
-    /// Absolute, and without links.
+    /// The path that was read: absolute, and without symlinks.
     #[bilrost(tag(2), encoding(plainbytes))]
     pub path: Vec<u8>,
-    /// Hash of what was found. `None` = unknown, which equals nothing.
+    /// Hash of what the run found at the path. `None` means unknown, which never matches.
     #[bilrost(3)]
     pub found: Option<Hash>,
 }
@@ -63,18 +64,18 @@ pub struct ReadRecord {
     /// The key of the run.
     #[bilrost(1)]
     pub key: Hash,
-    /// Sorted.
+    /// The run's reads, sorted.
     #[bilrost(2)]
     pub reads: Vec<Read>,
-    /// The place in the same stored file of a record whose reads this run has made too, as offset
-    /// and length. That record has no base itself.
+    /// The offset and length of a base record in the same stored file, whose reads this run has
+    /// made too. That record has no base itself.
     #[bilrost(3)]
     pub base: Option<(u64, u64)>,
-    /// The positions of those reads of the base that this run has not made.
+    /// The positions of the base's reads that this run has not made.
     #[bilrost(tag(4), encoding(packed))]
     pub unshared: BTreeSet<u32>,
-    /// Why the newest result with the same key was not taken: the first of its reads that had
-    /// changed, with what this run's view has instead.
+    /// Why the newest result with the same key was not reused: the first of its reads that had
+    /// changed, with the value in this run's workspace.
     #[bilrost(5)]
     pub miss: Option<Read>,
     /// True if the run was part of a refresh, which replaces all older results with its key.
@@ -86,7 +87,7 @@ pub struct ReadRecord {
 }
 
 impl ReadRecord {
-    /// Keeps only the reads that differ from those of the record at `place`.
+    /// Keeps only the reads that differ from the reads of the record at `place`.
     pub fn share_with(&mut self, base: &[Read], place: (u64, u64)) {
         let positions = 0..base.len() as u32;
         self.unshared = positions
@@ -96,7 +97,7 @@ impl ReadRecord {
         self.base = Some(place);
     }
 
-    /// The bytes that follow the bundle, and the offset of the record in them.
+    /// Returns the bytes that follow the bundle, and the offset of the record in them.
     pub fn encode(&self) -> (Vec<u8>, u64) {
         let record = self.to_record();
         let length = (record.len() as u32).to_le_bytes();

@@ -1,7 +1,7 @@
-//! The recent use of accounts, by which load balancers order them.
+//! The recent usage of accounts, by which load balancers order them.
 //!
-//! All accounts decay together, in steps of a 48th of the half-life. Only integers are used, so that
-//! all masters compute the same numbers.
+//! The usage of all accounts decays together, in steps of a 48th of the half-life. Only integers
+//! are used, so that all masters compute the same numbers.
 
 use std::collections::BTreeMap;
 
@@ -12,18 +12,19 @@ pub const HALF_LIFE_DEFAULT: Duration = Duration::from_secs(2 * 24 * 3_600);
 const STEPS_PER_HALF_LIFE: u64 = 48;
 /// 2^(-1/48), multiplied by 2^32.
 const STEP_FACTOR: u64 = 4233391203;
-/// Maximum number of accounts, so that the record fits into a message. The smallest use is dropped.
+/// Maximum number of accounts, so that the record fits into a message. The account with the
+/// smallest usage is dropped.
 const ACCOUNTS_MAX: usize = 16_384;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct RecentUse {
-    /// `None` = `HALF_LIFE_DEFAULT`.
+    /// The half-life in milliseconds. Defaults to `HALF_LIFE_DEFAULT`.
     #[bilrost(1)]
     pub half_life_ms: Option<u64>,
     /// The time of the last step of decay.
     #[bilrost(2)]
     decayed_at: WallTime,
-    /// In microseconds of a CPU. See `WorkerKind::worth_of`.
+    /// The usage of each account, in CPU microseconds. See `WorkerKind::worth_of`.
     #[bilrost(3)]
     accounts: BTreeMap<AccountId, u64>,
 }
@@ -34,23 +35,24 @@ impl RecentUse {
             .map_or(HALF_LIFE_DEFAULT, Duration::from_millis)
     }
 
-    /// The time between two steps of decay. What an account holds counts for so long in advance.
+    /// Returns the time between two steps of decay. The resources that an account holds are charged
+    /// this far in advance.
     pub fn step(&self) -> Duration {
         self.half_life() / STEPS_PER_HALF_LIFE as u32
     }
 
-    /// The use of an account, in microseconds of a CPU.
+    /// Returns the usage of an account, in CPU microseconds.
     pub fn of(&self, account: AccountId) -> u64 {
         self.accounts.get(&account).copied().unwrap_or(0)
     }
 
-    /// The account's part of the use of all accounts, in billionths.
+    /// Returns the account's share of the usage of all accounts, in billionths.
     pub fn share_of(&self, account: AccountId) -> u64 {
         let total: u128 = self.accounts.values().copied().map(u128::from).sum();
         (u128::from(self.of(account)) * 1_000_000_000 / total.max(1)) as u64
     }
 
-    /// Adds the use of so many thousandths of a CPU for this time.
+    /// Adds the usage of `worth_milli` thousandths of a CPU for this time.
     pub fn add(&mut self, account: AccountId, worth_milli: u64, time: Duration) {
         let more = use_of(worth_milli, time);
         if more == 0 {
@@ -88,7 +90,7 @@ impl RecentUse {
         });
     }
 
-    /// Takes the half-life and the time of `other`, and for each account the larger use.
+    /// Adopts the half-life and the time of `other`, and keeps the larger usage for each account.
     pub fn merge(&mut self, mut other: Self) {
         self.half_life_ms = other.half_life_ms;
         if self.decayed_at > WallTime(0) {
@@ -103,7 +105,7 @@ impl RecentUse {
     }
 }
 
-/// The use of so many thousandths of a CPU for this time, in microseconds of a CPU.
+/// Returns the usage of `worth_milli` thousandths of a CPU for this time, in CPU microseconds.
 pub fn use_of(worth_milli: u64, time: Duration) -> u64 {
     let used = time.as_micros().saturating_mul(worth_milli.into()) / u128::from(WHOLE);
     u64::try_from(used).unwrap_or(u64::MAX)

@@ -141,7 +141,8 @@ impl InputCounts {
         }
     }
 
-    /// The fraction of opens that found their content in the cache; `None` if there were none.
+    /// Returns the fraction of opens that found their content in the cache; `None` if there were
+    /// none.
     pub fn hit_rate(&self) -> Option<f64> {
         let opens = self.opens_passthrough.saturating_add(self.opens_cached);
         (opens > 0).then(|| opens.saturating_sub(self.opens_missed) as f64 / opens as f64)
@@ -211,10 +212,10 @@ pub struct Receipt {
 #[repr(C)]
 pub struct AdmittedKey {
     pub key: ClientKey,
-    /// The node that it belongs to; nil for the keys of people.
+    /// The node that the key belongs to; nil for the keys of people.
     pub node: NodeId,
-    /// The account's id in the ledger; `u64::MAX` = the operators', 0 = the key has no account's
-    /// limits.
+    /// The account's id in the ledger; `u64::MAX` = the operators' account, 0 = no account's
+    /// restrictions apply to the key.
     pub account: U64,
     /// A `Role`; 0 = the key is revoked.
     pub role: u8,
@@ -272,7 +273,7 @@ pub struct StoredFile {
     pub file: FileId,
     #[bilrost(2)]
     pub hash: Hash,
-    /// Bytes.
+    /// Length in bytes.
     #[bilrost(3)]
     pub length: u64,
     #[bilrost(4)]
@@ -282,7 +283,8 @@ pub struct StoredFile {
 }
 
 impl StoredFile {
-    /// Names a file of an earlier job in a batch with reused results. The masters know the rest.
+    /// Creates a reference to a file of an earlier job, for a batch with reused results. The
+    /// masters already have its other fields.
     pub fn reference(file: FileId) -> Self {
         Self {
             file,

@@ -13,7 +13,7 @@ pub struct Resources {
     /// Thousandths of a CPU.
     #[bilrost(1)]
     pub cpus_milli: u64,
-    /// Bytes.
+    /// Memory in bytes.
     #[bilrost(2)]
     pub memory: u64,
     /// Thousandths of a GPU.
@@ -33,7 +33,7 @@ pub enum ResourceName {
 }
 
 impl Resources {
-    /// Adds `other` so many times.
+    /// Adds `other`, multiplied by `times`.
     pub fn add(&mut self, other: &Self, times: u64) {
         let sum = |amount: u64, more: u64| amount.saturating_add(more.saturating_mul(times));
         self.cpus_milli = sum(self.cpus_milli, other.cpus_milli);
@@ -45,7 +45,7 @@ impl Resources {
         }
     }
 
-    /// Subtracts `other` so many times, but not below zero. No name is added or removed.
+    /// Subtracts `other` multiplied by `times`, saturating at zero. No name is added or removed.
     pub fn subtract(&mut self, other: &Self, times: u64) {
         let rest = |amount: u64, less: u64| amount.saturating_sub(less.saturating_mul(times));
         self.cpus_milli = rest(self.cpus_milli, other.cpus_milli);
@@ -58,7 +58,8 @@ impl Resources {
         }
     }
 
-    /// Lowers each amount to that of `bound`, and drops the names that `bound` lacks.
+    /// Caps each amount at the corresponding amount in `bound`, and drops the names that are not in
+    /// `bound`.
     pub fn limit_to(&mut self, bound: &Self) {
         self.cpus_milli = self.cpus_milli.min(bound.cpus_milli);
         self.memory = self.memory.min(bound.memory);
@@ -69,7 +70,7 @@ impl Resources {
         }
     }
 
-    /// One of `count` equal parts.
+    /// Returns one of `count` equal parts.
     pub fn part(&self, count: u64) -> Self {
         let count = count.max(1);
         Self {
@@ -84,8 +85,8 @@ impl Resources {
         }
     }
 
-    /// How many times `need` fits into these amounts. A name that they lack is no limit: it belongs
-    /// to another pool.
+    /// Returns how many times `need` fits into these amounts. A name that is missing here imposes
+    /// no limit, because it belongs to another pool.
     pub fn count_of(&self, need: &Self) -> u64 {
         let count = |amount: u64, each: u64| amount.checked_div(each).unwrap_or(u64::MAX);
         let named = need
@@ -98,7 +99,7 @@ impl Resources {
         named.fold(fixed, u64::min)
     }
 
-    /// True if `count_of` is at least 1.
+    /// Returns true if `count_of` is at least 1.
     pub fn covers(&self, need: &Self) -> bool {
         need.cpus_milli <= self.cpus_milli
             && need.memory <= self.memory
@@ -109,7 +110,7 @@ impl Resources {
                 .all(|(name, each)| self.named.get(name).is_none_or(|amount| each <= amount))
     }
 
-    /// The resources of which there is less than `need`.
+    /// Returns the resources of which there is less than `need`.
     pub fn shortages(&self, need: &Self) -> Vec<ResourceName> {
         let fixed = [
             (ResourceName::Gpus, self.gpus_milli < need.gpus_milli),
@@ -134,7 +135,7 @@ impl Resources {
             .collect()
     }
 
-    /// The largest of the parts that these CPUs, memory and GPUs are of `total`, in billionths.
+    /// Returns the largest share of `total` among these CPUs, memory and GPUs, in billionths.
     pub fn dominant_share(&self, total: &Self) -> u64 {
         let share = |amount: u64, all: u64| {
             let share = (u128::from(amount) * 1_000_000_000)

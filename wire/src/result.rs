@@ -39,8 +39,8 @@ pub struct Bundle {
     /// Length of all outputs in bytes; 0 if they are in a `ContentsFile`.
     #[bilrost(7)]
     pub outputs_length: u64,
-    /// Hash by which copies of the chunk are compared; nil unless the job is a copy. It is sent
-    /// after the results of a batch.
+    /// Hash by which redundant runs of the chunk are compared; nil unless the job is a redundant
+    /// run. It is sent after the results of a batch.
     #[bilrost(8)]
     pub digest: Hash,
 }
@@ -50,7 +50,7 @@ impl Bundle {
         self.piece(self.offset, self.index_length)
     }
 
-    /// The offset of the first byte after the bundle.
+    /// Returns the offset of the first byte after the bundle.
     pub fn end(&self) -> u64 {
         let streams = self.stdout_length.saturating_add(self.stderr_length);
         [self.index_length, streams, self.outputs_length]
@@ -58,7 +58,7 @@ impl Bundle {
             .fold(self.offset, u64::saturating_add)
     }
 
-    /// True if the index lists at least one output.
+    /// Returns true if the index lists at least one output.
     pub fn has_outputs(&self) -> bool {
         self.index_length > INDEX_SIZE_MIN
     }
@@ -119,18 +119,19 @@ pub struct OutputEntry {
     pub hash: Hash,
     /// Permission bits.
     pub mode: u32,
-    /// Nanoseconds since 1970.
+    /// Modification time in nanoseconds since 1970.
     pub modified_ns: u64,
     /// Target of a symlink.
     pub target: Vec<u8>,
     /// Offset and length of each part of a file that consists of zeros and is not stored.
     pub holes: Vec<(u64, u64)>,
-    /// The same for all outputs of an index; `None` = their bytes are in the bundle.
+    /// The separate file that holds the bytes of the outputs; `None` if they are in the bundle. The
+    /// same for all outputs of an index.
     pub contents: Option<Arc<ContentsFile>>,
 }
 
-/// A stored file with only the bytes of one chunk's outputs, which a full storage node may drop once
-/// they are written to a store. The file of the bundle lists it as its part.
+/// A stored file with only the bytes of one chunk's outputs, which a full storage node may drop
+/// once they are written to a store. The bundle's file lists it as one of its parts.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct ContentsFile {
     #[bilrost(1)]
@@ -147,7 +148,7 @@ impl ContentsFile {
         FileId::of(self.hash)
     }
 
-    /// Why the file is missing, for people.
+    /// Returns the message that explains to users why the file is missing.
     pub fn dropped_text(&self) -> String {
         format!(
             "storage was full, and has dropped these results after they were written to {}. Read them there",
@@ -157,7 +158,7 @@ impl ContentsFile {
 }
 
 impl OutputEntry {
-    /// An empty file without a name.
+    /// Creates an empty file without a name.
     pub fn empty() -> Self {
         Self {
             name: Vec::new(),
@@ -172,8 +173,8 @@ impl OutputEntry {
         }
     }
 
-    /// The name that a link leads to among the outputs of its chunk, which `find` looks up. `None`
-    /// if it leaves them, or never ends.
+    /// Resolves a symlink among the outputs of its chunk, which `find` looks up, and returns the
+    /// target's name. `None` if the symlink points outside the outputs, or loops.
     pub fn follow<'a>(&'a self, find: impl Fn(&[u8]) -> Option<&'a Self>) -> Option<Vec<u8>> {
         const LINKS_MAX: usize = 16;
 
@@ -206,14 +207,14 @@ impl OutputEntry {
         EntryTime::of_nanoseconds(self.modified_ns)
     }
 
-    /// Number of bytes in the bundle.
+    /// Returns the number of bytes in the bundle.
     pub fn stored_length(&self) -> u64 {
         self.holes.iter().fold(self.length, |rest, (_, length)| {
             rest.saturating_sub(*length)
         })
     }
 
-    /// The parts of a file that are stored, as offset and length, in order.
+    /// Returns the parts of a file that are stored, as offset and length, in order.
     pub fn stored_parts(&self) -> Vec<(u64, u64)> {
         let mut parts = Vec::new();
         let mut at = 0;
@@ -312,23 +313,23 @@ fn check_output(output: &OutputEntry) -> Result<(), &'static str> {
 
 /// The highest two bits of a result's flags are its executor.
 const EXECUTOR_SHIFT: u8 = 6;
-/// The two bits below are its sandbox level.
+/// The two bits below the executor are a result's sandbox level.
 const SANDBOX_SHIFT: u8 = 4;
 
-/// Bits beside the cause of a result: a key follows, and the result is reused.
+/// Flag bits stored with the cause of a result: a key follows, and the result is reused.
 const HAS_KEY: u8 = 0x80;
 const IS_REUSED: u8 = 0x40;
 
 /// The result of a chunk, as measured by its worker.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct ChunkResult {
-    /// `None` = the chunk never started.
+    /// When the chunk started; `None` if it never started.
     #[bilrost(1)]
     pub started_at: Option<WallTime>,
     /// Microseconds from start to end.
     #[bilrost(2)]
     pub duration_us: u64,
-    /// User and system time of all its processes, in microseconds.
+    /// User and system time of all the chunk's processes, in microseconds.
     #[bilrost(3)]
     pub cpu_us: u64,
     #[bilrost(4)]
@@ -337,14 +338,14 @@ pub struct ChunkResult {
     pub executor: Executor,
     #[bilrost(6)]
     pub sandbox: SandboxLevel,
-    /// `None` if a signal ended the program.
+    /// The program's exit code; `None` if a signal ended the program.
     #[bilrost(tag(7), encoding(varint))]
     pub exit_code: Option<u8>,
     #[bilrost(tag(8), encoding(varint))]
     pub signal: Option<u8>,
     #[bilrost(9)]
     pub cause: Cause,
-    /// `None` = the chunk wrote nothing.
+    /// The chunk's outputs; `None` if it wrote nothing.
     #[bilrost(10)]
     pub bundle: Option<Bundle>,
     /// Set for the successes of a job with `JobSpec::cache`.
@@ -353,7 +354,7 @@ pub struct ChunkResult {
 }
 
 impl ChunkResult {
-    /// True if no program ran, and the bundle is that of an earlier job.
+    /// Returns true if no program ran, and the bundle comes from an earlier job.
     pub fn is_reused(&self) -> bool {
         self.cache.is_some_and(|mark| mark.is_reused)
     }
@@ -492,7 +493,8 @@ impl ChunkResult {
     }
 }
 
-/// The earliest start of the results: the base for a batch. `None` if no chunk started.
+/// Returns the earliest start of the results: the base for a batch. Returns `None` if no chunk
+/// started.
 pub fn earliest_start<'a>(results: impl IntoIterator<Item = &'a ChunkResult>) -> Option<WallTime> {
     results
         .into_iter()

@@ -66,8 +66,8 @@ impl Run {
 }
 
 /// Builds the part of the body after the seals: the stored files that hold the bundles, a base
-/// time, and the runs. If the job is a copy (see `JobSpec::redundancy`), the digest of each bundle
-/// follows.
+/// time, and the runs. If the job is a redundant run (see `JobSpec::redundancy`), the digest of
+/// each bundle follows.
 pub fn encode_results(files: &[StoredFile], runs: &[Run]) -> Vec<u8> {
     let results = runs
         .iter()

@@ -13,7 +13,7 @@ pub struct RunningChunk {
     pub attempt: u32,
     /// How long the chunk has been running.
     pub age: Duration,
-    /// `None` = it is not measured.
+    /// The chunk's resource usage; `None` if it is not measured.
     pub load: Option<RunLoad>,
 }
 

@@ -1,4 +1,5 @@
-//! Secrets: named values of an account that jobs get as variables, and that no listing shows.
+//! Secrets: named values of an account that jobs get as environment variables, and that no listing
+//! shows.
 //!
 //! See `doc/decisions/0024-urls-and-secrets.md`.
 
@@ -76,8 +77,8 @@ pub enum SecretsAnswer {
     #[bilrost(tag(1), message)]
     Values {
         values: SecretValues,
-        /// Stands for the values of the program's secrets in a key of `--cache`. Only masters can
-        /// compute it, so it does not help to guess them.
+        /// Represents the values of the program's secrets in a key of `--cache`. Only masters can
+        /// compute it, so it cannot be used to guess the values.
         digest: Hash,
     },
     /// The worker does not hold the current attempt of this chunk.
@@ -92,14 +93,14 @@ choice_record!(SecretsAnswer, 1 - 3);
 
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct RegistryLogin {
-    /// `USER:PASSWORD`; `None` = the owner of the task has no secret for this registry.
+    /// `USER:PASSWORD`; `None` if the owner of the task has no secret for this registry.
     #[bilrost(1)]
     pub login: Option<SecretValue>,
 }
 
-/// Checks the name of a secret that a job gets as a variable.
+/// Checks the name of a secret that a job gets as an environment variable.
 pub fn check_variable_name(name: &str) -> Result<(), String> {
-    // What follows may be the value, so it is not repeated.
+    // The text after `=` may be the secret's value, so the error does not repeat it.
     if let Some((name, _)) = name.split_once('=') {
         return Err(format!(
             "a secret is named without its value. Set it first: zg secret set {name}"
@@ -114,7 +115,7 @@ pub fn check_variable_name(name: &str) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "'{name}' cannot be the variable of a secret: use letters, digits and '_', and do not begin with ZG_"
+        "'{name}' cannot be the environment variable of a secret: use letters, digits and '_', and do not begin with ZG_"
     ))
 }
 

@@ -103,7 +103,7 @@ pub struct SegmentRecord {
     pub file: FileId,
     #[bilrost(3)]
     pub hash: Hash,
-    /// Bytes.
+    /// Length in bytes.
     #[bilrost(4)]
     pub length: u64,
 }
@@ -124,7 +124,7 @@ impl<T: Copy + Ord> Numbered<T> {
     }
 }
 
-/// True if two neighbours can be in the same run: they differ only in their results.
+/// Returns true if two neighbours can be in the same run: they differ only in their results.
 fn is_same_run(a: &ChunkRecord, b: &ChunkRecord) -> bool {
     (a.state, a.attempt, a.node, a.result.is_some())
         == (b.state, b.attempt, b.node, b.result.is_some())
@@ -304,7 +304,7 @@ mod tests {
         }
     }
 
-    /// A segment with one chunk for each way of ending.
+    /// Returns a segment with one chunk for each way of ending.
     fn a_segment() -> Segment {
         let written = Bundle {
             file: FileId([9; 16]),

@@ -3,7 +3,7 @@
 use crate::encoding::Encoding;
 use crate::{DecodeError, Reader, Writer};
 
-/// Declares an enum with stable numbers and the words shown to users and in JSON.
+/// Declares an enum with stable numbers and the names shown to users and in JSON.
 macro_rules! numbered {
     ($(#[$doc:meta])* $name:ident: $number_type:ident {
         $($(#[$vdoc:meta])* $variant:ident = $number:literal $word:literal),* $(,)?
@@ -72,13 +72,14 @@ numbered!(
 );
 
 numbered!(
-    /// The state of a chunk. `Stopping` = it was canceled or aborted, and its run is not yet known to be gone.
+    /// The state of a chunk. `Stopping` = it was canceled or aborted, and its run is not yet known
+    /// to have exited.
     ChunkState: u8 { Waiting = 0 "waiting", Running = 1 "running", Finished = 2 "finished", Failed = 3 "failed",
         Canceled = 4 "canceled", Aborted = 5 "aborted", Stopping = 6 "stopping" }
 );
 
 impl ChunkState {
-    /// True if a chunk never leaves this state.
+    /// Returns true if a chunk never leaves this state.
     pub fn is_terminal(self) -> bool {
         match self {
             Self::Waiting | Self::Running | Self::Stopping => false,
@@ -111,14 +112,14 @@ numbered!(
 );
 
 numbered!(
-    /// The processes of a run that get a signal. `Children` = all that the program has started, at any depth. `Steps` =
-    /// those below a process named `srun`. `All` = the program and its children.
+    /// The processes of a run that get a signal. `Children` = all descendants of the program.
+    /// `Steps` = the processes below a process named `srun`. `All` = the program and its children.
     SignalTarget: u8 { Program = 0 "program", Children = 1 "children", Steps = 2 "steps", All = 3 "all" }
 );
 
 numbered!(
-    /// What the directory of a chunk's results is named after: its number, the columns of its row, or the file that is
-    /// its only cell.
+    /// How the result directory of a chunk is named: after its number, the columns of its row, or
+    /// the file that is its only cell.
     ResultNaming: u8 { Numbers = 0 "numbers", Columns = 1 "columns", File = 2 "file" }
 );
 
@@ -142,13 +143,15 @@ impl Default for Keep {
 }
 
 numbered!(
-    /// Why a chunk failed; `None` = it did not. `InputMissing` = an input could not be read, or may have been read
-    /// wrongly, whatever the exit code of the program. `Canceled` = the program was killed because the chunk was
-    /// canceled; its outputs are kept, but the chunk's state does not change. `WorkerLost` = the worker was lost; a
-    /// result with this cause holds the outputs that the worker saved last. `Requeued` = the job's owner stopped the
-    /// program to run it again; this does not count as a retry. `WorkerEnded` = the worker reached the end that it was
-    /// started with; only the third such run fails its chunk. `Unanswered` = the program needed a file that the user's
-    /// computer has not sent; the chunk is held until it does, and fails after three days.
+    /// Why a chunk failed; `None` = it did not. `InputMissing` = an input could not be read, or may
+    /// have been read wrongly, whatever the exit code of the program. `Canceled` = the program was
+    /// killed because the chunk was canceled; its outputs are kept, but the chunk's state does not
+    /// change. `WorkerLost` = the worker was lost; a result with this cause holds the outputs that
+    /// the worker saved last. `Requeued` = the job's owner stopped the program to run it again;
+    /// this does not count as a retry. `WorkerEnded` = the worker reached its configured end time;
+    /// only the third such run fails its chunk. `Unanswered` = the program needed a file that the
+    /// user's computer has not uploaded; the chunk is held until the upload arrives, and fails
+    /// after three days.
     Cause: u8 { None = 0 "none", Exit = 1 "exit", Signal = 2 "signal", Oom = 3 "oom", Timeout = 4 "timeout",
         WorkerLost = 5 "worker_lost", InputMissing = 6 "input_missing", Policy = 7 "policy",
         Canceled = 8 "canceled", Requeued = 9 "requeued", Interrupted = 10 "interrupted",
@@ -177,7 +180,8 @@ numbered!(
 );
 
 numbered!(
-    /// What a stored file was stored as. A tree describes a directory, and a segment holds records of the masters.
+    /// The class of a stored file. A tree describes a directory, and a segment holds records of the
+    /// masters.
     FileClass: u8 { Input = 0 "input", Result = 1 "result", Temp = 2 "temp", Tree = 3 "tree", Segment = 4 "segment", Contents = 5 "contents" }
 );
 
@@ -189,7 +193,7 @@ impl Default for FileClass {
 }
 
 numbered!(
-    /// `file_request.part`. `Damaged` = the content, even from a copy that was found damaged.
+    /// `file_request.part`. `Damaged` = the content, even from a replica that was found damaged.
     FilePart: u32 { Content = 0 "content", Outline = 1 "outline", Damaged = 2 "damaged" }
 );
 

@@ -5,13 +5,13 @@
 
 use std::collections::BTreeMap;
 
-/// The name of a store's secret is this, followed by its prefix.
+/// The name of a store's secret is this text, followed by the store's URL prefix.
 pub const SECRET_PREFIX: &str = "store:";
 
-/// The variable in which a transfer gets the stores of its job.
+/// The environment variable in which a transfer gets the stores of its job.
 pub const STORES_VARIABLE: &str = "ZG_STORES";
 
-/// The variables for each setting, in the order in which they count.
+/// The environment variables for each setting, in order of precedence.
 const ENDPOINT: &[&str] = &["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"];
 const REGION: &[&str] = &["AWS_REGION", "AWS_DEFAULT_REGION"];
 const KEY_ID: &[&str] = &["AWS_ACCESS_KEY_ID"];
@@ -20,17 +20,17 @@ const SESSION_TOKEN: &[&str] = &["AWS_SESSION_TOKEN"];
 
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct StoreSettings {
-    /// `None` = Amazon's.
+    /// The S3 endpoint; `None` means Amazon's endpoint.
     pub endpoint: Option<String>,
     pub region: Option<String>,
-    /// `None` = requests are anonymous.
+    /// The access key id; `None` if requests are anonymous.
     pub key_id: Option<String>,
     pub secret_key: Option<String>,
     pub session_token: Option<String>,
 }
 
 impl StoreSettings {
-    /// Reads the variables of the AWS tools.
+    /// Reads the environment variables of the AWS tools.
     pub fn from_variables(value_of: impl Fn(&str) -> Option<String>) -> Self {
         let first = |names: &[&str]| {
             let mut values = names.iter().filter_map(|name| value_of(name));
@@ -45,7 +45,7 @@ impl StoreSettings {
         }
     }
 
-    /// Reads what `to_text` has written.
+    /// Parses the output of `to_text`.
     pub fn from_text(text: &str) -> Self {
         let values: BTreeMap<_, _> = text
             .split('\t')
@@ -54,8 +54,8 @@ impl StoreSettings {
         Self::from_variables(|name| values.get(name).map(|value| value.to_string()))
     }
 
-    /// The value of the secret: `NAME=VALUE` for each variable, between tabs. No setting may have a
-    /// control character.
+    /// Returns the value of the secret: `NAME=VALUE` for each environment variable, separated by
+    /// tabs. No setting may contain a control character.
     pub fn to_text(&self) -> String {
         let settings = [
             (ENDPOINT, &self.endpoint),
@@ -75,7 +75,7 @@ impl StoreSettings {
         controls(self) > controls(&Self::default())
     }
 
-    /// The settings for a URL, in the value of `STORES_VARIABLE`.
+    /// Returns the settings for a URL, in the value of `STORES_VARIABLE`.
     pub fn for_url(stores: &str, url: &str) -> Option<Self> {
         let stores: BTreeMap<_, _> = stores
             .lines()
@@ -86,7 +86,7 @@ impl StoreSettings {
     }
 }
 
-/// A store's line in the value of `STORES_VARIABLE`. `text` is the value of its secret.
+/// Returns a store's line in the value of `STORES_VARIABLE`. `text` is the value of its secret.
 pub fn store_line(prefix: &str, text: &[u8]) -> Vec<u8> {
     [prefix.as_bytes(), b"\t", text, b"\n"].concat()
 }
@@ -95,7 +95,7 @@ pub fn secret_name(prefix: &str) -> String {
     format!("{SECRET_PREFIX}{prefix}")
 }
 
-/// The longest of these prefixes that the URL is, or lies below.
+/// Returns the longest of these prefixes that equals the URL or is a parent of it.
 pub fn prefix_for<'a>(url: &str, prefixes: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let covers = |prefix: &&str| {
         let rest = url.strip_prefix(prefix);
@@ -104,7 +104,7 @@ pub fn prefix_for<'a>(url: &str, prefixes: impl Iterator<Item = &'a str>) -> Opt
     prefixes.filter(covers).max_by_key(|prefix| prefix.len())
 }
 
-/// The command that adds the store of a URL's bucket.
+/// Returns the command that adds the store of a URL's bucket.
 pub fn add_command(url: &str) -> String {
     let bucket = Vec::from_iter(url.split('/').take(3)).join("/");
     format!("zg store add {bucket}")

@@ -4,17 +4,18 @@
 
 use crate::{ClientKey, Duration, NodeId, OutputStream, choice_record};
 
-/// Bytes that a receiver buffers for one stream, and that a sender keeps until they are
+/// Number of bytes that a receiver buffers for one stream, and that a sender keeps until they are
 /// acknowledged.
 pub const WINDOW_SIZE: usize = 2 << 20;
 /// Maximum number of a stream's bytes in one packet.
 pub const PACKET_SIZE_MAX: usize = 64 << 10;
-/// Maximum size of the input that a worker offers to a program that has not read any: what a pipe of
-/// the smallest size holds.
+/// Maximum amount of input that a worker offers to a program that has not read any yet: the
+/// capacity of the smallest pipe.
 pub const OFFER_SIZE_MAX: usize = 4_096;
 /// A stream ends if its other end is silent for this long.
 pub const SILENCE_MAX: Duration = Duration::from_secs(30);
-/// The same for `ClientStdin::Socket`, where the end of the stream discards running calls.
+/// Like `SILENCE_MAX`, for `ClientStdin::Socket`, where the end of the stream discards running
+/// calls.
 pub const SOCKET_SILENCE_MAX: Duration = Duration::from_secs(300);
 
 /// What a stream is connected to on the worker.
@@ -41,7 +42,7 @@ choice_record!(StreamPurpose, 1 - 4);
 pub struct RelayAddress {
     #[bilrost(1)]
     pub node: NodeId,
-    /// Its control socket, which is always encrypted.
+    /// The relay's control socket, which is always encrypted.
     #[bilrost(2)]
     pub endpoint: String,
     #[bilrost(3)]
@@ -61,13 +62,13 @@ pub struct StreamOrder {
 /// The command of a session.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct SessionCommand {
-    /// Type of the client's terminal, as in the variable `TERM`.
+    /// Type of the client's terminal, as in the environment variable `TERM`.
     #[bilrost(tag(1), encoding(plainbytes))]
     pub terminal_type: Vec<u8>,
     /// The program and its arguments.
     #[bilrost(tag(2), encoding(plainbytes))]
     pub words: Vec<Vec<u8>>,
-    /// `None` = the command gets pipes instead of a terminal.
+    /// The size of the command's terminal; `None` if the command gets pipes instead.
     #[bilrost(3)]
     pub terminal: Option<TerminalSize>,
 }
@@ -83,7 +84,7 @@ pub struct TerminalSize {
 /// How the standard input of a job's programs depends on the client that submits it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Oneof, bilrost::Message)]
 pub enum ClientStdin {
-    /// Not at all.
+    /// Standard input does not depend on the client.
     #[bilrost(empty)]
     Unused,
     /// The client has input that it cannot stream. A run that reads its input fails.
@@ -92,7 +93,8 @@ pub enum ClientStdin {
     /// A pipe, to which the worker writes the client's `ToChunk` records.
     #[bilrost(tag(2), message)]
     Pipe,
-    /// The same with a terminal of this size, which is standard output and error too.
+    /// Like `Pipe`, but with a terminal of this size, which also serves as standard output and
+    /// error.
     #[bilrost(3)]
     Terminal(TerminalSize),
     /// A Unix socket that carries the bytes of the stream in both directions. The program exchanges
@@ -109,12 +111,12 @@ impl Default for ClientStdin {
 }
 
 impl ClientStdin {
-    /// True if a client opens a stream to each run.
+    /// Returns true if a client opens a stream to each run.
     pub fn is_streamed(self) -> bool {
         !matches!(self, Self::Unused | Self::Withheld)
     }
 
-    /// What a repetition of the job has, to which no client attaches.
+    /// Returns the setting for a rerun of the job, to which no client attaches.
     pub fn detached(self) -> Self {
         match self {
             Self::Unused => Self::Unused,
@@ -138,7 +140,8 @@ pub enum ToChunk {
     /// The client cannot provide the input, for this reason. The run fails.
     #[bilrost(4)]
     Refuse(String),
-    /// Requests standard output and error from these offsets on. `None` = not this one.
+    /// Requests standard output and error from these offsets on. A stream whose offset is `None` is
+    /// not sent.
     #[bilrost(tag(5), message)]
     Follow {
         output: Option<u64>,

@@ -1,14 +1,14 @@
-//! What a worker reports about its machine and its network.
+//! A worker's capability report, which describes its machine and its network.
 //!
-//! The leader keeps the last survey of each worker in memory. Any account can run a worker, so the
-//! leader bounds a survey, and clients escape its texts.
+//! The leader keeps the last report of each worker in memory. Any account can run a worker, so the
+//! leader limits the size of a report, and clients escape its texts.
 
 use crate::NodeId;
 use crate::abilities::Abilities;
 
-/// Maximum number of unreachable addresses in a survey.
+/// Maximum number of unreachable addresses in a capability report.
 pub const UNREACHABLE_MAX: usize = 16;
-/// Maximum size of each text in a survey, in bytes.
+/// Maximum size of each text in a capability report, in bytes.
 pub const TEXT_SIZE_MAX: usize = 1024;
 
 /// The body of a `worker_survey`.
@@ -21,7 +21,8 @@ pub struct Survey {
     /// False until the worker has dialed the addresses of the cluster once.
     #[bilrost(3)]
     pub has_dialed: bool,
-    /// While the worker's `health_command` fails: its last line, or how it has failed.
+    /// While the worker's `health_command` fails: the command's last line of output, or how it
+    /// failed.
     #[bilrost(4)]
     pub health_failure: Option<String>,
 }
@@ -29,7 +30,7 @@ pub struct Survey {
 /// An address to which a worker cannot connect.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct Unreachable {
-    /// The node that has announced it.
+    /// The node that announced the address.
     #[bilrost(1)]
     pub node: NodeId,
     /// Host and port.
@@ -39,7 +40,7 @@ pub struct Unreachable {
     pub why: String,
 }
 
-/// The survey of one worker, in the answer to a query of `surveys`.
+/// The capability report of one worker, in the answer to a query of `surveys`.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct NodeSurvey {
     #[bilrost(1)]
@@ -49,7 +50,7 @@ pub struct NodeSurvey {
 }
 
 impl Survey {
-    /// Keeps one lack of each ability, and cuts off what exceeds the limits.
+    /// Keeps one entry for each missing capability, and truncates anything that exceeds the limits.
     pub fn bounded(mut self) -> Self {
         let abilities = &mut self.abilities;
         abilities.lacks.sort_by_key(|lack| lack.ability);
@@ -72,7 +73,7 @@ impl Survey {
             shorten(&mut unreachable.why);
         }
 
-        // A clone does not keep the capacity of what was cut off.
+        // Cloning releases the memory of the truncated parts.
         self.clone()
     }
 }

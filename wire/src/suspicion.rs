@@ -1,4 +1,4 @@
-//! Sold workers that are suspect for one of their buyers.
+//! Sold workers that are suspected of failing the jobs of one of their buyers.
 
 use crate::NodeId;
 use crate::job::JobPayment;
@@ -13,7 +13,7 @@ pub struct Suspicion {
     pub buyer: JobPayment,
 }
 
-/// The end of a load balancer's heartbeat.
+/// The last part of a load balancer's heartbeat.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct Suspicions {
     #[bilrost(1)]

@@ -24,24 +24,24 @@ macro_rules! messages {
                 match number { $($number => Some(Kind::$kind),)* _ => None }
             }
 
-            /// The name as in doc/wire.md: `worker_request`.
+            /// Returns the name as in doc/wire.md: `worker_request`.
             pub fn name(self) -> &'static str {
                 match self { $(Kind::$kind => $name),* }
             }
 
-            /// The roles that may send this message. Every admitted peer may send the messages of
-            /// the seed.
+            /// Returns the roles that may send this message. Every admitted peer may send the
+            /// messages of the seed.
             pub fn senders(self) -> &'static [$crate::Role] {
                 match self { $(Kind::$kind => &[$($crate::Role::$sender),*]),* }
             }
 
-            /// Size of the fixed part in this version, in bytes.
+            /// Returns the size of the fixed part in this version, in bytes.
             pub fn fixed_size(self) -> usize {
                 match self { $(Kind::$kind => size_of::<layout::$kind>()),* }
             }
 
-            /// True for the four messages of the seed. A peer whose certificate names no node may
-            /// send only these.
+            /// Returns true for the four messages of the seed. A peer whose certificate names no
+            /// node may send only these.
             pub fn is_seed_level(self) -> bool {
                 (self as u8) <= 4
             }
@@ -96,7 +96,7 @@ macro_rules! messages {
                 }
             }
 
-            // The first size of a kind ends at a field.
+            // The original size of each kind must end at a field boundary.
             const _: () = {
                 let ends = <$kind as $crate::FixedPart>::FIELD_ENDS;
                 let mut found = false;
@@ -176,12 +176,12 @@ macro_rules! inbound {
                 match self { $($name::$kind(..) => Kind::$kind),* }
             }
 
-            /// The sender, and the length of the fixed part as received.
+            /// Returns the sender, and the length of the fixed part as received.
             pub fn header(&self) -> $crate::Header {
                 match self { $($name::$kind(fixed, _) => fixed.header),* }
             }
 
-            /// Number of the request or of the batch of results; 0 = none.
+            /// Returns the number of the request or of the batch of results, or 0 if there is none.
             pub fn request(&self) -> u64 {
                 match self { $($name::$kind(fixed, _) => $crate::FixedPart::request(fixed)),* }
             }
@@ -206,7 +206,7 @@ macro_rules! packed {
     };
 }
 
-/// The type of a field in the plain struct. `Field::Value` says the same, but rustc fails on
+/// The type of a field in the plain struct. `Field::Value` is equivalent, but rustc fails on
 /// closures that update a struct with such fields.
 macro_rules! plain {
     (Bit16) => {

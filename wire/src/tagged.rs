@@ -18,7 +18,7 @@ const MALFORMED: DecodeError = DecodeError::Body {
 pub trait Record<'a>: Sized {
     fn to_record(&self) -> Vec<u8>;
 
-    /// The length of `to_record`, in bytes.
+    /// Returns the length of `to_record`, in bytes.
     fn record_size(&self) -> usize;
 
     /// Reads a record and skips fields that this version does not know. Only for answers that are

@@ -14,7 +14,7 @@ pub struct Instant(pub u64);
 field_as!(Instant, u64, Varint, empty Instant(0), to |time| time.0, from |micros| Some(Instant(micros)));
 
 impl Instant {
-    /// The duration since `earlier`, zero if `earlier` is later.
+    /// Returns the duration since `earlier`, zero if `earlier` is later.
     pub fn since(self, earlier: Instant) -> Duration {
         Duration::from_micros(self.0.saturating_sub(earlier.0))
     }

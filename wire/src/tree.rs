@@ -88,18 +88,19 @@ pub struct Entry {
     hash: Hash,
 }
 
-/// What a layer knows about an entry.
+/// The state of an entry in a layer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum EntryState {
-    /// A file is stored, and a directory has all of its names here or in earlier layers.
+    /// For a file, the content is stored. For a directory, all children are listed here or in
+    /// earlier layers.
     Present = 0,
-    /// A file is not stored, and a directory may have more names.
+    /// For a file, the content is not stored yet. For a directory, there may be more children.
     Pending = 1,
-    /// Programs are told that it does not exist.
+    /// The entry is hidden: to programs, it does not exist.
     Hidden = 2,
-    /// The user has not allowed to send the file.
+    /// The user has not allowed the file to be uploaded.
     Denied = 3,
-    /// It is gone, or no longer what the job was to see.
+    /// The entry was deleted, or has changed from the version that the job should see.
     Changed = 4,
     /// A directory that only leads to other entries. Another layer describes it.
     Passed = 5,
@@ -143,7 +144,7 @@ impl Entry {
         state.copied().unwrap_or(EntryState::Changed)
     }
 
-    /// Permission bits.
+    /// Returns the permission bits.
     pub fn mode(&self) -> u32 {
         self.mode.get() & 0o777
     }
@@ -152,12 +153,13 @@ impl Entry {
         self.kind == 0 && self.mode.get() & 0o111 != 0
     }
 
-    /// File: bytes. Directory: number of children. Symlink: bytes of the target.
+    /// Returns the length of a file in bytes, the number of a directory's children, or the length
+    /// of a symlink's target in bytes.
     pub fn length(&self) -> u64 {
         self.length.get()
     }
 
-    /// Time of the last modification.
+    /// Returns the time of the last modification.
     pub fn modified(&self) -> EntryTime {
         EntryTime {
             s: self.mtime_s.get(),
@@ -165,13 +167,13 @@ impl Entry {
         }
     }
 
-    /// Hash of the bytes of a file.
+    /// Returns the hash of the bytes of a file.
     pub fn hash(&self) -> Hash {
         self.hash
     }
 
     /// Returns where a file's content is stored: the position in `Tree::files`, and the offset in
-    /// that stored file. `None` if the entry has no content.
+    /// that stored file. Returns `None` if the entry has no content.
     pub fn place(&self) -> Option<(u32, u64)> {
         let has_bytes = self.kind == 0 && self.file.get() != NO_FILE;
         has_bytes.then_some((self.file.get(), self.first.get()))
@@ -183,12 +185,12 @@ impl Entry {
 pub struct EntryTime {
     /// Seconds since 1970.
     pub s: i64,
-    /// Nanoseconds after that, less than a second.
+    /// Nanoseconds after `s`, less than a second.
     pub ns: u32,
 }
 
 impl EntryTime {
-    /// The time this many nanoseconds after 1970.
+    /// Returns the time this many nanoseconds after 1970.
     pub fn of_nanoseconds(count: u64) -> Self {
         Self {
             s: (count / 1_000_000_000) as i64,
@@ -241,8 +243,8 @@ impl<B: AsRef<[u8]>> Tree<B> {
         Self::decode_as(bytes, false)
     }
 
-    /// Like `decode`, for a layer. No reader of plain trees may get one: it would take files that
-    /// are not stored for empty ones.
+    /// Like `decode`, for a layer. Code that reads plain trees must never get a layer: it would
+    /// mistake files that are not stored for empty files.
     pub fn decode_layer(bytes: B) -> Result<Self, TreeError> {
         Self::decode_as(bytes, true)
     }
@@ -282,12 +284,12 @@ impl<B: AsRef<[u8]>> Tree<B> {
         Ok(tree)
     }
 
-    /// The bytes of the tree.
+    /// Returns the bytes of the tree.
     pub fn bytes(&self) -> &B {
         &self.bytes
     }
 
-    /// The stored files that hold the content of the entries.
+    /// Returns the stored files that hold the content of the entries.
     pub fn files(&self) -> &[TreeFile] {
         let end = HEADER_SIZE + self.files * 40;
         let bytes = self
@@ -298,7 +300,7 @@ impl<B: AsRef<[u8]>> Tree<B> {
         <[TreeFile]>::ref_from_bytes(bytes).unwrap_or_default()
     }
 
-    /// All entries; the first is the root.
+    /// Returns all entries; the first is the root.
     pub fn entries(&self) -> &[Entry] {
         let begin = HEADER_SIZE + self.files * 40;
         let bytes = self
@@ -313,7 +315,8 @@ impl<B: AsRef<[u8]>> Tree<B> {
         self.is_layer
     }
 
-    /// Time of the last change of any kind to one of `entries`. Only layers have one of their own.
+    /// Returns the time of the last change of any kind to one of `entries`. Only layers store this
+    /// time separately.
     pub fn changed(&self, entry: &Entry) -> EntryTime {
         let end = std::ptr::from_ref(entry).addr();
         let following = self.entries().as_ptr_range().end.addr().wrapping_sub(end);
@@ -330,13 +333,13 @@ impl<B: AsRef<[u8]>> Tree<B> {
         }
     }
 
-    /// Name of the entry, without its directory; the name of the root is empty.
+    /// Returns the name of the entry, without its directory; the name of the root is empty.
     pub fn name(&self, entry: &Entry) -> &[u8] {
         self.text(entry.name_offset.get(), entry.name_length.get().into())
             .unwrap_or_default()
     }
 
-    /// Target of a symlink.
+    /// Returns the target of a symlink.
     pub fn target(&self, entry: &Entry) -> &[u8] {
         match entry.kind() {
             EntryKind::Symlink => self
@@ -346,7 +349,7 @@ impl<B: AsRef<[u8]>> Tree<B> {
         }
     }
 
-    /// Positions of the children of a directory; empty for other entries.
+    /// Returns the positions of the children of a directory; empty for other entries.
     pub fn children(&self, entry: &Entry) -> std::ops::Range<usize> {
         match entry.kind() {
             EntryKind::Directory => {
@@ -360,7 +363,7 @@ impl<B: AsRef<[u8]>> Tree<B> {
         }
     }
 
-    /// Position of the child of `directory` with this name.
+    /// Returns the position of the child of `directory` with this name.
     pub fn find(&self, directory: &Entry, name: &[u8]) -> Option<usize> {
         let range = self.children(directory);
         let children = self.entries().get(range.clone())?;
@@ -370,7 +373,7 @@ impl<B: AsRef<[u8]>> Tree<B> {
         Some(range.start + at)
     }
 
-    /// Position of the entry with this relative path. No link is followed.
+    /// Returns the position of the entry with this relative path. Symlinks are not followed.
     pub fn find_path(&self, path: &[u8]) -> Option<usize> {
         let mut names = path
             .split(|byte| *byte == b'/')
@@ -378,7 +381,7 @@ impl<B: AsRef<[u8]>> Tree<B> {
         names.try_fold(0, |at, name| self.find(self.entries().get(at)?, name))
     }
 
-    /// The bytes of a tree whose root is the directory at this position.
+    /// Returns the bytes of a tree whose root is the directory at this position.
     pub fn subtree(&self, directory: usize) -> Vec<u8> {
         let entries = self.entries();
         let mut to = TreeWriter::new(entries[directory].modified());
@@ -416,7 +419,7 @@ impl<B: AsRef<[u8]>> Tree<B> {
         to.finish()
     }
 
-    /// Total length of all files in bytes.
+    /// Returns the total length of all files in bytes.
     pub fn length(&self) -> u64 {
         let files = self
             .entries()
@@ -425,7 +428,7 @@ impl<B: AsRef<[u8]>> Tree<B> {
         files.fold(0u64, |sum, entry| sum.saturating_add(entry.length()))
     }
 
-    /// Total length of the stored files that it lists, in bytes.
+    /// Returns the total length of the stored files that the tree lists, in bytes.
     pub fn parts_length(&self) -> u64 {
         self.files()
             .iter()
@@ -546,7 +549,7 @@ impl<B: AsRef<[u8]>> Tree<B> {
             return wrong("its bytes exceed the stored file");
         }
         if entry.length == file.length && entry.hash != file.hash {
-            return wrong("its hash differs from that of the stored file");
+            return wrong("its hash differs from the hash of the stored file");
         }
         Ok(())
     }
@@ -609,7 +612,7 @@ pub struct TreeWriter {
     files: Vec<TreeFile>,
     entries: Vec<Entry>,
     names: Vec<u8>,
-    /// For each entry.
+    /// The change time of each entry.
     changed: Vec<ChangeTime>,
 }
 
@@ -626,12 +629,12 @@ impl TreeWriter {
         writer
     }
 
-    /// Number of entries so far.
+    /// Returns the number of entries so far.
     pub fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// Always false, because every tree has a root.
+    /// Always returns false, because every tree has a root.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
@@ -656,7 +659,7 @@ impl TreeWriter {
         self.entries[entry].length = U64::new(count);
     }
 
-    /// Adds a directory and returns its position. `mode` = its permission bits.
+    /// Adds a directory with the permission bits `mode`, and returns its position.
     pub fn add_directory(
         &mut self,
         name: &[u8],
@@ -713,7 +716,7 @@ impl TreeWriter {
         entry.first = U64::new(first);
     }
 
-    /// Sets what only the entries of a layer have.
+    /// Sets the state and the change time, which only the entries of a layer have.
     pub fn set_state(&mut self, entry: usize, state: EntryState, changed: EntryTime) {
         self.entries[entry].state = state as u8;
         self.changed[entry] = ChangeTime {

@@ -1,5 +1,4 @@
-//! What chunks have held and used, the budgets that limit it, and the projects that it is charged
-//! to.
+//! The resource usage of chunks, the budgets that limit it, and the projects that it is charged to.
 
 use std::collections::BTreeSet;
 
@@ -10,33 +9,35 @@ use crate::status::numbered;
 pub const HOUR_US: u64 = 3_600_000_000;
 /// Microseconds in a day. Days begin at midnight UTC, and are numbered from 1970.
 pub const DAY_US: u64 = 24 * HOUR_US;
-/// The longest `--grace` of a paid job, in milliseconds. The fund must still cover it when a run is
-/// told to stop.
+/// The longest `--grace` of a paid job, in milliseconds. The fund must still cover this time when a
+/// run is stopped.
 pub const PAID_GRACE_MS_MAX: u64 = 30_000;
 
-/// The sum over some runs, whatever their outcome. A run holds its resources from its start to its
-/// end.
+/// The total usage of a set of runs, whatever their outcome. A run holds its resources from its
+/// start to its end.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct MeteredUse {
-    /// The CPUs that they count as (`WorkerKind::billed_cpus`), multiplied by microseconds.
+    /// The CPUs that the runs are billed for (`WorkerKind::billed_cpus`), multiplied by
+    /// microseconds.
     #[bilrost(1)]
     pub cpus_held_us: u64,
-    /// Their user and system time, in microseconds.
+    /// The user and system time of the runs, in microseconds.
     #[bilrost(2)]
     pub cpu_used_us: u64,
-    /// The memory that they held, in MiB multiplied by milliseconds.
+    /// The memory that the runs held, in MiB multiplied by milliseconds.
     #[bilrost(3)]
     pub memory_held_mib_ms: u64,
-    /// Their peak memory, in the same unit.
+    /// The peak memory of the runs, in MiB multiplied by milliseconds.
     #[bilrost(4)]
     pub memory_used_mib_ms: u64,
-    /// The GPUs that they held, multiplied by microseconds.
+    /// The GPUs that the runs held, multiplied by microseconds.
     #[bilrost(5)]
     pub gpus_held_us: u64,
     /// Number of chunks that have finished.
     #[bilrost(6)]
     pub finished: u64,
-    /// What a fund pays for them, in billionths of a ZIG. Funds in other tokens are not counted.
+    /// The amount that funds pay for the runs, in billionths of a ZIG. Funds in other tokens are
+    /// not counted.
     #[bilrost(7)]
     pub cost_nanos: u64,
 }
@@ -57,7 +58,7 @@ impl MeteredUse {
         }
     }
 
-    /// What counts against a budget, in microseconds.
+    /// Returns the amount that counts against a budget, in microseconds.
     pub fn of(&self, unit: BudgetUnit) -> u64 {
         match unit {
             BudgetUnit::Cpu => self.cpus_held_us,
@@ -67,12 +68,12 @@ impl MeteredUse {
 }
 
 numbered!(
-    /// What the rows of a usage report stand for.
+    /// How the rows of a usage report are grouped.
     UsageGroup: u8 { User = 0 "user", Project = 1 "project", Node = 2 "node", Day = 3 "day" }
 );
 
 numbered!(
-    /// What a budget counts.
+    /// The unit of a budget.
     BudgetUnit: u8 { Cpu = 0 "cpu-hours", Gpu = 1 "gpu-hours" }
 );
 
@@ -84,8 +85,8 @@ numbered!(
 /// A row of a usage report.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct UsageRecord {
-    /// The user, project or node, the day as `2026-12-27`, or a month that is no longer kept by
-    /// days as `2026-09`. Empty for work without a project, and for nodes that are not counted by
+    /// The user, project or node, the day as `2026-12-27`, or a month whose daily totals have been
+    /// merged as `2026-09`. Empty for work without a project, and for nodes that are not counted by
     /// name.
     #[bilrost(1)]
     pub name: String,
@@ -96,10 +97,10 @@ pub struct UsageRecord {
     pub used: MeteredUse,
 }
 
-/// The most that an account or a project may hold in each period.
+/// The maximum resource time that an account or a project may use in each period.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct Budget {
-    /// In microseconds of its unit.
+    /// The limit, in microseconds of the budget's unit.
     #[bilrost(1)]
     pub limit_us: u64,
     #[bilrost(2)]
@@ -115,7 +116,7 @@ pub struct BudgetRecord {
     pub unit: BudgetUnit,
     #[bilrost(3)]
     pub budget: Budget,
-    /// What was held in the current period, in microseconds of the unit.
+    /// The usage in the current period, in microseconds of the unit.
     #[bilrost(4)]
     pub used_us: u64,
 }
@@ -125,7 +126,7 @@ impl BudgetRecord {
         self.budget.limit_us.saturating_sub(self.used_us)
     }
 
-    /// True if at least this many percent of it are used.
+    /// Returns true if at least `percent` percent of the budget is used.
     pub fn has_reached(&self, percent: u32) -> bool {
         u128::from(self.used_us) * 100 >= u128::from(self.budget.limit_us) * u128::from(percent)
     }
@@ -142,7 +143,7 @@ pub struct ProjectRecord {
     pub name: AccountId,
     #[bilrost(2)]
     pub owner: AccountId,
-    /// The others who may charge it.
+    /// The other accounts that may charge jobs to the project.
     #[bilrost(3)]
     pub members: BTreeSet<AccountId>,
 }
@@ -157,7 +158,7 @@ impl ProjectRecord {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Oneof, bilrost::Message)]
 pub enum ProjectStep {
     Remove,
-    /// Creates it with this owner.
+    /// Creates the project with this owner.
     #[bilrost(1)]
     Create(AccountId),
     #[bilrost(2)]

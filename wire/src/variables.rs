@@ -1,7 +1,7 @@
 //! The environment variables of Ziggurat. doc/reference/variables.md is generated from this list,
 //! and a test compares it with the code.
 
-/// Headings, each with the names and meanings of its variables.
+/// Headings, each with the names and descriptions of its environment variables.
 #[rustfmt::skip]
 pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
     ("Set for every chunk", &[
@@ -11,7 +11,7 @@ pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
         ("ZG_CHUNK_COUNT", "The number of chunks that the job has."),
         ("ZG_ATTEMPT", "The number of this attempt, from 1. It rises after a failure, and after the loss of a worker."),
         ("ZG_CPUS", "The CPUs of the chunk; may be a fraction."),
-        ("ZG_MEM", "Its memory limit in bytes; 0 = it has none."),
+        ("ZG_MEM", "The chunk's memory limit in bytes; 0 = no limit."),
         ("ZG_SCRATCH_DIR", "Its working directory, with the inputs."),
         ("ZG_INPUT_DIR", "Its inputs, read-only."),
         ("ZG_OUTPUT_DIR", "A directory whose files are always kept."),
@@ -19,7 +19,7 @@ pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
         ("ZG_ERROR_FILE", "A file whose contents are appended to the standard error of the chunk."),
         ("ZG_SUBMIT_DIR", "The directory from which the job was submitted."),
         ("ZG_NODE_ID", "The uuid of the worker."),
-        ("TMPDIR", "An empty directory of the chunk's own. The job can override it."),
+        ("TMPDIR", "An empty directory that is private to the chunk. The job can override it."),
         ("OMP_NUM_THREADS", "Its whole CPUs, at least 1; so are `PYTHON_CPU_COUNT`, `LOKY_MAX_CPU_COUNT`, `MC_CORES` and \
                              `R_PARALLELLY_AVAILABLECORES_FALLBACK`. The job can override them. Jobs of Slurm's commands get them only from `srun`."),
         ("PYTHONUNBUFFERED", "1. The job can override it."),
@@ -27,15 +27,15 @@ pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
     ("Set for some chunks", &[
         ("ZG_PARAM_name", "The value of the column `name`, if the job has a [table](../tables.md)."),
         ("ZG_ENTRY", "The chunk's line, with `--each-line`."),
-        ("ZG_GPUS", "Its number of GPUs, on a worker that has some."),
-        ("CUDA_VISIBLE_DEVICES", "Its GPUs, on a worker that has some: [indexes from 0, or UUIDs](../gpus.md#in-jobs)."),
+        ("ZG_GPUS", "The chunk's number of GPUs, on a worker that has GPUs."),
+        ("CUDA_VISIBLE_DEVICES", "The chunk's GPUs, on a worker that has GPUs: [indexes from 0, or UUIDs](../gpus.md#in-jobs)."),
         ("PORT", "The port of a reserved container."),
     ]),
     ("Set for the members of a chunk with --nodes", &[
         ("ZG_NODES", "The number of [members](../nodes.md)."),
         ("ZG_NODE_RANK", "The number of this member, from 0."),
         ("ZG_NODE_ADDRESS", "The IP address at which the others reach this member."),
-        ("ZG_HEAD_ADDRESS", "That of member 0."),
+        ("ZG_HEAD_ADDRESS", "The IP address of member 0."),
         ("ZG_HEAD_PORT", "A free TCP port there."),
         ("ZG_HOSTS", "The hosts of all members by rank, separated by spaces."),
         ("ZG_HOSTFILE", "A file with these hosts, one on each line."),
@@ -44,10 +44,10 @@ pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
     ("Read by zg and the Python package", &[
         ("ZG_CLUSTER", "The name or directory of the cluster to use."),
         ("ZG_ACCOUNT", "The ledger account that signs."),
-        ("ZG_AS_TOKEN", "An access token for whose account `zg` acts, instead of its own."),
+        ("ZG_AS_TOKEN", "An access token. `zg` acts as the token's account instead of its own."),
         ("ZG_URL", "For Python: the address of a shared gateway, instead of the cluster that `zg` uses. It needs `ZG_TOKEN`."),
-        ("ZG_TOKEN", "For Python: an access token, for whose account it acts."),
-        ("BROWSER", "The program with which `zg ui` opens the page."),
+        ("ZG_TOKEN", "For Python: the access token that identifies the account."),
+        ("BROWSER", "The program with which `zg ui` opens the dashboard."),
         ("NO_COLOR", "Turns colors off."),
     ]),
     ("Read by transfers", &[
@@ -58,19 +58,19 @@ pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
         ("ZG_JOIN", "The text of an invitation, instead of its file."),
         ("ZG_MASTERS", "Overrides the masters in the settings: `ENDPOINT KEY,ENDPOINT KEY`."),
         ("ZG_LINK_PROGRAM", "If set, a master keeps a hard link to its program instead of a copy. Never overwrite that file in place."),
-        ("ZG_KEPT_FOR", "Set by `zg` for a kept program: the build that is installed."),
+        ("ZG_KEPT_FOR", "Set by `zg` when it runs a retained build: the name of the installed build."),
         ("ZG_INSTALLED", "Set by `zg` when a node restarts itself: the path of the installed program."),
         ("ZG_SERVER_KEYS", "Set by a server for its master: the public keys of its other processes."),
         ("ZG_KILL_MODE", "Set to `mixed` by the units that `zg` writes: systemd then signals only the worker, so it holds back no results."),
-        ("ZG_RESTART_FAILED", "Set by `zg` when a worker goes on with its old program: the reason."),
+        ("ZG_RESTART_FAILED", "Set by `zg` when a worker continues to run its old program: the reason."),
         ("ZG_LOG", "The log level, such as `debug` or `info,node=trace`."),
         ("CUDA_VISIBLE_DEVICES", "The GPUs that a worker offers."),
-        ("TMPDIR", "Where a guest worker and `zg dev` keep their files."),
+        ("TMPDIR", "Where an ephemeral worker and `zg dev` keep their files."),
     ]),
 ];
 
-/// Variables from which OpenMP, the numerical libraries, Python, joblib and R take the size of
-/// their pools.
+/// Environment variables from which OpenMP, the numerical libraries, Python, joblib and R read the
+/// size of their pools.
 pub const POOL_VARIABLES: [&str; 5] = [
     "OMP_NUM_THREADS",
     "PYTHON_CPU_COUNT",
@@ -79,8 +79,8 @@ pub const POOL_VARIABLES: [&str; 5] = [
     "R_PARALLELLY_AVAILABLECORES_FALLBACK",
 ];
 
-/// True for the variables above that begin with `ZG_`. They are no part of a job's work, even if it
-/// sets them.
+/// Returns true for the environment variables above that begin with `ZG_`. They do not count as
+/// part of a job's work, even if the job sets them.
 pub fn is_ours(name: &[u8]) -> bool {
     let mut listed = GROUPS.iter().flat_map(|(_, variables)| *variables);
     name.starts_with(b"ZG_") && listed.any(|(listed, _)| listed.as_bytes() == name)

@@ -1,15 +1,16 @@
-//! The view of a job: the files of its user's computer, as its chunks see them.
+//! The workspace of a job: the files of its user's computer, as its chunks see them.
 //!
-//! The view is a list of layers (`crate::tree`), whose root is `/`. The first ones are inputs of the
-//! job. If a program uses an entry that no layer has stored, its worker asks the masters, and the
-//! user's computer answers with a further layer. See `doc/decisions/0032-views.md`.
+//! The workspace is a list of layers (`crate::tree`), whose root is `/`. The first layers are
+//! inputs of the job. If a program uses an entry that no layer has stored, its worker sends a file
+//! request to the masters, and the user's computer uploads another layer. See
+//! `doc/decisions/0032-views.md`.
 
 use std::path::{Path, PathBuf};
 
 use crate::job::{MOUNTS_MAX, as_path, can_be_covered, is_plain_absolute, shell_word};
 use crate::{FileId, Hash, JobId, WallTime, bytes_text};
 
-/// The directory of the inputs that are layers. They count in the order of the inputs.
+/// The directory of the inputs that are layers. They take precedence in the order of the inputs.
 pub const LAYERS_PATH: &[u8] = b".zg/view/";
 /// The name of the layer with the files of the table's rows.
 pub const ROWS_LAYER_PATH: &[u8] = b".zg/view/rows";
@@ -17,16 +18,17 @@ pub const ROWS_LAYER_PATH: &[u8] = b".zg/view/rows";
 pub const SOFTWARE_LAYER_PATH: &[u8] = b".zg/view/software-";
 /// A result outside the working directory has this name, followed by its absolute path.
 pub const OUTSIDE_RESULTS: &[u8] = b".zg/root";
-/// An empty result with this name, followed by an absolute path, stands for a deleted file.
+/// An empty result with this name, followed by an absolute path, marks a deleted file.
 pub const DELETED_RESULTS: &[u8] = b".zg/deleted";
-/// An empty output with this name, followed by `/NAME`, stands for a file of an earlier attempt that
-/// this one has deleted. Only attempts that have not succeeded have such outputs.
+/// An empty output with this name, followed by `/NAME`, marks a file of an earlier attempt that
+/// this attempt has deleted. Only attempts that have not succeeded have such outputs.
 pub const DELETED_PREVIOUS: &[u8] = b".zg/deleted-previous";
-/// In place of a path, a worker that cannot mount asks for this: all that `zg submit` stores.
+/// A worker that cannot mount the workspace requests this instead of a path. It means all files
+/// that `zg submit` would store.
 pub const ALL_FILES: &[u8] = b"";
-/// Maximum number of a job's open questions. Further ones are asked again later.
+/// Maximum number of a job's open file requests. Further requests are repeated later.
 pub const QUESTIONS_MAX: usize = 1_000;
-/// Maximum number of a job's answers.
+/// Maximum number of a job's uploads.
 pub const ANSWERS_MAX: usize = 65_536;
 /// Maximum number of blocks in `LayerReads`.
 pub const READ_BLOCKS_MAX: usize = 4_096;
@@ -41,9 +43,9 @@ const PRIVATE_NAMES: &[&str] = &[
     "secrets.json", "secrets.toml", "secrets.yaml", "secrets.yml", "service-account.json",
     "service_account.json",
 ];
-/// Endings that make such a name harmless.
+/// Suffixes that mark a file with such a name as not secret.
 const PUBLIC_ENDINGS: [&str; 4] = [".pub", ".example", ".sample", ".template"];
-/// Directories of the home that hold those of many programs.
+/// Directories in the home directory that contain the directories of many programs.
 const COLLECTIONS: [&str; 5] = [
     ".cache",
     ".config",
@@ -52,23 +54,24 @@ const COLLECTIONS: [&str; 5] = [
     ".local/state",
 ];
 
-/// Where the files of a view appear, and who can answer for them. All paths are absolute.
+/// Where the files of a workspace appear, and which computer can upload them. All paths are
+/// absolute.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct JobView {
-    /// The real path of the project, or else of the current directory. It appears at `/zg/work` too.
-    /// `None` = the job runs in a directory of the worker.
+    /// The real path of the project, or else of the current directory. It appears at `/zg/work`
+    /// too. `None` if the job runs in a directory of the worker.
     #[bilrost(tag(1), encoding(plainbytes))]
     pub folder: Option<Vec<u8>>,
     /// The working directory, relative to `folder`.
     #[bilrost(tag(2), encoding(plainbytes))]
     pub subdirectory: Vec<u8>,
-    /// The real path of the home.
+    /// The real path of the home directory.
     #[bilrost(tag(3), encoding(plainbytes))]
     pub home: Option<Vec<u8>>,
-    /// The places at which a sandbox shows the view.
+    /// The paths at which a sandbox mounts the workspace.
     #[bilrost(4)]
     pub roots: Vec<ViewRoot>,
-    /// Directories that are the worker's own, also inside a root.
+    /// Directories that come from the worker's own file system, even inside a root.
     #[bilrost(tag(5), encoding(plainbytes))]
     pub shared: Vec<Vec<u8>>,
     #[bilrost(6)]
@@ -77,42 +80,43 @@ pub struct JobView {
     pub origin: ViewOrigin,
 }
 
-/// A file or directory of a view that programs see at a path.
+/// A file or directory of a workspace that programs see at a path.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, bilrost::Message)]
 pub struct ViewRoot {
     #[bilrost(tag(1), encoding(plainbytes))]
     pub path: Vec<u8>,
-    /// Its path in the view. It differs from `path` if the user has typed that through a link.
+    /// The root's path in the workspace. It differs from `path` if the user typed a path that
+    /// contains a symlink.
     #[bilrost(tag(2), encoding(plainbytes))]
     pub real: Vec<u8>,
 }
 
-/// What a worker that cannot mount the view has to do.
+/// How a worker that cannot mount the workspace handles the job.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Enumeration)]
 pub enum Copying {
-    /// It copies what the job's own layers have stored.
+    /// The worker copies the files that the job's own layers have stored.
     #[default]
     Ready = 0,
-    /// It asks for `ALL_FILES` first.
+    /// The worker requests `ALL_FILES` first.
     AfterAsking = 1,
-    /// It cannot run the job, because parts of the project, or directories that the command names,
-    /// would be missing.
+    /// The worker cannot run the job, because parts of the project, or directories that the command
+    /// names, would be missing.
     Impossible = 2,
 }
 
-/// The computer that has listed a view. It has no effect on what programs see.
+/// The computer that has listed a workspace. It has no effect on what programs see.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct ViewOrigin {
-    /// Identifies the process that answers there.
+    /// Identifies the process that serves file requests on the computer.
     #[bilrost(1)]
     pub computer: Hash,
-    /// Its host name.
+    /// The computer's host name.
     #[bilrost(2)]
     pub name: String,
-    /// Identifies the record on that computer of what the command has allowed.
+    /// Identifies the computer's record of the paths that the command has allowed.
     #[bilrost(3)]
     pub grants: Hash,
-    /// By that computer's clock.
+    /// When the workspace was listed, by the computer's clock.
     #[bilrost(4)]
     pub listed_at: WallTime,
 }
@@ -120,13 +124,14 @@ pub struct ViewOrigin {
 /// The blocks of a layer that programs have read, in the order of their first reads.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct LayerReads {
-    /// Each is the position of a stored file in the layer, and the number of a block of that file.
+    /// The blocks, each as the position of a stored file in the layer and the number of a block of
+    /// that file.
     #[bilrost(tag(1), encoding(packed))]
     pub blocks: Vec<(u32, u32)>,
 }
 
 impl LayerReads {
-    /// Appends the blocks that it lacks, up to `READ_BLOCKS_MAX`.
+    /// Appends the blocks that are not listed yet, up to `READ_BLOCKS_MAX`.
     pub fn extend(&mut self, blocks: impl IntoIterator<Item = (u32, u32)>) {
         for block in blocks.into_iter().take(READ_BLOCKS_MAX) {
             if self.blocks.len() < READ_BLOCKS_MAX && !self.blocks.contains(&block) {
@@ -145,13 +150,13 @@ impl JobView {
         self.home.as_deref().map(as_path)
     }
 
-    /// The real path of the working directory.
+    /// Returns the real path of the working directory.
     pub fn directory(&self) -> Option<PathBuf> {
         let inner = as_path(&self.subdirectory);
         Some(self.folder()?.iter().chain(inner).collect())
     }
 
-    /// The topmost of the real paths of the roots and the folder that contains this real path.
+    /// Returns the topmost root or project directory that contains this real path, as a real path.
     pub fn root_of(&self, path: &Path) -> Option<&Path> {
         let roots = self.roots.iter().map(|root| as_path(&root.real));
         roots
@@ -160,8 +165,8 @@ impl JobView {
             .min_by_key(|root| root.as_os_str().len())
     }
 
-    /// The path that a user would allow to let a job read this file: the directory that is its
-    /// subject, such as `~/data`, or else the file itself.
+    /// Returns the path that a user would allow so that a job can read this file: the directory
+    /// that it logically belongs to, such as `~/data`, or else the file itself.
     pub fn path_to_allow<'a>(&self, file: &'a Path) -> &'a Path {
         let is_collection = |path: &Path| match self.home() {
             Some(home) => {
@@ -180,18 +185,18 @@ impl JobView {
         file.ancestors().filter(is_subject).last().unwrap_or(file)
     }
 
-    /// The command that allows `path_to_allow`.
+    /// Returns the command that allows `path_to_allow`.
     pub fn allow_command(&self, file: &Path) -> String {
         let path = self.path_to_allow(file).as_os_str().as_encoded_bytes();
         format!("zg allow {}", bytes_text(&shell_word(path, false)))
     }
 
-    /// Returns the rule that the view breaks, if any.
+    /// Returns the rule that the workspace breaks, if any.
     pub(crate) fn check(&self) -> Result<(), String> {
         let count = self.roots.len() + self.shared.len();
         if count > MOUNTS_MAX {
             return Err(format!(
-                "the view has {count} places, but the limit is {MOUNTS_MAX}"
+                "the workspace has {count} mount points, but the limit is {MOUNTS_MAX}"
             ));
         }
 
@@ -210,31 +215,31 @@ impl JobView {
         if is_plain {
             Ok(())
         } else {
-            Err("a path of the view is not a real one".into())
+            Err("a path of the workspace is not a normalized absolute path".into())
         }
     }
 }
 
-/// True for an absolute path without `.`, `..` and empty names.
+/// Returns true for an absolute path without `.`, `..` and empty names.
 pub fn is_view_path(path: &[u8]) -> bool {
     path == b"/" || is_plain_absolute(path)
 }
 
-/// True for a result that is not in the working directory, or stands for a deleted file.
+/// Returns true for a result that is not in the working directory, or marks a deleted file.
 pub fn is_outside_result(name: &[u8]) -> bool {
     let name = as_path(name);
     let prefixes = [OUTSIDE_RESULTS, DELETED_RESULTS, DELETED_PREVIOUS];
     prefixes.iter().any(|it| name.starts_with(as_path(it)))
 }
 
-/// True if a file has a name that files with passwords or keys usually have.
+/// Returns true if a file has a name that files with passwords or keys usually have.
 pub fn looks_private(file: &Path) -> bool {
     let name = file.file_name().unwrap_or_default().to_string_lossy();
     PRIVATE_NAMES.iter().any(|it| matches_name(it, &name))
         && !PUBLIC_ENDINGS.iter().any(|end| name.ends_with(end))
 }
 
-/// True if a name matches a pattern, in which `*` stands for any text, at one end.
+/// Returns true if a name matches a pattern, in which `*` stands for any text, at one end.
 pub fn matches_name(pattern: &str, name: &str) -> bool {
     match (pattern.strip_prefix('*'), pattern.strip_suffix('*')) {
         (Some(end), _) => name.ends_with(end),
@@ -246,36 +251,36 @@ pub fn matches_name(pattern: &str, name: &str) -> bool {
 /// The body of `answer_view`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct ViewAnswer {
-    /// A stored layer; `None` = earlier ones have all that there is to say.
+    /// A stored layer; `None` if the earlier layers already contain everything.
     #[bilrost(1)]
     pub layer: Option<FileId>,
-    /// The questions that it settles.
+    /// The file requests that this upload resolves.
     #[bilrost(tag(2), encoding(plainbytes))]
     pub paths: Vec<Vec<u8>>,
 }
 
-/// The questions and answers of a job.
+/// The file requests and uploads of a job.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct ViewNews {
-    /// The layers after those that the sender knows.
+    /// The layers that the sender does not have yet.
     #[bilrost(tag(1), encoding(packed))]
     pub layers: Vec<FileId>,
-    /// True if `ALL_FILES` was answered.
+    /// True if the request for `ALL_FILES` was served.
     #[bilrost(2)]
     pub has_all: bool,
     #[bilrost(3)]
     pub open: Vec<OpenQuestion>,
-    /// Time since the job's computer has last reported that it uploads.
+    /// Time since the job's computer last reported that it is uploading.
     #[bilrost(4)]
     pub idle_ms: u64,
 }
 
-/// A file to store, or a directory to list.
+/// A file request: a file to upload, or a directory to list.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct OpenQuestion {
     #[bilrost(tag(1), encoding(plainbytes))]
     pub path: Vec<u8>,
-    /// Time since it was first asked.
+    /// Time since the request was first made.
     #[bilrost(2)]
     pub age_ms: u64,
 }
@@ -285,7 +290,7 @@ pub struct OpenQuestion {
 pub struct AskingJobs {
     #[bilrost(1)]
     pub count: u64,
-    /// Those with open questions.
+    /// The jobs with open file requests.
     #[bilrost(tag(2), encoding(packed))]
     pub asking: Vec<JobId>,
 }

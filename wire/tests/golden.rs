@@ -73,7 +73,7 @@ fn worker_request_begins_with_the_seeds_fields() {
     );
 }
 
-/// The bytes that the manual gives after `words`, for the uuid of its example.
+/// Returns the bytes that the manual gives after `words`, for the uuid of its example.
 fn documented_uuid(words: &str) -> &'static str {
     let manual = include_str!("../../doc/wire.md");
     let (_, rule) = manual.split_once(words).expect("the manual has the rule");

@@ -338,7 +338,7 @@ fn a_node_follows_only_the_highest_generation() {
 
     let mut node = a_node();
     let mut actions = Vec::<MasterAction>::new();
-    // A node that has not registered knows nothing that could be wrong.
+    // A node that has not registered yet has no state that a restore could invalidate.
     assert!(node.link.screen(PeerId(2), &heartbeat(7), &mut actions) && !node.link.is_outdated());
     assert!(
         matches!(&actions[..], [MasterAction::Remember { contacts }] if contacts.generation == 7)

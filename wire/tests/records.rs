@@ -18,7 +18,7 @@ use wire::{
 };
 
 const JOB: JobId = JobId([4; 16]);
-/// A field whose number is 30 above that of the last one, with the value 1.
+/// A field whose number is 30 above the last field number, with the value 1.
 const NEWER_FIELD: [u8; 2] = [30 << 2, 1];
 
 /// Checks the bytes of a value, and that they are read as this value.

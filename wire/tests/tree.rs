@@ -7,8 +7,8 @@ use wire::{Hash, hex};
 const HASH: Hash = Hash([0xaa; 32]);
 const PACK: Hash = Hash([0xbb; 32]);
 
-/// A tree with the directory `a`, the executable `a/x`, the symlink `b` to `a/x`, and the empty
-/// file `c`.
+/// Returns a tree with the directory `a`, the executable `a/x`, the symlink `b` to `a/x`, and the
+/// empty file `c`.
 fn a_tree() -> TreeWriter {
     let mut to = TreeWriter::new(1);
     let pack = to.add_stored(PACK, 9);

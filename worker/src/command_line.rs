@@ -2,9 +2,9 @@
 //!
 //! The worker starts its own executable again for its helper processes: `zg-worker slot` runs
 //! programs in one slot, `zg-worker watch` is the watchdog of the mount, `zg-worker mount` and
-//! `zg-worker try-overlay` mount in namespaces, `zg-worker container` stands in for a container that
-//! runs in a Docker Engine, and `zg-worker transfer` is the program of transfers. `zg-worker member`
-//! is the agent of a member, in which this executable also serves as `zg on`.
+//! `zg-worker try-overlay` mount in namespaces, `zg-worker container` stands in for a container
+//! that runs in a Docker Engine, and `zg-worker transfer` performs transfers. `zg-worker member` is
+//! the agent of a gang member, inside which this executable also serves as `zg on`.
 
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
@@ -38,42 +38,42 @@ pub struct WorkerOptions {
     /// Memory to offer, such as 120G [default: all]
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     pub mem: Option<u64>,
-    /// Add a label, which jobs can ask for with --require
+    /// Add a label that jobs can select with --require
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_label)]
     pub labels: Vec<(String, String)>,
-    /// Offer a pool, from which jobs take with --resource
+    /// Offer a resource pool that jobs can request with --resource
     #[arg(long = "resource", value_name = "NAME=N", value_parser = parse_pool)]
     pub resources: Vec<(String, u64)>,
-    /// Reach the cluster through this host, with ssh
+    /// Connect to the cluster over ssh through this host
     ///
-    /// ssh must log in without asking, or else the worker cannot connect again by itself.
+    /// ssh must be able to log in without a prompt, or the worker cannot reconnect by itself.
     #[arg(long, value_name = "HOST", value_parser = node::ssh::parse_destination)]
     pub via: Option<String>,
     /// Stop after a duration such as 8h, or at @SECONDS since 1970
     #[arg(long, value_name = "TIME")]
     pub until: Option<String>,
-    /// Run the jobs of all accounts even if this worker cannot change its user
+    /// Run jobs of all accounts even if this worker cannot switch users
     ///
-    /// Their programs can then read and write all files of that user.
+    /// Their programs can then read and write all files of the user who runs the worker.
     #[arg(long)]
     pub trust_all_accounts: bool,
-    /// Run as a guest in another system's allocation [default when joining inside a Slurm or PBS
-    /// job]
+    /// Run as an ephemeral worker [default when joining inside a Slurm or PBS job]
     ///
-    /// A guest offers what its allocation has, stops shortly before the allocation ends, and leaves
-    /// when it is idle or has had no masters for 5 minutes. It keeps its files in a temporary
-    /// directory, below --dir if that is given. The masters forget it and its key when it leaves.
+    /// An ephemeral worker runs in another system's allocation. It offers the allocation's
+    /// resources, stops shortly before the allocation ends, and leaves when it is idle or has not
+    /// reached a master for 5 minutes. It keeps its files in a temporary directory, below --dir if
+    /// that is given. The masters remove the worker and its key when it leaves.
     #[arg(long)]
     pub guest: bool,
-    /// Do not run as a guest, even inside a Slurm or PBS job
+    /// Do not run as an ephemeral worker, even inside a Slurm or PBS job
     #[arg(long, conflicts_with_all = ["guest", "idle"])]
     pub no_guest: bool,
-    /// Time without chunks after which a guest leaves, or: never [default: 5m]
+    /// Idle time after which an ephemeral worker leaves, or 'never' [default: 5m]
     #[arg(long, value_name = "TIME", value_parser = parse_idle)]
     pub idle: Option<IdleLimit>,
 }
 
-/// `None` = never.
+/// The value of `--idle`; `None` = never leave.
 #[derive(Clone, Copy, Debug)]
 pub struct IdleLimit(pub Option<Duration>);
 
@@ -99,7 +99,7 @@ fn parse_idle(text: &str) -> Result<IdleLimit, String> {
 }
 
 impl WorkerOptions {
-    /// The arguments that give these options.
+    /// Converts these options back to command-line arguments.
     pub fn to_arguments(&self) -> Vec<String> {
         let Self {
             cpus,
@@ -150,7 +150,7 @@ impl WorkerOptions {
         arguments
     }
 
-    /// True if the worker is a guest. `has_settings` = a settings file was given.
+    /// True if the worker is ephemeral. `has_settings` is true if a settings file was given.
     pub fn is_guest(&self, has_settings: bool) -> bool {
         self.guest || !self.no_guest && !has_settings && BatchJob::of_environment().is_some()
     }
@@ -238,7 +238,7 @@ fn run(common: &RoleArguments, options: &WorkerOptions) -> Result<(), ShellError
     if !options.is_guest(common.settings.is_some()) {
         if options.idle.is_some() {
             return Err(
-                "only a guest leaves when it is idle: add --guest, or leave out --idle".into(),
+                "--idle applies only to an ephemeral worker: add --guest, or omit --idle".into(),
             );
         }
         let mut config = options.load(&common.settings(Role::Worker, &options.via())?)?;

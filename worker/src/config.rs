@@ -20,72 +20,75 @@ use wire::owner::USER_ID_COUNT;
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
-    /// Data directory: its identity, and usually its cache and slots.
+    /// Data directory. It holds the worker's identity, and usually its cache and slots.
     pub dir: PathBuf,
-    /// Directory below which it keeps its cache and slots. Default: the first on a local disk of
-    /// `dir`, `$TMPDIR`, `/var/tmp` and `/tmp`, or else one in memory.
+    /// Directory for the worker's cache and slots. Default: the first of `dir`, `$TMPDIR`,
+    /// `/var/tmp` and `/tmp` that is on a local disk, or else one that is in memory.
     pub scratch_dir: Option<PathBuf>,
-    /// Uuid for a new directory. Default: a random one.
+    /// The node's UUID, used when the data directory is created. Default: a random one.
     #[serde(default, deserialize_with = "node::settings::optional_node")]
     #[schemars(with = "Option<String>")]
     pub node: Option<NodeId>,
-    /// Name that people see.
+    /// Display name of the worker.
     pub name: String,
-    /// Its certificate with the secret key, in the format of ZeroMQ.
+    /// The worker's certificate, including the secret key, in ZeroMQ's format.
     pub certificate: PathBuf,
-    /// Address of a control socket. Default: it accepts no connections.
+    /// Address to bind a control socket to. Default: the worker accepts no connections.
     pub bind: Option<String>,
-    /// Host name or IP address at which other machines reach it. Default: the host in `bind`. If
-    /// that is `*`, all its addresses are announced too, unless this is a loopback address. If it
-    /// is `0.0.0.0`, the default is the one from which it reaches the masters.
+    /// Host name or IP address at which other machines reach the worker. Default: the host in
+    /// `bind`. If that host is `*`, all of the machine's addresses are announced too, unless
+    /// `address` is a loopback address. If it is `0.0.0.0`, the default is the address that the
+    /// worker uses to reach the masters.
     #[serde(default, deserialize_with = "node::settings::optional_host")]
     pub address: Option<String>,
-    /// Directory with the public certificates (`*.key`) of peers to admit besides those that the
-    /// masters list.
+    /// Directory with the public certificates (`*.key`) of peers to admit in addition to the ones
+    /// that the masters list.
     pub certificates_dir: Option<PathBuf>,
-    /// The whole address that others connect to, if the port differs from that in `bind` too.
-    /// Overrides `address`.
+    /// The full address that other nodes connect to, for when the port also differs from the port
+    /// in `bind`. Overrides `address`.
     pub endpoint: Option<String>,
-    /// Hosts through which it reaches the cluster with ssh; also `--via`. The first that answers is
-    /// used. Default: it connects directly.
+    /// Hosts through which the worker connects to the cluster over ssh; also `--via`. The first
+    /// host that responds is used. Default: the worker connects directly.
     #[serde(default)]
     #[schemars(with = "Vec<String>")]
     pub via: node::Via,
-    /// Address at which it serves `/metrics`, such as `127.0.0.1:9100`. Default: none.
+    /// Address on which to serve `/metrics`, such as `127.0.0.1:9100`. Default: none.
     pub metrics: Option<SocketAddr>,
-    /// The numbers of the CPUs that programs may use. Default: all that the worker may use.
+    /// The numbers of the CPUs that programs may use. Default: all CPUs available to the worker.
     #[serde(default)]
     pub cpus: Vec<u32>,
-    /// Number of CPUs that it offers; also `--cpus`. Default: those of its batch job, or the number
-    /// of `cpus`.
+    /// Number of CPUs to offer; also `--cpus`. Default: the CPUs of the worker's batch job, or the
+    /// number of `cpus`.
     pub slots: Option<u32>,
-    /// Bytes that it offers; also `--mem`. Default: all memory of its batch job, its control group
-    /// or its machine.
+    /// Memory to offer, in bytes; also `--mem`. Default: all memory of the worker's batch job,
+    /// cgroup or machine.
     pub memory: Option<u64>,
-    /// Bytes that a chunk without `--mem` counts as when it is placed.
+    /// Memory that scheduling assumes for a chunk without `--mem`, in bytes.
     #[serde(default = "default_memory")]
     pub default_memory: u64,
     /// Labels for `--require`, such as `{ site = "north" }`; also `--label`.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
-    /// Its own pools for `--resource`, such as `{ fpga = 2 }`; also `--resource`.
+    /// The worker's own resource pools for `--resource`, such as `{ fpga = 2 }`; also `--resource`.
     #[serde(default)]
     pub resources: BTreeMap<String, u64>,
-    /// Its end: a duration such as `8h`, or `@` and the seconds since 1970; also `--until`.
+    /// When the worker stops: a duration such as `8h`, or `@` and the seconds since 1970; also
+    /// `--until`.
     pub until: Option<String>,
-    /// Its GPUs. Default: those that `nvidia-smi` lists.
+    /// The worker's GPUs. Default: the GPUs that `nvidia-smi` lists.
     pub gpus: Option<Vec<ListedGpu>>,
-    /// CPUs that each free GPU keeps from chunks that also fit a worker without GPUs. Default: 1.
+    /// CPUs reserved for each free GPU. Chunks that also fit a worker without GPUs cannot use them.
+    /// Default: 1.
     #[serde(default, deserialize_with = "thousandths::<1_000_000, _>")]
     #[schemars(with = "Option<f64>")]
     pub gpu_keeps_cpus: Option<u32>,
-    /// The part of its share of the memory that each free GPU keeps from them, from 0 to 1.
+    /// Fraction (0 to 1) of each free GPU's share of the memory that is reserved in the same way.
     /// Default: 0.5.
     #[serde(default, deserialize_with = "thousandths::<1, _>")]
     #[schemars(with = "Option<f64>")]
     pub gpu_keeps_memory: Option<u32>,
-    /// CPUs that the whole worker counts as in the recent use of accounts. Default: its CPUs, plus
-    /// 16 for each GPU.
+    /// Number of CPUs that the whole worker counts as in the recent usage of accounts. Default: its
+    /// CPUs, plus 16 for each GPU.
     #[serde(default, deserialize_with = "thousandths::<1_000_000, _>")]
     #[schemars(with = "Option<f64>")]
     pub worth: Option<u32>,
@@ -102,17 +105,17 @@ pub struct Config {
         rename = "grace_max_ms"
     )]
     pub grace_max: Duration,
-    /// Fetching an input starts again after this long without data.
+    /// Fetching an input is restarted after this long without data.
     #[serde(
         default = "stage_timeout",
         deserialize_with = "node::settings::milliseconds",
         rename = "stage_timeout_ms"
     )]
     pub stage_timeout: Duration,
-    /// Bytes of outputs that are kept of each chunk.
+    /// Maximum size of the outputs that are kept for each chunk, in bytes.
     #[serde(default = "output_size_max")]
     pub output_size_max: u64,
-    /// Bytes of cached inputs and results. Default: half of the disk.
+    /// Maximum size of the cache of inputs and results, in bytes. Default: half of the disk.
     pub cache_size_max: Option<u64>,
     /// Interval at which files that were deleted from the cluster are removed from the cache.
     #[serde(
@@ -123,22 +126,23 @@ pub struct Config {
     pub sweep_interval: Duration,
     /// Socket of a Docker Engine that runs jobs in images. Default: `crun` runs them.
     pub docker_socket: Option<PathBuf>,
-    /// Whether it uses control groups. Without them, limits are less exact.
+    /// Whether to use cgroups. Without them, limits are less exact.
     #[serde(default = "enabled")]
     pub groups: bool,
     /// Whether programs run in a sandbox. Without one, they see the machine and each other.
     #[serde(default = "enabled")]
     pub sandbox: bool,
-    /// Whether it serves all accounts even if their programs run as the worker's own user; also
+    /// Whether to serve all accounts even if their programs run as the worker's own user; also
     /// `--trust-all-accounts`.
     #[serde(default)]
     pub trust_all_accounts: bool,
-    /// Whether it runs the programs of accounts that are mapped to root. Otherwise their jobs do not
-    /// fit it.
+    /// Whether to run the programs of accounts that are mapped to root. Otherwise their jobs are
+    /// not scheduled on this worker.
     #[serde(default)]
     pub allow_root: bool,
-    /// The first of the 30,000 Unix user ids that it gives to accounts. No user or group of the
-    /// machine may have one of them. Default: 70000, or 35000 if its user namespace lacks those ids.
+    /// The first of the 30,000 Unix user ids that the worker assigns to accounts. No user or group
+    /// of the machine may have one of them. Default: 70000, or 35000 if the worker's user namespace
+    /// does not map those ids.
     #[serde(default, deserialize_with = "parse_user_id_first")]
     pub user_id_first: Option<u32>,
     /// Further files and directories that programs in a sandbox must not see.
@@ -159,8 +163,9 @@ pub struct Config {
         rename = "read_timeout_ms"
     )]
     pub read_timeout: Duration,
-    /// With less free disk space, no program starts, and the run that uses the most is killed. The
-    /// same holds for inodes: one must stay free for each 16 KiB of this, but at most a quarter.
+    /// Minimum free disk space, in bytes. Below it, no program starts, and the run that uses the
+    /// most space is killed. The same applies to inodes: one must stay free for each 16 KiB of this
+    /// setting, but at most a quarter of all inodes.
     #[serde(default = "free_bytes_min")]
     pub free_bytes_min: u64,
     /// Shell command that checks the machine every 10 s. While it fails or takes more than 30 s,
@@ -176,15 +181,15 @@ pub struct Config {
     /// For a worker without masters: the storage nodes for inputs and outputs.
     #[serde(default)]
     pub storage: Vec<Server>,
-    /// Set by the command line, for a guest.
+    /// Set by the command line for an ephemeral worker.
     #[serde(skip)]
     pub guest: Option<GuestSettings>,
 }
 
-/// The settings of a guest worker.
+/// The settings of an ephemeral worker.
 #[derive(Clone, Debug)]
 pub struct GuestSettings {
-    /// It leaves after this time without chunks; `None` = never.
+    /// The worker leaves after this time without chunks; `None` = never.
     pub idle_max: Option<Duration>,
     /// See `WorkerOffer::allocation`.
     pub allocation: Option<String>,
@@ -200,7 +205,7 @@ pub struct ListedGpu {
     pub minor: u32,
 }
 
-/// Reads a number from 0 to `MAX`, and returns its thousandths.
+/// Parses a number from 0 to `MAX`, and returns it in thousandths.
 fn thousandths<'de, const MAX: u32, D: Deserializer<'de>>(
     from: D,
 ) -> Result<Option<u32>, D::Error> {
@@ -214,7 +219,7 @@ fn thousandths<'de, const MAX: u32, D: Deserializer<'de>>(
 }
 
 fn parse_user_id_first<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u32>, D::Error> {
-    // Smaller ids belong to the system, and many programs take larger ones for negative.
+    // Smaller ids belong to the system, and many programs treat larger ones as negative.
     const IDS: RangeInclusive<u32> = 1_000..=i32::MAX as u32 - USER_ID_COUNT;
 
     let first = u32::deserialize(from)?;

@@ -1,5 +1,5 @@
-//! A guest worker, which runs in an allocation of another system: its size, its end, its name and
-//! its directory.
+//! An ephemeral worker, which runs in an allocation of another system: its size, end time, name and
+//! directory.
 
 use std::fs::{self, File};
 use std::io;
@@ -21,22 +21,22 @@ use crate::shell::machine_memory;
 const MIB: u64 = 1 << 20;
 const SQUEUE_TIMEOUT: Duration = Duration::from_secs(20);
 const DIR_PREFIX: &str = "zg-guest-";
-/// Locked while the guest of a directory runs.
+/// A file that is locked while the directory's ephemeral worker is running.
 const LOCK: &str = "running";
 
-/// How long a guest runs in an allocation with this much time left. The rest is for returning its
-/// chunks.
+/// Returns how long an ephemeral worker runs in an allocation that ends after `left`. The rest of
+/// the time is reserved for returning its chunks.
 pub fn working_time(left: Duration) -> Duration {
     left - (left / 10).min(Duration::from_secs(60))
 }
 
-/// The job of a batch system that this process runs in, as its variables describe it.
+/// The batch job that this process runs in, as described by its environment variables.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct BatchJob {
     id: String,
     is_slurm: bool,
     cpus: Option<u32>,
-    /// Bytes.
+    /// The job's memory, in bytes.
     memory: Option<u64>,
     has_gpus: bool,
     ends_at: Option<WallTime>,
@@ -79,8 +79,8 @@ impl BatchJob {
             });
         };
 
-        // The batch script has the job's whole share of its node. A task of srun shares that with
-        // the step's others.
+        // The batch script has the job's whole share of its node. An srun task shares it with the
+        // other tasks of its step.
         let on_node = cpus_of(&["SLURM_CPUS_ON_NODE"]);
         let is_one_of_several = number("SLURM_STEP_NUM_TASKS") > number("SLURM_STEP_NUM_NODES");
         let cpus = if is_one_of_several {
@@ -118,7 +118,7 @@ impl BatchJob {
             return Err("PBS_WALLTIME is not a number of seconds".into());
         }
 
-        // Slurm before 23.02 has no variable for the end.
+        // Slurm before 23.02 has no environment variable for the end time.
         let mut squeue = Command::new("squeue");
         squeue
             .args(["--noheader", "--format=%L", "--jobs", &self.id])
@@ -160,7 +160,7 @@ fn parse_slurm_time(text: &str) -> Option<Duration> {
         .then(|| Duration::from_secs(seconds))
 }
 
-/// The name of a guest: its host, and its job or a random word.
+/// Returns the name of an ephemeral worker: its host, followed by its batch job or a random suffix.
 pub(crate) fn name(job: Option<&BatchJob>) -> String {
     let id = job.map_or_else(
         || NodeId::random().to_string()[..4].to_owned(),
@@ -169,9 +169,10 @@ pub(crate) fn name(job: Option<&BatchJob>) -> String {
     format!("{}-{id}", host_name())
 }
 
-/// Fills in the size of a worker, be it a guest or not. What the settings or options give wins.
+/// Fills in the CPUs and memory of any worker, ephemeral or not. Explicit settings and options take
+/// precedence.
 pub(crate) fn fit_size(config: &mut Config, job: Option<&BatchJob>) {
-    // Without a setting, the worker counts the CPUs that its affinity and its control groups allow.
+    // Without a setting, the worker counts the CPUs that its affinity and its cgroups allow.
     if config.cpus.is_empty() {
         config.slots = config.slots.or(job.and_then(|job| job.cpus));
     }
@@ -188,7 +189,8 @@ pub(crate) fn fit_size(config: &mut Config, job: Option<&BatchJob>) {
     }
 }
 
-/// Fills in the end of a guest. The settings or options may give an earlier one.
+/// Fills in the end time of an ephemeral worker. The settings or options may specify an earlier
+/// one.
 pub(crate) fn fit_end(config: &mut Config, job: Option<&BatchJob>) -> Result<(), String> {
     let Some(job) = job else { return Ok(()) };
 
@@ -214,15 +216,15 @@ pub(crate) fn fit_end(config: &mut Config, job: Option<&BatchJob>) -> Result<(),
     Ok(())
 }
 
-/// The temporary directory of a guest. Dropping it removes it.
+/// The temporary directory of an ephemeral worker. It is removed when this is dropped.
 pub(crate) struct GuestDir {
     path: PathBuf,
     _lock: File,
 }
 
 impl GuestDir {
-    /// Creates one below `parent`, or below `$TMPDIR`. Also removes those that killed guests have
-    /// left there.
+    /// Creates the directory below `parent`, or below `$TMPDIR`. Also removes the directories that
+    /// killed ephemeral workers have left there.
     pub(crate) fn create(parent: Option<&Path>) -> Result<Self, String> {
         let parent = parent.map_or_else(std::env::temp_dir, Path::to_owned);
         let create = || -> io::Result<Self> {
@@ -234,8 +236,8 @@ impl GuestDir {
             ));
             fs::DirBuilder::new().mode(0o700).create(&path)?;
 
-            // The file gets its name once it is locked, so that no other guest takes this directory
-            // for abandoned.
+            // The file is renamed only once it is locked, so that no other worker considers this
+            // directory abandoned.
             let fresh = path.join("new");
             let named = path.join(format!("{LOCK}-{}", host_name()));
             let lock = File::create(&fresh)?;
@@ -269,8 +271,9 @@ impl Drop for GuestDir {
     }
 }
 
-/// Removes the directories of this user's guests on this machine that no longer run. A shared file
-/// system may not show the locks of other machines.
+/// Removes the directories of this user's ephemeral workers on this machine that are no longer
+/// running. Other machines' directories are kept, because a shared file system may not show their
+/// locks.
 fn remove_abandoned(parent: &Path) {
     let user = rustix::process::geteuid().as_raw();
     let lock = format!("{LOCK}-{}", host_name());
@@ -289,7 +292,7 @@ fn remove_abandoned(parent: &Path) {
                 .open(entry.path().join(&lock))
                 .is_ok_and(is_unlocked)
         {
-            // Another guest may be removing it too.
+            // Another worker may be removing the directory at the same time.
             let _ = remove_tree(&entry.path());
         }
     }

@@ -45,7 +45,7 @@ pub type Placed = (Vec<u8>, OutputEntry, Option<FileAddress>);
 /// Source of upload numbers for files that are restored to the cache.
 static RESTORED: AtomicU64 = AtomicU64::new(1 << 63);
 
-/// Restored files, each with the stored data that has proven its hash.
+/// Restored files, each with the stored data that was verified against its hash.
 static PROVEN: Mutex<BTreeSet<(FileId, Option<StoredPiece>)>> = Mutex::new(BTreeSet::new());
 const PROVEN_MAX: usize = 65_536;
 type StoredPiece = (FileId, Option<(u64, u64)>);
@@ -82,7 +82,7 @@ impl Listing {
             .filter(|chunk| self.name(*chunk).as_bytes() == name)
     }
 
-    /// Returns a tree with a directory for each of these chunks.
+    /// Returns a tree with a directory for each chunk in `range`.
     pub fn tree(&self, range: ChunkRange, from: &StoredReader<'_>) -> Result<Vec<u8>, InputError> {
         let mut found: Vec<Placed> = Vec::new();
         let mut bundles = Vec::new();
@@ -185,11 +185,11 @@ impl Listing {
 /// Which outputs of a chunk are wanted.
 #[derive(Clone, Copy, Debug)]
 pub enum OutputScope {
-    /// Those in its working directory. Only they become the inputs of others.
+    /// The outputs in its working directory. Only these become inputs of other jobs.
     Inside,
-    /// Also the files that it has written elsewhere in its view.
+    /// Also the files that it has written elsewhere in its workspace.
     AllFiles,
-    /// Also the links and directories there.
+    /// Also the symlinks and directories elsewhere in its workspace.
     All,
 }
 
@@ -205,7 +205,7 @@ impl OutputScope {
     }
 }
 
-/// Lists the outputs of each of these chunks. Their indexes are fetched in parallel.
+/// Lists the outputs of each of the given chunks. Their indexes are fetched in parallel.
 pub fn outputs_of_each(
     bundles: &[Bundle],
     scope: OutputScope,
@@ -229,7 +229,7 @@ pub fn outputs_of_each(
     Ok(all)
 }
 
-/// Fails if storage has dropped the contents of one of these results.
+/// Fails if storage has dropped the contents of any of the given results.
 pub fn check_contents<'a>(
     entries: impl Iterator<Item = &'a OutputEntry>,
     from: &StoredReader<'_>,
@@ -249,8 +249,8 @@ pub fn cache_upload_number() -> u64 {
     RESTORED.fetch_add(1, Ordering::Relaxed)
 }
 
-/// Builds a tree of these results. Sparse results must already be in the cache, or be restored when
-/// a program opens them.
+/// Builds a tree of the results in `found`. Sparse results must already be in the cache, or be
+/// restored when a program opens them.
 pub fn compose(found: &[Placed], from: &StoredReader<'_>) -> Result<Vec<u8>, InputError> {
     let placed = found.iter().map(|(path, entry, place)| PlacedResult {
         path,
@@ -274,8 +274,8 @@ pub fn compose(found: &[Placed], from: &StoredReader<'_>) -> Result<Vec<u8>, Inp
 
 /// Writes a result to the cache as a separate file, unless it is already there.
 ///
-/// The hash is the claim of another worker, and might be that of somebody else's cached file. So
-/// the stored data must prove it in any case.
+/// The hash was reported by another worker, and might be the hash of another user's cached file. So
+/// the stored data is verified against it even if the file is cached.
 pub fn restore(
     entry: &OutputEntry,
     place: Option<FileAddress>,
@@ -373,7 +373,7 @@ fn directory(modified_ns: u64) -> OutputEntry {
 struct WorkerComposer<'a> {
     from: &'a StoredReader<'a>,
     results: &'a [PlacedResult<'a>],
-    /// These describe themselves, even if they were dropped.
+    /// The metadata of contents files, which is available even if their data was dropped.
     contents: BTreeMap<FileId, &'a ContentsFile>,
 }
 
@@ -403,7 +403,7 @@ pub struct StoredReader<'a> {
 }
 
 impl StoredReader<'_> {
-    /// Reads these pieces of files, fetching them in parallel.
+    /// Reads the file pieces at `addresses`, fetching them in parallel.
     pub fn read_all(&self, addresses: &[FileAddress]) -> Result<Vec<Vec<u8>>, InputError> {
         let _pins: Vec<_> = addresses
             .iter()
@@ -417,7 +417,8 @@ impl StoredReader<'_> {
             .collect()
     }
 
-    /// Fetches these pieces into the cache, and returns the length of the file that contains each.
+    /// Fetches the file pieces at `addresses` into the cache, and returns the length of the file
+    /// that contains each piece.
     fn fetch_all(&self, addresses: &[FileAddress]) -> Result<Vec<u64>, InputError> {
         let (tx, rx) = mpsc::channel();
         for (position, address) in addresses.iter().enumerate() {
@@ -466,7 +467,7 @@ impl StoredReader<'_> {
             .map_err(|error| error.to_string())?;
         let mut bytes = vec![0; length as usize];
         if cached.read_at(&mut bytes, offset).is_err() {
-            // The cache has dropped these blocks to make room for other pieces.
+            // The cache has evicted these blocks to free space for other pieces.
             self.fetch_all(std::slice::from_ref(address))?;
             cached
                 .read_at(&mut bytes, offset)

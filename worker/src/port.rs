@@ -1,8 +1,8 @@
 //! `zg-worker connect PORT`: connects its standard streams to a TCP port of its chunk.
 //!
-//! It runs as a session, so it has the rights and the network of the job's user, and sees only the
-//! chunk's processes. The chunks of a worker share its ports. So it connects only if one of these
-//! processes listens: otherwise a user might type her token into the notebook of another.
+//! It runs as a session, so it has the permissions and the network of the job's user, and sees only
+//! the chunk's processes. The chunks of a worker share its ports, so it connects only if one of
+//! these processes is listening. Otherwise a user might type a token into another user's notebook.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -66,7 +66,7 @@ fn own_listener(port: u16) -> io::Result<SocketAddr> {
     Ok(SocketAddr::new(host, port))
 }
 
-/// What the processes that this one may examine have open.
+/// The open files of all processes that this process may inspect.
 fn open_files() -> BTreeSet<PathBuf> {
     let mut files = BTreeSet::new();
     for process in fs::read_dir("/proc").into_iter().flatten().flatten() {

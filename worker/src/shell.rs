@@ -51,7 +51,7 @@ use streams::StreamState;
 use sweep::Sweeper;
 
 const EVENTS_PER_TURN_MAX: usize = 256;
-/// Reports from helper threads that may be queued for the main loop.
+/// Maximum number of reports from helper threads that are queued for the main loop.
 const REPORTS_MAX: usize = 1024;
 /// How long to wait at exit until the masters have confirmed all results.
 const CONFIRMATION_WAIT: Duration = Duration::from_secs(1);
@@ -80,9 +80,10 @@ pub fn remove_scratch(config: &Config) -> io::Result<()> {
     scratch::remove_if_made(&scratch)
 }
 
-/// Runs a worker until SIGTERM or SIGINT, and ends everything that it started.
+/// Runs a worker until SIGTERM or SIGINT, and stops everything that it started.
 ///
-/// Once it can get work, it prints `ready: ENDPOINT` to standard output, or that it binds none.
+/// Once it can receive work, it prints `ready: ENDPOINT` to standard output, or a line saying that
+/// it has no port.
 pub fn run(config: &Config) -> Result<(), ShellError> {
     Directory::check_own(&config.dir)?;
     let user_id_first = user_ids::first_id(config)?;
@@ -130,7 +131,7 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
 
     while !stop.requested() && !shell.core.is_over() && membership.is_ok() {
         if let Some(line) = shell.ready_line.take_if(|_| shell.core.is_ready()) {
-            // The reader may be gone by now, which must not end the worker.
+            // The reader may have closed the pipe by now, which must not stop the worker.
             let _ = writeln!(io::stdout(), "{line}");
         }
         if let Some(outcome) = health.as_ref().and_then(health::HealthCheck::change) {
@@ -160,7 +161,7 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
 
     tracing::info!(
         "worker stops: {}",
-        shell.core.end_reason().unwrap_or("it was told to")
+        shell.core.end_reason().unwrap_or("stop requested")
     );
     shell.wind_down()?;
     let must_restart = membership
@@ -169,7 +170,8 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
     shell.close(must_restart);
 
     match membership {
-        // A guest has given up its key, and a signal must not be forgotten.
+        // Do not restart: an ephemeral worker has discarded its key, and a stop signal must not be
+        // lost.
         Err(why)
             if why.is::<node::StartAfresh>() && (config.guest.is_some() || stop.requested()) =>
         {
@@ -180,7 +182,7 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
     }
 }
 
-/// What the parts of the shell share when they start.
+/// The state that the parts of the shell share during startup.
 struct Startup<'a> {
     config: &'a Config,
     ourselves: LocalIdentity,
@@ -188,7 +190,7 @@ struct Startup<'a> {
     user_id_first: u32,
     scratch: &'a Scratch,
     directory: Directory,
-    /// The abilities whose trials have failed so far.
+    /// The capabilities found to be missing so far.
     lacks: Vec<Lack>,
     storage: StorageList,
     /// Locked while a program file is written and while a process is started.
@@ -249,8 +251,8 @@ struct Shell {
 }
 
 impl Shell {
-    /// Returns the chunks, lets the programs end, and waits a limited time until their remains are
-    /// stored.
+    /// Returns the chunks, lets the programs exit, and waits a limited time until their partial
+    /// outputs are stored.
     fn wind_down(&mut self) -> Result<(), ShellError> {
         self.step(Event::Stop)?;
         while self.core.running_count() > 0 {
@@ -317,8 +319,8 @@ impl Shell {
             .wait_with(deadline, Some(self.runs.slots.as_fd()));
         self.read_clocks()?;
 
-        // This comes before all timers, which would release the results that the signal puts in
-        // doubt.
+        // Handle the signal before any timers, which would release results that the signal may have
+        // affected.
         if self.stop.requested() {
             self.step(Event::Stop)?;
         }
@@ -404,7 +406,7 @@ impl Shell {
 
     /// Finds the Unix user of a job, and then fetches its files.
     fn stage(&mut self, job: Arc<JobDetails>) {
-        // Other errors may pass, so each run tries again.
+        // Other errors may be temporary, so each run tries again.
         if let Err(error @ UserError::Refused { refusal, .. }) = self.runs.user_of(&job) {
             tracing::warn!(job = job.number, "cannot run the job: {error}");
             let job = job.id;

@@ -27,7 +27,7 @@ pub(crate) fn run(command: &mut Command) -> io::Result<()> {
     }))
 }
 
-/// Ends such a process in the way that `run` expects.
+/// Converts a helper process's outcome to the exit code and error output that `run` expects.
 pub(crate) fn finish(outcome: io::Result<()>) -> ExitCode {
     match outcome {
         Ok(()) => ExitCode::SUCCESS,

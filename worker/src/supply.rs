@@ -1,7 +1,7 @@
-//! Fetches files from storage into the cache, block by block. One thread owns the connections and
-//! the state machine `content::Supply`; other threads verify and write blocks.
+//! The fetcher, which fetches files from storage into the cache, block by block. One thread owns
+//! the connections and the state machine `content::Supply`; other threads verify and write blocks.
 //!
-//! Requests never block. Each has a callback, which the supply thread calls when the data has
+//! Requests never block. Each has a callback, which the fetcher thread calls when the data has
 //! arrived, passing the newest block if it is in memory. This lets a few threads serve a thousand
 //! programs. Callers that can wait use `fetch`.
 
@@ -37,16 +37,16 @@ use recent::Recent;
 
 /// Number of threads that verify and write blocks.
 const FILLERS: usize = 2;
-/// Requests that may be queued. Further requests fail.
+/// Maximum number of queued requests. Further requests fail.
 const REQUESTS_MAX: usize = 16_384;
-/// Tasks that may be queued for the fillers. The supply thread keeps the rest: a few blocks, and at
-/// most one other task per file.
+/// Maximum number of tasks that are queued for the fillers. The fetcher thread keeps the rest: a
+/// few blocks, and at most one other task per file.
 const TASKS_MAX: usize = 64;
-/// Messages handled per turn.
+/// Maximum number of messages handled per turn.
 const MESSAGES_PER_TURN_MAX: usize = 32;
 /// How often `fetch` checks, after its timeout, whether the thread still responds.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
-/// Unanswered heartbeats after which `fetch` fails.
+/// Number of unanswered heartbeats after which `fetch` fails.
 const UNANSWERED_MAX: u64 = 5;
 
 /// The answer to a request.
@@ -74,13 +74,13 @@ enum Request {
     Heartbeat,
 }
 
-/// A handle to the supply thread, for any other thread. The thread exits when the last handle is
+/// A handle to the fetcher thread, for any other thread. The thread exits when the last handle is
 /// dropped.
 #[derive(Clone)]
 pub struct Supplier(Arc<SupplierInner>);
 
 struct SupplierInner {
-    /// `None` only while it is being dropped.
+    /// The queue of requests to the fetcher thread; `None` only during the drop.
     requests: Option<Outbox<Request>>,
     bell: Bell,
     unanswered_heartbeats: Arc<AtomicU64>,
@@ -123,7 +123,7 @@ impl Supplier {
             spawn("filler", move || filler.run())?;
         }
 
-        // Request numbers must not repeat those of an earlier process of this node.
+        // Request numbers must differ from the numbers that an earlier process of this node used.
         let supply = Supply::new(NodeId::random().halves().0 >> 1, settings);
         let thread = SupplyThread {
             endpoint,
@@ -157,7 +157,7 @@ impl Supplier {
     }
 
     /// Requests data, and calls `then` once the cache has it, or with an error after `timeout`
-    /// without data. `then` runs on the supply thread and must not block. If too many requests are
+    /// without data. `then` runs on the fetcher thread and must not block. If too many requests are
     /// waiting, it is called immediately.
     pub fn request(
         &self,
@@ -202,7 +202,7 @@ impl Supplier {
         loop {
             match rx.recv_timeout(wait) {
                 Ok(answer) => return answer,
-                // The supply thread still responds and has not failed the request, so data is
+                // The fetcher thread still responds and has not failed the request, so data is
                 // arriving slowly.
                 Err(mpsc::RecvTimeoutError::Timeout) if self.send_heartbeat() < UNANSWERED_MAX => {
                     wait = HEARTBEAT_INTERVAL
@@ -210,7 +210,7 @@ impl Supplier {
                 Err(_) => {
                     return Err(local_error(
                         wanted.file,
-                        "the supply thread does not respond",
+                        "the fetcher thread does not respond",
                     ));
                 }
             }
@@ -255,7 +255,7 @@ impl Supplier {
         self.send(Request::Holders(addresses));
     }
 
-    /// Sends a heartbeat request to the supply thread. Returns how many previous ones in a row are
+    /// Sends a heartbeat request to the fetcher thread. Returns how many previous ones in a row are
     /// unanswered.
     pub fn send_heartbeat(&self) -> u64 {
         let unanswered = self.0.unanswered_heartbeats.fetch_add(1, Ordering::Relaxed);
@@ -279,7 +279,7 @@ impl Supplier {
         self.0.recent.remove(block);
     }
 
-    /// Queues a request for the supply thread. Returns the request if the queue is full.
+    /// Queues a request for the fetcher thread. Returns the request if the queue is full.
     fn send(&self, request: Request) -> Option<Request> {
         let requests = self
             .0
@@ -331,7 +331,7 @@ struct SupplyThread {
     incoming: Inbox<Request>,
     finished: Inbox<FinishedTask>,
     tasks: Orders<FillerOrder>,
-    /// Tasks that the fillers' queue has no room for.
+    /// Tasks that did not fit into the fillers' queue.
     backlog: VecDeque<FillerOrder>,
     holders: Vec<(HolderAddress, PeerId)>,
     open: BTreeMap<FileId, Arc<Cached>>,
@@ -544,7 +544,7 @@ impl SupplyThread {
                 .into_iter()
                 .map(|request| FollowUp::AnswerBare(from, request)),
         );
-        // Keep all of it, because the next block would cost the whole file again.
+        // Keep the whole file, because requesting the next block would transfer all of it again.
         let wanted = Wanted {
             file,
             hash: None,
@@ -569,7 +569,8 @@ impl SupplyThread {
         }
     }
 
-    /// Has a storage node check its copy of a file. The node ignores repetitions within an hour.
+    /// Asks a storage node to verify its replica of a file. The node ignores repeated requests
+    /// within an hour.
     fn on_wrong_data(&mut self, holder: PeerId, file: FileId, what: &'static str) {
         let endpoint = self.endpoint_of(holder).unwrap_or_default().to_owned();
         tracing::error!(endpoint, %file, what, "a storage node sent wrong data: avoiding it for this file");
@@ -589,8 +590,8 @@ impl SupplyThread {
     }
 
     fn send(&mut self, to: PeerId, message: &impl FixedPart, body: &[u8]) {
-        // A lost request for data is repeated after a timeout, and one for a check after the next
-        // wrong data.
+        // A lost data request is repeated after a timeout. A lost verification request is repeated
+        // when wrong data arrives again.
         let _ = self
             .endpoint
             .send(to, message.frame(self.endpoint.node(), body));

@@ -296,7 +296,7 @@ fn a_kill_is_answered_when_its_chunks_have_stopped() {
         ["release run 3", "collect 0 Remains", "lb1: killed 77"]
     );
     assert_eq!(worker.kill(78, job(J1), 0, 100, 31), ["lb1: killed 78"]);
-    // The confirmed log index advances to that of the cancellation.
+    // The confirmed log index advances to the index of the cancellation.
     assert_eq!(
         worker.ask_inventory(LB1, 1),
         ["lb1: inventory epoch 1 seen 1 confirmed 31"]
@@ -345,7 +345,7 @@ fn a_job_whose_user_is_refused_is_returned_without_a_result() {
     };
     assert_eq!(worker.step(refused), [""; 0]);
 
-    // This one was sent before the load balancer knew.
+    // The load balancer sent this command before it learned of the refusal.
     assert_eq!(worker.assign(2, job(J1), 3, 1), [""; 0]);
     worker.tick();
 

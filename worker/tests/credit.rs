@@ -1,4 +1,5 @@
-//! Credit: what chunks hold, prefetching, GPUs, the shared memory, and the end of a worker.
+//! Credit: the resources that chunks hold, prefetching, GPUs, the shared memory, and a worker's end
+//! time.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,7 @@ use crate::scenario::{LB1, MASTER, MASTER2, Scenario, a_worker, job};
 const MS: Duration = Duration::from_millis(1);
 const MIB: u64 = 1 << 20;
 
-/// Assigns chunks of job 1 that wait behind `behind` of its others.
+/// Assigns chunks of job 1 that are queued behind `behind` other chunks of the job.
 fn prefetch(
     worker: &mut Scenario,
     sequence: u64,
@@ -308,7 +309,7 @@ fn a_guest_leaves_when_it_is_idle_or_has_no_leader() {
     assert_eq!(busy.worker.end_reason(), Some("no master answers"));
 }
 
-/// Assigns a checkup as job 2, with its input here.
+/// Assigns a self-test as job 2, whose input is already staged.
 fn start_checkup(worker: &mut Scenario, sequence: u64) -> Vec<String> {
     worker.spec = JobSpec::checkup("w1");
     worker.chunk_count = 1;
@@ -368,7 +369,7 @@ fn the_survey_is_sent_after_a_change_and_to_a_new_leader() {
     assert_eq!(surveys_after_tick(&mut worker), [MASTER2]);
 }
 
-/// The peers to which the next tick sends a survey.
+/// The peers to which the next tick sends a capability report.
 fn surveys_after_tick(worker: &mut Scenario) -> Vec<PeerId> {
     worker.frames.clear();
     worker.tick();

@@ -140,7 +140,7 @@ fn the_loss_of_a_member_does_not_count_against_the_next_attempt() {
         "start"
     ));
 
-    // The log has given member 0 up too, but no reply has said so.
+    // The log has revoked the lease of member 0 too, but no reply has reported that yet.
     assert!(has(&worker.assign_as(LB1, 1, 2, job(1), 0, 1, 2), "kill"));
     worker.exits(job(1), 0, RunEnd::Signal(9));
     assert!(has(&worker.collected(job(1), 0, true), "merge"));

@@ -85,7 +85,7 @@ fn missing_inputs_fail_the_queued_chunks_and_are_fetched_again_for_the_next() {
             .len(),
         2
     );
-    // The shell starts no program for them, and writes the reason to their standard error.
+    // The shell starts no program for these chunks, and writes the reason to their standard error.
     (0..2)
         .for_each(|chunk| drop(worker.ends(job(J1), chunk, RunEnd::NotStarted { exit_code: 126 })));
     let sent = worker.tick();

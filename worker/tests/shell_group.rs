@@ -1,4 +1,4 @@
-//! Control groups limit memory and processes, and leave no process behind.
+//! Cgroups limit memory and processes, and leave no process behind.
 
 use std::fs;
 
@@ -194,7 +194,7 @@ fn daemons_die_with_their_slot_process() {
         panic!("{died:?}")
     };
     assert_eq!([main, daemon].map(is_alive), [false; 2]);
-    // The group is reused.
+    // The cgroup is reused.
     let mut slot = slot_in(&groups, 0);
     assert_eq!(run(&mut slot, dir.script("exit 0")).end, RunEnd::Code(0));
 }
@@ -219,7 +219,7 @@ fn groups_are_removed_with_their_last_user() {
     let groups = some_groups(node);
     let (mut dir, mut slot) = (SlotDir::new(), slot_in(&groups, 0));
     let other = slot_in(&groups, 1);
-    // A program may create groups of its own and move there.
+    // A program may create its own cgroups and move there.
     let homes = groups_of(node);
     let inner = homes[0].join("0/inner");
     let hide = format!(

@@ -1,4 +1,4 @@
-//! A worker limits the memory of its runs, and leaves no control group behind.
+//! A worker limits the memory of its runs, and leaves no cgroup behind.
 
 use std::fs;
 use std::path::Path;

@@ -163,7 +163,7 @@ fn arguments_and_variables_arrive_byte_for_byte() {
     ];
     assert_eq!(run(&mut slot, start).end, RunEnd::Code(0));
     let mut expected = words.join(&0);
-    // The environment contains only these three variables, none of the worker's.
+    // The environment contains only these three environment variables, and none of the worker's.
     expected.extend_from_slice(b"\0\xfe\tx\x003\n");
     assert_eq!(dir.stdout(), expected);
 }

@@ -22,7 +22,7 @@ use worker::supply::{FileCache, Supplier};
 const HONEST: u8 = 0;
 const LYING: u8 = 1;
 const SILENT: u8 = 2;
-/// It knows only the original protocol.
+/// A storage node that supports only the original protocol.
 const BARE: u8 = 3;
 const BARE_AND_LYING: u8 = 4;
 const END: u8 = 5;
@@ -179,7 +179,7 @@ struct Site {
     storages: Vec<Storage>,
     cache: Arc<Cache>,
     supplier: Supplier,
-    // Last, so that all files in it are closed before it is deleted.
+    // Declared last, so that all files in the directory are closed before it is deleted.
     dir: tempfile::TempDir,
 }
 
@@ -599,7 +599,7 @@ fn a_full_disk_evicts_files_once_and_then_reports_an_error() {
         .fetch(too_large, NeededData::Whole, TIMEOUT)
         .expect_err("there is no room");
     assert!(
-        failed.to_string().ends_with("no room on the disk"),
+        failed.to_string().ends_with("no space left on the disk"),
         "{failed}"
     );
     assert!(site.read(wanted, 0, 6 * MIB).expect("it is here still") == content);

@@ -96,7 +96,7 @@ impl Connection {
         })
     }
 
-    /// Invites the guest worker of one allocation.
+    /// Invites the ephemeral worker of one allocation.
     pub fn invite_guest(
         &mut self,
         account: AccountId,
@@ -110,7 +110,7 @@ impl Connection {
         })
     }
 
-    /// `describe` gets the public key of the new invitation.
+    /// `describe` is called with the public key of the new invitation.
     fn add_invitation(
         &mut self,
         describe: impl FnOnce(ClientKey) -> NewInvitation,
@@ -154,13 +154,13 @@ impl Connection {
         Ok(wire::hex(&certificate.secret.expect("it was just made")))
     }
 
-    /// Returns the account that owns a token, with only this token among its keys. Restricted to
-    /// gateways and operators.
+    /// Returns the account that owns a token. The account's list of keys contains only this token.
+    /// Restricted to gateways and operators.
     pub fn token_owner(&mut self, key: ClientKey) -> Result<TokenAccount, ClientError> {
         self.ask(&FindTokenOwner { key })
     }
 
-    /// Ends a session of the web page that was begun with this token. Restricted to gateways and
+    /// Ends a dashboard session that was started with this token. Restricted to gateways and
     /// operators.
     pub fn end_page_session(&mut self, key: ClientKey, session: u64) -> Result<(), ClientError> {
         self.change_access(&AccessChange::EndPageSession { key, session })
@@ -177,7 +177,7 @@ impl Connection {
         self.change_access(&AccessChange::SetUnixUser { account, user })
     }
 
-    /// Grants or withdraws the rights of an operator. Returns false if nothing was new.
+    /// Grants or revokes operator rights. Returns false if nothing changed.
     pub fn set_operator(
         &mut self,
         account: AccountId,
@@ -189,8 +189,7 @@ impl Connection {
         })
     }
 
-    /// Changes limits of accounts and pools of the cluster, all or none. Returns false if nothing
-    /// was new.
+    /// Atomically changes account quotas and cluster-wide pools. Returns false if nothing changed.
     pub fn set_quotas(&mut self, changes: Vec<QuotaChange>) -> Result<bool, ClientError> {
         self.change_access(&AccessChange::SetQuotas { changes })
     }
@@ -269,7 +268,7 @@ impl Connection {
         Ok(self.ask(&GetOwnAccount)?.account)
     }
 
-    /// The limit of this client's account on stored bytes, if it has one.
+    /// The storage quota of this client's account in bytes, if it has one.
     pub fn own_stored_max(&mut self) -> Result<Option<u64>, ClientError> {
         let uses = self.ask(&GetOwnAccount)?.uses;
         let stored = uses.iter().find(|it| it.kind == LimitKind::Stored);

@@ -1,4 +1,4 @@
-//! What an allocator tells the masters, and asks them. See `wire/src/allocator.rs`.
+//! The requests and queries that an allocator sends to the masters. See `wire/src/allocator.rs`.
 
 use wire::JobId;
 use wire::allocator::{AllocatorPlan, AllocatorRecord, WorkerDemand};
@@ -19,14 +19,15 @@ impl Connection {
             .map(drop)
     }
 
-    /// What the waiting jobs need from one of this account's allocators.
+    /// Returns the waiting jobs' demand for workers from one of this account's allocators.
     pub fn worker_demand(&mut self, allocator: &str) -> Result<WorkerDemand, ClientError> {
         self.ask(&GetDemand {
             allocator: allocator.into(),
         })
     }
 
-    /// The allocators whose workers could run `job`, or else any job of this account.
+    /// Returns the allocators whose workers could run `job`, or any job of this account if `job` is
+    /// `None`.
     pub fn allocators(&mut self, job: Option<JobId>) -> Result<Vec<AllocatorRecord>, ClientError> {
         self.list(ListAllocators {
             job,

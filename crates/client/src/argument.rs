@@ -10,7 +10,7 @@ pub fn describe(name: &str, of: &Type) -> &'static str {
         "app_type" => "Kind of work",
         "category" => "Kind of workload",
         "client" => "Account that bought the agreement",
-        "command" => "Command to run [default: that of the image, or the built-in check]",
+        "command" => "Command to run [default: the image's command, or the built-in check]",
         "code" => "Name of the contract, e.g. clusterreg",
         "content" => "Content of the stored file; - reads standard input",
         "contract" | "tokencontract" => "Contract of the currency token",
@@ -23,11 +23,11 @@ pub fn describe(name: &str, of: &Type) -> &'static str {
         "customer_tid" => "Number of the customer's account, if another account signs the command",
         "data_json" => "Additional data as a JSON object",
         "datadir" => {
-            "URL of the data, or id of a stored directory; the protocol's jobs find it at `datadir`"
+            "URL of the data, or UUID of a stored directory; the protocol's jobs find it at `datadir`"
         }
         "description" => "Description of the account",
         "digest" => "Hash, 64 hex digits",
-        "disk" => "Room for the volumes of reservations, in GiB [default: 0]",
+        "disk" => "Disk space for the volumes of reservations, in GiB [default: 0]",
         "disk_price" => "Price of reserved volumes, e.g. '0.001 ZIG/gib-hour' [default: free]",
         "dispatcher" => "Account of the dispatcher",
         "dispatcher_pay" => {
@@ -54,26 +54,26 @@ pub fn describe(name: &str, of: &Type) -> &'static str {
         "issuer" => "Account that may issue the token",
         "job" => "UUID of the job",
         "json" => "File with the reservation in JSON; - reads standard input",
-        "length" => "Number of blocks, of about a second each",
+        "length" => "Number of blocks; a block lasts about a second",
         "max_length" => "Maximum length of an agreement in blocks",
         "max_price" => "Maximum price of a worker per block, e.g. '0.001 ZIG'",
         "maximum_supply" => "Maximum supply, e.g. '1000000.0000 ZIG'",
         "memo" => "Reason for the transfer",
-        "memory_price" => "Price of leased memory, e.g. '0.1 ZIG/gib-hour' [default: free]",
+        "memory_price" => "Price of rented memory, e.g. '0.1 ZIG/gib-hour' [default: free]",
         "message" => "Human-readable message",
         "min_length" => "List only workers that accept agreements of this many blocks",
         "name" => "Name",
         "node" => "Name of the node [default: the only one]",
         "node_id" => "The node, as shown by zg ledger market workers",
         "note" => "Purpose of the token",
-        "on_behalf_of" => "Account to act for; only for gateways and operators",
+        "on_behalf_of" => "Account to act for (gateways and operators only)",
         "owner" => "Owner of the protocol",
         "parameters" => "Set an environment variable",
-        "pay" => "Payment for each hour that a CPU is held, e.g. '1 ZIG/cpu-hour'",
+        "pay" => "Payment for each hour that a CPU is reserved, e.g. '1 ZIG/cpu-hour'",
         "pay_by_hand" => "Pay only when payout is called, instead of every minute",
         "port" => "Port of the endpoint",
         "price" if *of != Type::Money => {
-            "The least that is accepted for a CPU, e.g. '1 ZIG/cpu-hour' [default: free]"
+            "Minimum price for a CPU, e.g. '1 ZIG/cpu-hour' [default: free]"
         }
         "price" => "Price per block (about a second), e.g. '0.001 ZIG'",
         "pubkey" => "Public key of the account, 64 hex digits",
@@ -96,7 +96,7 @@ pub fn describe(name: &str, of: &Type) -> &'static str {
         "symbol" => "Symbol of the currency token, e.g. ZIG",
         "task_id" => "Number of the task",
         "tester" if *of == Type::Flag => {
-            "Also act as a tester, which runs short checks beside bought workers"
+            "Also act as a tester, which runs short checks alongside rented workers"
         }
         "tester" => "Account of a tester",
         "tid" => "Number of the account that made the signature [default: the signing account's]",
@@ -108,7 +108,7 @@ pub fn describe(name: &str, of: &Type) -> &'static str {
         "type" => "Role to pay for: worker or dispatcher",
         "value" => "Maximum total price, e.g. '0.2 ZIG'; the rest is returned",
         "worker" => "Account of the worker",
-        "workers" => "Accounts to buy time from, one per copy of the work [default: the cheapest]",
+        "workers" => "Accounts to buy time from, one per redundant run [default: the cheapest]",
         _ => "",
     }
 }

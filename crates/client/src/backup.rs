@@ -1,4 +1,4 @@
-//! The requests of backups and restores. All are restricted to operators.
+//! Requests for backup and restore. All are restricted to operators.
 
 use wire::change::AccessChange;
 use wire::query::ReadBackup;

@@ -31,7 +31,7 @@ const PUTS_MAX: usize = 64;
 /// Maximum total size of the uploads in progress, in bytes. A larger file is uploaded alone.
 const OPEN_BYTES_MAX: u64 = 16 << 20;
 
-/// Maximum number of files in one `have_request`. A storage node takes more only from operators.
+/// Maximum number of files in one `have_request`. A storage node accepts more only from operators.
 const FILES_PER_QUESTION_MAX: usize = 65_536;
 /// Maximum number of a tree's files that one `record_file` message lists.
 const PARTS_PER_MESSAGE: usize = 100_000;
@@ -58,7 +58,7 @@ pub struct Staged {
 pub enum Trust {
     /// A file is stored if the masters have its record and a storage node lists it.
     Known,
-    /// A storage node must read its copy and verify the hash.
+    /// A storage node must read its replica and verify the hash.
     Nothing,
 }
 
@@ -66,20 +66,20 @@ pub enum Trust {
 #[derive(Clone, Copy)]
 pub(crate) struct BatchFile<'a> {
     pub(crate) staged: Staged,
-    /// The files that it lists, if it is a tree.
+    /// If the file is a tree, the files that it lists.
     pub(crate) parts: &'a [FileId],
 }
 
-/// What the cluster has of a file.
+/// The state of a file in the cluster.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Found {
     Nowhere,
-    /// The masters know it, but it has to be uploaded again.
+    /// The masters have a record of the file, but it has to be uploaded again.
     Recorded,
-    /// Its parts are stored, but nothing refers to it. Uploading it again usually transfers no
-    /// content, and keeps it from being deleted.
+    /// The file's parts are stored, but the file is unreferenced. Uploading it again usually
+    /// transfers no content, and keeps it from being deleted.
     Idle,
-    /// With all its parts.
+    /// The file and all its parts are stored.
     Stored,
 }
 
@@ -87,7 +87,7 @@ pub(crate) enum Found {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Recorded {
     No,
-    /// Nothing refers to the file, so it may be deleted soon.
+    /// The file is unreferenced, so it may be deleted soon.
     Idle,
     Needed,
 }
@@ -114,9 +114,9 @@ struct PutReplies {
 
 /// The outcome of uploading a batch.
 struct PutBatch {
-    /// Each with its index.
+    /// The stored files, each with its index in the batch.
     stored: Vec<(usize, StoredFile)>,
-    /// Set if the account may not store the other files.
+    /// Set if the account is not allowed to store the remaining files.
     refusal: Option<PutError>,
 }
 
@@ -174,8 +174,8 @@ impl Connection {
         Ok(is_new)
     }
 
-    /// Finds out which files are stored, with one question to the masters for each, and one to
-    /// storage for all.
+    /// Determines which files are stored, with one query per file to the masters and a single query
+    /// to storage.
     pub(crate) fn find_each(
         &mut self,
         files: &[BatchFile<'_>],
@@ -235,8 +235,8 @@ impl Connection {
             refusal,
         } = self.put_each(&staged, wanted, trust, &mut source)?;
 
-        // The stored files are recorded even after a refusal. Otherwise they would count against the
-        // account's limit, and it could not delete them.
+        // The stored files are recorded even after a refusal. Otherwise they would count against
+        // the account's quota, but could not be deleted.
         if refusal.is_some() {
             stored.retain(|(at, _)| files[*at].parts.is_empty());
         }
@@ -350,7 +350,7 @@ impl Connection {
         }
     }
 
-    /// Begins the uploads again, for another storage node.
+    /// Restarts the uploads after switching to another storage node.
     fn restart_puts(&self, open: &mut [OpenPut]) {
         for upload in open {
             upload.put = self.new_put(upload.content);
@@ -396,7 +396,7 @@ impl Connection {
                 continue;
             };
 
-            // Each upload ignores the messages for others.
+            // Each upload ignores the messages meant for other uploads.
             let mut refused = Vec::new();
             for upload in open.iter_mut() {
                 match upload.put.receive(&message, now) {
@@ -455,7 +455,8 @@ impl Connection {
         Put::new(self.cluster.node, upload_number(content.hash), content)
     }
 
-    /// Records stored files with the masters, in this order. Each comes with the files that it lists.
+    /// Records stored files with the masters, in order. Each file is paired with the files that it
+    /// lists.
     fn record_each<'a>(
         &mut self,
         stored: impl Iterator<Item = (&'a StoredFile, &'a [FileId])>,

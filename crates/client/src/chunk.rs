@@ -60,7 +60,7 @@ impl Connection {
         Ok(self.remains_page(job, first, None, limit)?.items)
     }
 
-    /// Returns a page that has all remains of the chunk `first`, and perhaps some of later chunks.
+    /// Returns a page with all partial outputs of chunk `first`, and possibly some of later chunks.
     fn remains_beyond(&mut self, job: JobId, first: u32) -> Result<Page<ChunkRecord>, ClientError> {
         let mut page = self.remains_page(job, first, None, ATTEMPTS_PER_QUERY)?;
         while page.next.is_some() && page.items.last().is_some_and(|run| run.chunk == first) {
@@ -90,7 +90,8 @@ impl Connection {
     }
 
     /// Returns the record of an attempt of a chunk, with its outputs. Without `attempt`, returns
-    /// the chunk's result, or else its last run. `None` if there is no such record.
+    /// the chunk's result, or its last run if it has no result. Returns `None` if there is no such
+    /// record.
     pub fn attempt_of(
         &mut self,
         job: JobId,
@@ -137,7 +138,7 @@ impl Connection {
         Ok(runs)
     }
 
-    /// Adds the chunks of `range` that are in segments to those that the masters returned.
+    /// Adds the chunks of `range` that are in segments to the chunks that the masters returned.
     fn add_segments(
         &mut self,
         job: JobId,
@@ -248,7 +249,7 @@ mod tests {
         let asked = ChunkRange::new(10, 20);
         assert_eq!(answered_range(asked, None), asked);
         assert_eq!(answered_range(asked, Some(17)), ChunkRange::new(10, 7));
-        // All of it is in segments, and the page contains later chunks.
+        // The whole range is in segments, and the page contains later chunks.
         assert_eq!(answered_range(asked, Some(500)), asked);
     }
 

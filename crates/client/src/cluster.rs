@@ -25,7 +25,7 @@ use crate::known_clusters::KnownClusters;
 /// The environment variable with the path of the cluster directory.
 pub const CLUSTER_VARIABLE: &str = "ZG_CLUSTER";
 
-/// The file that marks the directory of a cluster that `zg up` has made, and lists its machines.
+/// The file that marks a cluster directory as created by `zg up`, and lists the cluster's machines.
 pub const UP_FILE: &str = "up.json";
 
 /// The name of the cluster that `zg up` and `zg down` use without `--cluster`.
@@ -163,8 +163,8 @@ impl Cluster {
         )
     }
 
-    /// Makes a master the first in cluster.toml. Its other endpoints stay, because they may work
-    /// from elsewhere.
+    /// Moves a master to the top of cluster.toml. Its other endpoints are kept, because they may
+    /// work from other networks.
     pub fn put_first(&self, endpoint: &str, key: ClientKey) -> Result<(), ClientError> {
         let first = Server {
             endpoint: endpoint.to_owned(),
@@ -235,15 +235,15 @@ impl Cluster {
             fs::rename(&fresh, &path).map_err(|error| broken(format!("cluster.toml: {error}")))
         });
         if replaced.is_err() {
-            // The first error is the one to report.
+            // Ignore errors from the cleanup, so that the original error is reported.
             let _ = fs::remove_file(&fresh);
         }
         replaced
     }
 
-    /// Finds the cluster directory: `given`, else `ZG_CLUSTER`, else the chosen one, else that of
-    /// the running `zg dev`. A cluster that the person has chosen wins over one that happens to
-    /// run. The first two may be names.
+    /// Finds the cluster directory. In order of precedence: `given`, `ZG_CLUSTER`, the cluster that
+    /// the user has selected, and the running `zg dev`. The first two may be cluster names instead
+    /// of paths.
     pub fn find(given: Option<&Path>) -> Result<PathBuf, ClientError> {
         let known = KnownClusters::of_user();
         let variable = std::env::var_os(CLUSTER_VARIABLE)

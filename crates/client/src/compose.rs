@@ -41,8 +41,8 @@ impl Connection {
             .file(place.file)?
             .ok_or_else(|| file_unknown(place.file))?;
         if record.copies == 0 {
-            // The stored file has no intact copy, but the part with this result may be undamaged.
-            // Store that part again.
+            // The stored file has no intact replica, but the part with this result may be
+            // undamaged. Store that part again.
             return Ok(Staged {
                 executable,
                 ..self.join_results(std::slice::from_ref(result))?

@@ -6,7 +6,8 @@
 //! - A follower redirects to the leader, which gets the request next, even if `cluster.toml` does
 //!   not list it.
 //! - A master that is busy or starting gets the request again after a pause that grows each time.
-//! - If a master is silent or not connected, the others are probed for the current leader.
+//! - If a master does not respond or is not connected, the others are probed for the current
+//!   leader.
 //!
 //! The last known leader is first in `cluster.toml`. Connections to the others are opened only if
 //! it fails.
@@ -74,7 +75,7 @@ pub struct Connection {
     first: PeerId,
     /// Connections to storage nodes, each with the node's endpoint.
     pub(crate) storages: BTreeMap<NodeId, (String, PeerId)>,
-    /// The last answer of `nodes`.
+    /// The most recent result of `nodes`.
     pub(crate) listed_nodes: Vec<NodeRecord>,
     /// The storage node that receives uploads, chosen on first use.
     pub(crate) storage_node: Option<NodeId>,
@@ -239,7 +240,7 @@ impl Connection {
         let frame = build(request);
         let start = self.clock.now();
         let deadline = start + timeout;
-        // A single lost message is not worth a report.
+        // Do not report a delay after only one lost message.
         let mut report_at = Some(start + interval * 3 / 2);
         let mut refused = None;
         let probe = self.next_request();
@@ -287,7 +288,8 @@ impl Connection {
         }
     }
 
-    /// Sends a request to the presumed leader, or to the next master if that one was silent.
+    /// Sends a request to the presumed leader, or to the next master if the presumed leader did not
+    /// respond.
     fn transmit(&mut self, frame: &[u8], resend: &mut Resend, now: Instant) {
         if !resend.is_answered {
             self.masters.try_next();
@@ -308,7 +310,8 @@ impl Connection {
         }
     }
 
-    /// Makes the next process begin with the master that has answered.
+    /// Records the master that answered in `cluster.toml`, so that the next process contacts it
+    /// first.
     fn note_leader(&mut self, leader: PeerId) {
         if let Some((_, address)) = self
             .masters
@@ -326,8 +329,8 @@ impl Connection {
         self.index = self.index.max(self.position.index);
     }
 
-    /// Sends `count` requests concurrently, each of which changes the cluster's state. Returns the
-    /// number of items that each has changed.
+    /// Sends `count` state-changing requests concurrently. Returns the number of items that each
+    /// request changed.
     pub(crate) fn commit_each(
         &mut self,
         count: usize,
@@ -388,15 +391,15 @@ impl Connection {
             }
 
             if waiting.len() == end - begin {
-                // The master is silent. `request` finds another one.
+                // The master is not responding. `request` will find another one.
                 break;
             }
         }
         answers
     }
 
-    /// Probes another master for the leader if the current one is silent or not connected. Returns
-    /// when to call this again. `probe` is the number that all probes of one request share.
+    /// Probes another master for the leader if the current master is unresponsive or not connected.
+    /// Returns when to call this again. `probe` is the number that all probes of one request share.
     fn probe_leader(&mut self, probe: u64, resend: &mut Resend, now: Instant) -> Option<Instant> {
         let others: Vec<PeerId> = self.masters.others().collect();
         if others.is_empty() {
@@ -482,7 +485,7 @@ impl Connection {
 
     /// A new request number.
     pub(crate) fn next_request(&mut self) -> u64 {
-        // Leaves room for the requests of one file transfer, which are numbered from here on.
+        // Reserves a range of numbers for the requests of one file transfer.
         self.last_request += 1 << 24;
         self.last_request
     }

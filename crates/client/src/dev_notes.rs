@@ -1,12 +1,12 @@
-//! The notes by which clients find the cluster of a running `zg dev`.
+//! Marker files through which clients find the cluster of a running `zg dev`.
 
 use std::fs;
 use std::io::ErrorKind;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-/// Returns the directory in which each running `zg dev` of this user leaves a note: a file that is
-/// named after the process ID and contains the path of the cluster directory.
+/// Returns the directory in which each running `zg dev` of this user leaves a marker file. The file
+/// is named after the process ID and contains the path of the cluster directory.
 pub fn notes_dir() -> PathBuf {
     let user = rustix::process::getuid().as_raw();
     match std::env::var_os("XDG_RUNTIME_DIR").filter(|dir| !dir.is_empty()) {
@@ -15,8 +15,7 @@ pub fn notes_dir() -> PathBuf {
     }
 }
 
-/// Adds a note that the process `pid` runs the cluster in `dir`. `notes` is the directory from
-/// `notes_dir`.
+/// Records that process `pid` runs the cluster in `dir`. `notes` is the directory from `notes_dir`.
 pub fn note_running(notes: &Path, pid: u32, dir: &Path) -> std::io::Result<()> {
     match fs::DirBuilder::new().mode(0o700).create(notes) {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => {
@@ -34,7 +33,7 @@ pub fn note_running(notes: &Path, pid: u32, dir: &Path) -> std::io::Result<()> {
         )));
     }
 
-    // Remove the notes that killed processes have left behind.
+    // Remove the marker files that killed processes have left behind.
     for (pid, note) in noted(notes) {
         if !runs(pid) {
             let _ = fs::remove_file(note);
@@ -46,13 +45,13 @@ pub fn note_running(notes: &Path, pid: u32, dir: &Path) -> std::io::Result<()> {
     fs::rename(&fresh, notes.join(pid.to_string()))
 }
 
-/// Removes the note of `pid`.
+/// Removes the marker file of `pid`.
 pub fn forget_running(notes: &Path, pid: u32) -> std::io::Result<()> {
     let is_gone = |error: &std::io::Error| error.kind() == ErrorKind::NotFound;
     fs::remove_file(notes.join(pid.to_string()))
         .or_else(|error| if is_gone(&error) { Ok(()) } else { Err(error) })?;
     match fs::remove_dir(notes) {
-        // There may be notes of other clusters.
+        // Other clusters may still have marker files here.
         Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty || is_gone(&error) => Ok(()),
         outcome => outcome,
     }
@@ -65,7 +64,7 @@ pub fn running_dev() -> Option<PathBuf> {
 
 /// The cluster directory of the newest `zg dev` that is still running.
 fn running_dir(notes: &Path) -> Option<PathBuf> {
-    // In /tmp, another user could have created the notes to redirect this client.
+    // In /tmp, another user could have created the marker files to redirect this client.
     if !is_ours(notes) {
         return None;
     }
@@ -85,7 +84,7 @@ fn running_dir(notes: &Path) -> Option<PathBuf> {
         .find(|dir| dir.join("cluster.toml").exists())
 }
 
-/// The process ID and path of each note.
+/// The process ID and path of each marker file.
 fn noted(notes: &Path) -> Vec<(u32, PathBuf)> {
     let entries = fs::read_dir(notes).into_iter().flatten().flatten();
     entries
@@ -119,7 +118,7 @@ mod tests {
             fs::write(dir.join("cluster.toml"), "").unwrap();
         }
 
-        // Two processes that live while this test does, and one that has ended.
+        // Two processes that outlive this test, and one that has exited.
         let one = std::process::id();
         let other = std::os::unix::process::parent_id();
         let mut ended = std::process::Command::new("true").spawn().unwrap();

@@ -30,8 +30,8 @@ pub enum ClientError {
     /// The request is invalid.
     #[error("{0}")]
     Request(String),
-    /// A field of a job's request has an invalid value. In a graph, the field's name begins with
-    /// that of its job.
+    /// A field of a job request has an invalid value. In a graph, the field's name is prefixed with
+    /// the name of its job.
     #[error("{field}: {why}")]
     Field { field: String, why: String },
     #[error("unknown field {field}")]
@@ -74,7 +74,7 @@ pub enum ClientError {
     Protocol(String),
 }
 
-/// The errors after which the same request may succeed.
+/// The errors after which retrying the same request may succeed.
 pub(crate) const OUTAGES: [ErrorCode; 5] = [
     ErrorCode::NoLeader,
     ErrorCode::NotLeader,
@@ -89,7 +89,7 @@ impl ClientError {
         self.code().is_ok_and(|code| OUTAGES.contains(&code))
     }
 
-    /// The code for programs. The ledger has codes of its own.
+    /// The machine-readable error code. The ledger has its own codes.
     pub fn code(&self) -> Result<ErrorCode, &ledger::Rejection> {
         Ok(match self {
             Self::Ledger(rejection) => return Err(rejection),
@@ -112,7 +112,7 @@ impl ClientError {
         })
     }
 
-    /// The word of the code.
+    /// The error code as a string.
     pub fn word(&self) -> &str {
         self.code()
             .map_or_else(|rejection| &*rejection.code, |code| code.word())
@@ -145,7 +145,7 @@ impl ClientError {
         )
     }
 
-    /// A field has a value that `zg` would have replaced.
+    /// A field has a value that only `zg` on the user's machine can resolve, such as a local path.
     pub(crate) fn local_form(field: &str, what: impl std::fmt::Display, instead: &str) -> Self {
         Self::field(
             field,
@@ -153,7 +153,7 @@ impl ClientError {
         )
     }
 
-    /// Says which job of a graph an error of a request is about.
+    /// Adds the location of a job within a graph to a request error.
     pub fn at(self, place: &str) -> Self {
         match self {
             Self::Field { field, why } => Self::Field {
@@ -168,7 +168,7 @@ impl ClientError {
         }
     }
 
-    /// An error of this machine: `what` could not be read or written.
+    /// A local I/O error: `what` could not be read or written.
     pub fn local(what: impl std::fmt::Display, why: impl std::fmt::Display) -> Self {
         Self::Local {
             what: what.to_string(),

@@ -1,6 +1,7 @@
-//! Why the chunks of a job failed.
+//! Groups the failed chunks of a job by cause.
 //!
-//! Every exception of Python is exit code 1, so failures are grouped by their last line too.
+//! Every Python exception results in exit code 1, so failures are also grouped by their last line
+//! of output.
 
 mod mask;
 
@@ -18,9 +19,9 @@ const SAMPLE_SIZE: usize = 1_000;
 /// The failed chunks of a job.
 #[derive(Clone, Debug, Default)]
 pub struct Failures {
-    /// The commonest first.
+    /// The groups, largest first.
     pub groups: Vec<FailureGroup>,
-    /// The number of chunks that were examined, if that is not all. The groups then describe those,
+    /// The number of chunks examined, if only a sample was. The groups then describe the sample,
     /// and their counts are estimates for the whole job.
     pub sample: Option<u64>,
 }
@@ -31,15 +32,15 @@ pub struct FailureGroup {
     /// For example `exit 4`, `signal 9` or `timeout`.
     pub cause: String,
     pub count: u64,
-    /// Their last line, with the parts that differ masked. Empty if they have none, or if they were
-    /// stopped from outside.
+    /// The chunks' last line, with the parts that differ masked. Empty if they have no output, or
+    /// if they were stopped externally.
     pub message: String,
-    /// The parameters that they all have, but not all chunks of the job.
+    /// The parameter values that all chunks of this group share, but not all chunks of the job.
     pub shared: Vec<(String, String)>,
     /// The number of one of these chunks in the job's array, and its last line.
     pub example: (u64, String),
-    /// The name of the worker on which all of them ran, if several did and other workers have
-    /// finished chunks.
+    /// The name of the worker that ran all chunks of this group. Set only if the group has several
+    /// chunks and other workers have finished chunks successfully.
     pub only_worker: Option<String>,
 }
 
@@ -129,8 +130,8 @@ impl Connection {
     }
 }
 
-/// At most `SAMPLE_SIZE` of these chunks, in order. Every n-th chunk could miss a value of a
-/// parameter altogether, so they are chosen by a hash.
+/// Returns at most `SAMPLE_SIZE` of these chunks, in order. They are chosen by a hash, because
+/// taking every n-th chunk could miss a parameter value altogether.
 fn sample(mut chunks: Vec<&ChunkRecord>) -> Vec<ChunkRecord> {
     if chunks.len() > SAMPLE_SIZE {
         chunks.sort_by_cached_key(|chunk| content::hash_bytes(&chunk.chunk.to_le_bytes()).0);
@@ -140,8 +141,8 @@ fn sample(mut chunks: Vec<&ChunkRecord>) -> Vec<ChunkRecord> {
     chunks.into_iter().cloned().collect()
 }
 
-/// False if the chunk was stopped from outside or has crashed silently, so that its last line is
-/// only how far it got.
+/// False if the chunk was stopped externally or crashed without a message. Its last line then only
+/// shows how far it got.
 fn has_own_error(chunk: &ChunkRecord) -> bool {
     let outside = [
         Cause::Timeout,

@@ -71,8 +71,8 @@ impl Connection {
         }
     }
 
-    /// Stores a local file. If the file is stored already, the storage node verifies and repairs
-    /// its copy.
+    /// Stores a local file. If the file is already stored, the storage node verifies and repairs
+    /// its replica.
     pub fn put_file(&mut self, path: &Path) -> Result<Staged, ClientError> {
         let staged = self.describe(&InputSource::Local(path.to_owned()))?;
         let content = Source::of_file(path).map_err(put_failed)?;
@@ -87,8 +87,8 @@ impl Connection {
         Ok(staged)
     }
 
-    /// Stores the local files that are not stored yet. Each comes with the result of `describe`.
-    /// Returns which of them were new to the masters.
+    /// Stores the local files that are not stored yet. Each path is paired with its result from
+    /// `describe`. Returns which files were new to the masters.
     pub fn upload_each(&mut self, files: &[(&Path, Staged)]) -> Result<Vec<bool>, ClientError> {
         let staged: Vec<Staged> = files.iter().map(|(_, staged)| *staged).collect();
         self.begin_transfer(staged.iter().map(|staged| staged.length).sum());
@@ -210,7 +210,7 @@ impl Connection {
     }
 }
 
-/// It is safe to read from a damaged copy: a damaged index fails to decode, or its hashes do not
+/// It is safe to read from a damaged replica: a damaged index fails to decode, or its hashes do not
 /// match the files.
 fn index_range(bundle: &Bundle) -> Option<StoredRange> {
     StoredRange::of_piece(bundle.index()?, RangeCheck::Caller)

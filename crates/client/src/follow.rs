@@ -1,4 +1,4 @@
-//! Follows the output of a chunk through a stream, from run to run.
+//! Follows the output of a chunk through a stream, across restarts of the chunk.
 
 use std::io::Write;
 
@@ -12,7 +12,7 @@ use crate::{
     ChunkStream, ClientError, Connection, Opened, OutputCursor, ReadError, ReadOutcome, Streams,
 };
 
-/// Time after which `Follower::wait` returns although nothing has happened.
+/// Time after which `Follower::wait` returns even if nothing has happened.
 const IDLE_TIME: Duration = Duration::from_millis(500);
 
 /// Receives the output of a chunk's runs.
@@ -79,9 +79,9 @@ impl Follower {
         Ok(LiveEvent::Idle)
     }
 
-    /// Writes the new output of an event, and flushes it. If a later run writes other bytes than
-    /// were delivered, returns the position of that output and the run's attempt. The caller then
-    /// restarts its cursor, or stops.
+    /// Writes the new output of an event, and flushes it. If a later run's output differs from the
+    /// bytes already delivered, returns the index of that output and the run's attempt. The caller
+    /// then restarts its cursor, or stops.
     pub fn deliver(
         &mut self,
         event: LiveEvent,
@@ -131,8 +131,8 @@ impl Follower {
 }
 
 impl Connection {
-    /// Writes outputs of one chunk as they are produced, until the chunk has ended or one of them has
-    /// changed. Returns the outcome, and the position of the output that it is about.
+    /// Writes the outputs of one chunk as they are produced, until the chunk ends or an output
+    /// changes. Returns the outcome, and the index of the output that it refers to.
     pub fn follow_output(
         &mut self,
         streams: &Streams,

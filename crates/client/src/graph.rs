@@ -16,20 +16,20 @@ pub struct GraphDraft {
     pub graph: JobId,
     pub name: Vec<u8>,
     pub jobs: Vec<JobDraft>,
-    /// Those of `jobs` that take over the results of earlier jobs.
+    /// The entries of `jobs` that take over the results of earlier jobs.
     pub resumed: Vec<Resumption>,
 }
 
-/// A new job, and the earlier one whose results it takes over.
+/// A new job, and the earlier job whose results it takes over.
 #[derive(Debug, Clone)]
 pub struct Resumption {
     pub job: JobId,
     pub earlier: JobRecord,
-    /// The chunks that run; `None` = all that have not finished. The other unfinished ones are
+    /// The chunks to run, or `None` for all unfinished chunks. Any other unfinished chunks are
     /// canceled.
     pub only: Option<ChunkSet>,
-    /// For the index of each earlier chunk that the job has too, its new index. `None` = both jobs
-    /// have the same chunks.
+    /// Maps the index of each earlier chunk that is also in the new job to its new index. `None` if
+    /// both jobs have the same chunks.
     pub moved: Option<BTreeMap<u32, u32>>,
 }
 

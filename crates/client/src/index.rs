@@ -1,9 +1,8 @@
-//! Indexes: what this user's clients remember about local files, so that they need not read them
-//! again.
+//! Caches of the hashes of local files, so that clients need not read unchanged files again.
 //!
-//! An index maps stamps to hashes, and is a file in the user's cache directory. It may be lost or
-//! unwritable at any time: then files are read again, and nothing is taken for a result of an
-//! earlier `zg job get`.
+//! An index maps file stamps to hashes, and is stored in the user's cache directory. It may be lost
+//! or unwritable at any time. Files are then read again, and no file is recognized as having been
+//! written by an earlier `zg job get`.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, Metadata};
@@ -16,7 +15,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use content::hash_bytes;
 use wire::Hash;
 
-/// Number of entries that an index keeps although they were not used.
+/// Maximum number of unused entries that an index keeps.
 const UNUSED_MAX: usize = 100_000;
 /// An index that has not changed for this long is deleted.
 const AGE_MAX: Duration = Duration::from_secs(90 * 86_400);
@@ -41,7 +40,7 @@ impl FileStamp {
         Self::of_bytes(&numbers.flat_map(u64::to_le_bytes).collect::<Vec<u8>>())
     }
 
-    /// Identifies a directory, whatever it contains, until it is renamed or made again.
+    /// Identifies a directory, regardless of its contents, until it is renamed or recreated.
     pub(crate) fn of_directory(path: &Path, directory: &Metadata) -> Self {
         let born = directory
             .created()
@@ -67,7 +66,7 @@ impl FileStamp {
     }
 }
 
-/// One index. The default one is never saved.
+/// One index. The `Default` index is never saved.
 #[derive(Debug, Default)]
 pub struct HashIndex {
     file: Option<PathBuf>,
@@ -108,7 +107,7 @@ impl HashIndex {
         self.used.get(&stamp).or(self.unused.get(&stamp)).copied()
     }
 
-    /// Like `peek`, and keeps the entry.
+    /// Like `peek`, but also marks the entry as used, so that it is kept.
     pub(crate) fn find(&mut self, stamp: FileStamp) -> Option<Hash> {
         self.used.extend(self.unused.remove_entry(&stamp));
         self.used.get(&stamp).copied()
@@ -123,7 +122,8 @@ impl HashIndex {
         self.file.as_deref()
     }
 
-    /// Writes the index if it has changed. A failure costs only time later.
+    /// Writes the index if it has changed. Errors are ignored, because they only make later
+    /// commands slower.
     pub fn save(&mut self) {
         let Some(file) = self
             .file
@@ -147,7 +147,7 @@ impl HashIndex {
     }
 }
 
-/// The directories that `zg job get` has made. A later get refreshes the files in them.
+/// The directories that `zg job get` has created. A later `zg job get` refreshes the files in them.
 #[derive(Debug)]
 pub struct ResultDirectories(HashIndex);
 
@@ -186,7 +186,7 @@ impl ResultDirectories {
     }
 }
 
-/// The entries of a file. A damaged one has none.
+/// Reads the entries of an index file. A damaged file is treated as empty.
 fn read(file: &Path) -> BTreeMap<FileStamp, Hash> {
     let bytes = fs::read(file).unwrap_or_default();
     let entries = bytes
@@ -201,7 +201,7 @@ fn read(file: &Path) -> BTreeMap<FileStamp, Hash> {
         .collect()
 }
 
-/// Writes a file of the `cache_directory`, and deletes those that are too old.
+/// Writes a file in the `cache_directory`, and deletes the files there that are too old.
 pub fn replace_cached(file: &Path, bytes: &[u8]) -> io::Result<()> {
     let directory = file.parent().expect("it is in the cache directory");
     let mut new = tempfile::NamedTempFile::new_in(directory)?;
@@ -218,8 +218,8 @@ pub fn replace_cached(file: &Path, bytes: &[u8]) -> io::Result<()> {
     Ok(())
 }
 
-/// The directory of the indexes, which only this user can write. A user without a home has it in
-/// `/tmp`.
+/// The directory of the indexes, which only this user can write. For a user without a home
+/// directory, it is in `/tmp`.
 pub fn cache_directory() -> Option<PathBuf> {
     let variable = |name| {
         std::env::var_os(name)

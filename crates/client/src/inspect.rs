@@ -1,5 +1,5 @@
-//! Builds a job that runs another command in the place of a chunk that has ended: with the chunk's
-//! inputs and variables, and the files that it has left.
+//! Builds a job that runs another command in place of a chunk that has ended. The job gets the
+//! chunk's inputs and environment variables, and the files that the chunk left behind.
 
 use wire::EntryKind;
 use wire::job::{RetryPolicy, STDIN_PATH, as_path};
@@ -13,7 +13,8 @@ use crate::{ClientError, Connection, JobDraft, Rerun, ResultEntry};
 const IMAGE_PROGRAM: &[u8] = b"#!/bin/sh\nexec \"$@\"\n";
 
 impl Connection {
-    /// Returns the job, and those of `remains` that cannot be put into its working directory.
+    /// Returns the job, and the entries of `remains` that cannot be placed in its working
+    /// directory.
     pub fn job_in_place_of(
         &mut self,
         job: &JobRecord,
@@ -40,7 +41,7 @@ impl Connection {
         Ok((draft, left_out))
     }
 
-    /// Returns false if the file's place is outside the working directory, or in another input.
+    /// Returns false if the file's path is outside the working directory, or inside another input.
     fn add_remains(
         &mut self,
         draft: &mut JobDraft,
@@ -71,7 +72,7 @@ impl Connection {
     }
 }
 
-/// Also removes the options that only suit the chunk's own program.
+/// Also removes the options that apply only to the chunk's original program.
 fn replace_command(draft: &mut JobDraft, mut command: Vec<Vec<u8>>) {
     let spec = &mut draft.spec;
     draft.program.clear();

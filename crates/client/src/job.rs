@@ -16,7 +16,7 @@ use wire::{
 
 use crate::{ClientError, Connection, Staged};
 
-/// The layer with the files that earlier jobs have asked for.
+/// The workspace layer with the files that earlier jobs have requested.
 pub const HINTS_LAYER_PATH: &[u8] = b".zg/view/asked";
 /// The last layer, with the directories and the files that are not stored.
 pub const LISTING_LAYER_PATH: &[u8] = b".zg/view/listing";
@@ -72,7 +72,8 @@ impl JobDraft {
         self.spec.start.begin_at = None;
     }
 
-    /// Takes the parts of an earlier job's view that change without any change to the work.
+    /// Copies the workspace listings from an earlier job. They can change even if the work is the
+    /// same.
     fn keep_listings_of(&mut self, first: &JobDraft) {
         let Some((view, earlier)) = self
             .spec
@@ -89,7 +90,7 @@ impl JobDraft {
             ..earlier.clone()
         };
 
-        // These two are the last inputs, and the first of them may be missing.
+        // These two layers are the last inputs. The hints layer may be missing.
         for path in [LISTING_LAYER_PATH, HINTS_LAYER_PATH] {
             if let Some(own) = self.spec.input_at(path) {
                 self.inputs.remove(own);
@@ -105,7 +106,7 @@ impl JobDraft {
         }
     }
 
-    /// Lets the inputs that are the file `old` be another one.
+    /// Replaces the file `old` with `new` in all inputs.
     pub fn replace_input(&mut self, old: FileId, new: Staged) {
         let inputs = self.inputs.iter_mut().zip(&mut self.spec.inputs.files);
         for (file, input) in inputs.filter(|(file, _)| **file == old) {
@@ -133,8 +134,8 @@ impl JobDraft {
         ))
     }
 
-    /// Keeps only some chunks, with their numbers, and so with their rows. `chunks` are positions
-    /// in the array, in order.
+    /// Keeps only the given chunks, which retain their numbers and therefore their table rows.
+    /// `chunks` are indexes into the array, in order.
     pub fn retain(&mut self, chunks: &[u32]) {
         let array = &mut self.spec.array;
         let mut parts: Vec<(u64, u64, u64)> = Vec::new();
@@ -188,8 +189,8 @@ impl Connection {
     }
 
     /// If a job with this draft's ID exists, copies its time-dependent settings into the draft: the
-    /// begin time, the jobs that it reuses, the listings of its view and, with `is_singleton`, the
-    /// dependencies. A repeated request is then equal to the first.
+    /// begin time, the jobs that it reuses, its workspace listings and, with `is_singleton`, the
+    /// dependencies. A repeated request is then identical to the first.
     pub(crate) fn keep_first_times(
         &mut self,
         draft: &mut JobDraft,

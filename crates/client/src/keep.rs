@@ -15,11 +15,11 @@ const CHECK_RATE: u64 = 16 << 20;
 /// Time limit of a request, in addition to the time for reading at `CHECK_RATE`.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The result of verifying the copies of a file.
+/// The result of verifying the replicas of a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Checked {
     pub record: FileRecord,
-    /// Number of intact copies.
+    /// Number of intact replicas.
     pub right: u32,
 }
 
@@ -31,8 +31,8 @@ pub struct FileCheck {
 }
 
 impl Connection {
-    /// Keeps a file for at least this many seconds, even if it is unused. Of a `name`, the first
-    /// 255 bytes are kept.
+    /// Keeps a file for at least this many seconds, even if it is unused. `name` is truncated to
+    /// 255 bytes.
     pub fn pin_file(
         &mut self,
         file: FileId,
@@ -92,8 +92,8 @@ impl Connection {
         Ok(committed.changed)
     }
 
-    /// Makes every storage node verify its copies of these files. Damaged copies are replaced from
-    /// others.
+    /// Makes every storage node verify its replicas of these files. Damaged replicas are replaced
+    /// from intact ones.
     pub fn check_files(&mut self, records: Vec<FileRecord>) -> Result<FileCheck, ClientError> {
         let nodes = self.storage_nodes()?;
         let files = records

@@ -1,7 +1,7 @@
 //! The secret keys of ledger accounts: `accounts/NAME.key` in the cluster directory, 64 hex digits.
 //!
-//! Anyone who can read a key can use its account, and only that of a login can be replaced. So a
-//! key is written to disk before it is registered, and a key file that other users can read is
+//! Anyone who can read a key can use its account, and only a login's key can be replaced. A key is
+//! therefore written to disk before it is registered, and a key file that other users can read is
 //! refused.
 
 use std::fs::{self, DirBuilder, File};
@@ -81,7 +81,7 @@ fn create(path: &Path) -> io::Result<()> {
     writeln!(file, "{}", hex(&secret))?;
     file.sync_all()?;
 
-    // Unlike a rename, a link never replaces a key that another process has created in the
+    // Unlike a rename, a hard link never replaces a key that another process has created in the
     // meantime.
     let linked = fs::hard_link(&fresh, path);
     fs::remove_file(&fresh)?;

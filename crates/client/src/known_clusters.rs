@@ -1,7 +1,7 @@
-//! The clusters that a user has, and the one that commands use.
+//! The clusters known to a user, and the one that commands use by default.
 //!
-//! `~/.config/ziggurat/clusters/NAME` is a cluster directory, or a link to one. The link `current`
-//! names the chosen one.
+//! `~/.config/ziggurat/clusters/NAME` is a cluster directory, or a symlink to one. The symlink
+//! `current` points to the selected cluster.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -68,8 +68,8 @@ impl KnownClusters {
             .expect("there are enough numbers")
     }
 
-    /// The directory of the chosen cluster, even if it is missing: commands must not go to another
-    /// one instead.
+    /// The directory of the selected cluster, even if it is missing: commands must not fall back to
+    /// another cluster.
     pub fn chosen(&self) -> Option<PathBuf> {
         fs::read_link(self.home.join("current"))
             .ok()
@@ -86,7 +86,8 @@ impl KnownClusters {
         }
     }
 
-    /// Deletes the choice of a cluster that no longer exists, and the directories that are empty then.
+    /// Clears the selection if that cluster no longer exists, and removes the directories that
+    /// become empty.
     pub fn tidy(&self) -> io::Result<()> {
         if self.chosen().is_some_and(|dir| !dir.exists()) {
             self.choose(DEV)?;
@@ -96,8 +97,8 @@ impl KnownClusters {
         Ok(())
     }
 
-    /// Adds a link to a cluster directory, unless it is known. Returns its name, which is `wanted`
-    /// if that is free.
+    /// Adds a symlink to a cluster directory, unless the cluster is already known. Returns its
+    /// name, which is `wanted` if that name is free.
     pub fn add(&self, wanted: &str, dir: &Path) -> io::Result<String> {
         let dir = dir.canonicalize()?;
         let is_same = |name: &String| {

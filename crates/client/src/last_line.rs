@@ -7,7 +7,7 @@ use crate::{ClientError, Connection, ReadList};
 
 /// Number of bytes at the end of a stream that are searched for each of its last lines.
 const LINE_SIZE: u64 = 1 << 10;
-/// The same for a longer line that may be an error or a JSON object.
+/// Like `LINE_SIZE`, but for a long line that may be an error message or a JSON object.
 const LONG_LINE_SIZE: u64 = 256 << 10;
 
 /// The last line of a chunk, or why its output cannot be read.
@@ -26,8 +26,8 @@ impl Connection {
         last_lines_in(&bytes.unwrap_or_default(), count)
     }
 
-    /// For each chunk, the last line of its standard error if it has failed and has one, or else
-    /// that of its standard output.
+    /// Returns the last line of each chunk: from standard error if the chunk failed and wrote any,
+    /// otherwise from standard output.
     pub(crate) fn last_line_of_each(
         &mut self,
         chunks: &[ChunkRecord],

@@ -130,8 +130,8 @@ impl Connection {
             let sent_before = self.transmissions;
             let reply = self.command(&action::sign(cluster, account, nonce, kind, body, secret))?;
 
-            // The ledger keeps only its last replies. So the refusal of a second copy does not
-            // prove that the first one had no effect.
+            // The ledger keeps only its most recent replies, so the refusal of a resent command
+            // does not prove that the first transmission had no effect.
             let was_resent = self.transmissions > sent_before + 1;
             let is_overtaken = matches!(&reply.outcome, Err(why) if why.code == "nonce_replayed");
             if !is_overtaken || was_resent || self.clock.now() >= deadline {
@@ -143,7 +143,7 @@ impl Connection {
     /// The current time, or a higher number if the key was last used with a clock that is ahead.
     fn next_nonce(&mut self, account: Name, secret: &Secret) -> Result<u64, ClientError> {
         let key = self.signing_key(account, secret)?.unwrap_or_default();
-        // JSON has large numbers as strings.
+        // Large numbers are encoded as strings in JSON.
         let last = key["last_nonce"].to_string();
         let last: u64 = last.trim_matches('"').parse().unwrap_or(0);
 
@@ -156,7 +156,7 @@ impl Connection {
     }
 }
 
-/// Maximum difference between a nonce and the last one, while that is ahead of the clock.
+/// Maximum increment of the nonce while the last nonce is ahead of the clock.
 const NONCE_STEP_MAX: u64 = 1_000_000;
 /// Rows in one request.
 const PAGE_LENGTH: usize = 1000;

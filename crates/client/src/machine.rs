@@ -1,7 +1,7 @@
 //! The nodes and keys of one machine, and their removal.
 //!
-//! The master of a server names the keys of the server's other processes. Servers and workers are
-//! named after their machine by default, as `NAME-master` and `NAME-worker`.
+//! The record of a server's master lists the keys of the server's other processes. Servers and
+//! workers are named after their machine by default, as `NAME-master` and `NAME-worker`.
 
 use wire::record::NodeRecord;
 use wire::{AccountId, ClientKey, KeyKind, Role};
@@ -12,7 +12,7 @@ use crate::{ClientError, Connection};
 #[derive(Clone, Debug)]
 pub struct ServerNodes<'a> {
     pub master: &'a NodeRecord,
-    /// Its load balancer and its storage node, if they are registered.
+    /// The server's load balancer and storage node, if they are registered.
     pub others: Vec<&'a NodeRecord>,
 }
 
@@ -42,17 +42,17 @@ impl<'a> ServerNodes<'a> {
     }
 }
 
-/// What a cluster has of one machine.
+/// The nodes and keys that belong to one machine.
 #[derive(Clone, Debug, Default)]
 pub struct Machine {
     pub nodes: Vec<NodeRecord>,
-    /// Keys that belong to no registered node, such as that of a gateway.
+    /// Keys that belong to no registered node, such as a gateway's key.
     pub keys: Vec<ClientKey>,
 }
 
 impl Machine {
-    /// The server and the workers of the machine with this name, without workers of other accounts
-    /// than `user`. It is empty if there is none.
+    /// Returns the server and the workers of the machine with this name, excluding workers of
+    /// accounts other than `user`. The result is empty if there is no such machine.
     pub fn named(name: &str, nodes: &[NodeRecord], user: AccountId) -> Result<Self, ClientError> {
         let mut servers = ServerNodes::among(nodes);
         servers.retain(|server| server.name() == name);
@@ -79,17 +79,19 @@ impl Machine {
 }
 
 impl Connection {
-    /// Permanently removes the nodes of a machine that has stopped, and revokes its keys, except
-    /// that of this connection. `are_files_lost` permits the loss of files. Returns the roles of
-    /// the revoked keys.
+    /// Permanently removes the nodes of a stopped machine, and revokes its keys, except for the key
+    /// of this connection. `are_files_lost` permits the loss of files. Returns the roles of the
+    /// revoked keys.
     ///
-    /// After an error it can be repeated, because the master, which names the rest, goes last.
+    /// The call can be retried after an error, because the master, whose record lists the other
+    /// nodes, is removed last.
     pub fn forget_machine(
         &mut self,
         machine: &Machine,
         are_files_lost: bool,
     ) -> Result<Vec<Role>, ClientError> {
-        // Storage is the most likely to be refused, and then nothing has changed.
+        // Remove storage nodes first: their removal is the most likely to be refused, and in that
+        // case nothing has changed yet.
         let mut nodes: Vec<&NodeRecord> = machine.nodes.iter().collect();
         nodes.sort_by_key(|node| node.role != Role::Storage);
         let (masters, others): (Vec<&NodeRecord>, Vec<&NodeRecord>) = nodes

@@ -33,7 +33,8 @@ impl Connection {
         )
     }
 
-    /// Lets this boot of a worker finish its running chunks, and then start the installed program.
+    /// Makes this boot of a worker finish its running chunks, and then restart with the installed
+    /// binary.
     pub fn restart_worker(
         &mut self,
         node: NodeId,
@@ -42,7 +43,8 @@ impl Connection {
         self.change_node(node, NodeStep::Restart { boot }).map(drop)
     }
 
-    /// Switches the masters to a build that all have installed. They restart after this returns.
+    /// Switches the masters to a build that is installed on all of them. They restart after this
+    /// returns.
     pub fn switch_build(&mut self, build: &wire::BuildName) -> Result<(), ClientError> {
         let sender = self.cluster.node;
         let body = build.as_str().as_bytes();

@@ -363,7 +363,7 @@ impl Connection {
             }
         }
 
-        // `repeated` remains if this run wrote less than the one before.
+        // `repeated` is still set if this run wrote less than the previous one.
         if writer.differs || writer.cursor.repeated.is_some() {
             return Ok(ReadOutcome::Changed {
                 rerun: Some(attempt),

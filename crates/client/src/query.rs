@@ -13,7 +13,7 @@ use wire::{ArraySpec, ErrorCode, FileId, JobId, MasterAddress, NodeId, ToClient}
 use crate::{ClientError, Connection, JobSelector, array_text};
 
 impl Connection {
-    /// Sends a query to the masters. The answer includes everything that this connection has
+    /// Sends a query to the masters. The response reflects everything that this connection has
     /// changed or seen.
     pub fn ask<Q: Question>(&mut self, question: &Q) -> Result<Q::Answer, ClientError> {
         let sender = self.cluster.node;
@@ -121,7 +121,7 @@ impl Connection {
         })
     }
 
-    /// Finds a job or a graph by a word, as `FindJob` describes.
+    /// Finds a job or a graph by a selector, as described at `FindJob`.
     pub fn job_or_graph(&mut self, word: &str) -> Result<JobRecord, ClientError> {
         self.ask(&FindJob {
             word: word.into(),
@@ -129,7 +129,7 @@ impl Connection {
         })
     }
 
-    /// Like `job_or_graph`, but refuses a name that several unfinished jobs have.
+    /// Like `job_or_graph`, but refuses a name that is shared by several unfinished jobs.
     pub fn job_to_change(&mut self, word: &str) -> Result<JobRecord, ClientError> {
         self.ask(&FindJob {
             word: word.into(),
@@ -323,7 +323,7 @@ impl Connection {
         Ok(nodes)
     }
 
-    /// Like `nodes`, but returns the last list if one of its nodes is wanted.
+    /// Like `nodes`, but returns the cached list if it contains a node that matches `is_wanted`.
     pub fn nodes_with(
         &mut self,
         is_wanted: impl Fn(&NodeRecord) -> bool,
@@ -340,7 +340,7 @@ impl Connection {
         self.list(ListInputCounts::default())
     }
 
-    /// Returns the surveys of all workers, or of `node`.
+    /// Returns the capability reports of all workers, or of `node`.
     pub fn surveys(&mut self, node: Option<NodeId>) -> Result<Vec<NodeSurvey>, ClientError> {
         let question = ListSurveys {
             node,
@@ -349,7 +349,7 @@ impl Connection {
         self.list(question)
     }
 
-    /// Returns the survey of a worker, if the leader has one.
+    /// Returns the capability report of a worker, if the leader has one.
     pub fn survey_of(&mut self, node: NodeId) -> Result<Option<Survey>, ClientError> {
         Ok(self.surveys(Some(node))?.pop().map(|found| found.survey))
     }

@@ -1,7 +1,8 @@
 //! Reads stored files, and pieces of them.
 //!
-//! A caller that will read many ranges lists them first, so that their round trips overlap. It still
-//! names each range when it reads it. So a list only saves time, and never decides what is read.
+//! A caller that will read many ranges lists them first, so that their round trips overlap. It
+//! still passes each range when it reads it, so a list only saves time and never affects what is
+//! read.
 
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom, Write};
@@ -18,12 +19,12 @@ use crate::{ClientError, Connection, ReadError};
 /// Ranges that will be read in this order. Any of them may be left out.
 pub struct ReadList {
     download: Download,
-    /// True once the download has storage nodes.
+    /// True once the download has been given a list of storage nodes.
     has_holders: bool,
-    /// When the masters were last asked for those.
+    /// When the list of storage nodes was last requested from the masters.
     listed_at: Option<Instant>,
-    /// The connection's last request when the download last received. Any other request drops the
-    /// answers of storage nodes.
+    /// The connection's last request number at the time when the download last received data. Any
+    /// other request discards pending answers from storage nodes.
     last_request: u64,
 }
 
@@ -54,7 +55,8 @@ impl Connection {
     ) -> Result<u64, ReadError> {
         if list.download.seek(&range, self.clock.now()) {
             match self.finish_range(list, into) {
-                // That may be true only of a neighbour, which was requested together with it.
+                // The error may apply only to an adjacent range that was requested together with
+                // this one.
                 Err(ReadError::Client(ClientError::OutOfRange { .. }))
                     if list.download.position() == 0 => {}
                 finished => return finished,
@@ -128,7 +130,8 @@ impl Connection {
         Ok(StoredRange::of_file(record.hash, record.length))
     }
 
-    /// Writes the rest of the list's current range to `into`. Returns the length of all of it.
+    /// Writes the rest of the list's current range to `into`. Returns the length of the whole
+    /// range.
     fn finish_range(
         &mut self,
         list: &mut ReadList,
@@ -167,7 +170,7 @@ impl Connection {
         let mut received_at = self.clock.now();
         let mut silent_since = received_at;
         // The first turn does not wait. It handles messages that arrived while a slow writer was
-        // busy: that time does not count as silence of the node.
+        // busy, since that time must not count toward the node's timeout.
         let mut deadline = received_at;
         loop {
             if self.turn(list, deadline)? {
@@ -203,8 +206,8 @@ impl Connection {
             Err(error) => error,
         };
 
-        // A new node may have the file. If none has a correct copy, a damaged one may still contain
-        // the right bytes.
+        // A new node may have the file. If no node has an intact replica, a damaged one may still
+        // contain the right bytes.
         let now = self.clock.now();
         let is_stale = list
             .listed_at
@@ -227,7 +230,8 @@ impl Connection {
             Err(error) if self.holders.is_empty() || matches!(error, ClientError::Interrupted) => {
                 return Err(error);
             }
-            // Without a master there is no newer list of nodes. The known ones may answer again.
+            // Without a master, the list of nodes cannot be refreshed. The known nodes may respond
+            // again.
             Err(_) => return Ok(false),
         };
 

@@ -1,4 +1,4 @@
-//! Why the chunks of a job wait.
+//! Explains why the chunks of a job are waiting.
 
 use wire::allocator::{AllocatorPlan, AllocatorRecord};
 use wire::change::JobStep;
@@ -36,7 +36,8 @@ impl WaitReason {
         }
     }
 
-    /// Sentences on the job's place in line, its earliest start, and the workers on which it fails.
+    /// Returns sentences about the job's position in the queue, its earliest start, and the workers
+    /// on which it fails.
     pub fn details(&self) -> Vec<String> {
         let Some(queue) = &self.queue else {
             return Vec::new();
@@ -91,7 +92,7 @@ impl WaitReason {
                  zg node restart {name}"
             ));
         }
-        // If no worker is left, the obstacle has the reason.
+        // If no eligible worker is left, the obstacle already includes these reasons.
         if !matches!(queue.obstacle, Obstacle::NoWorker { .. }) {
             for RefusingWorker { name, why } in &queue.refused_by {
                 lines.push(format!("worker {name} {why}"));
@@ -104,7 +105,8 @@ impl WaitReason {
 /// If more chunks than this are waiting, they are not checked for pending retries.
 const RETRIES_SHOWN_MAX: u64 = 1_000;
 
-/// Time after which the question to the primary is repeated, and after which it is given up.
+/// The interval at which the query to the primary load balancer is repeated, and the time after
+/// which it is abandoned.
 const EXPLAIN_INTERVAL: Duration = Duration::from_secs(1);
 const EXPLAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -158,7 +160,8 @@ impl Connection {
         }))
     }
 
-    /// Returns a reason if chunks wait for a file of the job's view, and this account may see which.
+    /// Returns a reason if chunks are waiting for a workspace file, and this account may see which
+    /// file.
     fn question_reason(&mut self, job: &JobRecord) -> Result<Option<WaitReason>, ClientError> {
         if job.open_questions == 0 || job.owner != self.own_account()? {
             return Ok(None);
@@ -237,7 +240,8 @@ impl Connection {
         }
     }
 
-    /// A warning if `changes` give the job more time, which some of its running chunks cannot use.
+    /// Returns a warning if `changes` extend the job's time limit, but some of its running chunks
+    /// cannot use the extra time.
     pub fn extension_warning(
         &mut self,
         job: &JobRecord,
@@ -341,7 +345,7 @@ fn abort_reason(job: &JobRecord) -> Option<WaitReason> {
     None
 }
 
-/// Returns a reason if chunks have run, and storage may have no room for their results.
+/// Returns a reason if chunks have run, and storage may have no disk space for their results.
 fn room_reason(job: &JobRecord) -> Option<WaitReason> {
     let has_begun = job.started_at.is_some() || job.counts.running > 0;
     let may_wait = job.stored.is_some() && has_begun && !job.state.is_terminal();
@@ -445,7 +449,7 @@ fn cap_reason(job: &JobRecord) -> Option<WaitReason> {
     Some(WaitReason::new("cap", text))
 }
 
-/// Returns why nothing can start, if the state of the nodes shows it.
+/// Returns why no chunk can start, if the state of the nodes explains it.
 fn reason_of_nodes(
     job: &JobRecord,
     nodes: &[NodeRecord],
@@ -519,10 +523,10 @@ fn reason_of_nodes(
     (storage.peek().is_some() && storage.all(is_lost)).then(|| WaitReason::new("resources", text))
 }
 
-/// The reason of a job that nothing keeps from starting.
+/// The text of the wait reason if the load balancer reports no obstacle.
 pub const ABOUT_TO_START: &str = "it is about to start";
 
-/// Puts the answer of the primary load balancer into words.
+/// Formats the obstacle that the primary load balancer reported.
 fn reason_of_obstacle(job: &JobRecord, obstacle: &Obstacle) -> WaitReason {
     match obstacle {
         Obstacle::None => WaitReason::new("priority", ABOUT_TO_START),

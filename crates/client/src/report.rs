@@ -1,5 +1,5 @@
-//! What a library reports to a person: why a command failed and what to try next, and notes on its
-//! progress. The caller prints both.
+//! Errors and progress messages for the user: why a command failed, what to try next, and what is
+//! being done. Libraries produce them, and the caller prints them.
 
 use std::borrow::Cow;
 use std::io;
@@ -310,17 +310,17 @@ fn hint_of_refusal(code: ErrorCode) -> &'static str {
     }
 }
 
-/// Receives the notes of a library, which prints nothing itself.
+/// Receives the progress messages and warnings of a library, which prints nothing itself.
 ///
-/// They are handed over as they arise, because an upload or a listing may take minutes.
+/// Messages are delivered as they occur, because an upload or a listing may take minutes.
 pub trait Notes {
-    /// Takes a line about what is being done. The user may turn these off.
+    /// Receives a progress message. The user may turn these off.
     fn note(&self, line: &str);
 
-    /// Takes a line about a likely mistake, which is always shown.
+    /// Receives a warning about a likely mistake. Warnings are always shown.
     fn warn(&self, line: &str);
 
-    /// Takes the step that is in progress. A terminal shows it until the next line replaces it.
+    /// Receives the step that is in progress. A terminal shows it until the next line replaces it.
     fn status(&self, line: &str);
 
     /// True if a person reads the notes as they arrive.

@@ -31,7 +31,7 @@ impl Connection {
     }
 
     /// Sends a signal to the running chunks among `chunks`, which must be sorted. Returns how many
-    /// got it.
+    /// received it.
     pub fn signal(
         &mut self,
         job: JobId,

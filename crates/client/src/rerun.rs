@@ -12,8 +12,8 @@ pub enum Rerun<'a> {
     All,
     /// These chunks, as a job of their own.
     Only(&'a [u32]),
-    /// These chunks, none of which has finished. If possible, the new job has the results of the
-    /// finished ones too.
+    /// These chunks, none of which has finished. If possible, the new job also takes over the
+    /// results of the finished chunks.
     Repair(&'a [u32]),
 }
 
@@ -57,7 +57,7 @@ impl Connection {
         }
         first.start_at_once();
         self.wait_for_results(&mut first, job)?;
-        // Its canceled runs may still work on the same paths.
+        // The old job's canceled runs may still be using the same paths.
         if job.counts.stopping > 0 && first.spec.shares_paths() {
             let stopped = wire::job::Dependency::on(wire::DependencyKind::Any, job.job);
             first.spec.start.after.push(stopped);
@@ -127,7 +127,7 @@ impl Connection {
         renew_dependencies(&mut draft, jobs)?;
         renew_results(&mut draft, jobs)?;
 
-        // It also has to wait for the results of jobs that do not run again.
+        // The job also has to wait for the results of jobs that are not rerun.
         let mut rest = JobDraft::new(Vec::new());
         rest.spec.array = draft.spec.array.clone();
         for result in &draft.spec.inputs.results {
@@ -248,8 +248,8 @@ fn renewed(
         }]);
     }
 
-    // For a chunk of the old job: the job that now supplies its results, its directory in that job,
-    // and its old directory.
+    // For a chunk of the old job, returns the job that now supplies its results, its directory in
+    // that job, and its old directory.
     let place = |chunk: u32| {
         let directory = before.directory(chunk).unwrap_or_default();
         match after.index(before.number(chunk)) {

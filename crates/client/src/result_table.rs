@@ -1,7 +1,7 @@
-//! The table of a job's results, for `zg table`, the REST API, Python and the page.
+//! The table of a job's results, for `zg table`, the REST API, Python and the dashboard.
 //!
 //! Each chunk is a row. The columns are its number, its parameters, the fields of its last line if
-//! that is a JSON object, and how it has ended.
+//! that is a JSON object, and its outcome.
 
 mod fields;
 
@@ -17,8 +17,8 @@ use crate::{ClientError, Connection};
 
 /// The columns after the parameters and fields.
 const OUTCOME: [&str; 5] = ["state", "exit_code", "seconds", "memory_bytes", "last_line"];
-/// Further fields get no column. Chunks that each print other names would otherwise make a table
-/// whose size is the square of their number.
+/// Maximum number of fields that get a column. Without a limit, chunks that each print different
+/// field names would produce a table of quadratic size.
 const FIELDS_MAX: usize = 500;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -46,7 +46,7 @@ pub struct ResultRow {
     pub chunk: ChunkRecord,
     pub parameters: TableRow,
     pub last_line: Option<String>,
-    /// By their positions. `None` if the last line is not a JSON object.
+    /// The field values, keyed by field index. `None` if the last line is not a JSON object.
     fields: Option<BTreeMap<usize, Value>>,
 }
 
@@ -78,7 +78,7 @@ impl Connection {
                 table.unreadable.push((number, why));
                 None
             });
-            // The last line of any other chunk is only how far it got.
+            // For any other chunk, the last line only shows how far it got.
             let is_result = chunk.state == ChunkState::Finished;
             let result = last_line.as_deref().filter(|_| is_result);
             let fields = result.and_then(fields::fields_of);
@@ -103,7 +103,7 @@ impl Connection {
 struct FieldNames {
     in_order: Vec<String>,
     positions: BTreeMap<String, usize>,
-    /// True once a field has found no room.
+    /// True once a field has been dropped because of `FIELDS_MAX`.
     is_full: bool,
 }
 
@@ -124,8 +124,8 @@ impl FieldNames {
     }
 }
 
-/// Parameters keep their names. Our own columns give way to them with `zg_`, and fields give way
-/// to both with `out.`.
+/// Parameters keep their names. On a collision, built-in columns get the prefix `zg_`, and fields
+/// get the prefix `out.`.
 fn columns(parameters: &[&str], fields: &[String]) -> Vec<ResultColumn> {
     let mut taken: BTreeSet<String> = parameters.iter().map(|name| (*name).to_owned()).collect();
     let chunk = free_name("chunk", "zg_", &mut taken);
@@ -155,7 +155,7 @@ fn columns(parameters: &[&str], fields: &[String]) -> Vec<ResultColumn> {
     columns
 }
 
-/// Takes `name`, with as many prefixes as make it new.
+/// Reserves `name`, prepending `prefix` as often as needed to make it unique.
 fn free_name(name: &str, prefix: &str, taken: &mut BTreeSet<String>) -> String {
     let mut name = name.to_owned();
     while !taken.insert(name.clone()) {
@@ -165,8 +165,8 @@ fn free_name(name: &str, prefix: &str, taken: &mut BTreeSet<String>) -> String {
 }
 
 impl ResultTable {
-    /// Sorts the rows by a column: numbers by their size, then other texts. Rows without a value,
-    /// or with `NaN`, come last in both directions. Equal rows keep their order.
+    /// Sorts the rows by a column: numbers first, in numeric order, then other text. Rows without a
+    /// value, or with `NaN`, come last in both directions. The sort is stable.
     pub fn sort(&mut self, name: &str, is_descending: bool) -> Result<(), ClientError> {
         let Some(column) = self.columns.iter().find(|column| column.name == name) else {
             let names: Vec<&str> = self.columns.iter().map(|column| &*column.name).collect();
@@ -235,7 +235,7 @@ impl ResultRow {
 impl ColumnKind {
     pub const LAST_LINE: Self = Self::Outcome(OUTCOME.len() - 1);
 
-    /// `chunk`, `parameter`, `field`, or the usual name of a column of the outcome.
+    /// `chunk`, `parameter`, `field`, or the default name of an outcome column.
     pub fn word(self) -> &'static str {
         match self {
             Self::Chunk => "chunk",

@@ -1,7 +1,8 @@
-//! Submits jobs that take over the finished chunks of earlier ones, so that only the others run.
+//! Submits jobs that take over the finished chunks of earlier jobs, so that only the remaining
+//! chunks run.
 //!
 //! Such a job is submitted held, adopts the earlier results, and is then released. If the client
-//! stops in between, the job stays held: it never runs with some of the results.
+//! stops in between, the job stays held: it never runs with only some of the results.
 
 use std::collections::BTreeMap;
 
@@ -73,7 +74,7 @@ impl Connection {
                 .rev()
                 .map(|job| (job.job, ChunkRange::new(0, u32::MAX)))
                 .collect();
-            // The first error is the one to report.
+            // Ignore errors from the cleanup, so that the original error is reported.
             let _ = self.cancel_each(&all);
             return Err(error);
         }
@@ -126,7 +127,8 @@ impl Connection {
             }
         }
 
-        // A request has neighbouring chunks. Those that are not finished are ignored.
+        // Each request covers a range of adjacent chunks. Unfinished chunks in the range are
+        // ignored.
         while let Some((&first, _)) = waiting.first_key_value() {
             let rest = waiting.split_off(&first.saturating_add(RESULTS_MAX as u32));
             let page = std::mem::replace(&mut waiting, rest);

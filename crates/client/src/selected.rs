@@ -1,4 +1,4 @@
-//! Finds the chunks and results that a person has selected, with a hint if there are none.
+//! Finds the chunks and results that the user has selected, with a hint if there are none.
 
 use wire::ErrorCode;
 use wire::record::{ChunkRecord, JobRecord};

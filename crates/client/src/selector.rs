@@ -11,7 +11,7 @@ use crate::ParseError;
 /// A selection of jobs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum JobSelector {
-    /// A word that the masters resolve: see `wire::query::FindJob`.
+    /// A selector that the masters resolve: see `wire::query::FindJob`.
     One(String),
     /// Job numbers.
     Numbers(ArraySpec),
@@ -49,15 +49,15 @@ impl FromStr for Selector {
     }
 }
 
-/// True if a word consists of digits and the signs of lists. Unless it is one number, it is not a
-/// name.
+/// True if a word consists only of digits and list punctuation. Such a word is not a name, unless
+/// it is a single number.
 fn is_numeric(word: &str) -> bool {
     word.bytes()
         .all(|byte| byte.is_ascii_digit() || b",-:%[]".contains(&byte))
 }
 
-/// Splits `JOB.CHUNKS` at its last dot, unless that is part of a name such as `train.py`. After
-/// `name:`, every dot is.
+/// Splits `JOB.CHUNKS` at its last dot, unless the dot is part of a name such as `train.py`. After
+/// `name:`, every dot is part of the name.
 pub fn split_job(text: &str) -> (&str, Option<&str>) {
     let Some((job, chunks)) = text.rsplit_once('.').filter(|_| !text.starts_with("name:")) else {
         return (text, None);

@@ -1,4 +1,4 @@
-//! The files that a job has got from its user's computer, read back from the cluster.
+//! The files that were uploaded for a job from the user's computer, read back from the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::ffi::OsStrExt;
@@ -17,7 +17,7 @@ use wire::{AnswerView, EntryKind, ErrorCode, FileAddress, FileId, FixedPart, Has
 
 use crate::{ClientError, Connection, JobDraft, LoadedTable};
 
-/// What is compared of each entry, by its path.
+/// The compared attributes of each entry, by path.
 pub type FileContents = BTreeMap<Vec<u8>, EntryContent>;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -34,13 +34,14 @@ pub struct EntryContent {
 pub struct SentFiles {
     pub spec: JobSpec,
     table: LoadedTable,
-    /// Empty if the job has none. Then it may have the two trees below.
+    /// The job's workspace. It is empty if the job has none, in which case the two trees below may
+    /// be set.
     pub view: View,
     folder: Option<Tree<Vec<u8>>>,
     chunk_files: Option<Tree<Vec<u8>>>,
 }
 
-/// What a chunk has found at a path.
+/// The entry that a chunk saw at a path.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum SeenFile {
     Stored { length: u64, hash: Hash },
@@ -79,7 +80,7 @@ impl SentFiles {
     }
 
     /// The paths of the files and directories of the chunk with this index, as they were typed.
-    /// Each comes with the input that names it.
+    /// Each is paired with the input that names it.
     pub fn paths_of_chunk(&self, index: u32) -> Result<Vec<(PathBuf, &ChunkInput)>, ClientError> {
         let chunk = self.spec.array.number(index);
         let values = ChunkValues {
@@ -121,7 +122,8 @@ impl SentFiles {
         Ok(contents)
     }
 
-    /// A real path of the view for people: relative if it is in the working directory.
+    /// Formats a real workspace path for display. The path is relative if it is in the working
+    /// directory.
     pub fn shown(&self, path: &[u8]) -> Vec<u8> {
         let view = self.spec.project.view.as_ref();
         let directory = view.and_then(|view| view.directory());
@@ -132,7 +134,7 @@ impl SentFiles {
         }
     }
 
-    /// The entries of the view below a directory, by their `shown` paths and without bytecode.
+    /// The workspace entries below a directory, by their `shown` paths and without bytecode.
     pub fn below(&self, directory: &[u8]) -> FileContents {
         let mut contents = FileContents::new();
         for layer in self.view.layers() {
@@ -151,7 +153,7 @@ impl SentFiles {
         contents
     }
 
-    /// The names in a directory of the view, as `shown` paths and without bytecode.
+    /// The names in a workspace directory, as `shown` paths and without bytecode.
     pub fn names_in(&self, directory: &[u8]) -> BTreeSet<Vec<u8>> {
         let node = self.view.find(as_path(directory)).node();
         let names = node.iter().flat_map(|node| self.view.children(node, 0));
@@ -166,7 +168,7 @@ impl SentFiles {
         contents_below(tree, 0, path)
     }
 
-    /// What the chunk with this index has found at the path of its result `name`.
+    /// Returns the entry that the chunk with this index saw at the path of its result `name`.
     pub(crate) fn seen(&self, index: u32, name: &[u8]) -> Option<SeenFile> {
         if let Some(view) = &self.spec.project.view {
             let outside = name.strip_prefix(wire::view::OUTSIDE_RESULTS);
@@ -214,7 +216,7 @@ fn seen_as(tree: &Tree<Vec<u8>>, entry: &Entry) -> Option<SeenFile> {
     }
 }
 
-/// The entry at a position of a tree, which has the path `path`, and all below it.
+/// Returns the tree entry at index `at`, whose path is `path`, and all entries below it.
 fn contents_below(tree: &Tree<Vec<u8>>, at: usize, path: &[u8]) -> FileContents {
     let mut contents = FileContents::new();
     let mut open = vec![(at, path.to_vec())];
@@ -239,7 +241,7 @@ fn contents_below(tree: &Tree<Vec<u8>>, at: usize, path: &[u8]) -> FileContents 
     contents
 }
 
-/// The first path that has changed, with relative ones before the others.
+/// The first path that has changed. Relative paths come before absolute ones.
 pub fn first_difference<'a>(before: &'a FileContents, now: &'a FileContents) -> Option<&'a [u8]> {
     let paths = now.keys().chain(before.keys());
     let changed = paths.filter(|path| !path.is_empty() && before.get(*path) != now.get(*path));
@@ -249,7 +251,7 @@ pub fn first_difference<'a>(before: &'a FileContents, now: &'a FileContents) -> 
 }
 
 impl Connection {
-    /// Reads what was stored with a job.
+    /// Reads the files that were stored with a job.
     pub fn sent_files(&mut self, draft: &JobDraft) -> Result<SentFiles, ClientError> {
         let table = self.load_table(draft)?;
         SentFiles::new(&draft.spec, table, |position| {
@@ -274,8 +276,8 @@ impl Connection {
         Ok(view)
     }
 
-    /// Like `sent_files`, with the answers to the job's questions. `None` if the files have been
-    /// deleted, or belong to another account.
+    /// Like `sent_files`, but includes the files that were uploaded in response to the job's file
+    /// requests. Returns `None` if the files have been deleted, or belong to another account.
     pub fn answered_files(&mut self, job: &JobRecord) -> Result<Option<SentFiles>, ClientError> {
         match self.read_answered(job) {
             Err(ClientError::Refused {
@@ -304,13 +306,13 @@ impl Connection {
         Tree::decode_layer(bytes).map_err(|error| ClientError::Protocol(format!("{file}: {error}")))
     }
 
-    /// The open questions of a job, and its answers after the first `known`.
+    /// Returns the pending file requests of a job, and its uploads after the first `known`.
     pub fn view_news(&mut self, job: JobId, known: u32) -> Result<ViewNews, ClientError> {
         let paths = Vec::new();
         self.ask(&AskView { job, known, paths })
     }
 
-    /// Adds an answer, whose layer is stored, to the view of a job.
+    /// Adds an upload to the workspace of a job. The upload's layer must already be stored.
     pub fn answer_view(&mut self, job: JobId, answer: &ViewAnswer) -> Result<(), ClientError> {
         let sender = self.cluster.node;
         let body = answer.to_record();

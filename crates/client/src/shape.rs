@@ -250,7 +250,7 @@ pub fn chunk(array: &ArraySpec, chunk: &ChunkRecord, outputs: Option<&[OutputEnt
     }
 }
 
-/// An output of a chunk. `place` = its stored bytes.
+/// An output of a chunk. `place` is the address of its stored bytes.
 fn output(name: &[u8], entry: &OutputEntry, place: Option<FileAddress>) -> OutputFileJson {
     OutputFileJson {
         name: text(name),
@@ -382,12 +382,12 @@ pub fn node(node: &NodeRecord) -> NodeJson {
     }
 }
 
-/// What a worker cannot enforce, because it lacks control groups or a sandbox.
+/// The restrictions that a worker cannot enforce, because it has no cgroups or no sandbox.
 pub fn not_enforced(node: &NodeRecord) -> Vec<&'static str> {
     gaps(node).into_iter().map(|(_, text)| text).collect()
 }
 
-/// Each text of `not_enforced`, with the ability whose lack causes it.
+/// Each text of `not_enforced`, with the missing capability that causes it.
 pub fn gaps(node: &NodeRecord) -> Vec<(Ability, &'static str)> {
     let has_no_sandbox = node.sandbox == SandboxLevel::None;
     let gaps = [

@@ -26,8 +26,8 @@ impl Connection {
         storages_among(self.nodes_with(|node| node.role == Role::Storage)?)
     }
 
-    /// Starts to connect to the storage node that will receive uploads, if one is known, so that the
-    /// handshake overlaps with other requests. An error shows when the node is used.
+    /// Starts to connect to the storage node that will receive uploads, if one is known, so that
+    /// the handshake overlaps with other requests. Errors are reported when the node is used.
     pub(crate) fn prepare_uploads(&mut self) {
         if self.listed_nodes.iter().any(|it| it.role == Role::Storage) {
             let _ = self.storage();
@@ -71,7 +71,7 @@ impl Connection {
     }
 
     /// Switches uploads to the next storage node that is not in `excluded`, because the current one
-    /// is silent or full. Returns `None` if all are excluded.
+    /// is unresponsive or full. Returns `None` if all are excluded.
     pub(crate) fn next_storage(
         &mut self,
         excluded: &BTreeSet<NodeId>,

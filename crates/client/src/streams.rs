@@ -1,8 +1,8 @@
 //! Opens streams to running chunks, and keeps them alive when relays and leaders fail.
 //!
-//! One thread with a connection of its own serves all streams of a `Streams`. If the worker of a
-//! stream falls silent, the thread asks the leader for another relay. The leader's answer also tells
-//! if the worker is gone. See `doc/decisions/0035-streams.md`.
+//! One thread with its own connection serves all streams of a `Streams`. If the worker of a stream
+//! stops responding, the thread asks the leader for another relay. The leader's response also
+//! reports whether the worker has been lost. See `doc/decisions/0035-streams.md`.
 
 use std::collections::BTreeMap;
 use std::os::fd::AsFd;
@@ -21,11 +21,12 @@ use wire::{
 
 use crate::{ClientError, Cluster, Connection};
 
-/// Silence of a worker after which its stream moves to another relay. It sends every second.
+/// Time without a packet from a worker after which its stream moves to another relay. A worker
+/// sends a packet every second.
 const RELAY_SILENCE_MAX: Duration = Duration::from_millis(2_500);
 /// Time after which a request is repeated. The leader may hold it for a second.
 const RESEND_INTERVAL: Duration = Duration::from_secs(2);
-/// Pause after a refusal that may pass, and minimum time between two tries to open a stream.
+/// Pause after a temporary refusal, and minimum time between two attempts to open a stream.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Time after which another master is tried if there is no connection to the presumed leader.
 const CONNECT_TIME_MAX: Duration = Duration::from_millis(500);
@@ -39,14 +40,14 @@ const MESSAGES_PER_TURN_MAX: usize = 256;
 pub struct Streams {
     cluster: Cluster,
     thread: Arc<Mutex<Option<StreamThread>>>,
-    /// A stream is lost if its worker is silent for this long.
+    /// A stream is lost if its worker sends nothing for this long.
     pub silence_max: Duration,
 }
 
 /// A stream to one run of a chunk.
 #[derive(Debug)]
 pub struct ChunkStream {
-    /// It ends when the stream does, for whatever reason.
+    /// Reaches end of file when the stream ends, for whatever reason.
     pub socket: UnixStream,
     pub worker: NodeId,
     pub attempt: u32,
@@ -54,13 +55,13 @@ pub struct ChunkStream {
     pub run: u64,
 }
 
-/// The result of a try to open a stream.
+/// The result of an attempt to open a stream.
 #[derive(Debug)]
 pub enum Opened {
     Stream(ChunkStream),
     /// The chunk has not started within a second, or its program has just ended.
     NotRunning,
-    /// The chunk has ended, or its run takes no further stream of this kind.
+    /// The chunk has ended, or its run accepts no more streams of this kind.
     Over,
 }
 
@@ -78,12 +79,12 @@ struct OpenOrder {
     answer: Sender<Result<Opened, ClientError>>,
 }
 
-/// What the thread knows about a stream.
+/// The thread's state for one stream.
 struct StreamRoute {
-    /// The next request about it.
+    /// The next request to send for this stream.
     request: OpenStream,
     send_at: Instant,
-    /// Until it is open.
+    /// Set until the stream is open.
     opening: Option<Opening>,
 }
 
@@ -96,9 +97,9 @@ struct Opening {
 struct Router {
     connection: Connection,
     pump: Pump,
-    /// By the number of their requests.
+    /// The streams, keyed by request number.
     routes: BTreeMap<u64, StreamRoute>,
-    /// When the oldest request was sent that no answer of a master has followed.
+    /// When the oldest request was sent since the last response from a master.
     unanswered_since: Option<Instant>,
 }
 
@@ -155,8 +156,8 @@ impl Streams {
         }
     }
 
-    /// Ends all streams, and tells their workers. Otherwise those notice the end of this process
-    /// only after `silence_max`.
+    /// Ends all streams, and notifies their workers. Otherwise the workers would notice that this
+    /// process has exited only after `silence_max`.
     pub fn close(&self) {
         let thread = self
             .thread
@@ -278,7 +279,7 @@ impl Router {
         self.routes.insert(request.request, route);
     }
 
-    /// Sends the requests that are due, and forgets the streams that have ended.
+    /// Sends the requests that are due, and removes the streams that have ended.
     fn check_routes(&mut self, now: Instant) {
         let has_new_target = self.leave_silent_master(now);
         let is_moving = !self.connection.endpoint.moving().is_empty();
@@ -291,7 +292,7 @@ impl Router {
                 }
                 Some(opening) => Some(route.opening.insert(opening).order.purpose.to_record()),
                 None => match self.pump.received_at(route.request.stream) {
-                    // The purpose that needs the fewest rights. The worker does not read it.
+                    // Use the purpose that needs the fewest rights. The worker ignores it.
                     Some(at) if now.since(at) > RELAY_SILENCE_MAX && !is_moving => {
                         Some(StreamPurpose::Output.to_record())
                     }
@@ -312,7 +313,7 @@ impl Router {
         }
     }
 
-    /// Returns true if requests go to another master from now on.
+    /// Returns true if requests are now sent to another master.
     fn leave_silent_master(&mut self, now: Instant) -> bool {
         let is_connected = self
             .connection

@@ -49,7 +49,8 @@ impl Connection {
         .map(Some)
     }
 
-    /// Reads what the URLs of a job's rows named. Empty if it has none.
+    /// Reads the list of objects that the URLs in a job's rows resolved to. Empty if the rows have
+    /// no URLs.
     pub fn object_list(&mut self, draft: &JobDraft) -> Result<ObjectList, ClientError> {
         let Some(position) = draft.spec.input_at(OBJECTS_PATH) else {
             return Ok(ObjectList::default());

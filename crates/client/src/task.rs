@@ -346,7 +346,7 @@ impl Connection {
         };
         match jobs.iter().find(|job| run["job"] == job.job.to_string()) {
             Some(job) => Ok(Progress::of_job(job)),
-            // It has ended meanwhile.
+            // The job has ended in the meantime.
             None => Ok(Progress::of_end(
                 &self.run_of(&run["result_id"].to_string())?["end"],
                 None,

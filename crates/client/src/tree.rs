@@ -26,8 +26,8 @@ pub use ignore_files::{GIT_IGNORE, IgnoreFiles, ZG_IGNORE};
 use pack::JoinedContent;
 pub use walk::{FileSet, LinkRule, WalkRules};
 
-/// Maximum number of trees that share their round trips, and the limits of each: stored files, and
-/// bytes.
+/// Maximum number of trees in a batch that shares round trips, and the maximum number of stored
+/// files and bytes of each such tree.
 const TREES_PER_BATCH_MAX: usize = 12;
 const SMALL_PARTS_MAX: usize = 32;
 const SMALL_SIZE_MAX: u64 = 32 << 20;
@@ -46,7 +46,7 @@ pub struct LocalTree {
 }
 
 impl LocalTree {
-    /// Hashes the files of a set that `index` does not know. `root` is the directory that they come
+    /// Hashes the files of a set that are not in `index`. `root` is the directory that they come
     /// from.
     pub fn read(root: &Path, mut set: FileSet, index: &mut HashIndex) -> Result<Self, ClientError> {
         let (bytes, contents) = loop {
@@ -107,8 +107,8 @@ impl LocalTree {
 }
 
 impl Connection {
-    /// Like `put_tree`, for several trees. Small ones share their round trips, and one that is stored
-    /// costs one question to the masters, however large it is.
+    /// Like `put_tree`, for several trees. Small trees share their round trips. A tree that is
+    /// already stored costs one query to the masters, however large it is.
     pub fn put_trees(&mut self, trees: &mut [&mut LocalTree]) -> Result<Vec<bool>, ClientError> {
         let mut are_new = Vec::with_capacity(trees.len());
         for trees in trees.chunks_mut(TREES_PER_BATCH_MAX) {
@@ -133,7 +133,7 @@ impl Connection {
     ) -> Result<Vec<Option<bool>>, ClientError> {
         let parts: Vec<Vec<FileId>> = trees.iter().map(|tree| tree.parts()).collect();
 
-        // Each file comes with its tree, and with its content unless it is that tree itself.
+        // Each file is paired with its tree and, unless it is the tree itself, with its content.
         let mut files = Vec::new();
         let mut origins = Vec::new();
         for (tree, parts) in trees.iter().zip(&parts) {
@@ -174,7 +174,7 @@ impl Connection {
     }
 
     /// Stores the files of a directory that are not stored yet. Returns false if the tree was
-    /// stored already. A layer becomes another one if its files have changed since they were read.
+    /// already stored. A layer is rebuilt if its files have changed since they were read.
     pub fn put_tree(&mut self, tree: &mut LocalTree, trust: Trust) -> Result<bool, ClientError> {
         loop {
             match self.put_tree_once(tree, trust) {
@@ -214,7 +214,7 @@ impl Connection {
                 code: wire::ErrorCode::HashMismatch,
                 ..
             } => {
-                // A file may have changed without getting another time.
+                // A file may have changed without a change to its timestamps.
                 let _ = tree.index.as_ref().map(std::fs::remove_file);
                 ClientError::changed(&tree.root)
             }

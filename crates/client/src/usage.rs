@@ -13,11 +13,12 @@ use wire::usage::{
 
 use crate::{ClientError, Connection, JobDraft, Submitted};
 
-/// The number of days of a report, unless it says otherwise.
+/// The default number of days in a report.
 pub const DAYS_DEFAULT: u32 = 30;
 
 impl Connection {
-    /// The usage of the last `days` days, with today. `of` selects an account or a project.
+    /// Returns the usage of the last `days` days, including today. `of` selects an account or a
+    /// project.
     pub fn usage(
         &mut self,
         by: UsageGroup,
@@ -33,7 +34,7 @@ impl Connection {
         })
     }
 
-    /// Sets a budget, or removes it. Returns false if nothing was new.
+    /// Sets or removes a budget. Returns false if nothing changed.
     pub fn set_budget(
         &mut self,
         holder: AccountId,
@@ -47,8 +48,8 @@ impl Connection {
         })
     }
 
-    /// The first `budget_warning` of the jobs that were just submitted. They are accepted, so a
-    /// query that fails is no error.
+    /// Returns the first `budget_warning` of the jobs that were just submitted. The jobs are
+    /// already accepted, so a failed query is not an error.
     pub fn budget_warning_for(
         &mut self,
         submitted: Submitted,
@@ -65,7 +66,7 @@ impl Connection {
         self.jobs_in(&record).ok()?.iter().find_map(budget_warning)
     }
 
-    /// Returns false if nothing was new.
+    /// Returns false if nothing changed.
     pub fn change_project(
         &mut self,
         name: AccountId,
@@ -74,9 +75,10 @@ impl Connection {
         self.change_access(&AccessChange::ChangeProject { name, step })
     }
 
-    /// The full name of the project that `name` stands for. A plain name is that of the cluster's
-    /// project, or else of one that this account has created. Membership does not count, because
-    /// anybody can make anybody a member. If there is no such project, `name` is returned.
+    /// Returns the full name of the project that `name` refers to. A plain name refers to the
+    /// cluster's project, or else to a project that this account created. Membership is ignored,
+    /// because anybody can add anybody as a member. If there is no such project, `name` is
+    /// returned.
     pub fn full_project_name(&mut self, name: AccountId) -> Result<AccountId, ClientError> {
         let projects = self.list(ListProjects::default())?;
         let exists = |name: &AccountId| projects.iter().any(|project| project.name == *name);
@@ -108,7 +110,7 @@ impl Connection {
             Name::of(name)
         )) {
             Ok(view) => Ok(Some(view.body)),
-            // The second means that the cluster has no ledger.
+            // The second error means that the cluster has no ledger.
             Err(
                 ClientError::Ledger(_)
                 | ClientError::Refused {
@@ -121,7 +123,7 @@ impl Connection {
     }
 }
 
-/// A warning if one chunk can use more within its time limit than is left of a budget.
+/// Returns a warning if a single chunk could exceed the remaining budget within its time limit.
 pub fn budget_warning(job: &JobRecord) -> Option<String> {
     let record = job.short_budget?;
     Some(format!(
@@ -156,12 +158,12 @@ pub fn hours_text(hours: f64) -> String {
     format!("{hours:.decimals$}")
 }
 
-/// The part of what was held that was used; `None` if nothing was held.
+/// The fraction of the reserved resources that was used; `None` if nothing was reserved.
 pub fn efficiency(used: u64, held: u64) -> Option<f64> {
     (held > 0).then(|| used as f64 / held as f64)
 }
 
-/// What runs have held, and how much of it they have used, in one line. `None` if nothing has run.
+/// A one-line summary of the resources that runs reserved and used. `None` if nothing has run.
 pub fn summary(used: &MeteredUse) -> Option<String> {
     let percent = |part: Option<f64>| format!("{:.0} %", 100.0 * part.unwrap_or(0.0));
     let cpu = percent(Some(efficiency(used.cpu_used_us, used.cpus_held_us)?));
@@ -177,8 +179,8 @@ pub fn summary(used: &MeteredUse) -> Option<String> {
     ))
 }
 
-/// Formats billionths of a ZIG with the ledger's four decimals, or with more if it would look like
-/// nothing.
+/// Formats billionths of a ZIG with the ledger's four decimals, or with more if the amount would
+/// otherwise round to zero.
 pub fn cost_text(nanos: u64) -> String {
     let decimals = if (1..1_000_000).contains(&nanos) {
         7

@@ -86,7 +86,7 @@ impl Connection {
                 return Ok(record);
             }
 
-            // No event tells that a chunk is no longer stopping.
+            // No event is sent when a chunk leaves the stopping state.
             let is_stopping = record.state == ChunkState::Stopping;
             let mut change = self.watch_job(job, self.index, None)?;
             while !is_stopping

@@ -142,7 +142,7 @@ impl Drop for ScriptedMaster {
     }
 }
 
-/// A folder that holds the client's certificate, and that certificate.
+/// A directory that contains the client's certificate, and that certificate.
 fn certificates() -> (tempfile::TempDir, Certificate) {
     let folder = tempfile::tempdir().expect("a folder");
     let own = Certificate::new()

@@ -1,5 +1,5 @@
-//! A request has one meaning, whether it comes as flags or as JSON, and a printed request gives the
-//! same job again.
+//! Tests that a request means the same as flags and as JSON, and that a printed request produces
+//! the same job again.
 
 use clap::Parser;
 use client::request::{GraphRequest, ParentJob, Referents};

@@ -1,8 +1,8 @@
-//! Creates files below a directory without following any link.
+//! Creates files below a directory without following any symlink.
 //!
-//! The names come from jobs, and the directory may already hold links that a job has chosen. Each
-//! component of a name is opened relative to the one before it, so the kernel never resolves more
-//! than one name at a time.
+//! The names come from jobs, and the directory may already contain symlinks that a job created.
+//! Each component of a name is opened relative to the one before it, so the kernel never resolves
+//! more than one name at a time.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -27,7 +27,7 @@ pub struct DirectoryEntry {
 }
 
 impl DirectoryHandle {
-    /// Opens a directory that the caller has chosen, so links in `path` are followed.
+    /// Opens a directory that the caller has chosen, so symlinks in `path` are followed.
     pub fn open(path: &Path) -> io::Result<Self> {
         Ok(Self(rustix::fs::openat(
             CWD,
@@ -48,8 +48,8 @@ impl DirectoryHandle {
         .into())
     }
 
-    /// Returns the place of a relative path, and creates the directories above it. Fails if one of
-    /// them is a link or a file, or if a component is not a plain name.
+    /// Returns the directory entry for a relative path, and creates its parent directories. Fails
+    /// if a parent is a symlink or a file, or if a component is not a plain name.
     pub fn entry(&self, path: &[u8]) -> io::Result<DirectoryEntry> {
         let mut entry: Option<DirectoryEntry> = None;
         for name in path.split(|byte| *byte == b'/') {
@@ -77,7 +77,7 @@ impl DirectoryEntry {
         OsStr::from_bytes(&self.name)
     }
 
-    /// Another name in the same directory.
+    /// Returns the entry for another name in the same directory.
     pub fn sibling(&self, name: &[u8]) -> io::Result<Self> {
         Ok(Self {
             directory: self.directory.try_clone()?,
@@ -85,7 +85,8 @@ impl DirectoryEntry {
         })
     }
 
-    /// The metadata of what has this name, even if it is a link. `None` if nothing has.
+    /// Returns the metadata of this entry without following symlinks, or `None` if it does not
+    /// exist.
     pub fn metadata(&self) -> io::Result<Option<std::fs::Metadata>> {
         match self.open_with(OFlags::PATH, 0) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -110,7 +111,7 @@ impl DirectoryEntry {
         match opened {
             Err(Errno::NOTDIR | Errno::LOOP) => {
                 let why = format!(
-                    "'{}' is a link or a file, not a directory",
+                    "'{}' is a symlink or a file, not a directory",
                     self.name().display()
                 );
                 Err(io::Error::new(io::ErrorKind::NotADirectory, why))
@@ -119,12 +120,12 @@ impl DirectoryEntry {
         }
     }
 
-    /// Creates a file, for reading and writing. Fails if anything has this name.
+    /// Creates a file, for reading and writing. Fails if the entry already exists.
     pub fn create_file(&self, mode: u32) -> io::Result<File> {
         self.open_with(OFlags::RDWR | OFlags::CREATE | OFlags::EXCL, mode)
     }
 
-    /// Opens an existing file or directory for reading. Fails if it is a link.
+    /// Opens an existing file or directory for reading. Fails if it is a symlink.
     pub fn open(&self) -> io::Result<File> {
         self.open_with(OFlags::RDONLY, 0)
     }
@@ -140,7 +141,7 @@ impl DirectoryEntry {
         .into())
     }
 
-    /// Creates a symbolic link with this modification time.
+    /// Creates a symlink with this modification time.
     pub fn create_link(&self, target: &[u8], modified: EntryTime) -> io::Result<()> {
         rustix::fs::symlinkat(OsStr::from_bytes(target), &self.directory, self.name())?;
         let time = Timespec {
@@ -159,12 +160,12 @@ impl DirectoryEntry {
         )?)
     }
 
-    /// The target of the link with this name.
+    /// Returns the target of the symlink with this name.
     pub fn link_target(&self) -> io::Result<Vec<u8>> {
         Ok(rustix::fs::readlinkat(&self.directory, self.name(), Vec::new())?.into_bytes())
     }
 
-    /// Removes a file or link, if there is one.
+    /// Removes a file or symlink, if there is one.
     pub fn remove(&self) -> io::Result<()> {
         match rustix::fs::unlinkat(&self.directory, self.name(), AtFlags::empty()) {
             Err(Errno::NOENT) => Ok(()),
@@ -172,7 +173,7 @@ impl DirectoryEntry {
         }
     }
 
-    /// Gives this file the name of `other`, and replaces the file or link that has it.
+    /// Renames this file to `other`, replacing any file or symlink with that name.
     pub fn rename_to(&self, other: &Self) -> io::Result<()> {
         Ok(rustix::fs::renameat(
             &self.directory,

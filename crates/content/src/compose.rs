@@ -8,12 +8,12 @@ use wire::result::OutputEntry;
 use wire::tree::{EntryTime, TreeWriter};
 use wire::{EntryKind, FileAddress, FileId, Hash};
 
-/// A result and its place in the tree.
+/// A result and its position in the tree.
 #[derive(Clone, Copy, Debug)]
 pub struct PlacedResult<'a> {
     pub path: &'a [u8],
     pub entry: &'a OutputEntry,
-    /// The stored bytes of a file; `None` if there are none.
+    /// The address of a file's content; `None` if it has no stored content.
     pub place: Option<FileAddress>,
 }
 
@@ -21,8 +21,8 @@ pub struct PlacedResult<'a> {
 pub trait ComposeTree {
     type Error;
 
-    /// Returns the hash and length of a whole stored file. `None` if it is damaged, so that only
-    /// parts of it can be read.
+    /// Returns the hash and length of a whole stored file. Returns `None` if it is damaged, so that
+    /// only parts of it can be read.
     fn describe(&mut self, file: FileId) -> Result<Option<(Hash, u64)>, Self::Error>;
 
     /// Stores the result at this position again as a separate file. Needed if the result is in a

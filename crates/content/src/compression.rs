@@ -1,19 +1,20 @@
 //! Compresses blocks for the network.
 //!
-//! That pays if the connection is slower than the compressor. An encrypted one always is, because
-//! libzmq encrypts on one thread. So blocks are compressed exactly where they are encrypted. A link
-//! that is fast enough to turn encryption off gets them as they are.
+//! Compression pays off if the connection is slower than the compressor. An encrypted connection
+//! always is, because libzmq encrypts on one thread. So blocks are compressed exactly when they are
+//! encrypted. On a network that is fast enough to turn encryption off, they are sent uncompressed.
 
 use std::cell::RefCell;
 
 use wire::limit::BLOCK_SIZE;
 use zstd::bulk::{Compressor, Decompressor};
 
-/// The fastest level that codes literals. Machine code shrinks much less below it.
+/// The fastest level that compresses literals. Machine code shrinks much less at lower levels.
 const LEVEL: i32 = 1;
 /// Shorter blocks fit into one packet anyway.
 const SIZE_MIN: usize = 1024;
-/// Bytes of a large block that are tried first, so that pictures and weights cost little time.
+/// Size of the sample that is compressed first for a large block, so that little time is wasted on
+/// incompressible data such as images and model weights.
 const SAMPLE_SIZE: usize = 8 * 1024;
 const SAMPLES: usize = 4;
 
@@ -43,8 +44,8 @@ fn shrink(bytes: &[u8]) -> Option<Vec<u8>> {
         .filter(|compressed| compressed.len() <= bytes.len() - bytes.len() / 8)
 }
 
-/// Returns `None` unless these bytes are a compressed block of exactly `length` bytes. Whatever they
-/// claim, no more than one block is allocated.
+/// Returns `None` unless these bytes are a compressed block of exactly `length` bytes. Never
+/// allocates more than one block, even for malicious input.
 pub fn decompress(compressed: &[u8], length: u64) -> Option<Vec<u8>> {
     let length = usize::try_from(length)
         .ok()

@@ -2,7 +2,7 @@
 //! without a cache.
 //!
 //! Later ranges are requested while the caller reads the current one, so a list takes a few round
-//! trips however long it is. The supply knows each span (`plan.rs`) as a file of its own.
+//! trips however long it is. The fetcher treats each span (`plan.rs`) as a separate file.
 
 mod plan;
 
@@ -23,15 +23,15 @@ pub use plan::{RangeCheck, StoredRange};
 use plan::{Span, plan};
 
 const BLOCK: u64 = BLOCK_SIZE as u64;
-/// Messages handled per turn.
+/// Maximum number of messages handled per turn.
 const MESSAGES_PER_TURN_MAX: usize = 64;
-/// Bytes that are requested before the caller has come to them. A block counts with at least
+/// Maximum number of bytes requested ahead of the caller's position. Each block counts as at least
 /// `BLOCK_SIZE_MIN`.
 const AHEAD_MAX: u64 = 24 * BLOCK;
 const BLOCK_SIZE_MIN: u64 = BLOCK / 16;
 
-/// The download of a list. The caller sets the holders, which are the nodes to read from, and is
-/// responsible for the timeout.
+/// Downloads a list of ranges. The caller sets the sources, which are the nodes to read from, and
+/// is responsible for the timeout.
 #[derive(Debug)]
 pub struct Download {
     node: NodeId,
@@ -39,27 +39,29 @@ pub struct Download {
     /// The position in `spans` for each range.
     span_of: Vec<usize>,
     spans: Vec<Span>,
-    /// The spans that were requested, and of which a range is still to be read.
+    /// The requested spans that still have an unread range.
     open: BTreeMap<usize, OpenSpan>,
     supply: Supply,
-    /// The position of the current range, and its next block to take.
+    /// The index of the current range, and the next block to return from it.
     current: usize,
     next: u64,
     /// True once `seek` has returned a range.
     is_begun: bool,
-    /// The blocks that the supply has got as its list, and that the caller has not come to.
+    /// The blocks that were listed to the fetcher for prefetching and that the caller has not
+    /// reached yet.
     ahead: BTreeMap<SpanBlock, u64>,
     ahead_size: u64,
-    /// The block that follows those.
+    /// The first block that has not been listed yet.
     unlisted: SpanBlock,
     /// True if a ticket waits for the next block.
     is_asked: bool,
-    /// The last ticket, and the last one for an earlier range.
+    /// The latest ticket, and the latest ticket that was issued for an earlier range.
     ticket: u64,
     earlier_ticket: u64,
-    /// The holder that sent the last block.
+    /// The source that sent the last block.
     pub sender: Option<PeerId>,
-    /// The unanswered requests by their numbers, and the numbers of those that are to be sent.
+    /// The outstanding requests by number, and the numbers of the requests that still have to be
+    /// sent.
     requests: BTreeMap<u64, OpenRequest>,
     outgoing: Vec<u64>,
     failure: Option<FetchError>,
@@ -70,13 +72,13 @@ type SpanBlock = (usize, u64);
 
 #[derive(Debug, Default)]
 struct OpenSpan {
-    /// `None` until it has arrived. Only a whole file has one.
+    /// `None` until the outline has arrived. Only a span that covers a whole file has an outline.
     outline: Option<Outline>,
     outline_bytes: Vec<u8>,
-    /// The blocks that have arrived, and were not taken yet.
+    /// The blocks that have arrived but have not been returned to the caller yet.
     blocks: BTreeMap<u64, Frame>,
     allows_damage: bool,
-    /// The length of its file, if that ends too early.
+    /// The length of the file, if it ends before the span does.
     short_length: Option<u64>,
 }
 
@@ -87,7 +89,7 @@ struct OpenRequest {
     request: FileRequest,
 }
 
-/// The id under which the supply knows the span at this position.
+/// Returns the id that the fetcher uses for the span at this position.
 fn alias_of(span: usize) -> FileId {
     FileId((span as u128).to_le_bytes())
 }
@@ -149,29 +151,29 @@ impl Download {
         Self::new(node, first_request, vec![range])
     }
 
-    /// The address of the current range, which at first is the first one. An empty list has none,
-    /// and allows only `seek`.
+    /// Returns the address of the current range, initially the first one. If the list is empty,
+    /// there is no current range and only `seek` may be called.
     pub fn address(&self) -> FileAddress {
         self.ranges[self.current].address()
     }
 
-    /// Bytes of the current range.
+    /// Returns the length of the current range in bytes.
     pub fn length(&self) -> u64 {
         self.ranges[self.current].length
     }
 
-    /// Bytes of the current range that were taken or skipped.
+    /// Returns the number of bytes of the current range that were returned or skipped.
     pub fn position(&self) -> u64 {
         self.next.saturating_mul(BLOCK).min(self.length())
     }
 
-    /// True once all of the current range was taken.
+    /// Returns true once the whole current range has been returned or skipped.
     pub fn is_complete(&self) -> bool {
         self.next == blocks(self.length())
     }
 
-    /// Goes on to the first range of the list that equals this one and was not begun. Returns false
-    /// if there is none.
+    /// Advances to the first unstarted range in the list that equals `range`. Returns false if
+    /// there is no such range.
     pub fn seek(&mut self, range: &StoredRange, now: Instant) -> bool {
         let first = self.current + usize::from(self.is_begun);
         let Some(distance) = self.ranges[first..].iter().position(|it| it == range) else {
@@ -199,7 +201,7 @@ impl Download {
     }
 
     /// Sets the nodes to read from, in order of preference, with their names for error messages.
-    /// Requests the outline of the current range if it lacks one.
+    /// Requests the outline of the current range if it is still missing.
     pub fn set_holders(&mut self, holders: &[(PeerId, String)], now: Instant) {
         self.step(SupplyEvent::Holders(holders), None, now);
         if self.ranges[self.current].hash().is_some() && !self.has_outline() {
@@ -207,8 +209,8 @@ impl Download {
         }
     }
 
-    /// Returns the next block of the current range if it has arrived. Requests it otherwise, and in
-    /// any case the blocks after it.
+    /// Returns the next block of the current range if it has arrived, and requests it otherwise. In
+    /// both cases, the following blocks are prefetched.
     pub fn next_block(&mut self, now: Instant) -> Option<Frame> {
         if self.is_complete() {
             return None;
@@ -226,7 +228,7 @@ impl Download {
         block
     }
 
-    /// True once blocks of a whole file can be skipped.
+    /// Returns true once blocks of a whole file can be skipped.
     pub fn has_outline(&self) -> bool {
         self.outline().is_some()
     }
@@ -241,7 +243,8 @@ impl Download {
         is_right
     }
 
-    /// Lets the current range come from a damaged copy. Returns false if it may not, or did already.
+    /// Allows the current range to be read from a damaged replica. Returns false if the range does
+    /// not permit that, or if it was already allowed.
     pub fn allow_damage(&mut self, now: Instant) -> bool {
         let span = self.span();
         let open = self.open.entry(span).or_default();
@@ -292,12 +295,12 @@ impl Download {
         Ok(!is_silent)
     }
 
-    /// The requests to send now, each with its receiver.
+    /// Takes the requests to send now, each with its receiver.
     pub fn take_requests(&mut self) -> Vec<(PeerId, Vec<u8>)> {
         self.frames(|_| false)
     }
 
-    /// Sends the unanswered requests again, because the caller may have dropped their answers.
+    /// Resends the outstanding requests, because the caller may have dropped their responses.
     pub fn repeat_requests(&mut self) {
         self.outgoing = self.requests.keys().copied().collect();
     }
@@ -352,13 +355,13 @@ impl Download {
         self.step(event, Some(payload), now);
     }
 
-    /// Must be called at `next_deadline`.
+    /// Handles timeouts. Must be called at `next_deadline`.
     pub fn tick(&mut self, now: Instant) {
         self.step(SupplyEvent::Tick, None, now);
     }
 
-    /// Fails if no holder can send the next block. The download can continue after this, with other
-    /// holders or with the next range.
+    /// Fails if no source can send the next block. The download can continue after this, with other
+    /// sources or with the next range.
     pub fn check(&mut self) -> Result<(), FetchError> {
         let open = self.open.get(&self.span());
         if let Some(file_length) = open.and_then(|open| open.short_length) {
@@ -374,7 +377,7 @@ impl Download {
         self.supply.next_deadline()
     }
 
-    /// The position of the current range's span.
+    /// Returns the position of the current range's span.
     fn span(&self) -> usize {
         self.span_of[self.current]
     }
@@ -406,7 +409,7 @@ impl Download {
         Some(bytes.to_vec().into())
     }
 
-    /// Gives the supply the blocks up to `AHEAD_MAX` beyond the next one.
+    /// Makes the fetcher prefetch up to `AHEAD_MAX` bytes beyond the next block.
     fn list_ahead(&mut self, now: Instant) {
         let next = (self.span(), self.next);
         while let Some(first) = self.ahead.first_entry().filter(|it| *it.key() < next) {
@@ -570,8 +573,8 @@ impl Download {
     }
 }
 
-/// Removes the frames of a message after the first, and returns their content. One that cannot be
-/// decompressed is empty, and so has the wrong size.
+/// Removes all frames of a message after the first, and returns their content. A payload that
+/// cannot be decompressed is returned as empty, so it fails the size check.
 pub fn take_payload(frames: &mut Vec<Frame>) -> Frame {
     // An empty answer may omit its payload frame.
     let payload = if frames.len() == 2 {

@@ -13,7 +13,7 @@ impl Hasher {
         self.0.update(bytes);
     }
 
-    /// The hash of all bytes so far.
+    /// Returns the hash of all bytes so far.
     pub fn finish(&self) -> Hash {
         Hash(*self.0.finalize().as_bytes())
     }
@@ -33,9 +33,9 @@ impl io::Write for Hasher {
 /// How the content of a file is verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expected {
-    /// It must have this hash.
+    /// The content must have this hash.
     Hash(Hash),
-    /// Its hash must match the 122 bits in this id.
+    /// The content's hash must match the 122 bits in this id.
     Id(FileId),
     /// Any content is accepted; for data that this process wrote itself.
     Anything,
@@ -51,7 +51,7 @@ impl Expected {
     }
 }
 
-/// The plain BLAKE3-256 hash of `bytes`, as printed by `b3sum`.
+/// Returns the plain BLAKE3-256 hash of `bytes`, as printed by `b3sum`.
 pub fn hash_bytes(bytes: &[u8]) -> Hash {
     Hash(*blake3::hash(bytes).as_bytes())
 }

@@ -1,5 +1,4 @@
-//! A blocking client for a holder, which is a node that stores files. It fetches, uploads and
-//! queries files.
+//! A blocking client for a storage node. It fetches, uploads and queries files.
 //!
 //! It runs `Download` and `Put` over a separate endpoint, so that bulk data never delays
 //! heartbeats. Use it only on threads that may block, never on one that owns a core.
@@ -17,21 +16,21 @@ use wire::{
 
 use crate::{Download, FetchError, Put, PutContent, PutError, Source, upload_number};
 
-/// Messages received per turn.
+/// Maximum number of messages received per turn.
 const MESSAGES_PER_TURN_MAX: usize = 32;
 /// How long to wait for a response before a query is repeated.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
-/// Pause before repeating a query that a busy holder refused.
+/// Pause before repeating a query that a busy storage node refused.
 const BUSY_PAUSE: Duration = Duration::from_millis(50);
 /// Size of the range of request numbers reserved for each transfer or query.
 const NUMBERS_PER_TRANSFER: u64 = 1 << 32;
 
-/// The address and key of a holder.
+/// The address and key of a storage node.
 #[derive(Clone, Debug)]
 pub struct HolderAddress {
     /// `tcp://…`, `plain://…` or `ipc://…`.
     pub endpoint: String,
-    /// The holder's CURVE key; only needed for `tcp://`.
+    /// The storage node's CURVE key; only needed for `tcp://`.
     pub key: Option<ClientKey>,
     pub role: Role,
     pub class: PeerClass,
@@ -40,8 +39,8 @@ pub struct HolderAddress {
 }
 
 impl HolderAddress {
-    /// The address of a storage node's bulk socket. Falls back to its control socket if the bulk
-    /// socket is reachable only on another machine.
+    /// Returns the address of a storage node's bulk socket. Falls back to its control socket if the
+    /// bulk socket is reachable only on another machine.
     pub fn of_node(node: &NodeRecord) -> Self {
         let key = (node.public_key != ClientKey::default()).then_some(node.public_key);
         let is_drained = node.state == NodeState::Draining;
@@ -66,7 +65,7 @@ impl HolderAddress {
         }
     }
 
-    /// The endpoint for logs and error messages: without the access token.
+    /// Returns the endpoint for logs and error messages: without the access token.
     pub fn shown(&self) -> &str {
         let token = self
             .endpoint
@@ -77,7 +76,7 @@ impl HolderAddress {
         })
     }
 
-    /// The control socket of a storage node.
+    /// Returns the control socket of a storage node.
     pub fn control(endpoint: &str, key: Option<ClientKey>) -> Self {
         let role = Role::Storage;
         let class = PeerClass::Control;
@@ -91,7 +90,7 @@ impl HolderAddress {
     }
 }
 
-/// A connection to one holder.
+/// A connection to one storage node.
 pub struct Holder {
     endpoint: Endpoint,
     peer: PeerId,
@@ -102,7 +101,7 @@ pub struct Holder {
 }
 
 impl Holder {
-    /// Connects to a holder, and reconnects after each failure until this is dropped.
+    /// Connects to a storage node, and reconnects after each failure until this is dropped.
     pub fn connect(
         node: NodeId,
         boot: BootNonce,
@@ -156,8 +155,8 @@ impl Holder {
         Ok(())
     }
 
-    /// Returns, for each of `files`, whether the holder has it. Takes at most 100,000 files per
-    /// call. The query is repeated until it is answered or refused.
+    /// Returns, for each of `files`, whether the storage node has it. Accepts at most 100,000 files
+    /// per call. The query is repeated until it is answered or refused.
     pub fn have(&mut self, files: &[FileId], timeout: Duration) -> Result<Vec<bool>, FetchError> {
         let address = FileAddress {
             file: files.first().copied().unwrap_or(FileId::NIL),
@@ -205,8 +204,8 @@ impl Holder {
     }
 
     /// Stores content of this class and returns it with its receipts for the masters. Nothing is
-    /// sent if the holder already has the content, and an interrupted upload is resumed. Fails
-    /// after `timeout` without progress.
+    /// sent if the storage node already has the content, and an interrupted upload is resumed.
+    /// Fails after `timeout` without progress.
     pub fn put(
         &mut self,
         source: &mut Source,
@@ -228,7 +227,8 @@ impl Holder {
         self.put_content(source, hash, class, false, timeout)
     }
 
-    /// Copies a file from one storage node to another, which makes no further copies.
+    /// Replicates a file from one storage node to another. The receiver does not replicate it
+    /// further.
     pub fn copy(
         &mut self,
         source: &mut Source,
@@ -312,7 +312,7 @@ impl Holder {
     }
 }
 
-/// The identity with which a process connects to holders.
+/// The identity with which a process connects to storage nodes.
 #[derive(Clone, Debug)]
 pub struct LocalIdentity {
     pub node: NodeId,
@@ -322,7 +322,7 @@ pub struct LocalIdentity {
 }
 
 impl LocalIdentity {
-    /// The configuration of an endpoint that binds nothing.
+    /// Returns the configuration of an endpoint that binds nothing.
     pub fn endpoint_config(&self) -> EndpointConfig {
         EndpointConfig {
             via: self.via.clone(),
@@ -331,10 +331,11 @@ impl LocalIdentity {
     }
 }
 
-/// The open connections of one thread to holders.
+/// The open connections of one thread to storage nodes.
 pub struct Holders {
     ourselves: LocalIdentity,
-    /// By endpoint and key: a new node may take over the address of another.
+    /// The connections, keyed by both endpoint and key, because a new node may take over the
+    /// address of another.
     open: BTreeMap<(String, Option<ClientKey>), Holder>,
 }
 
@@ -355,7 +356,7 @@ impl Holders {
         Ok(self.open.get_mut(&place).expect("inserted above"))
     }
 
-    /// Closes the connections to all holders that are not in `addresses`.
+    /// Closes the connections to all storage nodes that are not in `addresses`.
     pub fn keep_only(&mut self, addresses: &[HolderAddress]) {
         self.open.retain(|(endpoint, key), _| {
             addresses

@@ -1,7 +1,7 @@
 //! The content store on disk, and both ends of file transfer, for storage nodes, workers, masters
 //! and clients.
 //!
-//! Files are immutable and named by the hash of their content, so a copy from any source can be
+//! Files are immutable and named by the hash of their content, so data from any source can be
 //! verified.
 
 mod beneath;

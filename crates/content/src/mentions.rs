@@ -1,9 +1,9 @@
-//! Searches a file for `$ZG_CHUNK` and `$ZG_CHUNK_COUNT`, because nothing shows which variables a
-//! program reads.
+//! Searches a file for `$ZG_CHUNK` and `$ZG_CHUNK_COUNT`, because there is no way to observe which
+//! environment variables a program reads.
 //!
 //! A program is searched to its end, and data only at its beginning. Archives are searched as they
-//! would be unpacked. A file that cannot be searched counts as having both words, which costs only
-//! runs.
+//! would be unpacked. A file that cannot be searched is assumed to contain both names, which at
+//! worst causes extra runs.
 
 use std::collections::BTreeSet;
 use std::io::{self, BufRead, BufReader, Cursor, Read, Seek};
@@ -47,7 +47,8 @@ struct Search {
 }
 
 impl SearchedFile<'_> {
-    /// True for a script, a package or an executable that may read these words. Ours only set them.
+    /// Returns true for a script, a package or an executable that may read these words. Ours only
+    /// set them.
     pub fn is_program(&self) -> bool {
         let path = String::from_utf8_lossy(self.path);
         let name = path.rsplit('/').next().unwrap_or_default();
@@ -59,8 +60,8 @@ impl SearchedFile<'_> {
         self.is_named_like_code() || self.is_executable && !is_library
     }
 
-    /// The variables that the file mentions: `ChunkNumber` and `ChunkCount`. If it is data, only
-    /// `data_size` bytes are searched.
+    /// Returns the environment variables that the file mentions: `ChunkNumber` and `ChunkCount`. In
+    /// a data file, only `data_size` bytes are searched.
     pub fn variables(
         &self,
         content: io::Result<impl Read + Seek>,
@@ -152,7 +153,7 @@ impl Search {
                 .read_to_end(&mut buffer)?;
             self.spend(count)?;
 
-            // A word that begins in the last bytes may go on in the next ones.
+            // A word that begins in the last bytes of the buffer may continue in the next buffer.
             let is_last = count < BUFFER_SIZE;
             let decided = buffer.len() - if is_last { 0 } else { COUNT_WORD.len() };
             for at in memmem::find_iter(&buffer, NUMBER_WORD).take_while(|at| *at < decided) {

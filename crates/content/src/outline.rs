@@ -32,7 +32,7 @@ pub struct Outline {
     /// The file's hash. For a file of one block it may be unknown; then the block is verified by
     /// the file's id.
     whole: Expected,
-    /// One for each block; none for a file of one block.
+    /// One value per block; empty for a single-block file.
     values: Vec<[u8; VALUE_SIZE]>,
 }
 
@@ -63,17 +63,17 @@ impl Outline {
         }
     }
 
-    /// The bytes that are sent and stored; none for a file of one block.
+    /// Encodes the outline for sending and storing. The result is empty for a single-block file.
     pub fn encode(&self) -> Vec<u8> {
         self.values.concat()
     }
 
-    /// Length of the file in bytes.
+    /// Returns the length of the file in bytes.
     pub fn length(&self) -> u64 {
         self.length
     }
 
-    /// The hash of the file; `None` if only its id is known.
+    /// Returns the hash of the file; `None` if only its id is known.
     pub fn root(&self) -> Option<Hash> {
         match self.whole {
             Expected::Hash(hash) => Some(hash),
@@ -81,7 +81,7 @@ impl Outline {
         }
     }
 
-    /// Whether `bytes` are the complete and correct content of a block.
+    /// Returns whether `bytes` are the complete and correct content of a block.
     pub fn holds(&self, block: u64, bytes: &[u8]) -> bool {
         let Some(start) = block
             .checked_mul(BLOCK)
@@ -99,12 +99,12 @@ impl Outline {
     }
 }
 
-/// Number of blocks of a file of `length` bytes; an empty file has one empty block.
+/// Returns the number of blocks in a file of `length` bytes. An empty file has one empty block.
 pub fn blocks(length: u64) -> u64 {
     length.div_ceil(BLOCK).max(1)
 }
 
-/// Size in bytes of the outline of a file of `length` bytes.
+/// Returns the size in bytes of the outline of a file of `length` bytes.
 pub fn outline_size(length: u64) -> u64 {
     if length <= BLOCK {
         0
@@ -138,7 +138,7 @@ impl OutlineHasher {
         }
     }
 
-    /// The hash of all bytes so far.
+    /// Returns the hash of all bytes so far.
     pub fn hash(&self) -> Hash {
         if self.values.is_empty() {
             Hash(*self.block.finalize().as_bytes())
@@ -147,7 +147,7 @@ impl OutlineHasher {
         }
     }
 
-    /// The outline of all bytes so far.
+    /// Returns the outline of all bytes so far.
     pub fn finish(&self) -> Outline {
         let length = self.values.len() as u64 * BLOCK + self.block.count();
         let values = if self.values.is_empty() {
@@ -189,7 +189,7 @@ fn value_of(block: u64, bytes: &[u8]) -> [u8; VALUE_SIZE] {
     hasher.finalize_non_root()
 }
 
-/// The hash of a file with these block values, of which there are at least two.
+/// Returns the hash of a file with these block values, of which there are at least two.
 fn root_of(values: &[[u8; VALUE_SIZE]]) -> Hash {
     let (left, right) = values.split_at(left_of(values.len()));
     Hash(*merge_subtrees_root(&subtree(left), &subtree(right), Mode::Hash).as_bytes())
@@ -203,8 +203,8 @@ fn subtree(values: &[[u8; VALUE_SIZE]]) -> [u8; VALUE_SIZE] {
     merge_subtrees_non_root(&subtree(left), &subtree(right), Mode::Hash)
 }
 
-/// Size of the left subtree. In BLAKE3 this is the largest power of two that leaves at least one
-/// value for the right one.
+/// Returns the size of the left subtree. In BLAKE3 this is the largest power of two that leaves at
+/// least one value for the right one.
 fn left_of(count: usize) -> usize {
     count.next_power_of_two() / 2
 }

@@ -4,8 +4,8 @@ use std::path::Path;
 
 use globset::{GlobBuilder, GlobMatcher};
 
-/// As in a shell: `*`, `?`, and `[a-z]` match within a name, `**` matches any directories, `{a,b}`
-/// matches either text, and `\` escapes.
+/// A path pattern with shell syntax: `*`, `?`, and `[a-z]` match within a name, `**` matches any
+/// directories, `{a,b}` matches either text, and `\` escapes.
 #[derive(Clone, Debug)]
 pub struct PathPattern(GlobMatcher);
 
@@ -37,12 +37,12 @@ impl PathPattern {
         }
     }
 
-    /// False if the text matches only itself.
+    /// Returns false if the text, used as a pattern, matches only itself.
     pub fn has_wildcard(text: &str) -> bool {
         text.contains(SPECIAL)
     }
 
-    /// The pattern that matches only this text.
+    /// Returns the pattern that matches only this text.
     pub fn escape(text: &str) -> String {
         let mut pattern = String::new();
         for character in text.chars() {
@@ -87,8 +87,8 @@ impl PathPattern {
     }
 }
 
-/// The positions of the first `{` of a valid pattern, of its commas, and of its `}`. Empty if it
-/// has no braces.
+/// Returns the positions of the first `{` of a valid pattern, of its commas, and of its `}`. Empty
+/// if it has no braces.
 fn first_braces(text: &str) -> Vec<usize> {
     let mut marks = Vec::new();
     let mut depth = 0;

@@ -20,7 +20,8 @@ mod source;
 pub use error::PutError;
 pub use source::{Source, SourcePart, temporary_file};
 
-/// Maximum blocks in flight, whatever credit the receiver grants: each one takes memory here.
+/// Maximum number of blocks in flight, whatever credit the receiver grants: each one takes memory
+/// here.
 const CREDIT_MAX: u32 = 64;
 
 /// Time without a response after which the upload begins again, or the commit is repeated.
@@ -32,12 +33,13 @@ const BUSY_PAUSE: Duration = Duration::from_millis(50);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PutContent {
     pub hash: Hash,
-    /// Bytes.
+    /// Length of the file in bytes.
     pub length: u64,
     pub class: FileClass,
-    /// If the receiver has the file already, it verifies its copy first.
+    /// If true and the receiver already has the file, it verifies its replica first.
     pub is_checked: bool,
-    /// A copy from one storage node to another, which makes no further copies.
+    /// True for replication between storage nodes. The receiver does not replicate the file
+    /// further.
     pub is_copy: bool,
 }
 
@@ -71,23 +73,24 @@ pub struct Put {
     upload: u64,
     content: PutContent,
     state: PutState,
-    /// Bytes that the receiver has, from the start of the file.
+    /// Number of bytes that the receiver has, from the start of the file.
     held: u64,
     /// End of the bytes sent since the last grant.
     sent: u64,
-    /// Blocks that may be in flight.
+    /// Maximum number of blocks in flight.
     credit: u64,
     /// When a pause ends or a message has to be repeated.
     deadline: Option<Instant>,
     /// When the receiver last made progress.
     progressed_at: Option<Instant>,
-    /// Blocks were sent again after a timeout.
+    /// True if blocks were resent after a timeout.
     is_repeating: bool,
-    /// The commit failed once with `HashMismatch`, and the upload started over.
+    /// True if the commit failed once with `HashMismatch` and the upload started over.
     is_restarted: bool,
-    /// The receiver has responded, so it has verified its copy if `is_checked` demanded that.
+    /// True once the receiver has responded, which implies that it verified its replica if
+    /// `is_checked` is set.
     has_response: bool,
-    /// As in the receiver's last grant.
+    /// True if the receiver accepts compressed blocks, according to its last grant.
     accepts_compressed: bool,
     receipts: Vec<Receipt>,
 }
@@ -113,7 +116,7 @@ impl Put {
         }
     }
 
-    /// The receipts, once the file is stored.
+    /// Returns the receipts, once the file is stored.
     pub fn receipts(&self) -> Option<&[Receipt]> {
         match self.state {
             PutState::Done => Some(&self.receipts),
@@ -121,19 +124,19 @@ impl Put {
         }
     }
 
-    /// Bytes that the receiver has.
+    /// Returns the number of bytes that the receiver has.
     pub fn held(&self) -> u64 {
         self.held
     }
 
-    /// When the receiver last got more bytes or worked on the commit. Other responses do not count
-    /// as progress: a receiver sends them even if its disk hangs.
+    /// Returns the time at which the receiver last got more bytes or worked on the commit. Other
+    /// responses do not count as progress: a receiver sends them even if its disk hangs.
     pub fn progressed_at(&self) -> Option<Instant> {
         self.progressed_at
     }
 
-    /// When to call `actions` again, if no message arrives first; `None` = now, or never once the
-    /// file is stored.
+    /// Returns when to call `actions` again if no message arrives first. `None` means immediately,
+    /// or never once the file is stored.
     pub fn next_deadline(&self) -> Option<Instant> {
         self.deadline
     }
@@ -152,7 +155,7 @@ impl Put {
         }
     }
 
-    /// The actions to perform now.
+    /// Returns the actions to perform now.
     pub fn actions(&mut self, now: Instant) -> Vec<PutAction> {
         if self.deadline.is_some_and(|deadline| deadline <= now) {
             self.deadline = None;
@@ -210,7 +213,7 @@ impl Put {
         Ok(())
     }
 
-    /// Processes one message; those of other transfers are ignored.
+    /// Processes one message. Messages of other transfers are ignored.
     pub fn receive(&mut self, message: &ToClient<'_>, now: Instant) -> Result<(), PutError> {
         match message {
             ToClient::PutGrant(grant, _)
@@ -425,8 +428,8 @@ impl Put {
     }
 }
 
-/// The upload number for a file. It is derived from the hash, so that another attempt resumes the
-/// upload instead of leaving it behind with its reserved disk space.
+/// Returns the upload number for a file. It is derived from the hash, so that another attempt
+/// resumes the upload instead of leaving it behind with its reserved disk space.
 pub fn upload_number(hash: Hash) -> u64 {
     u64::from_le_bytes(*hash.0.first_chunk().expect("a hash has 32 bytes"))
 }

@@ -42,12 +42,12 @@ impl Quota {
         }
     }
 
-    /// Total size of all files in bytes.
+    /// Returns the total size of all files in bytes.
     pub fn used(&self) -> u64 {
         self.used
     }
 
-    /// The files that use disk space.
+    /// Returns the files that use disk space.
     pub fn files(&self) -> impl Iterator<Item = FileId> {
         self.files
             .iter()
@@ -55,8 +55,8 @@ impl Quota {
             .map(|(file, _)| *file)
     }
 
-    /// Whether the cache is above its upper limit. After `evict` this means that pins prevent a
-    /// reduction.
+    /// Returns whether the cache is above its upper limit. After `evict` this means that pins
+    /// prevent a reduction.
     pub fn is_full(&self) -> bool {
         self.high < self.used
     }

@@ -37,8 +37,8 @@ pub fn load_receipt_key(path: &Path) -> io::Result<[u8; 32]> {
     key.ok_or_else(|| io::Error::other("a receipt key is 64 hexadecimal digits"))
 }
 
-/// The receipt of `storage` for a durable copy of a file: a MAC over node uuid, file uuid, hash and
-/// length (u64, little-endian) with the cluster's receipt key.
+/// Returns the receipt of `storage` for a durable replica of a file: a MAC over node uuid, file
+/// uuid, hash and length (u64, little-endian) with the cluster's receipt key.
 pub fn receipt(key: &[u8; 32], storage: NodeId, file: FileId, hash: Hash, length: u64) -> [u8; 32] {
     let mut mac = blake3::Hasher::new_keyed(key);
     mac.update(&storage.0)
@@ -62,7 +62,7 @@ pub fn verify_receipt(
         == blake3::Hash::from_bytes(*claimed)
 }
 
-/// The key with which load balancers seal assignments. They cannot create receipts with it.
+/// Returns the key with which load balancers seal assignments. They cannot create receipts with it.
 pub fn seal_key(key: &[u8; 32]) -> Hash {
     Hash(
         *blake3::Hasher::new_keyed(key)
@@ -132,9 +132,9 @@ pub fn seal(key: Hash, sealed: &SealedRange) -> Seal {
     }
 }
 
-/// The token that admits a node to the plain bulk sockets of storage nodes: a MAC over its uuid and
-/// eight zeros with the cluster's receipt key. It is sent unencrypted and stays valid as long as
-/// the key, so plain sockets are only safe on networks without eavesdroppers.
+/// Returns the token that admits a node to the plain bulk sockets of storage nodes: a MAC over its
+/// uuid and eight zeros with the cluster's receipt key. It is sent unencrypted and stays valid as
+/// long as the key, so plain sockets are only safe on networks without eavesdroppers.
 fn bulk_token(key: &[u8; 32], node: NodeId) -> [u8; 16] {
     let mut mac = blake3::Hasher::new_keyed(key);
     // Shorter than the input of any receipt, so that a token is never a valid receipt or vice
@@ -146,7 +146,7 @@ fn bulk_token(key: &[u8; 32], node: NodeId) -> [u8; 16] {
         .expect("32 bytes begin with 16")
 }
 
-/// The address of a bulk socket with the token of this node.
+/// Returns the address of a bulk socket with the token of this node.
 pub fn bulk_address(key: &[u8; 32], node: NodeId, address: &str) -> String {
     node::with_token(address, &bulk_token(key, node))
 }

@@ -28,7 +28,7 @@ pub struct Ask {
     /// The request number, repeated in the response; 0 in the bare form.
     pub request: u64,
     pub range: AskRange,
-    /// True if a part may come from a damaged copy, because the receiver verifies it.
+    /// True if a part may come from a damaged replica, because the receiver verifies it.
     pub allows_damage: bool,
     /// True if a part has to be verified here, because the receiver cannot.
     pub is_checked: bool,
@@ -97,7 +97,7 @@ impl Ask {
         }
     }
 
-    /// Maximum size of the response's payload in bytes.
+    /// Returns the maximum size of the response's payload in bytes.
     pub fn size_max(&self) -> u64 {
         match self.range {
             AskRange::Whole => WHOLE_FILE_SIZE_MAX,
@@ -131,7 +131,7 @@ impl Ask {
         }
     }
 
-    /// The `error` message that refuses the request.
+    /// Returns the `error` message that refuses the request.
     pub fn refusal(&self, sender: NodeId, refusal: &ServeRefusal) -> Vec<u8> {
         wire::error_frame(
             sender,
@@ -267,7 +267,7 @@ impl Ask {
         }
     }
 
-    /// Reads a part of a damaged copy, which is not mapped, because its pages may be unreadable.
+    /// Reads a part of a damaged replica, which is not mapped, because its pages may be unreadable.
     fn read_damaged(&self, store: &Store) -> Result<Served, ServeRefusal> {
         let (file, file_length) = store.damaged(self.file)?;
         let AskRange::Part { offset, length } = self.range else {
@@ -284,7 +284,7 @@ impl Ask {
         })
     }
 
-    /// The requested range, cut at `size`.
+    /// Returns the requested range, cut at `size`.
     fn range(
         &self,
         offset: u64,
@@ -306,7 +306,7 @@ impl Ask {
         Ok(offset..offset + length.min(size - offset))
     }
 
-    /// The complete response: the requested data or a refusal.
+    /// Builds the complete response: the requested data or a refusal.
     pub fn answer(&self, store: &Store, sender: NodeId) -> Frames {
         match self.read(store) {
             Ok(served) => {

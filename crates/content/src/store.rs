@@ -66,9 +66,9 @@ use lock::lock;
 use upload::StoreUpload;
 pub use upload::{Commit, CommittedFile};
 
-/// How long a damaged copy is kept, because it may hold the last copy of some results.
+/// How long a damaged replica is kept, because it may be the only remaining source of some results.
 const DAMAGED_AGE_MAX: Duration = Duration::from_secs(30 * 86_400);
-/// Maximum files that stay mapped, so that requests for ranges of a file share a mapping.
+/// Maximum number of files that stay mapped, so that requests for ranges of a file share a mapping.
 const MAPS_MAX: usize = 32;
 
 /// Length and hash of a stored file.
@@ -91,10 +91,10 @@ pub struct Store {
     /// The files returned by `cached`.
     cached: Mutex<BTreeMap<FileId, Arc<Cached>>>,
     cache_shared: Arc<CacheShared>,
-    /// The most recently used one is last.
+    /// The files that are currently mapped, with the most recently used one last.
     maps: Mutex<VecDeque<(FileId, Arc<Mmap>)>>,
-    /// Held while a file is looked up and then renamed or deleted, so that commits of the same file
-    /// take turns.
+    /// Held while a file is looked up and then renamed or deleted, to serialize commits of the same
+    /// file.
     publishing: Mutex<()>,
     /// Locked while the store is open. `syncfs` on it reports writes that were lost since it was
     /// opened.
@@ -144,18 +144,18 @@ impl Store {
         })
     }
 
-    /// False once an fsync has failed. No answer of the store can be trusted from then on, until it
-    /// is opened again.
+    /// Returns false once an fsync has failed. From then on, the store cannot be trusted until it
+    /// is reopened.
     pub fn is_usable(&self) -> bool {
         !self.disk.is_bad()
     }
 
-    /// Whether the store has the file.
+    /// Returns whether the store has the file.
     pub fn have(&self, file: FileId) -> bool {
         !self.disk.is_bad() && lock(&self.files).contains_key(&file)
     }
 
-    /// The length of a stored file.
+    /// Returns the length of a stored file.
     pub fn length(&self, file: FileId) -> Result<u64, StoreError> {
         self.check_disk()?;
         lock(&self.files)
@@ -164,7 +164,8 @@ impl Store {
             .ok_or(StoreError::FileUnknown(file))
     }
 
-    /// Length and hash of a stored file. The hash is computed if the filesystem did not store it.
+    /// Returns the length and hash of a stored file. The hash is computed if the filesystem did not
+    /// store it.
     pub fn stat(&self, file: FileId) -> Result<Stat, StoreError> {
         let length = self.length(file)?;
         match self.kept_hash(file, length) {
@@ -186,7 +187,7 @@ impl Store {
             .ok_or(StoreError::Unchecked(file))
     }
 
-    /// Whether the store has the file and its metadata shows no modification.
+    /// Returns whether the store has the file and its metadata shows no modification.
     pub fn looks_sealed(&self, file: FileId) -> bool {
         let Ok(length) = self.length(file) else {
             return false;
@@ -201,7 +202,7 @@ impl Store {
         is_unmodified
     }
 
-    /// The outline of a stored file. It is computed again if it is missing or wrong.
+    /// Returns the outline of a stored file. It is computed again if it is missing or wrong.
     pub fn outline(&self, file: FileId) -> Result<Outline, StoreError> {
         match self.kept_outline(file) {
             Err(StoreError::OutlineUnknown(_)) => self.read_whole(file).map(|(_, outline)| outline),
@@ -209,7 +210,7 @@ impl Store {
         }
     }
 
-    /// The stored outline of a file, if it is correct.
+    /// Returns the stored outline of a file, if it is correct.
     pub fn kept_outline(&self, file: FileId) -> Result<Outline, StoreError> {
         let Stat { length, hash } = self.stat(file)?;
         let kept = if outline_size(length) == 0 {
@@ -224,12 +225,12 @@ impl Store {
     }
 
     /// Verifies a file by reading all of it, and restores its metadata and outline. A damaged file
-    /// is set aside: see `damaged`. Waits while descriptors or memory have run out.
+    /// is quarantined: see `damaged`. Waits while the process is out of file descriptors or memory.
     pub fn check(&self, file: FileId) -> Result<Stat, StoreError> {
         self.read_whole(file).map(|(stat, _)| stat)
     }
 
-    /// All stored files with their lengths, ordered by id.
+    /// Returns all stored files with their lengths, ordered by id.
     pub fn list(&self) -> Vec<(FileId, u64)> {
         lock(&self.files)
             .iter()
@@ -237,18 +238,18 @@ impl Store {
             .collect()
     }
 
-    /// Number of stored files, and their total length in bytes.
+    /// Returns the number of stored files, and their total length in bytes.
     pub fn totals(&self) -> (u64, u64) {
         let files = lock(&self.files);
         (files.len() as u64, files.values().sum())
     }
 
-    /// The directory of the store.
+    /// Returns the directory of the store.
     pub fn dir(&self) -> &Path {
         &self.layout.dir
     }
 
-    /// The path of a stored file, for reading only.
+    /// Returns the path of a stored file, for reading only.
     pub fn path(&self, file: FileId) -> Result<PathBuf, StoreError> {
         self.length(file)?;
         Ok(self.layout.of(file).1)
@@ -351,7 +352,7 @@ impl Store {
         Ok(map)
     }
 
-    /// Deletes files that have been in the trash for at least `age`, and old damaged copies.
+    /// Deletes files that have been in the trash for at least `age`, and old damaged replicas.
     pub fn empty_trash(&self, age: Duration) -> Result<(), StoreError> {
         self.empty(&self.layout.trash(), age)?;
         self.empty(&self.dir().join("damaged"), age.max(DAMAGED_AGE_MAX))
@@ -370,8 +371,8 @@ impl Store {
         Ok(())
     }
 
-    /// Whether the store belongs to this group of masters. A new store is bound to the first group
-    /// passed to this method.
+    /// Returns whether the store belongs to this group of masters. A new store is bound to the
+    /// first group passed to this method.
     pub fn is_of(&self, group: u64) -> Result<bool, StoreError> {
         match self
             .layout
@@ -383,7 +384,7 @@ impl Store {
         }
     }
 
-    /// The file with the next higher id.
+    /// Returns the file with the next higher id.
     pub fn next_after(&self, after: FileId) -> Option<FileId> {
         lock(&self.files)
             .range((Bound::Excluded(after), Bound::Unbounded))
@@ -391,7 +392,7 @@ impl Store {
             .map(|(file, _)| *file)
     }
 
-    /// The files with ids above `after` and up to `last`.
+    /// Returns the files with ids above `after` and up to `last`.
     pub fn between(&self, after: FileId, last: FileId) -> Vec<FileId> {
         let range = (Bound::Excluded(after), Bound::Included(last));
         if after >= last {
@@ -404,7 +405,8 @@ impl Store {
         }
     }
 
-    /// Opens a copy that was found damaged, and returns its length. Parts of it may be right.
+    /// Opens a replica that was found to be damaged, and returns its length. Parts of it may still
+    /// be intact.
     pub fn damaged(&self, file: FileId) -> Result<(File, u64), StoreError> {
         match File::open(self.layout.damaged(file)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -453,7 +455,8 @@ impl Store {
         }
     }
 
-    /// The stored file with this hash, if it is unmodified. Fails if other content has the same id.
+    /// Returns the stored file with this hash, if it is unmodified. Fails if other content has the
+    /// same id.
     fn find(&self, hash: Hash) -> Result<Option<CommittedFile>, StoreError> {
         let file = FileId::of(hash);
         match self.sealed(file) {
@@ -477,7 +480,7 @@ impl Store {
         }
     }
 
-    /// The hash of a stored file, if it can be found without reading more than one block.
+    /// Returns the hash of a stored file, if it can be found without reading more than one block.
     fn kept_hash(&self, file: FileId, length: u64) -> Option<Hash> {
         let path = self.layout.of(file).1;
         if let Some(hash) = Disk::hash_of(&path).filter(|hash| file.names(*hash)) {
@@ -558,7 +561,7 @@ impl Store {
 
         let _publishing = lock(&self.publishing);
         if fs::symlink_metadata(&path).ok().map(|found| found.ino()) != inode {
-            // Another file has replaced it meanwhile.
+            // The file has been replaced in the meantime.
             return Err(StoreError::Unchecked(file));
         }
 

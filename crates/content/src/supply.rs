@@ -1,14 +1,15 @@
-//! Fetches files block by block from several holders, as a state machine without I/O. All downloads
-//! use it: workers fetch into a cache on disk, clients and masters into memory (`Download`).
+//! The fetcher: fetches files block by block from several sources, as a state machine without I/O.
+//! All downloads use it: workers fetch into a cache on disk, clients and masters into memory
+//! (`Download`).
 //!
-//! A *holder* is a node that stores files. The *driver* is the code that runs the state machine and
-//! performs its I/O. The driver requests data with a *ticket*, which is later answered or failed.
+//! A *source* is a node that stores files. The *driver* is the code that runs the state machine and
+//! performs its I/O. The driver requests data with a *ticket*, which later succeeds or fails.
 //!
-//! Blocks that a ticket waits for come first, then those that a sequential reader will need next,
-//! then listed ranges, then files that are fetched whole. Requests for the same block are merged. A holder that does
-//! not answer is skipped, and wrong data is requested from another holder; a ticket fails at once
-//! if every holder sent wrong data or refused the request, otherwise at its deadline. Payloads do
-//! not pass through here: the driver verifies and writes them.
+//! Blocks that a ticket waits for come first, followed by read-ahead blocks, listed ranges, and
+//! files that are fetched whole. Requests for the same block are merged. A source that does not
+//! respond is skipped, and wrong data is requested again from another source. A ticket fails at
+//! once if every source sent wrong data or refused the request, otherwise at its deadline. Payloads
+//! do not pass through here: the driver verifies and writes them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -42,7 +43,7 @@ use exclusion::{Exclusions, Part, Reason};
 use holders::HolderViews;
 use incoming::{BLOCK, BlockProgress, FileStage, IncomingFile, Priority};
 
-/// A request to a holder that has not been answered.
+/// A request to a source that has not been answered.
 #[derive(Clone, Copy, Debug)]
 struct SentRequest {
     file: FileId,
@@ -52,7 +53,7 @@ struct SentRequest {
     length: u64,
     to: PeerId,
     at: Instant,
-    /// When the holder first answered a later request.
+    /// When the source first answered a later request.
     overtaken_at: Option<Instant>,
 }
 
@@ -86,7 +87,7 @@ struct PendingWork {
     /// `None` if the file was closed or restarted since: the outcome is ignored.
     file: Option<FileId>,
     task: SupplyTask,
-    /// Bytes of the block that it verifies; `None` if it is another task.
+    /// Length of the block that the task verifies; `None` for other kinds of task.
     block_length: Option<u64>,
 }
 
@@ -105,18 +106,18 @@ pub struct Supply {
     holders: HolderViews,
     files: BTreeMap<FileId, IncomingFile>,
     tickets: BTreeMap<SupplyTicket, PendingTicket>,
-    /// By request number.
+    /// The outstanding requests, by request number.
     requests: BTreeMap<u64, SentRequest>,
     works: BTreeMap<SupplyTaskId, PendingWork>,
     /// Files whose length or outline has to be requested.
     metadata_queue: VecDeque<FileId>,
     /// Queued blocks for each `Priority`.
     block_queues: [VecDeque<(FileId, u64)>; 2],
-    /// Blocks of listed ranges. Those that their files no longer list are skipped.
+    /// Blocks of listed ranges. A block that its file no longer lists is skipped.
     listed: VecDeque<(FileId, u64)>,
     /// Files to fetch whole, the smallest first.
     whole: BTreeSet<(u64, FileId)>,
-    /// Current limit of blocks in flight, adapted to the holders' response time.
+    /// Current limit of blocks in flight, adapted to the sources' response time.
     window: usize,
     /// Slow responses to requests with a lower number than this do not halve the window again.
     window_halved_before: u64,
@@ -133,23 +134,22 @@ const FAST_RESPONSE: Duration = Duration::from_millis(300);
 const SLOW_RESPONSE: Duration = Duration::from_secs(1);
 const WINDOW_MIN: usize = 2;
 const WINDOW_FIRST: usize = 4;
-/// A request takes at least so many bytes of the window. Small files fill a link too, but not the
-/// queue of their holder.
+/// Each request counts as at least this many bytes of the window. This allows enough requests for
+/// small files to saturate the network without flooding the source's queue.
 const REQUEST_SIZE_MIN: u64 = BLOCK / 8;
 /// Extra blocks that waiting reads may have in flight beyond the window, so that prefetching never
 /// delays them.
 const DEMAND_EXTRA: usize = 4;
-/// Maximum tickets at a time; further ones fail at once.
+/// Maximum number of open tickets. Further tickets fail immediately.
 const TICKETS_MAX: usize = 1024;
-/// How long a holder may be silent before another one is asked.
+/// How long a source may be silent before another one is asked.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Pause before a busy holder is asked again, or before it is asked again for a file that it does
-/// not have ready.
+/// Pause before retrying a source that is busy or does not have the file ready.
 const BUSY_PAUSE: Duration = Duration::from_millis(50);
-/// After a holder refused a request or sent wrong data, it is not asked for the same data for this
+/// After a source refused a request or sent wrong data, it is not asked for the same data for this
 /// long.
 const EXCLUSION_TIME: Duration = Duration::from_secs(3);
-/// How long a holder is a last resort after it sent wrong data for several files.
+/// How long a source is used only as a last resort after it sent wrong data for several files.
 const REST_TIME: Duration = Duration::from_secs(15);
 /// After a read missed its deadline, further reads of the file fail at once for this long, or until
 /// a block arrives. The kernel repeats failed reads, and each repetition would wait for its
@@ -157,7 +157,7 @@ const REST_TIME: Duration = Duration::from_secs(15);
 const MUTE_TIME: Duration = Duration::from_secs(5);
 
 impl Supply {
-    /// Creates a supply that numbers its requests from `first_request`.
+    /// Creates a fetcher that numbers its requests from `first_request`.
     pub fn new(first_request: u64, settings: SupplySettings) -> Self {
         Self {
             settings,
@@ -235,7 +235,7 @@ impl Supply {
         actions.append(&mut self.actions);
     }
 
-    /// When `step` needs a `Tick`, if no other event comes first.
+    /// Returns the time at which `step` needs a `Tick`, if no other event comes first.
     pub fn next_deadline(&self) -> Option<Instant> {
         let tickets = self.tickets.values().map(|pending| pending.deadline);
         let requests = self
@@ -252,14 +252,14 @@ impl Supply {
         tickets.chain(requests).chain(holders).min()
     }
 
-    /// Whether the outcome of a task is still needed.
+    /// Returns whether the outcome of a task is still needed.
     pub fn is_wanted(&self, work: SupplyTaskId) -> bool {
         self.works
             .get(&work)
             .is_some_and(|pending| pending.file.is_some())
     }
 
-    /// The unanswered requests to a holder for this file.
+    /// Returns the unanswered requests to a source for this file.
     pub fn open_requests(&self, to: PeerId, file: FileId) -> Vec<FileRequest> {
         let open = self
             .requests
@@ -315,8 +315,8 @@ impl Supply {
         }
     }
 
-    /// Returns the time at which a request counts as lost: when its holder has been silent for
-    /// `ANSWER_TIMEOUT`, or some time after the holder answered a later request. That delay allows
+    /// Returns the time at which a request counts as lost: when its source has been silent for
+    /// `ANSWER_TIMEOUT`, or some time after the source answered a later request. That delay allows
     /// for reordered answers on a slow link.
     fn timeout_of(&self, request: &SentRequest) -> Instant {
         let holder = self.holders.get(request.to);

@@ -1,7 +1,7 @@
 //! Writes a tree to disk as a plain directory, for cases in which it is not mounted.
 //!
-//! Directories and links are created first, then the files, pack by pack so that each pack is read
-//! once. The directories' times are set last, because creating files changes them.
+//! Directories and symlinks are created first, then the files, pack by pack so that each pack is
+//! read once. The directories' times are set last, because creating files changes them.
 
 use std::fs::{File, FileTimes, Permissions};
 use std::io::{self, Write};
@@ -56,7 +56,8 @@ pub fn write_tree<B: AsRef<[u8]>, W: WriteTree>(
     destination.finish_directories(to)
 }
 
-/// What [`write_tree`] reads, in its order: a range for each call of `read_pack` or `write_large`.
+/// Returns the ranges that [`write_tree`] reads, in order: one for each call to `read_pack` or
+/// `write_large`.
 pub fn ranges_of_tree<B: AsRef<[u8]>>(tree: &Tree<B>) -> Vec<StoredRange> {
     let mut ranges = Vec::new();
     let mut pack_position = None;
@@ -73,7 +74,8 @@ pub fn ranges_of_tree<B: AsRef<[u8]>>(tree: &Tree<B>) -> Vec<StoredRange> {
     ranges
 }
 
-/// For each file that has bytes: the position of its stored file, and that of its entry. Sorted.
+/// Returns a sorted list with one pair for each non-empty file: the index of its stored file and
+/// the index of its entry.
 fn stored_entries<B: AsRef<[u8]>>(tree: &Tree<B>) -> Vec<(u32, usize)> {
     let mut files = Vec::new();
     for (at, entry) in tree.entries().iter().enumerate() {
@@ -94,7 +96,7 @@ struct Destination<'a, B> {
 }
 
 impl<B: AsRef<[u8]>> Destination<'_, B> {
-    /// Creates directories, links and empty files.
+    /// Creates directories, symlinks and empty files.
     fn create_entries<W: WriteTree>(&self, to: &mut W) -> Result<(), W::Error> {
         for (at, entry) in self.tree.entries().iter().enumerate().skip(1) {
             if entry.place().is_some() {
@@ -152,7 +154,7 @@ impl<B: AsRef<[u8]>> Destination<'_, B> {
             self.place(at)?.open()?
         };
 
-        // Its owner must be able to read it and to delete what it contains.
+        // The owner must be able to read the directory and delete its contents.
         directory.set_permissions(Permissions::from_mode(entry.mode() | 0o700))?;
         directory.set_times(FileTimes::new().set_modified(time(entry.modified())))
     }
@@ -172,12 +174,12 @@ impl<B: AsRef<[u8]>> Destination<'_, B> {
     }
 }
 
-/// True if an entry is a part of a stored file that is small enough to be read at once.
+/// Returns true if an entry is a part of a stored file that is small enough to be read at once.
 fn is_packed(entry: &Entry, file: &TreeFile) -> bool {
     entry.length() != file.length.get() && file.length.get() <= PACK_SIZE_MAX
 }
 
-/// The content of an entry in its pack. Fails if it does not have the entry's hash.
+/// Returns the content of an entry in its pack. Fails if it does not have the entry's hash.
 fn verified_piece<'a>(pack: &'a [u8], entry: &Entry) -> io::Result<&'a [u8]> {
     let begin = entry.place().map_or(0, |(_, begin)| begin) as usize;
     match pack.get(begin..begin + entry.length() as usize) {
@@ -202,7 +204,7 @@ pub fn finish_entry(file: &File, entry: &Entry) -> io::Result<()> {
     file.set_times(FileTimes::new().set_modified(time(entry.modified())))
 }
 
-/// The parent directory of each entry; the root is its own parent.
+/// Returns the parent directory of each entry; the root is its own parent.
 fn parents<B: AsRef<[u8]>>(tree: &Tree<B>) -> Vec<u32> {
     let mut parents = vec![0; tree.entries().len()];
     for (at, entry) in tree.entries().iter().enumerate() {
@@ -231,7 +233,7 @@ pub fn entry_path<'a>(
     path
 }
 
-/// The time as a `SystemTime`, or 1970 if that cannot represent it.
+/// Returns the time as a `SystemTime`, or 1970 if that cannot represent it.
 pub fn time(at: EntryTime) -> SystemTime {
     let distance = Duration::from_secs(at.s.unsigned_abs());
     let seconds = if at.s >= 0 {
@@ -312,7 +314,8 @@ mod tests {
         }
     }
 
-    /// Two packs whose files alternate, a whole file, an empty one, a link and directories.
+    /// Builds a tree with two packs whose files alternate, a whole file, an empty one, a symlink
+    /// and directories.
     fn a_tree(second: &[u8]) -> (Tree<Vec<u8>>, Contents) {
         let contents = vec![b"onethree".to_vec(), b"twofour".to_vec(), b"whole".to_vec()];
         let hashes: Vec<Hash> = contents.iter().map(|bytes| hash_bytes(bytes)).collect();

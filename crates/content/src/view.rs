@@ -1,8 +1,9 @@
-//! Reads the layers of a view as one directory tree (`wire::view`).
+//! Reads the layers of a workspace as one directory tree (`wire::view`).
 //!
-//! Of all that layers say about a path, the first counts: the first attributes, the first content,
-//! and the names up to the first complete listing. So a further layer only settles what was pending,
-//! and processes that know different numbers of layers never see different files.
+//! If several layers describe a path, the earliest wins: its attributes and its content come from
+//! the first layer that has them, and its children from all layers up to the first complete
+//! listing. So a later layer only resolves what was still pending, and processes that know
+//! different numbers of layers never see different files.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ffi::{OsStr, OsString};
@@ -14,10 +15,10 @@ use wire::EntryKind;
 use wire::job::as_path;
 use wire::tree::{Entry, EntryState, Tree, TreeFile, TreeWriter};
 
-/// Maximum number of links that are followed in one path, as in Linux.
+/// Maximum number of symlinks that are followed in one path, as in Linux.
 const LINKS_MAX: usize = 40;
 
-/// The layers of a view that are known so far.
+/// The layers of a workspace that are known so far.
 #[derive(Clone, Debug)]
 pub struct View<B = Vec<u8>> {
     layers: Vec<Layer<B>>,
@@ -37,22 +38,22 @@ pub struct LayerEntry {
     pub position: usize,
 }
 
-/// A file, directory or link of a view.
+/// A file, directory or symlink of a workspace.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ViewNode {
-    /// The entry with its attributes.
+    /// The entry that provides the node's attributes.
     pub first: LayerEntry,
-    /// Its entries in all layers, in order.
+    /// The node's entries in all layers, in order.
     all: Vec<LayerEntry>,
 }
 
-/// What a view has at a path.
+/// The result of looking up a path in a workspace.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Found {
     Node(ViewNode),
     Absent,
     Hidden,
-    /// A directory on the way is not listed, or cannot be.
+    /// A parent directory has not been listed, or cannot be listed.
     Unlisted,
 }
 
@@ -68,7 +69,7 @@ impl Found {
 /// Whether the bytes of a file, or the names in a directory, are known.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum NodeContent {
-    /// This entry has the bytes, or completes the listing.
+    /// This entry has the file's content, or completes the directory's listing.
     Known(LayerEntry),
     Pending,
     Denied,
@@ -78,11 +79,11 @@ pub enum NodeContent {
 /// What `View::to_tree` does with an entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CopyChoice {
-    /// Only for an entry whose content is known. Any other is left out.
+    /// Copy the entry if its content is known, and omit it otherwise.
     Copy,
-    /// It becomes an empty file or directory.
+    /// Replace the entry with an empty file or directory.
     Empty,
-    /// It becomes a link with this target.
+    /// Replace the entry with a symlink to this target.
     Link(PathBuf),
     Skip,
 }
@@ -116,7 +117,7 @@ impl<B: AsRef<[u8]>> View<B> {
         &self.tree(at).entries()[at.position]
     }
 
-    /// The absolute path of an entry.
+    /// Returns the absolute path of an entry.
     pub fn path(&self, at: LayerEntry) -> PathBuf {
         let Layer { tree, parents } = &self.layers[at.layer];
 
@@ -131,7 +132,7 @@ impl<B: AsRef<[u8]>> View<B> {
         names.into_iter().rev().collect()
     }
 
-    /// Finds a real path. No link is followed.
+    /// Looks up a real path, without following symlinks.
     pub fn find(&self, path: &Path) -> Found {
         let roots = (0..self.layers.len()).map(|layer| LayerEntry { layer, position: 0 });
         let mut found = self.node_of(roots.collect());
@@ -197,8 +198,8 @@ impl<B: AsRef<[u8]>> View<B> {
         NodeContent::Pending
     }
 
-    /// The visible entries of a directory that are known so far, from position `from` on, with
-    /// their positions. Those stay the same once the directory is listed.
+    /// Returns the visible entries of a directory that are known so far, from position `from` on,
+    /// with their positions. The positions are stable once the directory is listed.
     pub fn children<'a>(
         &'a self,
         directory: &'a ViewNode,
@@ -221,8 +222,8 @@ impl<B: AsRef<[u8]>> View<B> {
         })
     }
 
-    /// The topmost directories that one layer describes completely: it has stored all that is below
-    /// them, and no other layer can add to that.
+    /// Returns the topmost directories that one layer describes completely: the layer stores
+    /// everything below them, and no other layer can add to them.
     pub fn whole_directories(&self, layer: usize) -> Vec<LayerEntry> {
         let Layer { tree, parents } = &self.layers[layer];
         let entries = tree.entries();
@@ -254,8 +255,9 @@ impl<B: AsRef<[u8]>> View<B> {
         whole
     }
 
-    /// Follows the links in an absolute path as far as the view knows them, and removes `.` and
-    /// `..`. `aliases` has the real paths of directories that are reached through other links.
+    /// Resolves the symlinks in an absolute path, as far as the workspace knows them, and removes
+    /// `.` and `..`. `aliases` has the real paths of directories that are reached through other
+    /// symlinks.
     pub fn resolve(&self, path: &Path, aliases: &BTreeMap<&Path, &Path>) -> PathBuf {
         let mut real = PathBuf::from("/");
         let mut rest: Vec<OsString> = path.iter().rev().map(Into::into).collect();
@@ -285,8 +287,8 @@ impl<B: AsRef<[u8]>> View<B> {
         (!target.is_empty()).then(|| as_path(target))
     }
 
-    /// Builds a plain tree of a directory, for a worker that cannot ask while a program runs.
-    /// `choose` gets the path of each entry, and the layer that has its content, if one does.
+    /// Builds a plain tree of a directory, for a worker that cannot request files while a program
+    /// runs. `choose` receives the path of each entry, and the layer that has its content, if any.
     pub fn to_tree(
         &self,
         top: &ViewNode,
@@ -354,15 +356,15 @@ impl<B: AsRef<[u8]>> View<B> {
         to.finish()
     }
 
-    /// The stored file that has the bytes of an entry, and their offset in it.
+    /// Returns the stored file that has the bytes of an entry, and their offset in it.
     pub fn place(&self, at: LayerEntry) -> Option<(TreeFile, u64)> {
         let (position, offset) = self.entry(at).place()?;
         Some((*self.tree(at).files().get(position as usize)?, offset))
     }
 }
 
-/// True for the name of an entry that belongs to a venv. `python -m venv DIR` may put one into a
-/// directory that has other files.
+/// Returns true for the name of an entry that belongs to a venv. `python -m venv DIR` may put one
+/// into a directory that has other files.
 pub fn is_part_of_venv(name: &OsStr) -> bool {
     #[rustfmt::skip]
     const NAMES: [&str; 11] = [

@@ -32,7 +32,7 @@ fn named(peer: PeerId) -> (PeerId, String) {
 /// Requested ranges of a file: offset and length.
 type Ranges = Vec<(u64, u64)>;
 
-/// How a holder answers.
+/// How a source answers.
 #[derive(Clone, Copy, PartialEq)]
 enum Holder {
     Honest,
@@ -47,7 +47,7 @@ fn answer(download: &mut Download, content: &[u8], holders: [Holder; 2]) -> Rang
     answer_from(download, |_| Some(content), holders)
 }
 
-/// Like `answer`, for holders of several files.
+/// Like `answer`, for sources of several files.
 fn answer_from<'a>(
     download: &mut Download,
     content_of: impl Fn(FileId) -> Option<&'a [u8]>,
@@ -227,7 +227,7 @@ fn an_answer_may_omit_an_empty_payload_or_split_a_long_one() {
     );
 }
 
-/// Files on one honest holder, which counts the round trips and the requests.
+/// Files on one honest source, which counts the round trips and the requests.
 struct Shelf {
     files: BTreeMap<FileId, Vec<u8>>,
     trips: usize,
@@ -235,7 +235,7 @@ struct Shelf {
 }
 
 impl Shelf {
-    /// Also returns the range of each file.
+    /// Creates files with these lengths, and also returns the range of each file.
     fn with_lengths(lengths: impl IntoIterator<Item = usize>) -> (Self, Vec<StoredRange>) {
         let mut files = BTreeMap::new();
         let mut ranges = Vec::new();
@@ -320,7 +320,8 @@ fn neighbouring_pieces_share_a_request_even_if_the_list_alternates_between_files
     assert_eq!((shelf.trips, shelf.requests), (1, 3));
 }
 
-/// The position of a file, a piece of it unless it is wanted whole, and whether it is read.
+/// The index of a file, the piece to read (`None` for the whole file), and whether the test reads
+/// it.
 type ListItem = (usize, Option<(u64, u64)>, bool);
 
 fn list_item() -> impl Strategy<Value = ListItem> {

@@ -27,7 +27,7 @@ fn a_put(length: u64) -> Put {
     Put::new(ME, UPLOAD, content(length))
 }
 
-/// The sent messages as short texts.
+/// Returns the sent messages as short texts.
 fn sent(put: &mut Put, now: Instant) -> Vec<String> {
     let words = |action| match action {
         PutAction::Send { frame } => match Message::decode(&frame).expect("valid") {

@@ -25,7 +25,8 @@ fn bytes(length: usize) -> Vec<u8> {
     (0..length).map(|at| (at * 31 % 251) as u8).collect()
 }
 
-/// The response's is_outline, file length and payload, or the refusal.
+/// Sends a request, and returns the response's `is_outline`, file length and payload, or the
+/// refusal.
 fn ask(
     store: &Store,
     file: FileId,

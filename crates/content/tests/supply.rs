@@ -1,4 +1,4 @@
-//! Tests of `Supply`, which fetches files into a cache: which blocks it requests from which holder
+//! Tests of `Supply`, which fetches files into a cache: which blocks it requests from which source
 //! (a node that has the file), and when tickets (requests for data) are answered or fail.
 
 mod harness;
@@ -352,7 +352,7 @@ fn a_local_failure_fails_all_tickets_of_the_file() {
     supply.asks(2, NeededData::Whole, S(60));
     supply.sends(A, 1);
     assert_eq!(
-        supply.done("fill 1", Outcome::Failed("no room on the disk".into())),
+        supply.done("fill 1", Outcome::Failed("no space left on the disk".into())),
         ["fail 1: Local", "fail 2: Local"]
     );
     assert_eq!(supply.reads(3, 1, 1)[..1], ["fail 3: Local"]);

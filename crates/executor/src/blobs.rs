@@ -1,4 +1,4 @@
-//! Large pieces of pickles. Python sends each once, and it is kept in a temporary file.
+//! Large parts of pickled values. Python sends each blob once, and it is kept in a temporary file.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -13,7 +13,7 @@ pub(crate) struct Blobs {
     by_name: Mutex<BTreeMap<String, Arc<Blob>>>,
 }
 
-/// Its file is deleted when Python has forgotten it, and no queue has it any more.
+/// A blob's file is deleted once Python has released the blob and no queue refers to it.
 pub(crate) struct Blob {
     pub name: String,
     pub path: PathBuf,
@@ -69,7 +69,7 @@ impl Blobs {
     }
 
     pub(crate) fn remove_all(&self) {
-        // Nobody is left to tell.
+        // There is no caller to report an error to.
         let _ = fs::remove_dir_all(&self.directory);
     }
 }

@@ -47,7 +47,7 @@ pub(crate) const BYE: u8 = 48;
 pub(crate) const BLOB_NAME_SIZE: usize = 32;
 /// Maximum number of a file's bytes in one frame.
 pub(crate) const PIECE_SIZE_MAX: usize = 256 << 10;
-/// The version of a file that its process has written itself.
+/// The version number for a file that the process has written itself.
 pub(crate) const OWN_VERSION: u64 = u64::MAX;
 
 pub(crate) struct Frame {
@@ -76,11 +76,11 @@ pub(crate) enum FromProgram {
 /// The job of the processes.
 #[derive(Deserialize)]
 pub(crate) struct Definition {
-    /// A `JobRequest`, from which the view is taken.
+    /// The `JobRequest` from which the workspace is taken.
     pub request: serde_json::Map<String, serde_json::Value>,
     /// Replaces the request's command.
     pub command: Vec<String>,
-    /// Replace variables of the request, or remove them.
+    /// Overrides or removes environment variables of the request.
     pub variables: BTreeMap<String, Option<String>>,
 }
 
@@ -97,13 +97,15 @@ pub(crate) struct Demand {
 /// The body of `FILE`.
 pub(crate) struct FileHeader {
     pub kind: FileKind,
-    /// To a process: the version that this is. From it: the version that was changed.
+    /// When sent to a process, the version of this content. When received from a process, the
+    /// version that it modified.
     pub version: u64,
     pub mode: u32,
     pub modified_ns: i64,
     /// The bytes before this offset stay as they are.
     pub offset: u64,
-    /// From a process: its call may have created the path as a lock, which only one side can get.
+    /// Set by a process if its call may have created the path as a lock, which only one side can
+    /// acquire.
     pub is_claim: bool,
     pub path: PathBuf,
 }
@@ -115,14 +117,14 @@ pub(crate) enum FileKind {
     Directory = b'd',
     Link = b'l',
     Removed = b'x',
-    /// The script's import or the initializer has changed it.
+    /// The file was changed by importing the script or by the initializer.
     SetUp = b's',
-    /// A call has left it in the chunk's private `/tmp`.
+    /// A call left the file in the chunk's private `/tmp`.
     Temporary = b't',
 }
 
 impl Frame {
-    /// `None` at the end of the stream, also within a frame.
+    /// Returns `None` at the end of the stream, even in the middle of a frame.
     pub(crate) fn read(from: &mut impl Read) -> Option<Self> {
         let mut header = [0; 5];
         from.read_exact(&mut header).ok()?;

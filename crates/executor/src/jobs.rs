@@ -1,7 +1,8 @@
-//! The chunks of an executor: submits as many as Python wants, and finds out why one has ended.
+//! The chunks of an executor: submits as many as Python requests, and determines why one has ended.
 //!
-//! Each chunk is one process. It is never started again: if its worker is lost, it is canceled, and
-//! Python asks for another one if it still has calls. One thread does all that needs the masters.
+//! Each chunk is one process, and is never restarted. If its worker is lost, the chunk is canceled,
+//! and Python requests another one if it still has calls. A single thread handles all communication
+//! with the masters.
 
 mod view;
 
@@ -30,10 +31,10 @@ use crate::{ProcessId, Shared, StartAnswering, lock, system_failure};
 use view::{ExecutorView, ViewSource};
 
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval at which the record of a chunk is read whose stream has ended, and for how long.
+/// How often, and for how long, a chunk's record is polled after its stream has ended.
 const ENDING_INTERVAL: Duration = Duration::from_millis(50);
 const ENDING_TIME_MAX: Duration = Duration::from_secs(20);
-/// A process that has run for this long makes room for other accounts.
+/// A process that has run for this long yields its resources to other accounts.
 const YIELD_AGE: Duration = Duration::from_secs(60);
 const OUTAGE_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -45,9 +46,10 @@ pub(crate) enum JobEvent {
     /// A line for the user, from a thread that must not wait for Python.
     Warn(String),
     Opened(ProcessId, ChunkStream),
-    /// The stream of a process has ended, or could not be opened. True if it has said goodbye.
+    /// The stream of a process has ended, or could not be opened. The flag is true if the process
+    /// exited cleanly.
     Closed(ProcessId, bool),
-    /// Python is gone, or a thread has failed.
+    /// Python has exited, or a thread has failed.
     End(Result<(), Failure>),
 }
 
@@ -59,7 +61,7 @@ pub(crate) struct Jobs {
     source: Option<ViewSource>,
     /// The last demand, until it is met.
     demand: Option<Demand>,
-    /// A job whose submit has not been answered.
+    /// A job whose submission has not been acknowledged.
     unconfirmed: Option<(client::JobDraft, Arc<ExecutorView>, BTreeSet<String>)>,
     chunks: BTreeMap<ProcessId, Chunk>,
     last_process: ProcessId,
@@ -92,7 +94,7 @@ enum ProcessState {
         since: Instant,
         is_leaving: bool,
     },
-    /// Its stream has ended without a goodbye.
+    /// The process's stream ended without a clean exit.
     Ending {
         attempt: u32,
         since: Instant,
@@ -133,7 +135,7 @@ impl Jobs {
         }
     }
 
-    /// Runs until Python is gone or something fails, and then cancels what is left.
+    /// Runs until Python exits or an error occurs, and then cancels the remaining chunks.
     pub(crate) fn run(mut self, events: &Receiver<JobEvent>) -> Result<(), Failure> {
         let outcome = self.serve(events);
 
@@ -142,7 +144,7 @@ impl Jobs {
         self.unwanted
             .extend(unconfirmed.map(|(draft, ..)| (draft.job, ChunkRange::new(0, u32::MAX))));
         self.connection.timeout = CANCEL_TIMEOUT;
-        // Processes also leave when their streams end.
+        // Ignore errors: processes also exit when their streams end.
         let _ = self.cancel_unwanted();
         self.streams.close();
         outcome
@@ -182,7 +184,7 @@ impl Jobs {
         Ok(())
     }
 
-    /// Goes on after an outage of the cluster. Whatever has failed is tried again.
+    /// Continues after an outage of the cluster. The failed operation is retried.
     fn survive(&mut self, failure: Failure) -> Result<(), Failure> {
         if !failure.is_outage() {
             return Err(failure);
@@ -197,7 +199,7 @@ impl Jobs {
             let message = &failure.message;
             self.shared
                 .program
-                .warn(&format!("{message}. Trying again; the calls go on"));
+                .warn(&format!("{message}. Trying again; calls keep running"));
         }
         Ok(())
     }
@@ -227,7 +229,7 @@ impl Jobs {
         Ok(())
     }
 
-    /// Does all that needs the masters.
+    /// Performs all pending work that needs the masters.
     fn advance(&mut self, is_tick: bool) -> Result<(), Failure> {
         if let Some(source) = self.source.as_mut().filter(|source| !source.has_view()) {
             source.current(&mut self.connection, &self.shared)?;
@@ -373,8 +375,8 @@ impl Jobs {
         Ok(())
     }
 
-    /// Fails for the worker of another account: its results are pickles, which can run any code
-    /// here. Returns false if the worker has left.
+    /// Fails if the worker belongs to another account, because its results are pickles, which can
+    /// run arbitrary code here. Returns false if the worker has left the cluster.
     fn check_worker(&mut self, job: &SubmittedJob, worker: NodeId) -> Result<bool, Failure> {
         let nodes = self.connection.nodes_with(|node| node.node == worker)?;
         let Some(node) = nodes.iter().find(|node| node.node == worker) else {
@@ -395,7 +397,8 @@ impl Jobs {
         Ok(true)
     }
 
-    /// Tells Python why the streams of processes have ended, once their chunks' records do.
+    /// Reports to Python why the streams of processes have ended, once the chunk records show the
+    /// cause.
     fn check_endings(&mut self) -> Result<(), Failure> {
         let ending = self
             .chunks
@@ -494,7 +497,8 @@ impl Jobs {
         }
     }
 
-    /// Lets old processes leave after their current call, if other accounts wait for their room.
+    /// Lets old processes exit after their current call, if other accounts are waiting for their
+    /// resources.
     fn make_room(&mut self) -> Result<(), Failure> {
         let now = self.connection.clock().now();
         let mut old = Vec::new();

@@ -39,10 +39,10 @@ use program::Program;
 /// The number of a process, from 1.
 type ProcessId = u32;
 
-/// Makes sure that the process runs which answers the questions of workers about local files.
+/// Ensures that the process that serves the workers' file requests is running.
 pub type StartAnswering = fn(&Cluster);
 
-/// What all threads use.
+/// The state shared by all threads.
 struct Shared {
     program: Program,
     files: Mutex<Files>,
@@ -52,8 +52,8 @@ struct Shared {
     events: Sender<JobEvent>,
 }
 
-/// Serves the Python program at the other end of `socket`. When that closes it or ends, all jobs are
-/// canceled.
+/// Serves the Python program at the other end of `socket`. When that program closes the socket or
+/// exits, all jobs are canceled.
 pub fn serve(
     connection: Connection,
     socket: UnixStream,
@@ -86,11 +86,11 @@ impl Shared {
     }
 
     fn notify(&self, event: JobEvent) {
-        // The receiver is gone only if this process is about to end.
+        // The receiver is dropped only when this process is about to exit.
         let _ = self.events.send(event);
     }
 
-    /// Queues something for a process, unless that is gone.
+    /// Queues a message for a process, unless that process has exited.
     fn enqueue(&self, process: ProcessId, outgoing: Outgoing) {
         if let Some(queue) = lock(&self.queues).get(&process) {
             let _ = queue.send(outgoing);
@@ -140,13 +140,13 @@ fn prepare_calls(
     let pushes = lock(&shared.files).pushes(process, submitted_at)?;
     for path in lock(&shared.files).take_edits() {
         let line = format!(
-            "{} has changed, but calls keep the code from the executor's start. To take edits: restart()",
+            "{} has changed, but calls keep the code from the executor's start. To use the edits, call restart()",
             quoted(&path)
         );
         shared.notify(JobEvent::Warn(line));
     }
 
-    // A process that is leaving returns its calls.
+    // A process that is exiting returns its calls.
     let Some(pushes) = pushes else {
         shared.enqueue(process, Outgoing::Leave);
         return Ok(());

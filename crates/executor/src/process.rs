@@ -28,7 +28,7 @@ pub(crate) enum Outgoing {
     File(Push),
     /// The process has changed its copy of these files.
     Written(Vec<PathBuf>),
-    /// It is sent unless the process has it.
+    /// A blob, which is sent unless the process already has it.
     Blob(Arc<Blob>),
     Forget(String),
     Leave,
@@ -46,7 +46,7 @@ pub(crate) fn start_writer(
 
     let socket = socket.try_clone()?;
     let write = move || {
-        // A process that lacks a file must not go on.
+        // A process must not continue if it is missing a file.
         if write_stream(&socket, &queued, &inputs).is_err() {
             let _ = socket.shutdown(Shutdown::Write);
         }
@@ -109,7 +109,7 @@ fn send_blob(socket: &UnixStream, blob: &Blob) -> io::Result<()> {
 }
 
 /// Passes the frames of a process to Python, and writes the files of each call before its result.
-/// Returns true if the process has left in good order.
+/// Returns true if the process exited cleanly.
 pub(crate) fn read_stream(
     shared: &Shared,
     process: ProcessId,

@@ -22,12 +22,12 @@ impl Program {
         }
     }
 
-    /// Sends a frame about a process, or about none for 0. Blocks while Python does not read, which
-    /// in turn stops the stream of the process.
+    /// Sends a frame about a process, or about no process if `process` is 0. Blocks while Python is
+    /// not reading, which in turn pauses the stream of the process.
     pub(crate) fn send(&self, kind: u8, process: ProcessId, body: &[u8]) {
         let mut bytes = Vec::new();
         frame::append(&mut bytes, kind, &[&process.to_le_bytes(), body]);
-        // The reading thread notices if Python is gone.
+        // The reading thread notices if Python has exited.
         let _ = send_all(&lock(&self.socket), &bytes);
     }
 

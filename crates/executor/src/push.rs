@@ -32,13 +32,13 @@ pub(crate) struct FrozenModule {
     content: Vec<u8>,
 }
 
-/// The lengths and hashes of the files that one process has got, so that a log is not sent again
+/// The lengths and hashes of the files sent to one process, so that a log file is not sent in full
 /// whenever it grows.
 #[derive(Default)]
 pub(crate) struct SentFiles(HashMap<PathBuf, (u64, Hash)>);
 
 impl FrozenModule {
-    /// `None` if it has more than `size_max` bytes, or is no regular file.
+    /// Returns `None` if the path is not a regular file, or has more than `size_max` bytes.
     pub(crate) fn read(path: &Path, size_max: u64) -> Option<Self> {
         let metadata = path.symlink_metadata().ok();
         Some(Self {
@@ -72,7 +72,7 @@ impl SentFiles {
                 .map(drop);
         }
 
-        // It was judged as a real path, so no link is followed.
+        // The upload policy was applied to the real path, so symlinks are not followed.
         let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits() as i32;
         let opened = File::options()
             .read(true)

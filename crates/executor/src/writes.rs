@@ -1,7 +1,8 @@
-//! The files that one call has changed: kept aside until its result arrives, then written here.
+//! The files that one call has changed. They are buffered until the call's result arrives, and then
+//! written locally.
 //!
-//! So a call that is lost with its worker leaves nothing, and can run again. A file is written in
-//! place, as the call would have done, because the program may have it open.
+//! A call that is lost with its worker therefore leaves nothing behind, and can run again. A file
+//! is written in place, as the call would have done, because the program may have it open.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -25,7 +26,7 @@ const CACHE_MARKS: [&str; 3] = [".gitignore", "CACHEDIR.TAG", "func_code.py"];
 #[derive(Default)]
 pub(crate) struct Writes {
     pub list: Vec<Write>,
-    /// The contents of all, one after the other.
+    /// The concatenated contents of all files.
     spool: Option<Arc<File>>,
     length: u64,
 }
@@ -37,7 +38,7 @@ pub(crate) struct Write {
     length: u64,
 }
 
-/// Why the files of a call are not written. The call raises it.
+/// Why the files of a call were not written. The call raises this as an exception.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum WriteError {
     #[error(
@@ -49,8 +50,8 @@ pub(crate) enum WriteError {
     #[error(
         "this call has created {}, and so has another call or your program. None of its files were \
          written. Calls that run at the same time do not see each other's files, so a path cannot \
-         be their lock. If it is no lock, create it before the calls, or a directory with \
-         exist_ok=True",
+         be their lock. If it is not a lock, create it before the calls, or use exist_ok=True \
+         for a directory",
         quoted(.0)
     )]
     Claimed(PathBuf),
@@ -127,9 +128,9 @@ impl Writes {
 }
 
 impl Write {
-    /// True if another side may have done the same without a loss: for a file that stays empty,
-    /// for the settings that a library writes into the home when it is imported, and for the files
-    /// that mark a cache. Two equal counters or logs, however, mean that a change was lost.
+    /// True if the same write from another side loses nothing. That holds for a file that stays
+    /// empty, for the settings that a library writes to the home directory on import, and for the
+    /// files that mark a cache. Two equal counters or logs, however, mean that a change was lost.
     pub(crate) fn is_harmless(&self) -> bool {
         let path = &self.header.path;
         let home = std::env::home_dir().and_then(|home| home.canonicalize().ok());
@@ -167,7 +168,7 @@ impl Write {
             FileKind::SetUp | FileKind::Temporary => return Ok(false),
             FileKind::Directory if is_directory => return Ok(false),
             FileKind::Removed if local.is_none() => return Ok(false),
-            // It may have files that the call has not seen.
+            // The directory may contain files that the call has not seen.
             FileKind::Removed if is_directory => return Ok(fs::remove_dir(path).is_ok()),
             FileKind::Removed => fs::remove_file(path)?,
             FileKind::Directory => {
@@ -198,7 +199,7 @@ impl Write {
             modified_ns,
             ..
         } = &self.header;
-        // It is cut last, because the program may have it mapped.
+        // The file is truncated last, because the program may have it mapped.
         let mut file = File::options()
             .write(true)
             .create(true)

@@ -27,7 +27,7 @@ const DAMAGES_MAX: u8 = 3;
 #[derive(Clone, Copy, Debug)]
 pub struct Plan<'a> {
     rest: &'a [u8],
-    /// Messages that come first, undamaged. Meanwhile all choices are fixed.
+    /// Messages that are sent first, undamaged. Until they are used up, all choices are fixed.
     opening: &'static [Vec<u8>],
     is_opening: bool,
 }
@@ -66,12 +66,12 @@ impl<'a> Plan<'a> {
         *first
     }
 
-    /// True with a probability of 1 / `parts`.
+    /// Returns true with a probability of 1 / `parts`.
     pub fn one_in(&mut self, parts: u8) -> bool {
         self.byte().is_multiple_of(parts)
     }
 
-    /// A number below `end`, which must not be 0.
+    /// Returns a number below `end`, which must not be 0.
     pub fn below(&mut self, end: usize) -> usize {
         let low = usize::from(self.byte());
         let high = if end > 256 {
@@ -90,7 +90,7 @@ impl<'a> Plan<'a> {
         }]
     }
 
-    /// One of `EDGES`, or a small number.
+    /// Returns one of `EDGES`, or a small number.
     pub fn number(&mut self) -> u64 {
         let byte = self.byte();
         EDGES
@@ -99,7 +99,7 @@ impl<'a> Plan<'a> {
             .unwrap_or(u64::from(byte))
     }
 
-    /// One of the samples: unchanged, damaged, or with extreme numbers.
+    /// Returns one of the samples: unchanged, damaged, or with extreme numbers.
     pub fn frame(&mut self, samples: &[Vec<u8>]) -> Vec<u8> {
         if let Some((first, rest)) = self.opening.split_first() {
             self.opening = rest;

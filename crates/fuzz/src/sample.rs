@@ -17,7 +17,7 @@ pub use query::questions;
 pub use request::requests;
 pub use subject::*;
 
-/// Messages of every kind.
+/// Returns messages of every kind.
 pub fn frames() -> Vec<Vec<u8>> {
     let mut frames = requests();
     for more in [

@@ -1,7 +1,7 @@
-//! The agent: the program with which a worker starts a member.
+//! The agent: the program that a worker runs to start a gang member.
 //!
-//! It serves `zg on` until the worker ends it. On member 0 it first waits for all others, and then
-//! runs the job's command, and ends as that has.
+//! It serves `zg on` requests until the worker terminates it. On member 0 it first waits for all
+//! other members, then runs the job's command, and exits with the command's status.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -22,7 +22,7 @@ use crate::stale::Exchange;
 use crate::variables::{ROSTER_VARIABLE, own_directory};
 use crate::{Roster, channel, each, signal};
 
-/// How long a port may stay taken, or that of another member unreachable.
+/// How long to retry while this member's port is in use, or another member's port is unreachable.
 const PORT_WAIT: Duration = Duration::from_secs(15);
 const PAUSE: Duration = Duration::from_millis(10);
 
@@ -92,7 +92,7 @@ fn lead(server: &Arc<Server>) -> io::Result<ExitStatus> {
     let exchange = server.exchange.as_ref().filter(|_| status.success());
     let checked = exchange.map_or(Ok(()), Exchange::finish);
 
-    // During a stop, the other members may be gone already.
+    // If the job is being stopped, the other members may have exited already.
     if IS_STOPPING.load(Ordering::SeqCst) {
         wait_for_sessions(server);
         return Ok(status);
@@ -116,7 +116,8 @@ fn run_command(server: &Server) -> io::Result<ExitStatus> {
         process::exit(exit_code_of(&error).into())
     });
 
-    // The worker can notice that the command closes its input only if this process has none.
+    // The worker can only detect that the command closed its stdin if this process does not keep it
+    // open too.
     let _ = rustix::stdio::dup2_stdin(null);
     server.job_pid.store(child.id() as i32, Ordering::SeqCst);
     let status = child.wait();
@@ -124,7 +125,8 @@ fn run_command(server: &Server) -> io::Result<ExitStatus> {
     status
 }
 
-/// The worker listens on the port until it has learnt of this start.
+/// Binds this member's port. Retries, because the worker listens on the port until it is notified
+/// that the agent has started.
 fn take_port(roster: &Roster) -> io::Result<TcpListener> {
     let own = roster.own();
     let bound = retry(|| {
@@ -156,8 +158,9 @@ fn check_hosts(roster: &Roster) -> io::Result<()> {
     Ok(())
 }
 
-/// Waits until the agent of a member answers. Before that, its worker lets connections wait, and
-/// then resets them. So a member may take any time to prepare, and a blocked port is still noticed.
+/// Waits until a member's agent responds. Until that agent starts, its worker keeps connections
+/// waiting and then resets them. A member may therefore take any time to prepare, while a blocked
+/// port is still detected.
 fn wait_for(roster: &Roster, rank: usize) -> io::Result<()> {
     let reached = retry(|| channel::call(roster, rank));
 
@@ -174,7 +177,7 @@ fn wait_for(roster: &Roster, rank: usize) -> io::Result<()> {
     })
 }
 
-/// Tries again for `PORT_WAIT` after the first failure.
+/// Retries `attempt` for up to `PORT_WAIT` after the first failure.
 fn retry<T>(attempt: impl Fn() -> io::Result<T>) -> io::Result<T> {
     let mut outcome = attempt();
     let clock = node::Clock::new();

@@ -1,11 +1,11 @@
 //! An encrypted connection between two members of a gang.
 //!
-//! Both ends prove that they know the gang's secret, without sending it: the handshake is the
-//! pattern `NNpsk0` of the Noise protocol (<https://noiseprotocol.org/noise.html>). It also covers
-//! the rank that is called, so a connection cannot be led to another member.
+//! Both ends prove that they know the gang's secret without sending it: the handshake is the
+//! `NNpsk0` pattern of the Noise protocol (<https://noiseprotocol.org/noise.html>). The handshake
+//! also covers the rank of the destination, so a connection cannot be redirected to another member.
 //!
-//! A packet is a big-endian `u16` length and that many bytes. A message ends with the first packet
-//! that is not full.
+//! A packet is a big-endian `u16` length followed by that many bytes. A message ends with the first
+//! packet that is not full.
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpStream};
@@ -24,7 +24,8 @@ const TAG_SIZE: usize = 16;
 const PAYLOAD_SIZE_MAX: usize = u16::MAX as usize - TAG_SIZE;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
-/// The kernel probes an idle connection at this interval, and by default ends it after nine probes.
+/// The kernel probes an idle connection at this interval, and by default closes the connection
+/// after nine unanswered probes.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(12);
 
 /// The sending half. Its clones share the connection.
@@ -49,7 +50,7 @@ pub(crate) fn call(roster: &Roster, rank: usize) -> io::Result<(Sender, Receiver
     shake_hands(stream, &roster.secret, rank, true)
 }
 
-/// Makes the handshake as the member that is called.
+/// Performs the handshake on an incoming connection.
 pub(crate) fn answer(stream: TcpStream, roster: &Roster) -> io::Result<(Sender, Receiver)> {
     shake_hands(stream, &roster.secret, roster.rank, false)
 }
@@ -120,7 +121,7 @@ impl Sender {
         Ok(())
     }
 
-    /// Ends the connection, also for the threads that wait on it.
+    /// Closes the connection, which also wakes any threads that are blocked on it.
     pub fn close(&self) {
         let _ = self.stream.shutdown(Shutdown::Both);
     }
@@ -177,7 +178,8 @@ mod tests {
     use super::*;
     use crate::roster::tests::a_roster;
 
-    /// Sends messages to member 0 as a caller with this secret. Returns those that have arrived.
+    /// Sends messages to member 0, authenticating with `secret`. Returns the messages that were
+    /// received.
     fn deliver(secret: [u8; 32], rank: usize, messages: &[Message]) -> Vec<Message> {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let stream = TcpStream::connect(listener.local_addr().unwrap()).unwrap();

@@ -11,11 +11,12 @@ use crate::Roster;
 use crate::message::RemoteCommand;
 use crate::session::Session;
 
-/// How long the others may go on after a failure. The command that ends first is often not the one
-/// that prints the cause.
+/// How long the other commands may continue after one has failed. The command that exits first is
+/// often not the one that prints the cause.
 const FAILURE_WAIT: Duration = Duration::from_secs(2);
 
-/// Returns the first failure, or success. Once `is_stopping` is set, all commands get their time.
+/// Returns the status of the first command that fails, or success. If `is_stopping` is set, it
+/// waits for all commands to exit.
 pub(crate) fn run(roster: &Roster, is_stopping: &AtomicBool) -> io::Result<ExitStatus> {
     let (tx, rx) = mpsc::channel();
     for rank in 0..roster.peers.len() {

@@ -1,7 +1,7 @@
-//! The standard input of a command on another member.
+//! Forwards standard input to a command on another member.
 //!
-//! The caller only peeks at the first byte until the command has read it. So, unlike ssh, `zg on`
-//! leaves the list of a `while read` loop alone.
+//! The caller only peeks at the first byte until the command has read it. Unlike ssh, `zg on`
+//! therefore does not consume the input of a surrounding `while read` loop.
 
 use std::io::{self, Read, Write};
 use std::process::ChildStdin;
@@ -15,13 +15,13 @@ use rustix::pipe::{SpliceFlags, tee};
 use crate::channel::Sender;
 use crate::message::{Message, PIECE_SIZE_MAX};
 
-/// Maximum number of `Input` messages without a `Taken`. So the agent can always read on, and sees
-/// a signal or the end of the connection at once.
+/// Maximum number of `Input` messages not yet acknowledged by `Taken`. The limit ensures that the
+/// agent can always keep reading, and so sees a signal or a closed connection immediately.
 const INPUTS_MAX: usize = 16;
 /// No event reports a read from a pipe, so the agent checks at this interval.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Sends the standard input of this process. `taken` gets an item for each `Taken`.
+/// Sends the standard input of this process. `taken` receives an item for each `Taken` message.
 pub(crate) fn send(sender: &Sender, taken: &mpsc::Receiver<()>) -> io::Result<()> {
     let mut input = io::stdin();
     if let Some(first) = peek() {
@@ -42,7 +42,7 @@ pub(crate) fn send(sender: &Sender, taken: &mpsc::Receiver<()>) -> io::Result<()
     Ok(())
 }
 
-/// Waits for the first byte of a file or a pipe, and leaves it there.
+/// Waits for the first byte of a file or pipe, and returns it without consuming it.
 fn peek() -> Option<u8> {
     let mut byte = [0];
     let length = match rustix::fs::tell(io::stdin()) {

@@ -1,7 +1,7 @@
-//! What runs inside the members of a chunk with `--nodes`: their agent, and `zg on`.
+//! The programs that run inside the members of a chunk with `--nodes`: the agent and `zg on`.
 //!
-//! Both have only the rights of the job. They talk to the other members, and never to the cluster.
-//! See `doc/decisions/0036-gangs.md`.
+//! Both have only the job's permissions. They connect to the other members, and never to the
+//! cluster. See `doc/decisions/0036-gangs.md`.
 
 pub mod agent;
 mod channel;

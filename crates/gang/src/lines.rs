@@ -1,4 +1,4 @@
-//! Passes the output of a command on, so that the lines of several commands do not mix.
+//! Forwards a command's output so that lines from several commands do not interleave.
 
 use std::io::{self, PipeReader, Read, Write};
 
@@ -7,16 +7,16 @@ use rustix::io::{Errno, ioctl_fionread};
 
 use crate::message::PIECE_SIZE_MAX;
 
-/// Time without output after which the beginning of a line is passed on, such as a prompt.
+/// An incomplete line, such as a prompt, is forwarded after this long without further output.
 const LINE_WAIT: Timespec = Timespec {
     tv_sec: 1,
     tv_nsec: 0,
 };
 
-/// A longer line is passed on in pieces.
+/// Lines longer than this are forwarded in pieces.
 const LINE_SIZE_MAX: usize = 64 << 20;
 
-/// Passes all that arrives in `pipe` to `send`, until its end.
+/// Forwards all data from `pipe` to `send`, until end of file.
 pub(crate) fn forward(
     pipe: &mut PipeReader,
     send: impl Fn(Vec<u8>) -> io::Result<()>,
@@ -30,8 +30,8 @@ pub(crate) fn forward(
     }
 }
 
-/// Like `forward`, in whole lines. Once the other end of `exited` is closed, it passes on only what
-/// is in the pipe already.
+/// Like `forward`, but sends whole lines. Once the other end of `exited` is closed, it forwards
+/// only the data that is already in the pipe.
 pub(crate) fn forward_lines(
     pipe: &mut PipeReader,
     exited: &PipeReader,
@@ -69,7 +69,7 @@ pub(crate) fn forward_lines(
     }
 }
 
-/// Writes in pieces that end with a line, and that a pipe does not mix with those of other writers.
+/// Writes in pieces that end at a line break and are small enough for a pipe to write atomically.
 pub(crate) fn write_lines(mut to: impl Write, mut bytes: &[u8]) -> io::Result<()> {
     while libc::PIPE_BUF < bytes.len() {
         let is_end = |byte: &u8| *byte == b'\n';

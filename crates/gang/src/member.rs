@@ -1,7 +1,7 @@
-//! The member that this process runs in, as its agent knows it.
+//! Information about the member that this process runs in, obtained from its agent.
 //!
-//! The secret is in no file, and not among the variables of programs, which MPI sends to other
-//! machines in the clear. It is read from the variables of the agent.
+//! The gang's secret is not stored in a file or in the environment variables of programs, which MPI
+//! sends to other machines unencrypted. It is read from the agent's environment.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -19,15 +19,16 @@ use crate::{Roster, channel};
 
 pub struct OwnMember {
     pub roster: Roster,
-    /// The variables and the working directory with which the member has started.
+    /// The environment variables and working directory that the member started with.
     variables: Variables,
     directory: PathBuf,
-    /// The process that sends the signals of the worker.
+    /// The slot process, which delivers the worker's signals.
     pub(crate) slot: Pid,
 }
 
 impl OwnMember {
-    /// `None` outside of a chunk with `--nodes`.
+    /// Finds the member that this process runs in. Returns `None` outside of a chunk with
+    /// `--nodes`.
     pub fn find() -> io::Result<Option<Self>> {
         let Some(directory) = own_directory() else {
             return Ok(None);
@@ -61,7 +62,7 @@ impl OwnMember {
         })
     }
 
-    /// Asks a member for the variables with which it has started.
+    /// Requests the environment variables that a member started with.
     pub fn variables_of(&self, rank: usize) -> io::Result<BTreeMap<String, String>> {
         let (sender, mut receiver) = channel::call(&self.roster, rank)?;
         sender.send(&Message::Describe)?;
@@ -75,8 +76,9 @@ impl OwnMember {
             .collect())
     }
 
-    /// A command that takes along this process's directory, the variables that have changed since
-    /// the start of the member, and those named in `passed`. All others describe its own member.
+    /// Builds a command that inherits this process's working directory, the environment variables
+    /// that changed since the member started, and the ones named in `passed`. All other environment
+    /// variables come from the member that runs the command.
     pub(crate) fn command(
         &self,
         words: Vec<OsString>,

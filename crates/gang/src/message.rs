@@ -12,28 +12,29 @@ pub(crate) const PIECE_SIZE_MAX: usize = 60 * 1024;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub(crate) struct RemoteCommand {
-    /// The program and its arguments; `None` = the command of the job, with the member's own input.
+    /// The program and its arguments. `None` runs the job's command with the member's own stdin.
     #[bilrost(tag(1), encoding(packed<plainbytes>))]
     pub words: Option<Vec<Vec<u8>>>,
-    /// Absolute, or relative to the member's working directory.
+    /// The command's working directory: absolute, or relative to the member's working directory.
     #[bilrost(tag(2), encoding(plainbytes))]
     pub directory: Vec<u8>,
-    /// Changes of the member's own variables.
+    /// Changes to the member's own environment variables.
     #[bilrost(tag(3), encoding(map<plainbytes, plainbytes>))]
     pub set: Variables,
     #[bilrost(tag(4), encoding(plainbytes))]
     pub unset: Vec<Vec<u8>>,
-    /// True for one of several tasks that share their output. Its lines stay whole, and it ends
-    /// with its main process. Any other command also has to close its output, as with ssh.
+    /// True for one of several tasks that share an output stream. A task's lines are not split, and
+    /// it ends when its main process exits. Any other command must also close its output, as with
+    /// ssh.
     #[bilrost(5)]
     pub is_task: bool,
-    /// `None` = that of the member.
+    /// `None` keeps the member's umask.
     #[bilrost(6)]
     pub umask: Option<u32>,
-    /// The soft limit of the stack, in bytes, which many scripts for Fortran raise.
+    /// The soft limit on the stack size, in bytes. Many scripts for Fortran programs raise it.
     #[bilrost(7)]
     pub stack_size: Option<u64>,
-    /// The rank of the member that has sent it.
+    /// The rank of the member that sent the command.
     #[bilrost(8)]
     pub caller: u32,
 }
@@ -50,16 +51,16 @@ pub(crate) struct Change {
     pub state: EntryState,
 }
 
-/// All that a member has done to an entry so far. The times are those of the gang's clock.
+/// All of a member's changes to an entry so far. Times use the gang's clock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
 pub(crate) struct EntryState {
-    /// Its first change was not earlier.
+    /// A lower bound on the time of the entry's first change.
     #[bilrost(1)]
     pub changed_at: Instant,
-    /// The same without removals.
+    /// Like `changed_at`, ignoring removals.
     #[bilrost(2)]
     pub written_at: Option<Instant>,
-    /// It is gone, and was not there later.
+    /// Set if the entry was removed. It has not existed since this time.
     #[bilrost(3)]
     pub removed_at: Option<Instant>,
     /// True if it was written without a rename or a removal, so that open descriptors show the change.
@@ -90,7 +91,7 @@ pub(crate) struct Changes {
     pub complaint: Option<Complaint>,
 }
 
-/// The worst that a member has missed.
+/// The most serious change that a member has missed.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub(crate) struct Complaint {
     #[bilrost(1)]
@@ -111,14 +112,14 @@ pub(crate) enum Judgement {
 
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Oneof)]
 pub(crate) enum Message {
-    /// Asks for the member's `Variables`.
+    /// Requests the member's environment variables. The reply is `Variables`.
     #[bilrost(tag(1), message)]
     Describe,
     #[bilrost(tag(2), encoding(map<plainbytes, plainbytes>))]
     Variables(Variables),
     #[bilrost(3)]
     Run(RemoteCommand),
-    /// Empty at the end of the input.
+    /// A piece of standard input. An empty piece marks the end of the input.
     #[bilrost(tag(4), encoding(plainbytes))]
     Input(Vec<u8>),
     #[bilrost(tag(5), message)]

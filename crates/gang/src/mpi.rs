@@ -1,17 +1,19 @@
-//! A program of MPI that finds no launcher of its own library runs as "rank 0 of 1", and succeeds.
-//! So where several start without one, they get variables with which the libraries fail.
+//! An MPI program that is not started by its own library's launcher runs as "rank 0 of 1" and
+//! succeeds. So when several processes start without a launcher, they get environment variables
+//! that make the MPI libraries fail.
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Library {
     OpenMpi,
-    /// MPICH and those derived from it, such as Intel MPI.
+    /// MPICH and its derivatives, such as Intel MPI.
     Mpich,
 }
 
 impl Library {
     pub const ALL: [Self; 2] = [Self::OpenMpi, Self::Mpich];
 
-    /// A variable that this library fails on. Its error shows the value, which has `advice`.
+    /// Returns an environment variable that makes this library fail. The library's error message
+    /// shows the value, which contains `advice`.
     pub fn guard(self, advice: &str) -> (&'static str, String) {
         let text = format!("use {advice} to connect the ranks");
         match self {

@@ -11,27 +11,27 @@ use crate::message::{Message, RemoteCommand};
 use crate::session::Session;
 use crate::{OwnMember, signal};
 
-/// The exit code of ssh for its own errors.
+/// The exit code that ssh uses for its own errors.
 pub(crate) const EXIT_CODE_FAILED: u8 = 255;
 
 /// Run a command on a member of this chunk, like ssh
 ///
-/// It works inside a job with --nodes. A shell runs the words of the command, in the same directory
-/// and with the variables that the caller has set. The exit code is that of the command, or 255 if
-/// the member cannot be reached.
+/// Works only inside a job with --nodes. The command is run by a shell, in the same directory and
+/// with the environment variables that the caller has set. Exits with the command's exit code, or
+/// 255 if the member cannot be reached.
 #[derive(Parser)]
 #[command(name = "zg on")]
 pub struct OnCommand {
-    /// Read no standard input
+    /// Do not read standard input
     #[arg(short = 'n')]
     no_input: bool,
-    /// Run the words without a shell, as one of several tasks
+    /// Run the command without a shell, as one of several tasks
     #[arg(long, hide = true)]
     task: bool,
-    /// Pass this variable on, even if it is unchanged
+    /// Forward this environment variable even if it is unchanged
     #[arg(long, hide = true)]
     pass: Vec<OsString>,
-    /// The member, as a word of $ZG_HOSTS or as a rank, and then the command
+    /// The member (a host in $ZG_HOSTS, or a rank), followed by the command
     #[arg(required = true, num_args = 2.., trailing_var_arg = true, value_names = ["HOST", "COMMAND"])]
     words: Vec<OsString>,
 }
@@ -42,8 +42,9 @@ pub fn main(arguments: &[OsString]) -> ExitCode {
     OnCommand::parse_from(words).execute().into()
 }
 
-/// The arguments of `zg` that run the words after them as a task on a member. The task gets the
-/// variables named in `passed` from that `zg`, even where its member has other values.
+/// Returns the `zg` arguments that run a command, appended by the caller, as a task on a member.
+/// The task inherits the environment variables named in `passed` from that `zg` process, overriding
+/// the member's own values.
 pub fn task_arguments<'a>(rank: usize, passed: impl Iterator<Item = &'a str>) -> Vec<String> {
     let mut arguments = vec!["on".into(), "--task".into()];
     arguments.extend(passed.map(|name| format!("--pass={name}")));
@@ -52,7 +53,8 @@ pub fn task_arguments<'a>(rank: usize, passed: impl Iterator<Item = &'a str>) ->
 }
 
 impl OnCommand {
-    /// Ends this process as the command ends. Returns an exit code only after an error of its own.
+    /// Runs the command and exits this process with its status. Returns an exit code only if `zg
+    /// on` itself fails.
     pub fn execute(self) -> u8 {
         match self.run() {
             Ok(status) => signal::exit_like(status),

@@ -1,8 +1,8 @@
 //! The members of a gang, with the names and addresses that its programs use.
 //!
-//! Every worker derives the same names from the same list. A member is called like its worker,
-//! and `/etc/hosts` in the sandboxes resolves that name. Where that cannot work, all members are
-//! called by their addresses.
+//! Every worker derives the same names from the same list. A member has the name of its worker,
+//! which `/etc/hosts` resolves inside the sandboxes. Where that is not possible, all members are
+//! identified by their addresses.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
@@ -14,16 +14,16 @@ use wire::job::JobSpec;
 /// A gang, as one of its members sees it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Roster {
-    /// The position of that member in `peers`.
+    /// This member's index in `peers`.
     pub rank: usize,
     pub peers: Vec<Peer>,
     pub(crate) secret: [u8; 32],
     pub(crate) head_port: u16,
     pub(crate) is_on_each: bool,
     pub(crate) is_of_slurm: bool,
-    /// False if the working directory has another path on each member.
+    /// False if the path of the working directory differs between members.
     pub(crate) has_same_paths: bool,
-    /// Set only for an agent, and not for a job of Slurm, whose files are shared.
+    /// Set only for an agent, and not for Slurm jobs, whose files are shared.
     pub(crate) files: Option<MemberFiles>,
 }
 
@@ -32,9 +32,10 @@ pub struct Roster {
 pub struct MemberFiles {
     /// The directory `zg` as programs see it.
     pub current: Vec<u8>,
-    /// The same with at least what they have written. It can be walked without fetching anything.
+    /// A directory that contains at least the files that programs have written to `current`. It can
+    /// be walked without fetching anything.
     pub written: Vec<u8>,
-    /// The project's folder, relative to both.
+    /// The project directory, relative to `current` and to `written`.
     pub folder: Vec<u8>,
     /// The directories to watch from the start, by the names that `stale.rs` describes.
     pub listed: Vec<String>,
@@ -45,7 +46,7 @@ pub struct MemberFiles {
 pub struct Peer {
     /// A name or an address that all members can resolve.
     pub host: String,
-    /// The CPUs that it holds, rounded up.
+    /// The number of CPUs allocated to the member, rounded up.
     pub cpus: u32,
     pub worker: String,
     pub(crate) machine: String,
@@ -110,7 +111,8 @@ impl Roster {
         self.peers.iter().all(|peer| peer.ip.is_loopback())
     }
 
-    /// The rank of the member with this host, worker, address, machine or rank.
+    /// Returns the rank of the member with the given host, worker name, address, machine name or
+    /// rank.
     pub fn find(&self, word: &str) -> Result<usize, UnknownHost> {
         let peers = || self.peers.iter();
         let found = peers()
@@ -127,7 +129,8 @@ impl Roster {
         })
     }
 
-    /// The entries for `/etc/hosts`. Many programs announce themselves by the name of their machine.
+    /// The entries for `/etc/hosts`. Many programs identify themselves by their machine's host
+    /// name.
     pub fn host_entries(&self) -> Vec<(IpAddr, &str)> {
         let machines = std::iter::once(self.own()).chain(&self.peers);
         let machines = machines.map(|peer| (peer.ip, &*peer.machine));
@@ -141,12 +144,12 @@ impl Roster {
     }
 }
 
-/// False if the name of a worker is no host name, or could stand for another member.
+/// False if a worker's name is not a valid host name, or could refer to another member.
 fn have_usable_names(members: &[MemberAddress]) -> bool {
     let mut seen = BTreeSet::new();
     members.iter().all(|member| {
         let mut elsewhere = members.iter().filter(|other| other.ip != member.ip);
-        // MPI drops what follows a dot.
+        // MPI ignores everything after a dot.
         node::is_plain_host_name(&member.name)
             && !member.name.contains('.')
             && seen.insert(member.name.to_lowercase())

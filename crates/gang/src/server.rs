@@ -1,7 +1,7 @@
-//! The agent's end of `zg on`: starts the commands of other members.
+//! The server side of `zg on`: the agent runs commands on behalf of other members.
 //!
-//! A command has a process group of its own, which is killed if its caller goes away. What it leaves
-//! running after its end lives as long as the member.
+//! Each command has its own process group, which is killed if the caller disconnects. Background
+//! processes that outlive the command keep running until the member ends.
 
 use std::collections::VecDeque;
 use std::ffi::{OsStr, OsString};
@@ -26,8 +26,8 @@ use crate::stale::Exchange;
 use crate::variables::ROSTER_VARIABLE;
 use crate::{Roster, input, signal};
 
-/// Maximum number of connections that have sent no request yet. Anybody can open one, so the oldest
-/// is closed to make room.
+/// Maximum number of connections that have not sent a request yet. Anybody can open one, so the
+/// oldest is closed when the limit is reached.
 const STRANGERS_MAX: usize = 256;
 /// Pause after a failed `accept`, as when descriptors have run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -40,7 +40,7 @@ pub(crate) struct Server {
     pub job_pid: AtomicI32,
     /// Number of commands whose callers are still connected.
     pub sessions: AtomicUsize,
-    /// `None` for a job of Slurm, or with only one member.
+    /// `None` for a Slurm job, or if the gang has only one member.
     pub exchange: Option<Exchange>,
 }
 
@@ -51,7 +51,7 @@ struct Started {
     error: PipeReader,
 }
 
-/// The exit code of a shell for a program that cannot be started.
+/// The exit code that a shell uses for a program that cannot be started.
 pub(crate) fn exit_code_of(error: &io::Error) -> u8 {
     if error.kind() == io::ErrorKind::NotFound {
         127
@@ -95,7 +95,7 @@ impl Server {
             }
             strangers.push_back(Arc::downgrade(&stream));
 
-            // The caller reports a connection that fails.
+            // Connection failures are reported by the caller.
             let server = self.clone();
             let _ = thread::Builder::new().spawn(move || server.answer(stream));
         }
@@ -123,7 +123,7 @@ impl Server {
                 let line = format!("zg: {error} on {}\n", self.roster.own().host);
                 let _ = sender.send(&Message::Error(line.into_bytes()));
                 let _ = sender.send(&Message::Exited(i32::from(exit_code_of(&error)) << 8));
-                // To close with unread input could discard these messages.
+                // Closing the socket with unread input could discard the messages just sent.
                 while receiver.receive().is_ok() {}
             }
         }
@@ -131,7 +131,8 @@ impl Server {
         Ok(())
     }
 
-    /// The commands of `--on-each` need none, because nothing runs before or after them.
+    /// Exchanges file changes with the caller. Commands of `--on-each` skip this, because nothing
+    /// runs before or after them.
     fn exchange_changes(&self, remote: &RemoteCommand) -> io::Result<()> {
         let exchange = self.exchange.as_ref().filter(|_| remote.words.is_some());
         exchange.map_or(Ok(()), |exchange| exchange.with(remote.caller as usize))
@@ -178,7 +179,7 @@ impl Server {
         })
     }
 
-    /// Connects a command with its caller, until the caller has closed the connection.
+    /// Relays messages between a command and its caller until the caller closes the connection.
     fn attend(
         &self,
         mut started: Started,
@@ -224,7 +225,8 @@ impl Server {
     }
 }
 
-/// Gives a command the umask of its caller, and as much of its stack limit as this machine allows.
+/// Applies the caller's umask to a command, and the caller's stack limit as far as this machine
+/// allows.
 fn inherit_settings(command: &mut Command, remote: &RemoteCommand) {
     let mask = remote.umask.map(Mode::from_raw_mode);
     let mut stack = getrlimit(Resource::Stack);
@@ -271,7 +273,7 @@ fn finish(started: Started, is_task: bool, sender: &Sender) -> io::Result<i32> {
         status
     })?;
 
-    // What a task has left running writes to the streams of this member from now on.
+    // From now on, the output of a task's background processes goes to this member's streams.
     if is_task {
         thread::spawn(move || forward(&mut output, |bytes| write_lines(io::stdout(), &bytes)));
         thread::spawn(move || forward(&mut error, |bytes| write_lines(io::stderr(), &bytes)));

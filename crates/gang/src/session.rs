@@ -1,4 +1,4 @@
-//! The caller's end of a command on a member.
+//! The client side of a command that runs on a member.
 
 use std::io;
 use std::os::unix::process::ExitStatusExt;
@@ -37,7 +37,7 @@ impl Session {
 
         let sender = self.sender.clone();
         thread::spawn(move || {
-            // The command must not take an error for the end of its input.
+            // The command must not mistake a read error for the end of its input.
             if let Err(error) = input::send(&sender, &rx) {
                 eprintln!("zg on: cannot read standard input: {error}");
                 sender.close();

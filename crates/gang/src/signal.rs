@@ -1,7 +1,7 @@
-//! Signals in a member.
+//! Signal handling in a member.
 //!
-//! Each worker signals the processes of its own member. So `zg on` passes on only the signals of
-//! other senders, and no program gets one twice.
+//! Each worker signals the processes of its own member. `zg on` therefore forwards only signals
+//! from other senders, so that no program receives a signal twice.
 
 use std::io;
 use std::mem::MaybeUninit;
@@ -13,8 +13,8 @@ use wire::SignalTarget;
 
 use crate::Roster;
 
-/// An agent that gets this number plus that of a signal sends the signal to the job's command.
-/// These are real-time signals, which no user can ask for.
+/// When the agent receives signal `RELAYED + n`, it sends signal `n` to the job's command. The sums
+/// are real-time signals, which users cannot request.
 pub(crate) const RELAYED: i32 = 34;
 
 /// The signals that keep their effect on the agent and on `zg on`.
@@ -28,8 +28,8 @@ const UNBLOCKED: [i32; 7] = [
     libc::SIGWINCH,
 ];
 
-/// What a worker sends to a member for a signal that the job's owner has asked for. Its main
-/// process is the agent, but the signal must reach the programs.
+/// Translates a signal requested by the job's owner into the signal that the worker sends to a
+/// member. The member's main process is the agent, but the signal must reach the job's programs.
 pub fn signal_for_member(roster: &Roster, number: u8, target: SignalTarget) -> (u8, SignalTarget) {
     match target {
         SignalTarget::Program => (number.saturating_add(RELAYED as u8), target),
@@ -42,7 +42,7 @@ pub fn signal_for_member(roster: &Roster, number: u8, target: SignalTarget) -> (
 
 pub(crate) struct Received {
     pub number: i32,
-    /// `None` for the kernel, or a process outside the sandbox.
+    /// The sending process. `None` for the kernel, or for a process outside the sandbox.
     pub sender: Option<Pid>,
 }
 
@@ -59,11 +59,11 @@ fn blocked_set() -> libc::sigset_t {
 }
 
 fn change_mask(how: i32) {
-    // SAFETY: the set is valid, and the old one is not asked for.
+    // SAFETY: the set is valid, and the old set is not requested.
     unsafe { libc::pthread_sigmask(how, &blocked_set(), std::ptr::null_mut()) };
 }
 
-/// Keeps signals for `next`. Call it before any thread is started.
+/// Blocks signals so that `next` can wait for them. Must be called before any thread is started.
 pub(crate) fn block() {
     change_mask(libc::SIG_BLOCK);
 }
@@ -104,7 +104,7 @@ pub(crate) fn send(pid: i32, number: i32) -> io::Result<()> {
     }
 }
 
-/// Ends this process as another one has ended.
+/// Exits this process with the exit code or signal in `status`.
 pub(crate) fn exit_like(status: ExitStatus) -> ! {
     let Some(number) = status.signal() else {
         std::process::exit(status.code().unwrap_or(1));

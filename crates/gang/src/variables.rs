@@ -1,4 +1,4 @@
-//! The variables and files from which programs and launchers learn the members.
+//! The environment variables and files that describe the gang's members to programs and launchers.
 
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder, Permissions};
@@ -12,13 +12,14 @@ use wire::gang::parse_counts;
 use crate::mpi::Library;
 use crate::{MemberFiles, Roster};
 
-/// The variable in which the agent gets its `Roster`, as JSON.
+/// The environment variable that passes the `Roster` to the agent, as JSON.
 pub const ROSTER_VARIABLE: &str = "ZG_ROSTER";
 
-/// The link to the agent's directory in `/proc`.
+/// The symlink to the agent's directory in `/proc`.
 pub(crate) const AGENT_LINK: &str = "agent";
 
-/// Variables of Open MPI 4, Open MPI 5, MPICH and Intel MPI, each with the file that it names.
+/// Environment variables of Open MPI 4, Open MPI 5, MPICH and Intel MPI, each with the file that it
+/// points to.
 const FILES: [(&str, &str); 8] = [
     ("OMPI_MCA_plm_rsh_agent", "launcher"),
     ("OMPI_MCA_orte_default_hostfile", "open-mpi"),
@@ -30,8 +31,8 @@ const FILES: [(&str, &str); 8] = [
     ("I_MPI_HYDRA_HOST_FILE", "hydra"),
 ];
 
-/// Makes MPI use those files, also where it finds the variables of Slurm. The worker has chosen the
-/// CPUs already.
+/// Makes MPI use the files in `FILES` even if Slurm's environment variables are set. The worker has
+/// already chosen the CPUs.
 const SETTINGS: [(&str, &str); 12] = [
     ("OMPI_MCA_plm", "^slurm"),
     ("OMPI_MCA_ras", "^slurm"),
@@ -42,7 +43,7 @@ const SETTINGS: [(&str, &str); 12] = [
     ("PRTE_MCA_plm_ssh_no_tree_spawn", "1"),
     ("PRTE_MCA_hwloc_default_binding_policy", "none"),
     ("HYDRA_LAUNCHER", "rsh"),
-    // Otherwise all ranks would get the variables that describe member 0.
+    // Otherwise all ranks would inherit the environment variables that describe member 0.
     ("HYDRA_ENV", "none"),
     ("HYDRA_RMK", "user"),
     ("I_MPI_HYDRA_BOOTSTRAP", "rsh"),
@@ -56,16 +57,18 @@ const TORCHRUN: [&str; 4] = [
     "PET_MASTER_PORT",
 ];
 
-/// Variables with the network interface that leads to the other members.
+/// Environment variables that name the network interface for reaching the other members.
 const INTERFACES: [&str; 2] = ["HYDRA_IFACE", "GLOO_SOCKET_IFNAME"];
-/// Open MPI passes its variables to all members, so this names a network. Without it, Open MPI also
-/// tries addresses that every machine has, such as that of Docker's bridge, and hangs.
+/// Open MPI forwards its environment variables to all members, so this one names a network instead
+/// of an interface. Without it, Open MPI also tries addresses that every machine has, such as the
+/// address of Docker's bridge, and hangs.
 const NETWORK: &str = "OMPI_MCA_btl_tcp_if_include";
-/// Addresses that have fewer bits in common are not in one network.
+/// Addresses with a shorter common prefix are not considered to be in the same network.
 const PREFIX_LENGTH_MIN: u32 = 8;
 
-/// MPI would start its ranks in the home directory instead. MPICH ignores the exit code, so its
-/// launcher is killed when it has passed the message on.
+/// A launcher that fails, for gangs whose members have different working directories. MPI would
+/// otherwise start its ranks in the home directory. MPICH ignores the exit code, so its launcher is
+/// killed once it has forwarded the message.
 const REFUSING_LAUNCHER: &str = "echo 'zg: MPI needs the same working directory on all members, \
                                  but one has no sandbox. Use --cwd' >&2; sleep 2; kill -9 $PPID";
 
@@ -73,8 +76,8 @@ fn guards() -> [(&'static str, String); 2] {
     Library::ALL.map(|library| library.guard("mpirun without --on-each"))
 }
 
-/// True for a variable that this process has only because it is in a member. A job that it submits
-/// must not inherit it.
+/// True for an environment variable that is set only because this process runs in a member. Jobs
+/// submitted from here must not inherit it.
 pub fn is_launcher_variable(name: &str) -> bool {
     let mut names = FILES.iter().chain(&SETTINGS).map(|(name, _)| name);
     let is_listed = names.any(|listed| *listed == name)
@@ -92,7 +95,8 @@ pub(crate) fn own_directory() -> Option<PathBuf> {
 }
 
 impl Roster {
-    /// The variables of this member that a job cannot override. `directory` is for its files.
+    /// The member's environment variables that a job cannot override. `directory` contains the
+    /// member's files.
     pub fn variables(&self, directory: &Path) -> Vec<(&'static str, OsString)> {
         let own = [
             "ZG_NODES",
@@ -114,7 +118,7 @@ impl Roster {
             ("ZG_HOSTFILE", directory.join("hosts").into()),
         ];
         variables.extend(own.into_iter().zip(values.clone()));
-        // A step of Slurm may use only some of the members.
+        // A Slurm job step may use only some of the members.
         if !self.is_of_slurm {
             variables.extend(TORCHRUN.into_iter().zip(values));
         }
@@ -124,7 +128,7 @@ impl Roster {
         variables
     }
 
-    /// The variables that a job can override.
+    /// The environment variables that a job can override.
     pub fn default_variables(&self) -> Vec<(&'static str, String)> {
         let mut variables = Vec::new();
         if self.is_on_each && 1 < self.peers.len() {
@@ -143,7 +147,7 @@ impl Roster {
         variables
     }
 
-    /// The smallest network of IPv4 that has all members, such as `10.0.0.0/30`.
+    /// The smallest IPv4 network that contains all members, such as `10.0.0.0/30`.
     fn network(&self) -> Option<String> {
         let bits = |ip| match ip {
             IpAddr::V4(ip) => Some(ip.to_bits()),
@@ -171,7 +175,7 @@ impl Roster {
         serde_json::to_string(&roster).expect("it has only texts and numbers")
     }
 
-    /// Creates the member's directory. This process is its agent.
+    /// Creates the member's directory. Must be called by the member's agent.
     pub(crate) fn write_files(&self, directory: &Path) -> io::Result<()> {
         let agent = std::process::id();
         let bin = directory.join("bin");

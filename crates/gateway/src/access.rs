@@ -4,13 +4,13 @@
 //! Therefore:
 //! - the `Host` header has to be a name of this gateway: another site could point its own name here
 //!   (DNS rebinding);
-//! - the `Origin` header has to be the gateway's own or that of its proxy, and a cookie only allows
-//!   reading;
+//! - the `Origin` header has to be the origin of the gateway or of its proxy, and a cookie only
+//!   allows reading;
 //! - browsers send a cookie to every port of a host, so the token in it is encrypted: only this
 //!   cluster's gateways can read it.
 //!
-//! A cookie also has the number of its session. The masters record which sessions have ended, so
-//! that signing out holds for all gateways, and after a restart.
+//! A cookie also contains its session number. The masters record which sessions have ended, so that
+//! signing out applies to all gateways and survives a restart.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -35,15 +35,15 @@ const CACHE_TIME: Duration = Duration::from_secs(1);
 const CACHED_TOKENS_MAX: usize = 1024;
 /// Size of an encrypted `Session`, in bytes.
 const SEALED_SIZE: usize = size_of::<Secret>() + size_of::<u64>() + crypto_box::SEALBYTES;
-/// Name of the cookie that authorizes the page's downloads and event stream. Scripts cannot add a
-/// token to these requests.
+/// Name of the cookie that authorizes the dashboard's downloads and event stream. Scripts cannot
+/// add a token to these requests.
 const COOKIE_NAME: &str = "zg_session";
 
 /// The content of a cookie.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Session {
     token: AccessToken,
-    /// The time at which it began, in microseconds since 1970.
+    /// The time at which the session began, in microseconds since 1970.
     number: u64,
 }
 
@@ -54,9 +54,9 @@ pub struct AccessControl {
     /// Encrypts the tokens in cookies; the same for all gateways of the cluster.
     secret: crypto_box::SecretKey,
     has_tls: bool,
-    /// The origin of the page at a reverse proxy.
+    /// The origin of the dashboard behind a reverse proxy.
     proxy_origin: Option<String>,
-    /// The owners of tokens, with the time when the masters were asked.
+    /// The owners of tokens, each with the time at which it was fetched from the masters.
     cache: Mutex<BTreeMap<AccessToken, (Instant, TokenOwner)>>,
 }
 
@@ -310,7 +310,7 @@ fn unknown() -> Problem {
     .hint("Create another with: zg token add")
 }
 
-/// The token in the `Authorization` header.
+/// Returns the token in the `Authorization` header.
 pub fn bearer(headers: &HeaderMap) -> Option<&str> {
     Some(
         headers

@@ -19,7 +19,7 @@ const PIECE_TIMEOUT: Duration = Duration::from_secs(10);
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn too_slow() -> Problem {
-    // It is the client that is late.
+    // The client is too slow, not the gateway.
     Problem::with_status(
         408,
         ErrorCode::TimedOut.word(),

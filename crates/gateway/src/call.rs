@@ -30,7 +30,7 @@ pub enum BodyKind {
     Command(ledger::Kind),
     /// A file of any size, whole or in parts.
     File,
-    /// At most 1 MiB.
+    /// Raw bytes, at most 1 MiB.
     Bytes,
 }
 
@@ -89,7 +89,7 @@ pub const fn get(
     Route::new(id, path, about, Handler::Masters(handler))
 }
 
-/// A `GET` whose response is streamed.
+/// Defines a `GET` route whose response is streamed.
 pub const fn stream(
     id: &'static str,
     path: &'static str,
@@ -178,7 +178,7 @@ impl Route {
         Self { method, ..self }
     }
 
-    /// The names of the path's parameters.
+    /// Returns the names of the path's parameters.
     pub fn path_parameters(&self) -> impl Iterator<Item = &'static str> {
         self.path
             .split('/')
@@ -228,7 +228,7 @@ pub struct Call {
 }
 
 impl Call {
-    /// The value of a path parameter.
+    /// Returns the value of a path parameter.
     pub fn part(&self, name: &str) -> &str {
         self.parts.get(name).map_or("", String::as_str)
     }
@@ -237,8 +237,8 @@ impl Call {
         self.headers.get(name).and_then(|value| value.to_str().ok())
     }
 
-    /// The header `Idempotency-Key`, unless it is empty. Bytes that are not UTF-8 are read as
-    /// Latin-1.
+    /// Returns the header `Idempotency-Key`, unless it is empty. Bytes that are not UTF-8 are read
+    /// as Latin-1.
     pub fn idempotency_key(&self) -> Option<String> {
         let bytes = self
             .headers
@@ -251,7 +251,7 @@ impl Call {
         ))
     }
 
-    /// The number of rows that the client requested.
+    /// Returns the number of rows that the client requested.
     pub fn limit(&self) -> Result<u32, Problem> {
         let Some(text) = self.query.get("limit") else {
             return Ok(LIMIT_DEFAULT);
@@ -268,7 +268,7 @@ impl Call {
         })
     }
 
-    /// The page that the parameters `after` and `limit` select.
+    /// Returns the page that the parameters `after` and `limit` select.
     pub fn paging(&self) -> Result<Paging, Problem> {
         let after = self.number("after")?;
         Ok(Paging {
@@ -277,7 +277,7 @@ impl Call {
         })
     }
 
-    /// A number in the query; 0 if it is missing.
+    /// Returns a number in the query; 0 if it is missing.
     pub fn number(&self, name: &str) -> Result<u64, Problem> {
         let Some(text) = self.query.get(name) else {
             return Ok(0);
@@ -286,7 +286,7 @@ impl Call {
             .map_err(|_| Problem::field(name, format!("'{text}' is not a number")))
     }
 
-    /// A flag in the query; false if it is missing.
+    /// Returns a flag in the query; false if it is missing.
     pub fn flag(&self, name: &str) -> Result<bool, Problem> {
         match self.query.get(name).map(String::as_str) {
             None | Some("0" | "false") => Ok(false),
@@ -298,8 +298,8 @@ impl Call {
         }
     }
 
-    /// The field `researcher`: the account that pays. Only an operator may name an account other
-    /// than the caller's.
+    /// Returns the field `researcher`: the account that pays. Only an operator may name an account
+    /// other than the caller's.
     pub fn researcher(&self) -> Result<Option<String>, Problem> {
         let researcher = self.fields.text("researcher")?;
         let is_other = |name: &String| {

@@ -89,7 +89,7 @@ fn set_drained(connection: &mut Connection, call: &Call, is_drained: bool) -> Ap
 pub fn shares(connection: &mut Connection, _: &Call) -> ApiResult {
     let mut jobs_by_owner = BTreeMap::<AccountId, Vec<JobRecord>>::new();
     for job in connection.jobs_of(false, true)? {
-        // A graph, and a job that runs as copies, count the chunks of other jobs.
+        // Skip graphs and jobs with redundant runs: their counts cover the chunks of other jobs.
         if job.num_jobs.is_none() && job.copies.is_empty() {
             jobs_by_owner.entry(job.owner).or_default().push(job);
         }
@@ -120,7 +120,7 @@ pub fn shares(connection: &mut Connection, _: &Call) -> ApiResult {
     reply::json(rows)
 }
 
-/// What all workers offer together.
+/// Returns the total resources of all workers.
 fn capacity(nodes: &[NodeRecord]) -> Resources {
     let mut total = Resources::default();
     for node in nodes
@@ -142,7 +142,7 @@ fn capacity(nodes: &[NodeRecord]) -> Resources {
     total
 }
 
-/// What the running chunks of these jobs have asked for.
+/// Returns the total resources requested by the running chunks of these jobs.
 fn held_by(jobs: &[JobRecord]) -> Resources {
     let mut held = Resources::default();
     for job in jobs {

@@ -19,7 +19,8 @@ pub type Error = Box<dyn std::error::Error + Send + Sync>;
 pub struct Config {
     /// The gateway's own cluster directory. `ZG_MASTERS` overrides the masters in it.
     pub cluster: PathBuf,
-    /// Address of the HTTP server. One that other machines can reach needs TLS or a proxy.
+    /// Address of the HTTP server. An address that other machines can reach requires TLS or a
+    /// proxy.
     #[serde(default = "default_listen")]
     pub listen: SocketAddr,
     /// Host names of this gateway, besides its address and localhost.
@@ -41,8 +42,8 @@ pub struct Config {
     /// Maximum size of a file, in bytes.
     #[serde(default = "default_upload_size_max")]
     pub upload_size_max: u64,
-    /// Directory for unfinished uploads, owned by the gateway's user with mode 700. Default: one
-    /// below `$TMPDIR` or `/var/tmp`.
+    /// Directory for unfinished uploads, owned by the gateway's user with mode 700. Default: a
+    /// directory below `$TMPDIR` or `/var/tmp`.
     upload_dir: Option<PathBuf>,
 }
 
@@ -78,7 +79,8 @@ impl Config {
         Ok(config)
     }
 
-    /// The settings of a personal gateway. `proxy` is its own address, with the token as the prefix.
+    /// Returns the settings of a personal gateway. `proxy` is its own address, with the token as
+    /// the prefix.
     pub(crate) fn personal(cluster: PathBuf, upload_dir: PathBuf, proxy: Option<Proxy>) -> Self {
         Self {
             cluster,
@@ -94,8 +96,8 @@ impl Config {
         }
     }
 
-    /// The directory for unfinished uploads. Each cluster has its own default, because the same
-    /// account and idempotency key may refer to different files in different clusters.
+    /// Returns the directory for unfinished uploads. Each cluster has its own default, because the
+    /// same account and idempotency key may refer to different files in different clusters.
     pub fn upload_dir(&self) -> PathBuf {
         self.upload_dir.clone().unwrap_or_else(|| {
             let cluster = self

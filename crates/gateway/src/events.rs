@@ -1,5 +1,5 @@
-//! The event stream for open web pages. All pages with the same token share one feed, which runs
-//! only while it has listeners.
+//! The event stream for open dashboards. All dashboards with the same token share one feed, which
+//! runs only while it has listeners.
 //!
 //! Each event has JSON data:
 //! - `status`, once a second: `status` and `nodes`
@@ -57,7 +57,7 @@ impl FeedMessage {
         Self::new("ledger", seq_of(event), event)
     }
 
-    /// The `jobs` event: lists of jobs must be read again.
+    /// Returns the `jobs` event: lists of jobs must be read again.
     fn jobs() -> Self {
         Self::new("jobs", None, &json!({}))
     }
@@ -151,8 +151,8 @@ impl Feed {
     fn watch(&self, mut connection: Connection) -> Result<(), ClientError> {
         if let Some(last) = last_event(&mut connection)? {
             let mut state = self.state();
-            // A page's last event number may be too high, if it came from an earlier cluster at the
-            // same address.
+            // A dashboard's last event number may be too high, if it came from an earlier cluster
+            // at the same address.
             state.last_seq = Some(state.last_seq.unwrap_or(last).min(last));
         }
 
@@ -213,7 +213,7 @@ impl Feed {
 
 /// Returns the events for jobs that differ from `known`.
 fn changes(known: Option<&KnownJobs>, jobs: &KnownJobs) -> Vec<FeedMessage> {
-    // The page may have read the jobs before the first check.
+    // The dashboard may have read the jobs before the first check.
     let Some(known) = known else {
         return vec![FeedMessage::jobs()];
     };
@@ -251,12 +251,12 @@ pub fn stream(Listener(messages): Listener, missed: &[Value]) -> Response {
     reply::bytes("text/event-stream", Body::from_stream(pieces))
 }
 
-/// The number of a ledger event, which JSON may hold as a string.
+/// Returns the number of a ledger event, which JSON may hold as a string.
 fn seq_of(event: &Value) -> Option<u64> {
     event["seq"].to_string().trim_matches('"').parse().ok()
 }
 
-/// The number of the ledger's last event; `None` if the cluster has no ledger.
+/// Returns the number of the ledger's last event; `None` if the cluster has no ledger.
 fn last_event(connection: &mut Connection) -> Result<Option<u64>, ClientError> {
     match connection.view("ledger") {
         Ok(view) => Ok(seq_of(&view.body)),
@@ -265,7 +265,7 @@ fn last_event(connection: &mut Connection) -> Result<Option<u64>, ClientError> {
     }
 }
 
-/// The ledger events after number `seq` that are still stored.
+/// Returns the ledger events after number `seq` that are still stored.
 pub fn events_after(connection: &mut Connection, seq: u64) -> Result<Vec<Value>, ClientError> {
     connection.view_after("events", Some(seq.to_string()))
 }

@@ -12,7 +12,7 @@ pub enum FieldType {
     Text,
     /// A string that matches a regular expression.
     Pattern(&'static str),
-    /// One of these words.
+    /// One of the listed strings.
     Word(&'static [&'static str]),
     /// An integer of 64 bits.
     Integer,
@@ -167,7 +167,7 @@ pub const LIMIT: ApiField = optional(
 pub const AFTER: ApiField = after(NUMBER);
 pub const LAST: ApiField = optional("last", FieldType::Flag, "List the newest first");
 
-/// The `after` parameter of a list: the key of the last row of the previous page.
+/// Returns the `after` parameter of a list: the key of the last row of the previous page.
 pub const fn after(kind: FieldType) -> ApiField {
     optional(
         "after",

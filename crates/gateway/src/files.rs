@@ -50,7 +50,7 @@ pub fn info(connection: &mut Connection, call: &Call) -> ApiResult {
     reply::json(shape::file(&record(connection, file)?))
 }
 
-/// The content types of downloads. Only pictures get a specific type, because the web page displays
+/// The content types of downloads. Only images get a specific type, because the dashboard displays
 /// them.
 pub const CONTENT_TYPES: &[&str] = &[
     "application/octet-stream",
@@ -173,7 +173,7 @@ fn upload(call: &Call) -> &ReceivedFile {
         .expect("the server receives the file first")
 }
 
-/// The response to an upload that is not complete yet.
+/// Returns the response to an upload that is not complete yet.
 fn incomplete(upload: &ReceivedFile) -> ApiResult {
     let body = shape::PartialUploadJson {
         received: upload.received,

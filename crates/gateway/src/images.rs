@@ -39,7 +39,7 @@ const PIN_SECONDS: u64 = 600;
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum size of an image's configuration in a registry.
 const CONFIG_SIZE_MAX: usize = 8 << 20;
-/// The maximum number of files, directories and links in an image.
+/// The maximum number of files, directories and symlinks or hard links in an image.
 const ENTRIES_MAX: u64 = 1_000_000;
 /// The maximum length of the error message that a task stores, in bytes.
 const ERROR_SIZE_MAX: usize = 500;
@@ -92,7 +92,7 @@ impl Importer {
                     .iter()
                     .any(|status| task["status"] == **status)
                 {
-                    // One task must not hold up the others.
+                    // A failed task must not block the others.
                     if let Err(problem) = self.import(connection, task) {
                         tracing::warn!(
                             "cannot update task {}: {}",
@@ -194,8 +194,8 @@ impl Importer {
         Ok(imported)
     }
 
-    /// Tries again with the password of the task's owner. `error` is why the import has failed
-    /// without one.
+    /// Retries with the registry password of the task's owner. `error` is why the import failed
+    /// without a password.
     fn pull_with_password(
         &self,
         connection: &mut Connection,
@@ -377,12 +377,12 @@ async fn pull_config(
         .map_err(|_| format!("{registry}: the configuration is not UTF-8").into())
 }
 
-/// Free disk space in bytes, excluding the space reserved for other programs.
+/// Returns the free disk space in bytes, excluding the space reserved for other programs.
 fn room(path: &Path) -> u64 {
     node::disk::free_bytes(path).saturating_sub(node::disk::WORKER_FREE_BYTES_MIN)
 }
 
-/// Fails if the disk of `path` has no room for this many bytes.
+/// Fails if the disk of `path` does not have this many bytes free.
 fn check_room(path: &Path, bytes: u64) -> Result<(), Error> {
     if room(path) < bytes {
         Err("the gateway's disk is full".into())

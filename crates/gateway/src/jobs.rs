@@ -64,7 +64,7 @@ pub fn info(connection: &mut Connection, call: &Call) -> ApiResult {
     reply::json(value)
 }
 
-/// The body of a submission. Its idempotency key may be in a header.
+/// Returns the body of a submission. Its idempotency key may be in a header.
 fn submission(call: &Call) -> Result<Map<String, Value>, Problem> {
     let mut fields = call.fields.0.clone();
     if let Some(key) = call.idempotency_key() {
@@ -273,7 +273,7 @@ pub fn inputs(connection: &mut Connection, call: &Call) -> ApiResult {
     call.page(rows, next.map(|next| next.to_string()))
 }
 
-/// The position of the chunk that follows the one in the parameter `after`.
+/// Returns the position of the chunk that follows the one in the parameter `after`.
 fn first_index(job: &JobRecord, call: &Call) -> Result<u32, Problem> {
     Ok(match call.query.get("after") {
         Some(_) => job
@@ -322,7 +322,8 @@ pub fn table(connection: &mut Connection, call: &Call) -> ApiResult {
     })
 }
 
-/// Up to `count` chunks from index `first` on. The masters answer with pages of limited size.
+/// Returns up to `count` chunks from index `first` on. The masters answer with pages of limited
+/// size.
 fn chunks_at(
     connection: &mut Connection,
     job: &JobRecord,
@@ -370,7 +371,7 @@ pub fn chunk(connection: &mut Connection, call: &Call) -> ApiResult {
     )
 }
 
-/// The position of the chunk with this number in its array.
+/// Returns the position of the chunk with this number in its array.
 fn index_of(job: &JobRecord, number: &str) -> Result<u32, Problem> {
     number
         .parse()

@@ -48,9 +48,9 @@ const VIEWS: &[(&str, &str, &str, &[ApiField], FieldType)] = &[
     ("get_account", "/api/v1/accounts/{account}", "Get an account", &[OF_ACCOUNT], schema::ACCOUNT_ROW),
     ("list_balances", "/api/v1/accounts/{account}/balances", "List the balances of an account",
         &[OF_ACCOUNT, after(Pattern("^[a-z1-5]{1,12}-[A-Z]{1,7}$")), LIMIT], List(&schema::BALANCE)),
-    ("list_payments", "/api/v1/accounts/{account}/history", "List what an account has earned and paid, the newest first",
+    ("list_payments", "/api/v1/accounts/{account}/history", "List an account's earnings and payments, newest first",
         &[OF_ACCOUNT, AFTER, LIMIT], List(&schema::PAYMENT)),
-    ("get_statement", "/api/v1/accounts/{account}/statement", "Get what an account has, has locked, has earned and has spent",
+    ("get_statement", "/api/v1/accounts/{account}/statement", "Get an account's balances, locked funds, earnings and spending",
         &[OF_ACCOUNT], schema::STATEMENT),
     ("list_earnings", "/api/v1/earnings", "List the sums that accounts have earned from each customer",
         &[optional("customer", ACCOUNT, "Filter by paying account"),
@@ -85,11 +85,11 @@ const VIEWS: &[(&str, &str, &str, &[ApiField], FieldType)] = &[
         &[optional("min_length", NUMBER, "Only workers that accept agreements of this many blocks"),
             optional("max_price", Pattern("^[0-9]{1,12}(([.][0-9]{1,4})? ZIG)?$"), "Highest price for a block"),
             optional("app_type", Text, "Only workers for this kind of work"),
-            optional("idle", Flag, "Only workers without a lease"), optional("account", ACCOUNT, "Filter by seller"),
+            optional("idle", Flag, "Only workers that are not rented"), optional("account", ACCOUNT, "Filter by seller"),
             optional("to", ACCOUNT, "Only workers that serve this project or account"), after(COUNT), LIMIT],
         List(&schema::OFFER)),
     ("get_offer", "/api/v1/market/workers/{account}", "Get the only offer of an account", &[OF_ACCOUNT], schema::OFFER),
-    ("get_quote", "/api/v1/market/quote", "Get what workers and their testers would cost",
+    ("get_quote", "/api/v1/market/quote", "Get a price quote for workers and their testers",
         &[required("length", Number(1, u32::MAX as u64), "Number of blocks"), optional("client", ACCOUNT, "The buyer"),
             optional("redundancy", Number(1, u32::MAX as u64), "Number of workers"), optional("app_type", Text, "Kind of work")],
         schema::QUOTE),
@@ -113,8 +113,8 @@ const VIEWS: &[(&str, &str, &str, &[ApiField], FieldType)] = &[
         &[required("gwid", WORKLOAD_ID, "The workload, as RESERVATION-NUMBER")], schema::WORKLOAD),
 ];
 
-/// Commands: ID, method, path, action, status of a success, and description. Parameters in the path
-/// are arguments of the action.
+/// Commands: ID, method, path, action, HTTP status on success, and description. Parameters in the
+/// path are arguments of the action.
 #[rustfmt::skip]
 const COMMANDS: &[(&str, Method, &str, Kind, u16, &str)] = &[
     ("register_account", Method::POST, "/api/v1/accounts", Kind::RegisterAccount, 201,
@@ -173,8 +173,8 @@ const COMMANDS: &[(&str, Method, &str, Kind, u16, &str)] = &[
     ("extend_agreement", Method::POST, "/api/v1/market/agreements/{agreement}/extend", Kind::ExtendAgreement, 200,
         "Add blocks to an agreement"),
     ("end_agreement", Method::POST, "/api/v1/market/agreements/{agreement}/end", Kind::EndAgreement, 200,
-        "End an agreement, or one lease of it"),
-    ("set_check", Method::PUT, "/api/v1/market/check", Kind::SetCheck, 200, "Set the command of checks"),
+        "End an agreement, or one of its rentals"),
+    ("set_check", Method::PUT, "/api/v1/market/check", Kind::SetCheck, 200, "Set the command that checks run"),
     ("acknowledge", Method::POST, "/api/v1/market/agreements/{agreement}/acknowledge", Kind::Acknowledge, 200,
         "Accept an agreement as its worker"),
     ("set_ports", Method::POST, "/api/v1/market/agreements/{agreement}/ports", Kind::SetPorts, 200,
@@ -357,13 +357,13 @@ fn command(connection: &mut Connection, call: &Call) -> ApiResult {
     submit(connection, kind, &[&message[..], &signature].concat())
 }
 
-/// Whether a path parameter is this argument of a command. The path parameter `gwid` matches any
-/// argument whose name ends in `workload_id`.
+/// Returns whether a path parameter is this argument of a command. The path parameter `gwid`
+/// matches any argument whose name ends in `workload_id`.
 fn is_argument(argument: &str, parameter: &str) -> bool {
     argument == parameter || (parameter == "gwid" && argument.ends_with("workload_id"))
 }
 
-/// The arguments of a command that are not in its path.
+/// Returns the arguments of a command that are not in its path.
 pub fn body_arguments(
     kind: Kind,
     route: &Route,
@@ -376,7 +376,7 @@ pub fn body_arguments(
     })
 }
 
-/// The bytes that the account signs.
+/// Returns the bytes that the account signs.
 fn message(
     connection: &mut Connection,
     account: Name,

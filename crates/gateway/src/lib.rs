@@ -1,4 +1,4 @@
-//! The gateway: serves the REST API and the web page to clients with an access token.
+//! The gateway: serves the REST API and the dashboard to clients with an access token.
 //!
 //! It translates HTTP requests into requests to the masters and storage nodes, as a client of the
 //! cluster. It keeps no essential state, so a cluster can have any number of gateways, and each can

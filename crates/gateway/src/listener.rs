@@ -16,7 +16,7 @@ use node::Clock;
 use node::connections::{Connections, Holder, files_max};
 use tokio::net::{TcpListener, TcpStream};
 
-/// Time for the tasks of closed connections to release their descriptors.
+/// Pause that lets the tasks of closed connections release their file descriptors.
 const RELEASE_PAUSE: Duration = Duration::from_millis(1);
 
 pub(crate) struct LimitedListener {

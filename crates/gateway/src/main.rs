@@ -1,4 +1,4 @@
-//! `zg-gateway`: serves the REST API and the web page until SIGTERM or SIGINT.
+//! `zg-gateway`: serves the REST API and the dashboard until SIGTERM or SIGINT.
 
 use std::process::ExitCode;
 

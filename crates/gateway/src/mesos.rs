@@ -45,7 +45,7 @@ pub static ROUTES: &[Route] = &[
     get(
         "list_mesos_tasks",
         "/master/tasks",
-        "List chunks, those of the newest jobs first",
+        "List chunks, starting with the newest job",
         tasks,
     )
     .parameters(&[
@@ -67,7 +67,7 @@ pub static ROUTES: &[Route] = &[
 
 /// The work that was recorded for the owners of nodes.
 struct Contributors {
-    /// By account.
+    /// The contributions of each account.
     contributions: BTreeMap<String, Vec<Value>>,
 }
 
@@ -123,7 +123,7 @@ impl Contributors {
     }
 }
 
-/// The node's address without the protocol, such as `10.0.0.5:5051`.
+/// Returns the node's address without the protocol, such as `10.0.0.5:5051`.
 fn address(node: &NodeRecord) -> &str {
     node.endpoint.split("://").nth(1).unwrap_or_default()
 }
@@ -233,7 +233,7 @@ fn task(job: &JobRecord, chunk: &ChunkRecord) -> Value {
     })
 }
 
-/// Returns up to `limit` chunks after the first `offset`, those of the newest jobs first.
+/// Returns up to `limit` chunks after the first `offset`, starting with the newest job.
 fn newest(
     connection: &mut Connection,
     limit: usize,
@@ -317,7 +317,7 @@ fn operate(connection: &mut Connection, call: &Call) -> ApiResult {
     }
 }
 
-/// A worker as `GET_AGENTS` returns it.
+/// Returns a worker as `GET_AGENTS` returns it.
 fn agent(slave: &Value) -> Value {
     let cpus = json!([{ "name": "cpus", "type": "SCALAR", "scalar": { "value": slave["resources"]["cpus"] } }]);
     json!({

@@ -43,7 +43,7 @@ fn add_status(metrics: &mut Metrics, status: &StatusRecord) {
     metrics.gauge("files", "Stored files.", status.files);
     metrics.gauge(
         "files_short_of_copies",
-        "Stored files with fewer copies than required.",
+        "Stored files with fewer replicas than required.",
         status.files_short,
     );
 

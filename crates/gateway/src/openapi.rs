@@ -17,7 +17,7 @@ use crate::schema::ledger::{COMMAND_REPLY, WORKLOAD_ID};
 use crate::schema::problem::PROBLEM;
 use crate::{ledger as commands, route};
 
-/// `server` is the URL of the gateway as its users see it.
+/// Builds the OpenAPI document. `server` is the URL of the gateway as its users see it.
 pub fn document(server: &str) -> Value {
     let mut schemas = Schemas::new();
     let mut paths = Map::new();
@@ -47,10 +47,10 @@ pub fn document(server: &str) -> Value {
 
 /// The named schemas that operations refer to.
 struct Schemas {
-    /// Those of the seeds' JSON, which `objects!` describes.
+    /// The schemas of the JSON that the seeds prescribe, as described by `objects!`.
     written: BTreeMap<String, Value>,
     responses: SchemaGenerator,
-    /// In these, a field that can be null may also be missing.
+    /// Generates the schemas of requests, in which a nullable field may also be missing.
     requests: SchemaGenerator,
 }
 
@@ -225,7 +225,7 @@ impl Schemas {
         }))
     }
 
-    /// The body of a request, in which unknown fields are refused.
+    /// Returns the schema of a request body, in which unknown fields are refused.
     fn request(&mut self, kind: FieldType) -> Value {
         if let FieldType::Derived(schema) = kind {
             return schema(&mut self.requests).into();
@@ -238,7 +238,7 @@ impl Schemas {
         reference
     }
 
-    /// The reply to a signed command, with the results of its action.
+    /// Returns the schema of the reply to a signed command, with the results of its action.
     fn reply(&mut self, kind: Kind, route: &Route) -> Value {
         let (results, FieldType::Object(reply)) = (kind.action().returns, COMMAND_REPLY) else {
             unreachable!("it is an object")
@@ -255,9 +255,9 @@ impl Schemas {
     }
 }
 
-/// Puts a derived schema into the form that generators of clients understand best.
+/// Converts a derived schema to the form that client generators support best.
 fn simplify(schema: &mut Schema) {
-    // They would send the defaults, and do not know Rust's formats of integers.
+    // Generated clients would send the defaults, and do not know Rust's integer formats.
     schema.remove("default");
     if schema
         .get("format")
@@ -285,8 +285,8 @@ fn simplify(schema: &mut Schema) {
     }
 }
 
-/// The schema of an object. Each field has a name, a schema and a description, and is required or
-/// not.
+/// Returns the schema of an object. Each field has a name, a schema and a description, and is
+/// required or not.
 fn object_of<'a>(fields: impl Iterator<Item = (&'a str, Value, &'a str, bool)>) -> Value {
     let mut properties = Map::new();
     let mut required = Vec::new();
@@ -300,7 +300,7 @@ fn object_of<'a>(fields: impl Iterator<Item = (&'a str, Value, &'a str, bool)>) 
     json!({ "type": "object", "required": required, "properties": properties })
 }
 
-/// The schema of a body that is not JSON.
+/// Returns the schema of a body that is not JSON.
 fn content(content_type: &str) -> Value {
     if content_type.contains("text") {
         json!({ "type": "string" })
@@ -309,7 +309,7 @@ fn content(content_type: &str) -> Value {
     }
 }
 
-/// A name such as `RegisterAccountArguments` for the route `register_account`.
+/// Returns a name such as `RegisterAccountArguments` for the route `register_account`.
 fn class_name(route: &Route, suffix: &str) -> String {
     route
         .id
@@ -319,7 +319,7 @@ fn class_name(route: &Route, suffix: &str) -> String {
         + suffix
 }
 
-/// A parameter in the path of a signed command.
+/// Describes a parameter in the path of a signed command.
 fn path_argument(name: &'static str) -> ApiField {
     let (kind, argument) = match name {
         "agreement" => (AGREEMENT, name),
@@ -336,7 +336,7 @@ fn path_argument(name: &'static str) -> ApiField {
     }
 }
 
-/// The schema of the arguments of a signed command.
+/// Returns the schema of the arguments of a signed command.
 fn arguments_object(kind: Kind, arguments: &[action::ActionField]) -> Value {
     let mut schema = object_of(arguments.iter().map(|(name, of)| {
         // Adapt the command line's help texts, which mention files and defaults that do not apply
@@ -407,7 +407,7 @@ mod tests {
         let mut ids = BTreeSet::new();
         for route in route::all() {
             assert!(ids.insert(route.id), "{} is there twice", route.id);
-            // This one is always refused.
+            // This route is always refused.
             assert!(
                 route.success.is_some() || route.id == "pay_protocol",
                 "{}",

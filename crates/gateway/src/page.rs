@@ -1,4 +1,5 @@
-//! Serves the web page: files that are compiled into the program. The page only uses the REST API.
+//! Serves the dashboard from files that are compiled into the program. The dashboard uses only the
+//! REST API.
 
 use axum::Router;
 use axum::http::header::CACHE_CONTROL;

@@ -1,10 +1,10 @@
-//! The gateway of one person, which `zg ui` runs. It acts with her key, so the cluster needs no
+//! The single-user gateway that `zg ui` runs. It acts with the user's key, so the cluster needs no
 //! token for it.
 //!
-//! On a port, a random token is the first segment of every path. It lives only as long as the
-//! process that holds the port, so it is worthless to whoever takes the port later. A cookie would
-//! not do: browsers send it to every port of a host. On a Unix socket, the permissions of the
-//! socket's directory keep others out.
+//! On a TCP port, a random token is the first segment of every path. The token is valid only as
+//! long as the process that listens on the port, so it is worthless to a process that binds the
+//! port later. A cookie would not be safe: browsers send it to every port of a host. On a Unix
+//! socket, the permissions of the socket's directory keep other users out.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::net::UnixListener;
@@ -25,7 +25,7 @@ use crate::proxy::Proxy;
 use crate::server::{self, Gateway};
 use crate::token::{AccessToken, TokenOwner};
 
-/// Whom a personal gateway acts for, and whom it admits.
+/// The user that a personal gateway acts for, and the token that requests must present.
 pub(crate) struct Person {
     pub(crate) caller: TokenOwner,
     /// `None` on a Unix socket.
@@ -70,7 +70,8 @@ pub struct PersonalGateway {
 }
 
 impl PersonalGateway {
-    /// Asks the cluster whose key `connection` has. `upload_dir` must be private, or not exist yet.
+    /// Queries the cluster for the owner of the key of `connection`. `upload_dir` must be private,
+    /// or not exist yet.
     pub fn new(
         mut connection: Connection,
         upload_dir: PathBuf,
@@ -85,7 +86,7 @@ impl PersonalGateway {
                 Scope::Write
             },
             ends_at: None,
-            // The connections of a personal gateway have her own key.
+            // Unused: the connections of a personal gateway use the user's own key.
             token: AccessToken([0; 32]),
         };
         Ok(Self {
@@ -95,8 +96,8 @@ impl PersonalGateway {
         })
     }
 
-    /// Serves on a free port of the loopback address, until SIGTERM or SIGINT. `on_ready` gets the
-    /// address of the page, which contains the token.
+    /// Serves on a free port of the loopback address, until SIGTERM or SIGINT. `on_ready` receives
+    /// the URL of the dashboard, which contains the token.
     pub fn serve_on_loopback(
         self,
         on_ready: impl FnOnce(&str),

@@ -26,16 +26,16 @@ use crate::token::{AccessToken, TokenOwner};
 
 /// Maximum number of tokens whose connections are kept open.
 const TOKENS_MAX: usize = 64;
-/// The same for one account other than the operators.
+/// Maximum number of tokens per account whose connections are kept open. Operators are exempt.
 const TOKENS_PER_ACCOUNT_MAX: usize = 4;
 /// Maximum number of queries that wait for each kind of shared connection.
 const QUEUE_MAX: usize = 256;
 /// Concurrency limits. The tokens of an account share its transfers and event streams, because it
 /// can create many tokens.
 struct TokenLimits {
-    /// Shared connections of each kind, for one token.
+    /// Number of shared connections of each kind, for one token.
     connections: usize,
-    /// Transfers, each with a connection of its own.
+    /// Maximum number of concurrent transfers, each of which has its own connection.
     transfers: usize,
     event_streams: usize,
 }
@@ -145,7 +145,7 @@ impl Pool {
         Ok(Body::from_stream(ReceiverStream::new(pieces)))
     }
 
-    /// True while a transfer or an event stream is open.
+    /// Returns true while a transfer or an event stream is open.
     fn is_busy(&self) -> bool {
         self.transfers.available_permits() < self.limits.transfers
             || self.event_streams.available_permits() < self.limits.event_streams
@@ -206,7 +206,8 @@ impl TokenPools {
         if let Some(other) = of_account.first() {
             pool.transfers = pools[other].transfers.clone();
             pool.event_streams = pools[other].event_streams.clone();
-            // The open requests of that token go on, and its next one gets new connections.
+            // Open requests with the evicted token continue, and its next request gets new
+            // connections.
             if of_account.len() >= TOKENS_PER_ACCOUNT_MAX && !caller.is_operator {
                 pools.remove(other);
             }
@@ -292,7 +293,7 @@ impl Write for BodyWriter {
         Ok(bytes.len())
     }
 
-    /// Fails if the client is gone, even if there is nothing to send.
+    /// Fails if the client has disconnected, even if there is nothing to send.
     fn flush(&mut self) -> io::Result<()> {
         if self.piece.is_empty() {
             return if self.sender.is_closed() {

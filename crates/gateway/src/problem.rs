@@ -11,8 +11,8 @@ use ledger::Rejection;
 use serde_json::{Map, Value, json};
 use wire::ErrorCode;
 
-/// The ledger's codes of each status, separated by spaces. An unlisted code maps to 404 if it ends
-/// in `_unknown`, and to 400 otherwise.
+/// The ledger's error codes for each HTTP status, separated by spaces. An unlisted code maps to 404
+/// if it ends in `_unknown`, and to 400 otherwise.
 const STATUSES: &[(u16, &str)] = &[
     (400, "kind_unknown"),
     (401, "sender_unknown signature_invalid"),
@@ -55,7 +55,7 @@ impl Problem {
         Self::with_status(code.http_status(), code.word(), message)
     }
 
-    /// An error with a code from the specification of the ledger and its tasks.
+    /// Returns an error with a code from the specification of the ledger and its tasks.
     pub fn of_ledger(code: impl Into<Cow<'static, str>>, message: impl Into<String>) -> Self {
         let code = code.into();
         Self::with_status(status_of(&code), code, message)
@@ -81,12 +81,12 @@ impl Problem {
         }))
     }
 
-    /// A field, parameter or header with an invalid value.
+    /// Creates the error for a field, parameter or header with an invalid value.
     pub fn field(name: &str, why: impl std::fmt::Display) -> Self {
         Self::new(ErrorCode::FieldInvalid, format!("{name}: {why}"))
     }
 
-    /// An overload that ends soon: the client should retry after a second.
+    /// Creates the error for a temporary overload: the client should retry after a second.
     pub fn busy(message: &str) -> Self {
         Self::new(ErrorCode::Busy, message).header(RETRY_AFTER, "1")
     }

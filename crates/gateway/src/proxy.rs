@@ -59,8 +59,8 @@ impl Proxy {
         }
     }
 
-    /// The path and query of a request without the prefix. `None` if it does not begin with the
-    /// prefix and a slash.
+    /// Returns the path and query of a request without the prefix. Returns `None` if it does not
+    /// begin with the prefix and a slash.
     pub fn without_prefix(&self, uri: &Uri) -> Option<Uri> {
         below(&self.prefix, uri.path_and_query()?.as_str())
             .filter(|rest| rest.starts_with('/'))?
@@ -81,7 +81,7 @@ impl Proxy {
     }
 }
 
-/// The rest of a path that begins with all segments of `prefix`.
+/// Returns the rest of a path that begins with all segments of `prefix`.
 fn below<'a>(prefix: &str, path: &'a str) -> Option<&'a str> {
     path.strip_prefix(prefix)
         .filter(|rest| rest.is_empty() || rest.starts_with('/'))

@@ -13,7 +13,7 @@ pub fn json(value: impl Serialize) -> ApiResult {
     Ok(axum::Json(value).into_response())
 }
 
-/// The response to a request that has created the resource at `path`.
+/// Returns the response to a request that has created the resource at `path`.
 pub fn created(path: &str, value: impl Serialize) -> ApiResult {
     let mut response = (StatusCode::CREATED, axum::Json(value)).into_response();
     set(&mut response, LOCATION, path);

@@ -1,5 +1,5 @@
-//! All calls of the API, one entry each. The server takes its paths from this list, and the OpenAPI
-//! document its descriptions and types.
+//! All calls of the API, one entry each. The server's paths, and the descriptions and types in the
+//! OpenAPI document, come from this list.
 
 use axum::http::Method;
 use client::request::{GraphRequest, JobRequest};
@@ -22,7 +22,7 @@ const USAGE: &[ApiField] = &[
     optional(
         "by",
         FieldType::Word(&["user", "project", "node", "day"]),
-        "What the rows stand for. Default: user",
+        "What to group the rows by. Default: user",
     ),
     optional("days", COUNT, "Number of days up to today. Default: 30"),
     optional(
@@ -82,12 +82,12 @@ static CLUSTER: &[Route] = &[
     )
     .parameters(&[NODE_ID, LIMIT])
     .returns(derived::<Vec<ChunkJson>>()),
-    get("list_shares", "/api/v1/shares", "List the share of each account whose jobs run or wait", cluster::shares)
+    get("list_shares", "/api/v1/shares", "List the share of each account with running or waiting jobs", cluster::shares)
         .returns(derived::<Vec<AccountShareJson>>()),
-    get("list_usage", "/api/v1/usage", "Sum what jobs have held and used", cluster::usage)
+    get("list_usage", "/api/v1/usage", "Get the total resources that jobs have allocated and used", cluster::usage)
         .parameters(USAGE)
         .returns(derived::<Vec<client::shape::UsageRowJson>>()),
-    get("list_budgets", "/api/v1/budgets", "List budgets, and what was used of them", cluster::budgets)
+    get("list_budgets", "/api/v1/budgets", "List budgets and their usage", cluster::budgets)
         .returns(derived::<Vec<client::shape::BudgetJson>>()),
     post("drain_node", "/api/v1/nodes/{id}/drain", "Drain a node: it accepts no new work", cluster::drain)
         .scope(Scope::Admin)
@@ -176,7 +176,7 @@ static JOBS: &[Route] = &[
         optional("sort", Text, "Column by which all rows are sorted. Missing values and NaN come last"),
         optional("descending", Flag, "Sort the largest number first"),
         optional("offset", NUMBER, "Number of rows to skip"),
-        optional("count", NUMBER, "Number of rows. Default: all. Without sort, only their fields are columns"),
+        optional("count", NUMBER, "Number of rows. Default: all. Without sort, the columns cover only the returned rows"),
         optional("details", Flag, "Also return the chunk of each row"),
     ])
     .returns(derived::<ResultTableJson>())

@@ -43,8 +43,8 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 const TOKEN_INTERVAL: Duration = Duration::from_secs(10);
 /// How long open requests may continue after SIGTERM or SIGINT.
 const GRACE: Duration = Duration::from_secs(2);
-/// Headers of every response. They allow only the page's own scripts, forbid embedding by other
-/// sites, and stop proxies from buffering logs and events.
+/// Headers of every response. They allow only the dashboard's own scripts, forbid embedding by
+/// other sites, and stop proxies from buffering logs and events.
 const HEADERS: [(&str, &str); 5] = [
     (
         "content-security-policy",
@@ -56,11 +56,11 @@ const HEADERS: [(&str, &str); 5] = [
     ("x-accel-buffering", "no"),
 ];
 
-/// Time between checks that a master leads.
+/// Time between checks that the masters have a leader.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(crate) struct Gateway {
-    /// For the gateway's own requests, and for all requests of a personal one.
+    /// The connections for the gateway's own requests, and for all requests of a personal gateway.
     pool: Pool,
     tokens: TokenPools,
     access: AccessControl,
@@ -82,7 +82,7 @@ impl Gateway {
         }
     }
 
-    /// Whom a request acts for, if it may do what needs `scope`.
+    /// Returns the account that a request acts for, if the request is authorized for `scope`.
     async fn caller(
         &self,
         headers: &HeaderMap,
@@ -90,7 +90,8 @@ impl Gateway {
         is_read: bool,
     ) -> Result<TokenOwner, Problem> {
         match &self.person {
-            // `guard` has admitted the request, and the masters check her rights.
+            // `guard` has already admitted the request, and the masters check the user's
+            // permissions.
             Some(person) => Ok(person.caller),
             None => {
                 self.access
@@ -100,7 +101,7 @@ impl Gateway {
         }
     }
 
-    /// The connections that act for a caller.
+    /// Returns the connections that act for a caller.
     fn pool_of(&self, caller: &TokenOwner) -> Pool {
         match self.person {
             Some(_) => self.pool.clone(),
@@ -168,7 +169,7 @@ pub(crate) fn stop_on_signals() -> std::io::Result<Handle<LimitedAddress>> {
     Ok(handle)
 }
 
-/// `tls` has the files of the certificate and of its key.
+/// Serves HTTP or HTTPS. `tls` holds the paths of the certificate and its key.
 pub(crate) async fn serve_http(
     gateway: Arc<Gateway>,
     listener: LimitedListener,
@@ -177,7 +178,8 @@ pub(crate) async fn serve_http(
 ) -> Result<(), Error> {
     let app = app(gateway).into_make_service_with_connect_info::<LimitedAddress>();
 
-    // The limit for the head starts only with its first bytes, so a silent client needs another.
+    // The timeout for the request head starts only with its first bytes, so a client that sends
+    // nothing needs a separate timeout.
     let mut server = Server::<LimitedAddress>::from_listener(listener)
         .handle(handle)
         .first_request_timeout(HEAD_TIMEOUT);
@@ -200,7 +202,8 @@ pub(crate) async fn serve_http(
     Ok(())
 }
 
-/// Logs once when no master leads. Requests show that only to their senders.
+/// Logs a warning each time the masters lose their leader. Otherwise only the clients whose
+/// requests fail would notice.
 fn log_losses_of_leader(cluster: Cluster) {
     let Ok(mut connection) = Connection::open(cluster) else {
         return;
@@ -211,9 +214,9 @@ fn log_losses_of_leader(cluster: Cluster) {
         let is_lost = connection.own_account().is_err();
         match (std::mem::replace(&mut was_lost, is_lost), is_lost) {
             (false, true) => {
-                tracing::warn!("no leading master answers: waiting for one. See: zg doctor")
+                tracing::warn!("the masters have no reachable leader: waiting for one. See: zg doctor")
             }
-            (true, false) => tracing::info!("a master leads again"),
+            (true, false) => tracing::info!("the masters have a leader again"),
             (false, false) | (true, true) => {}
         }
     }
@@ -272,8 +275,8 @@ fn methods_of(routes: Vec<&'static Route>) -> MethodRouter<Arc<Gateway>> {
     handlers.fallback_service(other.with_state(()))
 }
 
-/// The paths of tasks end in a slash, as in the Stevedore API, which they imitate. A request
-/// without it is redirected.
+/// Handles a request for an unknown path. The paths of tasks end in a slash, as in the Stevedore
+/// API, which they imitate. A request without it is redirected.
 async fn not_found(uri: Uri) -> Problem {
     let path = uri.path();
     let is_task = ["/task", "/result"].iter().any(|first| {
@@ -316,7 +319,7 @@ async fn guard(State(gateway): State<Arc<Gateway>>, mut request: Request, next: 
         .access
         .check_origin(request.headers(), request.method())
     {
-        // The page uses relative links, which work only if its URL ends in a slash.
+        // The dashboard uses relative links, which work only if its URL ends in a slash.
         Ok(()) if is_bare_prefix => Problem::new(ErrorCode::Moved, "the path ends in a slash")
             .location("/")
             .into_response(),
@@ -370,7 +373,8 @@ async fn begin_session(State(gateway): State<Arc<Gateway>>, headers: HeaderMap) 
     Ok(response)
 }
 
-/// Ends the session. The browser loses its cookie even if the masters cannot record that.
+/// Ends the session. The browser's cookie is removed even if the masters cannot record the end of
+/// the session.
 async fn end_session(State(gateway): State<Arc<Gateway>>, headers: HeaderMap) -> Response {
     let Gateway { access, pool, .. } = &*gateway;
     let ended = access.end_session(pool, &headers).await;

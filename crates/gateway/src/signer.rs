@@ -1,5 +1,5 @@
-//! Signs commands for tasks with the gateway's own account. A personal gateway has none, and signs
-//! with that of its person.
+//! Signs commands for tasks with the gateway's own account. A personal gateway has no account, and
+//! signs with its user's account instead.
 
 use std::sync::Mutex;
 

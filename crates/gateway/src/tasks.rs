@@ -274,7 +274,7 @@ fn change(
 }
 
 /// Adds the ID of the existing task if the repository or the name is taken. The ledger's message
-/// ends with it.
+/// ends with that ID.
 fn with_task(problem: Problem) -> Problem {
     if !["repository_exists", "name_exists"].contains(&problem.code()) {
         return problem;

@@ -23,7 +23,7 @@ pub struct TokenOwner {
     /// True if the token belongs to an operator.
     pub is_operator: bool,
     pub scope: Scope,
-    /// When the token expires; `None` = never.
+    /// When the token expires; `None` means never.
     pub ends_at: Option<WallTime>,
     pub token: AccessToken,
 }

@@ -6,8 +6,9 @@
 //! the oldest unfinished uploads are removed. The file is locked while a request writes to it,
 //! which also excludes other gateways that use the same directory.
 //!
-//! The uploads of an account with the limit `stored` take no more than that limit here. Storage
-//! nodes decide whether it has room for a file: only they know if the content is new.
+//! If an account has a `stored` quota, its uploads here may not exceed that quota in total. Storage
+//! nodes decide whether a file fits into the rest of the quota, because only they know whether the
+//! content is new.
 //!
 //! After a file is stored, its UUID is kept under the same name for a day: a client that did not
 //! receive the response can ask again, and need not send the file again.
@@ -35,11 +36,12 @@ const AGE_MAX: Duration = Duration::from_secs(24 * 3_600);
 const FILES_MAX: usize = 1_000;
 /// The extension of files that contain the UUID of a stored file.
 const STORED: &str = "stored";
-/// Maximum attempts to open and lock a file, which another request may remove between the two
-/// steps.
+/// Maximum number of attempts to open and lock a file, which another request may remove between the
+/// two steps.
 const TRIES_MAX: u32 = 4;
 
-/// The name of an upload. It depends on the account, so that no other account can find the upload.
+/// Returns the name of an upload. It depends on the account, so that no other account can find the
+/// upload.
 pub fn name(account: Name, key: &str) -> String {
     wire::hex(&content::hash_bytes(format!("{account} {key}").as_bytes()).0)
 }
@@ -50,7 +52,7 @@ pub struct UploadDir {
     dir: PathBuf,
     /// The maximum size of a file, in bytes.
     size_max: u64,
-    /// The limit `stored` of the account, in bytes.
+    /// The account's `stored` quota, in bytes.
     stored_max: Option<u64>,
 }
 
@@ -267,8 +269,8 @@ impl UploadDir {
         Ok(())
     }
 
-    /// Makes sure that the account's uploads stay within its limit with `more` bytes. If necessary,
-    /// removes those that no request writes to, the oldest first.
+    /// Ensures that the account's uploads stay within its quota after `more` bytes are added. If
+    /// necessary, removes idle uploads, oldest first.
     fn keep_within_limit(&self, more: u64) -> Result<(), Problem> {
         let Some(max) = self.stored_max else {
             return Ok(());
@@ -299,8 +301,8 @@ impl UploadDir {
         )
     }
 
-    /// Returns the upload directory of an account. Each account has its own limit on the number of
-    /// uploads, and may have one on their bytes.
+    /// Returns the upload directory of an account. The number of uploads is limited per account,
+    /// and a quota may also limit their total size.
     pub fn of(&self, account: Name, stored_max: Option<u64>) -> Result<Self, Problem> {
         self.make_dir().map_err(|error| self.failed(&error))?;
         Ok(Self {
@@ -335,7 +337,7 @@ impl UploadDir {
 
     /// Creates the directory, and checks that only this user can access it. This matters because
     /// the gateway deletes old files there, and under /var/tmp another user could have created the
-    /// directory first, or put a link in its place.
+    /// directory first, or put a symlink in its place.
     fn make_dir(&self) -> io::Result<()> {
         DirBuilder::new()
             .recursive(true)
@@ -406,9 +408,9 @@ impl UploadDir {
         ))
     }
 
-    /// Makes sure that `needed` bytes are free, besides those reserved for other programs. If
-    /// necessary, removes unfinished uploads that no request writes to, the oldest first. If even
-    /// that would not suffice, removes none.
+    /// Ensures that `needed` bytes are free, in addition to the space reserved for other programs.
+    /// If necessary, removes idle unfinished uploads, oldest first. Removes nothing if that would
+    /// not free enough space.
     fn make_room(&self, needed: u64) -> Result<(), Problem> {
         let free =
             || node::disk::free_bytes(&self.dir).saturating_sub(node::disk::WORKER_FREE_BYTES_MIN);
@@ -465,9 +467,9 @@ impl UploadDir {
 fn over_limit(needed: u64, max: u64) -> Problem {
     let [needed, max] = [needed, max].map(|bytes| LimitKind::Stored.text(bytes));
     let message =
-        format!("the limit 'stored' of this account is {max}, and its uploads need {needed}");
+        format!("the quota 'stored' of this account is {max}, and its uploads need {needed}");
     Problem::new(ErrorCode::NotAllowed, message)
-        .hint("Send less, or ask an operator: zg user limit")
+        .hint("Send less, or ask an operator: zg user limit NAME --stored SIZE")
 }
 
 /// Lists either the remembered UUIDs (`are_stored`) or the unfinished uploads, each with its age,
@@ -496,7 +498,7 @@ fn lock_idle(path: &Path) -> Option<File> {
     Some(file)
 }
 
-/// The length of a file; `None` if a request writes to it.
+/// Returns the length of a file; `None` if a request writes to it.
 fn idle_length(path: &Path) -> Option<u64> {
     Some(lock_idle(path)?.metadata().ok()?.len())
 }
@@ -693,9 +695,9 @@ mod tests {
 
         let open = receive(&uploads, "first", &part, "abcdef").unwrap();
         let refused = receive(&uploads, "second", &part, "abcdef").unwrap_err();
-        assert!(refused.message().contains("the limit 'stored'"));
+        assert!(refused.message().contains("the quota 'stored'"));
 
-        // An interrupted upload gives way to a new one.
+        // An interrupted upload is evicted in favor of a new one.
         drop(open);
         receive(&uploads, "second", &part, "abcdef").unwrap();
         assert_eq!(list(&uploads.dir, false).len(), 1);

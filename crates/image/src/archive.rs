@@ -39,7 +39,7 @@ pub(crate) struct ArchivePart<'a> {
 enum Member {
     /// The start and end offsets of the content.
     Bytes(u64, u64),
-    /// The name of another entry. Older versions of Docker store repeated layers as links.
+    /// A link to another entry. Older versions of Docker store repeated layers as links.
     Link(Vec<u8>),
 }
 
@@ -51,7 +51,7 @@ pub(crate) struct Archive<'a> {
 /// The image that an archive contains.
 pub(crate) struct Description<'a> {
     pub(crate) settings: ProcessConfig,
-    /// The lowest layer first, each with the hash of its uncompressed tar.
+    /// The layers, lowest first, each with the hash of its uncompressed tar.
     pub(crate) layers: Vec<(ArchivePart<'a>, String)>,
 }
 

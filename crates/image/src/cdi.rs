@@ -1,5 +1,5 @@
-//! The Container Device Interface: files that say what a container needs to use a device, such as
-//! the libraries of a GPU's driver. See
+//! The Container Device Interface: files that describe what a container needs to use a device, such
+//! as the libraries of a GPU driver. See
 //! <https://github.com/cncf-tags/container-device-interface/blob/main/SPEC.md>.
 
 use std::fs;
@@ -11,7 +11,7 @@ use serde::Deserialize;
 #[derive(Debug)]
 pub struct DeviceSpecs {
     specs: Vec<DeviceSpec>,
-    /// Why files were left out. They may describe devices that nobody needs.
+    /// Errors from files that were skipped. These files may only describe unused devices.
     pub errors: Vec<String>,
 }
 
@@ -19,7 +19,7 @@ pub struct DeviceSpecs {
 #[serde(rename_all = "camelCase")]
 struct DeviceSpec {
     devices: Vec<SpecDevice>,
-    /// They apply if any of the devices is used.
+    /// Edits that apply if any of the devices is used.
     #[serde(default)]
     container_edits: ContainerEdits,
 }
@@ -34,7 +34,7 @@ struct SpecDevice {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ContainerEdits {
-    /// Each as `NAME=value`.
+    /// Environment variables, each as `NAME=value`.
     pub(crate) env: Vec<String>,
     pub(crate) device_nodes: Vec<DeviceNode>,
     pub(crate) mounts: Vec<DeviceMount>,
@@ -57,8 +57,7 @@ pub(crate) struct DeviceMount {
     pub(crate) options: Vec<String>,
 }
 
-/// A program of the machine that the runtime calls, for example to update the container's cache of
-/// libraries.
+/// A host program that the runtime calls, for example to update the container's library cache.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct DeviceHook {
@@ -118,12 +117,12 @@ impl DeviceSpecs {
         all
     }
 
-    /// The edits for the devices with these files of the machine. The error is a file that no
-    /// device has.
+    /// Returns the edits for the devices that own these host files. On failure, returns a file that
+    /// belongs to no device.
     ///
-    /// Names are not used, because they may be indexes of another order. Of the devices that have a
-    /// file, the one with the fewest files is meant: another one, usually named `all`, stands for
-    /// all of them.
+    /// Device names are not used, because they may be indexes in a different order. If several
+    /// devices list a file, the one with the fewest files is chosen, because there is usually also
+    /// a device named `all` that lists the files of every device.
     pub fn edits_for<'a>(&self, files: &[&'a Path]) -> Result<ContainerEdits, &'a Path> {
         let mut edits = ContainerEdits::default();
         let mut used_specs = Vec::new();

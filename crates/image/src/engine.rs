@@ -179,8 +179,8 @@ pub fn remove(socket: &Path, container: &str) -> Result<(), String> {
 /// `None` means that the engine stopped responding while the container ran, so it may still be
 /// running.
 ///
-/// Standard input, output and error are those of this process, and SIGTERM is forwarded. The caller
-/// has to `remove` the container afterwards, even if this process was killed.
+/// The container uses this process's standard input, output and error, and SIGTERM is forwarded.
+/// The caller has to `remove` the container afterwards, even if this process was killed.
 pub fn run(socket: &Path, container: &str) -> Option<i32> {
     let ran = block_on(async {
         let docker = connect(socket, TIMEOUT).await?;
@@ -230,7 +230,7 @@ fn at_engine(socket: &Path, error: &str) -> String {
     format!("the Docker Engine at {}: {error}", socket.display())
 }
 
-/// Streams the archive of an image; `None` if the engine does not have it.
+/// Streams the archive of an image. Returns `None` if the engine does not have the image.
 pub async fn export(
     socket: &Path,
     image: &str,
@@ -284,7 +284,7 @@ async fn remove_container(docker: &Docker, container: &str) -> Result<(), Error>
                 status_code: NOT_FOUND,
                 ..
             }) => return Ok(()),
-            // Another process is removing it.
+            // Another process is already removing the container.
             Err(Error::DockerResponseServerError {
                 status_code: CONFLICT,
                 ..
@@ -328,7 +328,7 @@ async fn start(docker: &Docker, name: &str) -> Result<ContainerStreams, Error> {
             status_code: CONFLICT,
             ..
         }) => {
-            // A container is left over in this place: the processes that should have removed it
+            // A stale container has this name, because the processes that should have removed it
             // were killed.
             remove_container(docker, name).await?;
             docker.create_container(Some(options), request).await?
@@ -405,7 +405,7 @@ async fn attend(docker: &Docker, name: &str, streams: ContainerStreams) -> Resul
     }
 }
 
-/// Copies the container's output to that of this process, until it ends. Returns the first write
+/// Copies the container's output to this process's output, until it ends. Returns the first write
 /// error.
 async fn write_output(
     mut output: impl Stream<Item = Result<LogOutput, Error>> + Unpin,
@@ -424,7 +424,8 @@ async fn write_output(
     first_error
 }
 
-/// Copies the standard input of this process to the container, if that has an input.
+/// Copies the standard input of this process to the container, if the container has an input
+/// stream.
 async fn forward_input(input: Option<impl AsyncWrite + Unpin>) {
     let Some(mut input) = input else { return };
 
@@ -468,7 +469,7 @@ async fn measure(docker: &Docker, name: &str, usage: &mut ContainerUsage) {
             .and_then(|memory| memory.max_usage.or(memory.usage));
         usage.cpu_us = usage.cpu_us.max(cpu_ns.unwrap_or(0) / 1000);
         usage.memory_bytes = usage.memory_bytes.max(memory.unwrap_or(0));
-        // Written each time, because this process may be killed.
+        // Written after every measurement, because this process may be killed.
         let _ = write_usage(usage);
     }
 }

@@ -18,7 +18,7 @@ pub(crate) const HEADERS_SIZE_MAX: u64 = 256 * 1024;
 pub(crate) struct TarEntry {
     pub(crate) name: Vec<u8>,
     pub(crate) kind: EntryType,
-    /// The target of a link.
+    /// The target of a symlink or hard link.
     pub(crate) link: Vec<u8>,
     pub(crate) size: u64,
     pub(crate) mode: u32,

@@ -1,9 +1,9 @@
 //! Container images: unpacks their archives, and configures the runtime that runs programs in them.
 //!
 //! Images are untrusted: unpacking an archive must never write outside the target directory.
-//! Therefore all layers are first merged into one tree of names in memory, where symbolic links are
-//! resolved without the file system. Then the tree is written to disk, with the links last, so that
-//! no file can be written through a link.
+//! Therefore all layers are first merged into one tree of names in memory, where symlinks are
+//! resolved without the file system. Then the tree is written to disk, with the symlinks last, so
+//! that no file can be written through a symlink.
 
 mod archive;
 pub mod cdi;

@@ -2,8 +2,8 @@
 //! accepts connections and relays their bytes. The container itself cannot open connections to
 //! other machines.
 //!
-//! Anybody may connect, and each connection takes two descriptors of the worker. So one port gets
-//! an eighth of them at most, and all ports together leave half of them free.
+//! Anybody may connect, and each connection uses two of the worker's file descriptors. One port may
+//! therefore use at most an eighth of the descriptor limit, and all ports together at most half.
 
 use std::fs::File;
 use std::io;

@@ -32,17 +32,17 @@ pub struct Container<'a> {
     pub name: &'a str,
     /// The program, looked up in the `PATH` of `environment`, and its arguments.
     pub arguments: &'a [String],
-    /// Each as `NAME=value`.
+    /// The environment variables, each as `NAME=value`.
     pub environment: &'a [String],
     /// The working directory, created if it does not exist.
     pub directory: &'a str,
     pub user: &'a User,
     pub mounts: &'a [BindMount],
-    /// What it needs for its devices.
+    /// The additions that the container needs for its devices.
     pub edits: &'a ContainerEdits,
     /// The names of the system calls that fail. A Docker Engine uses its own list.
     pub denied_calls: &'a [&'a str],
-    /// The runtime gives the program a terminal. A Docker Engine does not.
+    /// Whether an OCI runtime gives the program a terminal. A Docker Engine never does.
     pub has_terminal: bool,
 }
 
@@ -187,7 +187,8 @@ impl Container<'_> {
         config.to_string().into_bytes()
     }
 
-    /// The variables of the devices, and the container's own, which win.
+    /// The environment variables of the devices and of the container. The container's take
+    /// precedence.
     fn variables(&self) -> Vec<&String> {
         let name = |variable: &String| variable.split('=').next().map(str::to_owned);
         let is_new = |variable: &&String| {

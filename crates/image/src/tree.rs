@@ -1,8 +1,8 @@
 //! The files of an image, merged from its layers into one tree in memory.
 //!
-//! Symbolic links are resolved within the tree, as the programs in the image will resolve them:
-//! `..` stops at the image's root, and an absolute target starts there. The file system is not
-//! involved, so no link can lead to a file of the machine.
+//! Symlinks are resolved within the tree, as the programs in the image will resolve them: `..`
+//! stops at the image's root, and an absolute target starts there. The file system is not involved,
+//! so no symlink can point to a file on the host.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,10 +14,10 @@ use crate::entry::{NAME_SIZE_MAX, TarEntry};
 /// The maximum depth of directories. Real images have a few dozen.
 const DEPTH_MAX: usize = 256;
 const COMPONENT_SIZE_MAX: usize = 255;
-/// The maximum number of links to follow for one path, as in the kernel.
+/// The maximum number of symlinks to follow for one path, as in the kernel.
 const LINKS_MAX: u32 = 40;
-/// The maximum number of path components in these links together. Otherwise targets such as
-/// `a/../a/../…` could take hours.
+/// The maximum total number of path components in the symlinks of one path. Otherwise targets such
+/// as `a/../a/../…` could take hours to resolve.
 const LINKED_NAMES_MAX: usize = 4096;
 
 /// Prefix of an entry that removes a file of a lower layer.
@@ -41,7 +41,7 @@ pub(crate) enum TreeNode {
     /// The number of a file. Hard links have the same number.
     File(usize),
     Link {
-        /// Shared by all hard links to this link.
+        /// Shared by all hard links to this symlink.
         target: Arc<[u8]>,
         rights: Rights,
     },
@@ -65,7 +65,7 @@ pub(crate) struct FileTree {
     pub(crate) root: DirectoryNode,
     /// Number of directories without an entry of their own, created for the files in them.
     pub(crate) implied: u64,
-    /// Total size of all names and link targets that were added, in bytes.
+    /// Total size of all names and symlink targets that were added, in bytes.
     pub(crate) names_size: u64,
     layer: usize,
 }
@@ -109,7 +109,7 @@ impl FileTree {
         }
     }
 
-    /// Starts the next layer: its entries replace those of lower layers.
+    /// Starts the next layer, whose entries replace the entries of lower layers.
     pub(crate) fn begin_layer(&mut self) {
         self.layer += 1;
     }
@@ -135,7 +135,7 @@ impl FileTree {
             }),
             EntryType::Regular | EntryType::Continuous => TreeNode::File(new_file),
             EntryType::Symlink if entry.link.is_empty() || entry.link.contains(&0) => {
-                return Err("the link has an invalid target".into());
+                return Err("the symlink has an invalid target".into());
             }
             EntryType::Symlink => {
                 self.names_size += entry.link.len() as u64;
@@ -170,7 +170,7 @@ impl FileTree {
         Ok(is_file)
     }
 
-    /// Returns the number of the file at `path`, after following links.
+    /// Returns the number of the file at `path`, after following symlinks.
     pub(crate) fn file(&self, path: &[u8]) -> Option<usize> {
         match self.at(&self.resolve(&components(path).ok()?, true).ok()?)? {
             TreeNode::File(number) => Some(*number),
@@ -223,7 +223,7 @@ impl FileTree {
         }
     }
 
-    /// Returns the directory at `path`, after following links. Creates it if necessary.
+    /// Returns the directory at `path`, after following symlinks. Creates it if necessary.
     fn directory(&mut self, path: &[Vec<u8>]) -> Result<&mut DirectoryNode, String> {
         let path = self.resolve(path, true)?;
         let layer = self.layer;
@@ -260,7 +260,7 @@ impl FileTree {
         Some(&at.children.get(last)?.node)
     }
 
-    /// Resolves the links in `path`, including the last component if `follow_last` is set. The
+    /// Resolves the symlinks in `path`, including the last component if `follow_last` is set. The
     /// result need not exist.
     fn resolve(&self, path: &[Vec<u8>], follow_last: bool) -> Result<Vec<Vec<u8>>, String> {
         // The components resolved so far, each with its directory if it is one.
@@ -300,7 +300,7 @@ impl FileTree {
 
             links += 1;
             if links > LINKS_MAX {
-                return Err("the path has too many links, or a link loop".into());
+                return Err("the path has too many symlinks, or a symlink loop".into());
             }
 
             if target.starts_with(b"/") {
@@ -314,7 +314,7 @@ impl FileTree {
             linked_names += rest.len() - others;
             if linked_names > LINKED_NAMES_MAX {
                 return Err(format!(
-                    "the links in the path have more than {LINKED_NAMES_MAX} components"
+                    "the symlinks in the path have more than {LINKED_NAMES_MAX} components"
                 ));
             }
         }

@@ -33,9 +33,9 @@ pub struct Image {
     pub entrypoint: Vec<String>,
     /// The default for the arguments after the entrypoint; may be empty.
     pub command: Vec<String>,
-    /// Each as `NAME=value`.
+    /// The environment variables, each as `NAME=value`.
     pub environment: Vec<String>,
-    /// May be empty.
+    /// The image's working directory; may be empty.
     pub working_directory: String,
     pub user: User,
     /// The contents of `/etc/passwd` and `/etc/group`; empty if the image has none.
@@ -44,7 +44,7 @@ pub struct Image {
 
 /// Only this many bytes of `/etc/passwd` and `/etc/group` are read.
 const USERS_SIZE_MAX: u64 = 1 << 20;
-/// The maximum total size of all names and link targets, in bytes. They are held in memory.
+/// The maximum total size of all names and symlink targets, in bytes. They are held in memory.
 const NAMES_SIZE_MAX: u64 = 256 << 20;
 /// The unit of disk space, in bytes. Each name is assumed to need one block.
 const DISK_BLOCK_SIZE: u64 = 4096;
@@ -53,7 +53,7 @@ const DISK_BLOCK_SIZE: u64 = 4096;
 struct StagedFile {
     rights: Rights,
     mtime: u64,
-    /// The first path that it was moved to. Further names become hard links.
+    /// The first path that the file was moved to. Further names become hard links.
     placed: Option<PathBuf>,
 }
 
@@ -316,7 +316,7 @@ impl Unpacking {
         Ok(())
     }
 
-    /// Moves a file to its path, or links it there if it has a name already.
+    /// Moves a file to its path, or creates a hard link there if the file was already placed.
     fn place(&mut self, number: usize, path: &Path) -> io::Result<()> {
         let content = &mut self.files[number];
         if let Some(first) = &content.placed {
@@ -366,8 +366,8 @@ impl Unpacking {
     }
 }
 
-/// Classifies an error from writing below `root`. An invalid name or too many links is a fault of
-/// the image.
+/// Classifies an error from writing below `root`. An invalid name or too many hard links is a fault
+/// of the image.
 fn unwritten(root: &Path, path: &Path, error: io::Error) -> ImageError {
     if matches!(
         error.kind(),

@@ -41,7 +41,7 @@ fn nothing_is_written_through_a_link_to_the_outside() {
             .symlink("out", target)
             .file("out/harm", "harm");
         site.unpack(&image_of(vec![link])).expect("it unpacks");
-        // The link is kept as it is, but the file is written to its target within the root.
+        // The symlink is kept unchanged, but the file is written to its target within the root.
         assert_eq!(
             fs::read_link(site.path("out")).expect("a link").to_str(),
             Some(target)
@@ -86,7 +86,7 @@ fn a_loop_of_links_is_refused() {
     assert!(
         Site::new()
             .refusal(&image_of(vec![layer]))
-            .contains("link loop")
+            .contains("symlink loop")
     );
 }
 
@@ -299,7 +299,7 @@ fn a_long_name_is_not_read_to_its_end() {
 
 #[test]
 fn directories_that_are_too_deep_are_refused() {
-    // Each link leads 20 directories deeper, so that no single path is long.
+    // Each symlink points 20 directories deeper, so that no single path is long.
     let mut layer = Layer::default();
     for number in 0..40 {
         let below = format!("l{number}/{}", vec!["d"; 20].join("/"));

@@ -1,4 +1,4 @@
-//! Starts guest workers in another system while jobs wait for them.
+//! Starts ephemeral workers in another scheduler while jobs are waiting for them.
 //!
 //! The masters compute the demand (`master/src/core/query/demand.rs`), `planner` decides, and
 //! `backend` acts.
@@ -34,10 +34,10 @@ const ORPHAN_AGE: Duration = Duration::from_secs(60);
 const STILL_QUEUED: &str =
     "Allocations may still be queued: cancel them yourself, or start this command again";
 
-/// Waits this long. Returns true if a signal has asked to stop.
+/// Waits this long. Returns true if a stop signal has arrived.
 fn wait(signals: &Signals, pause: Duration) -> bool {
     let until = node::Clock.now() + pause;
-    // The end of each command is a signal too.
+    // The exit of each back-end command also raises a signal.
     while !signals.wait(Some(until.since(node::Clock.now()))) {
         if node::Clock.now() >= until {
             return false;
@@ -52,7 +52,7 @@ pub struct Allocator {
     account: AccountId,
     backend: Backend,
     planner: Planner,
-    /// The plan as the masters have it.
+    /// The plan as last recorded with the masters.
     plan: AllocatorPlan,
     renew_at: Instant,
     /// When to look for invitations without allocations.
@@ -86,9 +86,10 @@ impl Allocator {
         }
     }
 
-    /// Polls both queues at about this interval, until a signal asks to stop.
+    /// Polls both queues at about this interval, until a stop signal arrives.
     pub fn run(mut self, signals: &Signals, interval: Duration) -> Result<(), Failure> {
-        // What fails at the start is a mistake in the options. Later failures pass.
+        // A failure at startup indicates a mistake in the options. Later failures are treated as
+        // temporary.
         self.list()
             .map_err(|why| Failure::new(ErrorCode::System, why))?;
         self.connection.set_allocator(&self.plan)?;
@@ -118,13 +119,14 @@ impl Allocator {
         }
     }
 
-    /// Looks at both queues, and acts. Returns true if the demand is new, and needs a second look.
+    /// Polls both queues, and acts on the result. Returns true if the demand is new, and must be
+    /// confirmed by another poll.
     fn poll(&mut self) -> Result<bool, String> {
         let of_cluster = |error: ClientError| error.to_string();
         self.renew().map_err(of_cluster)?;
 
         let was_idle = self.planner.is_idle();
-        // The other system is not asked while there is nothing to do.
+        // The other system is not polled while there is nothing to do.
         let listed = if was_idle { Vec::new() } else { self.list()? };
         let demand = self
             .connection
@@ -245,8 +247,8 @@ impl Allocator {
         }
     }
 
-    /// Revokes the unused invitations of these allocations, and now and then of all that are not
-    /// listed.
+    /// Revokes the unused invitations of these allocations and, periodically, of all allocations
+    /// that are no longer listed.
     fn revoke_invitations(&mut self, ended: &[String]) -> Result<(), ClientError> {
         let clock = self.connection.clock();
         if ended.is_empty() && clock.now() < self.tidy_at {

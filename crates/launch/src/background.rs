@@ -1,8 +1,8 @@
-//! Keeps a server or a worker running after the user has logged out: as a systemd unit where that
-//! lasts, and otherwise as a detached process.
+//! Keeps a server or a worker running after the user has logged out: as a systemd unit if units
+//! survive a logout, and otherwise as a detached process.
 //!
-//! A process is recognized by its user and its arguments, which name its directory. So there is no
-//! file with its id that could be stale, or lost with the data.
+//! A process is recognized by its user and its arguments, which name its directory. There is
+//! therefore no PID file that could be stale, or be lost with the data.
 
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
@@ -27,7 +27,8 @@ use crate::unit::SystemdUnit;
 const STOP_TIMEOUT: Duration = Duration::from_secs(120);
 /// Time for a killed process to end.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
-/// What these variables name ends with the session, or belongs to another cluster.
+/// These environment variables refer to things that end with the session, or belong to another
+/// cluster.
 const SESSION_VARIABLES: [&str; 4] = [
     "XDG_RUNTIME_DIR",
     "DBUS_SESSION_BUS_ADDRESS",
@@ -65,7 +66,7 @@ impl Background {
         !self.processes().is_empty()
     }
 
-    /// Starts it with the running program, unless it runs.
+    /// Starts the server or worker from the running binary, unless it is already running.
     pub fn start(&self) -> Result<(), Failure> {
         if self.is_running() {
             return Ok(());
@@ -76,7 +77,8 @@ impl Background {
         }
     }
 
-    /// Stops it, and waits until it has ended. It does not start at the next boot either.
+    /// Stops the server or worker, and waits until it has exited. It does not start at the next
+    /// boot either.
     pub fn stop(&self) -> Result<(), Failure> {
         if let Some(unit) = self.installed_unit() {
             unit.disable()?;
@@ -85,7 +87,7 @@ impl Background {
         let clock = Clock::new();
         for (signal, timeout) in [(Signal::TERM, STOP_TIMEOUT), (Signal::KILL, KILL_TIMEOUT)] {
             for process in self.processes() {
-                // It may just have ended.
+                // The process may have just exited.
                 let _ = kill_process(process, signal);
             }
 
@@ -101,13 +103,13 @@ impl Background {
         Err(Failure::new(ErrorCode::TimedOut, message))
     }
 
-    /// Stops it, and deletes its unit. Its directory stays.
+    /// Stops the server or worker, and deletes its unit. Its directory is kept.
     pub fn uninstall(&self) -> Result<(), Failure> {
         self.stop()?;
         self.installed_unit().map_or(Ok(()), |unit| unit.remove())
     }
 
-    /// The last lines of its log, and where the rest is.
+    /// The last lines of the log, and where to find the rest.
     pub fn log_end(&self, count: usize) -> Vec<String> {
         let (mut lines, hint) = match self.installed_unit() {
             Some(unit) => (unit.last_lines(count), unit.log_hint()),

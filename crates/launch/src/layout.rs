@@ -84,7 +84,7 @@ impl Layout {
             .and_then(|()| directory::check_path_length(&dir))
             .and_then(|()| Self::fill(dir.clone(), places.collect(), workers, is_temporary, None));
         if made.is_err() && is_temporary {
-            // The first error is the one to report.
+            // Ignore errors from the cleanup, so that the original error is reported.
             let _ = fs::remove_dir_all(&dir);
         }
         made
@@ -245,7 +245,7 @@ impl Layout {
         receipt_key: Hash,
         is_new: bool,
     ) -> Result<(), Failure> {
-        // A master that has run before must not found a new Raft group, even if its data is lost.
+        // A master that has run before must not create a new Raft group, even if its data is lost.
         if is_new {
             plan.dir.write_founders(
                 &self
@@ -313,8 +313,9 @@ impl Layout {
             .of_role(Role::Storage)
             .filter(|_| choices.reads_storage_dirs);
         ProcessSettings {
-            // Only `zg dev` shares a machine, and all its accounts are one person. Root needs no
-            // such trust with a sandbox, and must not give it without one.
+            // Only `zg dev` shares a machine, and all its accounts belong to one person. A root
+            // worker does not need this trust if it has a sandbox, and must not grant it without
+            // one.
             trust_all_accounts: (share.is_some() && !geteuid().is_root()).then_some(true),
             allow_root: Some(true),
             slots: share.as_ref().map(|share| share.slots),
@@ -381,7 +382,7 @@ impl Layout {
     }
 }
 
-/// The Unix user that runs this process. One that the machine does not list is named by its id.
+/// The Unix user that runs this process. A user without a passwd entry is named by its ID.
 fn starter() -> NamedUser {
     let id = geteuid().as_raw();
     let name = node::users::own_name().and_then(|name| String::from_utf8(name).ok());
@@ -391,7 +392,7 @@ fn starter() -> NamedUser {
     }
 }
 
-/// Refuses to change the masters of an existing cluster: founding a new Raft group would lose
+/// Refuses to change the masters of an existing cluster: creating a new Raft group would lose
 /// acknowledged log entries.
 fn check_masters(dir: &Path, places: &[Place]) -> Result<(), Failure> {
     let wanted = places

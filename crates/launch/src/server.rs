@@ -118,7 +118,8 @@ impl ServerStart {
         let mut build = programs::own_build().clone();
         self.follow_master(master.as_deref(), &mut build, processes);
         if build != *programs::own_build() {
-            // The kept program only warns, so a mistake would otherwise stop a role at the switch.
+            // The retained build only warns about bad settings, so a mistake would otherwise stop a
+            // role at the switch.
             let check = |role: Role| (self.check_settings)(role, &self.dir.of(role).settings());
             self.dir
                 .roles()
@@ -175,8 +176,8 @@ impl ServerStart {
         }
     }
 
-    /// Moves the other roles to the build of the master with this data directory, unless that is
-    /// `build` already.
+    /// Switches the other roles to the build of the master with this data directory, unless that is
+    /// already `build`.
     fn follow_master(
         &self,
         master: Option<&Path>,
@@ -190,7 +191,7 @@ impl ServerStart {
         if needed == *build {
             return;
         }
-        // If the program is missing, the master says so.
+        // If the binary is missing, the master reports that.
         let kept = (needed != *programs::own_build())
             .then(|| KeptProgram::open(dir, &needed).ok())
             .flatten();

@@ -1,7 +1,7 @@
-//! The directory of a server, and how it is founded or joins a cluster.
+//! The directory of a server, and how a server creates or joins a cluster.
 //!
-//! It has one subdirectory for each role. That of the first server is also the operator's cluster
-//! directory.
+//! The directory has one subdirectory for each role. The first server's directory is also the
+//! operator's cluster directory.
 
 use std::path::PathBuf;
 
@@ -32,20 +32,20 @@ impl ServerDir {
         ProcessDir(self.0.join(role.word()))
     }
 
-    /// The roles that have a directory. That of a removed process may have been deleted.
+    /// The roles that have a directory. The directory of a removed process may have been deleted.
     pub fn roles(&self) -> impl Iterator<Item = Role> {
         SERVER_ROLES
             .into_iter()
             .filter(|role| self.of(*role).is_complete())
     }
 
-    /// True if the cluster was founded here.
+    /// True if the cluster was created here.
     pub fn is_founder(&self) -> bool {
         self.0.join("cluster.toml").exists()
     }
 
-    /// True if the directory is that of a server which has joined a cluster. Unlike an interrupted
-    /// founding, it has no files of an operator.
+    /// True if the directory belongs to a server that has joined a cluster. Unlike the directory of
+    /// an interrupted cluster creation, it has no operator files.
     pub fn has_joined(&self) -> bool {
         !self.0.join("keys").exists() && self.roles().next().is_some()
     }

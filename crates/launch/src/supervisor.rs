@@ -33,7 +33,7 @@ const STABLE_AFTER: Duration = Duration::from_secs(10);
 /// A process counts as broken if it exits this many times before the cluster is ready.
 const FAILED_STARTS_MAX: u32 = 3;
 /// Time between SIGTERM and SIGKILL. A worker gives its programs up to 20 s, and then stores their
-/// remains.
+/// partial outputs.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 const STOP_ORDER: [&[Role]; 4] = [
     &[Role::Gateway, Role::Worker],
@@ -62,7 +62,8 @@ pub struct Processes {
     /// The command that supervises them, for messages.
     command: &'static str,
     processes: Vec<NodeProcess>,
-    /// The program of all roles except masters, which choose theirs; `None` = this one.
+    /// The binary for all roles except masters, which choose their own. `None` means the running
+    /// binary.
     program: Option<KeptProgram>,
 }
 
@@ -172,8 +173,8 @@ impl Processes {
         self.stop_waves(&STOP_ORDER, signals);
     }
 
-    /// Runs all roles except masters from another program. Those that run are stopped, and
-    /// `restart_ended` starts them.
+    /// Switches all roles except masters to another binary. Running processes are stopped, and
+    /// `restart_ended` starts them again.
     pub fn use_program(&mut self, program: Option<KeptProgram>, signals: &Signals) {
         self.program = program;
         self.stop_waves(&STOP_ORDER[..STOP_ORDER.len() - 1], signals);
@@ -225,8 +226,8 @@ impl NodeProcess {
         command
             .arg(self.plan.dir.settings())
             .current_dir(self.plan.dir.0.parent().unwrap_or(Path::new("/")));
-        // Give the process its own group. Ctrl-C then reaches only the supervisor, which stops the
-        // processes in the right order.
+        // Give the process its own process group. Ctrl-C then reaches only the supervisor, which
+        // stops the processes in the right order.
         command
             .stdin(Stdio::null())
             .stdout(Stdio::null())
@@ -243,7 +244,7 @@ impl NodeProcess {
                 .stdout(log.try_clone().map_err(|error| failed("its log", error))?)
                 .stderr(log);
         }
-        // The variable may name the masters of another cluster.
+        // This environment variable may name the masters of another cluster.
         command.env_remove(node::settings::MASTERS_VARIABLE);
         let keys = self.plan.server_keys.iter().map(|key| wire::z85(&key.0));
         command.env(SERVER_KEYS_VARIABLE, Vec::from_iter(keys).join(","));

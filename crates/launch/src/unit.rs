@@ -137,7 +137,7 @@ impl SystemdUnit {
         Ok(())
     }
 
-    /// Makes sure that the unit would keep running after a logout. Returns false if that is refused.
+    /// Ensures that the unit keeps running after a logout. Returns false if that is refused.
     pub(crate) fn outlive_logout(&self) -> bool {
         !self.is_user || enable_lingering().is_ok()
     }
@@ -185,10 +185,10 @@ impl SystemdUnit {
         text.lines().map(str::to_owned).collect()
     }
 
-    /// Waits until the installed unit's nodes have registered, and then reports the success. Fails
-    /// with the end of its log if it keeps exiting, or takes too long.
+    /// Waits until the installed unit's nodes have registered, and then reports success. Fails with
+    /// the end of the unit's log if it keeps exiting, or takes too long.
     ///
-    /// `pause` waits a moment, and returns true to give up.
+    /// `pause` waits a moment, and returns true to abandon the wait.
     pub fn wait_until_up(
         &self,
         mut is_up: impl FnMut() -> bool,
@@ -364,7 +364,7 @@ WantedBy={target}.target
             .iter()
             .any(|tmp| self.dir.starts_with(tmp) || program.starts_with(tmp));
         let tmp = if is_in_tmp {
-            // A private one would hide the unit's own files.
+            // A private temporary directory would hide the unit's own files.
             format!("ReadWritePaths={}", TMP_DIRECTORIES.join(" "))
         } else {
             "PrivateTmp=yes".into()
@@ -428,7 +428,7 @@ fn quoted(word: &str) -> String {
     quoted_path(word).replace('$', "$$")
 }
 
-/// Quotes a path in an option, where variables are not replaced.
+/// Quotes a path in an option, where environment variables are not expanded.
 fn quoted_path(path: &str) -> String {
     let escaped = path
         .replace('\\', r"\\")

@@ -12,7 +12,7 @@ use wire::{BuildName, Duration, ErrorCode, Role};
 const SWITCH_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// A build that is installed on masters that run another one.
+/// A build that is installed on masters that are still running another build.
 pub struct NextBuild {
     pub build: BuildName,
     /// The names of the voters that do not have it.
@@ -28,7 +28,7 @@ impl NextBuild {
                 .iter()
                 .filter(|node| node.role == Role::Master && !node.is_learner)
         };
-        // A master that was down during a switch still offers the build that runs now.
+        // A master that was down during a switch still offers the build that is now running.
         let builds: BTreeSet<_> = voters()
             .filter_map(|node| node.next_build.as_ref())
             .filter(|build| Some(*build) != running)
@@ -74,7 +74,7 @@ impl NextBuild {
     }
 }
 
-/// Says for each of these nodes what is wrong with its program, if anything is.
+/// Describes the problem with each of these nodes' binaries, if there is one.
 pub fn troubles<'a>(
     nodes: impl IntoIterator<Item = &'a NodeRecord>,
 ) -> impl Iterator<Item = String> {

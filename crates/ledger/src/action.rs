@@ -17,7 +17,7 @@ use crate::{Kind, Rejection, Result};
 
 const SIZE_UNIT: &str = "/gib-hour";
 
-/// Formats smallest units for an hour of a GiB.
+/// Formats a price per GiB-hour that is given in smallest units.
 pub(crate) fn size_rate_text(units: u64) -> String {
     format!("{}{SIZE_UNIT}", crate::Asset::money(units))
 }
@@ -135,7 +135,7 @@ fn text_of(value: &Value) -> Result<&str> {
         .ok_or_else(|| invalid(value, "field_invalid", "a string"))
 }
 
-/// Reads the price of a GiB for an hour, in smallest units.
+/// Reads a price per GiB-hour, in smallest units.
 fn size_rate(value: &Value) -> Result<u64> {
     let hourly = text_of(value)?
         .strip_suffix(SIZE_UNIT)
@@ -212,7 +212,7 @@ fn roles(value: &Value) -> Result<u16> {
     })
 }
 
-/// The names of the roles in these bits.
+/// The names of the roles in the bit set `roles`.
 pub(crate) fn role_names(roles: u16) -> Value {
     let has = |(index, _): &(usize, &str)| roles >> index & 1 == 1;
     ROLES

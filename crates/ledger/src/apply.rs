@@ -28,8 +28,8 @@ impl Ledger {
     pub fn admit(&self, bytes: &[u8]) -> Admission {
         let checked = SignedCommand::decode(bytes).and_then(|command| {
             let (_, answered) = self.check_command(&command)?;
-            // A task's run is logged together with its job. An invalid run has no job, so it must
-            // be refused here.
+            // A task's run is logged together with its job. An invalid run has no job, so its
+            // command must be refused here.
             if answered.is_none() && command.kind == Kind::RunTask as u16 {
                 self.check_run(command.account, &command.digest(), command.body)?;
             }
@@ -42,8 +42,8 @@ impl Ledger {
         }
     }
 
-    /// Checks cluster, sender, signature and nonce. Returns the key that has signed, and the
-    /// earlier reply if this very command was answered before.
+    /// Checks the cluster, sender, signature and nonce. Returns the signing key, and the earlier
+    /// reply if the same command was already answered.
     fn check_command(&self, command: &SignedCommand<'_>) -> Result<(PublicKey, Option<Reply>)> {
         let SignedCommand {
             account: sender,

@@ -74,19 +74,19 @@ impl<'a> ArgumentReader<'a> {
         self.word(2) == 1
     }
 
-    /// An index into a list of `count` words.
+    /// Reads an index into a list of `count` keywords.
     pub(crate) fn word(&mut self, count: usize) -> u8 {
         let [word] = self.array();
         self.is_malformed |= usize::from(word) >= count;
         word
     }
 
-    /// One of these values, packed as its position.
+    /// Reads one of `values`, which is packed as its index.
     pub(crate) fn one_of<T: Copy, const N: usize>(&mut self, values: [T; N]) -> T {
         *values.get(usize::from(self.word(N))).unwrap_or(&values[0])
     }
 
-    /// Returns the bytes in text order.
+    /// Reads a uuid, and returns its bytes in text order.
     pub(crate) fn uuid(&mut self) -> [u8; 16] {
         halves_of(self.array())
     }
@@ -95,7 +95,8 @@ impl<'a> ArgumentReader<'a> {
         self.bool().then(|| read(self))
     }
 
-    /// An optional argument that was added to an action later. A body may end before it.
+    /// Reads an optional argument that was added to an action later. The body may end before this
+    /// argument.
     pub(crate) fn appended<T>(&mut self, read: impl FnOnce(&mut Self) -> T) -> Option<T> {
         if self.rest.is_empty() {
             None
@@ -104,18 +105,18 @@ impl<'a> ArgumentReader<'a> {
         }
     }
 
-    /// A flag that was added to an action later.
+    /// Reads a flag that was added to an action later.
     pub(crate) fn appended_flag(&mut self) -> bool {
         !self.rest.is_empty() && self.bool()
     }
 
-    /// The name of a node, as an argument that was added to an action later. Empty if it is left
-    /// out.
+    /// Reads the name of a node, as an argument that was added to an action later. Returns an empty
+    /// string if the argument is omitted.
     pub(crate) fn node(&mut self) -> String {
         self.appended(|from| from.text(0..=256)).unwrap_or_default()
     }
 
-    /// A list whose items take at least `size_min` bytes each.
+    /// Reads a list whose items take at least `size_min` bytes each.
     pub(crate) fn list<T>(&mut self, size_min: usize, read: impl Fn(&mut Self) -> T) -> Vec<T> {
         let count = self.u32() as usize;
         // Checked before memory is reserved for the items.
@@ -125,7 +126,7 @@ impl<'a> ArgumentReader<'a> {
             .collect()
     }
 
-    /// An amount of the market's token, in smallest units.
+    /// Reads an amount of the market's token, in smallest units.
     pub(crate) fn amount(&mut self) -> u64 {
         let amount = self.u64();
         let overflow = || {
@@ -192,7 +193,7 @@ impl<'a> ArgumentReader<'a> {
         self.take(length as usize)
     }
 
-    /// Any UTF-8 without NUL.
+    /// Reads any UTF-8 text without NUL.
     pub(crate) fn any_text(&mut self) -> &'a str {
         let text = std::str::from_utf8(self.bytes())
             .ok()
@@ -201,13 +202,13 @@ impl<'a> ArgumentReader<'a> {
         text.unwrap_or_default()
     }
 
-    /// Any UTF-8 without NUL, of at most `size_max` bytes.
+    /// Reads any UTF-8 text without NUL, of at most `size_max` bytes.
     pub(crate) fn long_text(&mut self, size_max: usize) -> &'a str {
         let text = self.any_text();
         self.checked(expect_size(text, size_max), "")
     }
 
-    /// Text without control characters. The range limits its length in bytes.
+    /// Reads text without control characters. `size` is the allowed length in bytes.
     pub(crate) fn text(&mut self, size: RangeInclusive<usize>) -> String {
         let text = self.any_text();
         let is_control = |character: char| character < '\u{20}' || character == '\u{7f}';

@@ -39,7 +39,8 @@ impl Symbol {
         usize::from(self.0 as u8)
     }
 
-    /// The letters as a number. With its contract, the code identifies a token.
+    /// Returns the token's code (its letters) as a number. A token is identified by its contract
+    /// and its code.
     pub fn code(self) -> u64 {
         self.0 >> 8
     }
@@ -124,7 +125,7 @@ impl Asset {
         })
     }
 
-    /// Two little-endian halves: amount and symbol.
+    /// Encodes the asset as two little-endian 64-bit values: the amount and the symbol.
     pub fn encode(self) -> [u8; 16] {
         (u128::from(self.symbol.raw()) << 64 | u128::from(self.amount as u64)).to_le_bytes()
     }

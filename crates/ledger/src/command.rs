@@ -7,7 +7,7 @@ use crate::{Account, AccountKey, Digest, Kind, Name, PublicKey, Rejection, Resul
 
 const MAGIC: [u8; 4] = *b"ZGC1";
 const HEAD_SIZE: usize = 42;
-/// Largest command, signature included.
+/// Maximum size of a command in bytes, including its signature.
 pub const SIZE_MAX: usize = 1 << 20;
 
 /// A decoded command. Its signature is not verified yet.
@@ -62,13 +62,13 @@ impl<'a> SignedCommand<'a> {
         is_signed_by(key, self.message, &self.signature)
     }
 
-    /// The key of this account that has signed it.
+    /// The key of `account` that signed this command, if any.
     pub(crate) fn signer_in<'b>(&self, account: &'b Account) -> Option<&'b AccountKey> {
         account.signer_of(self.message, &self.signature)
     }
 
-    /// The key in a self-registration. The account may not have it yet, so the command is verified
-    /// with this key.
+    /// Returns the key in a self-registration. The account may not have this key yet, so the
+    /// command is verified with the key itself.
     pub(crate) fn registered_key(&self) -> Option<PublicKey> {
         let (name, rest) = self.body.split_first_chunk::<8>()?;
         let is_own = self.kind == Kind::RegisterAccount as u16

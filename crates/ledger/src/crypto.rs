@@ -71,8 +71,8 @@ pub fn output_digest(
     sha256(&[b"ZGO1", &pack(&(exit_code, stdout, outputs))])
 }
 
-/// The uuid of a job's copy. `holder` is an account, or a copy number starting at 1 (ledger spec
-/// K-4 and K-11).
+/// The uuid of a redundant run of a job. `holder` is an account, or the number of the run starting
+/// at 1 (ledger spec K-4 and K-11).
 pub fn copy_id(job: [u8; 16], holder: u64) -> [u8; 16] {
     let digest = sha256(&[b"ZGJ1", &halves_of(job), &holder.to_le_bytes()]);
     *digest.first_chunk().expect("a hash has 32 bytes")

@@ -14,7 +14,7 @@ pub struct LedgerEvent {
     pub height: u64,
     /// Seconds since 1970.
     pub epoch: u64,
-    /// Such as `token.transferred`.
+    /// The kind of event, such as `token.transferred`.
     pub kind: Cow<'static, str>,
     pub fields: Vec<(Cow<'static, str>, EventValue)>,
 }

@@ -11,7 +11,7 @@ use crate::{MarketRules, Name, PublicKey, Result};
 
 #[derive(Clone, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
 pub struct Genesis {
-    /// Uuid in text order.
+    /// The cluster's uuid, in text order.
     pub cluster: [u8; 16],
     pub operators: Vec<(Name, PublicKey)>,
     /// Accounts of gateways, which import the images of tasks.

@@ -4,8 +4,8 @@
 //! signatures, and compares the hash after each one. The hash differs if any record was changed,
 //! added or left out.
 //!
-//! Rules change between releases. So an `Audit` checks the hashes of all records, but insists on
-//! the replay only from the last change of the rules.
+//! Rules change between releases. So an `Audit` checks the hashes of all records, but requires a
+//! successful replay only from the last rule change onwards.
 
 pub use crate::record::{JournalRecord, LedgerInput};
 
@@ -76,7 +76,7 @@ impl Replay {
     }
 }
 
-/// Applies an input other than the genesis again.
+/// Replays an input other than the genesis.
 fn repeat(ledger: &mut Ledger, input: LedgerInput<'_>, epoch_us: u64) -> Applied {
     match input {
         LedgerInput::Genesis(_) => unreachable!("the genesis creates the ledger"),
@@ -113,9 +113,10 @@ pub struct Audit {
     number: u64,
     hash: Digest,
     replay: Replay,
-    /// Set if the replay has failed. A later change of the rules excuses that.
+    /// Set if the replay has failed. The failure is ignored if a rule change follows it.
     failure: Option<JournalError>,
-    /// The last change of the rules before which only hashes could be checked.
+    /// The rule change from which the replay starts. For earlier records, only the hashes could be
+    /// checked.
     pub replayed_from: Option<u64>,
 }
 
@@ -164,8 +165,8 @@ impl Audit {
         Ok(())
     }
 
-    /// The ledger after the last record, if the records since the last change of the rules follow
-    /// these rules.
+    /// Returns the ledger after the last record, or an error if the records since the last rule
+    /// change do not replay under this build's rules.
     pub fn ledger(self) -> Result<Option<Ledger>, JournalError> {
         self.failure.map_or(Ok(self.replay.ledger), Err)
     }

@@ -1,7 +1,8 @@
 //! The table of actions: number, name, arguments and results of each.
 //!
-//! Numbers and names are those of the ledger spec. The contracts read packed arguments by position
-//! and do not use the names. Clients, gateways and the documentation are derived from this table.
+//! Numbers and names are taken from the ledger spec. The contracts read packed arguments by
+//! position and do not use the names. Clients, gateways and the documentation are derived from this
+//! table.
 
 use serde_json::{Map, Value};
 
@@ -14,13 +15,13 @@ pub enum Type {
     U16,
     U32,
     U64,
-    /// False if left out.
+    /// A boolean that defaults to false.
     Flag,
     Name,
     Asset,
-    /// Money for an hour of CPU time.
+    /// A price per hour of CPU time.
     Rate,
-    /// An amount of `Symbol::MONEY` for an hour of a GiB, packed in smallest units.
+    /// A price per GiB-hour in `Symbol::MONEY`, packed in smallest units.
     SizeRate,
     /// An amount of `Symbol::MONEY`, packed in smallest units.
     Money,
@@ -31,7 +32,7 @@ pub enum Type {
     Hash,
     Signature,
     Address,
-    /// One of these words, in any case, packed as its index.
+    /// One of the listed keywords, case-insensitive, packed as its index.
     Word(&'static [&'static str]),
     /// A set of `ROLES`, packed as bits.
     Roles,
@@ -58,7 +59,7 @@ impl Type {
     }
 }
 
-/// Name and type.
+/// The name and type of an argument or result.
 pub type ActionField = (&'static str, Type);
 
 /// The arguments and results of an action in the order in which they are packed.
@@ -77,7 +78,7 @@ use Type::{
 pub const ROLES: [&str; 5] = ["operator", "worker", "dispatcher", "storage", "gateway"];
 const NO_PAY: Type = Or(&Rate, "0 ZIG/cpu-hour");
 const FREE_SIZE: Type = Or(&SizeRate, "0 ZIG/gib-hour");
-/// The name of one of the nodes of an account. It may be left out if there is only one.
+/// The name of one of an account's nodes. It may be omitted if the account has only one node.
 const NODE: Type = Optional(&Text);
 /// A text that may be left out.
 const NOTE: Type = Or(&Text, "");
@@ -176,7 +177,7 @@ kinds! {
 }
 
 impl Kind {
-    /// Number of arguments that the specification has. A body may end before those that were
+    /// Number of arguments in the original specification. A body may omit the arguments that were
     /// appended later.
     pub(crate) fn first_arguments(self) -> usize {
         let with_one = [

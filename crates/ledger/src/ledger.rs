@@ -169,7 +169,8 @@ impl Ledger {
         borsh::from_slice(bytes).ok()
     }
 
-    /// Records the state in the journal, so that an audit can replay other rules from here on.
+    /// Records the state in the journal, so that an audit can start replaying here under the new
+    /// rules.
     pub fn change_rules(&mut self) -> Applied {
         let mut public = self.clone();
         for run in public.tasks.runs.values_mut() {
@@ -184,7 +185,8 @@ impl Ledger {
         self.number
     }
 
-    /// Two ledgers with the same hash have the same history, replies included.
+    /// Returns the hash of the ledger. Two ledgers with the same hash have the same history,
+    /// including replies.
     pub fn hash(&self) -> Digest {
         self.hash
     }
@@ -204,8 +206,9 @@ impl Ledger {
         self.block_us / 1_000_000
     }
 
-    /// True if nothing waits for a block until this time, in seconds since 1970. Blocks can then be
-    /// rare. An offer waits for blocks while the ledger and `is_up` disagree about its node.
+    /// True if no block is needed before `epoch` (seconds since 1970), so that blocks can be
+    /// produced less often. An offer needs blocks while the ledger and `is_up` disagree about its
+    /// node.
     pub fn is_idle_until(&self, epoch: u64, is_up: impl Fn(NodeUuid) -> bool) -> bool {
         let are_offers_current = self
             .market
@@ -221,7 +224,8 @@ impl Ledger {
             .due
             .first()
             .is_some_and(|first| first.at <= epoch);
-        // Blocks report the containers that still run after their leases.
+        // Containers that are still running after their rentals have ended are reported with each
+        // block.
         let has_workloads = self.active_workloads().next().is_some();
         is_market_idle && is_all_paid && !is_due && !has_workloads && self.logged.is_empty()
     }
@@ -308,7 +312,7 @@ impl Ledger {
         });
     }
 
-    /// The account that owns the cluster's nodes: that of its first operator.
+    /// The account that owns the cluster's nodes, which is the first operator's account.
     pub fn cluster_account(&self) -> Name {
         self.accounts
             .name_of(1)
@@ -396,7 +400,7 @@ impl Ledger {
         assert_eq!(
             self.tokens.locked(contract, symbol),
             locked,
-            "all escrow belongs to leases and protocols"
+            "all escrow belongs to rentals and protocols"
         );
 
         for agreement in agreements.values() {

@@ -15,9 +15,9 @@
 //!   form.
 //! - A *protocol* is a fund that pays workers and *dispatchers* (load balancers) for a researcher's
 //!   jobs.
-//! - An *offer* says whom a node serves and at which price. Orders call the node's owner its
+//! - An *offer* states whom a node serves and at what price. Orders call the node's owner its
 //!   *farmer*.
-//! - A *lease* is a node that an agreement or a reservation holds and pays for by time.
+//! - A *rental* is a node that an agreement or a reservation holds and pays for by time.
 //!
 //! The files form layers. Each uses only those below it:
 //!

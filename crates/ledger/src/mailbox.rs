@@ -21,7 +21,7 @@ use crate::reply::{ensure, require};
 use crate::{Address, Digest, Name, PublicKey, Rejection, Reply, Result};
 
 const MAGIC: [u8; 4] = *b"ZGM1";
-/// Bytes before the payload.
+/// Size in bytes of the fields before the payload.
 const HEAD_SIZE: usize = 84;
 pub const PAYLOAD_MAX: usize = 4096;
 const TTL_MAX: u32 = 1000;
@@ -39,14 +39,14 @@ pub struct Letter {
     pub topic: Address,
     /// Height at which the letter is deleted.
     pub expires: u64,
-    /// Sealed for the recipient.
+    /// The payload, encrypted for the recipient.
     pub payload: Vec<u8>,
     pub signature: SignatureBytes,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Mailbox {
-    /// By recipient and id.
+    /// The letters, keyed by recipient and id.
     letters: BTreeMap<(PublicKey, Digest), Letter>,
     /// Height at which expired letters were last deleted.
     cleared_at: u64,
@@ -133,7 +133,8 @@ impl Mailbox {
         Ok(id)
     }
 
-    /// Refuses a letter if its recipient, its sender or the mailbox has too many.
+    /// Refuses a letter if its recipient, its sender or the whole mailbox has reached the limit on
+    /// letters.
     fn check_room(&self, from: Name, to: PublicKey, height: u64) -> Result<()> {
         let received = self.read(to, None, height).count();
         ensure!(
@@ -157,7 +158,7 @@ impl Mailbox {
         Ok(())
     }
 
-    /// True if a letter has not expired at this height.
+    /// True if at least one letter has not expired at `height`.
     pub fn has_letters(&self, height: u64) -> bool {
         self.letters.values().any(|letter| letter.expires >= height)
     }
@@ -170,7 +171,7 @@ impl Mailbox {
         }
     }
 
-    /// The letters to a key that have not expired, in the order of their ids.
+    /// Returns the unexpired letters addressed to a key, in the order of their ids.
     pub fn read(
         &self,
         to: PublicKey,
@@ -197,7 +198,7 @@ pub struct Draft<'a> {
     pub from: Name,
     pub to: PublicKey,
     pub topic: Address,
-    /// Blocks for which the letter is kept.
+    /// Number of blocks for which the letter is kept.
     pub ttl: u32,
     pub payload: &'a [u8],
 }
@@ -211,7 +212,7 @@ impl Draft<'_> {
         )
     }
 
-    /// Makes the letter with a signature that was made elsewhere.
+    /// Builds the letter from a signature that was computed elsewhere.
     pub fn with_signature(&self, cluster: [u8; 16], signature: &SignatureBytes) -> Vec<u8> {
         [&self.head(cluster), self.payload, signature].concat()
     }
@@ -228,8 +229,8 @@ impl Draft<'_> {
     }
 }
 
-/// The X25519 key with which a payload is sealed for an account. `None` = `key` is not a point on
-/// the curve.
+/// Returns the X25519 key with which a payload is sealed for an account, or `None` if `key` is not
+/// a point on the curve.
 pub fn sealing_key(key: &PublicKey) -> Option<[u8; 32]> {
     VerifyingKey::from_bytes(key)
         .ok()

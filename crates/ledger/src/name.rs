@@ -32,7 +32,7 @@ impl Name {
     /// The id of a cluster's account in the ledger's formats: its user name if that can be packed,
     /// otherwise `u.` and ten characters of the name's hash. The masters refuse a new account whose
     /// id is taken. Empty for the operators. The id of a project `OWNER/NAME` begins with `p.`, so
-    /// that nobody can search for one that takes the id of a future account.
+    /// that nobody can search for a project name that collides with the id of a future account.
     pub fn of(account: AccountId) -> Self {
         let Some(name) = account.name() else {
             return Self::default();
@@ -50,7 +50,8 @@ impl Name {
         })
     }
 
-    /// The account with this text as its name. `Name::of` turns it into this name again.
+    /// Returns the cluster account whose name is the text of this name. This is the inverse of
+    /// `Name::of`.
     pub fn account(self) -> AccountId {
         self.to_string().parse().unwrap_or_default()
     }
@@ -75,7 +76,8 @@ impl FromStr for Name {
                 .iter()
                 .position(|known| *known == character)
                 .ok_or_else(invalid)? as u64;
-            // Twelve characters take 5 bits each from the top. The last one has only 4.
+            // The first twelve characters take 5 bits each, starting at the most significant bit.
+            // The thirteenth has only 4 bits.
             value |= match position {
                 0..12 => digit << (59 - 5 * position),
                 _ if digit <= 15 => digit,

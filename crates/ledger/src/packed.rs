@@ -8,8 +8,8 @@ pub(crate) fn pack(value: &impl BorshSerialize) -> Vec<u8> {
     borsh::to_vec(value).expect("writing to memory does not fail")
 }
 
-/// Converts a uuid between text order and its packed form: two halves, each little-endian. It is
-/// its own inverse.
+/// Converts a uuid between text order and its packed form: two halves, each little-endian. The
+/// conversion is its own inverse.
 pub(crate) fn halves_of(mut uuid: [u8; 16]) -> [u8; 16] {
     uuid[..8].reverse();
     uuid[8..].reverse();

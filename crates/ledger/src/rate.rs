@@ -12,7 +12,7 @@ use crate::{Asset, Rejection, Result, Symbol};
 const HOUR_US: u128 = 3_600_000_000;
 const UNIT: &str = "/cpu-hour";
 
-/// Money for an hour of CPU time. Never negative.
+/// A price per hour of CPU time. Never negative.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
 pub struct Rate(Asset);
 
@@ -26,8 +26,7 @@ impl Rate {
         Ok(Self(hourly))
     }
 
-    /// A price in smallest units of the market's token. One above the largest amount becomes that
-    /// amount.
+    /// Creates a rate from smallest units of the market's token, saturating at the largest amount.
     pub(crate) fn of_money(units: u128) -> Self {
         Self(Asset::money(units.min(AMOUNT_MAX as u128) as u64))
     }
@@ -46,8 +45,8 @@ impl Rate {
         Due(self.0.amount as u128 * u128::from(time))
     }
 
-    /// The smallest units that pay for `time` microseconds, rounded up. `None` if no account can
-    /// have so many.
+    /// The cost of `time` microseconds in smallest units, rounded up. `None` if it exceeds the
+    /// largest possible amount.
     pub(crate) fn cost(self, time: u128) -> Option<u64> {
         let units = (self.0.amount as u128).checked_mul(time)?.div_ceil(HOUR_US);
         (units <= AMOUNT_MAX as u128).then_some(units as u64)
@@ -93,7 +92,7 @@ impl Due {
         Self(units as u128 * HOUR_US)
     }
 
-    /// Whole units.
+    /// Returns the amount in whole smallest units, without the fraction.
     pub fn units(self) -> i64 {
         (self.0 / HOUR_US).min(AMOUNT_MAX as u128) as i64
     }

@@ -16,12 +16,12 @@ use crate::{
 /// Journals are kept for ever, so variants are only appended, and their encodings never change.
 #[derive(Clone, Debug, BorshSerialize, BorshDeserialize)]
 pub enum LedgerInput<'a> {
-    /// Always the first input, and never a later one.
+    /// The parameters of the ledger. This is always the first input, and occurs only once.
     Genesis(Genesis),
     /// The bytes of a signed command, unless it runs a task.
     Command(Cow<'a, [u8]>),
     Tick,
-    /// Runs of a paid job have held a node.
+    /// Time for which runs of a paid job occupied a node.
     Work(MeteredWork),
     /// The paid job with this number has ended.
     WorkEnded(u64),
@@ -29,11 +29,11 @@ pub enum LedgerInput<'a> {
     RunEnded([u8; 16], TaskRunEnd),
     /// The masters stored the rows of a shard in a file.
     ShardStored(StoredShard),
-    /// These nodes are up.
+    /// The listed nodes are up in the current block.
     NodesUp(Vec<NodeUuid>),
     /// The bytes of a signed command that offers this node.
     Offer(Cow<'a, [u8]>, OwnedWorker),
-    /// The check of an agreement has ended, with these results.
+    /// The check of an agreement has ended, with the given result for each node.
     Checked(Address, Vec<(NodeUuid, CheckResult)>),
     /// The job of an agreement has ended.
     AgreementEnded(Address),
@@ -41,28 +41,30 @@ pub enum LedgerInput<'a> {
     WorkloadReported(WorkloadId, ResultState, Cow<'a, str>, Cow<'a, str>),
     /// A login of the account has authorized this key.
     KeyAdded(Name, PublicKey, Login),
-    /// These logins have ended, and so have their keys.
+    /// The listed logins have ended, which revokes their keys.
     LoginsEnded(Vec<(Name, Login)>),
-    /// The account was removed from the cluster. Its money goes to the other one, if there is one.
+    /// The account was removed from the cluster. Its money goes to the second account, if one is
+    /// given.
     AccountClosed(Name, Option<Name>),
     /// A project of this name was created.
     ProjectOpened(Name),
     TaskRun(RedactedRun),
-    /// The masters switch to other rules. Has the encoded ledger before this input, without its
+    /// The masters switch to new rules. Contains the encoded ledger before this input, without its
     /// private parts.
     RulesChanged(Cow<'a, [u8]>),
-    /// In a job of `owner` under an agreement, the other copies have outvoted that of `seller`.
+    /// In a job of `owner` under an agreement, the other redundant runs outvoted the run of
+    /// `seller`.
     WrongOutput {
         job: [u8; 16],
         owner: Name,
         seller: Name,
     },
-    /// Jobs of this protocol fail on this node that succeed elsewhere.
+    /// The node fails jobs of the protocol that succeed on other nodes.
     NodeSuspect(ProtocolKey, NodeUuid),
 }
 
-/// A command that runs a task, as the journal has it. The journal is public, and the command line
-/// and the parameters of a run are not. So they are left out, and with them the signature.
+/// A command that runs a task, as recorded in the journal. The journal is public, so the run's
+/// command line and parameters are omitted, and therefore the signature is too.
 #[derive(Clone, Debug, BorshSerialize, BorshDeserialize)]
 pub struct RedactedRun {
     pub account: Name,
@@ -83,14 +85,14 @@ pub struct JournalRecord<'a> {
     /// Time at which the input was applied, in microseconds since 1970.
     pub epoch_us: u64,
     pub input: LedgerInput<'a>,
-    /// Hash of the reply and the events. With it, the chain can be checked without the rules that
-    /// caused them.
+    /// Hash of the reply and the events. It allows the chain to be checked without the rules that
+    /// produced them.
     pub effects: Digest,
     pub hash: Digest,
 }
 
 impl JournalRecord<'_> {
-    /// The value that `hash` must have, given that of the record before.
+    /// The value that `hash` must have, given the hash of the previous record.
     pub(crate) fn chained(&self, before: &Digest) -> Digest {
         sha256(&[
             before,
@@ -102,7 +104,7 @@ impl JournalRecord<'_> {
         pack(self)
     }
 
-    /// The number of the record that these bytes start with.
+    /// Returns the number of the record at the start of `bytes`.
     pub fn number_of(bytes: &[u8]) -> Option<u64> {
         bytes.first_chunk().copied().map(u64::from_le_bytes)
     }

@@ -9,8 +9,8 @@ use borsh::{BorshDeserialize, BorshSerialize};
 
 use crate::packed::pack;
 
-/// Maximum bytes of a message. Messages may quote the command, and are kept with the account's last
-/// replies.
+/// Maximum size of a rejection's message in bytes. Messages may quote the command, and are kept
+/// with the account's last replies.
 const MESSAGE_MAX: usize = 256;
 
 /// A result whose error type defaults to `Rejection`.
@@ -66,7 +66,7 @@ pub(crate) use require;
 /// The reply to a command that was applied, or refused before it entered the log.
 #[derive(Clone, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
 pub struct Reply {
-    /// The command had been answered before; this repeats that answer.
+    /// True if the command had already been answered, and this reply repeats the original one.
     pub is_replayed: bool,
     pub height: u64,
     /// Seconds since 1970.

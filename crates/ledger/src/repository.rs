@@ -72,7 +72,7 @@ fn is_host(host: &str) -> bool {
     !host.is_empty() && host.bytes().all(is_letter) && port.parse::<u16>().is_ok()
 }
 
-/// A part of the path begins and ends with a letter or digit.
+/// True if `part` is a valid path component. A component begins and ends with a letter or digit.
 fn is_part(part: &str) -> bool {
     let is_letter = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
     let ends = part.bytes().next().zip(part.bytes().last());

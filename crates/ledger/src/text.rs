@@ -4,12 +4,12 @@
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 
-/// Two lower-case digits for each byte.
+/// Formats bytes as hexadecimal, with two lower-case digits for each byte.
 pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Parses exactly `N` bytes.
+/// Parses exactly `N` bytes from hexadecimal text.
 pub fn from_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
     let mut bytes = [0; N];
     for (at, byte) in bytes.iter_mut().enumerate() {

@@ -27,7 +27,8 @@ use crate::{ContributorRole, EventValue, LedgerEvent, Mailbox, Rejection, Result
 /// Default number of rows per page.
 const LIMIT_DEFAULT: usize = 100;
 const LIMIT_MAX: usize = 1000;
-/// A page ends early at this size in bytes, so that it fits into one message.
+/// Maximum size of a page in bytes. A page ends early at this size, so that it fits into one
+/// message.
 const PAGE_SIZE_MAX: usize = 1 << 20;
 
 /// The answer to a request.
@@ -124,7 +125,7 @@ impl Ledger {
         })
     }
 
-    /// The last events. Older ones are not kept.
+    /// Lists the most recent events. Older events are not kept.
     fn events_page(&self, query: ViewParameters) -> Result<View> {
         let (after, page) = query.page(value::<u64>)?;
         let first = self
@@ -170,7 +171,8 @@ impl ViewParameters {
             .map(Self)
     }
 
-    /// Takes a parameter. An empty value counts as missing, because forms send empty fields too.
+    /// Removes and parses a parameter. An empty value counts as missing, because forms send empty
+    /// fields too.
     fn take<T>(&mut self, name: &str, read: impl Fn(&str) -> Result<T>) -> Result<Option<T>> {
         let Some(place) = self.0.iter().position(|(known, _)| known == name) else {
             return Ok(None);
@@ -200,7 +202,8 @@ impl ViewParameters {
         Ok(View { body, next: None })
     }
 
-    /// Returns the key after which the page starts, and the page. Call it after taking all filters.
+    /// Returns the key after which the page starts, and the page. Call this method after `take` has
+    /// removed all filters.
     fn page<K>(mut self, read: impl Fn(&str) -> Result<K>) -> Result<(Option<K>, ViewPage)> {
         let limit = self.take("limit", |text| {
             let limit = text
@@ -229,7 +232,7 @@ struct ViewPage {
 }
 
 impl ViewPage {
-    /// Takes rows, each with its key, until the page is full.
+    /// Adds rows, each with its key, until the page is full.
     fn fill(self, rows: impl IntoIterator<Item = (String, Value)>) -> View {
         let mut body = Vec::new();
         let mut size = 0;
@@ -278,7 +281,7 @@ fn pair<A: FromStr, B: FromStr>(text: &str) -> Result<(A, B)> {
     Ok((value(first)?, value(second)?))
 }
 
-/// Parses a comma-separated list of known words, in any case.
+/// Parses a comma-separated list of known keywords, ignoring case.
 fn words(text: &str, known: &[&'static str]) -> Result<Vec<&'static str>> {
     let find = |word: &str| {
         let found = known

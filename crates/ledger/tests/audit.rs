@@ -1,11 +1,11 @@
-//! An audit checks all hashes, and the rules from their last change on.
+//! An audit checks all hashes, and replays the records since the last rule change.
 
 use crate::support::*;
 use ledger::journal::{Audit, JournalError, JournalRecord};
 use ledger::{Kind, Ledger};
 
-/// The first record, then one that these rules would not have written: the height of its ledger
-/// jumps.
+/// Creates the first record, followed by a record that the current rules would not have written
+/// because the ledger's height jumps.
 fn under_other_rules() -> (Ledger, Vec<u8>) {
     let (ledger, mut journal) = Ledger::new(&genesis(), NOW);
     let mut ahead = ledger.clone();

@@ -1,5 +1,5 @@
-//! Buyers, sellers and testers do at random whatever the market lets them do. A count that is kept
-//! here, apart from the ledger, says what each must have been paid.
+//! Buyers, sellers and testers perform random actions that the market allows. The test keeps its
+//! own accounts, independent of the ledger, of how much each must have been paid.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use crate::support::*;
 use ledger::{Address, CheckResult, Kind};
 use serde_json::json;
 
-/// Each of them buys, sells and tests. The first three compute checks correctly.
+/// Each of these accounts buys, sells and tests. The first three compute checks correctly.
 const PEOPLE: [&str; 6] = ["bob", "carol", "dave", "eve", "fay", "gus"];
 const HONEST: usize = 3;
 const MONEY: i64 = 1_000_000;
@@ -29,9 +29,9 @@ struct Market {
     chance: Chance,
     /// The price of one CPU for a block, by seller.
     prices: BTreeMap<String, i64>,
-    /// The same at the purchase of each agreement.
+    /// The value of `prices` when each agreement was bought.
     bought: BTreeMap<Address, BTreeMap<String, i64>>,
-    /// What each account must have gained.
+    /// The expected gain of each account.
     gains: BTreeMap<String, i64>,
 }
 
@@ -45,7 +45,7 @@ impl Market {
         self.prices.insert(seller.into(), price);
     }
 
-    /// Somebody sends a command, which may be refused.
+    /// Sends a command from a random account. The command may be refused.
     fn command(&mut self) {
         let who = PEOPLE[self.chance.below(6) as usize];
         let known = self
@@ -117,7 +117,8 @@ impl Market {
         self.world.ledger.tick(NOW);
     }
 
-    /// The others invent outputs, each their own, fail, or do not answer.
+    /// Answers the running checks. Each cheating node invents its own output, fails, or does not
+    /// answer.
     fn answer_checks(&mut self) {
         for (address, ..) in self.world.ledger.running_checks().collect::<Vec<_>>() {
             let results = PEOPLE.iter().enumerate().map(|(number, who)| {

@@ -337,7 +337,7 @@ fn e28_a_fund_pays_what_it_covers_and_owes_the_rest() {
             "{quantity}"
         );
     }
-    // Any account can add money. The next payout by the clock pays the rest.
+    // Any account can add money. The next automatic payout pays the rest.
     world.accept("bob", Kind::FundProtocol, of().asset("0.0100 ZIG"));
     world.accept("alice", Kind::FundProtocol, of().asset("0.0200 ZIG"));
     world.tick_until(60);

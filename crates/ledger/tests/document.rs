@@ -78,7 +78,7 @@ fn tests_cite_the_examples_that_they_show() {
             .map(|(path, _)| read(path))
             .collect();
         for id in ids {
-            // As `E-34`, or as `e34` in a test's name.
+            // An example is cited as `E-34`, or as `e34` in a test's name.
             let is_it = |word: &str| {
                 word.replace('-', "")
                     .eq_ignore_ascii_case(&id.replace('-', ""))

@@ -215,11 +215,11 @@ fn s1_35_letters_are_limited_per_recipient_and_per_sender() {
     );
     assert!(
         post(&mut mailbox, &world.ledger, &letter(3, 1, &[7])).is_ok(),
-        "a resent letter needs no room"
+        "a resent letter needs no capacity"
     );
     assert!(
         post(&mut mailbox, &world.ledger, &letter(4, 9, b"")).is_ok(),
-        "another recipient has room"
+        "another recipient has capacity"
     );
     world.ledger.tick(NOW);
     assert!(post(&mut mailbox, &world.ledger, &letter(3, 9, b"more")).is_ok());

@@ -159,7 +159,7 @@ fn shown(world: &World, address: Address) -> Value {
         .body
 }
 
-/// Like `a_deal`, with dave as the tester. One CPU of his costs a unit for each block.
+/// Like `a_deal`, with dave as the tester. One of his CPUs costs one unit per block.
 fn a_tested_deal(world: &mut World) -> Bought {
     world.accept("dave", Kind::RegisterMarketWorker, offer(8, 80, true));
     let deal = a_deal(world);
@@ -188,7 +188,7 @@ fn c5_agreement_address_matches_the_specification() {
     let mut world = a_market();
     let first = world.apply(&c5).reply.outcome.unwrap();
     assert_eq!(bought(&first).address.to_vec(), hex(C5_ADDRESS));
-    // E-37: sent twice, it buys one agreement.
+    // E-37: a command that is sent twice buys only one agreement.
     let before = world.units("alice");
     let again = world.apply(&c5).reply;
     assert!(again.is_replayed && again.outcome == Ok(first) && world.units("alice") == before);
@@ -366,7 +366,7 @@ fn a_seller_offers_any_number_of_workers_and_says_to_whom() {
         world.submit("bob", Kind::UnregisterMarketWorker, Body::default()),
         Err("node_ambiguous")
     );
-    // 8 CPUs cost 8 units for each block, and 16 GiB another one.
+    // 8 CPUs cost 8 units per block, and 16 GiB cost one more unit.
     let deal = bought(&world.accept("alice", Kind::BuyContract, one()));
     assert_eq!(
         (

@@ -11,7 +11,8 @@ use serde_json::json;
 const LATER: u64 = NOW + HOUR;
 const HOUR: u64 = 3_600_000_000;
 
-/// alice's protocol pays a unit for each microsecond, and has admitted two CPUs of bob's worker.
+/// Creates a world in which alice's protocol pays one unit per microsecond, and has admitted two
+/// CPUs of bob's worker.
 fn at_work() -> World {
     let mut world = World::with_protocol("500.0000 ZIG", 0, ONE);
     world.offer("bob", json!({ "to": ["alice"], "price": "1 ZIG/cpu-hour" }));

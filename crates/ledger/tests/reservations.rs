@@ -88,7 +88,7 @@ fn reservations_and_agreements_are_deleted_90_days_after_their_end() {
             .map(Vec::len)
     };
     let (size, money) = (world.ledger.encode().len(), market.units("bob"));
-    // The first of these days is a leap of years.
+    // The first of these days is a clock jump of several years.
     for day in 1_000..1_091 {
         assert_eq!(
             (world.ledger.reservation(1).is_some(), agreements(&market)),

@@ -20,7 +20,7 @@ fn shown(world: &World, path: &str) -> Value {
     body
 }
 
-/// One field of each row of a list.
+/// Returns the value of `field` in each row of the list at `path`.
 fn each(world: &World, path: &str, field: &str) -> Vec<String> {
     let text = |row: &Value| {
         row[field]
@@ -395,7 +395,7 @@ fn tasks_and_their_idempotency_keys_belong_to_an_account() {
         Err("limit_invalid")
     );
     world.accept("bob", Kind::CreateTask, create("bobs", ""));
-    // A task whose import failed is evicted to make room.
+    // A task whose import failed is evicted to stay within the limit.
     let failed = Body::default()
         .u64(3)
         .raw(&[3])
@@ -446,7 +446,8 @@ fn acknowledge(world: &mut World, worker: &str, address: &str) {
 
 const ADDRESS: &str = "0xe703775d0ecd2094821d47f4859c7a92ec7b4009";
 
-/// At height 1000, alice buys time from bob and carol, with erin as the tester.
+/// Creates a world in which alice buys time from bob and carol at height 1000, with erin as the
+/// tester.
 fn an_agreement() -> World {
     let mut world = World::with_money();
     world.register("carol", 20);

@@ -109,7 +109,7 @@ pub struct HostAddress<'a> {
 }
 
 impl<'a> HostAddress<'a> {
-    /// `None` for a local socket, and for text that is not an address.
+    /// Splits an address. Returns `None` for a local socket, and for text that is not an address.
     pub fn split(address: &'a str) -> Option<Self> {
         let (scheme, hosts_and_rest) = address
             .split_once("://")
@@ -122,13 +122,13 @@ impl<'a> HostAddress<'a> {
         })
     }
 
-    /// The hosts, without the brackets of IPv6 addresses. There is at least one.
+    /// Returns the hosts, without the brackets of IPv6 addresses. There is at least one.
     pub fn hosts(self) -> impl Iterator<Item = &'a str> {
         let hosts = self.hosts.split(HOST_SEPARATOR);
         hosts.map(|host| host.trim_matches(['[', ']']))
     }
 
-    /// The host that its node prefers.
+    /// Returns the first host, which is the one that the node prefers.
     pub fn first_host(self) -> &'a str {
         self.hosts().next().unwrap_or_default()
     }
@@ -137,19 +137,20 @@ impl<'a> HostAddress<'a> {
         self.rest.split('/').next()?.parse().ok()
     }
 
-    /// The hosts that have to be resolved. libzmq refuses the other ones that are not numeric.
+    /// Returns the host names that have to be resolved. libzmq rejects any other host that is not
+    /// an IP address.
     pub(crate) fn names(self) -> impl Iterator<Item = &'a str> {
         self.hosts()
             .filter(move |host| self.port().is_some() && is_host_name(host))
     }
 
-    /// True if the address binds all interfaces.
+    /// Returns true if the address binds all interfaces.
     pub fn is_on_all_interfaces(self) -> bool {
         let ip = self.first_host().parse::<IpAddr>();
         self.hosts == ANY_HOST || ip.is_ok_and(|ip| ip.is_unspecified())
     }
 
-    /// The same address with another host.
+    /// Returns the same address with another host.
     pub fn with_host(self, host: &str) -> String {
         self.with_hosts(&[host])
     }
@@ -161,7 +162,7 @@ impl<'a> HostAddress<'a> {
     }
 }
 
-/// A host as it is written before a port.
+/// Returns a host as it is written before a port.
 pub fn bracketed(host: &str) -> String {
     if host.contains(':') {
         format!("[{host}]")
@@ -170,13 +171,13 @@ pub fn bracketed(host: &str) -> String {
     }
 }
 
-/// True for a name, as opposed to an IP address or other text.
+/// Returns true for a name, as opposed to an IP address or other text.
 pub(crate) fn is_host_name(host: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
     !host.is_empty() && host.bytes().all(is_allowed) && host.parse::<IpAddr>().is_err()
 }
 
-/// The same address with another host. That of a local socket is returned unchanged.
+/// Returns the address with another host. The address of a local socket is returned unchanged.
 pub fn with_host(address: &str, host: &str) -> String {
     HostAddress::split(address).map_or_else(|| address.to_owned(), |it| it.with_host(host))
 }

@@ -3,8 +3,8 @@
 //!
 //! ZeroMQ proves only which key a peer has. A key that is bound to a node may send only as that
 //! node. A key without a node is bound to the first node uuid that it uses on a connection, unless
-//! that uuid belongs to another key. Such a key may send only client messages and those of the
-//! original protocol (kinds 1 to 4).
+//! that uuid belongs to another key. Such a key may send only client messages and the messages of
+//! the original protocol (kinds 1 to 4).
 
 use wire::{ErrorCode, FixedPart, GenericMessage, HEADER_SIZE, JobId, KINDS, Kind, NodeId, Role};
 
@@ -169,7 +169,7 @@ pub fn answer(refusal: &Refusal, frame: &[u8], sender: NodeId) -> Option<Vec<u8>
     ))
 }
 
-/// The request number in a refused message; 0 if there is none.
+/// Returns the request number in a refused message; 0 if there is none.
 fn request_of(kind: Kind, frame: &[u8]) -> u64 {
     let row = KINDS.iter().find(|row| row.kind == kind);
     let field = row.and_then(|row| row.fields.iter().find(|field| field.name == "request"));

@@ -43,14 +43,15 @@ struct AllowListState {
     certified: BTreeMap<ClientKey, KeyHolder>,
     /// Keys added by `admit`.
     added: BTreeMap<ClientKey, KeyHolder>,
-    /// Keys listed by the masters. `None` = the key is revoked.
+    /// Keys listed by the masters. `None` means that the key is revoked.
     listed: BTreeMap<ClientKey, Option<KeyHolder>>,
-    /// Modification time of the directory in ns at the last read; `None` = read it again.
+    /// Modification time of the directory at the last read, in nanoseconds. `None` means that the
+    /// directory must be read again.
     stamp: Option<i64>,
     read_at: Option<Instant>,
 }
 
-/// The holder of a key, as stated in its certificate.
+/// The owner of a key, as stated in its certificate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct KeyHolder {
     pub(crate) role: Option<Role>,
@@ -94,7 +95,8 @@ impl AllowList {
         state.entries.get(&key).copied()
     }
 
-    /// True for a revoked key that may connect to be told so.
+    /// Returns true for a revoked key that may still connect, in order to be notified of its
+    /// revocation.
     pub(crate) fn is_answered(&self, key: ClientKey) -> bool {
         self.answers_revoked && self.lock().listed.get(&key).is_some_and(Option::is_none)
     }
@@ -127,7 +129,7 @@ impl AllowList {
         self.refresh_locked(&mut state);
     }
 
-    /// The certificates that name a role and a node.
+    /// Returns the certificates that name a role and a node.
     pub(crate) fn certified(&self) -> Vec<AdmittedKey> {
         let files = self
             .read_certificates()
@@ -164,7 +166,8 @@ impl AllowList {
             .expect("no thread panics while it holds the list")
     }
 
-    /// `None` if descriptors or memory have run out. That must not revoke any key.
+    /// Returns `None` if the process is out of file descriptors or memory, which must not revoke
+    /// any key.
     fn read_certificates(&self) -> Option<BTreeMap<ClientKey, KeyHolder>> {
         self.dir.as_deref().map_or(Some(BTreeMap::new()), read_dir)
     }
@@ -241,7 +244,7 @@ fn read_dir(dir: &Path) -> Option<BTreeMap<ClientKey, KeyHolder>> {
             account: 0,
         };
         if entry.node.is_none() && entry.role.is_some_and(|role| role != Role::Client) {
-            tracing::warn!(path = %path.display(), "certificate has a role but no node: most of its holder's messages will be refused");
+            tracing::warn!(path = %path.display(), "certificate has a role but no node: most of its owner's messages will be refused");
         }
         entries.insert(certificate.public, entry);
     }

@@ -1,8 +1,9 @@
 //! The addresses that a node announces to the cluster.
 //!
-//! Addresses are hints, and keys are identity. A node announces its setting `address`, which may be
-//! a host name. Without one, it finds its address at each start, so it can come back at another
-//! one. A socket at `*` also announces the other addresses of the machine.
+//! A node is identified by its key; its addresses are only hints. A node announces its `address`
+//! setting, which may be a host name. Without that setting, it detects its address at each start,
+//! so it can restart at a different address. A socket bound to `*` also announces the other
+//! addresses of the machine.
 
 use std::cell::OnceCell;
 use std::ffi::CStr;
@@ -13,13 +14,14 @@ use wire::limit::NAME_SIZE_MAX;
 use crate::address::{ANY_HOST, HostAddress, is_host_name};
 use crate::resolver::resolve;
 
-/// Each host costs a peer one attempt to connect.
+/// Maximum number of announced hosts. Each one costs a peer a connection attempt.
 const HOSTS_MAX: usize = 8;
 
-/// Any address that only the default route leads to; from the range for documentation.
+/// An arbitrary address that only the default route matches, from the range reserved for
+/// documentation.
 const FAR_AWAY: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
 
-/// Turns the addresses that a node has bound into those that others connect to.
+/// Converts the addresses that a node has bound into the addresses that peers connect to.
 pub struct Announcer<'a> {
     address: Option<&'a str>,
     masters: Vec<&'a str>,
@@ -27,7 +29,8 @@ pub struct Announcer<'a> {
 }
 
 impl<'a> Announcer<'a> {
-    /// `address` is the setting. `masters` are the endpoints of the masters in the settings.
+    /// Creates an announcer from the `address` setting and the endpoints of the masters in the
+    /// settings.
     pub fn new(address: Option<&'a str>, masters: impl IntoIterator<Item = &'a str>) -> Self {
         Self {
             address,
@@ -36,7 +39,8 @@ impl<'a> Announcer<'a> {
         }
     }
 
-    /// The endpoint to announce for a bound socket. The setting `endpoint` wins, if there is one.
+    /// Returns the endpoint to announce for a bound socket. The setting `endpoint` wins, if there
+    /// is one.
     pub fn endpoint(&self, endpoint: Option<&str>, bound: &str) -> String {
         if let Some(endpoint) = endpoint {
             return endpoint.to_owned();
@@ -48,7 +52,8 @@ impl<'a> Announcer<'a> {
             return bound.to_owned();
         }
 
-        // Without encryption, a peer would send its token to whoever has an address in its network.
+        // Without encryption, a peer would send its token to any machine that has one of these
+        // addresses in the peer's own network.
         let has_key = bound.starts_with("tcp://");
         if socket.first_host() == ANY_HOST && has_key && loopback_ip(self.host()).is_none() {
             with_other_hosts(socket, self.host(), &interface_addresses())
@@ -57,7 +62,8 @@ impl<'a> Announcer<'a> {
         }
     }
 
-    /// The address of that host. A machine often resolves its own name to a loopback address.
+    /// Returns the IP address of the announced host. A machine often resolves its own name to a
+    /// loopback address.
     pub fn ip(&self) -> IpAddr {
         let host = self.host();
         if let Some(ip) = loopback_ip(host).or(host.parse().ok()) {
@@ -71,7 +77,7 @@ impl<'a> Announcer<'a> {
         found.unwrap_or_else(|| own_address(&self.masters))
     }
 
-    /// The host at which most other machines reach this one.
+    /// Returns the host at which most other machines reach this one.
     pub fn host(&self) -> &str {
         self.address.unwrap_or_else(|| {
             self.found
@@ -80,7 +86,7 @@ impl<'a> Announcer<'a> {
     }
 }
 
-/// The address of a socket at `first`, and at as many of the `others` as fit.
+/// Returns the address of a socket at `first`, and at as many of the `others` as fit.
 fn with_other_hosts(socket: HostAddress<'_>, first: &str, others: &[IpAddr]) -> String {
     let mut hosts = vec![first.to_owned()];
     for other in others.iter().map(IpAddr::to_string) {
@@ -113,7 +119,7 @@ pub fn parse_host(text: &str) -> Result<String, String> {
     }
 }
 
-/// True for a name that `/etc/hosts` can give to another machine.
+/// Returns true for a name that `/etc/hosts` can give to another machine.
 pub fn is_plain_host_name(name: &str) -> bool {
     parse_host(name).is_ok()
         && is_host_name(name)
@@ -121,7 +127,7 @@ pub fn is_plain_host_name(name: &str) -> bool {
         && name != "localhost"
 }
 
-/// The address of a host that only this machine can reach.
+/// Returns the address of a host that only this machine can reach.
 pub(crate) fn loopback_ip(host: &str) -> Option<IpAddr> {
     if host == "localhost" {
         return Some(Ipv4Addr::LOCALHOST.into());
@@ -129,13 +135,13 @@ pub(crate) fn loopback_ip(host: &str) -> Option<IpAddr> {
     host.parse().ok().filter(IpAddr::is_loopback)
 }
 
-/// True if only this machine can reach the endpoint.
+/// Returns true if only this machine can reach the endpoint.
 pub fn is_loopback(endpoint: &str) -> bool {
     HostAddress::split(endpoint).is_none_or(|it| it.hosts().all(|host| loopback_ip(host).is_some()))
 }
 
-/// The address from which this machine reaches a master, else that of its default route, else its
-/// first one.
+/// Returns the local address from which this machine reaches a master. Falls back to the address of
+/// the default route, and then to the first interface address.
 fn own_address(masters: &[&str]) -> IpAddr {
     let masters = || masters.iter().filter_map(|it| HostAddress::split(it));
     let numeric = masters()
@@ -168,8 +174,8 @@ fn source_towards(target: IpAddr) -> Option<IpAddr> {
     Some(socket.local_addr().ok()?.ip())
 }
 
-/// The addresses at which other machines may reach this one: those of IPv4 first, and among them
-/// those of interfaces with a link.
+/// Returns the addresses at which other machines may reach this one. IPv4 addresses come first, and
+/// within each family, interfaces with a carrier come first.
 fn interface_addresses() -> Vec<IpAddr> {
     let mut found = interfaces();
     found.retain(|interface| match interface.ip {
@@ -180,7 +186,7 @@ fn interface_addresses() -> Vec<IpAddr> {
     found.into_iter().map(|interface| interface.ip).collect()
 }
 
-/// The name of the network interface that has this address.
+/// Returns the name of the network interface that has this address.
 pub fn interface_with(ip: IpAddr) -> Option<String> {
     let found = interfaces().into_iter().find(|it| it.ip == ip);
     found.map(|interface| interface.name)

@@ -39,8 +39,8 @@ impl Bell {
         self.0.ring();
     }
 
-    /// To be called before the loop sleeps. False = the bell was rung since the last check, so the
-    /// loop must not sleep.
+    /// Prepares for sleep; call this before the loop sleeps. Returns false if the bell was rung
+    /// since the last check, in which case the loop must not sleep.
     pub(crate) fn begin_sleep(&self) -> bool {
         self.0
             .state
@@ -48,9 +48,9 @@ impl Bell {
             .is_ok()
     }
 
-    /// To be called after the loop slept, before it drains its channels. `is_readable` is the
-    /// result of polling `fd`; it cannot be derived from the state, because a ring changes the
-    /// state before it writes to the eventfd.
+    /// Ends the sleep; call this after the loop wakes up, before it drains its channels.
+    /// `is_readable` is the result of polling `fd`; it cannot be derived from the state, because a
+    /// ring changes the state before it writes to the eventfd.
     pub(crate) fn end_sleep(&self, is_readable: bool) {
         self.0.state.store(AWAKE, Ordering::SeqCst);
         if is_readable {
@@ -59,14 +59,14 @@ impl Bell {
         }
     }
 
-    /// Becomes readable when the bell rings during sleep.
+    /// Returns a descriptor that becomes readable when the bell rings during sleep.
     pub(crate) fn fd(&self) -> RawFd {
         self.0.eventfd.as_raw_fd()
     }
 }
 
 impl BellState {
-    /// Uses only atomics and write(2), so signal handlers may call it.
+    /// Rings the bell. Uses only atomics and write(2), so signal handlers may call it.
     pub(crate) fn ring(&self) {
         if self.state.swap(RUNG, Ordering::SeqCst) == ASLEEP {
             // This fails only if the eventfd's counter is at its maximum, and then it is readable

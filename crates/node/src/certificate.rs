@@ -3,7 +3,7 @@
 //! The format is ZPL: section names at the margin, indented lines `name = value` below them,
 //! comments after `#`. The public file `x.key` has the sections `metadata` and `curve`, with the
 //! public key in Z85. The secret file `x.key_secret` also has the secret key. Our metadata are
-//! `role` (what the holder may do), `node` (its uuid) and `name` (for people).
+//! `role` (what the owner may do), `node` (its uuid) and `name` (for people).
 
 use std::collections::BTreeMap;
 use std::ffi::{CString, c_char, c_int};
@@ -21,11 +21,12 @@ use crate::disk::replace_file;
 const SIZE_MAX: u64 = 64 * 1024;
 
 unsafe extern "C" {
-    /// From libzmq; `zmq_sys` does not export it.
+    /// Derives a public key from a secret key. This function is in libzmq, but `zmq_sys` does not
+    /// export it.
     fn zmq_curve_public(public: *mut c_char, secret: *const c_char) -> c_int;
 }
 
-/// A CURVE key with metadata about its holder. `secret` is set only for our own key.
+/// A CURVE key with metadata about its owner. `secret` is set only for our own key.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Certificate {
     pub public: ClientKey,
@@ -62,7 +63,7 @@ impl Certificate {
         }
     }
 
-    /// The key pair with this secret key, without metadata.
+    /// Creates the key pair with this secret key, without metadata.
     pub fn from_secret(secret: [u8; 32]) -> Certificate {
         let text = CString::new(z85(&secret)).expect("Z85 has no zeros");
         let mut public = [0u8; 41];
@@ -95,15 +96,15 @@ impl Certificate {
         }
     }
 
-    /// Role of the holder. `None` = the holder may send only the messages of the original protocol
-    /// (kinds 1 to 4).
+    /// Returns the owner's role. `None` means that the owner may send only the messages of the
+    /// original protocol (kinds 1 to 4).
     pub fn role(&self) -> Option<Role> {
         self.metadata
             .get("role")
             .and_then(|word| Role::from_word(word))
     }
 
-    /// Node that the key is bound to.
+    /// Returns the node that the key is bound to.
     pub fn node(&self) -> Option<NodeId> {
         self.metadata.get("node").and_then(|text| text.parse().ok())
     }

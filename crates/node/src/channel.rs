@@ -11,7 +11,7 @@ use crossbeam::channel::{SendError, bounded};
 
 use crate::Bell;
 
-/// Creates a channel from helpers to the owner with room for `items_max` items.
+/// Creates a channel from helpers to the owner with a capacity of `items_max` items.
 pub fn to_owner<T>(items_max: usize, bell: &Bell) -> (Outbox<T>, Inbox<T>) {
     let (tx, rx) = bounded(items_max);
     (
@@ -23,8 +23,8 @@ pub fn to_owner<T>(items_max: usize, bell: &Bell) -> (Outbox<T>, Inbox<T>) {
     )
 }
 
-/// Creates a channel from the owner to helpers with room for `items_max` items. Helpers block on
-/// the receiver.
+/// Creates a channel from the owner to helpers with a capacity of `items_max` items. Helpers block
+/// on the receiver.
 pub fn to_helper<T>(items_max: usize) -> (Orders<T>, Receiver<T>) {
     let (tx, rx) = bounded(items_max);
     (Orders { tx }, rx)
@@ -47,8 +47,8 @@ impl<T> Clone for Outbox<T> {
 }
 
 impl<T> Outbox<T> {
-    /// Blocks until there is room. An error means that the owner is gone and the helper should
-    /// stop.
+    /// Blocks while the channel is full. An error means that the owner has exited and the helper
+    /// should stop.
     pub fn send(&self, item: T) -> Result<(), SendError<T>> {
         let sent = self.tx.send(item);
         self.bell.ring();
@@ -69,8 +69,8 @@ pub struct Inbox<T> {
 }
 
 impl<T> Inbox<T> {
-    /// Returns the next item. The error distinguishes an empty channel from one whose senders are
-    /// all gone.
+    /// Returns the next item. The error distinguishes an empty channel from one whose senders have
+    /// all been dropped.
     pub fn try_recv(&self) -> Result<T, TryRecvError> {
         self.rx.try_recv()
     }

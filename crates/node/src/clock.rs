@@ -14,18 +14,20 @@ impl Clock {
         Clock
     }
 
-    /// Microseconds since the machine booted. Not affected by changes of the wall clock.
+    /// Returns the microseconds since the machine booted. Not affected by changes of the wall
+    /// clock.
     pub fn now(&self) -> Instant {
         Instant(microseconds(libc::CLOCK_MONOTONIC))
     }
 
-    /// Microseconds since 1970 UTC, for time stamps that people read.
+    /// Returns the microseconds since 1970 UTC, for time stamps that people read.
     pub fn wall(&self) -> WallTime {
         WallTime(microseconds(libc::CLOCK_REALTIME))
     }
 }
 
-/// Parses the end of a worker: a duration from `now`, or `@` and the seconds since 1970 UTC.
+/// Parses the end time of a worker: a duration from `now`, or `@` followed by seconds since 1970
+/// UTC.
 pub fn parse_end(text: &str, now: WallTime) -> Result<WallTime, String> {
     let end = match text.strip_prefix('@') {
         Some(seconds) => seconds
@@ -40,7 +42,7 @@ pub fn parse_end(text: &str, now: WallTime) -> Result<WallTime, String> {
         Some(end) if end > now => Ok(end),
         Some(_) => Err(format!("the end '{text}' has passed already")),
         None => Err(format!(
-            "'{text}' is not an end: use a duration such as 8h, or a time as in @$(date -d 18:00 +%s)"
+            "'{text}' is not a valid end time: use a duration such as 8h, or a time as in @$(date -d 18:00 +%s)"
         )),
     }
 }

@@ -1,10 +1,10 @@
-//! Limits the TCP connections that a process has accepted, so that descriptors stay free for its
-//! disk.
+//! Limits the number of accepted TCP connections, so that the process keeps enough file descriptors
+//! for disk I/O.
 //!
-//! Refusing new connections would let whoever came first lock out all others. So a process accepts
-//! every connection, and when it has too many, closes some of the holder that has the most.
-//! Connections that have not authenticated go first. They keep a share, because every new
-//! connection begins as one of them.
+//! Refusing new connections would let the first peer lock out all others. So a process accepts
+//! every connection, and when it has too many, closes connections of the owner (address, account or
+//! key) that has the most. Unauthenticated connections are closed first, but they keep a minimum
+//! share, because every new connection starts out unauthenticated.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -15,13 +15,13 @@ use std::os::fd::{FromRawFd, RawFd};
 use rustix::process::{Resource, getrlimit};
 use wire::{ClientKey, Duration, Instant};
 
-/// Connections leave this many descriptors to the rest of the process, or half of all if that is
-/// less.
+/// Number of descriptors that are reserved for the rest of the process. At most half of all
+/// descriptors are reserved.
 const RESERVED_MAX: u64 = 1_024;
 /// Minimum time between two warnings about closed connections.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Whom a connection counts against.
+/// The owner that a connection counts against.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Holder {
     /// The address of a peer that has not authenticated yet.
@@ -39,7 +39,7 @@ struct Accepted {
     holder: Holder,
     /// Position in the order of arrival.
     number: u64,
-    /// When it is closed, unless it authenticates first.
+    /// When the connection is closed, unless it authenticates first.
     deadline: Option<Instant>,
 }
 
@@ -99,7 +99,8 @@ impl Connections {
         }
     }
 
-    /// Closes connections if new ones have made them too many. Returns true if it has closed any.
+    /// Closes connections if new ones have pushed their number above the limit. Returns true if any
+    /// were closed.
     pub fn close_surplus(&mut self, now: Instant) -> bool {
         if self.last_number == self.checked_number {
             return false;
@@ -149,9 +150,10 @@ impl Connections {
         surplus
     }
 
-    /// The connections of strangers, or all others, those of the largest holders first. Each holder
-    /// keeps its oldest and its newest connections longest: under a flood from its address, a slow
-    /// peer still has a chance, and a quick one is served.
+    /// Lists either the unauthenticated connections or all others in closing order, starting with
+    /// the owners that have the most. Each owner keeps its oldest and its newest connections
+    /// longest, so that during a flood from one address, a slow peer there still has a chance and a
+    /// fast one is served.
     fn in_closing_order(&self, of_strangers: bool) -> Vec<RawFd> {
         let mut by_holder: BTreeMap<Holder, Vec<(u64, RawFd)>> = BTreeMap::new();
         for (descriptor, accepted) in &self.open {
@@ -186,7 +188,7 @@ impl Accepted {
             .is_ok_and(|peer| peer == self.peer)
     }
 
-    /// Ends the transfer. The owner of the descriptor notices, and closes it.
+    /// Shuts the connection down. The library that owns the descriptor notices this and closes it.
     fn close(&self, descriptor: RawFd) {
         if self.is_open(descriptor) {
             // This fails only if the connection has just ended.
@@ -195,7 +197,7 @@ impl Accepted {
     }
 }
 
-/// The number of files that this process may have open.
+/// Returns the number of files that this process may have open.
 pub fn files_max() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
@@ -235,7 +237,7 @@ mod tests {
         connections
     }
 
-    /// How many connections each holder has after all but 100 are closed.
+    /// Returns how many connections each owner has after all but 100 are closed.
     fn left(counts: &[(Holder, usize)]) -> Vec<usize> {
         let mut connections = table(counts);
         for descriptor in connections.surplus(100) {

@@ -65,8 +65,8 @@ pub fn load(dir: &Path) -> Contacts {
     }
 }
 
-/// Gives the node in `dir` a new address of a master. Returns false if it does not know that
-/// master. A node that runs notices this when it has no leader.
+/// Updates a master's address in the contacts of the node in `dir`. Returns false if the node does
+/// not know that master. A running node picks up the change when it has no leader.
 pub fn move_master(dir: &Path, moved: &MasterAddress) -> io::Result<bool> {
     let mut contacts = load(dir);
     let Some(known) = contacts

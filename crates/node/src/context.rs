@@ -70,8 +70,8 @@ impl SharedContext {
                 let _guard = AbortOnPanic;
                 let stop_requested = OwnedFd::from(stop_requested);
                 if let Err(error) = zap::serve(&socket, &stop_requested, &zap_domains) {
-                    // Without it no further connection can be authenticated, so the process must
-                    // restart.
+                    // Without the handler, no further connection can be authenticated, so the
+                    // process must restart.
                     tracing::error!(%error, "the ZAP handler failed");
                     std::process::abort();
                 }

@@ -13,14 +13,14 @@ use crate::tunnel;
 /// Time limit of the lookup, and of each connection.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What became of a connection to an address.
+/// The outcome of a connection attempt.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Dialed {
     Open,
-    /// The lookup of the host name did not end.
+    /// The DNS lookup timed out.
     DnsSilent,
     NameUnknown,
-    /// With the words of the system.
+    /// The connection failed, with this error message from the system.
     Closed(String),
 }
 
@@ -35,7 +35,8 @@ impl fmt::Display for Dialed {
     }
 }
 
-/// The hosts and port of an endpoint, without its token. `None` if it does not use TCP.
+/// Returns the hosts and port of an endpoint, without its token. Returns `None` if it does not use
+/// TCP.
 pub fn host_and_port(endpoint: &str) -> Option<&str> {
     let rest = endpoint
         .strip_prefix("tcp://")
@@ -43,8 +44,8 @@ pub fn host_and_port(endpoint: &str) -> Option<&str> {
     rest.split('/').next()
 }
 
-/// Connects to all hosts of an endpoint, and closes the connections at once. If none answers, the
-/// result is that of the first. A local socket counts as open.
+/// Connects to all hosts of an endpoint, and closes the connections at once. If no host responds,
+/// returns the result for the first one. A local socket counts as open.
 pub fn dial(endpoint: &str, via: &Via) -> Dialed {
     let Some(address) = HostAddress::split(endpoint) else {
         return Dialed::Open;
@@ -56,7 +57,7 @@ pub fn dial(endpoint: &str, via: &Via) -> Dialed {
         let target = format!("{}:{port}", bracketed(host));
         let via = via.clone();
         let tx = tx.clone();
-        // If another host answers first, the thread is left behind.
+        // If another host responds first, this thread is left running.
         let _ = thread::Builder::new().spawn(move || {
             let dialed = if via.is_direct() {
                 dial_directly(&target)

@@ -7,7 +7,7 @@
 //! own.key_secret    the certificate of the process
 //! receipt.key       masters and storage nodes: the key that they share
 //! FOUNDERS          a master that has not started yet; see master/src/shell/data_dir.rs
-//! certificates/     a founding master: the public certificates of the first nodes and operators
+//! certificates/     an initial master: the public certificates of the first nodes and operators
 //! ```
 //!
 //! A gateway is a client, so it has the files of a client's cluster directory instead of
@@ -44,8 +44,8 @@ impl ProcessDir {
         self.settings().exists()
     }
 
-    /// Loads the certificate of the process. If there is none, creates the directory and one with a
-    /// new node id.
+    /// Loads the certificate of the process. If there is none, creates the directory and a
+    /// certificate with a new node id.
     pub fn certificate(&self, role: Role, name: &str) -> Result<Certificate, JoinError> {
         let path = self.0.join(certificate_name(role));
         if !path.exists() && !self.is_complete() {
@@ -73,7 +73,8 @@ impl ProcessDir {
         Ok(own.save_secret(self.0.join(CERTIFICATE))?)
     }
 
-    /// Refuses a directory with files that an interrupted join of this role has not written.
+    /// Fails if the directory contains any files other than the leftovers of an interrupted join of
+    /// this role.
     pub(crate) fn check_unused(&self, role: Role) -> Result<(), JoinError> {
         let own = certificate_name(role);
         let first = own.split_once('/').map_or(own, |(folder, _)| folder);
@@ -103,12 +104,13 @@ impl ProcessDir {
         self.write(RECEIPT_KEY, &format!("{}\n", wire::hex(&key.0)))
     }
 
-    /// The path of the receipt key.
+    /// Returns the path of the receipt key.
     pub fn receipt_key(&self) -> PathBuf {
         self.0.join(RECEIPT_KEY)
     }
 
-    /// Allows a master to start without data. No founders = it joins an existing group.
+    /// Allows a master to start without data. If the list of initial masters is empty, the master
+    /// joins an existing group.
     pub fn write_founders(&self, founders: &[NodeId]) -> Result<(), JoinError> {
         let lines: String = founders
             .iter()
@@ -154,7 +156,7 @@ impl ProcessDir {
         self.write(SETTINGS, &new)
     }
 
-    /// The public key of the process of this role, if the directory has one.
+    /// Returns the public key of the process of this role, if the directory has one.
     pub fn public_key(&self, role: Role) -> Option<ClientKey> {
         let own = Certificate::load(self.0.join(certificate_name(role))).ok()?;
         Some(own.public)
@@ -180,7 +182,7 @@ fn create_private(dir: &Path) -> Result<(), JoinError> {
     })
 }
 
-/// The directory that contains the default directories of this user's processes.
+/// Returns the directory that contains the default directories of this user's processes.
 pub fn state_dir() -> PathBuf {
     if rustix::process::geteuid().is_root() {
         return "/var/lib/ziggurat".into();
@@ -191,8 +193,8 @@ pub fn state_dir() -> PathBuf {
         .join("ziggurat")
 }
 
-/// The default directory of a role, or of a `server`. For non-root users it includes the host name,
-/// because several machines may share a home directory.
+/// Returns the default directory of a role, or of a `server`. For non-root users it includes the
+/// host name, because several machines may share a home directory.
 pub fn default_dir(kind: &str) -> PathBuf {
     let is_root = rustix::process::geteuid().is_root();
     state_dir().join(if is_root {
@@ -202,7 +204,7 @@ pub fn default_dir(kind: &str) -> PathBuf {
     })
 }
 
-/// The name of this machine, without its domain.
+/// Returns the name of this machine, without its domain.
 pub fn host_name() -> String {
     let system = rustix::system::uname();
     let name = system.nodename().to_string_lossy();

@@ -3,8 +3,8 @@
 //!
 //! Roles on the same disk stop in a fixed order as it fills up: first `zg dev` does not start, then
 //! storage refuses input files, then workers end the chunks that fill the disk, and last masters
-//! refuse new jobs. This leaves room for the operations that end jobs and so free space, such as
-//! recording results and cancellations.
+//! refuse new jobs. This leaves disk space for the operations that end jobs and so free more space,
+//! such as recording results and cancellations.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -19,31 +19,32 @@ use wire::{Duration, Instant};
 use crate::Clock;
 use crate::channel::{Receiver, Sender, unbounded};
 
-/// Default for the free bytes that a master needs to accept new jobs and files.
+/// Default for the free disk space, in bytes, that a master needs to accept new jobs and files.
 pub const MASTER_FREE_BYTES_MIN: u64 = 64 << 20;
-/// Default for the free bytes that a worker needs to start chunks. With less, it ends chunks that
-/// fill the disk.
+/// Default for the free disk space, in bytes, that a worker needs to start chunks. With less, the
+/// worker ends chunks that fill the disk.
 pub const WORKER_FREE_BYTES_MIN: u64 = 2 * MASTER_FREE_BYTES_MIN;
-/// Free bytes that storage keeps when it accepts an input file.
+/// Disk space, in bytes, that a storage node leaves free when it accepts an input file.
 pub const STORAGE_FREE_BYTES_MIN: u64 = WORKER_FREE_BYTES_MIN + (8 << 20);
 
-/// Bytes that users other than root can still write in the file system of `path`. Returns
-/// `u64::MAX` if the free space is unknown; a full disk then shows up as a failed write.
+/// Returns the number of bytes that non-root users can still write in the file system of `path`, or
+/// `u64::MAX` if that is unknown. In that case, a full disk shows up as a failed write.
 pub fn free_bytes(path: &Path) -> u64 {
     rustix::fs::statvfs(path).map_or(u64::MAX, |statvfs| {
         statvfs.f_bavail.saturating_mul(statvfs.f_frsize)
     })
 }
 
-/// The inodes of a file system. Each file, directory and link takes one.
+/// The inodes of a file system. Each file, directory and symlink uses one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Inodes {
-    /// Those that users other than root can still take.
+    /// Number of inodes available to users other than root.
     pub free: u64,
     pub total: u64,
 }
 
-/// The inodes of the file system of `path`. `None` if their number is unknown or not fixed.
+/// Returns the inodes of the file system of `path`. Returns `None` if their number is unknown or
+/// not fixed.
 pub fn inodes(path: &Path) -> Option<Inodes> {
     let statvfs = rustix::fs::statvfs(path).ok()?;
     (statvfs.f_files > 0).then_some(Inodes {
@@ -52,7 +53,7 @@ pub fn inodes(path: &Path) -> Option<Inodes> {
     })
 }
 
-/// True for the error of a write that has found no room.
+/// Returns true if a write failed for lack of disk space.
 pub fn is_full(error: &io::Error) -> bool {
     matches!(
         error.kind(),
@@ -60,7 +61,7 @@ pub fn is_full(error: &io::Error) -> bool {
     )
 }
 
-/// Size of the file system of `path` in bytes; 0 if it cannot be read.
+/// Returns the size of the file system of `path` in bytes; 0 if it cannot be read.
 pub fn total_bytes(path: &Path) -> u64 {
     rustix::fs::statvfs(path).map_or(0, |statvfs| {
         statvfs.f_blocks.saturating_mul(statvfs.f_frsize)
@@ -74,7 +75,7 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 /// Finds out whether a disk is stalled, by small writes on a thread of its own. That thread also
 /// measures the free space.
 pub struct DiskProbe {
-    /// The `Instant` since which no write was quick; `u64::MAX` = the last one was.
+    /// The `Instant` since which all writes have been slow; `u64::MAX` if the last write was fast.
     slow_since: Arc<AtomicU64>,
     was_stalled: bool,
     spaces: Receiver<DiskSpace>,
@@ -99,12 +100,13 @@ impl DiskProbe {
         })
     }
 
-    /// The newest measurement since the last call.
+    /// Returns the newest measurement since the last call.
     pub fn new_space(&self) -> Option<DiskSpace> {
         self.spaces.try_iter().last()
     }
 
-    /// Returns whether the disk is stalled, and logs it, if that has changed since the last call.
+    /// If the disk has stalled or recovered since the last call, logs the change and returns
+    /// whether it is now stalled.
     pub fn change(&mut self, now: Instant) -> Option<bool> {
         let is_stalled = now.since(Instant(self.slow_since.load(Ordering::Relaxed))) >= STALL_MIN;
         match (
@@ -112,9 +114,9 @@ impl DiskProbe {
             is_stalled,
         ) {
             (false, true) => tracing::error!(
-                "the disk is stalled: this node takes no new work until writes are quick"
+                "the disk is stalled: this node accepts no new work until writes are fast again"
             ),
-            (true, false) => tracing::info!("the disk is quick again"),
+            (true, false) => tracing::info!("the disk is no longer stalled"),
             (false, false) | (true, true) => return None,
         }
         Some(is_stalled)
@@ -143,15 +145,15 @@ pub fn replace_file(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     File::open(parent(path))?.sync_all()
 }
 
-/// The directory that contains `path`.
+/// Returns the directory that contains `path`.
 pub(crate) fn parent(path: &Path) -> &Path {
     path.parent()
         .filter(|parent| !parent.as_os_str().is_empty())
         .unwrap_or(Path::new("."))
 }
 
-/// Writes to `path` at intervals, and records since when writes are slow. Returns when `shared` has
-/// no owner left.
+/// Writes to `path` periodically, and records when writes started to be slow. Returns once the
+/// owner of `shared` has dropped it.
 fn probe(path: &Path, shared: &Weak<AtomicU64>, measured: &Sender<DiskSpace>, clock: Clock) {
     while let Some(slow_since) = shared.upgrade() {
         if let Ok(found) = rustix::fs::statvfs(parent(path)) {
@@ -164,7 +166,7 @@ fn probe(path: &Path, shared: &Weak<AtomicU64>, measured: &Sender<DiskSpace>, cl
         let start = clock.now();
         slow_since.fetch_min(start.0, Ordering::Relaxed);
 
-        // A write that fails has ended. Others report full and broken disks.
+        // A failed write is not a stall. Full and broken disks are reported elsewhere.
         let file = File::options()
             .write(true)
             .create(true)

@@ -46,7 +46,7 @@ use membership::NodeStanding;
 
 /// Maximum number of inbound peers that this endpoint keeps track of.
 const INBOUND_PEERS_MAX: usize = 65_536;
-/// Messages received from one socket before the next one is read.
+/// Maximum number of messages received from one socket before the next socket is read.
 const BATCH_MAX: usize = 64;
 /// All queues together may hold this many times `queue_bytes_max`.
 const QUEUES_FULL_MAX: usize = 8;
@@ -77,8 +77,8 @@ pub struct EndpointConfig {
     pub token_check: Option<TokenCheck>,
     /// Maximum number of bytes queued for one peer; `send` then fails with `Full`.
     pub queue_bytes_max: usize,
-    /// True if revoked keys may connect, so that their holders learn that they were removed.
-    /// Nothing else is answered.
+    /// If true, revoked keys may connect, so that their owners learn that they were removed. They
+    /// receive no other response.
     pub answers_revoked: bool,
 }
 
@@ -155,7 +155,7 @@ pub struct Endpoint {
     last_peer: u64,
     /// Number of calls of `drain`.
     turn: u64,
-    /// The last `drain` stopped at its limit.
+    /// True if the last `drain` stopped at its limit.
     has_more: bool,
     /// Descriptors for `wait`. Kept to reuse the allocation.
     polled: Vec<libc::pollfd>,
@@ -294,7 +294,7 @@ impl Endpoint {
         Ok(())
     }
 
-    /// The bound addresses with their actual ports, in the order of `binds`.
+    /// Returns the bound addresses with their actual ports, in the order of `binds`.
     pub fn bound(&self) -> Vec<String> {
         self.routers
             .iter()
@@ -307,7 +307,7 @@ impl Endpoint {
         self.bell.clone()
     }
 
-    /// Counters of messages sent and received. Refused messages are not counted.
+    /// Returns the counters of messages sent and received. Refused messages are not counted.
     pub fn traffic(&self) -> &Traffic {
         &self.traffic
     }
@@ -355,7 +355,7 @@ impl Endpoint {
         self.allow_list.set_listed(keys);
     }
 
-    /// The keys in the certificate directory that name a role and a node.
+    /// Returns the keys in the certificate directory that name a role and a node.
     pub fn certified(&self) -> Vec<AdmittedKey> {
         self.allow_list.certified()
     }
@@ -368,30 +368,30 @@ impl Endpoint {
         self.waiting.remove(&peer);
     }
 
-    /// True if the server of an outgoing connection has refused the key of this endpoint.
+    /// Returns true if the server of an outgoing connection has refused the key of this endpoint.
     pub fn is_refused(&self, peer: PeerId) -> bool {
         self.dealers
             .get(&peer)
             .is_some_and(|dealer| dealer.is_refused)
     }
 
-    /// True while an outgoing connection is established.
+    /// Returns true while an outgoing connection is established.
     pub fn is_connected(&self, peer: PeerId) -> bool {
         self.dealers
             .get(&peer)
             .is_some_and(|dealer| dealer.is_connected)
     }
 
-    /// True if an outgoing connection is encrypted.
+    /// Returns true if an outgoing connection is encrypted.
     pub fn is_encrypted(&self, peer: PeerId) -> bool {
         let dealer = self.dealers.get(&peer);
         let address = dealer.and_then(|dealer| SocketAddress::parse(&dealer.address).ok());
         address.is_some_and(|address| address.protection == Protection::Curve)
     }
 
-    /// The outgoing TCP connections that are transferring a large message. A peer behind a slow
-    /// link appears silent until the message is complete, but is not lost. Call this after each
-    /// `wait`.
+    /// Returns the outgoing TCP connections that are transferring a large message. A peer behind a
+    /// slow link appears silent until the message is complete, but is not lost. Call this after
+    /// each `wait`.
     pub fn moving(&mut self) -> Vec<PeerId> {
         let now = self.clock.now();
         let dealers = self.dealers.iter_mut();
@@ -407,7 +407,7 @@ impl Endpoint {
             .collect()
     }
 
-    /// The identity of the peer, as far as it is known.
+    /// Returns the identity of the peer, as far as it is known.
     pub fn identity(&self, peer: PeerId) -> Option<&Identity> {
         let of_dealer = self.dealers.get(&peer).map(|dealer| &dealer.identity);
         of_dealer.or_else(|| self.inbound.get(peer).map(|inbound| &inbound.identity))
@@ -458,7 +458,7 @@ impl Endpoint {
     /// Sleeps until a descriptor in `polled` is readable, the timeout has passed, or a signal
     /// arrives.
     fn poll(&mut self, timeout_ms: i32) {
-        // SAFETY: the pointer and the length are those of a live vector.
+        // SAFETY: the pointer and the length describe a live vector.
         let status = unsafe {
             libc::poll(
                 self.polled.as_mut_ptr(),

@@ -36,18 +36,19 @@ pub enum EndpointError {
     Thread(io::Error),
 }
 
-/// A node can never run again. Supervisors do not restart it: see `program::EXIT_CODE_REMOVED`.
+/// The node was removed and can never run again. Supervisors do not restart it: see
+/// `program::EXIT_CODE_REMOVED`.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Removed(pub String);
 
-/// A node must forget what it knows and start again. `program::execute` does this, so it needs no
-/// supervisor.
+/// The node must discard its in-memory state and restart. `program::execute` does this, so no
+/// supervisor is needed.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct StartAfresh(pub &'static str);
 
-/// A worker must start the installed program, which may have replaced the one that runs.
+/// The worker must restart with the installed program, which may be newer than the running one.
 /// `program::execute` does this.
 #[derive(Debug, thiserror::Error)]
 #[error("an operator has asked for a restart")]

@@ -1,7 +1,7 @@
-//! The format of a data directory, which its file `FORMAT` states.
+//! The format version of a data directory, which is recorded in its `FORMAT` file.
 //!
 //! A directory in another format is refused before anything in it changes. Format 1 had no such
-//! file, so it is written before the other files that show that a node has used the directory.
+//! file, so `FORMAT` is written before any other file that marks the directory as used.
 
 use std::path::Path;
 

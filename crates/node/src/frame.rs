@@ -25,8 +25,8 @@ pub struct SharedBytes {
 }
 
 impl Frame {
-    /// A frame with the bytes `range` of `owner`. They are never copied, and `owner` is kept until
-    /// libzmq has sent them. Panics if `range` exceeds the bytes.
+    /// Creates a frame with the bytes `range` of `owner`. They are never copied, and `owner` is
+    /// kept until libzmq has sent them. Panics if `range` exceeds the bytes.
     pub fn shared(owner: Arc<dyn AsRef<[u8]> + Send + Sync>, range: Range<usize>) -> Frame {
         let length = (*owner).as_ref().len();
         assert!(
@@ -86,7 +86,7 @@ impl From<Vec<u8>> for Frame {
 pub struct Frames(pub Vec<Frame>);
 
 impl Frames {
-    /// Total length of the frames in bytes.
+    /// Returns the total length of the frames in bytes.
     pub fn size(&self) -> usize {
         self.0.iter().map(|frame| frame.len()).sum()
     }
@@ -217,23 +217,23 @@ impl ZmqMessage {
         }
     }
 
-    /// True if more frames of the same message follow.
+    /// Returns true if more frames of the same message follow.
     pub(crate) fn has_more(&self) -> bool {
         // SAFETY: an initialised message, which is only read.
         unsafe { zmq_sys::zmq_msg_more(&self.0) != 0 }
     }
 
-    /// User id of the connection, as set by the ZAP handler; empty without one.
+    /// Returns the user id of the connection, as set by the ZAP handler; empty without one.
     pub(crate) fn user(&self) -> &str {
         self.property(c"User-Id")
     }
 
-    /// The descriptor of the connection on which the message arrived.
+    /// Returns the descriptor of the connection on which the message arrived.
     pub(crate) fn connection(&self) -> Option<RawFd> {
         self.property(c"__fd").parse().ok()
     }
 
-    /// A property that libzmq has given to the message; empty without one.
+    /// Returns a property that libzmq has given to the message; empty without one.
     fn property(&self, name: &CStr) -> &str {
         // SAFETY: an initialised message, which is only read, and a name that ends in a zero.
         let value = unsafe { zmq_sys::zmq_msg_gets(&self.0, name.as_ptr()) };
@@ -280,7 +280,7 @@ impl Drop for ZmqMessage {
     }
 }
 
-/// libzmq calls this from any thread when it does not need a shared frame any more.
+/// Releases a shared frame. libzmq calls this from any thread when it no longer needs the frame.
 unsafe extern "C" fn free_shared(_data: *mut c_void, hint: *mut c_void) {
     // SAFETY: `hint` is the box that `ZmqMessage::shared` leaked. libzmq calls this once, and
     // `SharedBytes` is Send.

@@ -128,7 +128,7 @@ impl NodeIdentity {
     }
 }
 
-/// Parses the line in the file `BOOT`. The counter must leave room for one more start.
+/// Parses the line in the file `BOOT`. The counter must be low enough to be incremented once more.
 fn parse_start_counter(text: &str, path: &Path) -> Result<u32, IdentityError> {
     match text.parse::<u32>() {
         Ok(count) if count < u32::MAX => Ok(count),
@@ -140,8 +140,8 @@ fn parse_start_counter(text: &str, path: &Path) -> Result<u32, IdentityError> {
     }
 }
 
-/// On a full disk, the file is overwritten in place. That is atomic too: the text never gets
-/// shorter, and fits into one sector.
+/// Writes the file `BOOT`. On a full disk, the file is overwritten in place. That is atomic too:
+/// the text never gets shorter, and fits into one sector.
 fn write_boot(path: &Path, start_counter: u32) -> io::Result<()> {
     let text = format!("{start_counter}\n");
     match replace_file(path, text.as_bytes(), 0o644) {

@@ -13,26 +13,26 @@ use crate::peer::Identity;
 use crate::queue::SendQueue;
 
 pub(crate) struct InboundPeer {
-    /// Index of the ROUTER socket that it connected to.
+    /// Index of the ROUTER socket that the peer connected to.
     pub(crate) router: usize,
     pub(crate) routing_id: Vec<u8>,
-    /// User id of its connection, set by the ZAP handler: the text of its key. Empty on a local
-    /// socket.
+    /// User id of the peer's connection, set by the ZAP handler: the peer's key as text. Empty on a
+    /// local socket.
     pub(crate) user: String,
-    /// `None` = its key is not admitted any more.
+    /// The peer's credentials; `None` if its key is no longer admitted.
     pub(crate) grant: Option<Grant>,
     /// Version of the allow-list that `grant` was read from.
     pub(crate) version: u64,
     pub(crate) identity: Identity,
-    /// Whom its connection counts against. `None` = its key is not admitted.
+    /// The owner that the peer's connection counts against; `None` if its key is not admitted.
     pub(crate) holder: Option<Holder>,
     /// True if the peer sends an empty frame before each message, like a REQ socket, and expects
     /// one before each answer.
     pub(crate) has_delimiter: bool,
     pub(crate) queue: SendQueue,
-    /// A refused message of this peer has already been logged.
+    /// True if a refused message from this peer has already been logged.
     pub(crate) has_logged_refusal: bool,
-    /// Number of the `drain` that last received a message from it.
+    /// Number of the `drain` call that last received a message from the peer.
     pub(crate) last_turn: u64,
 }
 

@@ -27,11 +27,11 @@ pub const JOIN_VARIABLE: &str = "ZG_JOIN";
 pub struct Invitation {
     #[serde(deserialize_with = "role")]
     pub role: Role,
-    /// The invited person's account, or the account whose jobs an invited worker runs. Empty =
-    /// none.
+    /// The invited person's account, or the account whose jobs an invited worker runs. Empty if
+    /// there is no such account.
     #[serde(default)]
     pub account: String,
-    /// The name of the allocation whose guest worker is invited.
+    /// The name of the allocation whose ephemeral worker is invited.
     pub allocation: Option<String>,
     #[serde(deserialize_with = "settings::public_key")]
     public: ClientKey,
@@ -58,7 +58,7 @@ fn role<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Role, D::Error> {
 }
 
 impl Invitation {
-    /// `certificate` holds the invitation's key pair, which the masters admit.
+    /// Creates an invitation. `certificate` holds its key pair, which the masters admit.
     pub fn new(
         role: Role,
         account: String,
@@ -76,7 +76,7 @@ impl Invitation {
         }
     }
 
-    /// The invitation's key pair.
+    /// Returns the invitation's key pair.
     pub fn certificate(&self) -> Certificate {
         Certificate {
             public: self.public,
@@ -151,7 +151,8 @@ impl InvitationFile {
         Ok(file)
     }
 
-    /// Reads a file. `-` = standard input, `None` = the variable `ZG_JOIN`.
+    /// Reads an invitation file. The path `-` means standard input, and `None` means the
+    /// environment variable `ZG_JOIN`.
     pub fn load(path: Option<&Path>) -> Result<Self, JoinError> {
         let Some(path) = path else {
             return Self::parse(
@@ -175,7 +176,7 @@ impl InvitationFile {
         Self::parse(&text, &name.to_string_lossy())
     }
 
-    /// The invitation, if it is for this role alone.
+    /// Returns the invitation if the file contains one for this role only.
     pub fn for_role(self, wanted: Role) -> Result<Invitation, JoinError> {
         let word = |role| {
             if role == Role::Client {

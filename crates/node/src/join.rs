@@ -26,12 +26,12 @@ const RESEND_INTERVAL: Duration = Duration::from_millis(500);
 /// How a process joins.
 #[derive(Clone, Debug, Default)]
 pub struct JoinOptions {
-    /// Its name; `None` = HOST-ROLE. A master, load balancer or storage node appends a number if
-    /// that name is taken.
+    /// The name of the process. Defaults to HOST-ROLE, to which a master, load balancer or storage
+    /// node appends a number if that name is taken.
     pub name: Option<String>,
     /// The setting `address`.
     pub address: Option<String>,
-    /// True for a worker whose key the masters drop when it leaves.
+    /// True for an ephemeral worker, whose key the masters drop when it leaves.
     pub is_guest: bool,
     /// A master on this machine. It goes into the settings too, because its loopback address never
     /// changes.
@@ -128,7 +128,7 @@ impl Invitation {
             };
         }
 
-        // A cluster whose masters can be reached only from this machine stays on it.
+        // If the masters are reachable only from this machine, the new process stays local too.
         let is_local = self
             .masters
             .iter()

@@ -51,7 +51,7 @@ mod unread;
 pub mod users;
 mod zap;
 
-// Only libzmq calls it, so it would not be linked otherwise.
+// Only libzmq calls libsodium, so it would not be linked without this import.
 #[cfg(feature = "static-zmq")]
 use libsodium_sys as _;
 

@@ -69,7 +69,8 @@ pub fn print(level: Level, message: &str) {
     let _ = std::io::Write::write_all(&mut std::io::stderr(), text.as_bytes());
 }
 
-/// True if standard error is connected to the journal: see `JOURNAL_STREAM` in systemd.exec(5).
+/// Returns true if standard error is connected to the journal: see `JOURNAL_STREAM` in
+/// systemd.exec(5).
 fn is_journal() -> bool {
     let stream = rustix::fs::fstat(std::io::stderr())
         .map(|found| format!("{}:{}", found.st_dev, found.st_ino));

@@ -13,12 +13,13 @@ pub enum PeerClass {
 /// The identity of a peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Identity {
-    /// The role in its certificate, or `Client` without one. For a server, the role given to
-    /// `connect`.
+    /// The role in the peer's certificate, or `Client` if it has none. For a server, the role
+    /// passed to `connect`.
     pub role: Role,
-    /// The node in its certificate, else the first uuid that it used on this connection.
+    /// The node in the peer's certificate, or else the first uuid that the peer used on this
+    /// connection.
     pub node: Option<NodeId>,
-    /// All zero for a peer on a local socket.
+    /// The peer's public key; all zeros for a peer on a local socket.
     pub key: ClientKey,
     pub class: PeerClass,
     /// True if the peer's key belongs to an account, whose rights the masters check.
@@ -26,8 +27,8 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// The key, if it belongs to an account; all zero for operators and the nodes that serve all
-    /// accounts.
+    /// Returns the key, if it belongs to an account; all zero for operators and the nodes that
+    /// serve all accounts.
     pub fn account_key(&self) -> ClientKey {
         if self.is_account {
             self.key

@@ -36,7 +36,7 @@ pub struct RoleArguments {
     pub place: PlaceArguments,
 }
 
-/// Where a process or a server keeps its files, and how others find it.
+/// Where a process or a server keeps its files, and how other nodes reach it.
 #[derive(Args, Clone, Debug)]
 pub struct PlaceArguments {
     /// Directory for keys, settings and data [default: below /var/lib/ziggurat, or
@@ -47,7 +47,7 @@ pub struct PlaceArguments {
     /// start]
     #[arg(long, value_name = "HOST", value_parser = crate::parse_host)]
     pub address: Option<String>,
-    /// Name that people see; used at the first start only [default: from the host name]
+    /// Display name; used at the first start only [default: from the host name]
     #[arg(long, value_parser = parse_name)]
     pub name: Option<String>,
 }
@@ -105,7 +105,8 @@ impl PlaceArguments {
 }
 
 impl RoleArguments {
-    /// The path of the settings: the given one, or that of `PlaceArguments::settle`.
+    /// Returns the path of the settings: the one given on the command line, or else the result of
+    /// `PlaceArguments::settle`.
     pub fn settings(&self, role: Role, via: &Via) -> Result<PathBuf, JoinError> {
         if let Some(path) = &self.settings {
             return Ok(path.clone());
@@ -121,14 +122,14 @@ impl RoleArguments {
     }
 }
 
-/// The command line of a role, named as the role.
+/// Returns the command line of a role, named as the role.
 pub fn command(role: Role) -> Command {
     let about = match role {
         Role::Master => "Run a master, which keeps the replicated log of jobs and results",
         Role::LoadBalancer => "Run a load balancer, which assigns chunks to workers",
         Role::Storage => "Run a storage node, which keeps files",
         Role::Worker => "Run a worker, which runs the programs of jobs",
-        Role::Gateway => "Run a gateway, which serves the REST API and the web page",
+        Role::Gateway => "Run a gateway, which serves the REST API and the dashboard",
         Role::Client => "Run arrays of programs on many machines",
     };
     let command = RoleArguments::augment_args(Command::new(role.word()))
@@ -172,7 +173,7 @@ pub fn main(
     execute(role, || run(&arguments.settings(role, &Via::default())?)).into()
 }
 
-/// Makes this process one of the role, calls `run`, and prints its error. Returns the exit code.
+/// Initializes this process for the role, calls `run`, and prints any error. Returns the exit code.
 pub fn execute(role: Role, run: impl FnOnce() -> Result<(), Box<dyn Error>>) -> u8 {
     let name = format!("zg-{role}");
     // Tools such as top show this name. Without it, every role that `zg` runs would be called zg.
@@ -227,16 +228,16 @@ pub fn execute(role: Role, run: impl FnOnce() -> Result<(), Box<dyn Error>>) -> 
 /// The program of this process, even if its file was replaced or deleted.
 pub const RUNNING: &str = "/proc/self/exe";
 
-/// Makes a worker read its options and settings, print `CHECK_PASSED`, and exit. Other releases use
-/// both, so they never change.
+/// Makes a worker read its options and settings, print `CHECK_PASSED`, and exit. Other releases
+/// rely on both strings, so they must never change.
 pub const CHECK_ONLY: &str = "--check-only";
 pub const CHECK_PASSED: &str = "ok";
 
 const INSTALLED_VARIABLE: &str = "ZG_INSTALLED";
 const FAILURE_VARIABLE: &str = "ZG_RESTART_FAILED";
 
-/// The variable in which a server passes `NodeRecord::server_keys` to its master, in Z85 and
-/// separated by commas.
+/// The environment variable in which a server passes `NodeRecord::server_keys` to its master, in
+/// Z85 and separated by commas.
 pub const SERVER_KEYS_VARIABLE: &str = "ZG_SERVER_KEYS";
 
 pub fn server_keys() -> Vec<ClientKey> {
@@ -245,17 +246,18 @@ pub fn server_keys() -> Vec<ClientKey> {
     keys.map(ClientKey).collect()
 }
 
-/// Why this process still runs its old program after a restart, if it does.
+/// Returns the reason why this process still runs its old program after a restart, if it does.
 pub fn restart_failure() -> Option<String> {
     std::env::var(FAILURE_VARIABLE).ok()
 }
 
-/// The path by which this program was started. Another program may be installed there by now.
+/// Returns the path by which this program was started. Another program may be installed there by
+/// now.
 pub fn installed_path() -> PathBuf {
     if let Some(path) = std::env::var_os(INSTALLED_VARIABLE) {
         return path.into();
     }
-    // Unlike `RUNNING`, this does not follow links, which an installation may redirect.
+    // Unlike `RUNNING`, this does not follow symlinks, which an installation may redirect.
     let given = Path::new(OsStr::from_bytes(rustix::param::linux_execfn().to_bytes()));
     if let Some(path) = std::path::absolute(given)
         .ok()
@@ -268,7 +270,7 @@ pub fn installed_path() -> PathBuf {
     OsStr::from_bytes(real.strip_suffix(b" (deleted)").unwrap_or(real)).into()
 }
 
-/// The command that runs `program` with the arguments of this process.
+/// Returns the command that runs `program` with the arguments of this process.
 fn again(program: &Path, installed: &Path, failure: Option<String>) -> std::process::Command {
     let mut command = std::process::Command::new(program);
     let mut words = std::env::args_os();

@@ -10,7 +10,7 @@ pub struct ParseError {
     pub examples: &'static str,
 }
 
-/// Ten years.
+/// Maximum wait time: ten years.
 const WAIT_MS_MAX: u64 = 3_650 * 86_400 * 1_000;
 
 /// Parses a number of bytes. The units `K M G T` and `KiB MiB GiB TiB` are powers of 1024.

@@ -85,8 +85,8 @@ impl Drop for SendQueue {
     }
 }
 
-/// Bytes counted for a message. Each frame has a fixed cost, so that many small messages also reach
-/// the limit.
+/// Returns the number of bytes that a message counts for. Each frame has a fixed cost, so that many
+/// small messages also reach the limit.
 fn cost(frames: &Frames) -> usize {
     const FRAME_COST: usize = 128;
     frames.size() + frames.0.len() * FRAME_COST

@@ -1,8 +1,8 @@
 //! Deletes directory trees, regardless of their depth and permissions.
 //!
 //! A process of another run may have been handed a directory of the tree, and may replace its
-//! entries with links meanwhile. So every name is resolved relative to an open directory, and no
-//! link is followed.
+//! entries with symlinks meanwhile. So every name is resolved relative to an open directory, and no
+//! symlink is followed.
 
 use std::ffi::{CStr, CString};
 use std::fs::{self, Metadata, Permissions};
@@ -82,7 +82,7 @@ fn open_directory(parent: impl AsFd, name: impl Arg + Copy) -> io::Result<Option
     }
 }
 
-/// Sets the mode of a directory. Fails if `name` is a link.
+/// Sets the mode of a directory. Fails if `name` is a symlink.
 pub fn set_directory_mode(parent: impl AsFd, name: impl Arg, mode: u32) -> io::Result<()> {
     let directory = openat(parent, name, DIRECTORY | OFlags::PATH, Mode::empty())?;
     fs::set_permissions(
@@ -91,7 +91,7 @@ pub fn set_directory_mode(parent: impl AsFd, name: impl Arg, mode: u32) -> io::R
     )
 }
 
-/// Deletes the files and links in a directory, and returns the names of its subdirectories.
+/// Deletes the files and symlinks in a directory, and returns the names of its subdirectories.
 fn delete_files(directory: &OwnedFd) -> io::Result<Vec<CString>> {
     let mut subdirectories = Vec::new();
     for entry in Dir::read_from(directory)? {
@@ -138,7 +138,7 @@ fn ignore_missing(removed: Result<(), Errno>) -> io::Result<()> {
     }
 }
 
-/// Metadata of `path` without following symbolic links; `None` if nothing exists there.
+/// Returns the metadata of `path` without following symlinks; `None` if nothing exists there.
 pub fn metadata(path: &Path) -> io::Result<Option<Metadata>> {
     match fs::symlink_metadata(path) {
         Ok(metadata) => Ok(Some(metadata)),
@@ -198,7 +198,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let tree = dir.path().join("tree");
         make_chain(&tree, 1_500);
-        // Names that collide with those of moved directories.
+        // Names that collide with the names given to moved directories.
         fs::write(tree.join(".zg-1"), "").expect("written");
         fs::create_dir_all(tree.join(".zg-2/x")).expect("created");
         fs::create_dir_all(tree.join("chain/.zg-3")).expect("created");

@@ -22,7 +22,7 @@ pub(crate) struct Resolver {
 }
 
 impl Resolver {
-    /// `bell` rings when a lookup has ended.
+    /// Creates a resolver that rings `bell` whenever a lookup finishes.
     pub(crate) fn new(bell: Bell) -> Self {
         let (tx, rx) = unbounded();
         Self {
@@ -33,7 +33,7 @@ impl Resolver {
         }
     }
 
-    /// Starts a lookup, unless one of this name is in progress.
+    /// Starts a lookup, unless one is already in progress for this name.
     pub(crate) fn start(&mut self, name: &str) {
         if self.pending.contains(name) {
             return;

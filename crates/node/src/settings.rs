@@ -34,8 +34,9 @@ pub enum SettingsError {
 /// Environment variable that overrides the masters in the settings: `ENDPOINT KEY,ENDPOINT KEY`.
 pub const MASTERS_VARIABLE: &str = "ZG_MASTERS";
 
-/// Environment variable of a program that runs in place of the installed one, whose build it names.
-/// It ignores the settings that only the installed program knows.
+/// Environment variable that is set for a retained build that runs in place of the installed
+/// program. Its value is the name of the installed build. The retained build then ignores settings
+/// that it does not know.
 pub const KEPT_FOR_VARIABLE: &str = "ZG_KEPT_FOR";
 
 /// Reads the settings at `path`. Use `deny_unknown_fields` on `T`, so that misspelt keys are
@@ -117,35 +118,35 @@ pub fn resolve<'a>(settings: &Path, paths: impl IntoIterator<Item = &'a mut Path
     }
 }
 
-/// A duration in whole milliseconds: `#[serde(deserialize_with = "node::settings::milliseconds")]`
-/// on a field `.._ms`.
+/// Deserializes a duration in whole milliseconds. Use `#[serde(deserialize_with =
+/// "node::settings::milliseconds")]` on a field `.._ms`.
 pub fn milliseconds<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
     u64::deserialize(from).map(Duration::from_millis)
 }
 
-/// A duration in whole seconds, for a field `.._s`.
+/// Deserializes a duration in whole seconds, for a field `.._s`.
 pub fn seconds<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
     u64::deserialize(from).map(Duration::from_secs)
 }
 
-/// A value written as a string, such as an id.
+/// Deserializes a value that is written as a string, such as an id.
 pub fn text<'de, T: FromStr<Err: Display>, D: Deserializer<'de>>(from: D) -> Result<T, D::Error> {
     String::deserialize(from)?.parse().map_err(D::Error::custom)
 }
 
-/// An optional node id. The field also needs `default`.
+/// Deserializes an optional node id. The field also needs `default`.
 pub fn optional_node<'de, D: Deserializer<'de>>(from: D) -> Result<Option<wire::NodeId>, D::Error> {
     text(from).map(Some)
 }
 
-/// An optional host name or IP address. The field also needs `default`.
+/// Deserializes an optional host name or IP address. The field also needs `default`.
 pub fn optional_host<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String>, D::Error> {
     crate::parse_host(&String::deserialize(from)?)
         .map(Some)
         .map_err(D::Error::custom)
 }
 
-/// A public key in Z85, as in certificates.
+/// Deserializes a public key in Z85, as in certificates.
 pub fn public_key<'de, D: Deserializer<'de>>(from: D) -> Result<wire::ClientKey, D::Error> {
     let text = String::deserialize(from)?;
     let key = wire::parse_z85(&text).map(wire::ClientKey);
@@ -161,15 +162,15 @@ pub fn public_key<'de, D: Deserializer<'de>>(from: D) -> Result<wire::ClientKey,
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Server {
-    /// Address of its control socket, such as `tcp://10.0.0.1:7001`.
+    /// Address of the server's control socket, such as `tcp://10.0.0.1:7001`.
     pub endpoint: String,
-    /// The public key in its certificate: 40 characters of Z85.
+    /// The public key in the server's certificate: 40 characters of Z85.
     #[serde(deserialize_with = "public_key")]
     #[schemars(with = "String")]
     pub key: wire::ClientKey,
 }
 
-/// Returns the masters in `ZG_MASTERS`, or else those in the settings.
+/// Returns the masters in `ZG_MASTERS` if it is set, and otherwise the masters in the settings.
 pub fn masters(of_settings: Vec<Server>) -> Result<Vec<Server>, SettingsError> {
     match std::env::var(MASTERS_VARIABLE) {
         Ok(text) if !text.trim().is_empty() => parse_masters(&text),

@@ -33,7 +33,7 @@ impl Stop {
         Stop(())
     }
 
-    /// Does nothing until SIGTERM or SIGINT.
+    /// Blocks until SIGTERM or SIGINT arrives.
     pub fn wait() {
         set_action(
             libc::SIGTERM,
@@ -53,7 +53,7 @@ impl Stop {
     }
 }
 
-/// Forgets a request to stop if it came from SIGINT, and returns true if so.
+/// Clears a stop request if it came from SIGINT, and returns true in that case.
 pub fn take_interrupt() -> bool {
     LAST.load(Ordering::SeqCst) == libc::SIGINT && REQUESTED.swap(false, Ordering::SeqCst)
 }
@@ -66,12 +66,13 @@ pub fn stop_on_hangup() {
     );
 }
 
-/// Ends this process as a write to a closed pipe ends other programs.
+/// Terminates this process with SIGPIPE, as a write to a closed pipe terminates other programs.
 pub fn end_by_broken_pipe() -> ! {
     end_by(libc::SIGPIPE)
 }
 
-/// Ends this process by SIGINT, if it has caught one. Only then does a shell leave its loop.
+/// Terminates this process with SIGINT if it has caught that signal. A shell aborts a loop only if
+/// the command died from the signal.
 pub fn end_if_interrupted() {
     if LAST.load(Ordering::SeqCst) == libc::SIGINT {
         end_by(libc::SIGINT)
@@ -86,8 +87,8 @@ fn end_by(signal: libc::c_int) -> ! {
     std::process::exit(128 + signal)
 }
 
-/// Lets SIGTERM and SIGINT end the process again. Returns true if one has arrived, which `exec`
-/// would forget.
+/// Restores the default actions of SIGTERM and SIGINT. Returns true if one of them has already
+/// arrived, because `exec` would lose that information.
 pub(crate) fn release() -> bool {
     set_action(libc::SIGTERM, libc::SIG_DFL);
     set_action(libc::SIGINT, libc::SIG_DFL);

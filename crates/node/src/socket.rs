@@ -18,8 +18,8 @@ const ZMQ_TCP_MAXRT: c_int = 80;
 const HANDSHAKE_INTERVAL_MS: i32 = 2_000;
 /// Through a tunnel, this time includes starting ssh and opening the connection at its far end.
 const TUNNEL_HANDSHAKE_INTERVAL_MS: i32 = 15_000;
-/// The kernel probes a connection that was idle for so many seconds, and again at an interval. One
-/// that carries heartbeats never is.
+/// The kernel probes a connection after it has been idle for this many seconds, and then
+/// periodically. A connection that carries heartbeats is never idle.
 const KEEPALIVE_IDLE_S: i32 = 2;
 const KEEPALIVE_INTERVAL_S: i32 = 1;
 /// A connection is closed if the other machine acknowledges no data for this time.
@@ -42,8 +42,8 @@ const MOVING_INTERVAL: Duration = Duration::from_secs(2);
 /// number well below this.
 const MESSAGES_IN_PIPE_MAX: i32 = 8_192;
 
-/// Bytes that CURVE adds to a frame: name, nonce, authenticator and flags. libzmq counts them in
-/// the frame size.
+/// Number of bytes that CURVE adds to a frame: name, nonce, authenticator and flags. libzmq counts
+/// them in the frame size.
 const CURVE_OVERHEAD: usize = 8 + 8 + 16 + 1;
 
 /// The key pair of this node.
@@ -131,7 +131,7 @@ pub(crate) fn dealer(
     }
     // The kernel's probes do not pass through a tunnel.
     if has_pings || tunnel.is_some() {
-        // A ping tells the server its timeout too.
+        // A ping also sends its timeout to the server.
         socket.set_heartbeat_ivl(PING_INTERVAL_MS)?;
         socket.set_heartbeat_timeout(PING_TIMEOUT_MS)?;
         socket.set_heartbeat_ttl(PING_TIMEOUT_MS)?;
@@ -256,14 +256,14 @@ impl Monitor {
         None
     }
 
-    /// True if the server has sent more than its greeting of 64 bytes, so it runs, and has the
-    /// expected key.
+    /// Returns true if the server has sent more than its 64-byte greeting, which shows that it is
+    /// running and has the expected key.
     pub(crate) fn is_welcomed(&self) -> bool {
         self.transferred()
             .is_some_and(|[_, received]| received > 128)
     }
 
-    /// The bytes that the current connection has sent and received.
+    /// Returns the bytes that the current connection has sent and received.
     fn transferred(&self) -> Option<[u64; 2]> {
         let connection = self.connection?;
         match &self.tunnel {
@@ -272,8 +272,8 @@ impl Monitor {
         }
     }
 
-    /// True if the TCP connection has transferred more than heartbeats since this method last
-    /// returned true.
+    /// Returns true if the TCP connection has transferred more than heartbeats since this method
+    /// last returned true.
     pub(crate) fn is_moving(&mut self, now: Instant) -> bool {
         let Some([sent, received]) = self.transferred() else {
             return false;
@@ -417,8 +417,8 @@ impl PolledSocket {
             .map_err(|_| zmq::Error::EINVAL)
     }
 
-    /// To be called before sleeping. True = there is something to do at once: a message to receive
-    /// or, with `wants_room`, room to send.
+    /// Must be called before sleeping. Returns true if there is immediate work: a message can be
+    /// received or, with `wants_room`, sent.
     pub(crate) fn has_work(&mut self, wants_room: bool) -> bool {
         if self.readiness == Readiness::Readable {
             return true;
@@ -447,7 +447,7 @@ impl PolledSocket {
         self.readiness = Readiness::Readable;
     }
 
-    /// True if there are probably messages to receive.
+    /// Returns true if there are probably messages to receive.
     pub(crate) fn is_readable(&self) -> bool {
         self.readiness == Readiness::Readable
     }

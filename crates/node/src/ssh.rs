@@ -16,8 +16,8 @@ use std::{env, fmt};
 use rustix::process::geteuid;
 use serde::Deserialize;
 
-/// Options of all our connections. Forwardings in the user's configuration are meant
-/// for her sessions.
+/// Options for all our connections. Port forwardings in the user's configuration are meant for
+/// interactive sessions only.
 const OPTIONS: [&str; 5] = [
     "ClearAllForwardings=yes",
     "ForwardAgent=no",
@@ -25,7 +25,7 @@ const OPTIONS: [&str; 5] = [
     "RequestTTY=no",
     "ConnectTimeout=10",
 ];
-/// Options of the shared connection. It notices a dead host after 12 s.
+/// Options of the shared connection, with which ssh detects a dead host after 12 s.
 const SHARED_OPTIONS: [&str; 4] = [
     "ControlMaster=yes",
     "ControlPersist=1h",
@@ -38,7 +38,7 @@ const SHARED_OPTIONS: [&str; 4] = [
 #[error("cannot reach {host} with ssh: {why}")]
 pub struct SshError {
     pub host: String,
-    /// The last words of ssh.
+    /// The last line of ssh's error output.
     pub why: String,
 }
 
@@ -72,7 +72,7 @@ impl fmt::Display for Via {
     }
 }
 
-/// Checks a host as ssh takes it.
+/// Validates a host in the form that ssh accepts.
 pub fn parse_destination(text: &str) -> Result<String, String> {
     let is_allowed = |it: char| it.is_ascii_alphanumeric() || "._-@:/[]%".contains(it);
     if text.is_empty() || text.starts_with('-') || !text.chars().all(is_allowed) {
@@ -82,7 +82,7 @@ pub fn parse_destination(text: &str) -> Result<String, String> {
 }
 
 impl Via {
-    /// `hosts` have passed `parse_destination`.
+    /// Creates the list from `hosts`, all of which must have passed `parse_destination`.
     pub fn new(hosts: impl IntoIterator<Item = String>) -> Self {
         Self(hosts.into_iter().collect())
     }
@@ -103,7 +103,8 @@ impl Via {
         Ok(())
     }
 
-    /// A shared connection to one of the hosts. The error is that of the first.
+    /// Returns a shared connection to one of the hosts. If all fail, returns the error for the
+    /// first host.
     pub(crate) fn session(&self, prompts: Prompts) -> Result<SshSession, SshError> {
         let sessions = self.0.iter().map(|host| SshSession::of(host));
         let sessions: Vec<SshSession> = sessions.collect::<Result<_, _>>()?;
@@ -132,7 +133,8 @@ pub struct SshSession {
 
 impl SshSession {
     pub fn of(host: &str) -> Result<Self, SshError> {
-        // The home has the configuration, which says what the name means.
+        // Include the home directory in the hash, because the ssh configuration there defines what
+        // the host name means.
         let mut hasher = DefaultHasher::new();
         (host, env::var_os("HOME")).hash(&mut hasher);
 
@@ -162,7 +164,8 @@ impl SshSession {
     }
 
     fn start(&self, prompts: Prompts) -> io::Result<Result<(), String>> {
-        // The file is the lock, and takes the errors of ssh. A pipe would stay open in its daemon.
+        // The file serves as the lock and receives ssh's error output. A pipe would be kept open by
+        // ssh's background process.
         let path = self.socket.with_extension("log");
         let mut log = File::options()
             .create(true)
@@ -200,7 +203,7 @@ impl SshSession {
         Ok(Err(last_line(&errors).unwrap_or_else(|| status.to_string())))
     }
 
-    /// Ends the connection, with everything that uses it.
+    /// Closes the shared connection, which also ends everything that uses it.
     pub fn close(&self) {
         if self.is_open() {
             let _ = self
@@ -215,9 +218,10 @@ impl SshSession {
         let _ = fs::remove_dir(crate::disk::parent(&self.socket));
     }
 
-    /// The command that runs a line in the user's shell on the host.
+    /// Returns the command that runs a line in the user's shell on the host.
     pub fn command(&self, line: &str) -> Command {
-        // ssh refuses a line if the configuration has a command. Before 7.6 it lacks that option.
+        // ssh refuses a command line if the configuration sets `RemoteCommand`. Versions before 7.6
+        // do not have that option.
         const NO_COMMAND: [&str; 2] = ["-o", "RemoteCommand=none"];
         static IS_KNOWN: LazyLock<bool> = LazyLock::new(|| {
             let tried = Command::new("ssh").args(NO_COMMAND).arg("-V").output();
@@ -232,7 +236,8 @@ impl SshSession {
         ssh
     }
 
-    /// The command whose standard input and output are a connection from the host to `HOST:PORT`.
+    /// Returns the command whose standard input and output are a connection from the host to
+    /// `HOST:PORT`.
     pub(crate) fn forward(&self, target: &str) -> Command {
         let mut ssh = self.client();
         ssh.args(["-W", target, "--", &self.host]);
@@ -253,15 +258,15 @@ impl SshSession {
     }
 }
 
-/// The last line of a program's errors that is not blank.
+/// Returns the last non-blank line of a program's error output.
 pub fn last_line(errors: &[u8]) -> Option<String> {
     let text = String::from_utf8_lossy(errors);
     let line = text.lines().map(str::trim).rfind(|line| !line.is_empty())?;
     Some(line.to_owned())
 }
 
-/// Creates the directory of this user's control sockets. A home may be shared with other machines,
-/// and its path may be too long for a socket.
+/// Creates the directory for this user's control sockets. It is not in the home directory, which
+/// may be shared with other machines and whose path may be too long for a socket.
 fn control_dir() -> io::Result<PathBuf> {
     let user = geteuid().as_raw();
     let is_private = |dir: &Path| {

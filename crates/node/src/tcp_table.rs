@@ -11,17 +11,17 @@ pub struct TcpSocket {
     pub local: SocketAddr,
     pub remote: SocketAddr,
     pub is_listening: bool,
-    /// The user who has created it.
+    /// The id of the user who created the socket.
     pub user: u32,
-    /// 0 if no process has it open any more.
+    /// The socket's inode; 0 if no process has the socket open any more.
     pub inode: u64,
 }
 
-/// All sockets, of IPv4 and IPv6. An IPv4 address is never given in its IPv6 form.
+/// Returns all sockets, of IPv4 and IPv6. An IPv4 address is never given in its IPv6 form.
 pub fn sockets() -> Vec<TcpSocket> {
     let mut sockets = Vec::new();
     for path in ["/proc/net/tcp", "/proc/net/tcp6"] {
-        // A kernel without IPv6 lacks the second.
+        // A kernel without IPv6 does not have the second table.
         let table = fs::read_to_string(path).unwrap_or_default();
         sockets.extend(table.lines().filter_map(parse_line));
     }
@@ -42,7 +42,8 @@ fn parse_line(line: &str) -> Option<TcpSocket> {
     })
 }
 
-/// The address is printed as 32-bit words in the byte order of this machine.
+/// Parses an address from the table. The address is printed as 32-bit words in the byte order of
+/// this machine.
 fn parse_address(text: &str) -> Option<SocketAddr> {
     let (host, port) = text.split_once(':')?;
 

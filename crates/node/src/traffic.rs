@@ -18,7 +18,7 @@ impl Tally {
     }
 }
 
-/// Indexed by the number of the message kind.
+/// Traffic counters, indexed by the number of the message kind.
 #[derive(Clone, Debug)]
 pub struct Traffic {
     received: [Tally; 256],
@@ -35,7 +35,7 @@ impl Default for Traffic {
 }
 
 impl Traffic {
-    /// `kind` = the first byte of a message.
+    /// Counts a received message. `kind` is the first byte of the message.
     pub(crate) fn note_received(&mut self, kind: u8, bytes: usize) {
         self.received[usize::from(kind)].add(bytes);
     }

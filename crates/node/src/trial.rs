@@ -1,4 +1,4 @@
-//! Tries another program before this process relies on it.
+//! Test-runs another program before this process relies on it.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, Write};
@@ -11,10 +11,10 @@ use crate::Clock;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// Bytes of a reason. It fits into the record of a node.
+/// Maximum length of a failure reason in bytes, chosen to fit into a node's record.
 const REASON_SIZE_MAX: usize = 180;
 
-/// A file without a name, in memory. It can be executed.
+/// Creates an unnamed, executable file in memory.
 pub fn memory_file() -> io::Result<File> {
     // Kernels before 6.3 do not know the flag, and always allow execution.
     let create = |flags| rustix::fs::memfd_create("zg", MemfdFlags::CLOEXEC | flags);
@@ -25,7 +25,7 @@ pub fn memory_file() -> io::Result<File> {
 
 /// Runs a command with this standard input. It must succeed within a minute, and print `expected`.
 ///
-/// The error is one short line: the end of what the program has said, or how it has ended.
+/// The error is one short line: the end of the program's output, or its exit status.
 pub fn try_program(command: &mut Command, input: &[u8], expected: &str) -> Result<(), String> {
     let reason = run(command, input, expected)
         .unwrap_or_else(|error| Some(format!("cannot run it: {error}")));

@@ -37,13 +37,14 @@ pub(crate) struct Tunnel {
 struct TunnelState {
     listener: UnixListener,
     is_closed: AtomicBool,
-    /// The bytes of the current connection.
+    /// Bytes transferred on the current connection.
     sent: AtomicU64,
     received: AtomicU64,
 }
 
 impl Tunnel {
-    /// `target` is `HOST:PORT`, as seen from the far end. ssh starts when libzmq connects.
+    /// Opens a tunnel to `target`, which is `HOST:PORT` as seen from the far end. ssh starts when
+    /// libzmq connects.
     pub(crate) fn open(via: &Via, target: &str) -> io::Result<Self> {
         let name = format!("ziggurat-tunnel-{}", NodeId::random());
         let shared = Arc::new(TunnelState {
@@ -70,7 +71,7 @@ impl Tunnel {
         &self.address
     }
 
-    /// The bytes that the current connection has sent and received.
+    /// Returns the bytes that the current connection has sent and received.
     pub(crate) fn transferred(&self) -> [u64; 2] {
         [&self.shared.sent, &self.shared.received].map(|count| count.load(Ordering::Relaxed))
     }
@@ -119,7 +120,8 @@ fn serve(state: &TunnelState, via: &Via, target: &str) {
 fn start_ssh(via: &Via, target: &str) -> Result<Child, String> {
     let session = via.session(Prompts::Never).map_err(|it| it.to_string())?;
 
-    // In its own group, it survives the Ctrl-C after which zg cancels a job.
+    // ssh gets its own process group, so that it survives the Ctrl-C after which zg still has to
+    // cancel the job.
     let mut ssh = session.forward(target);
     ssh.stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -145,7 +147,7 @@ fn relay(state: &TunnelState, socket: &UnixStream, mut ssh: Child) {
             copy(socket, input, &state.sent);
         }
 
-        // It would otherwise wait for minutes if the target does not answer.
+        // Otherwise ssh would wait for minutes if the target does not respond.
         let _ = ssh.kill();
         let _ = ssh.wait();
     });
@@ -166,7 +168,8 @@ fn copy(mut from: impl Read, mut to: impl Write, count: &AtomicU64) {
     }
 }
 
-/// Checks that a node listens at `HOST:PORT`. A node begins its handshake without being asked.
+/// Checks that a node listens at `HOST:PORT`. A node starts its handshake as soon as a peer
+/// connects.
 pub(crate) fn probe(via: &Via, target: &str, timeout: Duration) -> Result<(), String> {
     let mut ssh = start_ssh(via, target)?;
     let mut output = ssh.stdout.take().expect("it is piped");

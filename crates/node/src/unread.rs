@@ -11,7 +11,8 @@ use wire::Duration;
 
 use crate::socket::{Monitor, bytes_received};
 
-/// Maximum unread bytes per connection. Flow control between peers keeps them well below this.
+/// Maximum number of unread bytes per connection. Flow control between peers keeps them well below
+/// this.
 const UNREAD_MAX: u64 = 64 * wire::limit::MIB as u64;
 /// Time between checks. A connection can exceed `UNREAD_MAX` by the bytes that it receives in this
 /// time.
@@ -34,8 +35,8 @@ struct CountedConnection {
 }
 
 impl CountedConnection {
-    /// Returns the unread bytes, given the total `received`. `is_drained` = no complete message is
-    /// waiting.
+    /// Returns the number of unread bytes, given the total `received`. `is_drained` means that no
+    /// complete message is waiting.
     fn unread(&mut self, received: u64, is_drained: bool) -> u64 {
         if is_drained && self.read > 0 {
             // Reset the baseline, because the overhead is only an estimate.

@@ -16,18 +16,18 @@ const ENTRY_SIZE_MAX: usize = 64 * 1024 * 1024;
 pub struct User {
     pub name: CString,
     pub id: u32,
-    /// The id of its primary group.
+    /// The id of the user's primary group.
     pub group: u32,
     pub home: CString,
 }
 
 impl User {
-    /// The ids of all its groups, including the primary one.
+    /// Returns the ids of all the user's groups, including the primary group.
     pub fn groups(&self) -> Vec<u32> {
         let mut groups = vec![0; 64];
         loop {
             let mut count = groups.len() as i32;
-            // SAFETY: the list has room for `count` groups.
+            // SAFETY: the list has capacity for `count` groups.
             let status = unsafe {
                 libc::getgrouplist(
                     self.name.as_ptr(),
@@ -65,13 +65,14 @@ fn by_id(id: u32) -> io::Result<Option<User>> {
     )
 }
 
-/// The name of the user that this process runs as. `None` if the database lacks it.
+/// Returns the name of the user that this process runs as. Returns `None` if the database has no
+/// entry for it.
 pub fn own_name() -> Option<Vec<u8>> {
     let own = by_id(geteuid().as_raw()).ok()??;
     Some(own.name.into_bytes())
 }
 
-/// True if a user or a group has this id.
+/// Returns true if a user or a group has this id.
 pub fn is_in_use(id: u32) -> io::Result<bool> {
     let group = look_up(
         // SAFETY: `look_up` passes pointers that are valid for the call, and the buffer's size.
@@ -92,7 +93,8 @@ fn copy_user(entry: &libc::passwd) -> User {
     }
 }
 
-/// Reads an entry with a function such as `getpwnam_r`, and returns what `copy` makes of it.
+/// Reads an entry with a function such as `getpwnam_r`, and returns the result of calling `copy` on
+/// it.
 fn look_up<Entry, T>(
     read: impl Fn(*mut Entry, *mut libc::c_char, usize, *mut *mut Entry) -> i32,
     copy: impl FnOnce(&Entry) -> T,

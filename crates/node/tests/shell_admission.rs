@@ -54,7 +54,7 @@ fn a_raw_socket(
 }
 
 impl Raw {
-    /// True once the server has refused or closed the connection.
+    /// Returns true once the server has refused or closed the connection.
     fn is_refused(&self) -> bool {
         const REFUSED: [zmq::SocketEvent; 4] = [
             zmq::SocketEvent::DISCONNECTED,

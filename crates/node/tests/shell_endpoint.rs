@@ -95,7 +95,7 @@ fn a_peer_reconnects_to_a_restarted_server() {
     worker.ask(&mut cluster, vec![watch(W1, 1)]);
 
     let address = cluster.address();
-    // The port is free again only when the old endpoint is gone.
+    // The port is free again only when the old endpoint is dropped.
     let placeholder = open_server(&cluster.dir, &cluster.certificate, "tcp://127.0.0.1:*");
     drop(std::mem::replace(&mut cluster.server, placeholder));
     let deadline = Clock.now() + PATIENCE;
@@ -190,7 +190,7 @@ fn a_relay(server: &str) -> Relay {
 impl Relay {
     fn cut_clients(&self) {
         for (client, _upstream) in self.carried.lock().unwrap().iter() {
-            // It may already be closed.
+            // The connection may already be closed.
             let _ = client.shutdown(Shutdown::Both);
         }
     }

@@ -1,4 +1,4 @@
-//! Tells an outage, which a transfer waits out, from an error that lasts.
+//! Distinguishes temporary outages, which a transfer retries, from permanent errors.
 
 use std::fmt::Display;
 use std::path::Path;
@@ -10,16 +10,16 @@ use wire::store::add_command;
 
 const TIMEOUT_VARIABLE: &str = "ZG_TRANSFER_TIMEOUT";
 
-/// Its default.
+/// The default for `TIMEOUT_VARIABLE`.
 const PATIENCE: Duration = Duration::from_secs(300);
 
-/// Time after which a request without progress is given up and sent again.
+/// A request that makes no progress for this long times out and is sent again.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// Parts of the messages of errors that last. The libraries have no type for them.
+/// Substrings of the messages of permanent errors. The libraries have no error type for them.
 const LASTING: [&str; 11] = [
     "status code: 400",
     "status code: 404",
@@ -41,7 +41,7 @@ const DENIED: [&str; 3] = [
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TransferError {
-    /// The store did not answer, or reported trouble of its own.
+    /// The store did not respond, or reported a server-side error.
     #[error("{0}")]
     Outage(String),
     #[error("{0} does not exist")]
@@ -54,7 +54,9 @@ pub(crate) enum TransferError {
 
 impl TransferError {
     pub(crate) fn usage() -> Self {
-        Self::Lasting("the arguments of this transfer are wrong. Use --input, --each-file or --get with a URL".into())
+        Self::Lasting(
+            "invalid arguments for a transfer. Use --input, --each-file or --get with a URL".into(),
+        )
     }
 
     pub(crate) fn local(path: &Path, error: std::io::Error) -> Self {
@@ -103,7 +105,8 @@ impl TransferError {
     }
 }
 
-/// Refuses variables that would be ignored, or for which the libraries have no clear error.
+/// Rejects environment variables that would be silently ignored, or would cause an unclear error in
+/// the libraries.
 pub(crate) fn check_variables() -> Result<(), TransferError> {
     for (name, value) in std::env::vars_os() {
         let name = name.to_string_lossy();
@@ -113,7 +116,10 @@ pub(crate) fn check_variables() -> Result<(), TransferError> {
                 format!("must be a number of seconds, not '{text}'")
             }
             "SSL_CERT_FILE" | "SSL_CERT_DIR" if !Path::new(&value).exists() => {
-                format!("names {text}, which this worker lacks. Transfers do not get your folder")
+                format!(
+                    "names {text}, which does not exist on this worker. Transfers cannot access \
+                     your project directory"
+                )
             }
             _ => continue,
         };
@@ -138,17 +144,18 @@ pub(crate) async fn answer<T>(
     match timeout(limit, step).await {
         Ok(answer) => answer.map_err(|error| TransferError::of_store(url, error)),
         Err(_) => Err(TransferError::Outage(format!(
-            "{url} has not answered for {} s",
+            "{url} has not responded for {} s",
             limit.as_secs()
         ))),
     }
 }
 
-/// Repeats `attempt` through outages. Gives up `ZG_TRANSFER_TIMEOUT` after the first one.
+/// Retries `attempt` during outages. Fails once `ZG_TRANSFER_TIMEOUT` has passed since the first
+/// outage.
 pub(crate) async fn patiently<T>(
     mut attempt: impl AsyncFnMut() -> Result<T, TransferError>,
 ) -> Result<T, TransferError> {
-    // Only the first outage is mentioned.
+    // Only the first outage is logged.
     static NOTED: Once = Once::new();
 
     let mut since = None;

@@ -1,5 +1,5 @@
-//! Fetches one version of an object, and resumes at the last byte after an outage. It is an error if
-//! the store has another version, or gets one meanwhile.
+//! Fetches one version of an object, resuming at the last byte after an outage. Fails if the store
+//! has a different version, or if the object changes during the transfer.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -19,7 +19,7 @@ pub(crate) struct WantedObject {
     facts: ObjectFacts,
 }
 
-/// What has been written so far.
+/// The progress of a download.
 #[derive(Default)]
 struct Progress {
     length: u64,
@@ -39,7 +39,7 @@ impl WantedObject {
         Ok(Self { location, facts })
     }
 
-    /// Writes the file at `path`, or leaves none. `-` is standard output.
+    /// Writes the object to `path`, where `-` is standard output. Leaves no file behind on failure.
     pub(crate) async fn fetch(&self, path: &str) -> Result<(), TransferError> {
         let path = Path::new(path);
         let failed = |error| TransferError::local(path, error);
@@ -63,11 +63,11 @@ impl WantedObject {
             .map_err(failed)
     }
 
-    /// Returns the time of the object, if its store has one.
+    /// Returns the object's modification time, if its store provides one.
     async fn copy(&self, to: &mut dyn Write) -> Result<Option<SystemTime>, TransferError> {
         let mut progress = Progress::default();
 
-        // An outage begins anew after each attempt that has got further.
+        // The outage timeout restarts after each attempt that made progress.
         let mut attempt = async || {
             let before = progress.length;
             match self.download(to, &mut progress).await {
@@ -83,7 +83,7 @@ impl WantedObject {
         let url = self.location.url();
         let changed = || TransferError::Changed(url.clone());
 
-        // Without a version, only the bytes themselves tell that the object is the same.
+        // Without a version, only comparing the bytes can show that the object is unchanged.
         let version = self.facts.version.as_deref();
         let last = done.length.saturating_sub(1);
         let offset = if version.is_some() { last } else { 0 };
@@ -113,8 +113,8 @@ impl WantedObject {
             done.length += new.len() as u64;
         }
 
-        // Only S3 sends one version whatever happens meanwhile. The others send what a file has at
-        // that moment.
+        // Only S3 keeps sending the same version if the object changes. Other stores send the
+        // file's current content.
         if version.is_some() && !matches!(*self.location.store, RemoteStore::S3 { .. }) {
             self.check(&self.location.describe().await?)?;
         }

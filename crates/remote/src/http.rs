@@ -14,23 +14,23 @@ use wire::store::StoreSettings;
 use crate::error::{TransferError, answer};
 use crate::store::{ListedKey, ObjectFacts, region_of, unusable};
 
-/// What a signature of S3 expects to be escaped in a query.
+/// The characters that an S3 signature requires to be escaped in a query.
 const IN_QUERY: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'.')
     .remove(b'_')
     .remove(b'~');
 
-/// What a browser escapes in a URL that was typed.
+/// The characters that a browser escapes in a typed URL.
 const TYPED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`');
 
 const REDIRECTS_MAX: usize = 10;
 
-/// The hexadecimal digits of an MD5 sum.
+/// The number of hexadecimal digits in an MD5 sum.
 const HASH_DIGITS_MIN: usize = 32;
 
-/// In a version, what comes between the ETag and the hash of the URL that a redirect leads to. An
-/// ETag tells only the versions of one resource apart.
+/// In a version string, separates the ETag from the hash of the redirect's target URL. The hash is
+/// needed because an ETag only distinguishes versions of the same resource.
 const REDIRECT_MARK: &str = " at ";
 
 pub(crate) struct Http(HttpClient);
@@ -38,7 +38,7 @@ pub(crate) struct Http(HttpClient);
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct ListPage {
-    /// Any page of a listing has it, and no page of an error.
+    /// Present in every listing page, and absent from error responses.
     is_truncated: bool,
     next_continuation_token: Option<String>,
     #[serde(default)]
@@ -59,7 +59,8 @@ impl Http {
         Ok(Self(client.map_err(|error| unusable(url, error))?))
     }
 
-    /// A client for web servers. It leaves redirects to `get`, which has to know where they lead.
+    /// Creates a client for web servers. It does not follow redirects, because `get` needs to know
+    /// their targets.
     pub(crate) fn for_web(url: &str) -> Result<Self, TransferError> {
         let builder = reqwest::Client::builder()
             .user_agent("ziggurat")
@@ -71,8 +72,8 @@ impl Http {
         Ok(Self(HttpClient::new(client)))
     }
 
-    /// Requests a file from `offset` on. The server may send all of it. Also returns the URL to
-    /// which redirects have led, if there were any.
+    /// Requests a file starting at `offset`. The server may send the whole file instead. Also
+    /// returns the final URL if there were redirects.
     pub(crate) async fn get(
         &self,
         url: &str,
@@ -212,7 +213,8 @@ pub(crate) fn of_connection(error: object_store::client::HttpError) -> object_st
     }
 }
 
-/// What the headers of a response say about the whole file, and the offset of its first byte.
+/// Extracts from a response's headers the metadata of the whole file and the offset of the
+/// response's first byte.
 pub(crate) fn facts_of(
     url: &str,
     response: &HttpResponse,
@@ -223,7 +225,7 @@ pub(crate) fn facts_of(
         .filter(|it| !it.is_empty())
         .map(str::to_owned);
     if let Some((version, target)) = version.as_mut().zip(redirected_to) {
-        // A hash of the content holds on every mirror, and with every signature in the query.
+        // A content hash is the same on every mirror, and for any signature in the query.
         let mut parts = version.split(|it: char| !it.is_ascii_hexdigit());
         let is_hash = parts.any(|digits| digits.len() >= HASH_DIGITS_MIN);
         let resource = if is_hash {
@@ -244,7 +246,7 @@ pub(crate) fn facts_of(
         return Ok((ObjectFacts::new(version, size), first));
     }
 
-    // Chunks, and the frames of HTTP/2, mark their end.
+    // Chunked encoding and HTTP/2 frames mark the end of the body themselves.
     let size = header("content-length").and_then(|it| it.parse().ok());
     let is_framed = header("transfer-encoding").is_some_and(|it| it.contains("chunked"))
         || response.version() > reqwest::Version::HTTP_11;

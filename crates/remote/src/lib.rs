@@ -1,15 +1,16 @@
-//! The program of *transfers*: it lists, fetches and writes objects in S3, in HDFS and on web
-//! servers.
+//! The program that performs *transfers*: it lists, fetches and writes objects in S3, in HDFS and
+//! on web servers.
 //!
-//! A worker starts it as the job's user: as the program of a chunk, or to fetch the objects of one.
-//! So it reaches nothing that the user's own program could not. It never talks to the cluster.
+//! A worker starts it as the job's user, either as a chunk's program or to fetch a chunk's objects.
+//! It can therefore access nothing that the user's own program could not. It never connects to the
+//! cluster.
 //!
 //! ```text
-//! list                        for each URL of standard input, prints a line of JSON with its objects
-//! get PATH URL VERSION SIZE   the PATH - is standard output, and the SIZE may be empty
+//! list                        for each URL on standard input, prints a line of JSON with its objects
+//! get PATH URL VERSION SIZE   a PATH of - is standard output, and SIZE may be empty
 //! check URL                   writes an object below a prefix, and deletes it
 //! put URL                     writes the files that the input `written` lists
-//! manifest URL                writes that list, and names the other objects below the prefix
+//! manifest URL                writes that list, and reports the other objects below the prefix
 //! ```
 
 #![forbid(unsafe_code)]

@@ -12,7 +12,7 @@ use wire::job::MANIFEST_NAME;
 use crate::error::{TransferError, patiently};
 use crate::store::{ListedKey, Location, RemoteStore, unusable};
 
-/// Number of URLs that are listed at the same time.
+/// Maximum number of URLs that are listed at the same time.
 const CONCURRENT_MAX: usize = 16;
 
 /// Reads URLs that each end with a NUL byte. For each, prints its objects in the order of their keys:
@@ -52,13 +52,13 @@ async fn objects_of(url: String) -> Result<Value, TransferError> {
     Ok(line.collect())
 }
 
-/// Returns what all keys begin with, and at least one object.
+/// Returns the common prefix of the keys, and at least one object.
 async fn find(location: &Location) -> Result<(String, Vec<ListedKey>), TransferError> {
     let key = &location.key;
     let is_web = matches!(*location.store, RemoteStore::Web(_));
     if is_web || !key.is_empty() && !key.ends_with('/') {
         match location.describe().await {
-            // Some stores answer for a directory as for an object, but without an ETag.
+            // Some stores describe a directory as if it were an object, but without an ETag.
             Ok(facts) if is_web || facts.size != Some(0) || facts.version.is_some() => {
                 let key = key.clone();
                 return Ok((key.clone(), vec![ListedKey { key, facts }]));
@@ -76,7 +76,7 @@ async fn find(location: &Location) -> Result<(String, Vec<ListedKey>), TransferE
         (directory.key.clone(), directory.list(true).await?)
     };
     objects.retain(|object| object.key.starts_with(&prefix));
-    // A directory of results has no such file.
+    // Omit manifests, because a local results directory has no such file either.
     objects.retain(|object| object.key.rsplit('/').next() != Some(MANIFEST_NAME));
     objects.sort_by(|one, other| one.key.cmp(&other.key));
 

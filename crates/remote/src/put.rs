@@ -1,7 +1,8 @@
-//! Writes results as objects. An object appears only when it is complete, and replaces any other.
+//! Writes results as objects. An object appears only when it is complete, and replaces any existing
+//! object with its key.
 //!
-//! The manifest says that a prefix has all results of one job. So it is deleted before the first
-//! object changes, and written after the last.
+//! The manifest indicates that a prefix holds all results of one job. It is therefore deleted
+//! before the first object changes, and written after the last.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -22,21 +23,21 @@ use crate::store::{Location, RemoteStore};
 
 /// Larger files are written in parts of at least this size, in bytes.
 const PART_SIZE_MIN: u64 = 8 << 20;
-/// The limit of S3.
+/// The maximum number of parts that S3 allows.
 const PARTS_MAX: u64 = 10_000;
 
-/// The metadata in which an object of S3 has the hash of its content.
+/// The S3 metadata key that stores the hash of an object's content.
 const HASH_METADATA: &str = "zg-blake3";
 
-/// Number of other objects that a warning names.
+/// Maximum number of unrelated objects that a warning lists.
 const NAMED_MAX: usize = 5;
 
 /// A line of the input `WRITTEN_LIST_PATH`.
 #[derive(Deserialize)]
 struct WrittenFile {
-    /// Below the prefix.
+    /// The destination, relative to the prefix.
     path: String,
-    /// Among the inputs.
+    /// The path of the file among the chunk's inputs.
     source: String,
     size: u64,
     blake3: String,
@@ -123,12 +124,14 @@ pub(crate) async fn manifest(url: &str) -> Result<(), TransferError> {
             0 => String::new(),
             count => format!(" and {count} more"),
         };
-        eprintln!("warning: {url} also has objects that are no results of this job: {names}{more}");
+        eprintln!(
+            "warning: {url} also has objects that are not results of this job: {names}{more}"
+        );
     }
     Ok(())
 }
 
-/// True if the object has the content of the file, which is not read for that.
+/// True if the object has the same content as the file. Compares hashes, so the file is not read.
 async fn is_equal(object: &Location, file: &WrittenFile) -> Result<bool, TransferError> {
     let url = object.url();
     let (objects, path) = object.object()?;
@@ -168,8 +171,8 @@ async fn remove(object: &Location) -> Result<bool, TransferError> {
     }
 }
 
-/// The client of HDFS writes to the first free `.NAME.tmp.NUMBER` and renames it. An interrupted
-/// write leaves that file, and a later job would take it for a result.
+/// The HDFS client writes to the first free `.NAME.tmp.NUMBER` and renames it. An interrupted write
+/// leaves that file behind, and a later job would mistake it for a result.
 async fn remove_leftovers(
     prefix: &Location,
     path: &str,
@@ -188,7 +191,8 @@ async fn remove_leftovers(
         }
     }
 
-    // The last goes first: a gap would hide the rest from the next attempt.
+    // Delete in reverse order, because a gap in the numbers would hide the remaining files from the
+    // next attempt.
     for object in leftovers.iter().rev() {
         remove(object).await?;
     }

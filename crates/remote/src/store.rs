@@ -19,7 +19,7 @@ use crate::error::{TransferError, answer};
 use crate::http::{self, Http};
 
 thread_local! {
-    /// The open stores by their bucket or host and their settings, so that connections are reused.
+    /// The open stores, keyed by bucket or host and by settings, so that connections are reused.
     static OPEN: RefCell<BTreeMap<String, Rc<RemoteStore>>> = RefCell::default();
 }
 
@@ -40,7 +40,7 @@ pub(crate) struct Location {
     pub(crate) store: Rc<RemoteStore>,
     /// The URL up to the key.
     base: String,
-    /// As it is written, without decoding `%`.
+    /// The key as written, without percent-decoding.
     pub(crate) key: String,
 }
 
@@ -48,7 +48,7 @@ pub(crate) struct Location {
 pub(crate) struct ObjectFacts {
     /// The ETag. `None` if there is only a weak one, which different contents may share.
     pub(crate) version: Option<String>,
-    /// Bytes; `None` = the server does not say.
+    /// The size in bytes, or `None` if the server does not report it.
     pub(crate) size: Option<u64>,
 }
 
@@ -57,7 +57,7 @@ pub(crate) struct ListedKey {
     pub(crate) facts: ObjectFacts,
 }
 
-/// An object that is being sent.
+/// A download in progress.
 pub(crate) struct Download {
     pub(crate) facts: ObjectFacts,
     pub(crate) modified: Option<SystemTime>,
@@ -178,7 +178,8 @@ impl Location {
         })
     }
 
-    /// The objects whose keys begin with this one. HDFS may add others of the same directory.
+    /// Lists the objects whose keys start with this location's key. HDFS may also return other
+    /// files from the same directory.
     pub(crate) async fn list(&self, is_recursive: bool) -> Result<Vec<ListedKey>, TransferError> {
         if let RemoteStore::S3 {
             http,
@@ -253,7 +254,7 @@ fn open_s3(
         ));
     }
 
-    // Outages are waited out above the library, in the same way for all stores.
+    // Retries after outages happen outside the library, in the same way for all stores.
     let retries = RetryConfig {
         max_retries: 1,
         ..RetryConfig::default()
@@ -274,7 +275,7 @@ fn open_s3(
         Some((id, secret)) => builder
             .with_access_key_id(id)
             .with_secret_access_key(secret),
-        // The library would take the rights of the worker's machine.
+        // Otherwise the library would use the credentials of the worker's machine.
         None => builder.with_skip_signature(true),
     };
 

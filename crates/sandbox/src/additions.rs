@@ -1,9 +1,10 @@
-//! The few small files that a short program adds to its slot.
+//! A fast path for short programs that only add a few small files to their slot.
 //!
-//! A new process for the packer and a new overlay take longer than such a program. So if it has
-//! changed nothing else, the slot process packs these files itself, and deletes them through the
-//! overlay, which then serves the next chunk. Nothing can mislead or delay it meanwhile: all
-//! processes of the run have ended, and the slot has no links and no special files.
+//! Starting a packer process and mounting a new overlay take longer than such a program. If the
+//! program has changed nothing else, the slot process therefore packs these files itself and
+//! deletes them through the overlay, which the next chunk reuses. This is safe because all
+//! processes of the run have exited, and the slot contains no links or special files that could
+//! redirect or block the slot process.
 
 use std::ffi::OsStr;
 use std::io;
@@ -20,25 +21,25 @@ use rustix::io::Errno;
 use crate::directory_state::other_attributes;
 use crate::path::{SLOT, SLOT_DIRECTORIES, open_path};
 
-/// Limit for the files and directories of a slot, including those that it always has.
+/// Maximum number of files and directories in a slot, including the ones that every slot has.
 const ENTRIES_MAX: usize = 64;
-/// Limit for the bytes of the files together.
+/// Maximum total size of the files, in bytes.
 const SIZE_MAX: u64 = 64 * 1024;
-/// Limit for the bytes of a directory. It does not shrink when its entries are deleted.
+/// Maximum size of a directory, in bytes. A directory does not shrink when its entries are deleted.
 const DIRECTORY_SIZE_MAX: u64 = 16 * 1024;
 
-/// What distinguishes a slot from a clean one. All paths are relative to `/zg`.
+/// The differences between a slot and a clean slot. All paths are relative to `/zg`.
 #[derive(Debug, Default)]
 pub(crate) struct Additions {
     /// Each directory comes before its entries.
     added: Vec<(PathBuf, FileType)>,
-    /// The directories of the inputs that were written to, with the times that they had.
+    /// The input directories that were written to, with their original timestamps.
     touched: Vec<(PathBuf, Timestamps)>,
 }
 
 impl Additions {
-    /// Returns `None` unless the run has only added a few small files and directories. `slot` is the
-    /// writable layer, and `inputs` what lies below it.
+    /// Returns `None` unless the run has only added a few small files and directories. `slot` is
+    /// the overlay's writable layer, and `inputs` its lower layer.
     pub(crate) fn find(slot: &OwnedFd, inputs: Option<&OwnedFd>) -> Option<Self> {
         let mut search = Search {
             slot,
@@ -59,7 +60,7 @@ impl Additions {
         })
     }
 
-    /// Deletes them where programs see them, so that the overlay knows of it.
+    /// Deletes the additions through the overlay mount, so that the overlay stays consistent.
     pub(crate) fn remove(&self) -> io::Result<()> {
         let seen = open_path(Path::new(SLOT))?;
 
@@ -81,7 +82,8 @@ impl Additions {
     }
 }
 
-/// Its methods return `None` as soon as they find anything but a small addition.
+/// A scan of a slot for additions. Its methods return `None` as soon as they find anything but a
+/// small addition.
 struct Search<'a> {
     slot: &'a OwnedFd,
     inputs: Option<&'a OwnedFd>,
@@ -91,10 +93,10 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    /// `is_new` means that the run has made this directory.
+    /// `is_new` is true if the run created this directory.
     fn visit_entries(&mut self, path: &Path, is_new: bool) -> Option<()> {
         let directory = open_directory(self.slot, path).ok()?;
-        // An attribute also marks a directory that was deleted and made again.
+        // An extended attribute also marks a directory that was deleted and recreated.
         if !is_new && !other_attributes(&directory).ok()?.is_empty() {
             return None;
         }
@@ -116,7 +118,7 @@ impl Search<'_> {
     fn visit(&mut self, path: PathBuf, found: &Stat, is_in_new: bool) -> Option<()> {
         self.entries_left = self.entries_left.checked_sub(1)?;
 
-        // The packer would change modes that keep it from reading.
+        // Unreadable files are left to the packer, which changes their modes to read them.
         let kind = FileType::from_raw_mode(found.st_mode);
         let has_mode = |bits| found.st_mode & bits == bits;
         let size = found.st_size.unsigned_abs();
@@ -126,7 +128,7 @@ impl Search<'_> {
             return None;
         }
 
-        // The worker checks the owner and mode of these.
+        // The worker checks the owner and mode of these directories.
         if SLOT_DIRECTORIES.iter().any(|name| path == Path::new(name)) {
             return self.visit_entries(&path, false);
         }

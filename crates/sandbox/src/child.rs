@@ -1,7 +1,7 @@
 //! Children of a slot process that work on the files of a run: the packer and the copier.
 //!
-//! Such a child runs as the run's user, and has no capabilities and no descriptors but its own.
-//! Whatever a link leads it to, the program could have reached too.
+//! Such a child runs as the run's user, and has no capabilities and only its own descriptors. Any
+//! file that it reaches through a symlink was also accessible to the program.
 
 use std::io;
 use std::os::fd::RawFd;
@@ -15,7 +15,8 @@ use rustix::thread::{CapabilitySet, CapabilitySets, set_capabilities, set_no_new
 
 use crate::credentials::Credentials;
 
-/// Calls `work` in a new process, and returns its id. It exits with 0 if `work` has succeeded.
+/// Calls `work` in a new process, and returns the process id. The process exits with 0 if `work`
+/// succeeds.
 pub(crate) fn fork(work: impl FnOnce() -> io::Result<()>) -> io::Result<pid_t> {
     // SAFETY: the only other thread of a slot process copies streams. The child takes none of its
     // locks, and the C library keeps the allocator usable after a fork.
@@ -32,7 +33,8 @@ pub(crate) fn fork(work: impl FnOnce() -> io::Result<()>) -> io::Result<pid_t> {
     unsafe { libc::_exit(i32::from(!matches!(outcome, Ok(Ok(()))))) }
 }
 
-/// Gives up everything that the run's program does not have, except the `needed` descriptors.
+/// Drops all privileges and descriptors that the run's program does not have, except the `needed`
+/// descriptors.
 pub(crate) fn confine(user: Option<&Credentials>, needed: Vec<RawFd>) -> io::Result<()> {
     close_all_but(needed)?;
 
@@ -56,12 +58,12 @@ pub(crate) fn confine(user: Option<&Credentials>, needed: Vec<RawFd>) -> io::Res
     )?;
 
     set_no_new_privs(true)?;
-    // A change of the user resets both of these, so they come last.
+    // Changing the user resets both of these settings, so they come last.
     set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
     Ok(set_parent_process_death_signal(Some(Signal::KILL))?)
 }
 
-/// Closes all descriptors except these, and except standard input and output, which are
+/// Closes all descriptors except the `needed` ones and standard input and output, which are
 /// `/dev/null`.
 fn close_all_but(mut needed: Vec<RawFd>) -> io::Result<()> {
     rustix::stdio::dup2_stderr(rustix::stdio::stdout())?;

@@ -20,9 +20,9 @@ use rustix::thread::{UnshareFlags, unshare_unsafe};
 
 use crate::group::shown::GroupMounts;
 
-/// Mount point of control groups, hidden from container runtimes. The slot already has its own
-/// group. Runtimes would try to create others, and some refuse to run on machines that have both
-/// versions of control groups.
+/// The cgroup mount point, which is hidden from container runtimes. The slot already has its own
+/// cgroup. Runtimes would try to create others, and some refuse to run on machines that have both
+/// cgroup v1 and v2.
 const GROUPS: &CStr = c"/sys/fs/cgroup";
 
 const OPTIONS: &CStr = c"lowerdir=lower:points,upperdir=upper,workdir=work";
@@ -30,7 +30,7 @@ const OPTIONS: &CStr = c"lowerdir=lower:points,upperdir=upper,workdir=work";
 /// crash. Older kernels do not support it.
 const VOLATILE_OPTIONS: &CStr = c"lowerdir=lower:points,upperdir=upper,workdir=work,volatile";
 
-/// Left by the overlay of the previous run; see `Overlay::clear_mark`.
+/// The marker that the overlay of the previous run leaves behind; see `Overlay::clear_mark`.
 const INPUTS_MARK: [&CStr; 2] = [
     c"../overlay/work/incompat/volatile/dirty",
     c"../overlay/work/incompat/volatile",
@@ -138,7 +138,7 @@ impl ContainerLaunch<'_> {
                 return (LaunchStep::Mount, errno);
             }
         }
-        // Fails on machines without control groups, which have nothing to hide.
+        // Fails on machines without cgroups, which have nothing to hide.
         let _ = mount(c"zg", GROUPS, c"tmpfs", MountFlags::empty(), None);
 
         // SAFETY: the strings live as long as this process, and both lists end in a null pointer.
@@ -163,7 +163,8 @@ pub(crate) fn last_errno() -> Errno {
     Errno::from_io_error(&io::Error::last_os_error()).expect("a failed system call sets errno")
 }
 
-/// Makes this process lead a new process group, or a new session that `terminal` controls.
+/// Makes this process the leader of a new process group, or of a new session with `terminal` as its
+/// controlling terminal.
 pub(crate) fn lead_group(terminal: Option<&OwnedFd>) -> Result<(), Errno> {
     let Some(terminal) = terminal else {
         return setpgid(None, None);

@@ -1,10 +1,11 @@
-//! The copier: a child of the slot process that makes the working directory, and the rest of a view,
-//! equal to the inputs.
+//! The copier: a child of the slot process that makes the working directory, and the rest of the
+//! workspace, match the inputs.
 //!
-//! It takes the place of the overlay where that does not work. The directory may be empty, or as
-//! the previous chunk of the job has left it. A file that still has its stamp (`stamp.rs`) stays, so
-//! a large input is copied once for each slot. Everything else is deleted, and copied again if it
-//! is an input. The kernel makes a reflink instead of a copy where the file system can.
+//! It replaces the overlay on machines where overlays do not work. The directory may be empty, or
+//! in the state in which the job's previous chunk left it. A file whose stamp (`stamp.rs`) is
+//! unchanged is kept, so a large input is copied once per slot. Everything else is deleted, and
+//! copied again if it is an input. The kernel makes a reflink instead of a copy if the file system
+//! supports it.
 
 use std::collections::BTreeMap;
 use std::ffi::{CString, OsString};
@@ -42,19 +43,19 @@ const ATTRIBUTE_NAMES_SIZE_MAX: usize = 64 * 1024;
 /// The command to copy the inputs of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct CopyOrder {
-    /// The paths at which this run has other inputs than the previous one. They are relative to the
-    /// working directory, or absolute for the rest of the view.
+    /// The paths at which this run's inputs differ from the previous run's. They are relative to
+    /// the working directory, or absolute for the rest of the workspace.
     #[bilrost(tag(1), encoding(unpacked<CText>))]
     pub renewed: Vec<CString>,
     #[bilrost(2)]
     pub relocation: Option<Relocation>,
 }
 
-/// What the slot process opens for the copier.
+/// The descriptors that the slot process opens for the copier.
 pub(crate) struct CopyFiles {
     /// The directory that programs see as `/zg`.
     pub(crate) slot: OwnedFd,
-    /// The directory of the inputs that corresponds to it.
+    /// The input directory that corresponds to `slot`.
     pub(crate) inputs: OwnedFd,
     pub(crate) stamps: File,
 }
@@ -62,14 +63,15 @@ pub(crate) struct CopyFiles {
 /// A copier that was started.
 pub(crate) struct Copier {
     pub(crate) pid: pid_t,
-    /// True once its run was killed.
+    /// True once the copier's run was killed.
     pub(crate) is_canceled: bool,
-    /// Has a `StartError` if it has failed.
+    /// Delivers a `StartError` if the copier fails.
     failure: PipeReader,
 }
 
 impl Copier {
-    /// Starts the copier as this user. It exits with 0 if the working directory is complete.
+    /// Starts the copier as the given user. The copier exits with 0 if the working directory is
+    /// complete.
     pub(crate) fn start(
         order: &CopyOrder,
         user: Option<&Credentials>,
@@ -101,7 +103,8 @@ impl Copier {
         })
     }
 
-    /// Why it has not succeeded. The error number is `EINTR` if it was killed.
+    /// Returns the reason why the copier failed. The error number is `EINTR` if the copier was
+    /// killed.
     pub(crate) fn error(mut self) -> StartError {
         let mut bytes = Vec::new();
         let _ = self.failure.read_to_end(&mut bytes);
@@ -173,8 +176,8 @@ fn copy_inputs(order: &CopyOrder, files: &CopyFiles) -> Result<(), CopyError> {
         .map_err(CopyError::at(root))
 }
 
-/// Makes directories in `slot` equal to those in `inputs`. Its methods take paths like those of
-/// `CopyOrder::renewed`.
+/// Makes the directories in `slot` match the directories in `inputs`. Its methods take paths in the
+/// format of `CopyOrder::renewed`.
 struct Mirror<'a> {
     inputs: PathBuf,
     slot: PathBuf,
@@ -202,8 +205,8 @@ impl Mirror<'_> {
         self.finish_directory(path).map_err(CopyError::at(path))
     }
 
-    /// Makes sure that a directory exists, and deletes the entries that are no inputs. Returns the
-    /// entries of the input.
+    /// Creates a directory if necessary, and deletes its entries that are not inputs. Returns the
+    /// entries of the input directory.
     fn clear_directory(&self, path: &Path) -> io::Result<BTreeMap<OsString, FileType>> {
         let mut entries = BTreeMap::new();
         for entry in fs::read_dir(self.input_of(path))? {
@@ -251,7 +254,7 @@ impl Mirror<'_> {
         Ok(())
     }
 
-    /// Restores a regular file or a link.
+    /// Restores a regular file or a symlink.
     fn restore_file(&mut self, path: &Path) -> io::Result<()> {
         let copy = self.copy_of(path);
         let found = match metadata(&copy)? {
@@ -305,7 +308,7 @@ impl Mirror<'_> {
         set_time(to, time)
     }
 
-    /// True if a copy is unchanged, and so is its input.
+    /// True if neither a copy nor its input has changed.
     fn is_intact(&self, path: &Path, copy: &Metadata) -> bool {
         let is_renewed = self
             .renewed
@@ -323,8 +326,8 @@ impl Mirror<'_> {
     }
 }
 
-/// The place of a copy in the slot's `zg`. It has no slash at its end, with which a link would be
-/// followed.
+/// The path of a copy in the slot's `zg`. It has no trailing slash, which would cause a symlink to
+/// be followed.
 fn place_of(path: &Path) -> PathBuf {
     match path.strip_prefix("/") {
         Ok(inner) => Path::new(VIEW).iter().chain(inner).collect(),
@@ -347,8 +350,8 @@ fn set_time(path: &Path, time: Timespec) -> io::Result<()> {
     Ok(utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)?)
 }
 
-/// Removes the group, the access control lists and the other attributes that a program has given
-/// to a directory. Those that the system has set cannot be removed.
+/// Removes the group, access control lists and other attributes that a program has set on a
+/// directory. Attributes set by the system cannot be removed.
 fn reset_attributes(directory: &Path, found: &Metadata) -> io::Result<()> {
     let group = getegid().as_raw();
     if found.gid() != group {

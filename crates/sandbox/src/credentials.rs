@@ -1,4 +1,5 @@
-//! The ids with which a program runs, and how a slot process that runs as root takes them on.
+//! The user and group ids that a program runs with, and how a slot process that runs as root
+//! switches to them.
 
 use rustix::io::Errno;
 use rustix::process::{Gid, Uid};
@@ -46,7 +47,7 @@ impl Credentials {
         ]
     }
 
-    /// Makes this thread the user, with no way back.
+    /// Switches this thread to the user permanently.
     pub(crate) fn assume_for_good(&self) -> Result<(), Errno> {
         self.assume(Uid::from_raw(self.user), Gid::from_raw(self.group))
     }
@@ -88,7 +89,8 @@ fn with_entry(file: &str, id: u32, name: &str, rest: &str) -> String {
 pub struct AsUser(());
 
 impl AsUser {
-    /// `None` = the user of the slot process, for whom nothing changes.
+    /// Switches this thread to `user`. `None` stands for the slot process's own user, and changes
+    /// nothing.
     pub fn of(user: Option<&Credentials>) -> Result<Option<AsUser>, Errno> {
         let Some(user) = user else { return Ok(None) };
         // Create the guard first, so that an error below restores the ids.
@@ -100,7 +102,7 @@ impl AsUser {
 
 impl Drop for AsUser {
     fn drop(&mut self) {
-        // The saved ids are those of root, so nothing can fail.
+        // The saved ids are root's, so these calls cannot fail.
         let _ = set_thread_res_uid(Uid::ROOT, Uid::ROOT, Uid::ROOT);
         let _ = set_thread_res_gid(Gid::ROOT, Gid::ROOT, Gid::ROOT);
         let _ = set_thread_groups(&[]);

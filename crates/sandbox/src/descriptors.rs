@@ -14,7 +14,7 @@ use rustix::net::{
 const DESCRIPTORS_MAX: usize = 8;
 const MESSAGE_SIZE: usize = rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX));
 
-/// Sends a few bytes, and these descriptors with the first of them.
+/// Sends a few bytes, and attaches the descriptors to the first byte.
 pub fn send(socket: impl AsFd, bytes: &[u8], files: &[OwnedFd]) -> io::Result<()> {
     let files: Vec<_> = files.iter().map(OwnedFd::as_fd).collect();
     let mut space = [MaybeUninit::uninit(); MESSAGE_SIZE];
@@ -27,8 +27,8 @@ pub fn send(socket: impl AsFd, bytes: &[u8], files: &[OwnedFd]) -> io::Result<()
     Ok(())
 }
 
-/// Reads bytes without blocking, and appends the descriptors that come with them to `files`. Fails
-/// if a descriptor is lost, because this process has too many.
+/// Reads bytes without blocking, and appends the attached descriptors to `files`. Fails if a
+/// descriptor was dropped because this process has too many open files.
 pub fn receive(
     socket: impl AsFd,
     bytes: &mut [u8],

@@ -23,9 +23,9 @@ const OVERLAY_ATTRIBUTES: [&str; 3] = ["overlay.origin", "overlay.impure", "over
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DirState {
     Empty,
-    /// It has entries, or cannot be read.
+    /// The directory has entries, or cannot be read.
     Filled,
-    /// Not a directory: a program may have put a link or a file there.
+    /// Not a directory: a program may have put a symlink or a file there.
     Foreign,
     Absent,
 }
@@ -59,8 +59,8 @@ fn is_empty(directory: &OwnedFd) -> io::Result<bool> {
     Ok(true)
 }
 
-/// True if this is an empty directory with this mode, and without the attributes that a program can
-/// set. A default ACL would give new files other modes.
+/// True if `path` is an empty directory with the given mode, and without the attributes that a
+/// program can set. A default ACL would give new files other modes.
 pub fn is_untouched(path: &Path, mode: u32) -> bool {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let Ok(directory) = rustix::fs::open(path, flags, Mode::empty()) else {
@@ -74,8 +74,8 @@ pub fn is_untouched(path: &Path, mode: u32) -> bool {
         && other_attributes(&directory).is_ok_and(|names| !names.iter().any(is_of_program))
 }
 
-/// The names of a directory's extended attributes, except those that each one gets from an overlay
-/// or from SELinux. Fails if they are many.
+/// The names of a directory's extended attributes, except the ones that overlays and SELinux add to
+/// every directory. Fails if there are too many.
 pub(crate) fn other_attributes(directory: &OwnedFd) -> Result<Vec<String>, Errno> {
     let mut list = [0_u8; 256];
     let length = match flistxattr(directory, &mut list) {

@@ -1,8 +1,9 @@
-//! The sandbox for jobs of other accounts than the worker's owner.
+//! The sandbox for jobs of accounts other than the worker's owner.
 //!
-//! An ordinary sandbox shows the machine, and hides the cluster's files. This one shows only what
-//! is listed here: the system's programs, a minimal `/etc`, and harmless devices. Its network has
-//! only its own loopback. Only root builds it, because its programs need user ids of their own.
+//! An ordinary sandbox exposes the machine's files and hides the cluster's. This one exposes only
+//! the paths listed here: the system's programs, a minimal `/etc`, and harmless devices. Its
+//! network has only a private loopback interface. Only root can build it, because its programs need
+//! their own user ids.
 
 use std::fs;
 use std::io;
@@ -60,7 +61,7 @@ pub(crate) fn show_system(root: &Path, memory_directories: &[impl AsRef<Path>]) 
     }
     protect_mounts(root)?;
 
-    // The slot denies the GPUs that are not the job's.
+    // The slot denies access to GPUs that are not allocated to the job.
     let names = fs::read_dir("/dev")?
         .flatten()
         .map(|entry| entry.file_name().to_string_lossy().into_owned());
@@ -101,8 +102,8 @@ fn show(path: &Path, root: &Path) -> io::Result<()> {
     Ok(mount_bind_recursive(&from, &to)?)
 }
 
-/// Makes all mounts below the new root directory read-only, in case one has a directory that
-/// everybody may write to.
+/// Makes all mounts below the new root directory read-only, in case one contains a world-writable
+/// directory.
 fn protect_mounts(root: &Path) -> io::Result<()> {
     let table = fs::read_to_string("/proc/self/mountinfo")?;
     for point in table

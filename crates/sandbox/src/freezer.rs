@@ -1,8 +1,8 @@
-//! Halts the processes of a run so that they do not notice it.
+//! Freezes the processes of a run in a way that they cannot detect.
 //!
-//! Programs react to SIGSTOP and SIGCONT: `script` stops itself for good, and any SIGCONT lets a
-//! program run on. The freezer of control groups needs root. So the slot process attaches to each
-//! thread as a tracer, and interrupts it. Only where the machine forbids that does it use SIGSTOP.
+//! Programs react to SIGSTOP and SIGCONT: `script` stops itself permanently, and any SIGCONT
+//! resumes a program. The cgroup freezer needs root. So the slot process attaches to each thread as
+//! a tracer and interrupts it. It uses SIGSTOP only if the machine forbids tracing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ptr::null_mut;
@@ -12,7 +12,7 @@ use rustix::process::Signal;
 
 use crate::process_tree::{self as tree, ProcessTree, STOP_PASSES_MAX};
 
-/// A process of the run has a tracer, such as a debugger, which would act on any halt.
+/// A process of the run already has a tracer, such as a debugger, which would react to any stop.
 #[derive(Debug)]
 pub(crate) struct Traced;
 
@@ -35,7 +35,7 @@ impl Freezer {
     pub(crate) fn freeze(&mut self, spared: &ProcessTree) -> Result<(), Traced> {
         self.is_frozen = true;
 
-        // A halted thread cannot start another, so the passes catch up with the program.
+        // A halted thread cannot start new threads, so repeated passes eventually find them all.
         let mut seen = BTreeSet::new();
         for _ in 0..STOP_PASSES_MAX {
             let count = seen.len();
@@ -62,7 +62,7 @@ impl Freezer {
 
         match tree::tracer_of(thread) {
             _ if !tree::is_alive(thread) => {}
-            // It has not reached its halt since the last time.
+            // The thread is still attached from the previous freeze, and has not halted yet.
             Some(tracer) if tracer == tree::own_pid() => {}
             Some(_) => return Err(Traced),
             None if tree::is_stopped(thread) => {}
@@ -89,7 +89,7 @@ impl Freezer {
         }
     }
 
-    /// Lets the processes go on. A thread that has not halted yet is released when it does.
+    /// Resumes the processes. A thread that has not halted yet is released when it does.
     pub(crate) fn thaw(&mut self) {
         self.is_frozen = false;
 
@@ -97,7 +97,8 @@ impl Freezer {
             trace(libc::PTRACE_DETACH as _, thread, signal);
         }
 
-        // Children come first, because a shell would take a stopped child for one that has ended.
+        // Children are resumed first, because a shell would mistake a stopped child for one that
+        // has exited.
         let stopped = std::mem::take(&mut self.stopped);
         for process in tree::parents_first(&stopped).into_iter().rev() {
             tree::signal(&[process].into(), Signal::CONT);
@@ -105,7 +106,7 @@ impl Freezer {
     }
 }
 
-/// Makes a request of `ptrace` that has no address. Returns false if it fails.
+/// Makes a `ptrace` request that needs no address argument. Returns false if it fails.
 fn trace(request: libc::c_long, thread: pid_t, data: i32) -> bool {
     let address = null_mut::<libc::c_void>();
     // SAFETY: these requests take `data` as a number, and access no memory.

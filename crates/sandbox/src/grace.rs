@@ -1,8 +1,9 @@
-//! The time between SIGTERM and SIGKILL, in which the processes of a run can save their state.
+//! The grace period between SIGTERM and SIGKILL, in which the processes of a run can save their
+//! state.
 //!
-//! It belongs to all of them: the shell in front of a program usually ends at once, while the
-//! program still writes. The worker sets the limit, by sending `Kill`. The run ends earlier when
-//! its last process has ended.
+//! It applies to all processes, because the shell that wraps a program usually exits immediately
+//! while the program is still writing. The worker ends the period by sending `Kill`. The run ends
+//! earlier if its last process exits.
 
 use std::time::{Duration, Instant};
 
@@ -17,15 +18,15 @@ use crate::process_tree::{self as tree, ProcessTree};
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(crate) enum Grace {
-    /// The main process was ended by somebody else's SIGTERM. If that was meant for the whole
-    /// worker, `Terminate` follows before this time.
+    /// The main process was terminated by a SIGTERM from another sender. If the whole worker was
+    /// signaled, `Terminate` will arrive before this time.
     Expected { until: Instant },
     /// All processes have received SIGTERM.
     Given,
-    /// Likewise, but process 1 of the run's container has no handler for it.
+    /// Like `Given`, but process 1 of the run's container has no handler for SIGTERM.
     ///
-    /// The kernel does not let SIGTERM end such a process, and would kill all others if it ended.
-    /// So it is stopped instead, and the run is over when its descendants have ended.
+    /// The kernel does not let SIGTERM terminate such a process, and would kill all others if it
+    /// exited. So it is stopped instead, and the run is over when its descendants have exited.
     BelowInit { init: pid_t },
 }
 
@@ -36,7 +37,7 @@ impl Grace {
         }
     }
 
-    /// Sends SIGTERM to these processes.
+    /// Begins the grace period by sending SIGTERM to `processes`.
     pub(crate) fn begin(processes: &ProcessTree) -> Self {
         // The container's process 1 is a child of the runtime, which is a child of this process.
         let is_deaf_init = |(pid, parent): &(&pid_t, &pid_t)| {

@@ -1,17 +1,17 @@
-//! Control groups. They limit a slot's memory, CPU time and number of processes, and list all of
-//! its processes.
+//! Cgroups, which limit a slot's memory, CPU time and number of processes, and list all of its
+//! processes.
 //!
-//! The worker creates one group per slot below its own group (`zg-NODE/SLOT`). The slot process
+//! The worker creates one cgroup per slot below its own cgroup (`zg-NODE/SLOT`). The slot process
 //! enters it first, and every process that it starts inherits the membership. The only cost per run
-//! is writing a changed limit. A slot process removes its group when it exits. The worker removes
-//! remaining groups when it stops, and again at its next start.
+//! is writing a changed limit. A slot process removes its cgroup when it exits. The worker removes
+//! remaining cgroups when it stops, and again at its next start.
 //!
 //! The slots of chunks without a memory limit are in `zg-NODE/shared`, which is limited to the
-//! memory that nobody has reserved.
+//! unreserved memory.
 //!
-//! The kernel has two versions: version 1 with a hierarchy for each controller, and version 2 with
-//! one hierarchy for all. In version 2 a group that enables controllers for its children cannot
-//! contain processes itself, so the worker moves to `zg-NODE/worker`.
+//! The kernel has two versions: cgroup v1 with a hierarchy for each controller, and cgroup v2 with
+//! one hierarchy for all. In v2 a cgroup that enables controllers for its children cannot contain
+//! processes itself, so the worker moves to `zg-NODE/worker`.
 
 mod hierarchy;
 mod limit;
@@ -35,46 +35,46 @@ use limit::{with_path, write};
 /// Maximum number of processes and threads in a slot. It suffices for ordinary programs and keeps a
 /// fork bomb from exhausting the machine.
 pub const TASKS_MAX: u32 = 4096;
-/// How long to wait for killed members of a group to end.
+/// How long to wait for the killed processes of a cgroup to exit.
 const END_TIME_MAX: Duration = Duration::from_secs(2);
-/// Interval of checking a group whose members were killed.
+/// Interval between checks of a cgroup whose processes were killed.
 const CHECK_INTERVAL: Duration = Duration::from_millis(1);
 
 const PIDS: &str = "pids";
 const CPU: &str = "cpu";
-/// Counts CPU time in version 1. Version 2 always does.
+/// The controller that counts CPU time in cgroup v1. Cgroup v2 always counts it.
 const CPU_ACCOUNTING: &str = "cpuacct";
 
 const MEMBERS: &str = "cgroup.procs";
-/// Lists the controllers enabled for child groups. Exists in version 2 only.
+/// Lists the controllers enabled for child cgroups. Exists only in cgroup v2.
 const CHILD_CONTROLLERS: &str = "cgroup.subtree_control";
-/// The group that the worker moves to in version 2.
+/// The cgroup that the worker moves to in cgroup v2.
 const WORKER_GROUP: &str = "worker";
 const SHARED_GROUP: &str = "shared";
 
-/// The groups of one worker. Dropping them kills all members and removes the groups.
+/// The cgroups of one worker. Dropping this kills their processes and removes them.
 #[derive(Debug)]
 pub struct Groups {
     parents: Vec<ParentGroup>,
-    /// The memory controller of the shared group.
+    /// The memory controller of the shared cgroup.
     shared: Option<Memory>,
 }
 
-/// The worker's group in one hierarchy.
+/// The worker's cgroup in one hierarchy.
 #[derive(Debug)]
 struct ParentGroup {
-    /// `zg-NODE`, the parent of the slots' groups.
+    /// `zg-NODE`, the parent of the slots' cgroups.
     path: PathBuf,
-    /// Controllers that the worker enabled in its original group, if it had to move out of it.
+    /// Controllers that the worker enabled in its original cgroup, if it had to move out of it.
     enabled: Option<Vec<&'static str>>,
 }
 
-/// The group of one slot: one directory in each hierarchy.
+/// The cgroup of one slot: one directory in each hierarchy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Group(Vec<PathBuf>);
 
 impl Groups {
-    /// Creates the parent group for the worker `node`, and kills processes that an earlier worker
+    /// Creates the parent cgroup for the worker `node`, and kills processes that an earlier worker
     /// left in it.
     pub fn open(node: NodeId) -> io::Result<Groups> {
         let own = fs::read_to_string("/proc/self/cgroup")?;
@@ -87,7 +87,7 @@ impl Groups {
                     "this machine has no usable {controller} controller"
                 ))),
             };
-            // Groups are pointless without the memory controller. The other limits are optional.
+            // Cgroups are pointless without the memory controller. The other limits are optional.
             if controller == MEMORY {
                 opened?;
             }
@@ -112,7 +112,7 @@ impl Groups {
         Ok(groups)
     }
 
-    /// Returns an empty set of groups, for running programs without control groups.
+    /// Returns an empty set, for running programs without cgroups.
     pub fn none() -> Groups {
         Groups {
             parents: Vec::new(),
@@ -136,7 +136,7 @@ impl Groups {
             Ok(()) | Err(_) => (),
         }
 
-        // From here on, dropping `self` removes it.
+        // From here on, dropping `self` removes the cgroup.
         self.parents.push(ParentGroup {
             path,
             enabled: None,
@@ -157,13 +157,14 @@ impl Groups {
             .any(|parent| CpuTime::open(&parent.path.join(SHARED_GROUP)).is_some())
     }
 
-    /// Limits the memory of all shared slots together. Fails if they use more than that.
+    /// Limits the memory of all shared slots together. Fails if the slots already use more than
+    /// `bytes`.
     pub fn limit_shared(&mut self, bytes: u64) -> io::Result<()> {
         let Some(memory) = &mut self.shared else {
             return Ok(());
         };
 
-        // Version 2 would kill programs to get below the limit.
+        // Cgroup v2 would kill programs to get below the limit.
         if memory.limit.flatten().is_none_or(|before| bytes < before) {
             let used = self
                 .parents
@@ -183,8 +184,8 @@ impl Groups {
         }
     }
 
-    /// Creates the group of a slot, or resets its limits. Returns `None` if there are no groups.
-    /// `is_shared` puts it into the shared group.
+    /// Creates the cgroup of a slot, or resets its limits. Returns `None` if cgroups are not used.
+    /// `is_shared` puts it below the shared cgroup.
     pub fn slot(&self, slot: u32, is_shared: bool) -> io::Result<Option<Group>> {
         if self.parents.is_empty() {
             return Ok(None);
@@ -236,7 +237,7 @@ impl Drop for Groups {
 }
 
 impl ParentGroup {
-    /// Enables the controller for child groups. Does nothing in version 1, where it is always
+    /// Enables the controller for child cgroups. Does nothing in cgroup v1, where it is always
     /// enabled.
     fn enable(&mut self, base: &Path, controller: &'static str) -> io::Result<()> {
         if !is_version_2(base) {
@@ -261,7 +262,7 @@ impl ParentGroup {
                 io::Error::new(
                     error.kind(),
                     format!(
-                        "{path}: {error} (the worker's group must not contain other processes)"
+                        "{path}: {error} (the worker's cgroup must not contain other processes)"
                     ),
                 )
             })?;
@@ -272,12 +273,12 @@ impl ParentGroup {
         fs::write(&own, &wanted).map_err(|error| with_path(error, &own))
     }
 
-    /// Undoes `enable`, as far as the slots' groups allow.
+    /// Undoes `enable`, as far as the slots' cgroups allow.
     fn disable(&self) {
         let Some(controllers) = &self.enabled else {
             return;
         };
-        // Controllers cannot be disabled while the slots' groups use them.
+        // Controllers cannot be disabled while the slots' cgroups use them.
         for slot in children(&self.path).filter(|path| !path.ends_with(WORKER_GROUP)) {
             kill_and_remove(&slot);
         }
@@ -294,7 +295,7 @@ impl ParentGroup {
 }
 
 impl Group {
-    /// Returns the group with these directories, which a slot process receives as arguments.
+    /// Returns the cgroup with the given directories, which a slot process receives as arguments.
     pub fn at(directories: Vec<PathBuf>) -> Option<Group> {
         if directories.is_empty() {
             None
@@ -307,13 +308,13 @@ impl Group {
         &self.0
     }
 
-    /// Moves this process into the group.
+    /// Moves this process into the cgroup.
     pub(crate) fn enter(&self) -> io::Result<()> {
         self.0.iter().try_for_each(|directory| enter(directory))
     }
 
-    /// Moves this process, the last member, out of the group and removes the group. `worker` has
-    /// started it.
+    /// Moves this process, the last member, out of the cgroup and removes the cgroup. `worker` is
+    /// the process that started this one.
     pub(crate) fn leave(&self, worker: Pid) {
         for directory in &self.0 {
             let Some(parent) = worker_parent(directory) else {
@@ -321,8 +322,8 @@ impl Group {
             };
             if groups_outside(parent).any(|outside| enter(&outside).is_ok()) {
                 kill_and_remove(directory);
-                // A worker that was killed leaves its groups behind, so the last slot removes them.
-                // It closes its links before its children get another parent.
+                // A worker that was killed leaves its cgroups behind, so the last slot removes
+                // them. A dying worker's sockets are closed before its children are reparented.
                 let is_killed = is_ending(worker.as_raw_pid().unsigned_abs());
                 if is_killed || getppid().is_none_or(|parent| parent != worker) {
                     let _ = fs::remove_dir(parent.join(SHARED_GROUP));
@@ -332,7 +333,8 @@ impl Group {
         }
     }
 
-    /// Opens the way out of the group, for a process that no longer sees the control groups.
+    /// Opens the files needed to leave the cgroup later, when this process can no longer see the
+    /// cgroup file system.
     pub(crate) fn exit(&self) -> GroupExit {
         let open = |outside: PathBuf| {
             fs::File::options()
@@ -351,7 +353,7 @@ impl Group {
         )
     }
 
-    /// Kills all members of the group.
+    /// Kills all processes in the cgroup.
     pub(crate) fn kill(&self) {
         // Prevents new processes while the members are killed.
         self.0.iter().for_each(|directory| prevent_forks(directory));
@@ -361,7 +363,7 @@ impl Group {
         }
     }
 
-    /// The CPU time that the group has used so far, in microseconds.
+    /// The CPU time that the cgroup has used so far, in microseconds.
     pub fn cpu_time_used(&self) -> Option<u64> {
         let of_version_1 = |directory: &Path| {
             Some(
@@ -384,17 +386,17 @@ impl Group {
             .find_map(|directory| of_version_1(directory).or_else(|| of_version_2(directory)))
     }
 
-    /// The memory that the group uses, without cached files, in bytes.
+    /// The memory that the cgroup uses, without cached files, in bytes.
     pub fn memory_used(&self) -> Option<u64> {
         self.0.iter().find_map(|directory| memory_used(directory))
     }
 
-    /// Returns the limit on the group's CPU time, or `None` if no hierarchy has one.
+    /// Returns the cgroup's CPU time limit, or `None` if no hierarchy has one.
     pub(crate) fn cpu_time(&self) -> Option<CpuTime> {
         self.0.iter().find_map(|directory| CpuTime::open(directory))
     }
 
-    /// Returns the group's memory controller, or `None` if no hierarchy has one.
+    /// Returns the cgroup's memory controller, or `None` if no hierarchy has one.
     pub(crate) fn memory(&self) -> io::Result<Option<Memory>> {
         for directory in &self.0 {
             if let Some(memory) = Memory::open(directory)? {
@@ -405,8 +407,7 @@ impl Group {
     }
 }
 
-/// The memory of the group at `directory` and of its child groups that cannot be reclaimed, in
-/// bytes.
+/// The unreclaimable memory of the cgroup at `directory` and its children, in bytes.
 fn memory_used(directory: &Path) -> Option<u64> {
     let text = fs::read_to_string(directory.join("memory.stat")).ok()?;
     let either =
@@ -420,16 +421,16 @@ fn statistic(text: &str, name: &str) -> Option<u64> {
         .find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
 }
 
-/// `zg-NODE`, given the directory of a slot's group.
+/// Returns `zg-NODE`, given the directory of a slot's cgroup.
 fn worker_parent(slot: &Path) -> Option<&Path> {
     slot.ancestors()
         .skip(1)
         .find(|parent| !parent.ends_with(SHARED_GROUP))
 }
 
-/// The groups that the worker itself may be in, given the parent of its slots' groups. If the
-/// worker has moved to its own subgroup, the groups above it accept no processes. If it has not,
-/// that subgroup does not exist.
+/// The cgroups that the worker itself may be in, given the parent of its slots' cgroups. If the
+/// worker has moved to its own child cgroup, the cgroups above it accept no processes. Otherwise
+/// that child cgroup does not exist.
 fn groups_outside(parent: &Path) -> impl Iterator<Item = PathBuf> {
     [
         Some(parent.join(WORKER_GROUP)),
@@ -439,12 +440,12 @@ fn groups_outside(parent: &Path) -> impl Iterator<Item = PathBuf> {
     .flatten()
 }
 
-/// The open lists of members of the worker's own groups.
+/// The open process lists of the worker's own cgroups. Writing to them moves a process there.
 #[derive(Debug)]
 pub(crate) struct GroupExit(Vec<fs::File>);
 
 impl GroupExit {
-    /// Moves this process out of its slot's group. If that fails, the slot's limits still apply to
+    /// Moves this process out of its slot's cgroup. If that fails, the slot's limits still apply to
     /// it.
     pub(crate) fn leave(&self) {
         for members in &self.0 {
@@ -457,12 +458,12 @@ fn is_version_2(directory: &Path) -> bool {
     directory.join(CHILD_CONTROLLERS).exists()
 }
 
-/// Moves this process into the group at `directory`.
+/// Moves this process into the cgroup at `directory`.
 fn enter(directory: &Path) -> io::Result<()> {
     fs::write(directory.join(MEMBERS), "0").map_err(|error| with_path(error, directory))
 }
 
-/// Kills all members of the group at `directory` and of its child groups, and removes the groups as
+/// Kills all processes in the cgroup at `directory` and its children, and removes the cgroups as
 /// far as possible.
 fn kill_and_remove(directory: &Path) {
     prevent_forks(directory);
@@ -488,8 +489,8 @@ fn prevent_forks(directory: &Path) {
     }
 }
 
-/// Kills the members of the group at `directory` and of its child groups. Returns false if there
-/// were none.
+/// Kills the processes in the cgroup at `directory` and its children. Returns false if there were
+/// none.
 fn kill_members(directory: &Path) -> bool {
     let mut is_any = false;
     for inner in children(directory) {
@@ -508,7 +509,7 @@ fn kill_members(directory: &Path) -> bool {
     is_any
 }
 
-/// Returns the direct child groups.
+/// Returns the direct child cgroups.
 fn children(directory: &Path) -> impl Iterator<Item = PathBuf> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     entries

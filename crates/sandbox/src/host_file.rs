@@ -12,7 +12,7 @@ use rustix::io::Errno;
 use crate::protocol::StartProgram;
 use crate::sandbox::Sandbox;
 
-/// For the files of a job that names no umask.
+/// The umask for the files of a job that does not specify one.
 const UMASK_DEFAULT: u32 = 0o022;
 
 fn as_path(path: &CStr) -> &Path {
@@ -77,7 +77,7 @@ fn create_directory(sandbox: &Sandbox, path: &Path) -> Result<(), Errno> {
     let (parent, name) = path.parent().zip(path.file_name()).ok_or(Errno::NOENT)?;
     let parent = open_creating_directory(sandbox, parent)?;
     match rustix::fs::mkdirat(parent, name, Mode::from_raw_mode(0o777)) {
-        // Another chunk may have been faster.
+        // Another chunk may have created the directory first.
         Err(Errno::EXIST) => Ok(()),
         created => created,
     }
@@ -97,12 +97,12 @@ fn open_creating_directory(sandbox: &Sandbox, path: &Path) -> Result<OwnedFd, Er
 /// True if this process may write to a file on behalf of the user who opened it.
 fn is_plain(file: &OwnedFd) -> Result<bool, Errno> {
     let is_regular = FileType::from_raw_mode(rustix::fs::fstat(file)?.st_mode).is_file();
-    // The kernel's own files have no blocks, and check the rights of each writer.
+    // Kernel pseudo-files have no blocks, and check permissions on every write.
     Ok(is_regular && rustix::fs::fstatfs(file)?.f_blocks > 0)
 }
 
-/// The file of `--stderr` of the current run, if it is a plain file. It is the first place where
-/// its user looks.
+/// The current run's `--stderr` file, if it is a plain file. It is the first place where the user
+/// looks for errors.
 #[derive(Default)]
 pub(crate) struct ErrorFile(Option<OwnedFd>);
 

@@ -1,8 +1,8 @@
-//! Opens files among the inputs of a job.
+//! Opens a job's input files.
 //!
-//! The inputs of all jobs lie side by side, and a descriptor remembers where it was opened. So the
-//! descriptor that a program gets comes from a detached, read-only mount of the job's own
-//! directory: nothing lies above it, and it cannot be opened again for writing.
+//! The inputs of all jobs are stored side by side, and a descriptor keeps a reference to the mount
+//! that it was opened on. A program's descriptor therefore comes from a detached, read-only mount
+//! of the job's own directory: it has no parent directory, and cannot be reopened for writing.
 
 use std::ffi::CStr;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -46,15 +46,14 @@ impl InputDirectory {
             )
         };
 
-        // Before Linux 5.12, only their modes protect inputs that were written to the disk.
+        // Before Linux 5.12, inputs on disk are protected only by their file modes.
         if result < 0 && last_errno() != Errno::NOSYS {
             return Err(last_errno());
         }
         Ok(Self(mount))
     }
 
-    /// Opens a path below the directory. The job has chosen the links in there, so none is
-    /// followed.
+    /// Opens a path below the directory. Symlinks are not followed, because the job controls them.
     pub(crate) fn open_below(&self, path: &CStr, flags: OFlags) -> Result<OwnedFd, Errno> {
         let resolve = ResolveFlags::NO_SYMLINKS | ResolveFlags::BENEATH;
         openat2(

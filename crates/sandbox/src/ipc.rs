@@ -13,7 +13,7 @@ const SHM_INFO: i32 = 14;
 #[derive(Debug)]
 pub(crate) struct QueueDirectory {
     directory: OwnedFd,
-    /// Its size without queues, in bytes. Each queue adds to it.
+    /// The directory's size without queues, in bytes. Each queue increases the size.
     empty_size: i64,
 }
 
@@ -43,7 +43,7 @@ pub(crate) fn has_ipc_objects() -> bool {
     // Larger than `shm_info`, `seminfo` and `msginfo`, which the calls write. Their fields
     // `used_ids`, `semusz` and `msgpool` are the numbers of objects.
     let mut info = [0i32; 32];
-    // SAFETY: the buffer has room for each of the structures.
+    // SAFETY: the buffer is large enough for each of the structures.
     unsafe {
         libc::shmctl(0, SHM_INFO, info.as_mut_ptr().cast()) >= 0 && info[0] > 0
             || libc::semctl(0, 0, libc::SEM_INFO, info.as_mut_ptr()) >= 0 && info[7] > 0

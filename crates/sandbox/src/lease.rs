@@ -1,7 +1,9 @@
-//! Freezes a run when its lease ends, and shows a worker's next boot that a slot still has processes.
+//! Freezes a run when its lease expires, and lets a restarted worker detect that a slot still has
+//! processes.
 //!
-//! The slot process has a timer of its own, because the worker may hang. Times are microseconds of
-//! `CLOCK_BOOTTIME`, which goes on while the machine is suspended, as the leader's wait does.
+//! The slot process has its own timer, because the worker may hang. Times are microseconds of
+//! `CLOCK_BOOTTIME`, which keeps counting while the machine is suspended, as the leader's timer
+//! does.
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
@@ -17,20 +19,20 @@ use rustix::time::{
 use crate::freezer::{Freezer, Traced};
 use crate::process_tree::ProcessTree;
 
-/// The clock of leases.
+/// The current time on the clock that leases use.
 pub fn boot_time_us() -> u64 {
     let time = clock_gettime(ClockId::Boottime);
     time.tv_sec.unsigned_abs() * 1_000_000 + time.tv_nsec.unsigned_abs() / 1_000
 }
 
-/// True if a run with this lease must not go on.
+/// True if the lease has expired, so that the run must not continue.
 pub(crate) fn has_ended(lease_end: Option<u64>) -> bool {
     lease_end.is_some_and(|end| end <= boot_time_us())
 }
 
 /// The lease of a slot's current run.
 pub(crate) struct SlotLease {
-    /// Readable from `end` on, until the run is frozen.
+    /// A timer that is readable from `end` on, until the run is frozen.
     timer: OwnedFd,
     end: Option<u64>,
     pub(crate) freezer: Freezer,
@@ -49,8 +51,8 @@ impl SlotLease {
         self.timer.as_raw_fd()
     }
 
-    /// Sets the end of the lease, and thaws the run unless that has passed too. `None` = it never
-    /// ends.
+    /// Sets the end of the lease, and thaws the run unless the new end has passed too. With `None`,
+    /// the lease never expires.
     pub(crate) fn set(&mut self, end: Option<u64>) {
         if end == self.end || self.freezer.is_frozen() && has_ended(end) {
             return;

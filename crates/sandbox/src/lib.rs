@@ -1,4 +1,4 @@
-//! The slot process, which runs one program at a time, and the worker's link to it.
+//! The slot process, which runs one program at a time, and the worker's link (a Unix socket) to it.
 //!
 //! A slot process is the worker's own executable started again (`zg-worker slot`). It is small,
 //! runs in its own session at nice 5, and normally in a sandbox of its own (`sandbox.rs`). It is
@@ -7,14 +7,14 @@
 //! a run. When the link closes, because the worker closed it or died, the slot process kills the
 //! current run and exits: `kill -9` of a worker leaves no orphans.
 //!
-//! A slot process serves one account. It does nothing with root's rights to a path that a job can
+//! A slot process serves one account. It never uses root's privileges on a path that a job can
 //! influence: it opens such paths as the job's user (`credentials.rs`), and leaves the files of a
 //! run to the packer (`pack.rs`).
 //!
 //! The slot process finds the processes of a run by walking `/proc`. Where the machine allows it,
-//! it also runs in a control group of its own (`group.rs`), which limits memory and finds the
-//! processes even after the slot process was killed. The group belongs to the slot, because
-//! creating one per run would reduce the run rate by 25 to 35 %.
+//! it also runs in its own cgroup (`group.rs`), which limits memory and tracks the processes even
+//! after the slot process was killed. The cgroup belongs to the slot, because creating one per run
+//! would reduce the run rate by 25 to 35 %.
 
 mod additions;
 mod c_text;

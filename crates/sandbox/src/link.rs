@@ -55,9 +55,9 @@ pub enum SlotEvent {
     Died {
         unfinished: Vec<u64>,
         status: ExitStatus,
-        /// True if it died before it was ready, hence not because of a run.
+        /// True if the slot process died before it was ready, hence not because of a run.
         died_before_ready: bool,
-        /// True if the kernel killed it, or a process of its run, for lack of memory.
+        /// True if the kernel killed the slot process, or a process of its run, for lack of memory.
         is_out_of_memory: bool,
     },
 }
@@ -102,7 +102,7 @@ pub struct SlotLink {
     group: Option<Group>,
     memory: Option<Memory>,
     is_ready: bool,
-    /// Why the process could not get ready, if it has said so.
+    /// The reason why the process failed to start up, if it reported one.
     failure: Option<String>,
 }
 
@@ -163,7 +163,7 @@ impl SlotLink {
         Ok(link)
     }
 
-    /// How programs in this slot are separated from the machine.
+    /// Returns the slot's sandbox level: how its programs are isolated from the machine.
     pub fn level(&self) -> SandboxLevel {
         self.level
     }
@@ -173,7 +173,8 @@ impl SlotLink {
         self.child.id()
     }
 
-    /// Waits until the process can start programs. Returns false if it has ended instead.
+    /// Waits until the slot process can start programs. Returns false if the process has exited
+    /// instead.
     pub fn wait_until_ready(&mut self) -> io::Result<bool> {
         while !self.is_ready && self.state != LinkState::Reaped {
             if self.try_recv().is_none() && !self.is_ready {
@@ -184,7 +185,7 @@ impl SlotLink {
         Ok(self.is_ready && self.state != LinkState::Reaped)
     }
 
-    /// Why the process has ended before it was ready.
+    /// Returns the reason why the slot process exited before it was ready.
     pub fn failure(&self) -> &str {
         self.failure
             .as_deref()
@@ -261,12 +262,13 @@ impl SlotLink {
         );
     }
 
-    /// Moves the end of a run's lease. See `StartProgram::lease_end`.
+    /// Sets a new end time for a run's lease. See `StartProgram::lease_end`.
     pub fn renew(&mut self, run: u64, lease_end: u64) {
         self.send_if_unfinished(run, &SlotCommand::Renew { run, lease_end });
     }
 
-    /// Sends SIGKILL to all processes of a run. Its report follows when none is left.
+    /// Sends SIGKILL to all processes of a run. The run's report follows once all of them have
+    /// exited.
     pub fn kill(&mut self, run: u64) {
         self.send_if_unfinished(run, &SlotCommand::Kill { run });
     }

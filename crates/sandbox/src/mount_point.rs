@@ -1,9 +1,9 @@
-//! Makes room in a sandbox for a directory at any absolute path, without changing the machine.
+//! Creates a mount point at any absolute path in a sandbox, without changing the host.
 //!
-//! The path is followed name by name, with the rights of the job's user and without following
-//! links. Where the next name is missing, its parent is covered by a read-only tmpfs, in which the
-//! parent's other entries are mounted again. A directory that the user cannot enter is covered by
-//! an empty one. So the user reaches nothing that was closed before.
+//! The path is resolved one component at a time, with the permissions of the job's user and without
+//! following symlinks. If a component is missing, its parent is covered by a read-only tmpfs, in
+//! which the parent's other entries are mounted again. A directory that the user cannot enter is
+//! covered by an empty one. The user therefore gains no access to anything new.
 
 use std::ffi::OsStr;
 use std::io;
@@ -25,23 +25,24 @@ use rustix::mount::{
 use crate::credentials::{AsUser, Credentials};
 use crate::path::{PRIVATE, descriptor_path};
 
-/// Maximum number of entries that stay visible in a covered directory. Each takes a mount.
+/// Maximum number of entries that stay visible in a covered directory. Each needs a mount.
 const ENTRIES_MAX: usize = 20_000;
 const PLACE: OFlags = OFlags::PATH.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 
-/// The file systems in memory in which a sandbox creates mount points.
+/// The tmpfs file systems in which a sandbox creates mount points.
 #[derive(Debug, Default)]
 pub(crate) struct MountPoints {
-    /// Their root directories. The first is that of the sandbox.
+    /// The root directories of the tmpfs file systems. The first is the sandbox's root.
     covers: Vec<OwnedFd>,
 }
 
-/// A directory can be mounted only on a directory, and a file only on a file.
+/// The kind of a mount point. A directory can be mounted only on a directory, and a file only on a
+/// file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum PointKind {
     Directory,
     File,
-    /// Nothing is mounted on a link.
+    /// Nothing is mounted on a symlink.
     Link,
 }
 
@@ -66,11 +67,11 @@ impl PointKind {
     }
 }
 
-/// What a user finds under a name.
+/// The result of looking up a name as the job's user.
 enum Entrance {
     Open(OwnedFd),
     Closed(OwnedFd),
-    /// Nothing, a link or a file.
+    /// A missing entry, a symlink or a file.
     Other,
 }
 
@@ -109,7 +110,7 @@ impl MountPoints {
 
     /// Forgets the file systems that were unmounted together with a directory above them.
     pub(crate) fn forget_unmounted(&mut self) {
-        // The path of an unmounted file system is that of its own root.
+        // Once a file system is unmounted, the kernel reports the path of its root as `/`.
         let is_mounted = |cover: &OwnedFd| {
             std::fs::read_link(descriptor_path(cover)).is_ok_and(|path| path != Path::new("/"))
         };
@@ -118,8 +119,8 @@ impl MountPoints {
             .retain(|cover| std::mem::take(&mut is_root) || is_mounted(cover));
     }
 
-    /// Makes `name` a mount point. With `keeps_target`, it shows what a link with this name has led
-    /// to.
+    /// Makes `name` a mount point. With `keeps_target`, if `name` was a symlink, the mount point
+    /// shows the symlink's target.
     fn add(
         &mut self,
         parent: &OwnedFd,
@@ -322,7 +323,7 @@ fn attach(mount: impl AsFd, point: &OwnedFd) -> io::Result<()> {
     )?)
 }
 
-/// Changes the mount with this root directory.
+/// Makes the mount whose root directory is `mount` writable or read-only.
 pub(crate) fn set_writable(mount: &OwnedFd, is_writable: bool) -> io::Result<()> {
     let access = if is_writable {
         MountFlags::empty()

@@ -26,14 +26,14 @@ pub struct NamespaceFiles {
 }
 
 impl NamespaceFiles {
-    /// Moves this process into both, where it has all capabilities.
+    /// Moves this process into both namespaces, where it has all capabilities.
     pub(crate) fn enter(&self) -> io::Result<()> {
         self.open_and_enter()
             .map_err(|error| failed("enter", "the namespaces of the mount", error))
     }
 
     fn open_and_enter(&self) -> rustix::io::Result<()> {
-        // From inside, this process may no longer look at the descriptors of the worker.
+        // Once inside the namespaces, this process may no longer access the worker's descriptors.
         let flags = OFlags::RDONLY | OFlags::CLOEXEC;
         let user = rustix::fs::open(&*self.user, flags, Mode::empty())?;
         let mount = rustix::fs::open(&*self.mount, flags, Mode::empty())?;
@@ -43,8 +43,8 @@ impl NamespaceFiles {
     }
 }
 
-/// True for root of the initial user namespace. Root of another one may not set `trusted.`
-/// attributes.
+/// True for root in the initial user namespace. Root in any other user namespace may not set
+/// `trusted.` attributes.
 pub(crate) fn is_root_of_machine() -> bool {
     /// `PROC_USER_INIT_INO` of Linux.
     const INITIAL_INODE: u64 = 0xEFFF_FFFD;

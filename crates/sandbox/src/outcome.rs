@@ -17,12 +17,12 @@ pub enum RunEnd {
     Code(u8),
     #[bilrost(tag(2), encoding(varint))]
     Signal(u8),
-    /// The kernel killed one of its processes because memory ran out.
+    /// The kernel killed one of the run's processes because memory ran out.
     // A record needs one variant without a number.
     #[bilrost(empty)]
     OutOfMemory,
-    /// It was killed because its standard output and error exceeded their limit, or could not be
-    /// stored.
+    /// The program was killed because its standard output and error exceeded their limit, or could
+    /// not be stored.
     #[bilrost(tag(4), message)]
     OutputTooLarge,
     /// The program could not be started: 127 = not found, 126 = not executable.

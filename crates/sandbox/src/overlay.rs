@@ -13,10 +13,10 @@ use crate::path::{PRIVATE, descriptor_path, failed, open_path};
 
 /// The directories of an overlay.
 pub(crate) struct Overlay {
-    /// The topmost is first.
+    /// The read-only layers, topmost first.
     pub(crate) lower: Vec<PathBuf>,
     pub(crate) upper: PathBuf,
-    /// Used by the kernel. It is on the file system of `upper`.
+    /// The kernel's work directory. It must be on the same file system as `upper`.
     pub(crate) work: PathBuf,
 }
 
@@ -24,7 +24,7 @@ impl Overlay {
     pub(crate) fn mount(&self, at: &Path) -> io::Result<()> {
         self.clear_mark()?;
 
-        // A path with a comma or a colon could not be an option.
+        // A path that contains a comma or a colon cannot be used in a mount option.
         let lower = self.lower.iter().map(|path| open_path(path));
         let lower = lower.collect::<io::Result<Vec<_>>>()?;
         let upper = open_path(&self.upper)?;

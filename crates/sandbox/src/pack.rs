@@ -1,11 +1,11 @@
 //! The packer: a child of the slot process that copies the files of a run into one file, the pack.
 //!
-//! A program chooses the names of its files, and may replace any of them with a link at any moment.
-//! So no privileged process opens them. The packer runs as the run's user, inside its sandbox if
-//! there is one, and has no capabilities and no descriptors but its own. Whatever it is led to, the
-//! program could have read too. Whatever makes it wait delays only its own slot.
+//! A program chooses the names of its files, and may replace any of them with a symlink at any
+//! moment. So no privileged process opens them. The packer runs as the run's user, inside its
+//! sandbox if there is one, and has no capabilities and only its own descriptors. It can read only
+//! files that the program could have read too, and if it blocks, it delays only its own slot.
 //!
-//! A few small files need no process: see `additions.rs`.
+//! A few small files are packed without a new process: see `additions.rs`.
 
 mod area;
 mod copy;
@@ -38,8 +38,8 @@ use copy::SourceFiles;
 pub use manifest::{OUTPUTS_MAX, PackManifest, PackedFile};
 pub use view::{OuterArea, ViewAreas};
 
-/// Asks the packer to stop reading and to name the rest as left out. It is not SIGTERM, which a
-/// batch system sends to all processes at once.
+/// Makes the packer stop reading and report the remaining files as omitted. This is not SIGTERM,
+/// which a batch system sends to all processes at once.
 pub(crate) const STOP: Signal = Signal::XCPU;
 
 /// Which files of a run are packed.
@@ -49,7 +49,7 @@ pub enum PackScope {
     ErrorFile = 0,
     /// The output directory of a program that is still running.
     Save = 1,
-    /// All files of a run that has failed. Declared outputs may be missing.
+    /// The partial outputs of a failed run: all of its files. Declared outputs may be missing.
     Remains = 2,
     /// All files of a run that has succeeded.
     Results = 3,
@@ -60,11 +60,11 @@ pub enum PackScope {
 pub enum WorkingDirectory {
     /// `/zg/work`.
     Slot,
-    /// This directory of the machine. Other programs may share it, so only declared outputs are
-    /// taken from it.
+    /// A directory of the machine. Other programs may share it, so only declared outputs are
+    /// collected from it.
     #[bilrost(tag(10), encoding(CText))]
     Machine(CString),
-    /// This directory of the run's container. Only declared outputs are taken from it.
+    /// A directory of the run's container. Only declared outputs are collected from it.
     #[bilrost(tag(11), encoding(CText))]
     Container(CString),
 }
@@ -75,7 +75,7 @@ pub struct PackOrder {
     /// Number of the run, or of the save.
     #[bilrost(1)]
     pub number: u64,
-    /// `None` = the user of the slot process.
+    /// The user that the packer runs as; `None` = the user of the slot process.
     #[bilrost(2)]
     pub user: Option<Credentials>,
     /// The pack to create, as a path on the machine.
@@ -91,10 +91,10 @@ pub struct PackOrder {
     /// True if the working directory began with copies of the inputs. See `copier.rs`.
     #[bilrost(7)]
     pub has_copies: bool,
-    /// Limit for the stored bytes of all files together.
+    /// Maximum number of stored bytes of all files together.
     #[bilrost(8)]
     pub size_max: u64,
-    /// The pack stops growing if its disk has fewer free bytes.
+    /// Minimum free disk space, in bytes. Below it, the pack stops growing.
     #[bilrost(9)]
     pub free_bytes_min: u64,
     /// The inputs that `/zg` began with, as a path on the machine.
@@ -106,24 +106,25 @@ pub struct PackOrder {
     /// See `StartProgram::machine_overlay`.
     #[bilrost(tag(16), encoding(CText))]
     pub machine_overlay: Option<CString>,
-    /// The run fails if one of these has changed.
+    /// The input directories that the job's chunks share. The run fails if any of them has changed.
     #[bilrost(17)]
     pub shared_inputs: Vec<SharedInputs>,
-    /// Set if the program saw its folder at another path.
+    /// Set if the program saw the project directory at a different path.
     #[bilrost(18)]
     pub relocation: Option<Relocation>,
-    /// Set if the job has a view.
+    /// Set if the job has a workspace.
     #[bilrost(19)]
     pub view: Option<ViewAreas>,
     /// True if a small pack may be sent in the report, instead of being written to `pack`.
     #[bilrost(20)]
     pub may_send: bool,
-    /// True for a member of a gang. Another member may have the files that a pattern asks for.
+    /// True for a member of a gang. The files that match a pattern may be on another member.
     #[bilrost(21)]
     pub is_partial: bool,
 }
 
-/// What the slot process opens for the packer. No program can change any of these paths.
+/// The descriptors that the slot process opens for the packer. No program can change any of these
+/// paths.
 pub(crate) struct PackFiles {
     /// The directory that programs see as `/zg`, without the inputs.
     pub(crate) slot: OwnedFd,
@@ -141,9 +142,9 @@ pub(crate) struct PackFiles {
     pub(crate) is_in_sandbox: bool,
 }
 
-/// Starts the packer and returns its process id. It exits with 0 if the pack is complete with its
-/// manifest. With `exit`, it leaves the slot's control group, so that it does not use the memory of
-/// a running program.
+/// Starts the packer and returns its process id. The packer exits with 0 if it has written the
+/// complete pack and its manifest. With `exit`, the packer leaves the slot's cgroup, so that it
+/// does not count against the memory of a running program.
 pub(crate) fn start(
     order: &PackOrder,
     files: PackFiles,
@@ -168,7 +169,7 @@ pub(crate) fn start(
     })
 }
 
-/// Packs in this process, and returns the pack. It changes none of the `additions`.
+/// Packs in this process, and returns the pack. Does not modify any of the `additions`.
 pub(crate) fn to_bytes(
     order: &PackOrder,
     files: &PackFiles,
@@ -177,7 +178,7 @@ pub(crate) fn to_bytes(
     // A limit on the CPU time of this process sends the same signal.
     check_time()?;
 
-    // The way down to the working directory need not be searched again.
+    // The ancestors of the working directory need not be searched again.
     let mut order = order.clone();
     if let Some(ViewAreas { work, outer, .. }) = &mut order.view {
         let work = work.as_ref().map(OuterArea::place);
@@ -193,8 +194,8 @@ pub(crate) fn to_bytes(
     Ok(bytes)
 }
 
-/// Fails once the packer has received [`STOP`]. Like all signals in a slot process, it is blocked
-/// and stays pending.
+/// Fails once the packer has received [`STOP`]. Like all signals in a slot process, that signal is
+/// blocked and stays pending.
 fn check_time() -> io::Result<()> {
     let mut pending = MaybeUninit::uninit();
     // SAFETY: `sigpending` initialises the set.

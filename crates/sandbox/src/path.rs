@@ -1,4 +1,4 @@
-//! Paths and descriptors, as all code that mounts needs them.
+//! Path and descriptor helpers shared by all code that mounts file systems.
 
 use std::fmt::Display;
 use std::fs;
@@ -12,7 +12,7 @@ use rustix::mount::MountFlags;
 
 /// Where programs see the directory of their slot.
 pub const SLOT: &str = "/zg";
-/// The directories that programs find there. The last three are mount points.
+/// The directories that programs find in `SLOT`. The last three are mount points.
 pub const SLOT_DIRECTORIES: &[&str] = &["work", "out", "tmp", "in", "bin", "prev"];
 
 /// The flags of the file systems that a sandbox mounts.
@@ -38,8 +38,8 @@ pub(crate) fn open_in_root(
             ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS,
         )
     };
-    // The kernel gives up on `..` if anything on the machine is renamed or mounted at the same
-    // moment.
+    // The kernel fails to resolve `..` if anything on the machine is renamed or mounted at the same
+    // moment, so retry.
     std::iter::repeat_with(open)
         .take(100)
         .find(|opened| !matches!(opened, Err(Errno::AGAIN)))
@@ -66,5 +66,5 @@ pub(crate) fn failed(what: &str, path: impl Display, error: Errno) -> io::Error 
     )
 }
 
-/// The directory below `/zg` that has the view of a job, with the user's absolute paths below it.
+/// The directory below `/zg` that holds a job's workspace, with the user's absolute paths below it.
 pub const VIEW: &str = "view";

@@ -3,12 +3,12 @@
 //!
 //! Running a short program costs one read, two pipes, one `clone` and `execve`, calls of `wait4`
 //! until no child is left, and one write. `/proc` is walked only if processes remain after the main
-//! process has ended. They are killed before the end is reported, unless they have time left after
-//! a SIGTERM (`grace.rs`).
+//! process has ended. They are killed before the end is reported, unless they are in the grace
+//! period after a SIGTERM (`grace.rs`).
 //!
-//! A program among the inputs is read from their mount while it starts, and no commands are read
-//! meanwhile. If its run is to end while storage is away, the worker fails that read
-//! (`worker/src/mount/waiting.rs`), as it does for running programs.
+//! A program that is one of the inputs is read from the input mount while it starts, and no
+//! commands are read meanwhile. If its run must be stopped while storage is unavailable, the worker
+//! fails that read (`worker/src/mount/waiting.rs`), as it does for running programs.
 
 mod connected;
 mod copying;
@@ -75,7 +75,7 @@ const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const PLACEHOLDER_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Resource limits that programs inherit from this process. A program that runs as the same user
-/// can change the limits of this process, and with them those of later programs.
+/// can change the limits of this process, and thereby the limits of later programs.
 const LIMITS: [Resource; 16] = [
     Resource::Cpu,
     Resource::Fsize,
@@ -103,7 +103,7 @@ fn inherited() -> io::Result<Inherited> {
 }
 
 /// Serves the link on standard input until it closes, then kills all processes it started and
-/// removes its group.
+/// removes its cgroup.
 pub fn run() -> ! {
     let worker = rustix::process::getppid();
     let mut group = None;
@@ -117,8 +117,8 @@ pub fn run() -> ! {
     std::process::exit(code)
 }
 
-/// Enters the slot's group and sandbox, and serves the link. With a sandbox, a child process does
-/// that, and this one waits. Returns the exit code.
+/// Enters the slot's cgroup and sandbox, and serves the link. With a sandbox, a child process
+/// serves the link, and this process waits for it. Returns the exit code.
 fn open_slot(group: &mut Option<Group>) -> io::Result<i32> {
     let mut link = prepare()?;
     let (settings, incoming) = receive_settings(&mut link)?;
@@ -146,7 +146,8 @@ fn open_slot(group: &mut Option<Group>) -> io::Result<i32> {
         Entered::Inside(sandbox) => sandbox,
     };
     if settings.level != SandboxLevel::None {
-        // The process outside the sandbox keeps the lock, and is responsible for removing the group.
+        // The process outside the sandbox keeps the lock, and is responsible for removing the
+        // cgroup.
         drop(lock);
         *group = None;
     }
@@ -160,7 +161,7 @@ fn open_slot(group: &mut Option<Group>) -> io::Result<i32> {
     served.map(|()| 0)
 }
 
-/// Reports why this process cannot get ready.
+/// Reports why this process failed to start up.
 fn report_failure(mut link: &UnixStream, error: &io::Error) {
     let error = StartError::of_slot(error);
     let mut frame = Vec::new();
@@ -175,7 +176,7 @@ struct RunningProgram {
     main: pid_t,
     started: Instant,
     usage: Usage,
-    /// In bytes.
+    /// The run's memory limit, in bytes.
     memory_max: Option<u64>,
     /// See `StartProgram::shown_memory`.
     shown_memory: u64,
@@ -187,17 +188,17 @@ struct RunningProgram {
     end: Option<RunEnd>,
     /// Set once the processes of the run have received SIGTERM.
     grace: Option<Grace>,
-    /// Set while `main` is the copier, with the program that follows it.
+    /// Set while `main` is the copier. Holds the program to start after it.
     copying: Option<(Copier, StartProgram)>,
 }
 
-/// A packer that is at work.
+/// A running packer.
 struct RunningPacker {
-    /// True if it saves the files of a program that is still running.
+    /// True if the packer saves the files of a program that is still running.
     is_live: bool,
     number: u64,
     pid: pid_t,
-    /// Set once it was asked to stop.
+    /// When to kill the packer. Set once it has been asked to stop.
     kill_at: Option<Instant>,
 }
 
@@ -231,11 +232,11 @@ impl RunningProgram {
 struct SlotProcess {
     link: UnixStream,
     null: OwnedFd,
-    /// `None` if memory is not limited here.
+    /// The cgroup's memory controller; `None` if the slot cannot limit memory.
     memory: Option<Memory>,
-    /// `None` if CPU time is not limited here.
+    /// The cgroup's CPU time limit; `None` if the slot cannot limit CPU time.
     cpu_time: Option<CpuTime>,
-    /// `None` without a control group.
+    /// The open files for leaving the cgroup; `None` without a cgroup.
     exit: Option<GroupExit>,
     oom_score: Option<OomScore>,
     terminations: Terminations,
@@ -499,7 +500,7 @@ impl SlotProcess {
             }
             SlotCommand::Terminate { run, notice } => {
                 if self.has_run(run) {
-                    // The file of a frozen run may belong to the next attempt by now.
+                    // If the run is frozen, its stderr file may belong to the next attempt by now.
                     self.enforce_lease();
                     if !self.lease.freezer.is_frozen() {
                         self.error_file.note(&notice);
@@ -568,7 +569,7 @@ impl SlotProcess {
                     .iter()
                     .filter(|(_, (_, joined))| *joined == session);
                 for leader in leaders.filter_map(|(pid, _)| Pid::from_raw(*pid)) {
-                    // It may have ended, and not been reaped yet.
+                    // The process may have exited, and not been reaped yet.
                     let _ = kill_process_group(leader, Signal::KILL);
                 }
             }
@@ -628,7 +629,8 @@ impl SlotProcess {
                 Some(_) if self.has_program() => self.finish(),
                 Some(_) => self.finish_copying(),
                 None => {
-                    // Even opening its files may empty those of another attempt.
+                    // Do not start a run whose lease has expired: even opening its files may
+                    // truncate the files of another attempt.
                     let next = self.waiting.front();
                     if next.is_none_or(|start| lease::has_ended(start.lease_end)) {
                         return;

@@ -58,7 +58,7 @@ pub(crate) fn deleted_open_sizes(root: pid_t, device: u64) -> Vec<u64> {
     let mut seen = BTreeSet::new();
     let mut held = Vec::new();
     for pid in descendants(root).into_keys() {
-        // Processes that have ended hold nothing.
+        // Processes that have exited have no open files.
         for descriptor in fs::read_dir(format!("/proc/{pid}/fd"))
             .into_iter()
             .flatten()
@@ -83,7 +83,7 @@ pub(crate) fn deleted_open_sizes(root: pid_t, device: u64) -> Vec<u64> {
 /// usage is returned instead.
 pub(crate) fn memory_bytes(limit: u64) -> u64 {
     let processes: Vec<pid_t> = descendants(own_pid()).into_keys().collect();
-    // A process that has ended uses none.
+    // A process that has exited uses no memory.
     let sum = |file: &str, field: &str| {
         processes
             .iter()
@@ -246,7 +246,7 @@ pub(crate) fn tracer_of(thread: pid_t) -> Option<pid_t> {
     (tracer != 0).then_some(tracer)
 }
 
-/// The threads of a process. One that has ended has none.
+/// The threads of a process. Empty if the process has exited.
 pub(crate) fn threads_of(pid: pid_t) -> Vec<pid_t> {
     let entries = fs::read_dir(format!("/proc/{pid}/task")).into_iter();
     entries

@@ -23,7 +23,8 @@ use crate::spawn::EXIT_CODE_NOT_STARTABLE;
 /// together.
 pub const FRAME_SIZE_MAX: usize = 8 * 1024 * 1024;
 
-/// Runs that a slot process accepts at once: the current one and those waiting for it.
+/// Maximum number of runs that a slot process accepts at once, including the current run and the
+/// waiting ones.
 pub const RUNS_MAX: usize = 4;
 
 /// Maximum length of the message in a `Failed` report, in bytes.
@@ -36,7 +37,7 @@ pub const ENGINE_AWAY: i32 = libc::EHOSTDOWN;
 /// Size of a frame's length field.
 const LENGTH_SIZE: usize = 4;
 
-/// The settings that a slot process needs before it is ready. Paths are those of the machine.
+/// The settings that a slot process needs before it is ready. All paths are host paths.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct SlotSettings {
     #[bilrost(1)]
@@ -47,10 +48,10 @@ pub struct SlotSettings {
     /// Files and directories that programs must not see.
     #[bilrost(tag(3), encoding(unpacked<CText>))]
     pub hidden: Vec<CString>,
-    /// The directories of the slot's control group; empty = it has none.
+    /// The directories of the slot's cgroup; empty if it has none.
     #[bilrost(tag(4), encoding(unpacked<CText>))]
     pub group: Vec<CString>,
-    /// True if its programs belong to another account than the worker. See `foreign.rs`.
+    /// True if the slot's programs belong to a different account than the worker. See `foreign.rs`.
     #[bilrost(5)]
     pub is_foreign: bool,
     /// The namespaces in which a worker that is not root has mounted the inputs. The sandbox is
@@ -73,13 +74,14 @@ pub struct StartProgram {
     /// The complete `argv`, including `argv[0]`.
     #[bilrost(tag(3), encoding(unpacked<CText>))]
     pub arguments: Vec<CString>,
-    /// The complete environment, each variable as `NAME=value`.
+    /// The complete environment, with each environment variable as `NAME=value`.
     #[bilrost(tag(4), encoding(unpacked<CText>))]
     pub variables: Vec<CString>,
     /// The working directory that the program sees; must exist.
     #[bilrost(tag(5), encoding(CText))]
     pub directory: CString,
-    /// The path of standard input in `stdin_files`; without those, the program reads `/dev/null`.
+    /// The path of standard input in `stdin_files`. If `stdin_files` is unset, the program reads
+    /// `/dev/null`.
     #[bilrost(tag(6), encoding(CText))]
     pub stdin: CString,
     /// The spool file for standard output.
@@ -91,7 +93,7 @@ pub struct StartProgram {
     /// A file that the program itself appends its standard output to, instead of the spool file.
     #[bilrost(tag(9), encoding(CText))]
     pub stdout_file: Option<CString>,
-    /// The same for standard error.
+    /// Like `stdout_file`, for standard error.
     #[bilrost(tag(10), encoding(CText))]
     pub stderr_file: Option<CString>,
     /// A directory whose subdirectory `work` has the inputs for the program's working directory.
@@ -135,11 +137,10 @@ pub struct StartProgram {
     /// Numbers of the CPUs that the program may use; empty = all.
     #[bilrost(tag(22), encoding(packed))]
     pub cpus: Vec<u32>,
-    /// Limit on the program's CPU time, in thousandths of a CPU. Enforced by the slot's control
-    /// group.
+    /// Limit on the program's CPU time, in thousandths of a CPU. Enforced by the slot's cgroup.
     #[bilrost(23)]
     pub cpus_milli: u32,
-    /// The directory of inputs that contains `stdin`. No link is followed below it.
+    /// The input directory that contains `stdin`. Symlinks below it are not followed.
     #[bilrost(tag(24), encoding(CText))]
     pub stdin_files: Option<CString>,
     /// Further directories to show in the sandbox, in this order.
@@ -151,13 +152,15 @@ pub struct StartProgram {
     /// A file that is opened as the run's user, instead of `stdin`.
     #[bilrost(tag(27), encoding(CText))]
     pub stdin_file: Option<CString>,
-    /// Empty `stdout_file` and `stderr_file` first.
+    /// Truncate `stdout_file` and `stderr_file` first.
     #[bilrost(28)]
     pub truncates: bool,
-    /// For the program, and for those two files; `None` = that of the slot process.
+    /// The umask for the program and for creating `stdout_file` and `stderr_file`. `None` keeps the
+    /// slot process's umask.
     #[bilrost(29)]
     pub umask: Option<u32>,
-    /// From this time on the run is frozen, or is not started, in microseconds of `CLOCK_BOOTTIME`.
+    /// When the run's lease expires, in microseconds of `CLOCK_BOOTTIME`. After that, the run is
+    /// frozen or is not started.
     #[bilrost(30)]
     pub lease_end: Option<u64>,
     /// Copy `inputs` into the slot's working directory, instead of mounting an overlay.
@@ -169,14 +172,14 @@ pub struct StartProgram {
     /// The directory below `inputs` that the program sees as `/zg/in`; `None` = `work`.
     #[bilrost(tag(33), encoding(CText))]
     pub work_inputs: Option<CString>,
-    /// Directories that together have the same as `inputs`, and are faster. If there are any, they
-    /// are the lower layers of the overlay, the topmost first.
+    /// Directories that together have the same content as `inputs`, but are faster to read. If
+    /// there are any, they are the lower layers of the overlay, the topmost first.
     #[bilrost(tag(36), encoding(unpacked<CText>))]
     pub layers: Vec<CString>,
-    /// The home directory in the entry of a user who exists only in the cluster.
+    /// The home directory in the `/etc/passwd` entry of a user who exists only in the cluster.
     #[bilrost(tag(34), encoding(CText))]
     pub home: Option<CString>,
-    /// Set if the job's view is copied.
+    /// Set if the job's workspace is copied.
     #[bilrost(35)]
     pub placeholders: Option<PlaceholderOrder>,
     #[bilrost(37)]
@@ -185,16 +188,17 @@ pub struct StartProgram {
     /// worker offers.
     #[bilrost(38)]
     pub shown_memory: u64,
-    /// Addresses and their names, which replace those of the machine in the sandbox's `/etc/hosts`.
+    /// Addresses and their host names, which override the machine's entries in the sandbox's
+    /// `/etc/hosts`.
     #[bilrost(39)]
     pub hosts: Vec<(String, String)>,
-    /// The directory below `/zg` whose new files are those of the working directory.
+    /// The directory below `/zg` that receives the new files of the working directory.
     #[bilrost(tag(40), encoding(CText))]
     pub work_place: CString,
 }
 
-/// The standard streams of a program that lead to the worker. It gets their other ends with the
-/// report `Opened`.
+/// The standard streams of a program that are connected to the worker. The worker receives their
+/// other ends with the `Opened` report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default, bilrost::Oneof, bilrost::Message)]
 pub enum Connected {
     #[default]
@@ -203,7 +207,7 @@ pub enum Connected {
     /// Standard input is a pipe. For a session, standard output and error are pipes too.
     #[bilrost(tag(1), message)]
     Pipes,
-    /// All three are a terminal of this size.
+    /// Standard input, output and error are a terminal of the given size.
     #[bilrost(2)]
     Terminal(TerminalSize),
     /// Standard input is a Unix socket. In a container, so is standard output, because a Docker
@@ -224,9 +228,9 @@ impl StartProgram {
 /// A directory or file that programs see at an absolute path.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct ShownDirectory {
-    /// The directory of inputs that contains `source`, which is then read-only. No link is followed
-    /// below it. `None` = `source` is a real path in the sandbox, or with `is_shared` any path of
-    /// the machine.
+    /// The input directory that contains `source`, which is then read-only. Symlinks below it are
+    /// not followed. If `None`, `source` is a real path in the sandbox, or with `is_shared` any
+    /// host path.
     #[bilrost(tag(1), encoding(CText))]
     pub files: Option<CString>,
     #[bilrost(tag(2), encoding(CText))]
@@ -275,13 +279,13 @@ pub enum SlotCommand {
     /// Make the packer finish its pack with the files that it has read so far.
     #[bilrost(tag(9), message)]
     StopPack { number: u64 },
-    /// Move the `lease_end` of a run, and thaw the run if it is frozen.
+    /// Change the `lease_end` of a run, and thaw the run if it is frozen.
     #[bilrost(tag(10), message)]
     Renew { run: u64, lease_end: u64 },
 }
 
 /// A report from a slot process to the worker: `Ready` first, then exactly one `Exited` or `Failed`
-/// for each run. A process that cannot get ready reports `Failed` instead, and exits.
+/// for each run. A process that fails to start up reports `Failed` instead, and exits.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub enum SlotReport {
     #[bilrost(tag(1), message)]
@@ -298,7 +302,7 @@ pub enum SlotReport {
         end: RunEnd,
         /// Usage of all processes of the run. Children of a program that ignores SIGCHLD are
         /// missing, because the kernel discards their usage. The maximum resident set size is at
-        /// least that of the slot process, because the program starts as a copy of it.
+        /// least the slot process's own, because the program starts as a copy of that process.
         usage: Usage,
         /// Peak memory of all processes of the run together, if they exceeded its limit.
         memory_peak_bytes: Option<u64>,
@@ -373,7 +377,7 @@ impl StartError {
     }
 }
 
-/// Converts an argument or variable for a [`StartProgram`].
+/// Converts an argument or environment variable for a [`StartProgram`].
 pub fn c_string(bytes: impl Into<Vec<u8>>) -> Result<CString, NulByte> {
     CString::new(bytes).map_err(|error| NulByte(error.into_vec()))
 }
@@ -383,7 +387,7 @@ pub fn c_path(path: &Path) -> Result<CString, NulByte> {
     c_string(path.as_os_str().as_bytes())
 }
 
-/// A text cannot be passed to the kernel.
+/// A string contains a NUL byte, and so cannot be passed to the kernel.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("'{}' contains a NUL byte", bytes_text(.0))]
 pub struct NulByte(Vec<u8>);

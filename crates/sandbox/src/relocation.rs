@@ -1,8 +1,10 @@
-//! Adapts a job's environments to the path at which its folder is, in a slot without a sandbox.
+//! Adapts a job's environments to the actual path of its project directory, in a slot without a
+//! sandbox.
 //!
-//! An environment has the folder's absolute path in the first lines of its scripts, and in the files
-//! that make a package editable. That path leads nowhere on a worker, or to files that are not the
-//! chunk's. So the copies of these text files get the new path, as conda does when it installs one.
+//! An environment contains the project directory's absolute path in the first lines of its scripts,
+//! and in the files that make a package editable. On a worker, that path does not exist or refers
+//! to files that are not the chunk's. So the path is rewritten in the copies of these text files,
+//! as conda does when it installs an environment.
 
 use std::ffi::CString;
 use std::ops::Range;
@@ -13,19 +15,19 @@ use wire::limit::MIB;
 
 use crate::c_text::CText;
 
-/// Larger files are taken for data, and are not searched for paths.
+/// Larger files are assumed to be data, and are not searched for paths.
 pub const TEXT_SIZE_MAX: u64 = MIB as u64;
 
-/// A folder that has moved.
+/// A project directory that has a different path on the worker.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct Relocation {
-    /// Its absolute paths on the user's machine.
+    /// The project directory's absolute paths on the user's machine.
     #[bilrost(tag(1), encoding(unpacked<CText>))]
     pub from: Vec<CString>,
     /// The absolute path of the working directory.
     #[bilrost(tag(2), encoding(CText))]
     pub to: CString,
-    /// The environments in it, relative to the working directory.
+    /// The environments in the project directory, relative to the working directory.
     #[bilrost(tag(3), encoding(unpacked<CText>))]
     pub environments: Vec<CString>,
 }
@@ -37,7 +39,7 @@ impl Relocation {
         length <= TEXT_SIZE_MAX && environments.any(|it| path.starts_with(as_path(it.as_bytes())))
     }
 
-    /// The content of the copy of such an input.
+    /// Returns the content of an input with the paths rewritten.
     pub(crate) fn adapt(&self, content: &[u8]) -> Vec<u8> {
         if !is_text(content) {
             return content.to_vec();
@@ -53,7 +55,8 @@ impl Relocation {
         let mut adapted = Vec::new();
         let mut copied = 0;
         for mention in mentions {
-            // One path of the folder may end in another.
+            // Matches can overlap, because one path of the project directory may be a suffix of
+            // another.
             if copied <= mention.start {
                 adapted.extend(&content[copied..mention.start]);
                 adapted.extend(self.to.as_bytes());
@@ -65,17 +68,17 @@ impl Relocation {
     }
 }
 
-/// False for compiled programs, for example, which have the paths of their sources.
+/// False for binary files such as compiled programs, which contain the paths of their sources.
 pub fn is_text(content: &[u8]) -> bool {
     memchr::memchr(0, content).is_none()
 }
 
-/// True if a text has a path, other than as a part of a longer name.
+/// True if `text` contains `path`, other than as part of a longer name.
 pub fn names_path(text: &[u8], path: &[u8]) -> bool {
     mentions_of(text, path).next().is_some()
 }
 
-/// The offsets at which `names_path` finds it.
+/// The offsets of the matches that `names_path` looks for.
 fn mentions_of<'a>(text: &'a [u8], path: &'a [u8]) -> impl Iterator<Item = usize> + 'a {
     memchr::memmem::find_iter(text, path).filter(|start| {
         let before = &text[..*start];

@@ -63,7 +63,8 @@ pub(crate) fn make_root(
     symlink("zg/tmp", root.join("tmp"))?;
     mount_private(root, memory_directories)?;
     if is_foreign {
-        // It lists the keys of the program's user id, which a person on the machine may have too.
+        // This file lists the keys of the program's user id, which a real user of the machine may
+        // share.
         cover(&root.join("proc/keys"))?;
     }
     hide_block_devices(root)?;
@@ -86,7 +87,7 @@ pub(crate) fn make_root(
     Ok((host, limit))
 }
 
-/// Mounts the file systems of which each sandbox has its own: processes, shared memory and
+/// Mounts the file systems that are private to each sandbox: processes, shared memory and
 /// terminals.
 fn mount_private(root: &Path, memory_directories: &[PathBuf]) -> io::Result<()> {
     fs::create_dir(root.join("proc"))?;
@@ -102,11 +103,11 @@ fn mount_private(root: &Path, memory_directories: &[PathBuf]) -> io::Result<()> 
     for directory in memory_directories {
         mount_in_memory(&root.join(directory.strip_prefix("/").expect("the path is absolute")))?;
     }
-    // It shows the message queues of the machine.
+    // This directory would expose the machine's message queues.
     cover(&root.join("dev/mqueue"))?;
 
     if root.join("dev/pts").is_dir() {
-        // Use private terminals: those of the machine would expose other users' input.
+        // Use private terminals, because the machine's terminals would expose other users' input.
         let options = c"newinstance,ptmxmode=0666,mode=0620";
         mount(
             "devpts",
@@ -137,8 +138,8 @@ fn hide_block_devices(root: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Replaces the machine's control groups by the slot's own. Returns `None` if the machine has no
-/// mount point for them.
+/// Replaces the machine's cgroups with the slot's own. Returns `None` if the machine has no cgroup
+/// mount point.
 fn show_groups(root: &Path, groups: &ShownGroups) -> io::Result<Option<ShownLimit>> {
     if !Path::new(GROUPS).is_dir() {
         return Ok(None);
@@ -152,7 +153,7 @@ fn show_groups(root: &Path, groups: &ShownGroups) -> io::Result<Option<ShownLimi
 }
 
 /// Hides the machine's root directory. Its mounts stay listed in `/proc/self/mountinfo`, where Java
-/// looks for control groups, so a link leads from their paths to the sandbox's.
+/// looks for cgroups, so a symlink redirects their paths to the sandbox's cgroups.
 fn cover_host() -> io::Result<()> {
     mount("zg", HOST, "tmpfs", PRIVATE, c"size=4k,mode=755")
         .map_err(|error| failed("hide", HOST, error))?;

@@ -7,26 +7,26 @@
 //!
 //! ```text
 //! /zg          the slot's directory: work/, out/, tmp/, and the mount points in/, bin/ and prev/
-//! /tmp         a link to /zg/tmp, so that programs can rename files between it and their outputs
+//! /tmp         a symlink to /zg/tmp, so that programs can rename files between it and their outputs
 //! /proc, /dev/shm, /dev/pts, /run/lock   private to the sandbox
-//! /sys/fs/cgroup   only the slot's own control group (`group/shown.rs`)
+//! /sys/fs/cgroup   only the slot's own cgroup (`group/shown.rs`)
 //! /etc/passwd, /etc/group   with an entry for the user, if the machine has none
-//! /etc/hosts   with the workers of the chunk, if it has members or is a job of Slurm
+//! /etc/hosts   with the workers of the chunk, if it has members or is a Slurm job
 //! /.host       the machine's root directory, hidden below another one; only the slot process has it open
 //! ```
 //!
 //! For a job with inputs, the slot process also mounts an overlay at `/zg`. It shows the inputs in
 //! `/zg/work`. Files that a program writes go to the slot's directory. To start programs quickly,
-//! the overlay stays mounted for the next run of the same job, unless an input was changed or
-//! much was written (`additions.rs`).
-//! Where overlays do not work, `/zg/work` has copies of the inputs instead (`copier.rs`).
+//! the overlay stays mounted for the next run of the same job, unless an input was changed or much
+//! was written (`additions.rs`). Where overlays do not work, `/zg/work` has copies of the inputs
+//! instead (`copier.rs`).
 //!
-//! The view of a job is in the same overlay, below `/zg/view`. Its parts are shown at the paths that
-//! they have on its user's machine (`sandbox/shown.rs`). None of these is a directory from which this process reads
-//! anything (`wire::job::can_be_covered`).
+//! A job's workspace is in the same overlay, below `/zg/view`. Its parts are mounted at the paths
+//! that they have on the user's machine (`sandbox/shown.rs`). None of these paths is a directory
+//! that this process reads from (`wire::job::can_be_covered`).
 //!
-//! The sandbox for jobs of other accounts shows much less of the machine (`foreign.rs`), and its
-//! programs run behind a second wall (`wall.rs`).
+//! The sandbox for jobs of other accounts exposes much less of the machine (`foreign.rs`), and its
+//! programs are further confined by seccomp and Landlock (`wall.rs`).
 //!
 //! Root has all privileges that the setup needs. Other users get them in a user namespace that maps
 //! only their own id. Programs must not keep these privileges: with `CAP_SYS_ADMIN` they could
@@ -74,7 +74,7 @@ use crate::wall::Wall;
 
 /// The user database, in the order of `Credentials::added_to`.
 pub const USER_FILES: [&str; 2] = ["/etc/passwd", "/etc/group"];
-/// Directories that everybody may write to, and that are private file systems in memory.
+/// World-writable directories that are replaced by private tmpfs mounts.
 const MEMORY_DIRECTORIES: [&str; 2] = ["/dev/shm", "/run/lock"];
 /// The paths of the private directory for temporary files.
 const TMP_DIRECTORIES: [&str; 2] = ["/tmp", "/var/tmp"];
@@ -102,7 +102,7 @@ const DROPPED: &[CapabilitySet] = &[
     CapabilitySet::LINUX_IMMUTABLE,
 ];
 
-/// `enter` forks, and returns one of these in each process.
+/// The result of `enter`, which forks and returns a different variant in each process.
 #[expect(
     clippy::large_enum_variant,
     reason = "there is one value, which is used at once"
@@ -131,18 +131,19 @@ pub(crate) struct Sandbox {
     pids: Option<(fs::File, u32)>,
     /// Device and inode of the files that cover `USER_FILES`, and the user's home in them.
     user_files: Option<([(u64, u64); 2], String)>,
-    /// Those of `MEMORY_DIRECTORIES` that the machine has.
+    /// The `MEMORY_DIRECTORIES` that exist on this machine.
     memory_directories: Vec<PathBuf>,
-    /// Snapshot of them when they were last empty.
+    /// A snapshot of `memory_directories` from when they were last empty.
     memory_state: Option<Snapshot>,
     mounts: SandboxMounts,
-    /// The root directories of `mounts`, in the order in which they were mounted. A
-    /// path would not do: a program could make it lead to another mount.
+    /// The root directories of `mounts`, in the order in which they were mounted. Paths would not
+    /// be safe, because a program could redirect them to another mount.
     mounted: Vec<OwnedFd>,
     points: MountPoints,
     /// See `StartProgram::machine_overlay`.
     machine_overlay: Option<PathBuf>,
-    /// Set if its programs belong to another account than the worker.
+    /// The seccomp and Landlock confinement. Set if the programs belong to a different account than
+    /// the worker.
     pub(crate) wall: Option<Wall>,
 }
 
@@ -324,8 +325,8 @@ impl Sandbox {
         })
     }
 
-    /// Makes the next process id a random one. Every sandbox counts for itself, and programs use
-    /// their ids to name temporary files in shared directories, or as seeds.
+    /// Randomizes the next process id. Each sandbox numbers its processes independently, and
+    /// programs use their ids as seeds or to name temporary files in shared directories.
     fn shuffle_pids(&self) {
         let Some((last, count)) = &self.pids else {
             return;
@@ -362,7 +363,8 @@ impl Sandbox {
             let _ = unmount(*path, UnmountFlags::DETACH);
             fs::write(&copy, content)?;
             fs::set_permissions(&copy, fs::Permissions::from_mode(0o644))?;
-            // A machine without the file has no place for the mount. Programs still have `USER`.
+            // If the machine does not have the file, there is nothing to mount over. Programs still
+            // have `USER`.
             let _ = mount_bind_recursive(&copy, *path);
         }
 
@@ -370,7 +372,7 @@ impl Sandbox {
         Ok(())
     }
 
-    /// The file that has to show the memory usage of a run, set to 0.
+    /// Resets the file that reports a run's memory usage to 0, and returns it.
     pub(crate) fn reset_usage(&self, start: &StartProgram) -> io::Result<Option<ShownUsage>> {
         let usage = match &start.container {
             Some(container) => {
@@ -386,7 +388,7 @@ impl Sandbox {
         Ok(usage)
     }
 
-    /// Creates the mounts for a run. Reuses those of the previous run if they are the same.
+    /// Creates the mounts for a run. Reuses the previous run's mounts if they are the same.
     pub(crate) fn prepare(&mut self, start: &StartProgram) -> io::Result<()> {
         if self.host.is_none() {
             if let Some((inputs, at)) = start.inputs.as_ref().zip(start.machine_overlay.as_ref()) {
@@ -428,7 +430,7 @@ impl Sandbox {
             },
         };
 
-        // The machine may have lost a mount point, and with it the mount.
+        // A mount point may have been deleted on the host, which also removes the mount.
         if self.mounts != mounts || !self.has_all_mounts() || !self.are_devices_denied() {
             self.hide()?;
             self.show(&mounts, start.user.as_ref())?;
@@ -520,7 +522,7 @@ impl Sandbox {
         .map_err(|error| failed("hide", path.display(), error))
     }
 
-    /// False if a device file has been created, or created anew, since it was to be denied.
+    /// False if a denied device file has been created or recreated since the mounts were set up.
     fn are_devices_denied(&self) -> bool {
         let is_denied = |path: &CString| match statvfs(&**path) {
             Ok(mount) => mount.f_flag.contains(StatVfsMountFlags::NODEV),
@@ -563,7 +565,7 @@ impl Sandbox {
             }
             Err(_) => return Ok(false),
         };
-        // A link elsewhere may lead to a directory below `/tmp`.
+        // A symlink elsewhere may point to a directory below `/tmp`.
         let Some(below) = below_tmp(directory).or_else(|| below_tmp(&real)) else {
             return Ok(false);
         };
@@ -640,8 +642,8 @@ impl Sandbox {
         overlay.mount(at)
     }
 
-    /// Checks that the calls work with which the directories of a job are mounted. They are newer
-    /// than `mount`, and a system call filter may not know them.
+    /// Checks that the system calls for mounting a job's directories work. They are newer than
+    /// `mount`, and a system call filter may not allow them.
     fn try_mounting() -> io::Result<()> {
         let directory = open_path(Path::new("/zg/in"))?;
         let mount = mount_point::bind(&directory, &directory)
@@ -706,9 +708,9 @@ impl Sandbox {
     }
 }
 
-/// Gives up the capabilities of the slot process that its programs must not have. A new process
-/// calls this before `execve`, which finds an interpreter with the caller's rights: with them,
-/// `/proc/1/fd` would lead out of the sandbox.
+/// Drops the capabilities of the slot process that its programs must not have. A new process calls
+/// this before `execve`, which resolves an interpreter with the caller's privileges: with those
+/// capabilities, `/proc/1/fd` would allow an escape from the sandbox.
 pub(crate) fn drop_capabilities() -> Result<(), Errno> {
     let mut sets = capabilities(None)?;
     for capability in DROPPED {

@@ -96,7 +96,7 @@ pub(crate) fn prepare() -> io::Result<UnixStream> {
     Ok(UnixStream::from(link))
 }
 
-/// Waits for the process in the sandbox, and returns its exit code. Passes SIGTERM on to it.
+/// Waits for the process in the sandbox, and returns its exit code. Forwards SIGTERM to it.
 pub(crate) fn wait_for(child: Pid) -> io::Result<i32> {
     let awaited = signals(&[libc::SIGCHLD, libc::SIGTERM]);
     loop {
@@ -126,8 +126,8 @@ impl Terminations {
         }
     }
 
-    /// Takes a pending SIGTERM. Returns true if it came from outside the sandbox, where no program
-    /// runs.
+    /// Consumes a pending SIGTERM. Returns true if it came from outside the sandbox, where no
+    /// program runs.
     pub(crate) fn take(&self) -> bool {
         // SAFETY: the structure consists of integers, and the call writes at most its size.
         unsafe {

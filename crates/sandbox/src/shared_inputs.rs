@@ -18,12 +18,12 @@ use wire::job::as_path;
 use crate::c_text::CText;
 use crate::protocol::c_path;
 
-/// A directory, and the state in which it was written.
+/// A directory, with a hash of its state when it was written.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct SharedInputs {
     #[bilrost(tag(1), encoding(CText))]
     directory: CString,
-    /// Covers the names, modes, lengths and modification times.
+    /// A hash of the files' names, modes, lengths and modification times.
     #[bilrost(2)]
     hash: Hash,
 }

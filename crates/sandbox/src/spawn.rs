@@ -31,7 +31,7 @@ use crate::wall::ProgramWall;
 /// Search path if the environment has no `PATH`; as in glibc.
 const PATH_DEFAULT: &[u8] = b"/bin:/usr/bin";
 
-/// Runs scripts that do not name an interpreter.
+/// The shell that runs scripts that do not name an interpreter.
 const SHELL: &CStr = c"/bin/sh";
 
 /// Bytes of stack that a new process has until it executes its program.
@@ -91,7 +91,8 @@ pub(crate) fn launch(
 
     let directory = open_plain(CWD, &start.directory, OFlags::DIRECTORY)
         .map_err(|errno| not_startable("cannot enter", &start.directory, errno))?;
-    // The worker's own executable is started through such a link, and is safe to expose.
+    // The worker's own executable is started through a magic symlink in `/proc`, and is safe to
+    // expose.
     let is_own = program.to_bytes() == WORKER_EXECUTABLE.as_bytes();
     if !is_own && let Err(Errno::LOOP) = open_plain(&directory, &program, OFlags::empty()) {
         return Err(not_startable("cannot run", &start.program, Errno::LOOP));
@@ -195,7 +196,8 @@ impl NewProcess<'_> {
     /// Returns the process id once the program has been executed.
     fn spawn(mut self) -> Result<pid_t, Errno> {
         extern "C" fn in_child(this: *mut c_void) -> c_int {
-            // SAFETY: it points to the `NewProcess` of the caller of `clone`, which is suspended.
+            // SAFETY: `this` points to the `NewProcess` of the caller of `clone`, which is
+            // suspended.
             let this = unsafe { &mut *this.cast::<NewProcess<'_>>() };
             this.errno = this.become_program().err();
             EXIT_CODE_NOT_STARTABLE.into()
@@ -242,7 +244,7 @@ impl NewProcess<'_> {
                 current: self.resident_max,
                 maximum: self.resident_max,
             };
-            // It fails if the worker's own limit is lower, which then stays.
+            // This fails if the worker's own limit is lower. The lower limit then applies.
             let _ = setrlimit(Resource::Rss, limit);
         }
 
@@ -258,7 +260,7 @@ impl NewProcess<'_> {
         // end in a null pointer.
         unsafe {
             // The kernel resolves the interpreter of a script before it closes descriptors, and
-            // some of ours lead out of the sandbox.
+            // some of ours refer to files outside the sandbox.
             if libc::syscall(libc::SYS_close_range, 3, u32::MAX, 0) == 0 {
                 let mut mask = std::mem::zeroed();
                 libc::sigemptyset(&mut mask);
@@ -274,8 +276,9 @@ impl NewProcess<'_> {
     }
 }
 
-/// Opens a path without following links to the open files of processes, such as `/proc/self/fd/3`.
-/// They would expose files that this process has open and that the sandbox hides.
+/// Opens a path without following magic symlinks to the open files of processes, such as
+/// `/proc/self/fd/3`. They would expose files that this process has open and that the sandbox
+/// hides.
 fn open_plain(at: impl AsFd, path: &CStr, flags: OFlags) -> Result<OwnedFd, Errno> {
     let flags = flags | OFlags::PATH | OFlags::CLOEXEC;
     openat2(&at, path, flags, Mode::empty(), ResolveFlags::NO_MAGICLINKS)

@@ -1,12 +1,12 @@
 //! Recognizes the copies of inputs that no program has changed, without reading them.
 //!
 //! A program can restore the length and the modification time of a file, but not its inode number
-//! and its `ctime`. Together they are the file's *stamp*. It proves nothing in two cases, and the
-//! file then gets none:
+//! and its `ctime`. Together they are the file's *stamp*. A stamp is unreliable in two cases, and
+//! the file then gets no stamp:
 //!
-//! - The file system's clock has not moved on since the copy. A write within the same tick would
-//!   leave the `ctime` as it is.
-//! - The file system does not notice writes through a memory mapping, as tmpfs does not.
+//! - The file system's clock has not advanced since the copy. A write within the same tick would
+//!   leave the `ctime` unchanged.
+//! - The file system does not detect writes through a memory mapping, like tmpfs.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Metadata};
@@ -29,7 +29,7 @@ const TICK_PAUSES_MAX: u32 = 20;
 pub(crate) struct Stamp {
     #[bilrost(1)]
     inode: u64,
-    /// Seconds since 1970, and nanoseconds.
+    /// The file's `ctime`, as seconds since 1970 and nanoseconds.
     #[bilrost(2)]
     changed: (i64, i64),
 }
@@ -43,7 +43,7 @@ impl Stamp {
     }
 }
 
-/// The stamps of the copies in a slot, by paths like those of `CopyOrder::renewed`.
+/// The stamps of the copies in a slot, keyed by paths in the format of `CopyOrder::renewed`.
 #[derive(Debug, Default, Message)]
 pub(crate) struct Stamps {
     #[bilrost(tag(1), encoding(map<plainbytes, general>))]
@@ -51,7 +51,7 @@ pub(crate) struct Stamps {
 }
 
 impl Stamps {
-    /// A file that is empty or damaged has no stamps.
+    /// Reads the stamps from a file. An empty or damaged file yields no stamps.
     pub(crate) fn read(mut file: &File) -> Self {
         let mut bytes = Vec::new();
         let _ = file.read_to_end(&mut bytes);
@@ -108,7 +108,8 @@ impl Stamps {
     }
 }
 
-/// The time of a file's file system. That of a file server is not the time of this machine.
+/// The current time of the file system that `probe` is on. A file server's clock can differ from
+/// this machine's.
 fn clock_of(probe: &File) -> io::Result<(i64, i64)> {
     probe.set_modified(SystemTime::UNIX_EPOCH)?;
     Ok(Stamp::of(&probe.metadata()?).changed)
@@ -119,7 +120,7 @@ fn notices_mapped_writes(probe: &File) -> io::Result<bool> {
     probe.write_all_at(&[0], 0)?;
     probe.set_modified(SystemTime::UNIX_EPOCH)?;
 
-    // SAFETY: the mapping has one byte of a file that has one, and nothing else refers to it.
+    // SAFETY: the mapping is one byte long, like the file, and nothing else refers to it.
     unsafe {
         let access = libc::PROT_READ | libc::PROT_WRITE;
         let anywhere = std::ptr::null_mut();
@@ -139,7 +140,8 @@ fn notices_mapped_writes(probe: &File) -> io::Result<bool> {
 mod tests {
     use super::*;
 
-    /// Rewrites a file at once after it got its stamp, and keeps its length and time.
+    /// Rewrites a file immediately after it got its stamp, preserving its length and modification
+    /// time.
     #[test]
     fn a_write_right_after_the_copy_is_noticed() {
         let dir = tempfile::tempdir().expect("a directory");
@@ -172,7 +174,7 @@ mod tests {
         let probe = dir.path().join("probe");
         stamps.keep_reliable(&probe).expect("we own it");
 
-        // SAFETY: the mapping has one byte of a file that has one.
+        // SAFETY: the mapping is one byte long, like the file.
         unsafe {
             let access = libc::PROT_READ | libc::PROT_WRITE;
             let anywhere = std::ptr::null_mut();

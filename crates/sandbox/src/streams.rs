@@ -46,16 +46,16 @@ pub(crate) enum Overflow {
 pub(crate) struct Streams {
     /// Files that contain output of an earlier run.
     used: Vec<CString>,
-    /// The current run's streams, unless the thread has them.
+    /// The current run's streams, unless they were handed to the thread.
     current: Option<RunStreams>,
     /// The current run's streams while the thread reads them.
     watched: Arc<Mutex<Option<RunStreams>>>,
-    /// Contains the pipes that the thread reads.
+    /// The epoll instance for the pipes that the thread reads.
     epoll: Arc<OwnedFd>,
-    /// Readable once the output of a run cannot be stored.
+    /// A descriptor that becomes readable once the output of a run cannot be stored.
     alarm: Arc<OwnedFd>,
     has_thread: bool,
-    /// Reused by all runs.
+    /// The read buffer, reused by all runs.
     buffer: Vec<u8>,
 }
 
@@ -126,7 +126,7 @@ impl Streams {
             OFlags::WRONLY | OFlags::TRUNC | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         for path in self.used.drain(..) {
             match rustix::fs::open(&*path, truncate, Mode::empty()) {
-                // The worker may have moved it away.
+                // The worker may have moved the file away.
                 Ok(_) | Err(Errno::NOENT) => {}
                 Err(errno) => return Err(errno.into()),
             }
@@ -215,7 +215,8 @@ impl Streams {
         Ok(())
     }
 
-    /// Readable when the current run must be killed because its output cannot be stored.
+    /// Returns a descriptor that becomes readable when the current run must be killed because its
+    /// output cannot be stored.
     pub(crate) fn alarm(&self) -> BorrowedFd<'_> {
         self.alarm.as_fd()
     }
@@ -281,7 +282,7 @@ impl RunStreams {
 }
 
 impl Pipe {
-    /// Appends as many bytes as there is room for.
+    /// Appends as many bytes as the remaining limit `room` allows.
     fn append(&mut self, bytes: &[u8], room: &mut u64) -> Result<(), Overflow> {
         let room = if self.path.is_some() {
             room

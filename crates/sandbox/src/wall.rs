@@ -1,9 +1,10 @@
-//! The second wall around programs on the worker of another account.
+//! Seccomp and Landlock confinement for programs that run on another account's worker.
 //!
-//! It holds if the sandbox has a gap. Landlock denies all files outside the sandbox's own
-//! directories, however a program has reached them. A seccomp filter denies the system calls that
-//! containers are denied, which include keyrings and user namespaces. Other programs do not get
-//! this wall, because Apptainer and profilers need those calls.
+//! It is a second line of defense in case the sandbox has a hole. Landlock denies access to all
+//! files outside the sandbox's own directories, however a program has reached them. A seccomp
+//! filter denies the same system calls as in containers, including the calls for keyrings and user
+//! namespaces. Other programs are not confined this way, because Apptainer and profilers need those
+//! calls.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -72,10 +73,10 @@ const DENIED_CALLS: &[(&str, c_long)] = calls![
 /// On x86-64, a program reaches the same calls with this bit set in their numbers.
 const X32_BIT: c_long = 0x4000_0000;
 
-/// The newest version of Landlock whose rights the rules know.
+/// The newest Landlock version whose access rights the rules handle.
 const LANDLOCK: ABI = ABI::V5;
 
-/// The names of the system calls that are denied behind the wall, and in containers.
+/// The names of the system calls that are denied by the seccomp filter and in containers.
 pub fn denied_calls() -> Vec<&'static str> {
     DENIED_CALLS
         .iter()
@@ -83,16 +84,16 @@ pub fn denied_calls() -> Vec<&'static str> {
         .collect()
 }
 
-/// The part of the wall that all programs of a slot share.
+/// The seccomp filters, which all programs of a slot share.
 #[derive(Debug)]
 pub(crate) struct Wall {
     filters: [BpfProgram; 2],
 }
 
-/// The wall of one program.
+/// The seccomp filters and Landlock rules of one program.
 pub(crate) struct ProgramWall<'a> {
     filters: &'a [BpfProgram],
-    /// `None` if the kernel has no usable Landlock.
+    /// The Landlock rules; `None` if the kernel has no usable Landlock.
     ruleset: Option<OwnedFd>,
 }
 
@@ -114,8 +115,8 @@ impl Wall {
         Ok(Self { filters })
     }
 
-    /// Prepares the wall of a program with these standard streams. The mounts of its run must
-    /// exist.
+    /// Prepares the confinement of a program with these standard streams. The mounts of its run
+    /// must exist.
     pub(crate) fn around(&self, streams: &[OwnedFd]) -> io::Result<ProgramWall<'_>> {
         Ok(ProgramWall {
             filters: &self.filters,
@@ -125,8 +126,8 @@ impl Wall {
 }
 
 impl ProgramWall<'_> {
-    /// Puts this process behind the wall. It only makes system calls, so a new process that shares
-    /// the memory of its parent may call it.
+    /// Confines this process. It only makes system calls, so a new process that shares the memory
+    /// of its parent may call it.
     pub(crate) fn enter(&self) -> Result<(), Errno> {
         if let Some(ruleset) = &self.ruleset {
             // SAFETY: the call takes no pointer.
@@ -157,8 +158,8 @@ fn filters() -> Result<[BpfProgram; 2], BackendError> {
     Ok([filter(denied, libc::EPERM)?, filter(missing, libc::ENOSYS)?])
 }
 
-/// A filter that fails these calls with `errno`. It kills programs for another architecture, such
-/// as those with 32 bits, whose calls have other numbers.
+/// Builds a filter that fails the given system calls with `errno`. The filter kills programs for
+/// another architecture, such as 32-bit programs, whose system calls have different numbers.
 fn filter(
     mut calls: BTreeMap<c_long, Vec<SeccompRule>>,
     errno: i32,
@@ -174,7 +175,7 @@ fn filter(
     SeccompFilter::new(calls, SeccompAction::Allow, failure, architecture)?.try_into()
 }
 
-/// Why the rules of Landlock cannot be made.
+/// Why the Landlock rules cannot be created.
 #[derive(Debug, thiserror::Error)]
 enum RulesError {
     #[error(transparent)]
@@ -193,7 +194,8 @@ fn ruleset(streams: &[OwnedFd]) -> Result<Option<OwnedFd>, RulesError> {
         .handle_access(AccessFs::from_all(LANDLOCK))?
         .create()?;
 
-    // A right for the root directory extends to `HOST`, so it gets only what `ls /` needs.
+    // Access rights on the root directory also apply to `HOST`, so grant only the rights that `ls
+    // /` needs.
     rules = rules.add_rule(PathBeneath::new(
         open_path(Path::new("/"))?,
         AccessFs::ReadDir,

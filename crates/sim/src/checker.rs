@@ -42,7 +42,8 @@ pub use history::History;
 /// A worker that is silent for this long may be declared lost.
 pub const GRACE: Duration = Duration::from_secs(5);
 
-/// Only these kinds are decoded on arrival: decoding all would take longer than the checks.
+/// The message kinds that are decoded on arrival. Decoding every kind would take longer than the
+/// checks.
 const CHECKED_ON_ARRIVAL: [Kind; 7] = [
     Kind::WorkerStatus,
     Kind::NodeHello,

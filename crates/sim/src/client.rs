@@ -72,7 +72,7 @@ pub enum ClientRequest {
     Switch,
     /// A request of the access control test; see `guests`.
     Access,
-    /// The first of `Client::setup`.
+    /// The first request in `Client::setup`.
     Setup,
 }
 
@@ -94,7 +94,7 @@ struct OpenRequest {
     began_at: Instant,
     resend_at: Instant,
     wait: Duration,
-    /// The request is about a job that was not accepted yet.
+    /// True if the request is about a job that has not been accepted yet.
     is_early: bool,
 }
 
@@ -107,7 +107,7 @@ pub struct SubmittedJob {
     pub accepted: Option<(u64, u64)>,
     /// The lowest log index at which the job is known to have ended.
     pub ended_at: Option<u64>,
-    /// A request to delete the job's records was sent.
+    /// True if a request to delete the job's records was sent.
     pub is_forgotten: bool,
 }
 
@@ -154,15 +154,15 @@ pub struct Client {
     pub ledger_client: LedgerClient,
     guests: Guests,
     answering: questions::Answering,
-    /// The requests that create accounts and set limits. They are sent one after the other.
+    /// The requests that create accounts and set quotas. They are sent one after the other.
     setup: VecDeque<AccessChange>,
-    /// True once it has begun to create the accounts of `tenants`.
+    /// True once the client has begun to create the accounts of `tenants`.
     has_tenants: bool,
     /// Files that are recorded in the log.
     pub files: Vec<StoredFile>,
     /// Contents of all stored files, to store them again.
     contents: Vec<Vec<u8>>,
-    /// `None` = no random requests.
+    /// The client's random requests; `None` disables them.
     workload: Option<ClientLoad>,
     next_request_at: Instant,
     /// Errors received that a valid request must not cause. The checker fails if there are any.
@@ -236,7 +236,8 @@ impl Client {
         }
     }
 
-    /// True if every request is answered, every file is recorded, and every watched job has ended.
+    /// Returns true if every request is answered, every file is recorded, and every watched job has
+    /// ended.
     pub fn is_settled(&self) -> bool {
         self.open.is_empty() && self.uploads.is_empty() && self.watchers.is_empty()
     }
@@ -364,7 +365,7 @@ impl Client {
         );
     }
 
-    /// Asks for a switch to another build. This replaces an earlier request.
+    /// Requests a switch to another build. This replaces an earlier request.
     pub fn switch(&mut self, build: &wire::BuildName, context: &mut TurnContext<'_>) {
         self.open
             .retain(|_, pending| pending.request != ClientRequest::Switch);
@@ -573,7 +574,7 @@ impl Client {
     }
 }
 
-/// A uuid v7 with the current wall time.
+/// Returns a uuid v7 with the current wall time.
 fn job_id(context: &mut TurnContext<'_>) -> JobId {
     let random = context.random.draw();
     let upper = ((context.wall.0 / 1_000) << 16) | (7 << 12) | (random >> 52);

@@ -20,15 +20,16 @@ pub struct SimSettings {
     pub node: NodeId,
     pub boot: BootNonce,
     pub name: String,
-    /// The number from which it counts its file transfers. Differs for each boot.
+    /// The number from which the process counts its file transfers. Differs for each boot.
     pub number_base: u64,
     pub masters: Vec<Host>,
     /// The node ids of all machines, by host.
     pub nodes: Vec<NodeId>,
     pub load_balancers: Vec<Host>,
-    /// Only workers use it.
+    /// The machine's resources. Only used by workers.
     pub hardware: Hardware,
-    /// Bytes of past events that a master keeps for watchers; `None` = random.
+    /// Maximum size in bytes of the past events that a master keeps for watchers; `None` picks a
+    /// random size.
     pub event_bytes_max: Option<usize>,
     /// See `Settings::snapshot_entries`.
     pub snapshot_entries: Option<u64>,
@@ -41,13 +42,14 @@ pub struct SimSettings {
     /// The roles of all machines, by host.
     pub roles: Vec<Role>,
     pub key: ClientKey,
-    /// Masters: the build that is installed. They have kept all others.
+    /// Masters only: the installed build. They retain all other builds.
     pub installed: BuildName,
     /// The highest generation that an earlier boot has seen.
     pub generation: u64,
 }
 
-/// The build with this number. All have the same rules, but `BROKEN_BUILD` loads no snapshot.
+/// Returns the build with this number. All builds behave the same, except that `BROKEN_BUILD`
+/// cannot load a snapshot.
 pub fn build(number: u8) -> BuildName {
     format!("{}+{number}", wire::health::VERSION)
         .parse()
@@ -56,7 +58,7 @@ pub fn build(number: u8) -> BuildName {
 
 pub const BROKEN_BUILD: u8 = 9;
 
-/// The public key of a host.
+/// Returns the public key of a host.
 pub fn key(host: Host) -> ClientKey {
     ClientKey([host.0 as u8 + 1; 32])
 }
@@ -115,11 +117,11 @@ pub struct TurnContext<'a> {
     pub sent: Vec<(PeerId, SimFrames)>,
     /// Timers to set: the time, and a number for `Process::due`.
     pub due: Vec<(Instant, u64)>,
-    /// A program has crashed the machine.
+    /// True if a program has crashed the machine.
     pub crashes_machine: bool,
     /// The reason why the process halts.
     pub halted: Option<String>,
-    /// The process replaces itself by another program.
+    /// True if the process replaces itself with another program.
     pub starts_afresh: bool,
     /// A generation to save for the next boots.
     pub generation: Option<u64>,

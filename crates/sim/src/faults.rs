@@ -32,7 +32,8 @@ pub fn plan(world: &mut World) -> u64 {
     count
 }
 
-/// Plans upgrades and downgrades, which meet the other faults. Some are asked for too early.
+/// Plans upgrades and downgrades, which overlap with the other faults. Some are requested too
+/// early.
 fn plan_switches(world: &mut World, random: &mut Random) {
     const ROUND_US: u64 = 8_000_000;
     for start in (FAULTS_FROM.0..=FAULTS_UNTIL.0 - ROUND_US).step_by(ROUND_US as usize) {
@@ -228,7 +229,7 @@ fn any_worker(world: &World, random: &mut Random) -> Host {
     world.worker(1 + random.between(0, world.settings.workers as u64) as usize)
 }
 
-/// Any machine except the clients, which never crash.
+/// Returns any machine except the clients, which never crash.
 fn any_host(world: &World, random: &mut Random) -> Host {
     match random.between(0, 10) {
         0..2 => any_master(world, random),

@@ -1,4 +1,4 @@
-//! What the machine of a simulated worker offers.
+//! The resources of a simulated worker's machine.
 
 use wire::Instant;
 use wire::job::WorkerKind;
@@ -16,17 +16,17 @@ pub const CLUSTER_POOL: &str = "licence";
 #[derive(Clone, Debug)]
 pub struct Hardware {
     pub cpus: u32,
-    /// Bytes.
+    /// Memory in bytes.
     pub memory: u64,
     pub offer: WorkerOffer,
-    /// The end of the worker. A process that starts later has none.
+    /// The worker's end time. A process that starts after it has no end time.
     pub ends_at: Option<Instant>,
     /// Every program that starts from this time on fails at once.
     pub breaks_at: Option<Instant>,
 }
 
 impl Hardware {
-    /// A machine with more memory than its chunks need.
+    /// Returns a machine with more memory than its chunks need.
     pub fn with_cpus(cpus: u32) -> Self {
         let offer = WorkerOffer {
             default_memory: DEFAULT_MEMORY,
@@ -41,7 +41,8 @@ impl Hardware {
         }
     }
 
-    /// The machines of a random run. The first can run every job that `JobPlan::random` draws.
+    /// Returns the machines of a random run. The first can run every job that `JobPlan::random`
+    /// draws.
     pub fn random(count: usize, random: &mut Random) -> Vec<Self> {
         let mut all = vec![Self::of(4, 4 * GIB, 2, true)];
         while all.len() < count {

@@ -20,37 +20,38 @@ pub struct Machine {
     pub role: Role,
     pub node: NodeId,
     pub name: String,
-    /// Only workers use it.
+    /// The machine's resources. Only used by workers.
     pub hardware: Hardware,
     /// Number of processes started so far.
     pub boots: u32,
-    /// Value of `boots` when its disk was last wiped. The process counts its boots from there.
+    /// Value of `boots` when the machine's disk was last wiped. The process counts its boots from
+    /// there.
     pub(crate) boots_forgotten: u32,
     pub boot: BootNonce,
     pub process: Option<Process>,
     pub(crate) disk: MachineDisk,
     pub disk_pace: DiskPace,
     pub is_disk_full: bool,
-    /// It crashes during the next write to its log.
+    /// True if the machine crashes during the next write to its log.
     pub crashes_on_write: bool,
-    /// Its disk was corrupted on purpose, so its core is not checked.
+    /// True if the machine's disk was corrupted on purpose, so its core is not checked.
     pub is_corrupted: bool,
-    /// It is a master that a restore has left behind. It is not checked.
+    /// True for a master that a restore has left behind. Such a master is not checked.
     pub is_former: bool,
-    /// It is a worker that does not know an option of the jobs named `NEWER_JOB`.
+    /// True for a worker that does not know an option of the jobs named `NEWER_JOB`.
     pub is_older_release: bool,
     /// The number of the installed build.
     pub installed: u8,
-    /// The highest generation that its process has saved.
+    /// The highest generation that the machine's process has saved.
     pub generation: u64,
-    /// Paused, as by SIGSTOP: its events wait.
+    /// True while the process is paused, as by SIGSTOP. Its events are queued meanwhile.
     pub is_paused: bool,
     pub(crate) waiting: Vec<Scheduled>,
-    /// The next deadline of its process.
+    /// The next deadline of the machine's process.
     pub(crate) deadline: Option<Instant>,
     /// True if notes are printed.
     pub is_traced: bool,
-    /// Error of its wall clock, in microseconds.
+    /// Error of the machine's wall clock, in microseconds.
     pub wall_offset_us: i64,
 }
 
@@ -112,7 +113,7 @@ impl Machine {
         }
     }
 
-    /// The disk of a master, even while its process is down.
+    /// Returns the disk of a master, even while its process is down.
     pub fn master_disk(&self) -> Option<&MasterDisk> {
         match (&self.process, &self.disk) {
             (Some(Process::Master(shell)), _) => Some(&shell.disk),

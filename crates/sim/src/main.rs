@@ -79,7 +79,7 @@ fn run_many(first: u64, count: u64) -> ExitCode {
                 sum.excused += report.excused;
             }
             Err(failure) => {
-                // Again, because the lines of later seeds have followed it.
+                // Print the failure again, because the output of later seeds has scrolled it away.
                 println!("{failure}");
                 failures += 1;
             }

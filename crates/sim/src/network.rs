@@ -18,17 +18,17 @@ pub struct Host(pub usize);
 /// Upper bound on boot numbers. A `PeerId` is `(host + 1) * BOOTS_MAX + boot`.
 const BOOTS_MAX: u64 = 1_000_000;
 
-/// The address of a server, for any boot.
+/// Returns the address of a server, for any boot.
 pub fn server(host: Host) -> PeerId {
     PeerId((host.0 as u64 + 1) * BOOTS_MAX)
 }
 
-/// The address of a caller: one boot of a host, counted from 1.
+/// Returns the address of a caller: one boot of a host, counted from 1.
 pub fn caller(host: Host, boot: u64) -> PeerId {
     PeerId((host.0 as u64 + 1) * BOOTS_MAX + boot)
 }
 
-/// The host at an address, and the boot if it is a caller's.
+/// Returns the host at an address, and the boot if it is a caller's.
 pub fn resolve(peer: PeerId) -> (Host, Option<u64>) {
     let boot = peer.0 % BOOTS_MAX;
     (
@@ -37,7 +37,7 @@ pub fn resolve(peer: PeerId) -> (Host, Option<u64>) {
     )
 }
 
-/// The endpoint of a host, as in settings and records.
+/// Returns the endpoint of a host, as in settings and records.
 pub fn endpoint(host: Host) -> String {
     format!("sim://{}", host.0)
 }
@@ -51,10 +51,10 @@ pub fn host_at(endpoint: &str) -> Option<Host> {
 #[derive(Clone, Debug)]
 pub struct Envelope {
     pub from: Host,
-    /// The boot that sent it.
+    /// The boot that sent the message.
     pub from_boot: u64,
     pub to: Host,
-    /// The receiving boot; `None` = any.
+    /// The receiving boot; `None` matches any boot.
     pub to_boot: Option<u64>,
     /// The sender's address at the receiver.
     pub sender: PeerId,
@@ -70,7 +70,8 @@ pub struct LinkQuality {
     pub duplicate_per_mille: u64,
     pub delay_min_us: u64,
     pub delay_max_us: u64,
-    /// Messages from one machine to another arrive in order, except duplicates and late ones.
+    /// If true, messages from one machine to another arrive in order, except for duplicates and
+    /// late messages.
     pub keeps_order: bool,
     /// Probability and maximum of an additional delay.
     pub late_per_mille: u64,

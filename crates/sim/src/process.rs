@@ -16,18 +16,18 @@ pub struct Behaviour {
     /// Minimum and maximum duration of a run.
     pub duration_min_us: u64,
     pub duration_max_us: u64,
-    /// Number of chunks, from the first, that take the minimum. If it is not 0, all others take the
-    /// maximum.
+    /// Number of leading chunks that take the minimum duration. If it is not 0, all other chunks
+    /// take the maximum.
     pub short_chunks: u64,
     /// Runs per thousand that fail with exit code 3.
     pub fail_per_mille: u64,
-    /// All attempts up to this one fail.
+    /// The highest attempt number that always fails.
     pub fail_attempt_max: u64,
     /// Runs per thousand that write output.
     pub output_per_mille: u64,
-    /// Each run crashes the worker's machine.
+    /// If true, each run crashes the worker's machine.
     pub is_poison: bool,
-    /// Each chunk needs up to this many answers about the job's view before it does its work.
+    /// Maximum number of uploads to the job's workspace that a chunk needs before it does its work.
     pub answers_max: u64,
 }
 
@@ -56,7 +56,7 @@ impl Behaviour {
         }
     }
 
-    /// The job's arguments that encode this behaviour.
+    /// Returns the job's arguments that encode this behaviour.
     pub fn arguments(&self) -> Vec<Vec<u8>> {
         let numbers = [
             self.duration_min_us,
@@ -109,7 +109,7 @@ impl Behaviour {
         (name == b"sim").then_some(behaviour)
     }
 
-    /// The number of answers that this chunk needs.
+    /// Returns the number of uploads that this chunk needs.
     pub fn answers_of(&self, chunk: u32) -> usize {
         (u64::from(chunk + 1) % (self.answers_max + 1)) as usize
     }
@@ -139,7 +139,7 @@ pub const EXIT_CODE_PEER_GONE: u8 = 9;
 /// The place of a run in its gang.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SimMember {
-    /// The same for all members of a gang.
+    /// The gang's secret, which is the same for all members.
     pub secret: wire::Hash,
     pub rank: u32,
     pub width: usize,
@@ -151,7 +151,7 @@ pub struct RunEntry {
     pub worker: NodeId,
     pub boot: BootNonce,
     pub job: JobId,
-    /// The job id that programs see. For a redundant copy of a job, this is the original job's id.
+    /// The job id that programs see. For a redundant run, this is the original job's id.
     pub shown_job: JobId,
     pub chunk: u32,
     pub attempt: u32,
@@ -171,12 +171,12 @@ pub struct RunJournal {
     by_chunk: BTreeMap<(JobId, u32), Vec<RunNumber>>,
     /// The runs on shared paths that have not ended, each with the time from which it is frozen.
     pub leases: BTreeMap<RunNumber, Instant>,
-    /// The longest list of answers about each job's view that a worker has seen.
+    /// For each job, the longest list of workspace uploads that a worker has seen.
     pub answers: BTreeMap<JobId, Vec<FileId>>,
 }
 
 impl RunJournal {
-    /// The members that have started in the gang of this run, including itself.
+    /// Returns the members that have started in the gang of this run, including itself.
     pub fn gang_of(&self, run: &RunEntry) -> Vec<&RunEntry> {
         let secret = |run: &RunEntry| run.member.map(|member| member.secret);
         let of_chunk = self.of_chunk(run.job, run.chunk);
@@ -185,7 +185,7 @@ impl RunJournal {
             .collect()
     }
 
-    /// Checks that all workers see the same answers.
+    /// Checks that all workers see the same uploads.
     pub fn see_answers(&mut self, job: JobId, seen: &[FileId]) {
         let known = self.answers.entry(job).or_default();
         assert!(
@@ -216,7 +216,7 @@ impl RunJournal {
         self.leases.remove(&number);
     }
 
-    /// All runs of a chunk and of its copies, in order.
+    /// Returns all runs of a chunk, including redundant runs, in order.
     pub fn of_chunk(&self, job: JobId, chunk: u32) -> impl Iterator<Item = &RunEntry> {
         self.by_chunk
             .get(&(job, chunk))

@@ -19,7 +19,7 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// A number in `low..high`, or `low` if the range is empty.
+    /// Returns a number in `low..high`, or `low` if the range is empty.
     pub fn between(&mut self, low: u64, high: u64) -> u64 {
         if high <= low {
             low
@@ -28,12 +28,12 @@ impl Random {
         }
     }
 
-    /// One of the items, which must not be empty.
+    /// Returns one of the items, which must not be empty.
     pub fn pick<'a, T>(&mut self, items: &'a [T]) -> &'a T {
         &items[self.between(0, items.len() as u64) as usize]
     }
 
-    /// True with a probability of `per_mille` / 1000.
+    /// Returns true with a probability of `per_mille` / 1000.
     pub fn happens(&mut self, per_mille: u64) -> bool {
         self.between(0, 1000) < per_mille
     }

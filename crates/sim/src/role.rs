@@ -75,7 +75,7 @@ impl Process {
         }
     }
 
-    /// True for a node that has seen a newer generation, and must start afresh.
+    /// Returns true for a node that has seen a newer generation, and must start afresh.
     pub fn is_outdated(&self) -> bool {
         match self {
             Self::LoadBalancer(shell) => shell.core.master_link().is_outdated(),

@@ -22,7 +22,7 @@ use crate::seed;
 use crate::shell::{LoadBalancerShell, MasterShell, WorkerShell};
 use crate::world::{FilterId, LOAD_BALANCER, MASTER, STORAGE, SentMessage, Settings, World};
 
-/// The longest that `Scenario::until` waits.
+/// Maximum time that `Scenario::until` waits.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A cluster with one client.
@@ -31,7 +31,8 @@ pub struct Scenario {
 }
 
 impl Scenario {
-    /// One master, load balancer and storage node, and workers with two slots each.
+    /// Creates a cluster with one master, load balancer and storage node, and workers with two
+    /// slots each.
     pub fn with_workers(workers: usize) -> Self {
         Self::new(Settings {
             workers,
@@ -39,7 +40,8 @@ impl Scenario {
         })
     }
 
-    /// A cluster in which no chunk may wait beside room for it, because the test injects no faults.
+    /// Returns a cluster without faults, in which no chunk may wait while there are free resources
+    /// for it.
     pub fn calm(hardware: Vec<Hardware>) -> Self {
         let mut cluster = Self::new(Settings {
             workers: hardware.len(),
@@ -134,7 +136,7 @@ impl Scenario {
         self.until_ended(job);
     }
 
-    /// Sends a job to this master, and waits for nothing.
+    /// Sends a job to this master, without waiting for a response.
     pub fn send_job(&mut self, master: Host, plan: JobPlan) -> JobId {
         self.client("submit", |client, context| {
             client.connect_to(master, context.now);
@@ -275,12 +277,12 @@ impl Scenario {
 
     // State.
 
-    /// The leading master.
+    /// Returns the leading master.
     pub fn leader(&self) -> Option<Host> {
         self.world.leader()
     }
 
-    /// The masters that do not lead.
+    /// Returns the masters that do not lead.
     pub fn followers(&self) -> Vec<Host> {
         let leader = self.leader().expect("a master leads");
         self.world
@@ -290,7 +292,7 @@ impl Scenario {
             .collect()
     }
 
-    /// Index of the last entry that a master has applied.
+    /// Returns the index of the last entry that a master has applied.
     pub fn applied(&self, master: Host) -> u64 {
         match &self.world.machine(master).process {
             Some(Process::Master(shell)) => shell.core.state().index,
@@ -298,12 +300,12 @@ impl Scenario {
         }
     }
 
-    /// The highest epoch that a load balancer has.
+    /// Returns the highest epoch that a load balancer has.
     pub fn epoch(&self) -> Option<u64> {
         self.epoch_of(self.primary()?)
     }
 
-    /// The load balancer with the highest epoch. Another one may still act as primary.
+    /// Returns the load balancer with the highest epoch. Another one may still act as primary.
     pub fn primary(&self) -> Option<Host> {
         let has_epoch = |host: &Host| self.epoch_of(*host).is_some();
         self.world
@@ -313,7 +315,7 @@ impl Scenario {
             .max_by_key(|host| self.epoch_of(*host))
     }
 
-    /// The epoch of a load balancer that acts as primary.
+    /// Returns the epoch of a load balancer that acts as primary.
     pub fn epoch_of(&self, load_balancer: Host) -> Option<u64> {
         match self.world.machine(load_balancer).process.as_ref()? {
             Process::LoadBalancer(shell) => shell.core.epoch(),
@@ -321,7 +323,7 @@ impl Scenario {
         }
     }
 
-    /// The first load balancer.
+    /// Returns the first load balancer.
     pub fn load_balancer(&self) -> &LoadBalancerShell {
         match &self.world.machine(LOAD_BALANCER).process {
             Some(Process::LoadBalancer(shell)) => shell,
@@ -329,7 +331,7 @@ impl Scenario {
         }
     }
 
-    /// The first master.
+    /// Returns the first master.
     pub fn master(&self) -> &MasterShell {
         match &self.world.machine(MASTER).process {
             Some(Process::Master(shell)) => shell,
@@ -337,7 +339,7 @@ impl Scenario {
         }
     }
 
-    /// The disk of a master, running or not.
+    /// Returns the disk of a master, running or not.
     pub fn master_disk(&self, master: Host) -> &MasterDisk {
         self.world
             .machine(master)
@@ -345,7 +347,7 @@ impl Scenario {
             .expect("it is a master")
     }
 
-    /// The disk of the first storage node.
+    /// Returns the disk of the first storage node.
     pub fn storage_disk(&self) -> &StorageDisk {
         match &self.world.machine(STORAGE).process {
             Some(Process::Storage(shell)) => &shell.disk,
@@ -353,7 +355,7 @@ impl Scenario {
         }
     }
 
-    /// Number of the client's requests that were acknowledged, excluding queries.
+    /// Returns the number of the client's requests that were acknowledged, excluding queries.
     pub fn acknowledged(&self) -> u64 {
         self.world.checker.acknowledgements.count
     }
@@ -365,7 +367,7 @@ impl Scenario {
         }
     }
 
-    /// True if the first load balancer lists the chunk as held by the worker.
+    /// Returns true if the first load balancer lists the chunk as held by the worker.
     pub fn counts_as_held(&self, worker: Host, job: JobId, chunk: u32) -> bool {
         self.load_balancer()
             .core
@@ -377,27 +379,27 @@ impl Scenario {
         self.world.checker.history.state.jobs[&job].is_live()
     }
 
-    /// The final state of a chunk in the log.
+    /// Returns the final state of a chunk in the log.
     pub fn ended(&self, job: JobId, chunk: u32) -> Option<ChunkState> {
         self.world.checker.history.ended_state(job, chunk)
     }
 
-    /// The current attempt of a chunk in the log.
+    /// Returns the current attempt of a chunk in the log.
     pub fn attempt(&self, job: JobId, chunk: u32) -> u32 {
         self.world.checker.history.attempt(job, chunk)
     }
 
-    /// The highest log index that a master has applied.
+    /// Returns the highest log index that a master has applied.
     pub fn index(&self) -> u64 {
         self.world.checker.history.state.index
     }
 
-    /// All runs of a chunk, in order.
+    /// Returns all runs of a chunk, in order.
     pub fn runs(&self, job: JobId, chunk: u32) -> Vec<RunEntry> {
         self.world.journal.of_chunk(job, chunk).copied().collect()
     }
 
-    /// The worker and the attempt of each run of a chunk.
+    /// Returns the worker and the attempt of each run of a chunk.
     pub fn history(&self, job: JobId, chunk: u32) -> Vec<(Host, u32)> {
         self.runs(job, chunk)
             .iter()
@@ -405,7 +407,7 @@ impl Scenario {
             .collect()
     }
 
-    /// All messages of one kind that were sent, whether or not they arrived.
+    /// Returns all messages of one kind that were sent, whether or not they arrived.
     pub fn sent<T: FixedPart>(&self, from: Host, to: Host) -> Vec<T> {
         let sent = self
             .world
@@ -423,7 +425,7 @@ impl Scenario {
             .collect()
     }
 
-    /// Number of errors with this code that were sent.
+    /// Returns the number of errors with this code that were sent.
     pub fn errors(&self, from: Host, to: Host, code: ErrorCode) -> usize {
         self.sent(from, to)
             .into_iter()
@@ -431,7 +433,7 @@ impl Scenario {
             .count()
     }
 
-    /// All results that a worker sent to a master.
+    /// Returns all results that a worker sent to a master.
     pub fn sent_results(&self, worker: Host, master: Host) -> Vec<WorkerStatus> {
         self.sent(worker, master)
             .into_iter()
@@ -439,7 +441,7 @@ impl Scenario {
             .collect()
     }
 
-    /// All requests for chunks of a job that the first load balancer sent to a worker.
+    /// Returns all requests for chunks of a job that the first load balancer sent to a worker.
     pub fn requests(&self, to: Host, job: JobId) -> Vec<WorkerRequest> {
         self.sent(LOAD_BALANCER, to)
             .into_iter()
@@ -447,14 +449,14 @@ impl Scenario {
             .collect()
     }
 
-    /// True if a request for the chunk was sent to the worker.
+    /// Returns true if a request for the chunk was sent to the worker.
     pub fn was_requested(&self, to: Host, job: JobId, chunk: u32) -> bool {
         self.requests(to, job)
             .iter()
             .any(|request| range_of(request).contains(chunk))
     }
 
-    /// The worker to which the first load balancer sent requests for a job in an epoch.
+    /// Returns the worker to which the first load balancer sent requests for a job in an epoch.
     pub fn holder_in(&self, epoch: u64, job: JobId) -> Option<Host> {
         self.world.workers().find(|worker| {
             self.requests(*worker, job)
@@ -463,7 +465,7 @@ impl Scenario {
         })
     }
 
-    /// All inventories that a worker sent.
+    /// Returns all inventories that a worker sent.
     pub fn inventories(&self, from: Host) -> Vec<Inventory> {
         self.sent(from, LOAD_BALANCER)
     }

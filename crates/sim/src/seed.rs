@@ -16,7 +16,7 @@ use crate::role::Process;
 use crate::schedule::FaultStep;
 use crate::world::{Settings, World};
 
-/// Time limit for the recovery after the faults. It begins anew whenever a chunk ends.
+/// Time limit for the recovery after the faults. It restarts whenever a chunk ends.
 const RECOVERY_MAX: Duration = Duration::from_secs(180);
 /// Every run lasts at least until this simulated time.
 const LIFE_MIN: Instant = Instant(60_000_000);
@@ -37,7 +37,7 @@ pub struct SeedReport {
     pub steps: u64,
     /// Number of second runs that the protocol allows.
     pub excused: u64,
-    /// Equal runs have equal hashes.
+    /// Hash of all events. Equal runs have equal hashes.
     pub trace_hash: u64,
 }
 
@@ -48,14 +48,14 @@ pub struct SeedFailure {
     pub seed: u64,
     pub step: u64,
     pub what: String,
-    /// Equal runs have equal hashes.
+    /// Hash of all events. Equal runs have equal hashes.
     pub trace_hash: u64,
 }
 
 /// How often the cores check their invariants. The events of a seed do not depend on this.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CheckLevel {
-    /// Now and then, and at the end.
+    /// Occasionally, and at the end.
     Quick,
     /// After every event.
     Thorough,
@@ -96,7 +96,7 @@ pub fn run_as(
         seed,
         masters: MASTERS,
         load_balancers: LOAD_BALANCERS,
-        // Some seeds have more storage nodes than copies of each file, others the same number.
+        // Some seeds have more storage nodes than replicas of each file, others the same number.
         storages: if seed.is_multiple_of(4) {
             STORAGES + 1
         } else {
@@ -107,7 +107,7 @@ pub fn run_as(
         } else {
             COPIES_DEFAULT
         },
-        // Short enough for use to decay, and for jobs to become overdue.
+        // Short enough for recent usage to decay, and for jobs to become overdue.
         half_life: Duration::from_secs(1 + seed % 7),
         workers: WORKERS,
         hardware: Hardware::random(WORKERS, &mut Random::new(!seed)),
@@ -174,7 +174,7 @@ fn live(world: &mut World) {
 /// Calls `advance` until the cluster has settled, and checks its final state.
 ///
 /// The time limit counts from the end of the last chunk. A job that runs one chunk at a time may
-/// take minutes, and the files that it leaves are then leased for up to two lease periods.
+/// take minutes, and the files that it leaves are then kept for up to two grace periods.
 pub fn settle(world: &mut World, advance: fn(&mut World)) {
     let mut deadline = world.now + RECOVERY_MAX;
     while world.now < deadline && !is_settled(world) {
@@ -253,8 +253,9 @@ fn set_workload(world: &mut World, workload: Option<ClientLoad>) {
     }
 }
 
-/// True if there is a leader, all masters have applied the same entries, every job has ended, every
-/// request is answered, no worker holds a chunk, and every file has all its copies and no others.
+/// Returns true if there is a leader, all masters have applied the same entries, every job has
+/// ended, every request is answered, no worker holds a chunk, and every file has exactly the
+/// replicas that it should have.
 pub fn is_settled(world: &World) -> bool {
     let is_quiet = |process: &Process| match process {
         Process::Client(client) => client.is_settled(),

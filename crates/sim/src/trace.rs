@@ -22,7 +22,7 @@ impl Trace {
         }
     }
 
-    /// The hash of all events so far. Equal runs have equal hashes.
+    /// Returns the hash of all events so far. Equal runs have equal hashes.
     pub fn hash(&self) -> u64 {
         self.hash
     }
@@ -92,7 +92,8 @@ pub fn fold(hash: u64, bytes: &[u8]) -> u64 {
     })
 }
 
-/// The kind of a message, its fields that are not 0, and the chunks or the text in its body.
+/// Returns the kind of a message, its fields that are not 0, and the chunks or the text in its
+/// body.
 fn describe(frame: &[u8]) -> String {
     let message = match Message::decode(frame) {
         Ok(message) => message,

@@ -22,7 +22,8 @@ pub struct SimUpload {
 }
 
 impl SimUpload {
-    /// `class` is 0 for an input and 1 for a result. `number` must be unique for the sender.
+    /// Starts an upload. `class` is 0 for an input and 1 for a result. `number` must be unique for
+    /// the sender.
     pub fn new(
         sender: NodeId,
         number: u64,
@@ -49,7 +50,7 @@ impl SimUpload {
         }
     }
 
-    /// A copy from one storage node to another.
+    /// Replicates a file from one storage node to another.
     pub fn copy(sender: NodeId, number: u64, bytes: Vec<u8>, to: Host, now: Instant) -> Self {
         let mut upload = Self::new(sender, number, FileClass::Input, bytes, &[to], now);
         upload.content.is_copy = true;
@@ -57,7 +58,7 @@ impl SimUpload {
         upload
     }
 
-    /// True if there was no progress for `STALLED_AFTER`.
+    /// Returns true if there was no progress for `STALLED_AFTER`.
     pub fn is_stalled(&self, now: Instant) -> bool {
         now.since(
             self.put
@@ -106,12 +107,12 @@ impl SimUpload {
             .expect("a valid file is accepted");
     }
 
-    /// When to call `messages` next.
+    /// Returns the time at which `messages` must be called next.
     pub fn next_deadline(&self) -> Option<Instant> {
         self.put.next_deadline()
     }
 
-    /// The file and its receipts, once it is durable.
+    /// Returns the file and its receipts, once it is durable.
     pub fn stored(&self) -> Option<StoredFile> {
         let receipts = self.put.receipts()?.to_vec();
         let PutContent {
@@ -146,8 +147,8 @@ impl SimDownload {
         }
     }
 
-    /// The requests to send to `nodes`, each with its receiver. Returns an error if none of them
-    /// can send the file now.
+    /// Returns the requests to send to `nodes`, each with its receiver. Returns an error if none of
+    /// them can send the file now.
     pub fn messages(
         &mut self,
         nodes: &[Host],
@@ -180,7 +181,7 @@ impl SimDownload {
         }
     }
 
-    /// True if the download is complete. Panics if the content is wrong.
+    /// Returns true if the download is complete. Panics if the content is wrong.
     pub fn is_done(&self) -> bool {
         let done = self.inner.is_complete();
         assert!(

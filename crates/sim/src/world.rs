@@ -47,7 +47,7 @@ pub struct Settings {
     pub masters_named: usize,
     pub load_balancers: usize,
     pub storages: usize,
-    /// Number of copies that each file should have, if there are enough storage nodes.
+    /// Number of replicas that each file should have, if there are enough storage nodes.
     pub copies: u32,
     pub workers: usize,
     pub clients: usize,
@@ -63,11 +63,12 @@ pub struct Settings {
     /// Probability, in thousandths, that a caller notices the restored connection to a restarted
     /// server.
     pub reconnected_per_mille: u64,
-    /// Bytes of past events that a master keeps for watchers; `None` = random.
+    /// Maximum size in bytes of the past events that a master keeps for watchers; `None` picks a
+    /// random size.
     pub event_bytes_max: Option<usize>,
-    /// Number of log entries between two snapshots of a master; `None` = random.
+    /// Number of log entries between two snapshots of a master; `None` picks a random number.
     pub snapshot_entries: Option<u64>,
-    /// The half-life of recent use.
+    /// The half-life of recent usage.
     pub half_life: Duration,
 }
 
@@ -111,7 +112,7 @@ pub struct World {
     schedule: BTreeMap<(Instant, u64), Scheduled>,
     scheduled_count: u64,
     random: Random,
-    /// All sent messages, for scenarios. `None` = not kept.
+    /// All sent messages, for scenarios. `None` if they are not recorded.
     pub sent: Option<Vec<SentMessage>>,
     filters: Vec<Filter>,
     /// The machine that is processing its backlog after a pause. It gets no tick until the backlog
@@ -175,7 +176,7 @@ impl World {
             world.add(Role::Client, format!("c{client}"), MachineDisk::None);
         }
 
-        // These are added last, so that the other machines keep their indices.
+        // These masters are added last, so that the other machines keep their indices.
         for master in 2..=settings.masters {
             world.add(
                 Role::Master,
@@ -229,7 +230,7 @@ impl World {
         self.of_role(Role::Storage)
     }
 
-    /// The master that leads.
+    /// Returns the master that leads.
     pub fn leader(&self) -> Option<Host> {
         let leads = |host: &Host| match &self.machines[host.0].process {
             Some(Process::Master(shell)) => {
@@ -248,7 +249,7 @@ impl World {
             .collect()
     }
 
-    /// Worker `n`, from 1.
+    /// Returns worker `n`, counting from 1.
     pub fn worker(&self, n: usize) -> Host {
         assert!(
             n >= 1 && n <= self.settings.workers,
@@ -261,7 +262,7 @@ impl World {
         (FIRST_WORKER..FIRST_WORKER + self.settings.workers).map(Host)
     }
 
-    /// Client `n`, from 1.
+    /// Returns client `n`, counting from 1.
     pub fn client(&self, n: usize) -> Host {
         assert!(
             n >= 1 && n <= self.settings.clients,

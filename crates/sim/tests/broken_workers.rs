@@ -10,10 +10,11 @@ use wire::{Instant, JobId};
 use crate::plans::*;
 
 const SLOTS: u32 = 4;
-/// Failures besides one in each slot: four more make five in a row, and a minute has three probes.
+/// Allowed failures in addition to one per slot: four more to reach a streak of five, and three
+/// probes per minute.
 const HANDFUL: usize = 7;
 
-/// Four workers, of which the first breaks. It is the best fit in an idle cluster.
+/// Creates four workers, of which the first breaks. That worker is the best fit in an idle cluster.
 fn breaking_at(at: Instant) -> Scenario {
     let mut hardware = vec![Hardware::with_cpus(SLOTS); 4];
     hardware[0].memory /= 2;
@@ -191,7 +192,7 @@ fn failures_slow_only_their_account_until_a_chunk_succeeds_or_runs_for_a_minute(
 fn a_broken_worker_does_not_hide_behind_a_blamed_job() {
     let mut cluster = breaking_at(Instant(0));
     let mut plan = array(100, 1.0, 4.0);
-    // The first rows are bad, and show it at once.
+    // The first rows are bad, and fail at once.
     plan.behaviour.duration_min_us = 10_000;
     plan.behaviour.short_chunks = 20;
     plan.behaviour.fail_per_mille = 1_000;
@@ -238,7 +239,7 @@ fn the_room_that_gpus_keep_does_not_tie_jobs_to_a_broken_worker() {
             ..Hardware::with_cpus(SLOTS)
         };
         let mut cluster = Scenario::calm(vec![broken, gpu_machine(SLOTS, SLOTS)]);
-        // Waiting jobs are released from the kept room only by the next review.
+        // Reserved resources are released to waiting jobs only at the next review.
         cluster.world.checker.waits.is_calm = false;
 
         let jobs: Vec<_> = (0..jobs)

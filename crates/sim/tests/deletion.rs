@@ -8,7 +8,8 @@ use sim::seed::{CheckLevel, run_as};
 use sim::shell::LEASE;
 use wire::Duration;
 
-/// Covers the time from a save to the end of its chunk, and from a lease's end to the deletion.
+/// Covers the time from a save to the end of its chunk, and from the end of a grace period to the
+/// deletion.
 const SLACK: Duration = Duration::from_secs(5);
 /// Number of acknowledged requests in all seeds together.
 const REQUESTS: u64 = 10_000;
@@ -33,7 +34,7 @@ fn only_unused_files_are_deleted() {
 }
 
 /// Seed 1798532000055 failed at 1561a92, because its last job ended so late that its saved outputs
-/// were still leased when the simulator gave up.
+/// were still in their grace period when the simulator timed out.
 #[test]
 fn the_saved_outputs_of_a_slow_job_are_deleted_when_their_leases_end() {
     let mut cluster = Scenario::with_workers(1);

@@ -1,4 +1,4 @@
-//! Masters promise nothing before it is on enough disks.
+//! Masters acknowledge nothing before it is on enough disks.
 
 use master::core::raft_id;
 use sim::client::JobPlan;

@@ -1,5 +1,5 @@
-//! Over time, accounts get their shares, and every job that fits starts. Both are judged by the
-//! journal of what really ran.
+//! Over time, accounts get their shares, and every job that fits starts. Both are checked against
+//! the journal of actual runs.
 
 use sim::client::{JobPlan, tenants};
 use sim::hardware::{GIB, Hardware};
@@ -29,7 +29,7 @@ fn a_cluster(seed: u64, half_life: Duration, hardware: Vec<Hardware>) -> Scenari
     cluster
 }
 
-/// The sum of the times for which the job's chunks have run.
+/// Returns the sum of the times for which the job's chunks have run.
 fn seconds_of(cluster: &Scenario, job: JobId) -> f64 {
     let times = runs(cluster, job).map(|run| {
         let end = run.ended.map_or(cluster.world.now, |(at, _)| at);
@@ -47,14 +47,15 @@ fn assert_within_a_fifth(amounts: &[f64], what: &str) {
     assert!(is_fair, "{what}: {amounts:.0?}");
 }
 
-/// Four accounts with random weights and shapes, for ten half-lives. In each of these, the primary
-/// or the master is restarted twice.
+/// Runs four accounts with random weights and shapes for ten half-lives. In each half-life, the
+/// primary or the master is restarted twice.
 fn check_shares(seed: u64) {
     let mut random = Random::new(seed);
     let workers = random.between(1, 4) as usize;
     let mut cluster = a_cluster(seed, HALF_LIFE, vec![gpu_machine(8, 4); workers]);
 
-    // All compete for GPUs, or none does. Otherwise one may rightly get what the others leave idle.
+    // Either all accounts compete for GPUs, or none does. Otherwise one account could legitimately
+    // get the resources that the others leave idle.
     let has_gpus = random.happens(500);
     let mut streams = Vec::new();
     for name in NAMES {
@@ -90,7 +91,7 @@ fn check_shares(seed: u64) {
     assert_within_a_fifth(&used, &format!("seed {seed}"));
 }
 
-/// A job that fits the cluster and the limits of `check_starts`.
+/// Returns a job that fits the cluster and the quotas of `check_starts`.
 fn any_job(random: &mut Random) -> JobPlan {
     let mut plan = stream(*random.pick(&[1.0, 1.0, 2.0, 4.0, 8.0]), 1.5);
     plan.chunk_count = 1;
@@ -129,7 +130,7 @@ fn check_starts(seed: u64) {
         cluster.run(2 * SECOND);
     }
 
-    // An account has four judged jobs, of which one in each half-life becomes overdue.
+    // Each account has four checked jobs, one of which becomes overdue in each half-life.
     let deadline = cluster.world.now + half_life * 6;
     while let Some(job) = judged
         .iter()
@@ -198,7 +199,7 @@ fn use_outlasts_the_restart_of_all_servers() {
 
 #[test]
 fn an_account_that_holds_cpus_gets_gpus() {
-    // With 64 CPUs, her use stays above that of the others for ever.
+    // With 64 CPUs, this account's usage always stays above the usage of the others.
     for (cpus, gpus, wait_max) in [(1, 2, 4 * SECOND), (64, 1, HALF_LIFE + 4 * SECOND)] {
         let mut cluster = a_cluster(1, HALF_LIFE, vec![gpu_machine(64, 0), gpu_machine(4, 4)]);
         let eve = cluster.add_account("eve");

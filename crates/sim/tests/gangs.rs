@@ -14,7 +14,7 @@ fn on(members: u32, mut plan: JobPlan) -> JobPlan {
     plan
 }
 
-/// The attempt of each run of the first chunk.
+/// Returns the attempt of each run of the first chunk.
 fn attempts(cluster: &Scenario, job: JobId) -> Vec<u32> {
     cluster.runs(job, 0).iter().map(|run| run.attempt).collect()
 }

@@ -1,4 +1,5 @@
-//! A run is over only when it is known to be gone. The checker `leases` watches every step.
+//! A run counts as ended only once its processes are known to have exited. The checker `leases`
+//! watches every step.
 
 use sim::client::{JobPlan, tenants};
 use sim::network::Host;
@@ -134,7 +135,7 @@ fn a_leader_without_a_majority_renews_no_lease() {
     let leader = cluster.leader().unwrap();
     let replies = cluster.sent::<wire::LeaseReply>(leader, holder).len();
 
-    // It still leads when the next request arrives.
+    // The master is still the leader when the next request arrives.
     cluster.until("a request was answered", |cluster| {
         cluster.sent::<wire::LeaseReply>(leader, holder).len() > replies
     });

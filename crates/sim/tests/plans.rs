@@ -9,19 +9,19 @@ use wire::{AccountId, ChunkState, Duration, Instant, JobId};
 
 pub const SECOND: Duration = Duration::from_secs(1);
 
-/// `count` workers with `cpus` CPUs each.
+/// Creates a cluster of `count` workers with `cpus` CPUs each.
 pub fn cluster_of(count: usize, cpus: u32) -> Scenario {
     Scenario::calm(vec![Hardware::with_cpus(cpus); count])
 }
 
-/// An array whose chunks need `cpus` CPUs for `seconds`.
+/// Returns an array whose chunks need `cpus` CPUs for `seconds`.
 pub fn array(chunks: u32, cpus: f64, seconds: f64) -> JobPlan {
     let mut plan = JobPlan::new(chunks, Behaviour::lasting(Duration::from_secs_f64(seconds)));
     plan.spec.limits.cpus_milli = (cpus * 1_000.0) as u32;
     plan
 }
 
-/// An array without an end in sight, whose chunks take about `seconds`.
+/// Returns a practically endless array, whose chunks take about `seconds`.
 pub fn stream(cpus: f64, seconds: f64) -> JobPlan {
     let mut plan = array(5_000, cpus, seconds * 0.7);
     plan.behaviour.duration_max_us = (seconds * 1.3e6) as u64;

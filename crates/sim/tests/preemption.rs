@@ -1,4 +1,4 @@
-//! Preemptible chunks use any idle room, and give it up when another chunk then fits.
+//! Preemptible chunks use any idle resources, and release them if that lets another chunk fit.
 
 use sim::client::{JobPlan, tenants};
 use sim::process::Ending;

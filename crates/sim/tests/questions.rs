@@ -1,4 +1,5 @@
-//! Chunks that wait for an answer about their view use no retry, and all get the same answers.
+//! Chunks that wait for an upload of a workspace file do not use up a retry, and all chunks get the
+//! same uploads.
 
 use sim::client::JobPlan;
 use sim::process::Behaviour;
@@ -8,7 +9,7 @@ use wire::{ChunkState, Duration, Kind};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Every second chunk needs an answer, from the first on.
+/// Plans a job in which every second chunk needs an upload, starting with the first.
 fn asking(chunk_count: u32) -> JobPlan {
     let behaviour = Behaviour {
         answers_max: 1,

@@ -1,4 +1,5 @@
-//! The first in order reserves whatever it lacks, and free GPUs keep CPUs and memory.
+//! The first job in scheduling order reserves the resources that it is missing, and CPUs and memory
+//! are reserved for free GPUs.
 
 use sim::client::tenants;
 use sim::hardware::GIB;

@@ -1,4 +1,5 @@
-//! A restore keeps what its backup has and repeats no number, whatever crashes meanwhile.
+//! A restore keeps everything in its backup and never reuses a number, whichever nodes crash during
+//! it.
 
 use sim::client::JobPlan;
 use sim::many;
@@ -18,8 +19,8 @@ fn with_output(chunks: u32, duration: Duration) -> JobPlan {
     )
 }
 
-/// A cluster that was just restored. Returns a job that had ended before the backup, one that ran,
-/// and the number of the last job of the lost time.
+/// Creates a cluster that was just restored. Also returns a job that had ended before the backup, a
+/// job that was running, and the number of the last job that the restore lost.
 fn a_restored_cluster() -> (Scenario, [JobId; 2], u64) {
     let mut cluster = Scenario::with_three_masters(2);
     let ended = cluster.submit(with_output(5, Duration::from_millis(10)));
@@ -89,15 +90,16 @@ fn a_restore_survives_a_crash_at_every_step_and_the_return_of_the_old_masters() 
         cluster.run(Duration::from_millis(300));
         cluster.restart(*victim);
         cluster.until("all nodes follow the new generation", have_all_followed);
-        // They elect a leader, which knows none of the files that are stored from now on.
+        // The former masters elect a leader, which knows none of the files that are stored from now
+        // on.
         for master in cluster.world.masters() {
             cluster.restart(master);
         }
         let new = cluster.submit(with_output(4, Duration::from_millis(10)));
         assert!(cluster.world.checker.history.state.jobs[&new].number > lost_number);
         cluster.set_up(vec![AccessChange::ResumeDeletion]);
-        // This also compares the records of all chunks with those at the backup, and the files with
-        // the log.
+        // This also compares all chunk records with the records at the time of the backup, and the
+        // files with the log.
         cluster.settle();
         let finished = [ended, running, new].map(|job| {
             cluster.world.checker.history.state.jobs[&job]

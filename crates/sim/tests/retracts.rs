@@ -23,7 +23,7 @@ struct Retracting {
 }
 
 impl Retracting {
-    /// `filter` is called before the job is submitted.
+    /// Sets up the cluster. `filter` is called before the job is submitted.
     fn new(filter: impl FnOnce(&mut Scenario, Host) -> FilterId) -> Self {
         let mut cluster = Scenario::with_workers(2);
         let (w1, w2) = (cluster.world.worker(1), cluster.world.worker(2));

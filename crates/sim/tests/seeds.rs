@@ -1,7 +1,7 @@
 //! Runs whole seeds: a cluster under random load and faults.
 //!
-//! The fixed seeds cover each kind of cluster that a seed can select. They stand for no particular
-//! bug, because the events of a seed change with the code.
+//! The fixed seeds cover each kind of cluster that a seed can select. They are not regression tests
+//! for particular bugs, because the events of a seed change with the code.
 
 use sim::seed::{self, CheckLevel, SeedReport};
 

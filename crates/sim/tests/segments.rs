@@ -12,7 +12,7 @@ use wire::{Duration, JobId, PutDone};
 const CHUNKS: u32 = 90;
 const SHORT: Duration = Duration::from_millis(100);
 
-/// Number of the job's chunks that are in segments.
+/// Returns the number of the job's chunks that are in segments.
 fn archived(cluster: &Scenario, job: JobId) -> u32 {
     cluster.world.checker.history.state.jobs[&job]
         .segments

@@ -1,5 +1,5 @@
-//! Files are on several storage nodes, and one of them may be down. A node deletes a file only when
-//! its lease has ended and the masters agree.
+//! Files are replicated on several storage nodes, and one of the nodes may be down. A node deletes
+//! a file only when its grace period has ended and the masters agree.
 
 use sim::client::JobPlan;
 use sim::process::Behaviour;
@@ -19,7 +19,7 @@ fn with_two_storages() -> Scenario {
     })
 }
 
-/// The storage nodes of each file.
+/// Returns the storage nodes of each file.
 fn copies(cluster: &Scenario) -> Vec<Vec<NodeId>> {
     let files = &cluster.world.checker.history.state.files;
     files
@@ -111,7 +111,7 @@ fn an_output_stays_while_its_result_is_delayed() {
         !it.world.held(results).is_empty()
     });
 
-    // The leader sends lists of files that lack the output.
+    // The leader sends file lists that do not contain the output.
     let lists = cluster.sent::<ReconcileFiles>(MASTER, STORAGE).len();
     cluster.run(LEASE - SECOND);
     assert!(cluster.sent::<ReconcileFiles>(MASTER, STORAGE).len() > lists);

@@ -1,4 +1,4 @@
-//! Masters switch builds at one snapshot, whatever crashes meanwhile.
+//! Masters switch builds at one snapshot, whichever nodes crash during the switch.
 
 use sim::client::JobPlan;
 use sim::context::{BROKEN_BUILD, build};
@@ -41,8 +41,8 @@ fn all_run(cluster: &Scenario, number: u8) -> bool {
         && cluster.leader().is_some()
 }
 
-/// Three masters with build 1 installed, one job whose chunks run during the switch, and one whose
-/// results arrive.
+/// Creates three masters with build 1 installed, one job whose chunks run during the switch, and
+/// one job whose results arrive during it.
 fn a_busy_cluster() -> (Scenario, [JobId; 2]) {
     let mut cluster = Scenario::with_three_masters(2);
     let masters = cluster.world.masters();
@@ -207,7 +207,7 @@ fn a_worker_returns_a_job_that_it_cannot_decode_and_is_not_offered_it_again() {
     cluster.crash(new);
     cluster.run(Duration::from_secs(6));
     cluster.world.machines[old.0].is_older_release = true;
-    // The credit says it too.
+    // Drop the errors: the worker's credit reports the refusal too.
     cluster.lose(old, sim::world::LOAD_BALANCER, Kind::Error);
     let mut plan = JobPlan::new(300, Behaviour::default());
     plan.spec.name = sim::world::NEWER_JOB.into();

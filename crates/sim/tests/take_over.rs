@@ -18,8 +18,8 @@ fn take_over(cluster: &mut Scenario) {
     cluster.until_ready();
 }
 
-/// A cluster whose master keeps few past events, so that a load balancer that falls behind needs a
-/// snapshot.
+/// Returns a cluster whose master keeps few past events, so that a load balancer that falls behind
+/// needs a snapshot.
 fn with_few_events(workers: usize) -> Scenario {
     Scenario::new(Settings {
         workers,

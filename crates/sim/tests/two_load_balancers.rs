@@ -144,7 +144,8 @@ fn a_standby_counts_the_attempts_of_a_delayed_chunk() {
     plan.spec.retry.wait_ms = 50;
     let job = cluster.submit(plan);
 
-    // A standby ends no delays, so the first one still lasts there at the second failure.
+    // A standby does not expire retry delays, so it still has the first delay when the second
+    // failure occurs.
     cluster.until("two attempts have failed", |it| it.attempt(job, 0) == 3);
     cluster.crash(primary);
     cluster.until_started(job, 0, 3);

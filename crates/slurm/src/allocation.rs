@@ -1,7 +1,8 @@
 //! The nodes of a job, and the sharing of their CPUs and GPUs among its steps.
 //!
-//! Each CPU and GPU is a byte of one file in the scratch directory, and a step holds it as a lock. So
-//! it is free again however `srun` ends, and no process has to keep the books.
+//! Each CPU and GPU is one byte of a file in the scratch directory, and a step reserves it by
+//! locking that byte. It is therefore released however `srun` ends, and no process has to track the
+//! reservations.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -21,7 +22,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 pub struct JobAllocation {
     directory: PathBuf,
-    /// By rank.
+    /// The nodes, ordered by rank.
     pub nodes: Vec<JobNode>,
     /// `None` for a job on one node.
     roster: Option<Roster>,
@@ -52,7 +53,7 @@ pub struct NodeShare {
     pub gpus: Vec<usize>,
 }
 
-/// What a step holds until this is dropped.
+/// The resources of a step, which stay reserved until this is dropped.
 pub struct StepHold {
     /// The steps of a job count from 0.
     pub number: u64,
@@ -61,7 +62,7 @@ pub struct StepHold {
 }
 
 impl JobNode {
-    /// `variable` looks up the variables of that node.
+    /// `variable` looks up the environment variables of that node.
     fn new(host: String, cpus: u32, variable: impl Fn(&str) -> Option<String>) -> Self {
         let [gpus, gpu_indexes] = ["CUDA_VISIBLE_DEVICES", "SLURM_JOB_GPUS"].map(|name| {
             let list = variable(name).unwrap_or_default();
@@ -119,14 +120,14 @@ impl JobAllocation {
         self.roster.as_ref().map_or(0, |roster| roster.rank)
     }
 
-    /// The position of the node with this name. The only node of a job has any name.
+    /// The index of the node with this name. If the job has only one node, any name matches.
     pub fn find(&self, host: &str) -> Result<usize, Failure> {
         let found = self.roster.as_ref().map_or(Ok(0), |it| it.find(host));
         found.map_err(|error| Failure::usage(error.to_string()).exit(1))
     }
 
-    /// Waits until `plan` finds shares in the free amounts of the nodes. A step that `overlaps` finds
-    /// everything free, and holds nothing.
+    /// Waits until `plan` finds shares in the nodes' free resources. A step that `overlaps` sees
+    /// everything as free, and reserves nothing.
     pub fn hold(
         &self,
         overlaps: bool,
@@ -139,8 +140,8 @@ impl JobAllocation {
         };
 
         loop {
-            // One step at a time takes all that it needs or nothing, so two never wait for each
-            // other.
+            // Steps reserve resources one at a time, and all or nothing, so two steps never
+            // deadlock.
             let mut steps = self.open("steps")?;
             steps.lock()?;
 
@@ -182,7 +183,7 @@ impl JobAllocation {
         Ok(shares)
     }
 
-    /// The bytes that stand for the CPUs of a node, and those for its GPUs.
+    /// The byte ranges that represent a node's CPUs and its GPUs.
     fn bytes_of(&self, node: usize) -> [Range<usize>; 2] {
         const RANGE_SIZE_MAX: usize = 1 << 16;
 

@@ -65,7 +65,8 @@ impl Choice {
 
     /// Fails if the selection may be wider than what was meant.
     pub fn check_exact(&self, ids: &[String]) -> Result<(), Failure> {
-        // An empty value is usually an unset variable, and must not widen the selection.
+        // An empty value usually comes from an unset shell variable, and must not widen the
+        // selection.
         let mut values = ids
             .iter()
             .chain(&self.jobs)
@@ -126,7 +127,7 @@ impl Choice {
     }
 
     /// Returns the jobs that match the filters and `ids`. `ended` includes jobs that have ended.
-    /// The own ids of elements are resolved.
+    /// The individual IDs of array elements are resolved.
     pub fn jobs(
         &self,
         connection: &mut Connection,

@@ -1,4 +1,4 @@
-//! `--export`: the variables that a job or a step inherits from this process.
+//! `--export`: the environment variables that a job or a step inherits from this process.
 
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
@@ -28,13 +28,13 @@ pub fn exports_all(export: &str) -> bool {
     export_items(export).any(|item| item.eq_ignore_ascii_case("ALL"))
 }
 
-/// Returns the variables that `--export` selects, as `NAME=VALUE`. A later one replaces an earlier
-/// one.
+/// Returns the environment variables that `--export` selects, as `NAME=VALUE`. A later entry
+/// overrides an earlier one.
 pub fn inherited(export: &str) -> Vec<OsString> {
     let mut variables: Vec<OsString> = Vec::new();
     if exports_all(export) {
-        // As in Slurm, a job that is submitted by a job keeps the `SLURM_` variables that it does
-        // not set itself.
+        // As in Slurm, a job that is submitted by another job keeps the `SLURM_` environment
+        // variables that it does not set itself.
         let is_kept = |name: &str| match name {
             "TMPDIR" => !is_temporary_directory_of_chunk(),
             _ => {
@@ -44,7 +44,7 @@ pub fn inherited(export: &str) -> Vec<OsString> {
         let all = std::env::vars_os().filter(|(name, _)| is_kept(&name.to_string_lossy()));
         variables.extend(all.map(|(name, value)| [name, value].join("=".as_ref())));
     } else if let Some(links) = own_path().as_deref().and_then(Path::parent) {
-        // Otherwise the script would not find `srun`, or that of another Slurm.
+        // Otherwise the script would not find `srun`, or would find the `srun` of another Slurm.
         variables.push(
             [
                 "PATH=".as_ref(),
@@ -68,7 +68,7 @@ fn is_temporary_directory_of_chunk() -> bool {
         .is_some_and(|scratch| path("TMPDIR") == Some(scratch.with_file_name("tmp")))
 }
 
-/// The variables that `--export` names. One that is not set is not exported.
+/// The environment variables that `--export` names. Unset ones are not exported.
 pub fn named_exports(export: &str) -> impl Iterator<Item = (&str, OsString)> {
     export_items(export).filter_map(|item| match item.split_once('=') {
         Some((name, value)) => Some((name, value.into())),
@@ -76,12 +76,12 @@ pub fn named_exports(export: &str) -> impl Iterator<Item = (&str, OsString)> {
     })
 }
 
-/// A variable of this process, unless it is empty.
+/// An environment variable of this process, unless it is empty.
 pub fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-/// The positive number in a variable, or after its last colon.
+/// The positive number in an environment variable, or after its last colon.
 pub fn number(name: &str) -> Option<u32> {
     let number = variable(name)?.rsplit(':').next()?.parse().ok();
     number.filter(|number| *number > 0)

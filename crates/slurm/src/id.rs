@@ -39,7 +39,8 @@ impl SlurmId {
         }
     }
 
-    /// If this is the own id of an element of one of these jobs, names that job and element instead.
+    /// If this is the individual ID of an element of one of these jobs, replaces it with that job
+    /// and element.
     pub fn resolve_among(&mut self, jobs: &[JobRecord]) {
         if self.elements.is_some() {
             return;
@@ -63,8 +64,8 @@ impl SlurmId {
     }
 }
 
-/// The own id of a new job or of its elements, as a pattern for `--chunk-env` and `--stdout`. It is
-/// padded to `width` digits.
+/// The individual ID of a new job or of its elements, as a pattern for `--chunk-env` and
+/// `--stdout`. It is padded to `width` digits.
 pub fn pattern(array: Option<&ArraySpec>, width: usize) -> String {
     match array {
         None => placeholder("JOB", width),

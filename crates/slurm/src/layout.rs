@@ -64,7 +64,7 @@ pub fn is_cyclic(distribution: &str) -> Result<bool, Failure> {
     }
 }
 
-/// For each rank, the position of its node in `counts`, which has the numbers of their tasks.
+/// For each rank, the index of its node in `counts`, which holds the number of tasks on each node.
 pub fn nodes_of_ranks(counts: &[u32], is_cyclic: bool) -> Vec<usize> {
     let mut tasks = Vec::new();
     for (node, count) in counts.iter().enumerate() {

@@ -1,8 +1,8 @@
 //! Slurm's commands, provided as symlinks to `zg`, so that existing scripts and tools for Slurm run
 //! unmodified.
 //!
-//! A real Slurm says what is right: see `tests/slurm`. An option that changes a result works or is
-//! refused by name, and `doc/slurm.md` lists the differences that remain.
+//! A real Slurm is the reference for correct behavior: see `tests/slurm`. An option that affects
+//! results either works or is refused by name, and `doc/slurm.md` lists the remaining differences.
 
 mod allocation;
 mod choice;
@@ -48,17 +48,17 @@ const QOS: &str = "normal";
 /// Submits a job, prints its output and returns its exit code, as `zg run` does.
 pub type RunJob = fn(&terminal::context::Context, client::JobRequest, TaskInput) -> CommandResult;
 
-/// What the program of such a job gets as its standard input, unless the request names a file.
+/// The standard input of such a job's program, unless the request names a file.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum TaskInput {
     Nothing,
-    /// That of this process.
+    /// The standard input of this process.
     Inherited,
     /// A terminal, if this process has one.
     Terminal,
 }
 
-/// What Slurm's commands get from `zg`.
+/// The facilities that `zg` provides to the Slurm commands.
 struct Context {
     zg: terminal::context::Context,
     run_job: RunJob,
@@ -134,7 +134,7 @@ pub fn main(run_job: RunJob) -> Option<std::process::ExitCode> {
         return Some(std::process::ExitCode::SUCCESS);
     }
 
-    // For the others, `-h` leaves out the header.
+    // In `squeue` and `sinfo`, `-h` omits the header.
     let has_short_help = !["squeue", "sinfo"].contains(&name);
     if words
         .first()
@@ -157,7 +157,7 @@ pub fn main(run_job: RunJob) -> Option<std::process::ExitCode> {
     })
 }
 
-/// The path of the link by which this process was started.
+/// The path of the symlink by which this process was started.
 fn own_path() -> Option<PathBuf> {
     let name = PathBuf::from(std::env::args_os().next()?);
     let found = if name.components().count() > 1 {

@@ -1,6 +1,7 @@
-//! Connects the tasks of a step as the ranks of MPI, through the launcher of the program's library.
+//! Connects the tasks of a step as MPI ranks, through the launcher of the program's MPI library.
 //!
-//! The tasks also get variables with which every other library fails at its start (`gang::mpi`).
+//! The tasks also get environment variables that make every other MPI library fail at startup
+//! (`gang::mpi`).
 
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
@@ -23,8 +24,8 @@ const LAUNCHERS: [&str; 5] = [
     "mpiexec.mpich",
 ];
 
-/// Runs as each rank. Its arguments are the variables of each rank, and then the command; `$0` is
-/// the number of ranks.
+/// The script that runs as each rank. Its arguments are the environment variables of each rank,
+/// followed by the command; `$0` is the number of ranks.
 const RANK: &str = r#"rank=${OMPI_COMM_WORLD_RANK:-${PMI_RANK:-$PMIX_RANK}}
 eval "own=\${$((rank + 1))}"; export $own; shift $0; exec "$@""#;
 
@@ -36,7 +37,8 @@ const OPEN_MPI_VARIABLES: [(&str, &str); 4] = [
     ("PRTE_MCA_hwloc_default_binding_policy", "none"),
 ];
 
-/// Variables from which a launcher would conclude that it can start its daemons with `srun`.
+/// Environment variables from which a launcher would conclude that it can start its daemons with
+/// `srun`.
 const HIDDEN: [&str; 3] = ["SLURM_JOB_ID", "SLURM_JOBID", "SLURM_NODELIST"];
 
 pub struct Launcher {
@@ -48,7 +50,7 @@ pub struct Launcher {
 pub struct Rank<'a> {
     /// `None` in a job on one node.
     pub host: Option<&'a str>,
-    /// No value has a space.
+    /// The rank's environment variables. No value contains a space.
     pub variables: Vec<(&'static str, String)>,
 }
 
@@ -57,7 +59,7 @@ fn requested_type(matches: &ArgMatches) -> Option<String> {
     option.or_else(|| variable("SLURM_MPI_TYPE"))
 }
 
-/// Whether the user has asked for MPI, or for none. `None` if she has done neither.
+/// Whether the user has explicitly enabled or disabled MPI. `None` if neither.
 pub fn is_requested(matches: &ArgMatches) -> Option<bool> {
     requested_type(matches).map(|kind| kind != "none")
 }
@@ -77,8 +79,8 @@ pub fn without_guards(mut variables: Vec<OsString>) -> Vec<OsString> {
     variables
 }
 
-/// Makes the libraries fail that `launcher` does not connect. Without `is_needed`, it only removes
-/// the guards of an outer step.
+/// Makes the MPI libraries that `launcher` does not connect fail at startup. Without `is_needed`,
+/// only removes the guards of an outer step.
 pub fn guard(command: &mut Command, launcher: Option<&Launcher>, is_needed: bool) {
     for library in Library::ALL {
         let (name, value) = guard_of(library);
@@ -91,8 +93,8 @@ pub fn guard(command: &mut Command, launcher: Option<&Launcher>, is_needed: bool
 }
 
 impl Launcher {
-    /// The launcher for a step, if it is requested or if several tasks run a program of MPI.
-    /// `directory` is that of the tasks.
+    /// The launcher for a step, if one is requested or if several tasks run an MPI program.
+    /// `directory` is the tasks' working directory.
     pub fn find(
         matches: &ArgMatches,
         tasks: u32,
@@ -115,8 +117,8 @@ impl Launcher {
             return Ok(None);
         }
 
-        // Nothing tells the library of a script, so the type decides among the launchers that lie
-        // beside the first one.
+        // A script does not reveal its MPI library, so the requested type selects among the
+        // launchers in the same directory as the first one.
         let is_pmix = requested_type(matches).is_some_and(|kind| kind.starts_with("pmix"));
         let wanted = linked.unwrap_or(if is_pmix {
             Library::OpenMpi

@@ -1,4 +1,5 @@
-//! What a step asks of its job, and on which of the job's nodes its tasks then run.
+//! The resources that a step requests from its job, and the placement of its tasks on the job's
+//! nodes.
 
 use clap::ArgMatches;
 use client::report::Failure;
@@ -13,7 +14,7 @@ use crate::request::memory;
 pub struct StepNeed {
     pub tasks: u32,
     nodes: NodeChoice,
-    /// The most tasks on one node.
+    /// Maximum number of tasks on one node.
     per_node_max: u32,
     /// The CPUs that each task must have.
     least_cpus: u32,
@@ -25,7 +26,7 @@ pub struct StepNeed {
     pub gpus_per_task: Option<u32>,
 }
 
-/// The nodes that a step may use, as positions among those of its job.
+/// The nodes that a step may use, as indexes into its job's nodes.
 struct NodeChoice {
     /// The first `required` must be used.
     allowed: Vec<usize>,
@@ -69,7 +70,7 @@ impl NodeChoice {
             return Err(too_much("nodes", count as u64, allowed.len() as u64));
         }
 
-        // Of more names than nodes, any will do.
+        // If more nodes are named than needed, any of them will do.
         if count < required {
             allowed.truncate(required);
             return Ok(Self {
@@ -153,7 +154,7 @@ impl StepNeed {
             .hint("Lower --ntasks, or add --overcommit"))
     }
 
-    /// What so many tasks hold of a node.
+    /// The resources that this many tasks reserve on a node.
     fn amounts(&self, node: &JobNode, tasks: u32) -> Amounts {
         let exact = self.cpus_per_task.unwrap_or(1).saturating_mul(tasks);
         let of_tasks = self.gpus_per_task.unwrap_or(0).saturating_mul(tasks);

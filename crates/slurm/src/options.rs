@@ -217,7 +217,7 @@ pub fn parse(program: &'static str, words: Vec<OsString>) -> Result<ArgMatches, 
     Ok(matches)
 }
 
-/// Refuses the values that are not supported, of options that are.
+/// Refuses unsupported values of supported options.
 fn check_values(matches: &ArgMatches) -> Result<(), Failure> {
     let allowed: [(&str, &[&str]); 4] = [
         ("clusters", &["all", CLUSTER]),
@@ -240,7 +240,7 @@ pub fn is_given(matches: &ArgMatches, option: &str) -> bool {
     matches.value_source(option) == Some(ValueSource::CommandLine)
 }
 
-/// Says in one line which of the given options have no effect.
+/// Prints one line that lists the given options that have no effect.
 pub fn note_hints(program: &str, matches: &ArgMatches) {
     let hints = OPTIONS
         .iter()

@@ -1,5 +1,5 @@
-//! The options of `sbatch` and `srun` that say where a job may run: GPUs, licenses, features and
-//! nodes.
+//! The options of `sbatch` and `srun` that constrain where a job may run: GPUs, licenses, features
+//! and nodes.
 
 use clap::ArgMatches;
 use client::JobRequest;
@@ -10,8 +10,8 @@ use wire::resources::{NamedAmounts, WHOLE, thousandths_text};
 
 use crate::options::text;
 
-/// A request with only these options. Its amounts are those of one of `nodes` nodes, which has `tasks`
-/// tasks.
+/// A request with only these options. Its amounts are per node, for `nodes` nodes with `tasks`
+/// tasks each.
 pub fn request(matches: &ArgMatches, tasks: u32, nodes: u32) -> Result<JobRequest, Failure> {
     let items = |option| {
         let value = text(matches, option)

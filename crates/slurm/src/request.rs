@@ -68,7 +68,7 @@ pub fn request(
     let places = place::request(matches, tasks, layout.nodes)?;
     let gpus = places.gpus.map_or(0, |gpus| gpus.0 / WHOLE);
     let (cpus, mem) = resources(matches, tasks, gpus)?;
-    // Zero means all memory of the node. A chunk without a limit has that if it runs alone.
+    // Zero means all memory of the node. A chunk without a memory limit gets that if it runs alone.
     let has_all_memory =
         [memory(matches, "mem")?, memory(matches, "mem-per-cpu")?].contains(&Some(0));
     let files = stream_files(matches, streams, &directory, array.as_ref(), &name)?;
@@ -186,12 +186,12 @@ fn stream_files(
     })
 }
 
-/// True if this value of `--open-mode` keeps what a file has.
+/// True if this value of `--open-mode` keeps the existing content of a file.
 pub fn appends(open_mode: Option<&str>) -> bool {
     open_mode.is_some_and(|mode| mode.starts_with('a'))
 }
 
-/// The CPUs of a node with so many tasks and GPUs, and its memory in bytes.
+/// The CPUs and the memory in bytes for a node with this many tasks and GPUs.
 fn resources(matches: &ArgMatches, tasks: u32, gpus: u64) -> Result<(u32, Option<u64>), Failure> {
     let per_task = count(matches, "cpus-per-task")?;
     let per_gpu = count(matches, "cpus-per-gpu")?;
@@ -236,7 +236,7 @@ fn resources(matches: &ArgMatches, tasks: u32, gpus: u64) -> Result<(u32, Option
     Ok((cpus, amounts.pop().filter(|memory| *memory > 0)))
 }
 
-/// Adds the variables that Slurm sets for a job.
+/// Adds the environment variables that Slurm sets for a job.
 fn set_variables(
     request: &mut JobRequest,
     matches: &ArgMatches,
@@ -269,7 +269,8 @@ fn set_variables(
     Ok(())
 }
 
-/// The CPUs of the nodes. Those of an exclusive job are known only on its workers.
+/// The environment variables for the nodes' CPUs. For an exclusive job, the counts are known only
+/// on its workers.
 fn cpu_variables(
     request: &JobRequest,
     matches: &ArgMatches,
@@ -297,7 +298,7 @@ fn cpu_variables(
     ])
 }
 
-/// Names without the prefix `SLURM_`, and their values. One without a value is not set.
+/// Names without the prefix `SLURM_`, and their values. An entry without a value is not set.
 type SlurmVariables = Vec<(&'static str, Option<String>)>;
 
 fn fixed(value: &str) -> Option<String> {
@@ -388,7 +389,7 @@ fn array_variables(array: &ArraySpec) -> SlurmVariables {
     ]
 }
 
-/// The variables whose values the worker completes for each chunk.
+/// The environment variables whose values the worker fills in for each chunk.
 fn chunk_variables(id: &str, is_array: bool) -> Vec<(&'static str, String)> {
     let mut of_chunk = vec![
         ("SLURM_JOB_ID", id),
@@ -445,8 +446,8 @@ fn array(value: &str) -> Result<ArraySpec, Failure> {
     Ok(array)
 }
 
-/// The project that `--account` names. Sites use this option for many things, so any other name
-/// charges none.
+/// The project that `--account` names. Sites use this option for many things, so a name that is not
+/// a project is not an error, and no project is charged.
 pub fn project(
     connection: &mut client::Connection,
     matches: &ArgMatches,
@@ -581,7 +582,7 @@ fn dependencies(value: &str) -> Result<Vec<After>, Failure> {
     Ok(after)
 }
 
-/// Names the array and the element in each dependency that has an element's own id.
+/// Resolves each dependency on an element's individual ID to its array and element.
 pub fn resolve_dependencies(
     connection: &mut client::Connection,
     request: &mut JobRequest,

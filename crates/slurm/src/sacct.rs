@@ -26,7 +26,7 @@ const ACCOUNTING_COLUMNS: &[(&str, usize)] = &[
 ];
 const ACCOUNTING_FORMAT: &str = "JobID,JobName,Partition,Account,AllocCPUS,State,ExitCode";
 
-/// List the jobs of today, or those with these ids
+/// List today's jobs, or the jobs with these IDs
 #[derive(Parser)]
 #[command(
     name = "sacct",
@@ -52,10 +52,10 @@ pub struct SacctCommand {
     endtime: Option<String>,
     #[arg(short = 'a', long)]
     allusers: bool,
-    /// Ids are never used twice
+    /// Has no effect, because IDs are never reused
     #[arg(short = 'D', long = "duplicates")]
     _duplicates: bool,
-    /// There is one cluster
+    /// Has no effect, because there is only one cluster
     #[arg(short = 'L', long = "allclusters")]
     _allclusters: bool,
     #[arg(short, long)]

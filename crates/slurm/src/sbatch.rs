@@ -180,7 +180,7 @@ fn all_options(
     script::warn_of_unread(PREFIX, path, &as_slurm_reads(content), &context.zg.output);
     let of_script = script::options(PREFIX, path, &as_slurm_reads(content))?;
 
-    // All options after such a word would be taken for its arguments.
+    // All options after such a word would be mistaken for its arguments.
     if let Some(word) = parse(PROGRAM, of_script.clone())?.get_one::<OsString>("command") {
         let message = format!(
             "{}: '{}' in a {PREFIX} line is not an option",

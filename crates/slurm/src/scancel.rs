@@ -17,7 +17,8 @@ use crate::id::SlurmId;
 use crate::row::{Row, RowFilter};
 use crate::state::{PENDING, RUNNING, parse_states};
 
-/// The only signal with which Slurm cancels a job. It sends all others, and the job may go on.
+/// The only signal with which Slurm cancels a job. Any other signal is delivered, and the job may
+/// continue.
 const CANCELING_SIGNAL: [&str; 2] = ["KILL", "9"];
 
 /// Cancel jobs, or send them a signal
@@ -37,7 +38,7 @@ pub struct ScancelCommand {
     /// Signal only the script
     #[arg(short, long)]
     batch: bool,
-    /// Signal the script and all that it has started
+    /// Signal the script and all processes that it has started
     #[arg(short, long)]
     full: bool,
     #[arg(short = 'Q', long = "quiet")]

@@ -1,4 +1,4 @@
-//! `scontrol`: shows and changes jobs, and answers questions about the cluster.
+//! `scontrol`: shows and changes jobs, and shows information about the cluster.
 
 use std::ffi::OsString;
 

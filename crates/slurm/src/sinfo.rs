@@ -31,22 +31,22 @@ pub struct SinfoCommand {
     format: Option<String>,
     #[arg(short = 'O', long = "Format", value_name = "FIELDS")]
     fields: Option<String>,
-    /// Only the nodes that take no jobs, with the reasons
+    /// List only the nodes that accept no jobs, with the reasons
     #[arg(short = 'R', long)]
     list_reasons: bool,
-    /// One row for each node
+    /// Print one row for each node
     #[arg(short = 'N', long = "Node")]
     node: bool,
     /// Spell out the states
     #[arg(short, long)]
     long: bool,
-    /// One row for the partition
+    /// Print one row for the partition
     #[arg(short, long)]
     summarize: bool,
-    /// No partition is hidden anyway
+    /// Has no effect, because no partition is hidden
     #[arg(short = 'a', long = "all")]
     _all: bool,
-    /// Rows are exact anyway
+    /// Has no effect, because rows are always exact
     #[arg(short = 'e', long = "exact")]
     _exact: bool,
     #[arg(short, long, value_name = "LIST", default_value = PARTITION)]
@@ -172,7 +172,7 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
         print(&line(&pieces, |column| column.header.clone()));
     }
 
-    // Nodes share a row if it shows nothing in which they differ.
+    // Nodes share a row if they agree in all displayed fields.
     let mut groups: Vec<(Vec<String>, Vec<&NodeRecord>)> = Vec::new();
     for node in &nodes {
         let own = columns(&pieces).filter(|column| !SUMS.contains(&&*column.field));
@@ -225,7 +225,7 @@ pub fn state_of(node: &NodeRecord) -> (&'static str, &'static str) {
     }
 }
 
-/// Why a node takes no jobs.
+/// Why a node accepts no jobs.
 fn reason(node: &NodeRecord) -> Option<String> {
     match node.state {
         NodeState::Lost => Some("Not responding".into()),
@@ -316,7 +316,7 @@ fn field(nodes: &[&NodeRecord], partition: &str, field: &str) -> String {
     }
 }
 
-/// What running jobs hold of each generic resource of a node.
+/// The amount of each generic resource of a node that running jobs have reserved.
 fn gres_used(node: &NodeRecord) -> Vec<String> {
     let held = &node.health.held;
     let mut used = Vec::new();

@@ -61,7 +61,7 @@ const QUEUE_FORMAT_LONG: &str = "%.18i %.9P %.8j %.8u %.8T %.10M %.9l %.6D %R";
 const QUEUE_FORMAT_START: &str = "%.18i %.9P %.8j %.8u %.2t %.19S %.6D %R";
 const QUEUE_ORDER: &str = "P,t,-p";
 
-/// List the jobs that wait or run
+/// List pending and running jobs
 #[derive(Parser)]
 #[command(
     name = "squeue",
@@ -80,19 +80,19 @@ pub struct SqueueCommand {
     fields: Option<String>,
     #[arg(short, long)]
     long: bool,
-    /// One row for each element of an array
+    /// Print one row for each array element
     #[arg(short = 'r', long)]
     array: bool,
-    /// As fast either way
+    /// Has no effect, because the query is equally fast without it
     #[arg(long = "only-job-state")]
     _only_job_state: bool,
-    /// No partition is hidden anyway
+    /// Has no effect, because no partition is hidden
     #[arg(short = 'a', long = "all")]
     _all: bool,
-    /// Letters of --format; with a minus, in descending order
+    /// Fields to sort by, as --format letters; prefix a letter with - for descending order
     #[arg(short = 'S', long, value_name = "LIST", allow_hyphen_values = true, default_value = QUEUE_ORDER)]
     sort: String,
-    /// List the jobs that wait
+    /// List only pending jobs
     #[arg(long)]
     start: bool,
     #[arg(short, long, hide = true)]

@@ -1,5 +1,5 @@
-//! `sstat`: what running jobs have used so far. A worker measures a job as a whole, so all of it
-//! counts as the batch step.
+//! `sstat`: the resource usage of running jobs. A worker measures a job as a whole, so all usage is
+//! attributed to the batch step.
 
 use std::ffi::OsString;
 
@@ -17,8 +17,8 @@ use crate::row::{Row, RowFilter, Style, duration, read};
 use crate::state::RUNNING;
 use crate::table::{TableOptions, table_columns};
 
-/// The headers and default widths of all fields. Those from `MaxVMSize` on are not measured. They
-/// stay empty, because the usual commands name them beside the others.
+/// The headers and default widths of all fields. The fields from `MaxVMSize` on are not measured.
+/// They are accepted but stay empty, because common commands list them along with the others.
 #[rustfmt::skip]
 const STATUS_COLUMNS: &[(&str, usize)] = &[
     ("JobID", 12), ("MaxRSS", 10), ("MaxRSSNode", 10), ("MaxRSSTask", 10), ("AveRSS", 10),
@@ -28,7 +28,7 @@ const STATUS_COLUMNS: &[(&str, usize)] = &[
 ];
 const STATUS_FORMAT: &str = "JobID,MaxRSS,MaxRSSNode,AveRSS,AveCPU,NTasks";
 
-/// Show what running jobs have used
+/// Show the resource usage of running jobs
 #[derive(Parser)]
 #[command(
     name = "sstat",
@@ -40,7 +40,7 @@ pub struct SstatCommand {
     /// Jobs, such as 12,13_4.batch
     #[arg(short, long, value_name = "LIST")]
     jobs: Vec<String>,
-    /// The only step is shown anyway
+    /// Has no effect, because the only step is always shown
     #[arg(short = 'a', long = "allsteps")]
     _allsteps: bool,
     #[arg(short = 'o', long, alias = "fields", value_name = "FIELDS", default_value = STATUS_FORMAT)]
@@ -82,7 +82,7 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
     let rows = read(&mut connection, jobs, &filter)?;
     let steps: Vec<Row> = rows.into_iter().map(Row::step).collect();
 
-    // As in Slurm, this is no failure.
+    // As in Slurm, this is not an error.
     for id in &filter.ids {
         if steps.iter().all(|step| step.job.number != id.job) {
             eprint(&format!(

@@ -34,7 +34,8 @@ const OF_JOB: [&str; 4] = ["begin", "dependency", "hold", "signal"];
 /// Names and values.
 type Variables = Vec<(&'static str, String)>;
 
-/// The variables that all tasks of a step get. `counts` has the number of tasks on each node.
+/// The environment variables that all tasks of a step get. `counts` has the number of tasks on each
+/// node.
 pub fn variables(
     step: u64,
     counts: &[u32],
@@ -215,7 +216,7 @@ impl StepLaunch<'_> {
         })
     }
 
-    /// For a task on another node, `zg on` stands in.
+    /// A task on another node is started through `zg on`.
     fn task_command(&self, words: &[OsString], rank: u32) -> Command {
         let neighbours: Vec<String> = self.neighbours(rank).map(|it| it.to_string()).collect();
         let mut variables = self.task_variables(rank);
@@ -243,7 +244,7 @@ impl StepLaunch<'_> {
         text(self.matches, "export").unwrap_or("ALL")
     }
 
-    /// A command with the directory and the variables that all tasks have.
+    /// A command with the directory and the environment variables that all tasks share.
     fn command(&self, program: &OsStr, launcher: Option<&Launcher>) -> Command {
         let mut command = Command::new(program);
         if is_given(self.matches, "chdir") {
@@ -276,7 +277,7 @@ impl StepLaunch<'_> {
         command
     }
 
-    /// The variables that differ between tasks.
+    /// The environment variables that differ between tasks.
     fn task_variables(&self, rank: u32) -> Variables {
         let node = self.node(rank);
         let local = self
@@ -293,7 +294,7 @@ impl StepLaunch<'_> {
             ("SLURM_CPUS_ON_NODE", node.cpus.to_string()),
         ];
 
-        // Tasks are not bound to CPUs, so a program that counts them finds all of the job.
+        // Tasks are not bound to CPUs, so a program that counts CPUs finds all of the job's CPUs.
         let threads = self.need.threads(self.share(rank));
         for name in POOL_VARIABLES {
             let is_set = exports_all(self.export()) && std::env::var_os(name).is_some()
@@ -312,7 +313,7 @@ impl StepLaunch<'_> {
         is_none && self.share(0).gpus.is_empty()
     }
 
-    /// A step that asks for no GPUs sees all of its job, except with `--gres=none`.
+    /// A step that requests no GPUs sees all of its job's GPUs, except with `--gres=none`.
     fn gpu_variables(&self, rank: u32, local: usize) -> Variables {
         let node = self.node(rank);
         if node.gpus.is_empty() {

@@ -130,7 +130,7 @@ fn start(
         TaskInput::Nothing => Stdio::null(),
     });
 
-    // In a group of its own, a task could not read the terminal of `zg job shell`.
+    // In its own process group, a task could not read the terminal of `zg job shell`.
     if !io::stdin().is_terminal() {
         command.process_group(0);
     }
@@ -289,7 +289,7 @@ fn is_for_tasks(signal: Signal) -> bool {
     let sender = SENDERS[signal.as_raw() as usize].swap(0, Ordering::Relaxed);
     sender != 0
         && match std::fs::read(format!("/proc/{sender}/environ")) {
-            // A process that has ended has no variables.
+            // The environment of a process that has exited is empty.
             Ok(variables) => {
                 variables.is_empty()
                     || variables

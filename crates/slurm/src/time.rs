@@ -54,12 +54,12 @@ pub fn time_limit(value: &str) -> Result<Option<u64>, Failure> {
 }
 
 /// Parses a time such as `2026-01-31T08:00`, `2026-01-31`, `08:00`, `noon` or `now-2days`. A time
-/// of day is that of today.
+/// of day refers to today.
 pub fn moment(text: &str) -> Result<WallTime, Failure> {
     resolve(text, false)
 }
 
-/// Like `moment`, but a time of day that has passed is that of tomorrow.
+/// Like `moment`, but a time of day that has passed refers to tomorrow.
 pub fn next_moment(text: &str) -> Result<WallTime, Failure> {
     resolve(text, true)
 }

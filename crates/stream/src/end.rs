@@ -1,10 +1,11 @@
-//! One end of a stream: numbering, acknowledgements and flow control. No sockets and no clock.
+//! One end of a stream: numbering, acknowledgements and flow control. It uses no sockets and no
+//! clock.
 //!
-//! Packets travel over TCP, so they keep their order, and are lost only when a connection or a relay
-//! is. Therefore no timer guesses at losses. The receiver sees a gap in the offsets, at the latest in
-//! the next keep-alive, and names the *round* in which it occurred. The sender then goes back to its
-//! first unacknowledged byte and starts a new round, so that the packets behind the gap do not send
-//! it back again.
+//! Packets travel over TCP, so they keep their order, and are lost only when a connection or a
+//! relay fails. Therefore there is no retransmission timer. The receiver sees a gap in the offsets,
+//! at the latest in the next keep-alive, and reports the *round* in which it occurred. The sender
+//! then rewinds to its first unacknowledged byte and starts a new round, so that the packets after
+//! the gap do not cause another rewind.
 
 use std::collections::VecDeque;
 
@@ -12,9 +13,9 @@ use wire::stream::{PACKET_SIZE_MAX, WINDOW_SIZE};
 use wire::{Duration, Instant, StreamPacket};
 
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval of the packets through a relay from which nothing has arrived yet.
+/// Interval between packets while nothing has arrived through the current relay.
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
-/// Progress of the receiver, in bytes, that is worth a packet of its own.
+/// The receiver sends a separate acknowledgement once it has advanced by this many bytes.
 const ACKNOWLEDGE_SIZE: u64 = WINDOW_SIZE as u64 / 8;
 
 #[derive(Debug)]
@@ -23,7 +24,7 @@ pub(crate) struct StreamEnd {
     receiver: Receiver,
     /// True once a packet has arrived since the last change of the relay.
     is_connected: bool,
-    /// When a packet is due even without bytes.
+    /// When the next packet is due, even if there is no data to send.
     send_at: Instant,
 }
 
@@ -37,7 +38,7 @@ struct Sender {
     /// The other end accepts the bytes below this offset.
     limit: u64,
     round: u32,
-    /// No bytes follow those in `buffer`.
+    /// True if no more bytes will be appended to `buffer`.
     is_finished: bool,
     is_finish_acknowledged: bool,
 }
@@ -63,7 +64,7 @@ impl Sender {
         self.round = self.round.wrapping_add(1).max(1);
     }
 
-    /// Takes the bytes for the next packet.
+    /// Removes and returns the bytes for the next packet.
     fn take(&mut self) -> Vec<u8> {
         let ready = self.end().min(self.limit).saturating_sub(self.next);
         let length = (ready as usize).min(PACKET_SIZE_MAX);
@@ -93,7 +94,7 @@ impl Receiver {
         self.received - received >= ACKNOWLEDGE_SIZE || self.limit() - limit >= ACKNOWLEDGE_SIZE
     }
 
-    /// Returns true if the other end has to learn of it at once.
+    /// Handles received bytes. Returns true if the other end needs an immediate response.
     fn on_bytes(&mut self, packet: &StreamPacket, body: &[u8]) -> bool {
         let Some(known) = self.received.checked_sub(packet.offset) else {
             return std::mem::replace(&mut self.missed_round, packet.round) != packet.round;
@@ -123,7 +124,7 @@ impl StreamEnd {
         }
     }
 
-    /// Number of bytes that `write` accepts now.
+    /// Returns the number of bytes that `write` accepts now.
     pub(crate) fn room(&self) -> usize {
         if self.sender.is_finished {
             0
@@ -137,18 +138,18 @@ impl StreamEnd {
         self.sender.buffer.extend(bytes);
     }
 
-    /// Ends the bytes that this end sends.
+    /// Ends the outgoing direction of the stream.
     pub(crate) fn finish(&mut self, now: Instant) {
         self.sender.is_finished = true;
         self.send_at = now;
     }
 
-    /// True if the other end has all bytes, and knows that no more follow.
+    /// Returns true if the other end has all bytes, and knows that no more follow.
     pub(crate) fn is_delivered(&self) -> bool {
         self.sender.is_finish_acknowledged
     }
 
-    /// The next received bytes. Empty if there are none.
+    /// Returns the next received bytes. Empty if there are none.
     pub(crate) fn readable(&self) -> &[u8] {
         self.receiver.buffer.as_slices().0
     }
@@ -157,12 +158,12 @@ impl StreamEnd {
         self.receiver.buffer.drain(..length);
     }
 
-    /// True if all bytes of the other end have been consumed.
+    /// Returns true if all bytes of the other end have been consumed.
     pub(crate) fn is_at_end(&self) -> bool {
         self.receiver.has_last && self.receiver.buffer.is_empty()
     }
 
-    /// Notes that packets take another way from now on.
+    /// Records that packets use a different relay from now on.
     pub(crate) fn on_new_relay(&mut self, now: Instant) {
         self.sender.go_back();
         self.is_connected = false;
@@ -193,7 +194,7 @@ impl StreamEnd {
         }
     }
 
-    /// The next packet to send and its body, if one is due.
+    /// Returns the next packet to send and its body, if one is due.
     pub(crate) fn next_packet(&mut self, now: Instant) -> Option<(StreamPacket, Vec<u8>)> {
         let offset = self.sender.next;
         let (body, interval) = if self.is_connected {
@@ -228,7 +229,7 @@ mod tests {
 
     use super::*;
 
-    /// An end with the program that uses it, and the packets that are on their way to it.
+    /// One end of the stream, the program that uses it, and the packets in flight to it.
     struct Side {
         end: StreamEnd,
         unwritten: VecDeque<u8>,
@@ -249,7 +250,7 @@ mod tests {
         Read(usize),
         Send,
         Receive(usize),
-        /// Loses so many packets.
+        /// Loses this many packets.
         Lose(usize),
         /// Receives a packet, and keeps it to receive it again after the others.
         Repeat,
@@ -312,7 +313,7 @@ mod tests {
             }
         }
 
-        /// Lets both sides do all that they can, without losses.
+        /// Runs both sides without losses until neither can make progress.
         fn exchange(&mut self, reads: bool) {
             for index in 0..2 {
                 self.take(index, Step::Receive(usize::MAX));

@@ -1,8 +1,8 @@
 //! Both ends of a stream: ordered bytes in both directions between a client and a running chunk.
 //!
-//! `end.rs` is the protocol, without I/O. A `Pump` runs it over the connections to relays, and shows
-//! each stream to its process as a Unix socket. `records.rs` puts records on such a socket. See
-//! `doc/decisions/0035-streams.md`.
+//! `end.rs` is the protocol, without I/O. A `Pump` runs it over the connections to relays, and
+//! exposes each stream to its process as a Unix socket. `records.rs` sends records over such a
+//! socket. See `doc/decisions/0035-streams.md`.
 
 #![forbid(unsafe_code)]
 

@@ -34,7 +34,7 @@ pub struct StreamSettings {
 pub struct Pump {
     /// True on a worker.
     is_worker: bool,
-    /// Contains the sockets. Each has the number of its stream.
+    /// The epoll instance for the sockets. Each socket is registered with the number of its stream.
     epoll: OwnedFd,
     streams: BTreeMap<StreamId, Stream>,
     numbers: BTreeMap<u64, StreamId>,
@@ -59,14 +59,14 @@ struct Stream {
 
 struct LocalSocket {
     fd: OwnedFd,
-    /// False from a read that would block until the next event.
+    /// False from the time a read would block until the next epoll event.
     is_readable: bool,
-    /// True once its user takes no more bytes.
+    /// True once the stream's user no longer accepts bytes.
     is_closed: bool,
 }
 
 impl Pump {
-    /// A pump for the streams of a worker or of a client.
+    /// Creates a pump for the streams of a worker or of a client.
     pub fn new(role: Role) -> io::Result<Self> {
         Ok(Self {
             is_worker: role == Role::Worker,
@@ -141,7 +141,7 @@ impl Pump {
         self.active.insert(id);
     }
 
-    /// Gives up a stream. Its user still gets the bytes that have arrived.
+    /// Aborts a stream. Its user still receives the bytes that have arrived.
     pub fn abort(&mut self, id: StreamId) {
         if let Some(stream) = self.streams.get_mut(&id) {
             stream.is_lost = true;
@@ -149,13 +149,14 @@ impl Pump {
         }
     }
 
-    /// When a packet of this stream has last arrived. `None` if the stream has ended.
+    /// Returns the time at which a packet of this stream last arrived, or `None` if the stream has
+    /// ended.
     pub fn received_at(&self, id: StreamId) -> Option<Instant> {
         let stream = self.streams.get(&id).filter(|stream| !stream.is_lost);
         stream.map(|stream| stream.received_at)
     }
 
-    /// When `turn` has to be called, unless something else happens first.
+    /// Returns the time at which `turn` must be called, unless something else happens first.
     pub fn next_deadline(&self) -> Option<Instant> {
         (!self.streams.is_empty()).then_some(self.tick_at)
     }
@@ -235,7 +236,7 @@ impl Pump {
     fn tick(&mut self, endpoint: &mut Endpoint, now: Instant) {
         self.tick_at = now + TICK_INTERVAL;
 
-        // On a slow link, the packets of one stream wait behind those of others.
+        // On a slow network, the packets of one stream wait behind the packets of other streams.
         let moving = endpoint.moving();
         for (id, stream) in &mut self.streams {
             let is_moving = stream.relay.is_some_and(|relay| moving.contains(&relay));
@@ -260,13 +261,13 @@ impl Pump {
             is_from_worker: self.is_worker,
             ..StreamPacket::DEFAULT
         };
-        // If it is lost, the next packet of the other end causes another one.
+        // If this reset is lost, the next packet from the other end triggers another one.
         let _ = endpoint.send(relay, reset.frame(endpoint.node(), b""));
     }
 }
 
 impl AsFd for Pump {
-    /// Readable when a local socket is ready.
+    /// Returns a descriptor that is readable when a local socket is ready.
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.epoll.as_fd()
     }
@@ -291,7 +292,7 @@ impl Stream {
             }
         }
 
-        // A user that writes before it reads must not wait for a stream that is lost.
+        // A user that writes before it reads must not block on a lost stream.
         if self.is_lost {
             let _ = rustix::net::shutdown(&socket.fd, Shutdown::Read);
         }
@@ -330,7 +331,7 @@ impl Stream {
                 is_from_worker,
                 ..packet
             };
-            // The other end notices a packet that is dropped here.
+            // If the packet is dropped here, the other end detects the gap.
             let _ = endpoint.send(relay, packet.frame(endpoint.node(), &body));
         }
     }

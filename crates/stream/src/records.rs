@@ -9,9 +9,9 @@ use rustix::io::retry_on_intr;
 use rustix::net::SendFlags;
 use wire::Record;
 
-/// Bytes of input or output that belong into one record.
+/// Maximum number of bytes of input or output in one record.
 pub const PAYLOAD_SIZE_MAX: usize = 64 << 10;
-/// The other end may be hostile, so a larger record ends the stream.
+/// Maximum size of a record. The other end may be hostile, so a larger record ends the stream.
 const RECORD_SIZE_MAX: usize = 2 * PAYLOAD_SIZE_MAX;
 
 /// A socket on which several threads can send records, and one can receive them. It is closed with
@@ -31,7 +31,7 @@ impl RecordSocket {
         }
     }
 
-    /// Blocks until the stream has taken the record. Fails if the stream has ended.
+    /// Blocks until the stream has accepted the record. Fails if the stream has ended.
     pub fn send<'a>(&self, record: &impl Record<'a>) -> io::Result<()> {
         let body = record.to_record();
         let frame = [&(body.len() as u32).to_le_bytes()[..], &body].concat();
@@ -40,8 +40,8 @@ impl RecordSocket {
         send_all(&self.socket, &frame)
     }
 
-    /// Blocks until a record arrives. Returns `None` at the end of the stream, also if it has ended
-    /// within a record, or has one that this version cannot read.
+    /// Blocks until a record arrives. Returns `None` at the end of the stream, if the stream ends
+    /// within a record, or if this version cannot read the record.
     pub fn receive<T: for<'a> Record<'a>>(&self) -> Option<T> {
         let mut socket = &*self.socket;
         let mut length = [0; 4];
@@ -58,7 +58,7 @@ impl RecordSocket {
 
     /// Ends the stream after the records that were sent, and wakes the threads that use it.
     pub fn close(&self) {
-        // It fails only if the stream has ended already.
+        // The shutdown fails only if the stream has already ended.
         let _ = self.socket.shutdown(Shutdown::Both);
     }
 

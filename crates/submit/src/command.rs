@@ -263,7 +263,7 @@ fn is_sent(project: &Project, path: &Path) -> bool {
     roots.chain(mounts).any(|above| path.starts_with(above))
 }
 
-/// True if a job runs a program at a path of this machine that it does not take along.
+/// True if a job runs a program at a local path, but the program is not sent with the job.
 pub fn is_unsent(project: &Project) -> bool {
     let program = project.program.as_deref().map(as_path);
     program.is_some_and(|path| path.is_absolute() && !is_sent(project, path))

@@ -1,4 +1,4 @@
-//! What differs between the definitions of two jobs, for `--resume` and `zg job explain`.
+//! Compares the definitions of two jobs, for `--resume` and `zg job explain`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use client::{ClientError, Connection, JobDraft, SentFiles, first_difference};
 use wire::FileId;
 use wire::job::{CHUNK_FILES_PATH, Input, ROOT_PATH, STDIN_PATH, TABLE_PATH};
 
-/// The variables that differ, as `$NAME`.
+/// The environment variables that differ, as `$NAME`.
 pub fn changed_variables(earlier: &JobDraft, new: &JobDraft) -> Vec<String> {
     let before = &earlier.spec.command;
     let now = &new.spec.command;
@@ -28,8 +28,8 @@ pub fn changed_variables(earlier: &JobDraft, new: &JobDraft) -> Vec<String> {
     names.map(|name| format!("${}", printable(name))).collect()
 }
 
-/// The first path among the shared inputs outside the view whose content or mode differs. The
-/// files of both jobs are stored.
+/// The first path among the shared inputs outside the workspace whose content or mode differs. The
+/// files of both jobs must be stored.
 pub fn changed_input(
     connection: &mut Connection,
     earlier: &JobDraft,
@@ -69,7 +69,7 @@ pub fn changed_input(
         let [old, tree] =
             [earlier, new].map(|draft| unless_gone(connection.input_tree(draft, path)));
         let changed = match old?.flatten().zip(tree?.flatten()) {
-            // Trees differ also if only times do.
+            // Trees also differ if only their timestamps do.
             Some((old, tree)) => first_difference(
                 &SentFiles::of_tree(&old, shown),
                 &SentFiles::of_tree(&tree, shown),

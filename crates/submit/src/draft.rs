@@ -1,8 +1,8 @@
-//! Builds jobs from requests that name things of this machine: replaces paths, variables, local
-//! times and `last` by stored files and plain values, lets the client library build the job, then
-//! uploads what is missing.
+//! Builds jobs from requests that refer to things on this machine. It replaces paths, environment
+//! variables, local times and `last` with stored files and plain values, lets the client library
+//! build the job, and then uploads the missing files.
 //!
-//! In this order, mistakes are found before the first byte is uploaded.
+//! This order ensures that mistakes are found before the first byte is uploaded.
 
 mod inputs;
 mod mention;
@@ -34,12 +34,14 @@ use crate::transfer::{Import, check_destination};
 use crate::view::{UserRules, computer_id};
 use crate::{resume, script};
 
-/// What a job gets without an option that names it.
+/// The files and environment variables that a job gets by default.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Defaults {
-    /// A view and the variables of this shell, unless the job is paid or redundant.
+    /// A workspace and the environment variables of this shell, unless the job is paid or
+    /// redundant.
     View,
-    /// The same for a job whose user waits for it, so that little has to be stored in advance.
+    /// Like `View`, for a job that the user waits for, so that little has to be uploaded in
+    /// advance.
     AttendedView,
     Nothing,
 }
@@ -49,11 +51,11 @@ pub struct PreparedJobs {
     pub graph: GraphDraft,
     /// The table of each job.
     pub tables: Vec<LoadedTable>,
-    /// What the user was told about them.
+    /// The notes about these jobs that were shown to the user.
     pub notes: Vec<String>,
     /// The jobs that import their URLs. They have been submitted.
     pub imports: Vec<Submitted>,
-    /// Where the results of jobs go, by their positions.
+    /// The destinations of the jobs' results, by job index.
     pub gets: BTreeMap<usize, ResultTarget>,
 }
 
@@ -99,7 +101,7 @@ pub struct DraftBuilder<'a> {
     left: Option<String>,
     /// The jobs that import URLs.
     imports: Vec<Import>,
-    /// What the URLs of rows name, as far as they were listed.
+    /// The objects that the URLs in rows resolve to, as far as they have been listed.
     objects: ObjectList,
 }
 
@@ -216,7 +218,7 @@ impl<'a> DraftBuilder<'a> {
         let is_paid = request.protocol.is_some()
             || request.researcher.is_some()
             || request.redundancy.is_some();
-        // A printed definition has its directory, and everything else that it needs.
+        // A printed definition already has its directory, and everything else that it needs.
         let is_final =
             request.submit_dir.is_some() || request.places.is_some() || has_folder(&request);
         let has_defaults =
@@ -248,7 +250,8 @@ impl<'a> DraftBuilder<'a> {
         if request.is_cached() && !is_final {
             let sees_software = plan.project.view.is_some() && request.image.is_none();
 
-            // Workers search the rest of the view. Environments would take them too long to fetch.
+            // Workers search the rest of the workspace. Fetching software environments would take
+            // them too long.
             let scope = if rows.table.table.is_empty() {
                 Scope::Inputs
             } else {
@@ -299,7 +302,8 @@ impl<'a> DraftBuilder<'a> {
         if is_url(&to.0) {
             request.destination = Some(check_destination(&to)?.to_owned());
         } else if request.is_cached() && !prefix.is_empty() {
-            // Otherwise a program that lists its directory would run again after the first get.
+            // Otherwise a program that lists its directory would miss the cache once the results
+            // have been downloaded there.
             let directory = as_path(prefix);
             ResultDirectories::make(directory).map_err(|error| Failure::io(directory, &error))?;
         }

@@ -1,7 +1,7 @@
-//! Turns a request that names things of this machine into jobs whose files are stored: local files,
-//! tables and URLs. Start reading at [`draft`].
+//! Turns a request that refers to local files, tables and URLs into jobs whose files are stored.
+//! Start reading at [`draft`].
 //!
-//! It prints nothing. Notes go to the caller, through [`client::report::Notes`].
+//! This crate prints nothing. Notes go to the caller, through [`client::report::Notes`].
 
 pub mod command;
 pub mod difference;

@@ -81,9 +81,9 @@ pub struct LocalInput {
     pub path: PathBuf,
     /// Its path in the working directory.
     pub to: PathBuf,
-    /// True if the option has not named `to`, which is then the name of the file.
+    /// True if the option did not specify `to`, which then defaults to the name of the file.
     pub is_unplaced: bool,
-    /// True if a pattern has found it.
+    /// True if the input was matched by a pattern.
     pub is_matched: bool,
 }
 

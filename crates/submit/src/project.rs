@@ -1,6 +1,6 @@
-//! Decides which files and variables of this machine a job gets, so that its command does on a worker
-//! what it does here: a view (`crate::view`), or only its inputs (`plain.rs`). `draft.rs` hashes and
-//! stores the result.
+//! Decides which local files and environment variables a job gets, so that its command behaves on a
+//! worker as it does here. The job gets either a workspace (`crate::view`) or only its inputs
+//! (`plain.rs`). `draft.rs` hashes and stores the result.
 
 mod chunk_files;
 pub(crate) mod command_paths;
@@ -44,7 +44,7 @@ pub struct PlannedTree {
     /// The directory whose index has the hashes of its files.
     pub root: PathBuf,
     pub set: FileSet,
-    /// Its name in the line that says what was sent; `None` = the user has named these files.
+    /// The tree's name in the upload summary, or `None` if the user named these files.
     pub title: Option<String>,
 }
 
@@ -53,24 +53,24 @@ pub struct ProjectPlan {
     pub project: Project,
     pub trees: Vec<PlannedTree>,
     pub notes: Vec<String>,
-    /// The parts of the project that keep the job from workers that cannot mount.
+    /// The parts of the project that prevent the job from running on workers that cannot mount.
     pub left: Option<String>,
     /// See `ChunkFiles::urls`.
     pub urls: BTreeMap<String, bool>,
 }
 
-/// The local things that the options of a job name.
+/// The options of a job that refer to this machine.
 pub struct LocalOptions {
     pub inputs: Vec<LocalInput>,
     /// Values of `--input` that differ from chunk to chunk.
     pub chunk_inputs: Vec<Text>,
-    /// The value of `--stdin`, if it does.
+    /// The value of `--stdin`, if it differs from chunk to chunk.
     pub chunk_stdin: Option<Text>,
     /// The paths of the stored inputs.
     pub stored: Vec<PathBuf>,
-    /// Those of them that come from a URL.
+    /// The stored inputs that were imported from a URL.
     pub imported: Vec<ImportedUrl>,
-    /// The software that other jobs supply, which may have the program.
+    /// The software that other jobs supply, which may contain the program.
     pub built: Vec<JobMount>,
     /// False for jobs that get only what their options name.
     pub has_defaults: bool,
@@ -81,7 +81,7 @@ pub struct LocalOptions {
     pub computer: Hash,
 }
 
-/// All that a job names on this machine.
+/// All local files that a job names.
 pub(crate) struct JobFiles<'a> {
     pub here: &'a Here,
     pub options: &'a LocalOptions,
@@ -91,8 +91,8 @@ pub(crate) struct JobFiles<'a> {
 }
 
 impl JobFiles<'_> {
-    /// Adds the inputs that the user has spelled out to `grants`. Returns the absolute paths of those
-    /// that come from a pattern or a table. She may not know of the latter.
+    /// Adds the inputs that the user named explicitly to `grants`. Returns the absolute paths of
+    /// the inputs that come from a pattern or a table, which the user may not be aware of.
     pub(crate) fn grant_inputs(&self, grants: &mut Grants) -> Vec<PathBuf> {
         let mut matched: Vec<PathBuf> = self.chunks.sources.iter().cloned().collect();
         for input in &self.options.inputs {
@@ -114,7 +114,7 @@ impl JobFiles<'_> {
 pub struct Here {
     /// Its real path.
     pub path: PathBuf,
-    /// The path through a link by which the user has reached it.
+    /// The path by which the user reached it, if that goes through a symlink.
     pub(crate) typed: Option<PathBuf>,
 }
 
@@ -133,20 +133,22 @@ impl Here {
         Ok(Self { path, typed })
     }
 
-    /// The path through a link of `folder`, which is this directory or one above it.
+    /// The symlinked path of `folder`, which is this directory or one of its ancestors.
     pub(crate) fn typed_folder(&self, folder: &Path) -> Option<PathBuf> {
         let depth = self.path.strip_prefix(folder).ok()?.iter().count();
         let typed = self.typed.as_ref()?.ancestors().nth(depth)?;
         is_alias(typed, folder).then(|| typed.to_owned())
     }
 
-    /// An absolute path relative to `folder`, by whichever of its paths it is written.
+    /// Makes an absolute path relative to `folder`, whether it uses the real or the symlinked path
+    /// of that directory.
     pub(crate) fn in_folder<'a>(&self, path: &'a Path, folder: &Path) -> Option<&'a Path> {
         let typed = || path.strip_prefix(self.typed_folder(folder)?).ok();
         path.strip_prefix(folder).ok().or_else(typed)
     }
 
-    /// True if an absolute path leads through a link, other than those to this directory or the home.
+    /// True if an absolute path goes through a symlink, other than the symlinks to this directory
+    /// or the home directory.
     fn has_link(&self, path: &Path) -> bool {
         let home = std::env::home_dir();
         let mut links = path.ancestors().filter(|above| above.is_symlink());
@@ -164,7 +166,7 @@ impl Here {
         without_dots(&self.path.join(path))
     }
 
-    /// A path for people: relative if it is in this directory.
+    /// Formats a path for display. It is relative if it is in this directory.
     pub(crate) fn shown(&self, path: &Path) -> String {
         path.strip_prefix(&self.path)
             .ok()
@@ -197,7 +199,8 @@ pub fn listed(names: impl IntoIterator<Item = String>) -> String {
     }
 }
 
-/// Plans the files of a request whose own variables are settled, and adds the other variables.
+/// Plans the files of a request whose explicit environment variables are resolved, and adds the
+/// default environment variables.
 pub fn plan(
     request: &mut JobRequest,
     rows: &LocalRows,

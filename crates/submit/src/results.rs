@@ -120,7 +120,7 @@ fn list(
         found.extend(page);
     }
 
-    // What a chunk wrote outside its working directory is passed on only by name.
+    // Files that a chunk wrote outside its working directory are included only if selected by name.
     let pattern = results.pattern.as_ref();
     if !pattern.is_some_and(|pattern| pattern.as_str().contains(".zg")) {
         found.retain(|it| !is_outside_result(&it.entry.name) && it.entry.name != b".zg");
@@ -169,7 +169,8 @@ fn list(
     Ok(found)
 }
 
-/// Fails if a link is selected by name. One whose target was kept has been replaced by that.
+/// Fails if a symlink is selected by name. A symlink whose target was kept has already been
+/// replaced by that target.
 fn refuse_links(option: &str, job: &JobRecord, found: &[ResultEntry]) -> Result<(), Failure> {
     for result in found {
         if result.is_match && result.entry.kind == EntryKind::Symlink {
@@ -243,7 +244,7 @@ fn place_here(
     let groups = group_by_name(option, found)?;
     check_counts(option, &groups)?;
 
-    // Inputs cannot be links, so a link to another of these files is replaced by its target.
+    // Inputs cannot be symlinks, so a symlink to another of these files is replaced by its target.
     let target_of = |link: &ResultEntry| {
         groups
             .get(&link.entry.target)

@@ -1,5 +1,4 @@
-//! `--resume`: finds the job to go on with, and checks that its finished chunks stand for the same
-//! work.
+//! `--resume`: finds the job to continue, and checks that its finished chunks did the same work.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::ffi::OsStrExt;
@@ -21,12 +20,12 @@ use crate::difference::{changed_input, changed_variables};
 use crate::table;
 use crate::transfer::Import;
 
-/// What is known of a job that resumes another, besides its definition.
+/// Information about a job that resumes another, in addition to its definition.
 #[derive(Default)]
 pub struct Resuming {
-    /// Where `$ZG_CHUNK` and `$ZG_CHUNK_COUNT` were found, for people.
+    /// Where `$ZG_CHUNK` and `$ZG_CHUNK_COUNT` were found, for messages.
     pub mentioned: BTreeMap<Access, String>,
-    /// The paths in the view of the local files that `--input` names for all chunks.
+    /// The workspace paths of the local files that `--input` names for all chunks.
     pub named: Vec<PathBuf>,
 }
 
@@ -39,8 +38,8 @@ pub struct NewJob<'a> {
     pub named: &'a [PathBuf],
 }
 
-/// Lets a new job take over the results of the one that `word` selects. An empty word is the newest
-/// from the same folder with the same command.
+/// Lets a new job take over the results of the job that `word` selects. An empty `word` selects the
+/// newest job with the same project directory and command.
 pub fn resumption(
     connection: &mut Connection,
     notes: &dyn Notes,
@@ -120,7 +119,7 @@ pub fn resumption(
     })
 }
 
-/// Warns if the kept results were made with other variables, options or inputs.
+/// Warns if the kept results were produced with different environment variables, options or inputs.
 pub fn warn_of_changes(
     connection: &mut Connection,
     notes: &dyn Notes,
@@ -162,7 +161,8 @@ pub fn warn_of_changes(
     Ok(())
 }
 
-/// Warns if the numbers have changed, and an input that only workers have might use them.
+/// Warns if the chunk numbers have changed, and an input that exists only on workers might use
+/// them.
 fn warn_of_unsearched(
     notes: &dyn Notes,
     moved: &BTreeMap<u32, u32>,
@@ -204,7 +204,7 @@ fn numbers_of(moved: &BTreeMap<u32, u32>, earlier: &JobDraft, new: &JobDraft) ->
     numbers.collect()
 }
 
-/// True if an argument, a variable or a path depends on the number of a chunk.
+/// True if an argument, an environment variable or a path depends on the number of a chunk.
 fn has_placeholder(draft: &JobDraft) -> bool {
     let JobSpec {
         command,
@@ -230,7 +230,7 @@ fn has_placeholder(draft: &JobDraft) -> bool {
         || words.any(|word| Text::from("%{CHUNK").is_in(word))
 }
 
-/// The definition of a job whose results are inputs. `None` if it was forgotten.
+/// The definition of a job whose results are inputs. `None` if that job was removed.
 fn parent_of(connection: &mut Connection, job: JobId) -> Result<Option<JobDraft>, Failure> {
     match connection.job_by_id(job) {
         Ok(record) => Ok(Some(connection.definition(&record)?)),
@@ -239,8 +239,8 @@ fn parent_of(connection: &mut Connection, job: JobId) -> Result<Option<JobDraft>
     }
 }
 
-/// The first kept chunk that follows another row of a job than it did. `numbers` has the earlier and
-/// the new number of each.
+/// The first kept chunk that now depends on a different row of its parent job. `numbers` has the
+/// earlier and the new number of each kept chunk.
 fn with_other_parent(
     connection: &mut Connection,
     earlier: &JobDraft,
@@ -296,7 +296,7 @@ fn changed_results(
             continue;
         };
 
-        // Each submit has an import of its own, whose table has the versions.
+        // Each submission has its own import job, whose table lists the object versions.
         let mut is_known = false;
         for other in before {
             is_known |= parent_of(connection, *other)?.is_some_and(|it| {
@@ -308,7 +308,7 @@ fn changed_results(
     Ok(changed)
 }
 
-/// For each shared input in the view, the first file whose content differs now.
+/// For each shared input in the workspace, the first file whose content has changed.
 fn changed_named_files(before: &SentFiles, new: &NewJob<'_>) -> Vec<String> {
     let changed = new.named.iter().filter_map(|path| {
         let contents = [before, new.files].map(|it| it.below(path.as_os_str().as_bytes()));

@@ -24,8 +24,8 @@ struct ScriptLine {
     flags: JobRequest,
 }
 
-/// The lines of the leading comment, with their numbers. Only scripts have one. As in Slurm, it
-/// ends at the first line that is neither blank nor a comment.
+/// The lines of the leading comment, with their numbers. Only scripts have a leading comment. As in
+/// Slurm, it ends at the first line that is neither blank nor a comment.
 fn comment(program: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
     let script = if program.starts_with(b"#!") {
         program
@@ -72,7 +72,8 @@ pub fn check_line_ends(path: &Path, program: &[u8]) -> Result<(), Failure> {
     Err(Failure::usage(message).hint(format!(r"Convert it: sed -i 's/\r$//' {}", quoted(path))))
 }
 
-/// Warns of the option lines of a script that have no effect. Those with `prefix` are read.
+/// Warns about a script's option lines that have no effect. Only lines that begin with `prefix` are
+/// read.
 pub fn warn_of_unread(prefix: &str, path: &Path, program: &[u8], notes: &dyn Notes) {
     for warning in unread(prefix, program) {
         notes.warn(&format!("warning: {}:{warning}", path.display()));

@@ -29,7 +29,7 @@ pub struct LocalRows {
     pub array: ArraySpec,
     /// The columns of `--each-file` with local files.
     pub file_columns: Vec<String>,
-    /// Those of `--each-file` with a URL.
+    /// The columns of `--each-file` with a URL.
     pub url_columns: Vec<String>,
     /// The files that the rows were read from.
     pub files: Vec<PathBuf>,
@@ -39,7 +39,8 @@ pub struct LocalRows {
 
 /// Supplies the factors of a table that are not on this machine.
 pub trait RemoteRows {
-    /// The file of the stored factor at this position, which the request has as an input already.
+    /// Returns the file of the stored factor at this index, which is already an input of the
+    /// request.
     fn stored(&mut self, position: usize) -> Result<Vec<u8>, Failure>;
 
     /// The rows of the objects that a URL names.
@@ -119,7 +120,7 @@ impl LocalRows {
         }
     }
 
-    /// Calls `visit` with the values of each chunk, up to `count_max` of them.
+    /// Calls `visit` with the values of each chunk, for up to `count_max` chunks.
     pub fn for_each(
         &self,
         count_max: u64,
@@ -145,7 +146,7 @@ impl LocalRows {
         Ok(())
     }
 
-    /// Warns of each way in which the command probably does not use the table as it was meant.
+    /// Warns about each likely mistake in the way the command uses the table.
     pub fn warn(&self, request: &JobRequest, notes: &dyn Notes) {
         let names = self.names();
         let command = &request.command;
@@ -264,7 +265,8 @@ pub fn factor(
     ))
 }
 
-/// Splits `NAME=PATH`, unless that is the name of a file, or begins with that of a directory.
+/// Splits `NAME=PATH`, unless the whole word is the name of a file, or begins with the name of a
+/// directory.
 fn named(word: &Text, default: &str) -> (String, Text) {
     let first = word.as_path().iter().next().map(Path::new);
     if first.is_some_and(Path::exists) {
@@ -350,7 +352,7 @@ fn files(word: &Text) -> Result<Cells, Failure> {
     let (column, pattern) = named(word, FILE_COLUMN);
     let found =
         pattern::expand(pattern.as_os_str())?.unwrap_or_else(|| vec![pattern.as_path().to_owned()]);
-    // A name that begins with a dash would be taken for an option.
+    // A name that begins with a dash would be mistaken for an option.
     let cell = |path| match Text::from(path).0 {
         cell if cell.starts_with(b"-") => [b"./", &cell[..]].concat(),
         cell => cell,
@@ -374,8 +376,8 @@ fn rows(path: &Path, text: &[u8]) -> Result<Cells, Failure> {
     }
 }
 
-/// Reads values that are separated by commas, or by what the header has instead: tabs or
-/// semicolons.
+/// Reads comma-separated values. Tabs or semicolons are used as the separator if the header has
+/// them instead.
 fn separated(text: &[u8]) -> Result<Cells, String> {
     let header = text.split(|byte| *byte == b'\n').next().unwrap_or_default();
     let delimiter = [b'\t', b',', b';']
@@ -457,7 +459,8 @@ fn json_lines(text: &[u8]) -> Result<Cells, String> {
     Ok((columns, cells))
 }
 
-/// Says how the columns of an earlier job differ from those of a new one. Their order does not matter.
+/// Describes how the columns of an earlier job differ from the columns of a new job. Their order
+/// does not matter.
 pub fn other_columns(earlier: &LoadedTable, new: &LoadedTable) -> Option<String> {
     let [before, now] = [earlier, new].map(|it| it.table.columns());
     (BTreeSet::from_iter(&before) != BTreeSet::from_iter(&now)).then(|| {
@@ -469,8 +472,9 @@ pub fn other_columns(earlier: &LoadedTable, new: &LoadedTable) -> Option<String>
     })
 }
 
-/// For the index of each chunk of an earlier job, the index of the new job's chunk with the same
-/// values, if it has one. Without a table, the number is the value. Equal rows pair up in order.
+/// Maps the index of each chunk of an earlier job to the index of the new job's chunk with the same
+/// values, if there is one. Without a table, the chunk number serves as the value. Equal rows are
+/// paired in order.
 pub fn same_rows(
     earlier: &LoadedTable,
     earlier_array: &ArraySpec,

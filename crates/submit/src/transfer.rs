@@ -1,7 +1,7 @@
 //! URLs in the options of a job. Each becomes a *transfer*: a job whose program lists, fetches or
 //! writes objects.
 //!
-//! This machine never talks to the store. See `doc/decisions/0024-urls-and-secrets.md`.
+//! This machine never connects to the store. See `doc/decisions/0024-urls-and-secrets.md`.
 
 use std::collections::BTreeSet;
 use std::io::{self, Write};
@@ -33,7 +33,8 @@ pub use url::check_destination;
 pub(crate) use url::{checked_source, split_target};
 pub use write::ResultUrl;
 
-/// Variables of this shell that transfers get even if their job does not. None is a secret.
+/// Environment variables of this shell that transfers get even if their job does not. None of them
+/// is a secret.
 const STORE_VARIABLES: [&str; 2] = ["HADOOP_USER_NAME", "ZG_TRANSFER_TIMEOUT"];
 
 /// An object in a listing.
@@ -74,8 +75,9 @@ pub fn stores(connection: &mut Connection) -> Result<Vec<(String, wire::WallTime
     Ok(secrets.filter_map(store).collect())
 }
 
-/// The prefixes of the stores that these URLs need. Any other URL of S3 is read anonymously from
-/// Amazon, unless this machine knows another endpoint: a stranger may have a bucket of that name.
+/// The prefixes of the stores that these URLs need. Any other S3 URL is read anonymously from
+/// Amazon, unless this machine is configured with another endpoint: a stranger may own a bucket of
+/// that name at Amazon.
 pub(crate) fn stores_for(
     connection: &mut Connection,
     urls: &[&str],
@@ -107,7 +109,7 @@ pub(crate) fn stores_for(
 
 /// Makes the transfers of one job.
 pub struct Transfers {
-    /// The options that they take from it.
+    /// The options that the transfers inherit from the job.
     base: JobRequest,
     /// True if the job has `--cache=refresh`.
     is_refresh: bool,
@@ -139,15 +141,15 @@ impl Transfers {
         };
         project::settle_variables(&mut base, &TemplateNames::default())?;
 
-        // Other variables would be in the keys of an import, so changing them would fetch
-        // everything again.
+        // Other environment variables would be part of an import's cache keys, so changing them
+        // would fetch everything again.
         base.env
             .retain(|variable| is_for_transfers(&variable.name.to_string()));
         base.secret.retain(|name| is_for_transfers(name));
         add_store_variables(&mut base);
 
-        // The program waits out the outages of the store itself, and its other errors would only be
-        // repeated.
+        // The program itself waits for outages of the store to end, and retrying would only repeat
+        // its other errors.
         base.retries = Some(Count(2));
         base.retry_on = Some(
             "signal,oom,input_missing"
@@ -183,7 +185,7 @@ impl Transfers {
         })
     }
 
-    /// Runs a job that lists the objects of each URL. Each has at least one.
+    /// Runs a job that lists the objects of each URL. Each URL has at least one object.
     pub(crate) fn list(
         &self,
         connection: &mut Connection,
@@ -341,7 +343,7 @@ fn run(
     Ok(output_bytes)
 }
 
-/// Collects the standard error of a transfer, and passes on its notes about outages at once.
+/// Collects the standard error of a transfer, and immediately forwards its notes about outages.
 struct OutageNotes<'a> {
     notes: &'a dyn Notes,
     text: Vec<u8>,

@@ -1,5 +1,5 @@
-//! The view of a job, on its user's computer: what is stored with the job (`plan.rs`), what may leave
-//! the computer (`judge.rs`), and the answers to what workers ask for (`agent.rs`).
+//! The client side of a job's workspace: the files that are stored with the job (`plan.rs`), the
+//! upload policy (`judge.rs`), and the uploads in response to workers' file requests (`agent.rs`).
 //!
 //! See `doc/decisions/0032-views.md`.
 

@@ -7,9 +7,9 @@ use client::{Cluster, Connection};
 
 use crate::output::Output;
 
-/// The variable with an access token for whose account `zg` acts, instead of its own. The Python
-/// package sets it, so that the files which `zg` stores belong to the account that submits the
-/// jobs.
+/// The environment variable with an access token. If it is set, `zg` acts for the token's account
+/// instead of its own. The Python package sets it, so that the files that `zg` stores belong to the
+/// account that submits the jobs.
 const TOKEN_VARIABLE: &str = "ZG_AS_TOKEN";
 
 /// The exit code of `zg`, or why the command failed.

@@ -10,7 +10,7 @@ use wire::record::JobRecord;
 use crate::output::Output;
 
 /// Makes later requests wait while the cluster restarts. The job is safe in the log, so there is no
-/// reason to give up.
+/// reason to time out.
 pub fn survive_restarts(connection: &mut Connection, output: &Output, number: u64) {
     connection.query_timeout = connection.timeout;
     connection.on_waiting = output.waiting_note(&format!(

@@ -1,5 +1,5 @@
-//! What `zg`, Slurm's commands and the launchers share as programs on a terminal: the connection
-//! that their options choose, and printing.
+//! Shared code of the terminal programs (`zg`, the Slurm commands and the launchers): connecting to
+//! the selected cluster, and printing.
 
 pub mod context;
 pub mod job;

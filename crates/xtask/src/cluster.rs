@@ -9,7 +9,7 @@ use xtask::DevProcess;
 
 use crate::{Result, cargo, execute, output, output_of, programs, setup, shell};
 
-/// Finds the Python of the system, and none that the developer has in her home.
+/// A `PATH` that finds the system's Python, and no Python in the developer's home directory.
 pub(crate) const SYSTEM_PATH: &str = "/usr/bin:/bin";
 
 /// Builds `zg`, which contains all roles, and returns its directory.

@@ -41,7 +41,7 @@ pub(crate) fn demo() -> Result {
     compare_with_local_runs(&project, &table)?;
     cluster.stop()?;
 
-    println!("\nEach loss equals that of a local run. Now try it yourself:\n");
+    println!("\nEach loss matches a local run. Now try it yourself:\n");
     println!("  export PATH=\"{}:$PATH\"", programs.display());
     println!("{NEXT_STEPS}");
     Ok(())

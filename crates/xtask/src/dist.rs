@@ -20,7 +20,8 @@ const TOOLS: setup::Venv = setup::Venv {
 /// Prints the licences of the software in the program.
 const NOTICES: &str = "crates/xtask/src/dist/notices.py";
 
-/// The packages. All but the wheel are made by the script of their name in the folder `dist`.
+/// The packages. All but the wheel are built by the script of the same name in the directory
+/// `dist`.
 const PACKAGES: [&str; 4] = ["tarball", "deb", "wheel", "image"];
 
 /// Builds the named packages, or all. Returns the directory that has them.

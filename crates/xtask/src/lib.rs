@@ -19,8 +19,8 @@ pub const PATH: &str = "/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin";
 /// How long `zg dev` may take to print its next line, or to stop. Its own timeouts are shorter.
 const TIMEOUT: Duration = Duration::from_secs(150);
 
-/// Returns a command that inherits no environment variable, so it finds none of the user's
-/// clusters, logins, caches or settings. It keeps its own in the directory `private`.
+/// Returns a command that inherits no environment variables, so it finds none of the user's
+/// clusters, logins, caches or settings. It keeps its own state in the directory `private`.
 pub fn isolated_command(program: impl AsRef<OsStr>, private: &Path) -> Command {
     let mut command = Command::new(program);
     command

@@ -113,8 +113,8 @@ fn command(program: &str, arguments: &[&str]) -> Command {
     let mut command = Command::new(program);
     command.args(arguments).current_dir(root());
 
-    // `cargo run` has set these for xtask. Some build scripts watch them, so a plain `cargo build`
-    // and ours would each rebuild the other's packages.
+    // `cargo run` has set these environment variables for xtask. Some build scripts watch them, so
+    // a plain `cargo build` and ours would keep invalidating each other's packages.
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();
         if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {

@@ -34,7 +34,7 @@ pub(crate) fn manual() -> Result {
         .replace("(doc/)", "()");
     write(work.join("source/SUMMARY.md"), summary)?;
     run("mdbook", &["build", &work.to_string_lossy()])?;
-    // mdBook copies the first page there, whose links are relative to doc/.
+    // mdBook copies the first page to this path, but that page's links are relative to doc/.
     let start = target()?.join("manual/index.html");
     write(
         &start,

@@ -1,8 +1,8 @@
 //! Checks that the simulator's scenarios find known bugs.
 //!
-//! A test that never fails may be unable to. So the bugs of `table.rs` are added to a copy of the
-//! sources, and each must make its scenario fail with the expected message. One build contains all
-//! bugs; the environment variable `BUG` activates one of them.
+//! A test that never fails may be incapable of failing. The bugs of `table.rs` are therefore added
+//! to a copy of the sources, and each must make its scenario fail with the expected message. One
+//! build contains all bugs; the environment variable `BUG` activates one of them.
 
 mod patch;
 mod table;
@@ -143,7 +143,7 @@ fn read_sources() -> Result<Sources> {
     Ok(sources)
 }
 
-/// Makes the folder `copy` contain exactly these files.
+/// Makes the directory `copy` contain exactly these files.
 fn write_sources(sources: &Sources, copy: &Path) -> Result {
     for (path, bytes) in sources {
         write_changed(&copy.join(path), bytes)

@@ -25,12 +25,12 @@ macro_rules! needs {
 /// A program or kernel feature that some machines lack.
 #[derive(Clone, Copy)]
 pub enum Need {
-    /// Root who can create namespaces, mount overlays and use any user id.
+    /// The user is root, and can create namespaces, mount overlays and use any user ID.
     Root,
     /// An ordinary user can mount `/proc` and an overlay in a user namespace.
     UserNamespaces,
     Fuse,
-    /// Groups with a memory limit can be created below this process's cgroup.
+    /// Cgroups with a memory limit can be created below this process's cgroup.
     Cgroups,
     LoopDevices,
     /// A process can trace its descendants.

@@ -48,7 +48,7 @@ const FAULT_MS: std::ops::Range<u64> = 1_000..10_000;
 /// How long the load runs before the first fault and after the last one.
 const QUIET: Duration = Duration::from_secs(3);
 
-/// The default faults with `--from`. None of them excuses a second run of a chunk.
+/// The default faults with `--from`. None of them justifies a second run of a chunk.
 const FAULTS_OF_SWITCHES: &str = "switch,switch,switch,kill-leader,kill-masters,pause-leader";
 
 struct Options {
@@ -222,7 +222,7 @@ fn run_cluster(options: &Options, seed: u64, programs: &Path) -> Result<Vec<Stri
 }
 
 /// With two builds, also writes a backup after the first downgrade, and returns it. The cluster
-/// ends with the later build, which has to read that backup; the reverse is not promised.
+/// ends with the later build, which has to read that backup; the reverse is not guaranteed.
 #[expect(
     clippy::disallowed_methods,
     reason = "only cores must not read the clock"

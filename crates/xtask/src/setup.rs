@@ -1,7 +1,7 @@
-//! Finds or installs what the build and the tests need.
+//! Finds or installs the software that the build and the tests need.
 //!
-//! Software of the system is recognized by what it can do, so any distribution works. Our own test
-//! tools are pinned, and are installed below the target directory without root.
+//! System software is detected by probing it, so any distribution works. Our own test tools are
+//! pinned, and are installed below the target directory without root.
 
 mod system;
 mod tool;

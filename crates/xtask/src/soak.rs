@@ -49,7 +49,7 @@ const PARTS: &[Part] = &[
     },
     Part {
         name: "lab",
-        summary: "the same for Python: all kinds of workers, Slurm's answers, MPI",
+        summary: "the long Python tests: all kinds of workers, Slurm's output, MPI",
         run: lab,
     },
     Part {
@@ -74,7 +74,7 @@ const PARTS: &[Part] = &[
     },
     Part {
         name: "slurm",
-        summary: "the recorded answers of Slurm, against a real Slurm",
+        summary: "the recorded output of Slurm, against a real Slurm",
         run: slurm,
     },
     Part {
@@ -160,7 +160,7 @@ fn seeds(arguments: &[&str]) -> Result {
     let seed = fastrand::u64(..).to_string();
     eprintln!("To replay a property test, set PROPTEST_RNG_SEED={seed}");
 
-    // Property tests have no mark, so all tests of the crates that have some are run.
+    // Property tests are not marked, so run all tests of the crates that have any.
     let mut filterset = format!("(package(sim) & {SOAK})");
     let query = "tree --workspace --invert proptest --depth 1 --prefix none";
     let users = output("cargo", &query.split(' ').collect::<Vec<_>>())?;

@@ -1,7 +1,8 @@
 //! `cargo xtask test`: builds everything once, and runs the first tier of tests, or both.
 //!
-//! One commit has one verdict. So all seeds are fixed here, and steps run one after the other: a
-//! compiler beside a real cluster would make its timeouts expire. The rest belongs in `soak`.
+//! A commit must always get the same verdict. All seeds are therefore fixed here, and steps run one
+//! after the other: a compiler running next to a real cluster would make its timeouts expire.
+//! Nondeterministic checks belong in `soak`.
 
 mod junit;
 mod report;
@@ -130,7 +131,7 @@ fn run_tier(tier: &Tier, filter: Filter<'_>, steps: &mut Steps, report: &mut Rep
         let filterset = format!("({selected}) - {end_to_end}");
         rust_tests(tier, &filterset, cpu_count(), report)
     });
-    // These wait for much of their time, so one more runs than there are CPUs.
+    // These tests spend much of their time waiting, so run one more at a time than there are CPUs.
     steps.run(&format!("{name}: end to end, in Rust"), || {
         let filterset = format!("({selected}) & {end_to_end}");
         rust_tests(tier, &filterset, cpu_count() + 1, report)

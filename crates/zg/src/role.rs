@@ -1,7 +1,7 @@
 //! The roles of a cluster as commands of `zg`.
 //!
-//! `zg master` is the same program as `zg-master`, and so is a link to `zg` with that name. A role
-//! reads its arguments itself, before anything else happens in this process.
+//! `zg master` is the same program as `zg-master`, and so is a symlink to `zg` with that name. A
+//! role parses its own arguments, before anything else happens in this process.
 
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
@@ -69,7 +69,7 @@ pub fn main() -> Option<ExitCode> {
     Some((named.main)(arguments))
 }
 
-/// Recognizes a verb of `zg node` in the place of a role's settings file.
+/// Recognizes a `zg node` subcommand that was given in place of a role's settings file.
 fn verb_of_nodes(word: &OsStr) -> Option<&str> {
     const VERBS: [&str; 8] = [
         "list", "ls", "info", "drain", "undrain", "restart", "remove", "rm",

@@ -1,12 +1,13 @@
-//! Which chunks may use room that is kept for another.
+//! Decides which chunks may use resources that are reserved for another chunk.
 
 use wire::{Duration, Instant};
 
-/// The longest time limit before an unknown end. So much later may the waiting chunk start.
+/// The longest time limit that may backfill when it is unknown when the resources are needed.
+/// Backfill can then delay the waiting chunk by up to this long.
 const UNKNOWN_END_LIMIT: Duration = Duration::from_secs(3_600);
 
-/// The longest time limit with which a chunk may use room that is needed at `needed_at`, where
-/// `None` is an unknown time. Returns `None` if even its `grace` is too long.
+/// The longest time limit with which a chunk may use resources that are needed at `needed_at`
+/// (`None` = unknown). Returns `None` if `grace` alone exceeds the remaining time.
 pub fn time_limit_max(
     needed_at: Option<Instant>,
     grace: Duration,
@@ -18,7 +19,7 @@ pub fn time_limit_max(
     }
 }
 
-/// True if a chunk with this time limit may use that room.
+/// True if a chunk with this time limit may use resources that are needed at `needed_at`.
 pub fn fits(
     time_limit: Option<Duration>,
     needed_at: Option<Instant>,

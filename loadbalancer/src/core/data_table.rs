@@ -10,13 +10,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use wire::range_map::RangeMap;
 use wire::{ChunkRange, FileId, Hash, JobId, NodeId};
 
-/// Maximum size of the table. A range or a holder counts as one, and takes up to 100 bytes.
+/// Maximum size of the table. Each range and each worker entry counts as one, and takes up to 100
+/// bytes.
 const TABLE_SIZE_MAX: usize = 1 << 18;
-/// What a key itself counts as.
+/// The size that is counted for a key itself.
 const KEY_SIZE: usize = 16;
 /// Maximum number of ranges under one key, so that one long array does not displace all other keys.
 const RANGES_MAX: usize = TABLE_SIZE_MAX / 4;
-/// Maximum number of a key's holders that are looked at for one decision.
+/// Maximum number of workers with a key's data that are examined for one decision.
 pub const HOLDER_LOOKS_MAX: usize = 16;
 
 /// Data that workers keep in their caches.
@@ -33,11 +34,11 @@ pub enum DataKey {
     Results { job: JobId, numbering: Numbering },
 }
 
-/// What the ranges under a key count.
+/// How the ranges under a key are numbered.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Numbering {
-    /// The numbers of the chunks. They mean the same in all arrays without gaps, such as `1-100`
-    /// and `40-60`.
+    /// The numbers of the chunks. A number means the same chunk in all arrays without gaps, such as
+    /// `1-100` and `40-60`.
     Numbers,
     /// The positions of the chunks in the array with this hash.
     Positions(Hash),
@@ -50,20 +51,20 @@ pub struct DataHolders {
     whole: BTreeSet<NodeId>,
     /// The worker that each range was last assigned to.
     pub by_range: RangeMap<NodeId>,
-    /// The same ranges, by worker.
+    /// The ranges of `by_range`, grouped by worker.
     by_worker: BTreeMap<NodeId, RangeMap<()>>,
-    /// Its entry in `DataTable::by_use`.
+    /// This key's entry in `DataTable::by_use`.
     used_at: u64,
 }
 
 #[derive(Debug, Default)]
 pub struct DataTable {
     keys: BTreeMap<DataKey, DataHolders>,
-    /// The keys by their last assignment, the oldest first.
+    /// The keys ordered by the time of their last assignment, oldest first.
     by_use: BTreeMap<u64, DataKey>,
     /// Number of changes so far, which serves as the clock.
     uses: u64,
-    /// Invariant: the sum of the sizes of all keys, and at most `TABLE_SIZE_MAX`.
+    /// The sum of the sizes of all keys. Invariant: it is at most `TABLE_SIZE_MAX`.
     size: usize,
 }
 
@@ -76,15 +77,15 @@ impl DataTable {
     /// the cluster.
     pub fn add_whole(&mut self, key: DataKey, node: NodeId, exists: impl Fn(&NodeId) -> bool) {
         self.change(key, |holders| {
-            // Guests come and go. Dropping them whenever the set has doubled takes constant time on
-            // average.
+            // Ephemeral workers join and leave often. Pruning them whenever the set has doubled
+            // takes amortized constant time.
             if holders.whole.insert(node) && holders.whole.len().is_power_of_two() {
                 holders.whole.retain(exists);
             }
         });
     }
 
-    /// Records that a worker was given the data of these chunks.
+    /// Records that a worker was given the data of the chunks in `range`.
     pub fn add_range(&mut self, key: DataKey, range: ChunkRange, node: NodeId) {
         self.change(key, |holders| {
             holders.remove(range);
@@ -146,7 +147,7 @@ impl DataHolders {
         self.whole.contains(&node)
     }
 
-    /// Some of the workers that have shared data, starting at `from`.
+    /// Returns some of the workers that have shared data, starting at `from`.
     pub fn some_with_whole(&self, from: NodeId) -> impl Iterator<Item = NodeId> {
         self.whole
             .range(from..)

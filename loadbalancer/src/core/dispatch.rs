@@ -3,10 +3,10 @@
 //! A chunk is *held* while it is assigned to a worker, whether queued or running. A *held job* is
 //! something else: a job that is on hold or has not reached its start time.
 //!
-//! A job gets room on a worker only if it is the first in order (`order.rs`) that fits there. Among
-//! the workers with room it takes the best (`search.rs`). Jobs that it overtakes get their
-//! reservations first (`reservation.rs`). When nothing more fits, short chunks are prefetched
-//! (`prefetch.rs`).
+//! A job gets resources on a worker only if it is the first job in order (`order.rs`) that fits
+//! there. It goes to the best of the workers that have enough free resources (`search.rs`). Jobs
+//! that it overtakes get their reservations first (`reservation.rs`). When nothing more fits, short
+//! chunks are prefetched (`prefetch.rs`).
 
 use std::collections::BTreeSet;
 
@@ -16,14 +16,14 @@ use super::order::{PlaceInLine, Tier};
 use super::reservation::SEARCH_INTERVAL;
 use super::{LoadBalancer, Timer};
 
-/// Maximum number of starts, and of workers and shapes that are found to have none, in one turn of
-/// the shell's loop.
+/// Maximum number of decisions in one turn of the shell's loop. A decision either starts chunks or
+/// finds that nothing can start for a worker or shape.
 const DECISIONS_MAX: usize = 256;
-/// How often a start may move to a better worker, and from there to a job that is first in order
-/// for that worker.
+/// Maximum number of times that a start may move to a better worker, and from there to the job that
+/// is first in order for that worker.
 const MOVES_MAX: usize = 3;
 
-/// A job, and a worker that has room for it.
+/// A job, and a worker that has enough free resources for it.
 #[derive(Clone, Copy, Debug)]
 struct Placing {
     place: PlaceInLine,
@@ -51,7 +51,7 @@ impl LoadBalancer {
 
         self.timers.stop(Timer::Dispatch);
         let wakes = [
-            // Messages that have arrived meanwhile go first.
+            // Yield, so that messages that have arrived in the meantime are handled first.
             (decisions == DECISIONS_MAX).then(|| self.now + Duration::from_micros(1)),
             self.has_reservations().then(|| self.now + SEARCH_INTERVAL),
             self.log.delays.first().map(|(until, _)| *until),
@@ -90,8 +90,8 @@ impl LoadBalancer {
         }
     }
 
-    /// Makes one decision about a fresh worker or shape. Returns false if there is none. A worker
-    /// on which nothing more fits is added to `full`.
+    /// Makes one decision about a fresh worker or shape. Returns false if no worker or shape is
+    /// fresh. A worker on which nothing more fits is added to `full`.
     fn decide(&mut self, full: &mut BTreeSet<NodeId>) -> bool {
         if let Some(node) = self.indexes.fresh_workers.first().copied() {
             match self.placing_on(node) {
@@ -112,7 +112,8 @@ impl LoadBalancer {
         } else if !self.indexes.preemptible_in_pools.is_empty()
             && let Some(first) = self.next_reserver()
         {
-            // Only a job that reserves a pool stops its preemptible holders.
+            // Preemptible chunks that hold part of a pool are stopped only for a job that reserves
+            // the pool.
             self.reserve(first);
         } else {
             return false;
@@ -177,11 +178,11 @@ impl LoadBalancer {
         }
 
         let account = view.owner.account;
-        let vacancy = self.vacancy(node).expect("the worker has room");
+        let vacancy = self.vacancy(node).expect("the worker has free resources");
         let order = &self.indexes.order;
 
         let mut count = self.count_for(&vacancy, view).min(view.allowance());
-        // Another worker may have idle room, or younger chunks to preempt.
+        // Another worker may have idle resources, or younger chunks to preempt.
         count = count.min(vacancy.count_idle(view).max(1));
 
         let without_backfill = self.count_without_backfill(&vacancy, view);
@@ -193,7 +194,7 @@ impl LoadBalancer {
         if rank.tier == Tier::Overdue {
             count = 1;
         }
-        // Its first chunk moves it behind the account's jobs that hold nothing.
+        // Starting its first chunk moves the job behind the account's jobs that hold no resources.
         if count > 1 && view.holding == 0 && order.queues(account).flatten().nth(1).is_some() {
             count = 1;
         }

@@ -12,7 +12,8 @@ use super::log_view::KnownEpoch;
 use super::{GracePeriod, LoadBalancer, OwnEpoch, REPEAT_INTERVAL, Timer};
 
 impl LoadBalancer {
-    /// The granted epoch, if it belongs to this boot. Another boot of this node is not primary.
+    /// Returns the granted epoch if it belongs to the current boot. A grant to another boot of this
+    /// node does not make the current boot primary.
     pub(super) fn own_epoch(&self, grant: KnownEpoch) -> Option<u64> {
         let is_own = grant.load_balancer == self.config.node && grant.boot == self.config.boot;
         is_own.then_some(grant.epoch)

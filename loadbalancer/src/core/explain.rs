@@ -1,5 +1,4 @@
-//! Answers the question why a job waits, from the same views and with the same checks as a
-//! dispatch.
+//! Explains why a job is waiting, using the same views and checks as a dispatch.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,8 +17,8 @@ use super::{Action, LoadBalancer, backfill};
 
 /// Maximum number of workers in each list of an answer.
 const PAUSED_MAX: usize = 16;
-/// Number of workers of each kind that an answer is based on. Every waiting `zg run` asks, so it
-/// must not cost more in a large cluster.
+/// Maximum number of workers of each kind that an answer is based on. Every waiting `zg run` sends
+/// this query, so its cost must not grow with the cluster.
 const LOOKS_MAX: usize = 32;
 
 impl LoadBalancer {
@@ -140,7 +139,7 @@ impl LoadBalancer {
         explanation
     }
 
-    /// True if no job that waits now can go before the one at this place within `time`.
+    /// True if no job that is waiting now can overtake the job at `place` within `time`.
     fn stays_first(&self, place: PlaceInLine, time: Duration) -> bool {
         let order = &self.indexes.order;
         let queues = order.queues(place.account.account);
@@ -193,7 +192,7 @@ impl LoadBalancer {
             let why = demand.refusal(usable().map(|worker| worker.facts(self.now)));
             let none = || {
                 format!(
-                    "no worker that may run jobs of {} takes chunks",
+                    "no worker that may run jobs of {} is accepting chunks",
                     view.owner.account
                 )
             };
@@ -210,7 +209,7 @@ impl LoadBalancer {
         if fitting.is_empty() {
             let why = match example {
                 Some(RefusingWorker { name, why }) => {
-                    format!("no worker can take its Unix user: {name} {why}")
+                    format!("no worker can run as its Unix user: {name} {why}")
                 }
                 None => {
                     "the workers that fit cannot decode the job: they run another release".into()
@@ -335,7 +334,8 @@ impl LoadBalancer {
     }
 }
 
-/// Why the worker cannot take the Unix user of the job, if it has reported that.
+/// Returns the reason why the worker cannot run as the job's Unix user, if the worker has reported
+/// one.
 fn user_refusal(worker: &WorkerView, view: &JobView) -> Option<RefusingWorker> {
     Some(RefusingWorker {
         name: worker.full_name(),

@@ -1,11 +1,13 @@
 //! Chunks that need several workers at once. See `doc/decisions/0036-gangs.md`.
 //!
-//! Such a chunk gets all its workers or none, and so does its reservation. Therefore two of them
-//! never wait for each other. Other chunks may backfill the kept workers until the last one is free.
+//! Such a chunk is assigned, and reserves, either all its workers or none. Therefore two gangs
+//! never wait for each other. Other chunks may backfill the reserved workers until the last one is
+//! free.
 //!
-//! If that time is unknown, a reservation could keep most of the cluster idle for ever. It then
-//! waits only for runs that are younger than a quarter of the job's own wait. A run that never ends
-//! is soon older than that, and a series of runs that do end is not for long.
+//! If that time is unknown, a reservation could keep most of the cluster idle forever. In that case
+//! the reservation waits only for runs that are younger than a quarter of the time that the job has
+//! waited. A run that never ends soon exceeds that age, whereas runs that do end eventually all
+//! stay below it.
 
 use wire::credit::OPEN_ENDED_AGE_MIN;
 use wire::gang::PEERS_MAX;
@@ -15,19 +17,21 @@ use super::LoadBalancer;
 use super::log_view::JobView;
 use super::worker_view::WorkerView;
 
-/// See the rule above.
+/// Divides a job's waiting time to give the maximum age of the runs that its reservation waits for.
+/// See the module documentation.
 const WAIT_DIVISOR: u32 = 4;
 
-/// The workers to keep for a gang.
+/// The workers to reserve for a gang.
 pub(super) struct GangOpening {
     pub nodes: Vec<NodeId>,
-    /// When the last of them has room; `None` = time limits do not say.
+    /// The time at which the last of the workers has enough free resources; `None` if the time
+    /// limits do not determine it.
     pub at: Option<Instant>,
 }
 
 impl LoadBalancer {
     /// The workers on which a chunk of the job can start now, beginning with `first`, which has
-    /// room. `None` if there are too few.
+    /// enough free resources. `None` if there are too few such workers.
     pub(super) fn gang_with(&self, first: NodeId, view: &JobView) -> Option<Vec<NodeId>> {
         if self.indexes.reservations.gang_time(view.id).is_some() {
             return None;
@@ -47,7 +51,7 @@ impl LoadBalancer {
         Some(nodes)
     }
 
-    /// False if a further member would give the worker more than `PEERS_MAX`.
+    /// False if one more gang member would give the worker more than `PEERS_MAX` peers.
     pub(super) fn has_room_for_peers(&self, worker: &WorkerView, view: &JobView) -> bool {
         let mut peers = view.shape.width();
         for (job, chunks) in self.gang_chunks(worker) {
@@ -67,7 +71,7 @@ impl LoadBalancer {
         let view = &self.log.jobs[&job];
         let nodes = self.gang_with(first, view).expect("the job fits");
         let is_backfill = nodes.iter().any(|node| {
-            let vacancy = self.vacancy(*node).expect("the worker has room");
+            let vacancy = self.vacancy(*node).expect("the worker has free resources");
             self.count_without_backfill(&vacancy, view) == 0
         });
 
@@ -78,8 +82,8 @@ impl LoadBalancer {
         self.refresh();
     }
 
-    /// Those of `candidates` on which a chunk of the job fits soonest. Among equals, the earlier
-    /// candidates win. `None` if no reservation should be made.
+    /// Selects the workers in `candidates` on which a chunk of the job fits soonest. Ties go to the
+    /// earlier candidates. `None` if no reservation should be made.
     pub(super) fn gang_opening(
         &self,
         view: &JobView,
@@ -113,7 +117,8 @@ impl LoadBalancer {
         })
     }
 
-    /// True if a member fits beside those runs without a known end that the job does not wait for.
+    /// True if a member fits alongside the open-ended runs that are too old for the job to wait
+    /// for.
     fn fits_beside_old_runs(&self, worker: &WorkerView, view: &JobView) -> bool {
         let waited = self.now.since(view.waiting_since.unwrap_or(self.now));
         let age_max = (waited / WAIT_DIVISOR).max(OPEN_ENDED_AGE_MIN);
@@ -129,7 +134,7 @@ impl LoadBalancer {
         rest.covers(&view.need_on(&worker.kind).resources)
     }
 
-    /// A member on this worker whose gang has not started, and lacks a worker.
+    /// Finds a member on this worker whose gang has not started and is missing a worker.
     pub(super) fn stranded_member(&self, worker: &WorkerView) -> Option<(JobId, ChunkRange)> {
         if !self.unknown.is_empty() {
             return None;
@@ -159,8 +164,9 @@ impl LoadBalancer {
             .count() as u64
     }
 
-    /// Compares a worker's members with the other workers of their gangs, and with its credit.
-    /// A member that nobody completes or takes back would hold its resources for ever.
+    /// Checks a worker's gang members against the other workers of their gangs, and against its
+    /// credit. A member of an incomplete gang would hold its resources forever unless it is
+    /// retracted.
     pub(super) fn check_members(&mut self, node: NodeId) {
         let Some(epoch) = self.epoch() else { return };
 

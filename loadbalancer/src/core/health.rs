@@ -1,17 +1,19 @@
-//! Keeps a broken worker from failing much of the work.
+//! Prevents a broken worker from failing a large part of the work.
 //!
-//! After five failures in a row, a worker is *failing* for that account, whatever the jobs. It then
-//! gets one chunk of the account at a time, a *probe*, with a growing pause. Other accounts are not
-//! affected, so none can take a worker from the others. A job is slowed only if it has somewhere
-//! else to go: a worker that fits and is not failing.
+//! After five consecutive failures in any jobs of an account, a worker is *failing* for that
+//! account. It then gets one chunk of the account at a time, a *probe*, with a growing pause. Other
+//! accounts are not affected, so no account can take a worker away from the others. A job is slowed
+//! only if it has an alternative: a worker that fits and is not failing.
 //!
-//! A job that has succeeded nowhere is *blamed* once it has failed on three workers, or on all that
-//! fit it, and runs on no other. Its failures then count against no worker.
+//! A job that has not succeeded anywhere is *blamed* once it has failed on three workers, or on all
+//! workers that fit it, and is not running on any other. Its failures then do not count against any
+//! worker.
 //!
-//! A broken worker must not hide behind these two exceptions. So it is slowed all the same if it
-//! keeps failing while chunks of the job run on elsewhere.
+//! These two exceptions must not hide a broken worker. So a worker is still slowed if it keeps
+//! failing while chunks of the job continue to run elsewhere.
 //!
-//! Workers report their failures with the credit that these free. The log would show them too late.
+//! Workers report failures together with the credit that the failures free up, because the log
+//! would show them too late.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,14 +25,14 @@ use super::log_view::JobView;
 use super::window::{FailureWindow, Verdict};
 use super::worker_view::WorkerView;
 
-/// A job is blamed after failures on so many workers.
+/// Number of workers on which a job must fail to be blamed.
 const BLAMING_WORKERS: usize = 3;
-/// If so many workers that fit a job are all failing, no further one is looked at.
+/// Maximum number of failing workers that the search for a healthy worker for a job examines.
 pub(super) const FAILING_LOOKS_MAX: usize = 64;
 
 #[derive(Debug, Default)]
 pub struct Health {
-    /// The windows that are long enough to slow a job. Some may be gone.
+    /// The failure windows that are long enough to slow a job. Some entries may be stale.
     pub failing: BTreeSet<(AccountId, NodeId)>,
     /// When and where a chunk of each account has last finished.
     pub last_success: BTreeMap<AccountId, (Instant, NodeId)>,
@@ -44,7 +46,8 @@ impl Health {
     }
 }
 
-/// True if the worker keeps failing for the job, and the job is not blamed for that.
+/// True if the job's chunks keep failing on the worker, and the job itself is not blamed for the
+/// failures.
 pub(super) fn is_to_blame(worker: &WorkerView, view: &JobView) -> bool {
     let window = worker.windows.get(&view.owner.account);
     window.is_some_and(|it| it.fails(view.id)) && !matches!(view.verdict, Verdict::Blamed)
@@ -56,7 +59,7 @@ fn failing_accounts(worker: &WorkerView) -> Vec<AccountId> {
 }
 
 impl LoadBalancer {
-    /// Brings the windows of a worker up to date with its credit.
+    /// Updates a worker's failure windows from its credit.
     pub(super) fn read_streaks(&mut self, node: NodeId) {
         let worker = self.worker(node);
         let Some(streaks) = worker.credit.as_ref().map(|credit| credit.streaks.clone()) else {
@@ -162,7 +165,8 @@ impl LoadBalancer {
         self.touch_job(job);
     }
 
-    /// The window of the job's account, if this worker gets the job's chunks only as probes.
+    /// Returns the failure window of the job's account, if this worker gets the job's chunks only
+    /// as probes.
     pub(super) fn slowing<'a>(
         &self,
         worker: &'a WorkerView,
@@ -206,15 +210,18 @@ impl LoadBalancer {
             worker.load.holding(view.id) > 0
         };
         let is_paused = self.now < window.paused_until(self.config.timings.pause_max);
-        // A chunk that has failed here is left to the workers on which the job runs.
+        // A chunk that has failed here is left for the other workers that are running the job.
         let is_left = view.holding > 0 && view.untried_range(worker.node).is_none();
 
         u64::from(!is_trying && !is_paused && !is_left)
     }
 
-    /// The workers that are failing for the account, if they are at most half of all, and more speaks
-    /// against them: the account's chunks have succeeded elsewhere since, or a probe has failed. Only
-    /// the first counts for a sold worker, which loses its admission by it.
+    /// Returns the workers that are suspected of being broken for this account.
+    ///
+    /// A failing worker is suspect if at most half of all workers are failing and there is further
+    /// evidence: the account's chunks have since succeeded elsewhere, or a probe has failed. For a
+    /// worker that is paid by another account only the first kind of evidence counts, because
+    /// suspicion ends its admission.
     pub(super) fn suspects_of(&self, account: AccountId) -> Vec<&WorkerView> {
         let mut failing: Vec<&WorkerView> = self
             .health

@@ -5,13 +5,14 @@ use std::collections::BTreeSet;
 use wire::range_map::RangeMap;
 use wire::{ChunkRange, NodeId};
 
-/// It may name workers that no longer hold the chunks, but never misses one that does.
+/// Maps chunks to workers. May include workers that no longer hold the chunks, but never misses one
+/// that does.
 #[derive(Clone, Debug, Default)]
 pub struct ChunkHolders {
-    /// The latest holder of each chunk.
+    /// The worker that most recently held each chunk.
     latest: RangeMap<NodeId>,
-    /// Workers that held a chunk when another one got it too. That happens only after a loss or a
-    /// take-over.
+    /// Workers that held a chunk when another worker got it too. That happens only after a loss or
+    /// a take-over.
     others: BTreeSet<NodeId>,
 }
 
@@ -26,7 +27,7 @@ impl ChunkHolders {
         self.latest.insert(range, node);
     }
 
-    /// Records that no worker holds these chunks.
+    /// Records that no worker holds the chunks in `range`.
     pub fn remove(&mut self, range: ChunkRange) {
         self.latest.remove(range);
         if self.latest.is_empty() {

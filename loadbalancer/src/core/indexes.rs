@@ -1,8 +1,8 @@
-//! Keeps the indexes equal to the views of workers and jobs.
+//! Keeps the indexes consistent with the views of workers and jobs.
 //!
-//! Code that changes a view marks it as stale, and `refresh` derives the rest. If a waiting chunk
-//! fits on a worker, then that worker or the chunk's shape is *fresh*, so a dispatch looks at
-//! nothing else.
+//! Code that changes a view marks it as stale, and `refresh` updates the indexes. If a waiting
+//! chunk fits on a worker, then that worker or the chunk's shape is *fresh*, so a dispatch only
+//! needs to examine fresh workers and shapes.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,11 +24,12 @@ pub struct Indexes {
     pub order: Order,
     pub rooms: Rooms,
     pub reservations: KeptWorkers,
-    /// Workers whose room may fit a waiting chunk.
+    /// Workers whose free resources may fit a waiting chunk.
     pub fresh_workers: BTreeSet<NodeId>,
     /// The ends of pauses (see `health.rs`), at which workers become fresh.
     pub pause_ends: BTreeSet<(Instant, NodeId)>,
-    /// Where preemptible jobs hold a part of a pool of the cluster.
+    /// The preemptible jobs that hold part of a cluster pool, each with the worker on which it
+    /// runs.
     pub preemptible_in_pools: BTreeSet<(NodeId, JobId)>,
     pub stale_workers: BTreeSet<NodeId>,
     pub stale_jobs: BTreeSet<JobId>,
@@ -57,7 +58,7 @@ impl LoadBalancer {
         self.timers.set_earlier(Timer::Dispatch, self.now);
     }
 
-    /// Drops everything that is derived, after a snapshot or a change of epoch.
+    /// Drops all derived data, after a snapshot or a change of epoch.
     pub(super) fn reset_indexes(&mut self) {
         self.indexes = Indexes {
             order: self.indexes.order.emptied(),
@@ -173,7 +174,7 @@ impl LoadBalancer {
         self.drop_or_schedule(node);
     }
 
-    /// Updates the sums in which the load of a worker counts.
+    /// Updates the totals that include this worker's load.
     fn count_load(&mut self, node: NodeId, before: &WorkerLoad) {
         let after = &self.workers[&node].load;
         let mut changes = BTreeMap::<JobId, [Option<JobLoad>; 2]>::new();
@@ -270,7 +271,8 @@ impl LoadBalancer {
     pub(super) fn is_known_enough(&self, view: &JobView) -> bool {
         // A silent worker may hold chunks of older jobs, but none of a job that was accepted in our
         // epoch: to assign them, another load balancer would have had to read the log past the
-        // entry that made us primary. Its chunks may use up limits and pools, though.
+        // entry that made us primary. The silent worker's chunks may use up quotas and pools,
+        // though.
         let limits = &self.indexes.order.limits;
         let is_bounded =
             || limits.quotas.is_limited(view.owner.account) || limits.uses_pool(&view.shape);

@@ -10,19 +10,19 @@ use wire::{ArraySpec, ChunkRange, FileId, JobId, NodeId, Record};
 
 use super::data_table::{DataKey, Numbering};
 
-/// Up to this many bytes are fetched so quickly that they do not affect any choice.
+/// Maximum number of bytes that are fetched so quickly that they do not affect placement.
 pub const NEGLIGIBLE_BYTES: u64 = MIB as u64;
-/// What the results of one chunk count as. The log that a load balancer reads does not have their
-/// size.
+/// The assumed size of one chunk's results. The log that a load balancer reads does not contain the
+/// real size.
 const RESULT_BYTES: u64 = 2 * NEGLIGIBLE_BYTES;
-/// Number of a job's shared inputs that count, the largest first.
+/// Maximum number of a job's shared inputs that placement considers, the largest first.
 const SHARED_INPUTS_MAX: usize = 4;
 
 /// Data that a chunk reads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SizedKey {
     pub key: DataKey,
-    /// What a worker without the data has to fetch for one chunk.
+    /// The number of bytes that a worker without the data has to fetch for one chunk.
     pub bytes: u64,
 }
 
@@ -32,18 +32,18 @@ pub struct JobData {
     pub shared: Vec<SizedKey>,
     /// The largest input that differs from chunk to chunk. It decides which range goes where.
     pub per_chunk: Option<SizedKey>,
-    /// The key of its own results; `None` if it runs no program.
+    /// The key of the job's own results; `None` if the job runs no program.
     pub results: Option<DataKey>,
-    /// Added to the index of a chunk to get its place under a key.
+    /// The offset that is added to the index of a chunk to get its position under a key.
     offset: u32,
     /// For each worker, the chunk at which the search for its own ranges continues.
     pub cursors: BTreeMap<NodeId, u32>,
-    /// Some of the jobs whose `parent` this one is, and that have started.
+    /// Some of the started jobs that have this job as their `parent`.
     pub children: Vec<JobId>,
 }
 
 impl JobData {
-    /// `files` has the uuids of the job's stored inputs.
+    /// Derives the data of a job from its spec. `files` has the uuids of the job's stored inputs.
     pub fn of(job: JobId, chunk_count: u32, spec: &JobSpec, files: &[FileId]) -> Self {
         let (numbering, offset) = numbering_of(&spec.array, chunk_count);
 
@@ -55,7 +55,7 @@ impl JobData {
                 .map(|(_, length)| length)
                 .or(input.parts_length)
                 .unwrap_or(input.file_length);
-            // Of a stored table, a chunk reads only its row.
+            // A chunk reads only its own row of a stored table.
             if bytes <= NEGLIGIBLE_BYTES || input.path.starts_with(TABLE_PATH) {
                 continue;
             }
@@ -117,19 +117,20 @@ impl JobData {
         }
     }
 
-    /// The place of these chunks under a key.
+    /// Returns the positions under a key of the chunks in `range`.
     pub fn place_of(&self, range: ChunkRange) -> ChunkRange {
         ChunkRange::new(range.first + self.offset, range.count)
     }
 
-    /// The chunks at a place that `place_of` has returned, or at a part of it.
+    /// Returns the chunks at the positions that `place_of` has returned, or at a part of those
+    /// positions.
     pub fn chunks_at(&self, place: ChunkRange) -> ChunkRange {
         ChunkRange::new(place.first - self.offset, place.count)
     }
 }
 
-/// Stands for the files of a table's rows. Unlike the id of their tree, it stays when one of them
-/// changes. `None` if the job has no table.
+/// A stable id for the files of a table's rows. Unlike the id of their tree, it does not change
+/// when one of the files changes. `None` if the job has no table.
 fn name_of_rows(spec: &JobSpec) -> Option<FileId> {
     let mut name = spec
         .command

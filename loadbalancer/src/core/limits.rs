@@ -1,8 +1,8 @@
-//! The limits of accounts and the pools of the cluster: what chunks hold of each, and what is kept
+//! Account quotas and cluster pools: how much of each is held by chunks, and how much is reserved
 //! for waiting chunks.
 //!
-//! Both are *quotas*: amounts that chunks on all workers share. The limits of an account neither
-//! bind nor count its preemptible chunks.
+//! This module calls both *quotas*: amounts that are shared by the chunks on all workers.
+//! Preemptible chunks are neither limited by nor counted towards their account's quotas.
 
 use std::collections::BTreeMap;
 
@@ -15,25 +15,26 @@ use super::load::JobLoad;
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Quota {
-    /// Thousandths of CPUs or of GPUs.
+    /// An account's quota, in thousandths of CPUs or of GPUs.
     Limit(AccountId, LimitKind),
     Pool(String),
 }
 
-/// A chunk, as quotas count it.
+/// The properties of a chunk that determine its quota usage.
 #[derive(Clone, Copy, Debug)]
 pub struct Claimant<'a> {
     pub account: AccountId,
     pub shape: &'a JobShape,
-    /// The worker, which decides how many CPUs the chunk counts as. `None` = those that it asks for.
+    /// The kind of worker, which determines how many CPUs the chunk is billed for. `None` = the
+    /// CPUs that the chunk requests.
     pub kind: Option<&'a WorkerKind>,
 }
 
-/// What one chunk needs of a quota.
+/// The amount of a quota that one chunk needs.
 #[derive(Clone, Debug)]
 pub struct QuotaNeed {
     pub quota: Quota,
-    /// For all its members. Never 0.
+    /// The total over all of the chunk's members. Never 0.
     pub each: u64,
     pub size: u64,
     pub held: u64,
@@ -44,7 +45,8 @@ pub struct QuotaNeed {
 pub struct KeptAmount {
     pub job: JobId,
     pub amount: u64,
-    /// The time until which other chunks may use it; `None` = time limits do not say.
+    /// The time until which other chunks may use the amount; `None` if the time limits do not
+    /// determine it.
     pub needed_at: Option<Instant>,
     pub is_preemptible: bool,
 }
@@ -52,7 +54,7 @@ pub struct KeptAmount {
 #[derive(Debug, Default)]
 struct HeldAmount {
     total: u64,
-    /// The parts that become free by a known time.
+    /// The amounts that become free by a known time, keyed by that time.
     ends: BTreeMap<Instant, u64>,
 }
 
@@ -69,7 +71,7 @@ impl QuotaNeed {
     }
 }
 
-/// What the chunks of a load hold of each quota.
+/// The amount of each quota that the chunks of a load hold.
 fn amounts_of(load: &JobLoad) -> impl Iterator<Item = (Quota, u64)> {
     let limits = [
         (
@@ -119,7 +121,7 @@ impl Limits {
         self.held.get(quota).map_or(0, |held| held.total)
     }
 
-    /// The quotas that bind a chunk, in the order in which it reserves them.
+    /// Returns the quotas that apply to a chunk, in the order in which the chunk reserves them.
     pub fn needs<'a>(&'a self, chunk: Claimant<'a>) -> impl Iterator<Item = QuotaNeed> + use<'a> {
         let Claimant {
             account,
@@ -156,7 +158,7 @@ impl Limits {
             })
     }
 
-    /// Number of further chunks that the quotas allow, if nothing is kept.
+    /// Number of further chunks that the quotas allow, ignoring reservations.
     pub fn count_free(&self, chunk: Claimant<'_>) -> u64 {
         let counts = self.needs(chunk).map(|need| need.free() / need.each);
         counts.min().unwrap_or(u64::MAX)
@@ -210,7 +212,7 @@ impl Limits {
         std::mem::take(&mut self.kept).into_keys()
     }
 
-    /// What has to become free before a chunk fits beside the reservations.
+    /// The amount that has to become free before a chunk fits alongside the reservations.
     pub fn lack(&self, need: &QuotaNeed) -> u64 {
         need.held
             .saturating_add(self.kept(&need.quota))
@@ -218,7 +220,8 @@ impl Limits {
             .saturating_sub(need.size)
     }
 
-    /// The time by which so much of a quota becomes free; `None` = time limits do not say.
+    /// Returns the time by which `amount` of a quota becomes free, or `None` if the time limits do
+    /// not determine it.
     pub fn freed_at(&self, quota: &Quota, mut amount: u64) -> Option<Instant> {
         for (at, freed) in &self.held.get(quota)?.ends {
             amount = amount.saturating_sub(*freed);
@@ -229,7 +232,7 @@ impl Limits {
         None
     }
 
-    /// False if a pool has too little free for a chunk of this shape.
+    /// False if a pool does not have enough free capacity for a chunk of this shape.
     pub fn has_pools_for(&self, shape: &JobShape) -> bool {
         shape.requirements.named.iter().all(|(name, each)| {
             let held = self.held(&Quota::Pool(name.clone()));

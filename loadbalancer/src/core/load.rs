@@ -1,7 +1,7 @@
 //! The load of a worker: its last credit, plus the assignments that it has not acknowledged yet.
 //!
-//! Shares, limits and pools are sums of loads. The load of a silent worker counts until its chunks
-//! are recorded as lost.
+//! Usage of shares, quotas and pools is the sum of these loads. The load of a silent worker counts
+//! until its chunks are recorded as lost.
 
 use std::collections::BTreeMap;
 
@@ -14,19 +14,20 @@ use wire::{AccountId, ChunkRange, Instant, JobId, Resources};
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct WorkerLoad {
     pub room: LoadRoom,
-    /// The room without the resources of reserved containers that are not running. `None` if there
-    /// are none.
+    /// The free resources after subtracting the reserved containers that are not running. `None` if
+    /// there are no such containers.
     pub room_beside_services: Option<LoadRoom>,
     /// Number of further chunks that may be sent.
     pub chunks: u64,
     pub jobs: BTreeMap<JobId, JobLoad>,
 }
 
-/// The room of a worker, with and without its preemptible chunks.
+/// The free resources of a worker, both now and if its preemptible chunks were stopped.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct LoadRoom {
     pub idle: WorkerRoom,
-    /// `None` if it has no preemptible chunks.
+    /// The free resources if the worker's preemptible chunks were stopped; `None` if it has no
+    /// preemptible chunks.
     pub if_preempted: Option<WorkerRoom>,
 }
 
@@ -36,12 +37,15 @@ pub struct JobLoad {
     pub account: AccountId,
     pub holding: u32,
     pub prefetched: u64,
-    /// Of the named amounts, only those from the pools of the cluster.
+    /// The resources that the chunks hold. Named amounts are included only if they come from
+    /// cluster pools.
     pub held: Resources,
-    /// What that counts as for limits and for shares, in thousandths of a CPU.
+    /// The value of `held` for quotas (`billed_cpus`) and for fair shares (`worth`), in thousandths
+    /// of a CPU.
     pub billed_cpus: u64,
     pub worth: u64,
-    /// The time by which all have ended, if it is known and they hold a part of a limit or a pool.
+    /// The time by which all the chunks have ended. Set only if it is known and the chunks hold
+    /// part of a quota or a pool.
     pub ends_at: Option<Instant>,
     pub is_preemptible: bool,
     pub backfilled: u32,
@@ -58,9 +62,10 @@ pub struct SentRange {
     /// Set if the chunks are prefetched: the number of the job's chunks that held resources on the
     /// worker.
     pub behind: Option<u32>,
-    /// The time by which a chunk that starts at once has ended; `None` = it has no time limit.
+    /// The time by which a chunk that starts at once has ended; `None` if the chunk has no time
+    /// limit.
     pub ends_at: Option<Instant>,
-    /// True if the chunks use room that is kept for another job.
+    /// True if the chunks use resources that are reserved for another job.
     pub is_backfill: bool,
 }
 
@@ -73,7 +78,7 @@ pub struct Freeing {
 }
 
 impl LoadRoom {
-    /// The room that a chunk can get.
+    /// The resources that are available to a chunk.
     pub fn for_chunk(&self, is_preemptible: bool) -> &WorkerRoom {
         let larger = self.if_preempted.as_ref().filter(|_| !is_preemptible);
         larger.unwrap_or(&self.idle)
@@ -105,8 +110,8 @@ impl WorkerLoad {
             ..JobLoad::default()
         });
 
-        // If the chunks that a prefetched range was to wait behind have ended meanwhile, it takes
-        // their resources again.
+        // If the chunks that a prefetched range was queued behind have ended in the meantime, the
+        // range takes over their resources.
         let holding = behind.map_or(range.count, |behind| {
             behind.saturating_sub(of_job.holding).min(range.count)
         });
@@ -121,7 +126,7 @@ impl WorkerLoad {
         self.chunks = self.chunks.saturating_sub(range.count.into());
     }
 
-    /// Derives what the chunks count as on a worker of this kind.
+    /// Computes the billed CPUs and the worth of the chunks on a worker of this kind.
     pub fn appraise(&mut self, kind: &WorkerKind, quotas: &Quotas) {
         for job in self.jobs.values_mut() {
             let count = u64::from(job.holding.min(SLOTS_MAX));
@@ -129,14 +134,15 @@ impl WorkerLoad {
             job.billed_cpus = kind.billed_cpus(&each) * count;
             job.worth = kind.worth_of(&each) * count;
 
-            // Ends move a little with each credit, which must not count as a change of every job.
+            // End times shift slightly with each credit. Drop them where they are not needed, so
+            // that every job does not appear to have changed.
             if job.held.named.is_empty() && !quotas.is_limited(job.account) {
                 job.ends_at = None;
             }
         }
     }
 
-    /// The room for a chunk.
+    /// The free resources for a reserved container or for an ordinary chunk.
     pub fn room_for(&self, is_service: bool) -> &LoadRoom {
         self.room_beside_services
             .as_ref()
@@ -149,9 +155,9 @@ impl WorkerLoad {
     }
 }
 
-/// When the resources of a worker become free, in order. Only whole GPUs are counted: those that
-/// fractions use become free together, when the last fraction has ended. The ends of preemptible
-/// fractions count as unknown.
+/// Returns the times at which a worker's resources become free, in order. Only whole GPUs are
+/// counted: the GPUs that fractions use become free together, when the last fraction has ended. The
+/// end times of preemptible fractions count as unknown.
 pub fn freeings<'a>(
     credit: &Credit,
     unanswered: impl Iterator<Item = &'a SentRange>,

@@ -105,7 +105,7 @@ impl LoadBalancer {
                 });
             }
             LogEvent::NodeRegistered { node } => self.on_node_registered(&node, true),
-            // Occurs only in snapshots.
+            // This event occurs only in snapshots.
             LogEvent::JobSnapshot { .. } => {}
         }
     }
@@ -121,7 +121,7 @@ impl LoadBalancer {
         }
     }
 
-    /// Adds the jobs of a graph. Their numbers follow that of the graph.
+    /// Adds the jobs of a graph. Their numbers follow the graph's number.
     fn on_graph_accepted(&mut self, number: u64, owner: &JobOwner, frame: &[u8]) {
         let body = match Message::decode(frame) {
             Ok(Message::SubmitGraph(_, body)) => GraphBody::decode(body),
@@ -153,7 +153,7 @@ impl LoadBalancer {
         else {
             return;
         };
-        // The leader gives up the runs of an earlier boot at once.
+        // The leader abandons the runs of an earlier boot immediately.
         if !self.log.jobs.contains_key(&job) || !self.register_boot(node, boot) {
             return;
         }
@@ -261,7 +261,8 @@ impl LoadBalancer {
         if has_other_pools || !self.unknown.is_empty() {
             self.touch_all();
         } else {
-            // Their loads have ends only for accounts with limits.
+            // Recompute the workers' loads, which include end times only for accounts that have
+            // quotas.
             self.indexes.stale_workers.extend(self.workers.keys());
             self.dispatch_soon();
         }
@@ -324,8 +325,8 @@ impl LoadBalancer {
         }
     }
 
-    /// The load of a worker that is gone counts until it holds nothing. Without a credit, it follows
-    /// the chunks that are held.
+    /// Called when a worker holds fewer chunks. The load of a departed worker counts until it holds
+    /// no chunks. The load of a worker without a credit is derived from its held chunks.
     fn on_holding_less(&mut self, node: NodeId) {
         let worker = &self.workers[&node];
         if worker.held.is_empty() && worker.listed.is_none() || worker.credit.is_none() {
@@ -367,8 +368,8 @@ impl LoadBalancer {
         self.on_holding_less(node);
     }
 
-    /// Takes the chunks of a job from the workers on which it is no longer placed. This does not
-    /// wait for their answer, because a worker that was dismissed may never give one.
+    /// Takes the chunks of a job back from the workers on which the job is no longer placed. Does
+    /// not wait for their answer, because a worker that was dismissed may never answer.
     pub(super) fn take_from_dismissed(&mut self, job: JobId) {
         let view = &self.log.jobs[&job];
         let Some(placed) = &view.shape.placement else {
@@ -395,7 +396,7 @@ impl LoadBalancer {
         }
     }
 
-    /// Lists a job under the nodes that hold something back for it.
+    /// Lists a job under the nodes that set resources aside for it.
     pub(super) fn add_claims(&mut self, job: JobId) {
         for node in self.log.jobs[&job].claimed_nodes() {
             self.log.claims.entry(node).or_default().insert(job);

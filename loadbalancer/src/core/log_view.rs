@@ -23,7 +23,7 @@ use super::limits::Claimant;
 use super::order::{Turn, WaitingJob};
 use super::window::Verdict;
 
-/// Number of ranges that are looked at for chunks that have not failed on a worker.
+/// Maximum number of ranges that are examined to find chunks that have not failed on a worker.
 const UNTRIED_LOOKS_MAX: usize = 64;
 
 /// The last workers on which a chunk has failed or was lost, the latest first.
@@ -67,8 +67,8 @@ impl LogView {
             .filter(move |(_, view)| view.is_service && fits(view))
     }
 
-    /// False if the node is sold to an exclusive job, and jobs of this shape are not placed on it
-    /// alone.
+    /// False if the node is rented to an exclusive job, unless jobs of this shape are placed on
+    /// this node only.
     pub fn admits(&self, node: NodeId, shape: &JobShape) -> bool {
         let is_for_it = shape
             .placement
@@ -87,11 +87,11 @@ pub struct KnownEpoch {
     pub epoch: u64,
 }
 
-/// The workers on which a job fits soonest, the best first.
+/// The workers on which a job fits soonest, best first.
 #[derive(Debug, Default)]
 pub struct Shortlist {
     pub nodes: Vec<NodeId>,
-    /// When the search for these workers is repeated.
+    /// The time at which the search for the workers is repeated.
     pub search_at: Instant,
 }
 
@@ -107,9 +107,11 @@ impl Shortlist {
 /// A worker's report that it cannot run a job.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct JobRefusal {
-    /// The next boot may have another release, or other settings.
+    /// The boot that reported the refusal. The next boot may have another release or other
+    /// settings.
     pub boot: wire::BootNonce,
-    /// Why it cannot take the job's user; `None` = it cannot decode the job.
+    /// The reason why the worker cannot run as the job's user; `None` if the worker cannot decode
+    /// the job.
     pub user: Option<UserRefusal>,
 }
 
@@ -125,12 +127,12 @@ pub struct JobView {
     pub program_length: u64,
     pub num_input_files: u64,
     pub chunk_count: u32,
-    /// It has the memory of `control`.
+    /// The job's shape, which uses the memory requirement from `control`.
     pub shape: Rc<JobShape>,
     pub control: JobControl,
-    /// True if the nodes on which it is placed start no other job while it is live.
+    /// True if the nodes on which the job is placed start no other job while it is live.
     pub is_exclusive: bool,
-    /// The fund that pays for it.
+    /// The fund that pays for the job.
     pub payment: Option<JobPayment>,
     /// True for a reserved container, whose nodes keep resources free for it.
     pub is_service: bool,
@@ -138,7 +140,7 @@ pub struct JobView {
     pub is_leased: bool,
     /// The time limit in the spec that workers have, in milliseconds; `None` = no limit.
     pub submitted_time_limit_ms: Option<u64>,
-    /// Chunks that have not ended and wait for nothing but a worker.
+    /// Chunks that have not ended and are only waiting for a worker.
     pub pending: ChunkSet,
     /// Pending chunks that no worker is known to hold.
     pub unheld: ChunkSet,
@@ -156,28 +158,28 @@ pub struct JobView {
     /// The workers that may have the job in their `bodies`.
     pub has_body: BTreeSet<NodeId>,
     failed_on: RangeMap<FailedOn>,
-    /// Number of its chunks that hold resources, and of those that are prefetched, on all workers.
+    /// Numbers of the job's chunks that hold resources and that are prefetched, over all workers.
     pub holding: u64,
     pub prefetched: u64,
     /// See `JobCredit::backfilled`.
     pub backfilled: u64,
     pub verdict: Verdict,
     pub turn: Turn,
-    /// Since when it has been in the order without holding anything.
+    /// The time since which the job has been waiting in the order without holding any resources.
     pub waiting_since: Option<Instant>,
     /// See `review.rs`.
     pub is_overdue: bool,
-    /// The worker without GPUs because of which its shape spares GPUs.
+    /// A worker without GPUs that fits the job. While there is one, the job's shape spares GPUs.
     pub plain_worker: Option<NodeId>,
-    /// The workers that cannot run it.
+    /// The workers that cannot run the job.
     pub refusals: BTreeMap<NodeId, JobRefusal>,
     pub shortlist: Shortlist,
-    /// Its entry in the order, while it waits.
+    /// The job's entry in the order, while it is waiting.
     pub listed: Option<WaitingJob>,
 }
 
 impl JobView {
-    /// The project or researcher whose fund pays for it.
+    /// Returns the project or researcher whose fund pays for the job.
     pub fn funded(&self) -> Option<AccountId> {
         self.payment.map(|payment| payment.researcher)
     }
@@ -189,7 +191,7 @@ impl JobView {
         self.payment.filter(|_| is_sold)
     }
 
-    /// A new job from the `submit_job` in `frame`.
+    /// Creates the view of a new job from the `submit_job` in `frame`.
     pub fn new(
         number: u64,
         owner: JobOwner,
@@ -268,7 +270,8 @@ impl JobView {
         self.control.time_limit_ms.map(Duration::from_millis)
     }
 
-    /// The time by which a chunk that starts at `start` has ended. `None` = it has no time limit.
+    /// Returns the time by which a chunk that starts at `start` has ended, or `None` if the chunk
+    /// has no time limit.
     pub fn end_after(&self, start: Instant) -> Option<Instant> {
         self.time_limit()
             .map(|limit| start + limit + self.shape.grace)
@@ -278,7 +281,8 @@ impl JobView {
         self.shape.need_on(kind, self.owner.account)
     }
 
-    /// A chunk on a worker of this kind, as limits and pools count it.
+    /// Describes a chunk of the job on a worker of this kind, for counting against quotas and
+    /// pools.
     pub fn claimant<'a>(&'a self, kind: Option<&'a WorkerKind>) -> Claimant<'a> {
         Claimant {
             account: self.owner.account,
@@ -291,7 +295,8 @@ impl JobView {
         self.shape.requirements.is_preemptible
     }
 
-    /// False if the job may use the room that free GPUs keep, whichever workers there are.
+    /// False if the job may always use the resources that are set aside for free GPUs, regardless
+    /// of which workers exist.
     pub fn may_spare_gpus(&self) -> bool {
         self.shape.requirements.gpus_milli == 0
             && !self.is_preemptible()
@@ -299,14 +304,16 @@ impl JobView {
             && !self.shape.is_checkup()
     }
 
-    /// True if a chunk fits such a worker beside the room that all its GPUs keep.
+    /// True if a chunk fits on a worker of this kind alongside the resources that are set aside for
+    /// all its GPUs.
     pub fn fits_beside_gpus(&self, kind: &WorkerKind) -> bool {
         let mut need = self.need_on(kind).resources;
         need.add(&kind.kept_per_gpu, kind.total.gpus_milli / WHOLE);
         kind.total.covers(&need)
     }
 
-    /// False if a reservation on such a worker would keep GPUs idle for a job that fits elsewhere.
+    /// False if a reservation on a worker of this kind would keep GPUs idle for a job that fits
+    /// elsewhere.
     pub fn may_reserve(&self, kind: &WorkerKind) -> bool {
         !self.shape.spares_gpus || kind.total.gpus_milli == 0
     }
@@ -332,7 +339,7 @@ impl JobView {
         self.is_exclusive = is_exclusive;
     }
 
-    /// The nodes that hold something back for this job. See `LogView::claims`.
+    /// The nodes that set resources aside for this job. See `LogView::claims`.
     pub fn claimed_nodes(&self) -> Vec<NodeId> {
         self.shape
             .placement
@@ -357,14 +364,13 @@ impl JobView {
         self.control.is_held || self.control.begin_at.is_some()
     }
 
-    /// Delays the retry of these failed chunks until the given time.
+    /// Delays the retry of the failed chunks in `range` until the given time.
     pub fn delay(&mut self, range: ChunkRange, until: Instant) {
         let free = self.block(range);
         self.delayed.entry(until).or_default().union_with(&free);
     }
 
-    /// Keeps those of these chunks that no worker holds from starting until they are released, and
-    /// returns them.
+    /// Blocks the unheld chunks in `range` from starting until they are released, and returns them.
     pub fn block(&mut self, range: ChunkRange) -> ChunkSet {
         let free: ChunkSet = self.unheld.ranges_in(range).collect();
         for range in free.ranges() {
@@ -383,9 +389,10 @@ impl JobView {
         }
     }
 
-    /// Makes these chunks pending: their dependencies are met, or their retry delay has passed.
+    /// Makes the chunks in `range` pending, because their dependencies are met or their retry delay
+    /// has passed.
     pub fn release(&mut self, range: ChunkRange) {
-        // A chunk that a worker held when it was to be blocked has stayed pending.
+        // A chunk that a worker held at the time of the block is still pending.
         let pending: Vec<ChunkRange> = self.pending.ranges_in(range).collect();
         for range in complement(range, pending) {
             self.pending.insert(range);
@@ -398,7 +405,8 @@ impl JobView {
         self.pending.len() - self.unheld.len()
     }
 
-    /// True if the gang of the chunk's current attempt has started, so that only the log ends it.
+    /// True if the gang of the chunk's current attempt has started, so that only a log entry can
+    /// end the attempt.
     pub fn has_started_gang(&self, chunk: u32) -> bool {
         let (attempt, _) = self.attempts.run_at(chunk);
         let (started, _) = self.started_gangs.run_at(chunk);
@@ -418,7 +426,7 @@ impl JobView {
         }
         match self.control.running_max {
             None => unheld,
-            // A canceled run is no longer held, but has its resources until it has ended.
+            // A canceled run no longer counts as held, but keeps its resources until it has ended.
             Some(max) => {
                 unheld.min(u64::from(max).saturating_sub(self.held().max(self.holding_chunks())))
             }
@@ -483,7 +491,8 @@ impl JobView {
             .map(|(range, _)| range)
     }
 
-    /// The lowest unheld chunks for a worker. If `is_choosy`, those that have failed there come last.
+    /// Returns the lowest unheld chunks for a worker. If `is_choosy`, chunks that have failed on
+    /// that worker come last.
     pub fn next_in_order(&self, node: NodeId, is_choosy: bool) -> Option<ChunkRange> {
         let untried = if is_choosy {
             self.untried_range(node)

@@ -9,9 +9,10 @@ use wire::{
 
 use super::{Action, CoreConfig, LoadBalancer, Timer};
 
-/// Maximum number of suspect workers in one heartbeat, and of the suspicions of buyers.
+/// Maximum number of suspect workers in one heartbeat. The same limit applies to the workers that
+/// are suspect for a buyer.
 const SUSPECTS_MAX: usize = 1024;
-/// Maximum number of unready workers in one heartbeat. They take half of a frame.
+/// Maximum number of unready workers in one heartbeat. A full list fills half of a frame.
 const UNREADY_MAX: usize = 65_536;
 
 pub(super) fn link(config: &CoreConfig, now: Instant) -> MasterLink {
@@ -37,7 +38,7 @@ impl LoadBalancer {
         &self.masters
     }
 
-    /// The leader, or the master to try while none is known to lead.
+    /// Returns the leader, or the master to try while no leader is known.
     pub(super) fn leader(&self) -> PeerId {
         self.masters.target().expect("the settings name a master")
     }

@@ -14,8 +14,8 @@ use super::{Action, LoadBalancer, REPEAT_INTERVAL, Timer};
 
 /// Minimum time from one check of a worker to the next, unless something happens in between.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(20);
-/// The notice that a boot has stopped cleanly may arrive this long after the first message of the
-/// next boot.
+/// Maximum time by which the notice that a boot has stopped cleanly may follow the first message of
+/// the next boot.
 const STOP_NOTICE_WAIT: Duration = Duration::from_millis(100);
 /// Maximum number of workers that are checked in one turn of the shell's loop.
 const CHECKS_MAX: usize = 1024;
@@ -104,7 +104,8 @@ impl LoadBalancer {
         }
     }
 
-    /// The log shows that this boot of a worker has shut down, or that the worker was removed.
+    /// Handles a log event which shows that this boot of a worker has shut down, or that the worker
+    /// was removed.
     pub(super) fn on_worker_left(&mut self, node: NodeId, boot: BootNonce) {
         let Some(worker) = self
             .workers
@@ -116,7 +117,7 @@ impl LoadBalancer {
         worker.registered = BootNonce::NONE;
         self.unknown.remove(&node);
         if worker.boot == boot {
-            // Assignments that were on their way are returned.
+            // Assignments that were still in flight are returned.
             worker.stopped.insert(boot);
             self.set_peer(node, None);
         }
@@ -196,7 +197,7 @@ impl LoadBalancer {
         });
     }
 
-    /// Checks the workers whose time has come for silence, overdue answers and chunks to take back.
+    /// Checks each worker whose check is due for silence, overdue answers and chunks to take back.
     pub(super) fn check_workers(&mut self) {
         for _ in 0..CHECKS_MAX {
             let Some((_, node)) = self
@@ -250,7 +251,7 @@ impl LoadBalancer {
         }
     }
 
-    /// The first time at which a check of this worker has something to do.
+    /// The earliest time at which this worker needs to be checked.
     fn next_check(&self, worker: &WorkerView) -> Option<Instant> {
         let grace = self.config.timings.grace;
         let silence = match worker.silence {
@@ -313,7 +314,7 @@ impl LoadBalancer {
             .then(|| received_at + self.config.timings.grace)
     }
 
-    /// Makes the worker's next check earlier, if it has something to do before then.
+    /// Moves the worker's next check forward if one is needed sooner.
     pub(super) fn schedule_check(&mut self, node: NodeId) {
         let worker = &self.workers[&node];
         if let Some(at) = self
@@ -332,8 +333,8 @@ impl LoadBalancer {
         self.checks.extend(at.map(|at| (at, node)));
     }
 
-    /// Drops the view of a worker that is gone, not registered, and holds nothing. Otherwise
-    /// schedules its check.
+    /// Drops the view of a worker that is disconnected, not registered, and holds no chunks.
+    /// Otherwise schedules its next check.
     pub(super) fn drop_or_schedule(&mut self, node: NodeId) {
         let worker = &self.workers[&node];
         let is_gone = worker.has_stopped() || worker.silence == Silence::Lost;

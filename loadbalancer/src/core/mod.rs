@@ -72,7 +72,7 @@ pub struct CoreConfig {
     pub node: NodeId,
     pub boot: BootNonce,
     pub name: String,
-    /// Address of its control socket.
+    /// Address of the load balancer's control socket.
     pub endpoint: String,
     pub public_key: ClientKey,
     pub pid: u32,
@@ -110,7 +110,7 @@ pub enum Action {
     Connect { address: MasterAddress },
     /// Close the connection to a master.
     Disconnect { peer: PeerId },
-    /// Admit exactly these keys, and keep the contacts for the next start.
+    /// Admit exactly the keys in `contacts`, and save the contacts for the next start.
     Remember { contacts: Contacts },
     /// Write a line to the log of the process.
     Note(String),
@@ -131,13 +131,13 @@ impl From<MasterAction> for Action {
 enum Timer {
     /// Send a heartbeat to the masters.
     Heartbeat,
-    /// The watch has no answer yet: send it again.
+    /// Resend the watch, which has not been answered yet.
     Watch,
-    /// The first of `LoadBalancer::checks`.
+    /// The earliest entry of `LoadBalancer::checks` is due.
     Check,
     /// The grace period has passed, or the leader has not answered the query that follows it.
     Grace,
-    /// Workers have come or gone: review the waiting jobs.
+    /// Workers have joined or left: review the waiting jobs.
     Review,
     /// Assign chunks. Every event that adds chunks or capacity sets this timer to now, so that a
     /// turn of the shell's loop dispatches once.
@@ -163,7 +163,7 @@ pub struct StateSize {
 #[derive(Debug)]
 struct OwnEpoch {
     number: u64,
-    /// When the view of the log reached the start of the epoch.
+    /// The time at which the view of the log reached the start of the epoch.
     since: Instant,
     grace_period: GracePeriod,
 }
@@ -192,7 +192,7 @@ pub struct LoadBalancer {
     watch: LogWatch,
     log: LogView,
     workers: BTreeMap<NodeId, WorkerView>,
-    /// The connection of each worker that has one.
+    /// The connection of each connected worker.
     peers: BTreeSet<(PeerId, NodeId)>,
     /// Workers that have a connection and are not silent.
     connected: BTreeSet<NodeId>,
@@ -279,7 +279,7 @@ impl LoadBalancer {
         actions.append(&mut self.actions);
     }
 
-    /// When `step` needs the next `Event::Tick`.
+    /// Returns the time at which `step` needs the next `Event::Tick`.
     pub fn next_deadline(&self) -> Option<Instant> {
         self.timers
             .next_deadline()
@@ -322,7 +322,7 @@ impl LoadBalancer {
             .collect()
     }
 
-    /// The reservation on a worker, unless its job has reached a limit since. For tests and the
+    /// The reservation on a worker, unless its job has since reached a quota. For tests and the
     /// simulator.
     pub fn kept_for(&self, worker: NodeId) -> Option<KeptFor> {
         let kept = self.indexes.reservations.on(worker)?;
@@ -330,13 +330,13 @@ impl LoadBalancer {
             .map(|_| kept)
     }
 
-    /// If workers are kept for a gang of the job: when the last has room, if that is known. For the
-    /// simulator.
+    /// If workers are reserved for a gang of the job, returns when the last one has enough free
+    /// resources, if that is known. For the simulator.
     pub fn gang_time(&self, job: JobId) -> Option<Option<Instant>> {
         self.indexes.reservations.gang_time(job)
     }
 
-    /// True if a part of a limit or a pool that the job needs is kept for another job. For the
+    /// True if part of a quota or pool that the job needs is reserved for another job. For the
     /// simulator.
     pub fn is_behind_kept_quota(&self, job: JobId) -> bool {
         let limits = &self.indexes.order.limits;
@@ -355,8 +355,8 @@ impl LoadBalancer {
         Some((view.credit.as_ref()?, view.acked))
     }
 
-    /// How many workers, kinds, shapes and jobs all searches have looked at so far. For tests and
-    /// benchmarks.
+    /// Returns the total number of workers, kinds, shapes and jobs that searches have examined so
+    /// far. For tests and benchmarks.
     pub fn steps(&self) -> u64 {
         self.steps.get()
     }
@@ -457,8 +457,8 @@ impl LoadBalancer {
             .expect("the worker is registered")
     }
 
-    /// A worker no longer holds these ranges. Makes the pending chunks that no other worker holds
-    /// available again.
+    /// Handles ranges that a worker no longer holds: the pending chunks that no other worker holds
+    /// become available again.
     fn release(&mut self, job: JobId, ranges: &[ChunkRange]) {
         let Some(view) = self.log.jobs.get_mut(&job) else {
             return;

@@ -1,14 +1,15 @@
 //! The order in which waiting jobs are served.
 //!
-//! Tiers go first. Within a tier, accounts are ordered by their recent use, plus what they hold for
-//! a short time ahead, divided by their weight. Ties go to the account that was served longest ago.
-//! Within an account the highest priority goes first, then jobs that hold nothing, then the oldest.
+//! Jobs are ordered by tier first. Within a tier, accounts are ordered by their share: their recent
+//! use, plus their current resources projected a short time ahead, divided by their weight. Ties go
+//! to the account that was served longest ago. Within an account the highest priority goes first,
+//! then jobs that hold no resources, then the oldest.
 //!
-//! The masters publish the recent use, but learn of a run up to a minute late. So the time for
-//! which chunks are held is added here too, and the larger number counts.
+//! The masters publish the recent use, but learn of a run up to a minute late. So this module also
+//! accumulates the time for which chunks are held, and uses the larger of the two numbers.
 //!
-//! The jobs of one account and shape form a queue. A queue that the account's limits stop is
-//! *closed*: it is left out of the indexes, so that no search has to step over it.
+//! The jobs of one account and shape form a queue. A queue that is blocked by the account's quotas
+//! is *closed*: it is left out of the indexes, so that searches do not have to skip it.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +26,7 @@ use super::load::JobLoad;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Tier {
-    /// A reserved container. No limit applies to it.
+    /// A reserved container. No quota applies to it.
     Service,
     Urgent,
     /// See `review.rs`.
@@ -42,13 +43,13 @@ const TIERS: [Tier; 5] = [
     Tier::Preemptible,
 ];
 
-/// The place of a job that holds nothing among those of equal priority. Each start moves a job
-/// behind one more younger job, so that none waits for the whole of an array.
+/// The position of a job among the jobs of equal priority that hold no resources. Each start moves
+/// the job behind the next younger job, so that no job has to wait for a whole array.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Turn {
-    /// The number of the job itself, or of the last one that it has let pass.
+    /// The job's own number, or the number of the last job that it was moved behind.
     number: u64,
-    /// The value of `Order::starts` at its last start.
+    /// The value of `Order::starts` at the job's last start.
     served: u64,
 }
 
@@ -59,7 +60,7 @@ impl Turn {
     }
 }
 
-/// The place of a job among those of its account. The smallest is served first.
+/// The position of a job among its account's jobs. The smallest is served first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct JobRank {
     pub tier: Tier,
@@ -73,7 +74,7 @@ pub struct JobRank {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct AccountRank {
     pub tier: Tier,
-    /// Recent use and what is held ahead, in microseconds of a CPU, divided by the weight.
+    /// Recent use plus projected use, in CPU microseconds, divided by the weight.
     pub share: u128,
     /// See `AccountView::served`.
     served: u64,
@@ -87,7 +88,7 @@ pub struct PlaceInLine {
     pub job: JobRank,
 }
 
-/// A job with chunks that may be assigned now, as the indexes have it.
+/// The index entry of a job with chunks that may be assigned now.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WaitingJob {
     pub account: AccountId,
@@ -100,31 +101,31 @@ pub struct WaitingJob {
 #[derive(Debug, Default)]
 struct ShapeQueue {
     jobs: BTreeSet<JobRank>,
-    /// Its entry in `AccountView::heads`; `None` = it is closed.
+    /// The queue's entry in `AccountView::heads`; `None` if the queue is closed.
     head: Option<JobRank>,
-    /// Its entry in `AccountView::firsts`.
+    /// The queue's entry in `AccountView::firsts`.
     first: Option<JobRank>,
 }
 
 #[derive(Debug, Default)]
 struct AccountView {
-    /// The worth of what its chunks hold, in thousandths of a CPU.
+    /// The worth of the resources that the account's chunks hold, in thousandths of a CPU.
     held: u64,
-    /// The time up to which that was added to its recent use.
+    /// The time up to which `held` has been added to the account's recent use.
     counted_at: Instant,
-    /// The worth of what reservations keep for it.
+    /// The worth of the resources that are reserved for the account.
     kept: u64,
-    /// The value of `Order::starts` when it last got chunks.
+    /// The value of `Order::starts` when the account last got chunks.
     served: u64,
     share: u128,
-    /// The numbers of its waiting jobs. Copies of a job share one.
+    /// The numbers of the account's waiting jobs. Redundant runs of a job share a number.
     numbers: BTreeSet<(u64, JobId)>,
     queues: BTreeMap<Rc<JobShape>, ShapeQueue>,
     /// The first job of each open queue.
     heads: BTreeMap<JobRank, Rc<JobShape>>,
     /// The first job of each queue, open or closed.
     firsts: BTreeSet<JobRank>,
-    /// Its entries in `Order::line`.
+    /// The account's entries in `Order::line`.
     ranks: Vec<AccountRank>,
 }
 
@@ -171,7 +172,7 @@ impl AccountView {
 }
 
 impl Order {
-    /// An order without jobs and loads, which keeps the recent use of this one.
+    /// Returns an order without jobs or loads, but with the same recent use.
     pub fn emptied(&self) -> Self {
         Self {
             recent: self.recent.clone(),
@@ -192,7 +193,7 @@ impl Order {
         self.fresh_shapes.extend(self.shapes.keys().cloned());
     }
 
-    /// Takes the recent use that the masters have published.
+    /// Applies the recent use that the masters have published.
     pub fn set_recent_use(&mut self, published: RecentUse, now: Instant) {
         let accounts: Vec<AccountId> = self.accounts.keys().copied().collect();
         for account in &accounts {
@@ -291,7 +292,7 @@ impl Order {
         }
     }
 
-    /// Adds what the account has held until now to its recent use.
+    /// Adds the resources that the account has held until now to its recent use.
     fn count_use(&mut self, account: AccountId, now: Instant) -> &mut AccountView {
         let view = self.accounts.entry(account).or_default();
         self.recent
@@ -313,7 +314,7 @@ impl Order {
         self.fresh_shapes.extend(of_pool.cloned());
     }
 
-    /// Ends all reservations in limits and pools.
+    /// Ends all reservations in quotas and pools.
     pub fn release_quotas(&mut self) {
         for quota in self.limits.release() {
             match quota {
@@ -329,7 +330,7 @@ impl Order {
         self.rank_account(account);
     }
 
-    /// Ends the counting of all reservations of an account.
+    /// Stops counting an account's reservations as held.
     pub fn stop_keeping(&mut self, account: AccountId) {
         self.accounts.entry(account).or_default().kept = 0;
         self.rank_account(account);
@@ -352,7 +353,7 @@ impl Order {
         }
     }
 
-    /// False if the account's limits allow no further chunk of this shape on any worker.
+    /// False if the account's quotas allow no further chunk of this shape on any worker.
     fn is_open(&self, account: AccountId, shape: &JobShape) -> bool {
         let mut needs = self.limits.needs(Claimant {
             account,
@@ -448,7 +449,7 @@ impl Order {
         self.accounts[&of.account].heads_of(of.tier)
     }
 
-    /// The first job of each queue of an account, also of the closed ones, in order.
+    /// The first job of each of an account's queues, including closed queues, in order.
     pub fn firsts(&self, account: AccountId) -> impl Iterator<Item = &JobRank> {
         self.accounts
             .get(&account)
@@ -465,7 +466,7 @@ impl Order {
         self.accounts[&account].queues[shape].jobs.iter()
     }
 
-    /// All queues of an account, also the closed ones.
+    /// All queues of an account, including closed queues.
     pub fn queues(&self, account: AccountId) -> impl Iterator<Item = &BTreeSet<JobRank>> {
         self.accounts
             .get(&account)
@@ -494,7 +495,7 @@ impl Order {
         self.weighted(account, self.recent.of(account))
     }
 
-    /// By how much chunks of this worth raise the share of their account when they start.
+    /// The increase in the account's share when chunks of this worth start.
     pub fn share_of(&self, account: AccountId, worth: u64) -> u128 {
         self.weighted(account, use_of(worth, self.recent.step()))
     }
@@ -511,8 +512,8 @@ impl Order {
         place
     }
 
-    /// True if no job that another account has waiting can go before this place within `time`, even
-    /// if all chunks of that account end now.
+    /// True if no waiting job of another account can overtake `own` within `time`, even if all
+    /// chunks of that account end now.
     pub fn stays_ahead(&self, own: AccountRank, time: Duration) -> bool {
         let held = self.accounts.get(&own.account).map_or(0, |view| view.held);
         let highest = own.share + self.weighted(own.account, use_of(held, time));
@@ -531,8 +532,8 @@ impl Order {
         })
     }
 
-    /// Panics unless the indexes contain exactly `jobs`, and the accounts hold so many thousandths
-    /// of a CPU.
+    /// Panics unless the indexes contain exactly `jobs`, and the accounts hold the given number of
+    /// thousandths of a CPU.
     pub fn check_invariants<'a>(
         &self,
         jobs: impl Iterator<Item = &'a WaitingJob>,

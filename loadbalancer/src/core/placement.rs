@@ -1,9 +1,9 @@
-//! Placement by data: which worker lacks the fewest bytes for a job, and which chunks a worker
-//! gets.
+//! Data-aware placement: finds the worker that has to fetch the fewest bytes for a job, and chooses
+//! the chunks for a worker.
 //!
-//! A worker's *own* chunks are those whose per-chunk input it was given last. It gets them first.
-//! Then it gets chunks that no worker had, and only then those of other workers. Nothing here makes
-//! a worker wait.
+//! A worker's *own* chunks are those whose per-chunk input was last assigned to it. It gets its own
+//! chunks first, then chunks whose data no worker has, and only then the chunks of other workers.
+//! Placement never leaves a worker idle.
 
 use wire::{ChunkRange, JobId, NodeId};
 
@@ -11,26 +11,27 @@ use super::LoadBalancer;
 use super::data_table::{DataHolders, HOLDER_LOOKS_MAX};
 use super::log_view::JobView;
 
-/// Number of a worker's ranges that one search looks at. The next search continues there.
+/// Maximum number of a worker's ranges that one search examines. The next search continues where
+/// this one stopped.
 const RANGE_LOOKS_MAX: usize = 32;
-/// Number of a job's children that may take its turn.
+/// Maximum number of a job's children that may take the job's turn.
 const CHILDREN_MAX: usize = 4;
 
 /// The unheld chunks that a worker should get next.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum ChosenChunks {
-    /// The worker has their data.
+    /// Chunks whose data this worker has.
     Own(ChunkRange),
-    /// No worker is known to have their data.
+    /// Chunks whose data no worker is known to have.
     New(ChunkRange),
-    /// Another worker has their data.
+    /// Chunks whose data another worker has.
     Foreign(ChunkRange),
 }
 
 /// The result of a search for a worker's own chunks.
 struct OwnSearch {
     found: Option<ChunkRange>,
-    /// The chunk at which it has stopped.
+    /// The chunk at which the search stopped.
     cursor: u32,
 }
 
@@ -77,8 +78,8 @@ impl LoadBalancer {
             .fold(0, |sum, input| sum.saturating_add(input.bytes))
     }
 
-    /// Some of the workers that have data of the job. Those with shared data are taken from `from`
-    /// on, so that searches for different workers see different ones.
+    /// Some of the workers that have data of the job. Workers with shared data are listed starting
+    /// at `from`, so that searches for different workers see different candidates.
     pub(super) fn workers_with_data(&self, view: &JobView, from: NodeId) -> Vec<NodeId> {
         let shared = view
             .data
@@ -104,8 +105,8 @@ impl LoadBalancer {
         nodes
     }
 
-    /// Chooses the chunks of a job for a worker. `None` = data does not decide, and chunks go in
-    /// order.
+    /// Chooses the chunks of a job for a worker. Returns `None` if data locality does not decide,
+    /// in which case chunks are assigned in order.
     pub(super) fn choose_chunks(&mut self, job: JobId, node: NodeId) -> Option<ChosenChunks> {
         let view = &self.log.jobs[&job];
         let holders = self.range_holders(view)?;
@@ -134,7 +135,7 @@ impl LoadBalancer {
         Some(chosen).filter(|_| !is_retry)
     }
 
-    /// True if the next chunks of the job for this worker are those of another worker.
+    /// True if the next chunks of the job for this worker are another worker's own chunks.
     pub(super) fn would_move_data(&mut self, job: JobId, node: NodeId) -> bool {
         matches!(
             self.choose_chunks(job, node),
@@ -144,9 +145,9 @@ impl LoadBalancer {
 
     /// Chooses the stage of a pipeline that a worker runs when it is the turn of `job`.
     ///
-    /// A worker goes on with the results that it has made. If it has none, it makes some rather
-    /// than fetch those of another worker. So all workers share all stages, and none is left with
-    /// the results of the others at the end.
+    /// A worker continues with the results that it has produced. If it has none, it runs the
+    /// earlier stage instead of fetching another worker's results. So all workers share all stages,
+    /// and no worker ends up processing the results of all the others.
     pub(super) fn stage_for(&mut self, mut job: JobId, node: NodeId) -> JobId {
         self.list_as_child(job);
         while let Some(child) = self.child_with_own_chunks(job, node) {
@@ -162,8 +163,8 @@ impl LoadBalancer {
         job
     }
 
-    /// The live job whose results this one reads chunk by chunk. It is older, so no job is its own
-    /// ancestor.
+    /// Returns the live job whose results `job` reads chunk by chunk. The parent is always older,
+    /// so no job is its own ancestor.
     fn parent_of(&self, job: JobId) -> Option<JobId> {
         let child = &self.log.jobs[&job];
         child.data.parent().filter(|parent| {
@@ -273,7 +274,7 @@ impl ChosenChunks {
 ///
 /// Every worker runs its own chunks in order, so the lowest unheld chunk belongs to the worker that
 /// is furthest behind, or to one that has left. That worker is the least likely to run out of
-/// chunks and to take those of others in turn.
+/// chunks and to take other workers' chunks in turn.
 fn chunks_of_others(view: &JobView, holders: &DataHolders, lowest: ChunkRange) -> ChosenChunks {
     let place = view.data.place_of(lowest);
     let (holder, end) = holders.by_range.run_at(place.first);

@@ -1,6 +1,6 @@
-//! Stops preemptible chunks that hold what another chunk lacks of a pool of the cluster.
+//! Stops preemptible chunks that hold a part of a cluster pool which another chunk needs.
 //!
-//! For all other resources, the worker that gets the new chunk stops them by itself.
+//! For all other resources, the worker that gets the new chunk stops preemptible chunks itself.
 
 use std::cmp::Reverse;
 
@@ -16,12 +16,12 @@ struct Victim {
     node: NodeId,
     job: JobId,
     run: PreemptibleRun,
-    /// What it holds of the pool.
+    /// The amount of the pool that the run holds.
     amount: u64,
 }
 
 impl WorkerView {
-    /// The start of its youngest preemptible run.
+    /// Returns the start time of the worker's youngest preemptible run that is not already ending.
     pub(super) fn youngest_preemptible(&self) -> Option<Instant> {
         let runs = self
             .credit
@@ -36,8 +36,8 @@ impl WorkerView {
 }
 
 impl LoadBalancer {
-    /// Stops the youngest holders of the pools in `needs`, if a chunk of the job then fits. Each
-    /// dispatch repeats this until they are ending.
+    /// Stops the youngest preemptible runs that hold the pools in `needs`, if a chunk of the job
+    /// then fits. Each dispatch repeats this until those runs are stopping.
     pub(super) fn preempt_for_pools(&mut self, job: JobId, needs: &[QuotaNeed]) {
         let view = &self.log.jobs[&job];
         if view.is_preemptible() || self.indexes.preemptible_in_pools.is_empty() {
@@ -69,7 +69,8 @@ impl LoadBalancer {
         }
     }
 
-    /// The runs whose end makes room in a quota. `None` if all preemptible ones would not.
+    /// The runs to stop in order to free enough of a quota. `None` if stopping all preemptible runs
+    /// would not be enough.
     fn victims_for(&self, need: &QuotaNeed) -> Option<Vec<Victim>> {
         let mut lack = self.indexes.order.limits.lack(need);
         let mut holders = match &need.quota {

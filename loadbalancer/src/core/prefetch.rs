@@ -14,13 +14,13 @@ use super::worker_view::WorkerView;
 
 /// Time after which a queued chunk is taken back.
 const QUEUED_TIME_MAX: Duration = Duration::from_secs(1);
-/// A queue is filled up when this part of it is missing, so that ranges stay long.
+/// A queue is refilled when at least 1/`REFILL_DIVISOR` of it is empty, so that ranges stay long.
 const REFILL_DIVISOR: u64 = 4;
-/// Maximum number of ranges of a job that are prefetched at once. There are several if data decides
-/// the ranges.
+/// Maximum number of ranges of a job that are prefetched at once. A refill has several ranges if
+/// they are chosen by data locality.
 const REFILL_RANGES_MAX: usize = 16;
-/// With fewer chunks waiting, those whose data is elsewhere are not prefetched: their holder may
-/// soon get to them.
+/// Minimum number of waiting chunks at which chunks whose data is on another worker are prefetched.
+/// With fewer, that worker may soon run them itself.
 const FOREIGN_BACKLOG_MIN: u64 = 256;
 
 impl LoadBalancer {
@@ -85,7 +85,7 @@ impl LoadBalancer {
         let is_limited = order.limits.quotas.is_limited(account);
         let mut needs = order.limits.needs(view.claimant(None));
         let mut earlier = order.firsts(account).take_while(|first| **first < rank);
-        // An account is above a limit after that was lowered.
+        // An account can exceed a quota after the quota was lowered.
         if needs.any(|need| need.size < need.held)
             || !self.may_run(worker, view)
             || earlier.any(|it| is_limited || self.may_run(worker, &self.log.jobs[&it.job]))
@@ -120,7 +120,7 @@ impl LoadBalancer {
         )
     }
 
-    /// When `take_back` has something to do.
+    /// The next time at which `take_back` needs to run.
     pub(super) fn take_back_at(&self, worker: &WorkerView) -> Option<Instant> {
         if worker.retract.is_some() || !self.is_responsive(worker) {
             return None;

@@ -24,7 +24,8 @@ use super::worker_view::{
 
 /// Maximum number of running ranges in a heartbeat that are compared with the view.
 const RUNNING_ITEMS_MAX: usize = 1024;
-/// No worker gets so many commands, and as many again can follow without an overflow.
+/// Upper bound for sequence numbers. No worker ever gets this many commands, and the bound leaves
+/// enough headroom to rule out an overflow.
 const SEQUENCE_MAX: u64 = u64::MAX / 4;
 
 impl LoadBalancer {
@@ -122,7 +123,8 @@ impl LoadBalancer {
             .ok()
     }
 
-    /// The worker has processed our commands up to `seen`, and then had this credit.
+    /// Handles a worker's report that it has processed our commands up to `seen`, with its credit
+    /// at that point.
     fn on_acknowledged(&mut self, node: NodeId, epoch: u64, seen: u64, credit: NumberedCredit) {
         let is_ours = Some(epoch) == self.epoch();
         let worker = self
@@ -190,8 +192,8 @@ impl LoadBalancer {
         }
     }
 
-    /// The worker has accepted chunks from another load balancer or in another epoch: they count as
-    /// held.
+    /// Handles a worker's report that it has accepted chunks from another load balancer or in
+    /// another epoch. The chunks count as held.
     fn on_accepted_in_other_epoch(
         &mut self,
         node: NodeId,
@@ -685,7 +687,7 @@ impl ListedState {
     }
 }
 
-/// Orders inventories by the time at which the worker composed them.
+/// Returns a key that orders inventories by the time at which the worker composed them.
 fn age_of(inventory: &Inventory) -> (BootNonce, u64, u64, u64) {
     let Inventory {
         boot,

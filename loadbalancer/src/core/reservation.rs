@@ -1,15 +1,17 @@
-//! Reservations and backfill: a wide chunk must not wait for ever behind narrow ones.
+//! Reservations and backfill: a wide chunk must not wait forever behind narrow ones.
 //!
-//! Before a job overtakes another that cannot start, that one reserves what it lacks: room under its
-//! limits, then in its pools, and then the worker on which it fits soonest. It stops at the first
-//! of these that is not free, and keeps those before. So a job that waits for a limit or a pool
-//! keeps no worker idle, and the next in order may reserve workers.
+//! Before a job overtakes a job that cannot start, the overtaken job reserves the resources that it
+//! is missing: first in its account's quotas, then in its pools, and then the worker on which it
+//! fits soonest. It stops at the first of these that is not free, and keeps the earlier
+//! reservations. So a job that waits for a quota or a pool leaves no worker idle, and the next job
+//! in order may reserve workers.
 //!
-//! Other chunks get kept room only if they leave enough, or are short (`backfill.rs`). Only one job
-//! of an account reserves workers, and these count as held by it, so accounts take turns.
+//! Other chunks may use reserved resources only if they leave enough for the reservation, or are
+//! short (`backfill.rs`). Only one job per account reserves workers, and these count as held by the
+//! account, so accounts take turns.
 //!
-//! Nothing is sent for a reservation. Each dispatch starts without any, so they pass to a better
-//! chunk at once.
+//! Reservations are not sent to workers. Each dispatch recomputes them, so they move to a better
+//! chunk immediately.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,17 +26,19 @@ use super::log_view::{JobView, Shortlist};
 use super::order::{PlaceInLine, Tier};
 use super::worker_view::WorkerView;
 
-/// Maximum number of kept workers, and of the jobs per dispatch for which none can be kept.
+/// Maximum number of reserved workers. Also limits the jobs per dispatch for which no worker can be
+/// reserved.
 const RESERVATIONS_MAX: usize = 32;
-/// Maximum number of such jobs of one account, so that it cannot use up the tries of the others.
+/// Maximum number of jobs of one account for which no worker can be reserved, so that one account
+/// cannot use up all attempts.
 const PASSED_MAX: usize = 16;
-/// Number of workers that a search for the soonest one looks at. It is divided among the kinds that
-/// fit.
+/// Maximum number of workers that are examined to find the one on which a chunk fits soonest. The
+/// number is divided among the kinds that fit.
 const LOOKS_MAX: usize = 128;
-/// Time after which that search is repeated. In between, only workers that have changed are
-/// compared.
+/// Time after which the search for the soonest worker is repeated. In between, only workers that
+/// have changed are compared.
 pub(super) const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
-/// Number of changed workers that are compared.
+/// Maximum number of changed workers that are compared between searches.
 const CHANGED_MAX: usize = 4;
 
 /// The reservations of one dispatch.
@@ -43,9 +47,10 @@ pub struct KeptWorkers {
     kept: BTreeMap<NodeId, KeptFor>,
     /// Accounts whose first job has all the reservations that it can get.
     served: BTreeSet<(Tier, AccountId)>,
-    /// Jobs that reserve no worker: they wait for a limit or a pool, or none could run them.
+    /// Jobs that reserve no worker, because they wait for a quota or a pool, or because no worker
+    /// could run them.
     passed: BTreeMap<JobId, AccountId>,
-    /// Some of the workers that were fresh at the start.
+    /// Some of the workers that were fresh at the start of the dispatch.
     changed: Vec<NodeId>,
     /// See `gang_time`.
     gangs: BTreeMap<JobId, Option<Instant>>,
@@ -60,15 +65,15 @@ pub struct KeptFor {
     pub first_sequence: u64,
 }
 
-/// When a worker has room for a chunk.
+/// The time at which a worker has enough free resources for a chunk.
 #[derive(Clone, Debug)]
 pub(super) struct Opening {
-    /// `None` = time limits do not say.
+    /// The time of the opening; `None` if the time limits do not determine it.
     pub at: Option<Instant>,
     /// The dominant share of the worker that is missing now, or if `at` is unknown, after all known
     /// ends.
     lack: u64,
-    /// What will be left then.
+    /// The resources that are left over at the time of the opening.
     spare: Resources,
     pub is_preemptible: bool,
 }
@@ -82,7 +87,7 @@ impl KeptWorkers {
         self.kept.len()
     }
 
-    /// The `GangOpening::at` of a job for whose gang workers are kept.
+    /// The `GangOpening::at` of a job that has workers reserved for its gang.
     pub fn gang_time(&self, job: JobId) -> Option<Option<Instant>> {
         self.gangs.get(&job).copied()
     }
@@ -109,18 +114,20 @@ impl KeptWorkers {
 }
 
 impl Opening {
-    /// Number of chunks with this need that leave enough room, however long they run.
+    /// Number of chunks with this need that leave enough resources for the reservation, however
+    /// long they run.
     pub fn count_beside(&self, need: &ChunkNeed) -> u64 {
         self.spare.count_of(&in_whole_gpus(need))
     }
 
-    /// The smallest is the soonest.
+    /// Returns the sort key. The soonest opening has the smallest key.
     pub fn key(&self) -> (Instant, u64) {
         (self.at.unwrap_or(Instant(u64::MAX)), self.lack)
     }
 }
 
-/// A fraction of a GPU may need a device of its own.
+/// Returns the resources of `need` in whole GPUs, because a fraction of a GPU may need a device of
+/// its own.
 fn in_whole_gpus(need: &ChunkNeed) -> Resources {
     Resources {
         gpus_milli: need
@@ -137,8 +144,8 @@ impl LoadBalancer {
         !self.indexes.reservations.kept.is_empty() || self.indexes.order.limits.keeps_any()
     }
 
-    /// Ends all reservations. Their workers become fresh, because their room may go to other chunks
-    /// now.
+    /// Ends all reservations. Their workers become fresh, because other chunks may now use their
+    /// resources.
     pub(super) fn release_reservations(&mut self) {
         let changed = self
             .indexes
@@ -195,7 +202,7 @@ impl LoadBalancer {
             })
     }
 
-    /// Keeps what the next chunk of a job lacks.
+    /// Reserves the resources that the next chunk of a job is missing.
     pub(super) fn reserve(&mut self, place: PlaceInLine) {
         let job = place.job.job;
         let has_worker = self.indexes.reservations.workers_of(job).next().is_some();
@@ -208,7 +215,7 @@ impl LoadBalancer {
         }
     }
 
-    /// What a chunk of the job needs of limits and pools on a worker of this kind.
+    /// The amounts of quotas and pools that a chunk of the job needs on a worker of this kind.
     pub(super) fn quota_needs(&self, view: &JobView, kind: Option<&WorkerKind>) -> Vec<QuotaNeed> {
         let needs = self.indexes.order.limits.needs(view.claimant(kind));
         needs.filter(|_| !view.is_service).collect()
@@ -229,8 +236,8 @@ impl LoadBalancer {
         }
     }
 
-    /// Returns true if the job lacks a limit or a pool. Unless an earlier job waits for that one,
-    /// it is kept, with those before it.
+    /// Returns true if the job is blocked by a quota or a pool. Unless an earlier job is already
+    /// waiting for that quota or pool, reserves it together with the ones that precede it.
     fn reserve_lacking_quota(&mut self, job: JobId) -> bool {
         let view = &self.log.jobs[&job];
         if self.quota_needs(view, None).is_empty() {
@@ -257,8 +264,8 @@ impl LoadBalancer {
         true
     }
 
-    /// A quota that the job has already is needed now. If a short chunk took it, the job would stop
-    /// reserving what comes after it.
+    /// Reserves quotas for a job. A quota that is already available to the job is marked as needed
+    /// now: if a short chunk took it, the job would stop reserving the later ones.
     fn keep_quotas(&mut self, job: JobId, needs: &[QuotaNeed], needed_at: Option<Instant>) {
         for need in needs {
             let kept = KeptAmount {
@@ -271,7 +278,7 @@ impl LoadBalancer {
         }
     }
 
-    /// Keeps a worker for the next chunk of a job that fits nowhere.
+    /// Reserves a worker for the next chunk of a job that does not fit anywhere.
     fn reserve_worker(&mut self, place: PlaceInLine) {
         let job = place.job.job;
         let account = place.account.account;
@@ -295,7 +302,7 @@ impl LoadBalancer {
                 .filter(|_| !reservations.kept.contains_key(node))?;
             Some((self.opening(worker, view)?.key(), *node))
         };
-        // Among equals the worker stays the same, or none would ever become empty.
+        // On a tie, keep the same worker. Otherwise no worker would ever drain.
         let incumbent = view.shortlist.nodes.iter().find_map(judge);
         let best = incumbent
             .into_iter()
@@ -330,7 +337,7 @@ impl LoadBalancer {
         }
     }
 
-    /// Keeps all workers for the next chunk of a job with members, or none.
+    /// Reserves either all workers or none for the next chunk of a gang job.
     fn reserve_gang(&mut self, place: PlaceInLine) {
         let job = place.job.job;
         let account = place.account.account;
@@ -364,7 +371,7 @@ impl LoadBalancer {
         reservations.served.insert((place.job.tier, account));
     }
 
-    /// Number of the job's chunks that could start if workers had room for them.
+    /// Number of the job's chunks that could start if workers had enough free resources.
     fn reservations_wanted(&self, view: &JobView) -> u64 {
         let wanted = if view.is_overdue { 1 } else { view.allowance() };
         if view.is_service {
@@ -431,8 +438,8 @@ impl LoadBalancer {
             .collect()
     }
 
-    /// When this worker has room for a chunk of the job, if it gets no others. `None` = it cannot
-    /// be kept for the job.
+    /// Returns when this worker will have enough free resources for a chunk of the job, if it gets
+    /// no other chunks. Returns `None` if the worker cannot be reserved for the job.
     pub(super) fn opening(&self, worker: &WorkerView, view: &JobView) -> Option<Opening> {
         self.count_step();
         if worker.listed.is_none()

@@ -1,12 +1,13 @@
-//! The two facts about waiting jobs that change without any event of the job.
+//! Re-evaluates two properties of waiting jobs that can change without any event for the job.
 //!
-//! A job spares GPUs only while it fits a worker without any. A failing worker does not count if
-//! the kept room shuts the job out of a worker with GPUs, which may be the only healthy one.
+//! A job spares GPUs only while it fits on a worker without GPUs. A failing worker does not count
+//! if the resources set aside for GPUs exclude the job from a GPU worker, which may be the only
+//! healthy worker.
 //!
-//! The order of accounts alone could starve a job: an account that keeps many idle CPUs busy may
-//! never be the first for a GPU. So a job that has held nothing for a half-life becomes *overdue*,
-//! and its next chunk goes before the ordinary jobs of all accounts. Each account gets one such
-//! start in a half-life, so shares hardly change.
+//! The order of accounts alone could starve a job: an account that keeps many otherwise idle CPUs
+//! busy may never be first in line for a GPU. So a job that has held no resources for a half-life
+//! becomes *overdue*, and its next chunk goes before the ordinary jobs of all accounts. Each
+//! account gets one such start per half-life, so shares hardly change.
 
 use std::collections::BTreeMap;
 
@@ -28,8 +29,8 @@ pub struct OverdueSearch {
 }
 
 impl LoadBalancer {
-    /// A worker without GPUs that fits the job, if the job has to spare GPUs. A job with members
-    /// needs one for each.
+    /// A worker without GPUs that fits the job, if the job has to spare GPUs. A gang job needs one
+    /// such worker per member.
     pub(super) fn worker_without_gpus(&self, view: &JobView) -> Option<NodeId> {
         if !view.may_spare_gpus() {
             return None;
@@ -62,7 +63,8 @@ impl LoadBalancer {
             .set_earlier(Timer::Review, self.now + REVIEW_DELAY);
     }
 
-    /// Looks again at the jobs whose rules depend on other workers than the one that they go to.
+    /// Re-evaluates the jobs whose placement rules depend on workers other than the one they are
+    /// assigned to.
     pub(super) fn review_jobs(&mut self) {
         for (account, _) in &self.health.failing {
             self.indexes.order.freshen_account(*account);
@@ -84,7 +86,8 @@ impl LoadBalancer {
         self.dispatch_soon();
     }
 
-    /// Makes the job of each account overdue that has waited longest, if that is a half-life.
+    /// Marks each account's longest-waiting job as overdue, if it has waited for at least a
+    /// half-life.
     pub(super) fn find_overdue(&mut self) {
         let recent = self.indexes.order.recent_use();
         let half_life = recent.half_life();

@@ -6,7 +6,8 @@ use std::rc::Rc;
 use wire::job::{JobShape, WorkerKind};
 use wire::{AccountId, Instant, NodeId, Resources};
 
-/// The free resources of a worker. The worker with the smallest key that has room is the best fit.
+/// The free resources of a worker. The worker with the smallest key that is large enough is the
+/// best fit.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct RoomKey {
     pub gpus_milli: u64,
@@ -15,14 +16,14 @@ pub struct RoomKey {
     pub node: NodeId,
 }
 
-/// A worker, as the index has it.
+/// The index entry of a worker.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ListedRoom {
     pub kind: Rc<WorkerKind>,
     pub key: RoomKey,
-    /// The room without its preemptible chunks, if it has any.
+    /// The free resources if the worker's preemptible chunks were stopped; `None` if it has none.
     pub key_if_preempted: Option<RoomKey>,
-    /// The time by which all its chunks have ended, if that is known.
+    /// The time by which all of the worker's chunks have ended, if that is known.
     pub drained_at: Option<Instant>,
 }
 
@@ -76,7 +77,7 @@ impl Rooms {
         }
     }
 
-    /// The kinds that serve an account.
+    /// Returns the kinds of workers that serve an account.
     pub fn serving(
         &self,
         account: AccountId,
@@ -105,7 +106,7 @@ impl KindView {
     }
 
     /// The workers that have the CPUs, memory and GPUs for a chunk, the best fit first. A second
-    /// list has those on which it could preempt others.
+    /// list has the workers on which the chunk would fit after preemption.
     pub fn with_room<'a>(
         &'a self,
         kind: &'a WorkerKind,
@@ -118,7 +119,7 @@ impl KindView {
             .map(|keys| large_enough(keys, kind, shape))
     }
 
-    /// The `count` workers that have the most room, and the `count` whose chunks all end first.
+    /// The `count` workers with the most free resources, and the `count` workers that drain first.
     pub fn most_promising(&self, count: usize) -> impl Iterator<Item = NodeId> {
         let emptiest = [&self.by_room, &self.by_room_if_preempted]
             .into_iter()
@@ -128,7 +129,8 @@ impl KindView {
     }
 }
 
-/// The workers whose keys have room for a chunk. All that have the same lack are skipped in one step.
+/// The workers whose keys are large enough for a chunk. Consecutive keys that are short of the same
+/// resource are skipped in one step.
 fn large_enough<'a>(
     keys: &'a BTreeSet<RoomKey>,
     kind: &'a WorkerKind,

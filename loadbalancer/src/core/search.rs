@@ -18,19 +18,19 @@ use super::rooms::{KindView, RoomKey};
 use super::worker_view::WorkerView;
 use super::{LoadBalancer, backfill};
 
-/// If only some time limits fit, the number of jobs that are tried at the head of a queue, and
-/// among the shortest ones.
+/// Maximum number of jobs that are tried when only some time limits fit: at the head of a queue,
+/// and (`SHORT_LOOKS_MAX`) among the shortest jobs.
 const QUEUE_LOOKS_MAX: usize = 16;
 const SHORT_LOOKS_MAX: usize = 64;
-/// Number of workers of a kind that are tried for a job that already has a worker.
+/// Maximum number of workers of a kind that are tried for a job that already has a worker.
 const WORKER_LOOKS_MAX: usize = 16;
 
-/// The room that a worker has for new chunks.
+/// The resources that a worker has available for new chunks.
 pub(super) struct Vacancy<'a> {
     pub worker: &'a WorkerView,
-    /// Replaces the worker's free resources.
+    /// If set, these resources are used instead of the worker's actual free resources.
     pub assumed_room: Option<WorkerRoom>,
-    /// Set if the worker is kept for a waiting chunk.
+    /// Set if the worker is reserved for a waiting chunk.
     pub opening: Option<Opening>,
 }
 
@@ -48,17 +48,17 @@ impl AllowedLimits {
     };
 }
 
-/// The reasons to avoid a worker that outweigh its data. The smallest is the best.
+/// Reasons to avoid a worker that matter more than data locality. Smaller is better.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Drawbacks {
     is_failing: bool,
     has_failed: bool,
-    /// Set if the chunk would preempt others: the start of the youngest.
+    /// Set if the chunk would preempt other runs. Holds the start time of the youngest one.
     preempts: Option<Reverse<Instant>>,
     wastes_gpus: bool,
 }
 
-/// The merits of a worker for a chunk.
+/// How suitable a worker is for a chunk.
 #[derive(Clone, Copy)]
 struct Preference {
     drawbacks: Drawbacks,
@@ -66,8 +66,8 @@ struct Preference {
     room: RoomKey,
 }
 
-/// The best of these workers: the best fit among those with the fewest drawbacks that lack about
-/// the fewest bytes.
+/// Picks the best worker. Compares drawbacks first, then the bytes to fetch (ignoring negligible
+/// differences), then the tightness of the fit.
 fn best_of(found: &[Preference]) -> Option<&Preference> {
     let (drawbacks, least) = found
         .iter()
@@ -90,14 +90,14 @@ impl Vacancy<'_> {
         self.assumed_room.as_ref().unwrap_or_else(real)
     }
 
-    /// The reservation that binds chunks of this shape. Preemptible chunks and others do not bind
-    /// each other.
+    /// Returns the reservation that restricts chunks of this shape. Reservations of preemptible
+    /// chunks do not restrict other chunks, and vice versa.
     pub fn opening_for(&self, shape: &JobShape) -> Option<&Opening> {
         let opening = self.opening.as_ref();
         opening.filter(|it| it.is_preemptible == shape.requirements.is_preemptible)
     }
 
-    /// Number of chunks that fit into `room`, beside what its free GPUs keep.
+    /// Number of chunks that fit into `room`, after setting resources aside for its free GPUs.
     fn count_in(&self, room: &WorkerRoom, shape: &JobShape, account: AccountId) -> u64 {
         let need = shape.need_on(&self.worker.kind, account);
         let count = room.count_of(&need);
@@ -125,7 +125,8 @@ impl Vacancy<'_> {
 }
 
 impl LoadBalancer {
-    /// `None` if the worker gets no chunks now.
+    /// Returns the resources that a worker has available, or `None` if the worker gets no chunks
+    /// now.
     pub(super) fn vacancy(&self, node: NodeId) -> Option<Vacancy<'_>> {
         self.count_step();
         let worker = self
@@ -160,14 +161,14 @@ impl LoadBalancer {
         }
     }
 
-    /// True if the worker may run chunks of the job whenever it has room.
+    /// True if the worker may run chunks of the job whenever it has enough free resources.
     pub(super) fn may_run(&self, worker: &WorkerView, view: &JobView) -> bool {
         self.demand(view).fits(worker.facts(self.now))
             && self.log.admits(worker.node, &view.shape)
             && worker.refusal_of(view).is_none()
     }
 
-    /// The workers that take chunks, and could run one of the job if they were idle.
+    /// The workers that accept chunks, and could run a chunk of the job if they were idle.
     pub(super) fn workers_for<'a>(
         &'a self,
         view: &'a JobView,
@@ -177,7 +178,7 @@ impl LoadBalancer {
         })
     }
 
-    /// The workers of the selected kinds that take chunks, and may run the job within its limits.
+    /// The workers of the selected kinds that accept chunks, and may run the job within its quotas.
     pub(super) fn workers_among<'a>(
         &'a self,
         view: &'a JobView,
@@ -208,17 +209,18 @@ impl LoadBalancer {
             .filter(|worker| self.may_run(worker, view))
     }
 
-    /// Number of the job's chunks that may be sent to this worker now, if it has so many.
+    /// Number of the job's chunks that may be sent to this worker now, provided that the job has
+    /// that many.
     pub(super) fn count_for(&self, vacancy: &Vacancy<'_>, view: &JobView) -> u64 {
         let count = self.count_of_runs(vacancy, view);
-        // An assumed room asks only whether the job could use this worker.
+        // With `assumed_room`, the caller only wants to know whether the job could use this worker.
         if count == 0 || !view.shape.has_members() || vacancy.assumed_room.is_some() {
             return count;
         }
         self.gang_with(vacancy.worker.node, view).is_some().into()
     }
 
-    /// `count_for` without the other workers of a gang.
+    /// Like `count_for`, but ignores the other workers of a gang.
     pub(super) fn count_of_runs(&self, vacancy: &Vacancy<'_>, view: &JobView) -> u64 {
         match self.count_on(vacancy, view) {
             0 => 0,
@@ -226,7 +228,7 @@ impl LoadBalancer {
         }
     }
 
-    /// `count_of_runs` without limits and pools.
+    /// Like `count_of_runs`, but ignores quotas and pools.
     pub(super) fn count_on(&self, vacancy: &Vacancy<'_>, view: &JobView) -> u64 {
         self.count_step();
         let worker = vacancy.worker;
@@ -237,7 +239,7 @@ impl LoadBalancer {
         if view.shape.has_members() && !self.has_room_for_peers(worker, view) {
             return 0;
         }
-        // Checkups count towards no share or limit, so many of them could take all slots.
+        // Self-tests do not count towards any share or quota, so many of them could take all slots.
         if view.shape.is_checkup() && self.has_checkup(worker) {
             return 0;
         }
@@ -254,7 +256,7 @@ impl LoadBalancer {
             .min(self.count_admitted(worker, view))
     }
 
-    /// Number of the job's chunks that limits and pools would allow with this time limit.
+    /// Number of the job's chunks that quotas and pools would allow with this time limit.
     fn count_by_quotas(
         &self,
         view: &JobView,
@@ -307,7 +309,7 @@ impl LoadBalancer {
         admitted.saturating_sub(held.sum()) / view.shape.billed_cpus_on(&worker.kind).max(1)
     }
 
-    /// Number of jobs at the head of a queue that are worth a try, as far as limits and pools go.
+    /// Number of jobs at the head of a queue that are worth trying, given the quotas and pools.
     fn looks_by_quotas(&self, account: AccountId, shape: &JobShape, kind: &WorkerKind) -> usize {
         let order = &self.indexes.order;
         let chunk = Claimant {
@@ -330,7 +332,8 @@ impl LoadBalancer {
         }
     }
 
-    /// `None` if no job of this shape fits, whatever its account and its time limit.
+    /// Returns the time limits with which a job of this shape may start, or `None` if no such job
+    /// fits, whatever its account and its time limit.
     fn allowed_limits(&self, vacancy: &Vacancy<'_>, shape: &JobShape) -> Option<AllowedLimits> {
         self.count_step();
         let worker = vacancy.worker;
@@ -464,10 +467,10 @@ impl LoadBalancer {
         std::iter::once(None).chain(of_queues).chain(of_shortest)
     }
 
-    /// The first job in order that fits, except those of the account `skipped`.
+    /// The first job in order that fits, excluding the jobs of the account `skipped`.
     ///
     /// A search in order is quick if many jobs fit, and one over the shapes that fit is quick if
-    /// few do. The two take turns, and the first to end has the answer.
+    /// few do. The two searches are interleaved, and the first to finish provides the result.
     pub(super) fn first_job(
         &self,
         vacancy: &Vacancy<'_>,
@@ -506,8 +509,8 @@ impl LoadBalancer {
         best
     }
 
-    /// The workers of each kind that have room for this shape, the best fit first. A placed job has
-    /// its nodes instead.
+    /// The workers of each kind that have enough free resources for this shape, the best fit first.
+    /// For a placed job, returns its nodes instead.
     pub(super) fn with_room<'a>(
         &'a self,
         shape: &'a JobShape,
@@ -557,7 +560,8 @@ impl LoadBalancer {
             .find(|node| self.vacancy(*node).is_some_and(has_job))
     }
 
-    /// The best worker that has room for the job's next chunk. `known` is one that has room.
+    /// The best worker that can fit the job's next chunk. `known` is a worker that is already known
+    /// to fit it.
     pub(super) fn best_worker(&self, job: JobId, known: Option<NodeId>) -> Option<NodeId> {
         let view = &self.log.jobs[&job];
         let preference = |node: NodeId| self.preference(view, node);
@@ -596,7 +600,8 @@ impl LoadBalancer {
         best_of(&found).map(|best| best.room.node)
     }
 
-    /// `None` if the worker has no room for the job's next chunk.
+    /// Rates a worker for the job's next chunk. Returns `None` if the chunk does not fit on the
+    /// worker.
     fn preference(&self, view: &JobView, node: NodeId) -> Option<Preference> {
         let vacancy = self.vacancy(node)?;
         if self.count_for(&vacancy, view) == 0 {

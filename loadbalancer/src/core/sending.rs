@@ -21,8 +21,8 @@ use super::{Action, LoadBalancer, REPEAT_INTERVAL};
 const RESEND_WAIT_MAX: Duration = Duration::from_secs(2);
 
 impl LoadBalancer {
-    /// Assigns at most `count_max` unheld chunks to a worker that has room for them, and returns
-    /// their number. See `SentRange` for the last two parameters.
+    /// Assigns at most `count_max` unheld chunks to a worker that has enough free resources for
+    /// them, and returns their number. See `SentRange` for the last two parameters.
     pub(super) fn assign(
         &mut self,
         node: NodeId,
@@ -64,7 +64,7 @@ impl LoadBalancer {
             window.is_probed |= is_probe;
         }
 
-        // Other workers that run the job are left the chunks that have failed on this one.
+        // Chunks that have failed on this worker are left for other workers that run the job.
         let is_choosy = is_probe || view.holding > u64::from(worker.load.holding(job));
         let run = chosen
             .or_else(|| view.next_in_order(node, is_choosy))
@@ -72,7 +72,7 @@ impl LoadBalancer {
         view.take_unheld(run, count_max)
     }
 
-    /// Sends chunks from `take_chunks` to a worker that has room for them.
+    /// Sends chunks from `take_chunks` to a worker that has enough free resources for them.
     pub(super) fn send_chunks(
         &mut self,
         node: NodeId,
@@ -100,7 +100,7 @@ impl LoadBalancer {
         };
         assert!(
             (1..=room.min(worker.load.chunks)).contains(&range.count.into()),
-            "{node} has no room for {range:?}"
+            "{node} has no capacity for {range:?}"
         );
 
         let sent = SentRange {
@@ -387,7 +387,7 @@ fn request_frame(
         .kind
         .account
         .is_some_and(|owner| !owner.is_first() && owner != view.owner.account);
-    // On somebody else's machine, a user of this name or id is another person.
+    // On somebody else's machine, a user with the same name or id is a different person.
     let owner = if is_foreign {
         &view.owner.unmapped()
     } else {
@@ -423,7 +423,7 @@ fn request_frame(
     with_body.frame(us, view.body())
 }
 
-/// A user name as a `worker_request` has it: cut off, or padded with zeros.
+/// A user name in the format of `worker_request`: truncated, or padded with zeros.
 fn padded_name(name: Option<&str>) -> [u8; 32] {
     let name = name.unwrap_or_default().as_bytes();
     let mut padded = [0; 32];

@@ -163,7 +163,7 @@ impl LoadBalancer {
                     view.release(*range);
                 }
             }
-            // `JobSnapshot` has these chunks.
+            // These chunks are already included in `JobSnapshot`.
             LogEvent::ChunksBlocked { .. } => {}
             LogEvent::ChunksEnded {
                 job,
@@ -174,7 +174,7 @@ impl LoadBalancer {
                     return;
                 };
                 for range in ranges {
-                    // Its holders are still needed, to kill the chunks.
+                    // Keep the holders, which are still needed to kill the chunks.
                     view.pending.remove(*range);
                     view.unheld.remove(*range);
                     view.attempts.remove(*range);

@@ -8,7 +8,7 @@ use wire::{DecodeError, Duration, Message, PeerId, Reader, Watch, WatchBatch};
 
 use super::{LoadBalancer, Timer};
 
-/// A watch without an answer is sent again after this time.
+/// Time after which an unanswered watch is sent again.
 const WATCH_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Maximum number of parts in one answer. A longer answer is ignored and requested again.
 const PARTS_MAX: usize = 4096;
@@ -81,8 +81,8 @@ impl LoadBalancer {
         if is_snapshot || (batch.after == self.log.index && !self.watch.wants_snapshot) {
             match decode_events(&frames) {
                 Ok(events) => self.apply_batch(events, batch.index, is_snapshot),
-                // Requested again after the timeout: an immediate request would return the same
-                // bytes.
+                // The batch is requested again after the timeout: an immediate request would return
+                // the same bytes.
                 Err(error) => return self.note_malformed(&error),
             }
         }

@@ -9,25 +9,26 @@ use wire::{Duration, Instant, JobId, NodeId};
 /// The first pause, and the factor by which it grows with each probe.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 const PAUSE_FACTOR: u32 = 4;
-/// Number of failures that a worker may have while a chunk of the job runs on elsewhere.
+/// Maximum number of failures that a worker may have while a chunk of the job continues to run
+/// elsewhere.
 const LEAD_MAX: usize = 8;
 
-/// The failures in a row of one account on one worker. Those of blamed jobs are excused.
+/// The consecutive failures of one account on one worker. Failures of blamed jobs are excused.
 #[derive(Clone, Debug, Default)]
 pub struct FailureWindow {
     pub failures: Vec<StreakFailure>,
     /// The number of the last failure that was reported.
     pub last_number: u64,
-    /// The arrival of the first and of the last report.
+    /// The arrival times of the first and the last report.
     pub first_at: Instant,
     pub last_at: Instant,
-    /// The arrivals of the last `LEAD_MAX` reports.
+    /// The arrival times of the last `LEAD_MAX` reports.
     arrivals: Vec<Instant>,
     /// See `JobView::buyer_on`.
     pub buyer: Option<JobPayment>,
-    /// Number of chunks that were sent one at a time, and have failed.
+    /// Number of probes (chunks that were sent one at a time) that have failed.
     pub failed_probes: u32,
-    /// True if such a chunk was sent since the last failure.
+    /// True if a probe was sent since the last failure.
     pub is_probed: bool,
 }
 
@@ -40,12 +41,12 @@ impl FailureWindow {
         fails_job(&self.failures, job)
     }
 
-    /// True if this worker has failed many times since the last failure on another.
+    /// True if this worker has failed many times since the last failure on another worker.
     pub fn outpaces(&self, other: Option<&Self>) -> bool {
         self.arrivals.len() == LEAD_MAX && other.is_none_or(|it| it.last_at < self.arrivals[0])
     }
 
-    /// Drops and excuses failures as the worker has.
+    /// Drops and excuses failures to match the worker's report.
     pub fn follow(&mut self, reported: &[StreakFailure]) {
         self.failures.retain_mut(|own| {
             let same = reported.iter().find(|it| it.number == own.number);
@@ -86,7 +87,7 @@ pub enum Verdict {
     /// No chunk has succeeded so far.
     Open {
         failed_on: BTreeSet<NodeId>,
-        /// Number of its chunks that hold resources on these workers.
+        /// Number of the job's chunks that hold resources on the workers on which it has failed.
         holding_there: u64,
     },
     Blamed,

@@ -22,19 +22,20 @@ use super::log_view::{JobRefusal, JobView, LogView};
 use super::rooms::ListedRoom;
 use super::window::FailureWindow;
 
-/// A worker with this many unanswered commands gets no new ones.
+/// Maximum number of unanswered commands per worker. At this limit, the worker gets no new
+/// commands.
 pub const UNANSWERED_MAX: usize = 64;
 const _: () = assert!(UNANSWERED_MAX <= wire::credit::REFUSED_MAX);
 /// Maximum number of unanswered kills per worker. Further ones are dropped; the next inventory
 /// shows which chunks still have to be killed.
 pub const KILLS_MAX: usize = 4096;
 
-/// Why a range counts as held.
+/// The reason why a range counts as held.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Claim {
-    /// The worker reported it.
+    /// The worker reported the range.
     Reported,
-    /// It was assigned with this sequence number of the current epoch.
+    /// The range was assigned with this sequence number of the current epoch.
     Assigned { sequence: u64 },
 }
 
@@ -43,7 +44,8 @@ pub enum Claim {
 pub struct HeldState {
     pub claim: Claim,
     pub attempt: u32,
-    /// The worker reported that the chunks run or have ended, so they cannot be retracted.
+    /// True if the worker reported that the chunks are running or have ended, so they cannot be
+    /// retracted.
     pub is_started: bool,
 }
 
@@ -141,7 +143,8 @@ impl HeldChunks {
         true
     }
 
-    /// Chunks that were assigned again since this attempt stay as they are.
+    /// Marks held chunks as started. Chunks that were assigned again since this attempt stay as
+    /// they are.
     pub fn mark_started(&mut self, job: JobId, range: ChunkRange, attempt: u32) {
         let Some(map) = self.jobs.get_mut(&job) else {
             return;
@@ -193,7 +196,7 @@ pub enum NumberedCommand {
 pub struct NumberedCredit {
     /// See `CreditReport::number`.
     pub number: u64,
-    /// `None` if it is the credit that the view has already.
+    /// The credit; `None` if it equals the credit that the view already has.
     pub credit: Option<Credit>,
 }
 
@@ -205,18 +208,18 @@ pub struct DeferredList<T> {
     pub items: Vec<ChunkItem>,
 }
 
-/// How long no message of a worker has arrived.
+/// Classifies the time since a worker's last message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Silence {
     #[default]
     No,
-    /// It gets no new chunks.
+    /// The worker has been silent long enough to get no new chunks.
     Quiet,
     /// The grace period has passed.
     Lost,
 }
 
-/// A retract without a `retract_answer` so far.
+/// A retract whose `retract_answer` has not arrived yet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct UnansweredRetract {
     pub sequence: u64,
@@ -224,7 +227,7 @@ pub struct UnansweredRetract {
     pub range: ChunkRange,
 }
 
-/// A kill without an answer so far.
+/// A kill whose answer has not arrived yet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct UnansweredKill {
     pub job: JobId,
@@ -237,21 +240,21 @@ pub struct UnansweredKill {
     pub resend_at: Instant,
 }
 
-/// One worker.
+/// The load balancer's view of one worker.
 #[derive(Clone, Debug, Default)]
 pub struct WorkerView {
     pub node: NodeId,
-    /// Its connection, if it has one.
+    /// The worker's connection, if it has one.
     pub peer: Option<PeerId>,
     pub boot: BootNonce,
     /// The newest boot whose registration is in our view of the log.
     pub registered: BootNonce,
-    /// As it has registered.
+    /// The name with which the worker registered.
     pub name: String,
     pub kind: Rc<WorkerKind>,
     /// True if an operator is draining or restarting the worker.
     pub is_draining: bool,
-    /// True while its disk is almost full, or its `health_command` fails.
+    /// True while the worker's disk is almost full, or its `health_command` fails.
     pub is_unfit: bool,
     /// Time of the last message, or of registration if there was none.
     pub last_received: Instant,
@@ -264,24 +267,25 @@ pub struct WorkerView {
     pub acked: u64,
     /// The commands with the numbers `acked + 1 .. next`.
     pub unanswered: BTreeMap<u64, NumberedCommand>,
-    /// Its credit after it had processed `acked`; `None` until its first inventory of our epoch.
+    /// The worker's credit after it had processed `acked`; `None` until its first inventory of our
+    /// epoch.
     pub credit: Option<Credit>,
     pub credit_number: u64,
     /// Derived from `credit` and `unanswered`, like `freeings`.
     pub load: WorkerLoad,
     pub freeings: Vec<Freeing>,
-    /// The failures in a row of each account on this boot.
+    /// Each account's consecutive failures on this boot of the worker.
     pub windows: BTreeMap<AccountId, FailureWindow>,
-    /// Its entry in the index, while it may get chunks.
+    /// The worker's entry in the index, while it may get chunks.
     pub listed: Option<ListedRoom>,
-    /// Its entry in `LoadBalancer::checks`.
+    /// The worker's entry in `LoadBalancer::checks`.
     pub check_at: Option<Instant>,
-    /// True if it may have unstarted chunks that should not start there.
+    /// True if the worker may have unstarted chunks that should not start there.
     pub may_hold_unwanted: bool,
-    /// True if it may hold chunks at an outdated attempt.
+    /// True if the worker may hold chunks at an outdated attempt.
     pub may_hold_outdated: bool,
     pub held: HeldChunks,
-    /// Chunks of its earlier boots, until the log shows that they are lost.
+    /// Chunks of the worker's earlier boots, until the log shows that they are lost.
     pub former: BTreeMap<BootNonce, HeldChunks>,
     pub retract: Option<UnansweredRetract>,
     /// Earliest time of the next retract. Set when a retract returns no chunks.
@@ -299,7 +303,7 @@ pub struct WorkerView {
     pub deferred_inventory: Option<DeferredList<Inventory>>,
     /// A retract answer that is ahead of our view of the log.
     pub deferred_retract_answer: Option<DeferredList<RetractAnswer>>,
-    /// When unanswered commands are sent again.
+    /// The time at which unanswered commands are sent again.
     pub resend_at: Option<Instant>,
     /// Current wait before a resend. It doubles with each resend.
     pub resend_wait: Duration,
@@ -354,7 +358,7 @@ impl WorkerView {
         }
     }
 
-    /// The chunks of all its boots.
+    /// Returns the held chunks of all of the worker's boots.
     pub fn all_held(&self) -> impl Iterator<Item = &HeldChunks> {
         std::iter::once(&self.held).chain(self.former.values())
     }
@@ -378,7 +382,7 @@ impl WorkerView {
         (refusal.boot == self.boot).then_some(*refusal)
     }
 
-    /// The account's window, if the worker is failing for it.
+    /// Returns the account's failure window, if the worker is failing for that account.
     pub fn failing_for(&self, account: AccountId) -> Option<&FailureWindow> {
         self.windows.get(&account).filter(|it| it.is_failing())
     }
@@ -453,8 +457,8 @@ impl WorkerView {
         load
     }
 
-    /// The load of a worker that has sent no credit in this epoch. Its leased chunks may run for a
-    /// long time yet, so they keep their part of limits and pools.
+    /// The load of a worker that has sent no credit in this epoch. Its leased chunks may still run
+    /// for a long time, so they keep their part of quotas and pools.
     pub fn leased_load(&self, log: &LogView) -> WorkerLoad {
         let mut load = WorkerLoad::default();
         for (job, chunks) in self.held.jobs() {
@@ -488,8 +492,9 @@ impl WorkerView {
         sequence
     }
 
-    /// The worker has processed all commands up to `seen`, and then had this credit. Ignores
-    /// outdated reports, and numbers that were never used. Returns false if there is no news.
+    /// Records that the worker has processed all commands up to `seen`, with its credit at that
+    /// point. Ignores outdated reports, and numbers that were never used. Returns false if nothing
+    /// has changed.
     pub fn acknowledge(&mut self, seen: u64, report: NumberedCredit) -> bool {
         let is_outdated = seen < self.acked || report.number < self.credit_number;
         let is_new = report.number > self.credit_number || self.credit.is_none();
@@ -537,8 +542,8 @@ impl WorkerView {
     }
 }
 
-/// True if the new credit differs only in more `open_ended` runs. These make no room, and the
-/// reservations that depend on them are renewed at intervals anyway.
+/// True if the new credit differs only in having more `open_ended` runs. That frees no resources,
+/// and the reservations that depend on these runs are renewed periodically anyway.
 fn has_only_aged(old: &Credit, new: &Credit) -> bool {
     let mut pairs = old.jobs.iter().zip(&new.jobs);
     if !pairs.any(|(old, new)| old.open_ended.len() < new.open_ended.len()) {

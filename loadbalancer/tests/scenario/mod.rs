@@ -77,14 +77,14 @@ pub struct Worker {
     pub epoch: u64,
     pub seen: u64,
     pub confirmed_index: u64,
-    /// Its free CPUs.
+    /// The worker's free CPUs.
     pub credit: u32,
-    /// The jobs that its credit lists.
+    /// The jobs that the worker's credit lists.
     pub jobs: Vec<JobCredit>,
     credit_number: Cell<u64>,
     pub cpus_milli: u32,
     pub lacks_containers: bool,
-    /// The account that it serves; `None` = all.
+    /// The account that the worker serves; `None` = all.
     pub account: Option<AccountId>,
     pub is_full: bool,
     pub is_unhealthy: bool,

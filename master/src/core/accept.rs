@@ -117,7 +117,7 @@ impl Core {
         }
     }
 
-    /// Checks a request that its sender may make, and fills in how it is answered.
+    /// Checks a request that its sender is authorized to make, and fills in how to reply to it.
     fn check_request(
         &mut self,
         request: &LogRequest<'_>,
@@ -268,7 +268,8 @@ impl Core {
         }
     }
 
-    /// Adds the leader's part and the sender's key to a checked request, and queues it for the log.
+    /// Adds the fields that the leader sets and the sender's key to a checked request, and queues
+    /// it for the log.
     fn enter(
         &mut self,
         parsed: LogRequest<'_>,
@@ -317,8 +318,8 @@ impl Core {
     fn queue(&mut self, reply: PendingReply, frame: Vec<u8>, turn: &mut Turn<'_>) {
         if self.backlog.contains(reply.key) {
             // The earlier copy of the request may still be committed, so the repetition must not
-            // fail for good. On a full disk, reply `Busy` so that the client does not consider this
-            // master dead.
+            // fail permanently. On a full disk, reply `Busy` so that the client does not consider
+            // this master dead.
             if self.is_disk_full && matches!(reply.key, RequestKey::Numbered { .. }) {
                 self.refuse(&reply, ErrorReply::disk_busy(), turn);
             }

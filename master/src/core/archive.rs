@@ -27,7 +27,7 @@ use crate::config::Limits;
 /// Delay after a failed upload. It doubles with each further failure.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// Delay until jobs are examined again, if memory is short but nothing can be archived.
+/// Delay until jobs are examined again, if memory is low but nothing can be archived.
 const SCAN_PAUSE: Duration = Duration::from_secs(1);
 /// How long a shard with too many rows stays in memory. Users who load archived rows need time to
 /// change them.
@@ -68,7 +68,7 @@ pub(super) struct Archiver {
     failures: u32,
     /// No upload starts before this time.
     pause_until: Instant,
-    /// Whether the memory for records was full when this was last logged.
+    /// Whether the memory for records was full when its state was last logged.
     pub is_full: bool,
 }
 
@@ -100,7 +100,8 @@ impl Archiver {
                 }
             }
 
-            // The outputs of a copy that has ended are no longer hidden.
+            // The outputs of a redundant run may have just been unhidden, so it can now be
+            // archived.
             if let LogEvent::JobChanged { job, .. } = event
                 && let Some(job) = state.jobs.get(job).filter(|job| !job.is_live())
             {
@@ -238,7 +239,7 @@ impl Archiver {
         longest
     }
 
-    /// The first shard that has had too many rows for a while.
+    /// Returns the first shard that has had too many rows for `SHARD_DELAY`.
     fn next_shard(&mut self, state: &State, limits: &Limits, now: Instant) -> Option<u16> {
         let long = state.ledger.as_ref()?.long_shards(limits.shard_rows_max);
         let before = std::mem::take(&mut self.long);
@@ -340,7 +341,7 @@ fn kept_blocks(
 
 /// The parts of `range` that are not archived and have records.
 fn kept_gaps(job: &AcceptedJob, range: ChunkRange) -> impl Iterator<Item = ChunkRange> + '_ {
-    // The results of copies are needed until they are compared.
+    // The results of redundant runs are needed until they are compared.
     let gaps = job
         .segments
         .gaps(range)

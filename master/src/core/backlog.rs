@@ -21,7 +21,7 @@ pub(super) enum RequestKey {
         kind: Kind,
         request: u64,
     },
-    /// Results. Batches are numbered per boot of their worker.
+    /// A batch of results. Batches are numbered per boot of their worker.
     Batch {
         worker: NodeId,
         boot: BootNonce,
@@ -41,11 +41,11 @@ pub(super) enum RequestKey {
     Survived {
         worker: NodeId,
     },
-    /// The runs of this worker that are given up.
+    /// The abandonment of this worker's runs.
     GiveUp {
         worker: NodeId,
     },
-    /// The removal of a silent guest worker.
+    /// The removal of a silent ephemeral worker.
     GuestGone {
         node: NodeId,
     },
@@ -56,11 +56,11 @@ pub(super) enum RequestKey {
     /// The keys of the first nodes and operators.
     Seeds,
     Starter,
-    /// The key of secrets, for masters that lack it.
+    /// Shares of the key that encrypts secrets, for masters that do not have it.
     KeyShares,
     /// The release of a job whose start time has been reached.
     Begin,
-    /// New questions about the view of this job, or the end of their wait.
+    /// New file requests for this job's workspace, or their timeout.
     Questions {
         job: JobId,
     },

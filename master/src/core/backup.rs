@@ -13,22 +13,22 @@ use super::recovery::encode_snapshot;
 
 /// Maximum size of the first line, in bytes.
 const LINE_SIZE_MAX: usize = 32;
-/// How long the leader keeps a backup of which no part is read.
+/// How long the leader keeps a backup after the last read of one of its parts.
 const KEPT_FOR: Duration = Duration::from_secs(60);
 
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct Backup {
-    /// The master that made it.
+    /// The master that created the backup.
     #[bilrost(1)]
     pub node: NodeId,
     #[bilrost(2)]
     pub name: String,
-    /// The secret key of that master.
+    /// The secret key of the master that created the backup.
     #[bilrost(3)]
     pub secret_key: Hash,
     #[bilrost(4)]
     pub receipt_key: Hash,
-    /// The text of its settings file.
+    /// The text of that master's settings file.
     #[bilrost(5)]
     pub settings: String,
     /// See `decode_snapshot`.
@@ -61,7 +61,8 @@ impl Backup {
         }
     }
 
-    /// Reads a backup, and nothing after it. Fails with `InvalidData` if it is none, or is damaged.
+    /// Reads a backup, and nothing after it. Fails with `InvalidData` if the data is not a backup,
+    /// or is damaged.
     pub fn read(mut from: impl Read) -> io::Result<Self> {
         Self::check_format(&mut from)?;
 

@@ -44,14 +44,15 @@ impl MasterClocks {
         offsets.get(offsets.len().saturating_sub(1) / 2).copied()
     }
 
-    /// The time that the voters agree on. Falls back to `own`, this master's clock, if no voter's
-    /// clock is known.
+    /// Returns the time that the voters agree on. Falls back to `own`, this master's clock, if no
+    /// voter's clock is known.
     pub(super) fn agreed(&self, state: &State, own: WallTime, now: Instant) -> WallTime {
         self.median(state)
             .map_or(own, |offset| WallTime(now.0.saturating_add_signed(offset)))
     }
 
-    /// Masters with a wrong clock, and by how many seconds each is ahead.
+    /// Returns the masters with a wrong clock, each with the number of seconds by which its clock
+    /// is ahead.
     pub(super) fn wrong(&self, state: &State) -> Vec<(NodeId, i32)> {
         let Some(median) = self.median(state) else {
             return Vec::new();

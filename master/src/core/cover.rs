@@ -1,11 +1,13 @@
 //! Divides funds and budgets among jobs, and stops the runs that exceed them.
 //!
-//! A chunk starts only while each source of its job covers the next minute of all that run. Only
-//! the leader knows what runs, so it computes how many chunks each job may have, and logs that.
+//! A chunk starts only if each source of its job (a fund or a budget) covers the next minute of all
+//! running chunks. Only the leader knows which chunks are running, so it computes how many chunks
+//! each job may run, its *cover*, and writes that number to the log.
 //!
-//! Running chunks are covered first. The rest is spare, and is spread over the waiting jobs. A job
-//! keeps its spare cover for some seconds, because its chunks may have started since the last
-//! heartbeats. Then that is divided anew, so that a job which cannot start does not block others.
+//! Running chunks are covered first. The rest is *spare cover*, and is spread over the waiting
+//! jobs. A job keeps its spare cover for a few seconds, because its chunks may have started since
+//! the last heartbeats. After that the spare cover is redistributed, so that a job which cannot
+//! start does not block others.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,19 +21,21 @@ use super::entry::JobCover;
 use super::event::Turn;
 use super::state::{AcceptedJob, COVERED_MS, Source};
 
-/// Time between two plans. It grows with the number of live jobs, because a plan visits them all.
+/// Minimum time between two plans. The interval grows with the number of live jobs, because a plan
+/// visits them all.
 const PLAN_INTERVAL_MIN: Duration = Duration::from_millis(50);
 const PLAN_INTERVAL_PER_JOB: Duration = Duration::from_micros(20);
-/// Time between two rounds. A round is a plan that divides the spare cover anew.
+/// Time between two rounds. A round is a plan that redistributes the spare cover.
 const ROUND_INTERVAL: Duration = Duration::from_secs(5);
-/// Time within which a newly covered chunk that has room appears in a heartbeat.
+/// Time within which a newly covered chunk appears in a heartbeat, if a worker has free resources
+/// for it.
 const START_TIME: Duration = Duration::from_secs(2);
-/// Number of an account's jobs that are covered out of order in one round.
+/// Maximum number of an account's jobs that are covered out of order in one round.
 const TURNS_MAX: usize = 16;
 /// Maximum number of changes in one request.
 const CHANGES_MAX: usize = 8_192;
 
-/// What the leader keeps of its last plan.
+/// The state that the leader keeps between plans.
 #[derive(Debug, Default)]
 pub(super) struct CoverPlan {
     plan_at: Instant,
@@ -44,34 +48,34 @@ pub(super) struct CoverPlan {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct PlannedJob {
-    /// When it last got spare cover after it had none.
+    /// The time at which the job last received spare cover after having none.
     offered_at: Option<Instant>,
     /// The source that does not cover all chunks that could run.
     lacks: Option<Source>,
-    /// Number of runs that may go on; `None` = all.
+    /// Maximum number of runs that may continue; `None` = all.
     runs_max: Option<u64>,
 }
 
-/// What is left of each source, in microseconds; `None` = it is not scarce.
+/// The remaining balance of each source, in microseconds; `None` = the source is not scarce.
 type Balances = BTreeMap<Source, Option<u64>>;
 
-/// A job with a scarce source, while a plan is made. All counts are chunks.
+/// A job with a scarce source, during the computation of a plan. All counts are numbers of chunks.
 struct Claim<'a> {
     job: &'a AcceptedJob,
-    /// What one chunk takes from each scarce source, in microseconds.
+    /// The cost of one chunk for each scarce source, in microseconds.
     costs: Vec<(Source, u64)>,
     running: u64,
-    /// Start of its oldest run.
+    /// Start time of the job's oldest run.
     started_at: Option<WallTime>,
     ready: u64,
     covered: u64,
-    /// True if it runs although a budget has reached `budget_stop_percent`.
+    /// True if the job is running although a budget has reached `budget_stop_percent`.
     is_stopped: bool,
     planned: PlannedJob,
 }
 
 impl Claim<'_> {
-    /// Covers up to `count` chunks in all. Returns true if it has added any.
+    /// Raises the cover to at most `count` chunks in total. Returns true if the cover has grown.
     fn raise_to(&mut self, count: u64, balances: &mut Balances) -> bool {
         let mut more = count.saturating_sub(self.covered);
         for (source, each) in &self.costs {
@@ -95,8 +99,8 @@ impl Claim<'_> {
         }
     }
 
-    /// A fund must not be overdrawn, so the runs that it does not cover are stopped. Those that a
-    /// budget does not cover go on, and leave nothing of it to others.
+    /// Covers the running chunks. A fund must not be overdrawn, so runs that it does not cover are
+    /// stopped. Runs that a budget does not cover continue, and use up the rest of that budget.
     fn cover_running(&mut self, balances: &mut Balances) {
         let fund = self
             .costs
@@ -118,7 +122,7 @@ impl Claim<'_> {
         self.running < self.job.covered_count()
     }
 
-    /// What the log has to record, if anything.
+    /// The change to record in the log, if any.
     fn change(&self) -> Option<JobCover> {
         let covered = (self.covered < self.job.counts().waiting).then_some(self.covered as u32);
         let is_stopped = self.is_stopped && !self.job.control.is_held;
@@ -173,7 +177,7 @@ impl Core {
         self.cover.settled_number =
             (!has_sources && changes.is_empty()).then_some(self.state.last_job_number);
 
-        // Cover is taken from one job before another one gets it.
+        // Order the changes so that cover is taken from one job before another job gets it.
         changes.sort_by_cached_key(|change| {
             let before = self.state.jobs[&change.job].covered_count();
             change.covered.is_none_or(|covered| before < covered.into())
@@ -182,7 +186,8 @@ impl Core {
         changes
     }
 
-    /// Adds the sources of a job to `balances`. `None` if none of them is scarce.
+    /// Adds the sources of a job to `balances`, and returns the job's claim. Returns `None` if none
+    /// of its sources is scarce.
     fn claim_of<'a>(&self, job: &'a AcceptedJob, balances: &mut Balances) -> Option<Claim<'a>> {
         let mut costs = Vec::new();
         for source in self.state.sources_of(job) {
@@ -194,7 +199,7 @@ impl Core {
                 costs.push((source, billed_milli.saturating_mul(COVERED_MS)));
             }
         }
-        // Of a job with copies, only these run.
+        // A job with redundant runs starts no chunks itself.
         if costs.is_empty() || !job.copies.is_empty() {
             return None;
         }
@@ -228,7 +233,7 @@ impl Core {
         self.cover.jobs.get(&job).copied().unwrap_or_default()
     }
 
-    /// True if a source does not cover all chunks of the job that run, or could.
+    /// True if a source does not cover all of the job's running and runnable chunks.
     pub(super) fn lacks_cover(&self, job: JobId) -> bool {
         self.planned(job).lacks.is_some()
     }
@@ -249,7 +254,7 @@ impl Core {
         self.state.usage.obstacle(job).or(lacking)
     }
 
-    /// Makes a worker return the runs that may not go on. The youngest ones are stopped.
+    /// Makes a worker return the runs that may not continue. The youngest runs are stopped.
     pub(super) fn stop_uncovered(
         &self,
         worker: NodeId,
@@ -339,7 +344,8 @@ fn give_turns(claims: &mut [Claim<'_>], balances: &mut Balances) {
     }
 }
 
-/// Gives each job spare cover for one chunk, then for two, four, and so on, while there is any.
+/// Gives each job spare cover for one chunk, then for two, four, and so on, until the balances are
+/// used up.
 fn spread(claims: &mut [Claim<'_>], balances: &mut Balances) {
     let mut waiting: Vec<_> = claims.iter_mut().collect();
     let mut spare = 1;

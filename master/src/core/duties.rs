@@ -19,11 +19,11 @@ use super::state::{AcceptedJob, Membership};
 
 /// Maximum number of entries by which a learner may lag when it is promoted.
 const LEARNER_LAG_MAX: u64 = 64;
-/// Time between two blocks of the ledger while nothing waits for one.
+/// Time between two blocks of the ledger while the ledger is idle.
 const IDLE_BLOCK_INTERVAL: wire::Duration = wire::Duration::from_secs(120);
 
 impl Core {
-    /// Adds a request to the next entry, unless the same one is in progress.
+    /// Adds a request to the next entry, unless the same request is already in progress.
     pub(super) fn propose_own(&mut self, key: RequestKey, kind: Kind, frame: Vec<u8>) {
         if !self.backlog.contains(key) {
             self.backlog
@@ -128,7 +128,8 @@ impl Core {
         }
     }
 
-    /// Maps the first account to the user who has started the cluster, unless that has happened.
+    /// Maps the first account to the Unix user who started the cluster, unless the account's Unix
+    /// user has already been set.
     pub(super) fn consider_starter(&mut self) {
         let is_due =
             self.state.directory.lacks_first_user() && self.is_ready() && !self.is_disk_full;
@@ -217,7 +218,7 @@ impl Core {
         active.filter(runs).map(|job| job.job).collect()
     }
 
-    /// Those of the nodes that the ledger watches that are up.
+    /// The nodes that the ledger watches and that are up.
     fn live_workers(&self, ledger: &ledger::Ledger, now: Instant) -> Vec<NodeId> {
         ledger
             .watched_nodes()

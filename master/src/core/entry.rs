@@ -42,10 +42,10 @@ enum LeaderRequest<'a> {
     ArchiveDefinition(ArchivedDefinition),
     #[bilrost(6)]
     Expire(Expiry),
-    /// An encoded `ledger::Genesis`.
+    /// Creates the ledger from an encoded `ledger::Genesis`.
     #[bilrost(tag(7), encoding(plainbytes))]
     FoundLedger(&'a [u8]),
-    /// The offered and leased nodes that are up, and the jobs of running reserved containers.
+    /// The offered and rented nodes that are up, and the jobs of running reserved containers.
     #[bilrost(tag(8), message)]
     TickLedger {
         alive: Vec<NodeId>,
@@ -59,10 +59,10 @@ enum LeaderRequest<'a> {
         #[bilrost(encoding(plainbytes))]
         submit: &'a [u8],
     },
-    /// Packed `AdmittedKey`s.
+    /// Imports keys, given as packed `AdmittedKey`s.
     #[bilrost(tag(10), encoding(plainbytes))]
     ImportKeys(&'a [u8]),
-    /// Packed `ChunkItem`s.
+    /// Records the surviving runs of a worker, given as packed `ChunkItem`s.
     #[bilrost(tag(11), message)]
     Survived {
         worker: NodeId,
@@ -77,7 +77,7 @@ enum LeaderRequest<'a> {
     Meter(MeterReport),
     #[bilrost(15)]
     ArchiveJournal(StoredFile),
-    /// A `lease_request` with its packed `ChunkItem`s, and the leader's wait.
+    /// A `lease_request` with its packed `ChunkItem`s, and the leader's lease timeout.
     #[bilrost(tag(16), message)]
     Lease {
         worker: NodeId,
@@ -124,8 +124,8 @@ pub enum EntryError {
 /// Returns the bytes of an entry for `State::apply`. The empty entries of Raft belong to every
 /// build.
 pub fn payload<'a>(entry: &'a Entry, own: &BuildName) -> Result<&'a [u8], EntryError> {
-    // A membership change has them in `context`, because its `data` is protobuf from raft-rs, which
-    // is never parsed.
+    // A membership change carries these bytes in `context`, because its `data` is protobuf from
+    // raft-rs, which is never parsed.
     let data = match entry.entry_type {
         EntryType::EntryNormal if entry.data.is_empty() => return Ok(&[]),
         EntryType::EntryNormal => &entry.data,
@@ -172,7 +172,7 @@ pub fn import_frame(seeds: &[AdmittedKey]) -> Vec<u8> {
     LeaderRequest::ImportKeys(&to.bytes).frame()
 }
 
-/// Encodes a request to record these runs of a worker as the survivors of their chunks.
+/// Encodes a request to record the runs in `items` as the survivors of their chunks.
 pub fn survived_frame(worker: NodeId, items: &[ChunkItem]) -> Vec<u8> {
     let items = records_bytes(items);
     LeaderRequest::Survived { worker, items }.frame()
@@ -192,7 +192,7 @@ pub fn journal_frame(file: StoredFile) -> Vec<u8> {
     LeaderRequest::ArchiveJournal(file).frame()
 }
 
-/// Encodes a request to end the wait of a job's chunks for answers.
+/// Encodes a request to time out the file requests that a job's chunks are waiting for.
 pub fn give_up_questions_frame(job: JobId) -> Vec<u8> {
     LeaderRequest::GiveUpQuestions(job).frame()
 }

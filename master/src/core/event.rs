@@ -45,7 +45,8 @@ pub enum Event<'a> {
     },
     /// No storage node accepted the segment with this ticket.
     SegmentNotStored { ticket: Ticket },
-    /// Ends the `CheckBuild` with this ticket. `refusal` says why that build cannot continue.
+    /// The result of the `CheckBuild` with this ticket. `refusal` is the reason why that build
+    /// cannot continue from the snapshot.
     BuildChecked {
         ticket: Ticket,
         refusal: Option<&'a str>,
@@ -54,9 +55,9 @@ pub enum Event<'a> {
     /// as full until the next `Persisted`.
     DiskFull,
     /// The free disk space fell below the reserve, or rose above it. The reserve is for requests
-    /// that end or delete something.
+    /// that end or delete jobs, files or other data.
     DiskLow { is_low: bool },
-    /// The newest daily backup of this master has this time.
+    /// The time of this master's newest daily backup.
     BackedUp { at: WallTime },
     /// The connection is closed. Its id is never used again.
     PeerGone { peer: PeerId },
@@ -113,7 +114,7 @@ pub enum Action {
         term: u64,
         bytes: Vec<u8>,
     },
-    /// Stores a segment on one of these storage nodes, then reports the result.
+    /// Stores a segment on one of the given storage nodes, then reports the result.
     StoreSegment {
         ticket: Ticket,
         bytes: Vec<u8>,
@@ -123,7 +124,7 @@ pub enum Action {
     Compact { index: u64 },
     /// Ends the process: this master was removed, or its state may be wrong.
     Halt { why: String },
-    /// Lets the program of this build load a snapshot, then reports the result.
+    /// Has the program of the given build load a snapshot, then reports the result.
     CheckBuild {
         ticket: Ticket,
         build: BuildName,
@@ -131,7 +132,7 @@ pub enum Action {
     },
     /// Keeps an encoded `Backup` of the state at a switch.
     KeepBackup { index: u64, bytes: Vec<u8> },
-    /// Replaces the process by the program of this build. The core does nothing more.
+    /// Replaces the process with the program of the given build. This is the core's last action.
     RunBuild { build: BuildName },
     /// Ends the process, because it cannot apply an entry. The core does nothing more.
     RefuseEntry { error: EntryError },
@@ -159,7 +160,7 @@ pub(super) struct Received<'a> {
 }
 
 impl Received<'_> {
-    /// The sender, at the time `now`, which decides whether a token has expired.
+    /// Identifies the sender. `now` decides whether a token has expired.
     pub(super) fn sender(&self, state: &State, now: WallTime) -> MessageSender {
         let by = match state.directory.caller(self.key, state.stamp.max(now)) {
             // The shell passes no key for a worker that was invited for all accounts.
@@ -239,9 +240,9 @@ pub(super) struct Turn<'a> {
     pub wall: WallTime,
     /// The clock of this master.
     pub own_wall: WallTime,
-    /// This master.
+    /// The uuid of this master.
     pub node: NodeId,
-    /// Ticket of the newest action that has one.
+    /// The most recently issued ticket.
     pub last_ticket: Ticket,
     pub actions: &'a mut Vec<Action>,
 }
@@ -308,7 +309,7 @@ impl Turn<'_> {
         self.log(LogLevel::Info, line);
     }
 
-    /// The ticket for a new action.
+    /// Returns the ticket for a new action.
     pub(super) fn next_ticket(&mut self) -> Ticket {
         self.last_ticket.0 += 1;
         self.last_ticket

@@ -5,9 +5,9 @@
 //! deletion. A lost page is sent again in the next pass over the list. By comparing the list with
 //! its disk, the node also finds files that the log does not record, and files that it has lost.
 //!
-//! Uploads wait for all copies, so files with too few copies exist only after a node was down,
-//! added or drained. One of the nodes that have such a file is asked to copy it. Files that cannot
-//! be copied do not delay others.
+//! Uploads wait for all replicas, so under-replicated files exist only after a node was down, added
+//! or drained. One of the nodes that have such a file is asked to replicate it. Files that cannot
+//! be replicated do not delay others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -16,14 +16,15 @@ use wire::{CopyFiles, FileId, FixedPart, NodeId, NodeState, ReconcileFiles, Role
 
 use super::state::State;
 
-/// Files per message.
+/// Maximum number of files per message.
 const FILES_MAX: usize = 1_024;
-/// Files that are examined for one message. Most may belong to other nodes.
+/// Maximum number of files that are examined for one message. Most of them may belong to other
+/// nodes.
 const FILES_EXAMINED_MAX: usize = 8_192;
-/// The highest id.
+/// The highest possible file id.
 const LAST: FileId = FileId([0xFF; 16]);
 
-/// Per storage node, the file after which the next copy request and the next page start.
+/// Per storage node, the file after which the next replication request and the next page start.
 #[derive(Debug, Default)]
 pub(super) struct FileSync {
     copied: BTreeMap<NodeId, FileId>,
@@ -79,7 +80,7 @@ impl FileSync {
         messages
     }
 
-    /// The next files with too few copies that `node` should copy to others.
+    /// The next under-replicated files that `node` should replicate to other nodes.
     fn files_to_copy(
         &mut self,
         node: NodeId,
@@ -96,12 +97,13 @@ impl FileSync {
             storages.filter(|other| other.state != NodeState::Draining && is_alive(other.node));
         let receivers: Vec<NodeId> = receivers.map(|other| other.node).collect();
 
-        // One of the nodes that have a file copies it, preferably one that is not drained.
+        // One of the nodes that have a replica replicates the file, preferably a node that is not
+        // drained.
         let is_source = |file: FileId| {
             let copies = &state
                 .files
                 .get(file)
-                .expect("files with too few copies exist")
+                .expect("under-replicated files exist")
                 .copies;
             let sources = copies.iter().filter(|holder| is_alive(**holder));
             sources.min_by_key(|holder| state.files.leaving.contains(*holder)) == Some(&node)
@@ -131,8 +133,8 @@ impl FileSync {
         files
     }
 
-    /// A page of the files that users have deleted. While there are any, these pages alternate with
-    /// normal ones.
+    /// Returns a page of the files that users have deleted. While such files exist, these pages
+    /// alternate with normal pages.
     fn removed_page(&mut self, master: NodeId, node: NodeId, state: &State) -> Option<Vec<u8>> {
         let is_there = |file: &&FileId| state.files.is_at(**file, node);
         let files: Vec<FileId> = state

@@ -246,7 +246,7 @@ impl Core {
     }
 
     /// Rejects entries and requests a snapshot in which this master is a member. A joining master
-    /// cannot start from the entries alone, because no entry lists the founders of the group.
+    /// cannot start from the entries alone, because no entry lists the initial masters.
     fn request_first_snapshot(&self, to: NodeId, step: &Message, turn: &mut Turn<'_>) {
         let index = step.index;
         let reject = true;

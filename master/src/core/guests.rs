@@ -1,7 +1,8 @@
-//! Finds the guest workers that have ended without leaving, for example because their allocation
-//! was killed.
+//! Detects ephemeral workers that have exited without deregistering, for example because their
+//! allocation was killed.
 //!
-//! Silence counts only while this master leads: without a leader, no guest could have been heard.
+//! Silence counts only while this master leads, because workers cannot report while there is no
+//! leader.
 
 use std::collections::BTreeMap;
 
@@ -11,19 +12,19 @@ use wire::{BootNonce, ChangeNode, Duration, FixedPart, Instant, Kind, NodeId, Re
 use super::Core;
 use super::backlog::RequestKey;
 
-/// Time between two looks at all guests.
+/// Time between two checks of all ephemeral workers.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The leader's view of the guests.
+/// The leader's view of the ephemeral workers.
 #[derive(Debug, Default)]
 pub(super) struct GuestWatch {
-    /// Time at which this leader first saw each guest's key.
+    /// Time at which this leader first saw each ephemeral worker's key.
     noticed: BTreeMap<NodeId, Instant>,
     check_at: Instant,
 }
 
 impl Core {
-    /// Makes the guests leave that have been silent for too long.
+    /// Removes the ephemeral workers that have been silent for too long.
     pub(super) fn consider_guests(&mut self, now: Instant) {
         if !self.is_ready() || self.is_disk_full || now < self.guests.check_at {
             return;

@@ -1,4 +1,4 @@
-//! What a master does when it is sick, and what it tells `zg doctor`.
+//! How a master reacts when it is unhealthy, and the health report for `zg doctor`.
 
 use wire::health::{DiskState, MasterHealth, TableUse, Upkeep};
 use wire::record::NodeRecord;
@@ -8,15 +8,15 @@ use super::Core;
 use super::event::{ErrorReply, LogLevel, Turn};
 use super::state::{Caller, Membership};
 
-/// The disk counts as stalled if a write has been pending for this long.
+/// Time after which a pending write makes the disk count as stalled.
 const STALL_MIN: Duration = Duration::from_secs(5);
-/// Time for which clients are asked to wait for disk space. A worker on the same disk needs less to
-/// kill a chunk that fills it.
+/// Time for which clients are asked to wait for disk space. A worker on the same disk kills a chunk
+/// that fills the disk in less time than this.
 const DISK_PATIENCE: Duration = Duration::from_secs(3);
-/// Time without a leader that is not worth a line in the log. An election takes less.
+/// Minimum duration of a period without a leader that is logged. An election takes less than this.
 const LEADERLESS_MIN: Duration = Duration::from_secs(3);
 
-/// What this master has logged, so that it logs each trouble once.
+/// The problems that this master has logged, so that each is logged only once.
 #[derive(Debug, Default)]
 pub(super) struct Troubles {
     is_stalled: bool,
@@ -33,7 +33,7 @@ impl Core {
         DiskState::of(self.is_disk_full || self.is_disk_low, is_stalled)
     }
 
-    /// The disk of any node, as far as this master knows.
+    /// Returns the state of a node's disk, as far as this master knows it.
     pub(super) fn disk_of(&self, node: NodeId, now: Instant) -> DiskState {
         match self.state.members.contains_key(&node) {
             true if node == self.config.node => self.disk_state(now),
@@ -42,15 +42,16 @@ impl Core {
         }
     }
 
-    /// Called before the disk is marked as low or full.
+    /// Starts the period in which clients are asked to wait for disk space. Called before the disk
+    /// is marked as low or full.
     pub(super) fn start_disk_patience(&mut self, now: Instant) {
         if !self.is_disk_low && !self.is_disk_full {
             self.disk_patience_ends_at = now + DISK_PATIENCE;
         }
     }
 
-    /// The reply to a request for which the disk has no room. After `NotReady` and `Busy`, the client
-    /// asks again.
+    /// The reply to a request for which there is not enough disk space. The client retries after
+    /// `NotReady` and `Busy`.
     pub(super) fn no_disk_space(&self, now: Instant) -> ErrorReply {
         if self.raft.is_handing_over() {
             let detail = "the disk of the master is full: another master takes over";
@@ -63,7 +64,7 @@ impl Core {
         ErrorReply::disk_full()
     }
 
-    /// Transfers leadership if this master cannot write well, and another one can.
+    /// Transfers leadership if this master's disk is unhealthy and another master's is not.
     pub(super) fn step_down_if_sick(&mut self, now: Instant) {
         if self.disk_state(now) != DiskState::Ok {
             let peers = &self.peers;
@@ -91,13 +92,13 @@ impl Core {
                 was_stalled,
                 is_stalled,
                 "the disk is stalled: a write has been pending for seconds",
-                "the write has ended",
+                "the stalled write has completed",
             ),
             (
                 was_leaderless,
                 is_leaderless,
                 "no master leads: a majority may be missing. See: zg doctor",
-                "a master leads again",
+                "the masters have a leader again",
             ),
         ] {
             match (std::mem::replace(was, is), is) {
@@ -144,7 +145,7 @@ impl Core {
             (
                 "bytes for records of chunks",
                 (state.record_bytes, limits.record_bytes_max),
-                "zg node list; records move to storage nodes that are up and have room",
+                "zg node list; records move to storage nodes that are up and have disk space",
             ),
         ];
 

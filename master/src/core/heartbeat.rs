@@ -16,8 +16,8 @@ use super::presence::{ReportedRun, STARTS_MAX};
 use super::state::WorkerBoot;
 
 impl Core {
-    /// Handles the heartbeat of a node that is not a load balancer. A worker's heartbeat contains
-    /// the chunks that run.
+    /// Handles the heartbeat of a node that is not a load balancer. A worker's heartbeat lists its
+    /// running chunks.
     pub(super) fn on_heartbeat(
         &mut self,
         from: PeerId,
@@ -47,9 +47,9 @@ impl Core {
         }
     }
 
-    /// Records a heartbeat, and returns the chunks that the node runs. `None` if the message tells
-    /// nothing about the node's current boot. Followers call this too, so that a new leader knows
-    /// at once what runs.
+    /// Records a heartbeat, and returns the chunks that the node runs. `None` if the message has no
+    /// information about the node's current boot. Followers call this too, so that a new leader
+    /// immediately knows which chunks are running.
     pub(super) fn note_heartbeat(
         &mut self,
         fixed: &WorkerStatus,
@@ -94,8 +94,8 @@ impl Core {
         Some(running)
     }
 
-    /// Handles the runs of a worker whose chunks were given up, or also run elsewhere. The older run
-    /// becomes the survivor, and then the younger one is returned.
+    /// Handles the runs of a worker whose chunks were abandoned, or are also running elsewhere. The
+    /// older run becomes the survivor, and then the younger run is returned.
     fn settle_rivals(&mut self, worker: NodeId, from: PeerId, turn: &mut Turn<'_>) {
         let grace = self.config.timings.grace_ms;
         let record = &self.state.nodes[&worker];

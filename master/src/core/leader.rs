@@ -17,7 +17,7 @@ use super::raft::raft_id;
 use super::state::RequestOutcome;
 
 impl Core {
-    /// When to propose the next entry.
+    /// Returns the time at which to propose the next entry.
     pub(super) fn flush_deadline(&self, now: Instant) -> Option<Instant> {
         let entry_bytes_max = self.config.limits.entry_bytes_max;
         let interval = self.config.timings.results_interval_ms;
@@ -148,7 +148,7 @@ impl Core {
         self.refuse(reply, error, turn);
     }
 
-    /// The term of an entry. 0 if the log no longer contains it.
+    /// Returns the term of an entry, or 0 if the log no longer contains the entry.
     fn term_of(&self, index: u64) -> u64 {
         self.raft.log().term_of(index).unwrap_or(0)
     }

@@ -1,7 +1,8 @@
-//! Renews the leases of workers, and decides when their runs are given up.
+//! Renews the leases of workers, and decides when their runs are abandoned.
 //!
-//! A lease counts from the sending of its request, and the wait from its arrival or later. So a run
-//! is frozen before it is given up. See `doc/decisions/0030-leases.md`.
+//! The worker counts a lease from the time at which it sent the request. The leader counts its
+//! timeout from the arrival of the request, or later. So a run is always frozen before it is
+//! abandoned. See `doc/decisions/0030-leases.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,10 +19,11 @@ use super::entry::GiveUp;
 use super::event::{ErrorReply, LogLevel, Turn};
 use super::state::{AGE_DIVISOR, AcceptedJob, WorkerBoot};
 
-/// A longer time between two ticks means that this master did not run, and so could not receive.
+/// Maximum normal gap between two ticks. A longer gap means that this master was paused, and could
+/// not receive messages.
 const TICK_GAP_MAX: Duration = Duration::from_secs(1);
 
-/// The silence of holders towards this leader.
+/// Tracks how long each lease holder has been silent, as seen by this leader.
 #[derive(Debug, Default)]
 pub(super) struct LeaseWatch {
     /// Time of each holder's last `lease_request`, or at which this leader first saw the holder.
@@ -34,7 +36,7 @@ impl LeaseWatch {
         self.silent_since.insert(from, now);
     }
 
-    /// Takes the time for which this master was paused out of every silence.
+    /// Excludes the time for which this master was paused from every holder's silence.
     fn skip_pause(&mut self, now: Instant) {
         let gap = self.checked_at.replace(now).map(|before| now.since(before));
         let Some(gap) = gap.filter(|gap| *gap > TICK_GAP_MAX) else {
@@ -47,13 +49,13 @@ impl LeaseWatch {
 }
 
 impl Core {
-    /// The silence after which a leased run is given up.
+    /// Returns how long a worker may be silent before a leased run is abandoned.
     pub(super) fn wait_max(&self) -> Duration {
         let timings = &self.config.timings;
         timings.give_up_ms.max(timings.grace_ms)
     }
 
-    /// The silence after which a run of this age is given up.
+    /// Returns how long a worker may be silent before a run of this age is abandoned.
     pub(super) fn wait_for(&self, job: &AcceptedJob, age: Duration) -> Duration {
         if job.settings.forbids_overlap {
             return self.wait_max();
@@ -61,7 +63,7 @@ impl Core {
         (age / AGE_DIVISOR).clamp(self.config.timings.grace_ms, self.wait_max())
     }
 
-    /// Gives up the runs of holders that have been silent for too long, or have restarted.
+    /// Abandons the runs of holders that have been silent for too long, or have restarted.
     pub(super) fn consider_holders(&mut self, turn: &mut Turn<'_>) {
         if !self.is_ready() {
             return;
@@ -86,7 +88,7 @@ impl Core {
             let worker = give_up.worker;
             let key = RequestKey::GiveUp { worker };
             if !self.is_disk_full && !self.backlog.contains(key) {
-                let line = format!("giving up runs of boot {:x} of {worker}", give_up.boot.0);
+                let line = format!("abandoning runs of boot {:x} of {worker}", give_up.boot.0);
                 turn.log(LogLevel::Info, line);
                 self.propose_own(key, Kind::Lost, give_up.frame());
             }
@@ -121,7 +123,7 @@ impl Core {
             .backlog
             .contains(RequestKey::GiveUp { worker: to.worker })
         {
-            let detail = "runs of this worker are being given up";
+            let detail = "runs of this worker are being abandoned";
             return Err(ErrorReply::new(ErrorCode::Busy, detail));
         }
 
@@ -153,7 +155,8 @@ impl Core {
         Ok(reply.frame(self.config.node, &body))
     }
 
-    /// `None` unless the boot is a member of a gang that has started.
+    /// Returns the state of a chunk's gang, or `None` unless the boot is a member of a gang that
+    /// has started.
     fn gang_state(&self, job: &AcceptedJob, chunk: u32, to: WorkerBoot) -> Option<GangState> {
         let gang = job.gangs.get(&chunk)?;
         let rank = gang.rank_of(to)?;
@@ -180,7 +183,7 @@ impl Core {
         })
     }
 
-    /// Makes these workers ask for the state of their gangs. Otherwise they do so at their next
+    /// Prompts these workers to request the state of their gangs now, instead of at their next
     /// heartbeat.
     pub(super) fn announce_gangs(&self, members: &BTreeSet<WorkerBoot>, turn: &mut Turn<'_>) {
         for &WorkerBoot { worker, boot } in members {

@@ -1,5 +1,5 @@
-//! What the leader adds to the meter from heartbeats: the progress of long runs, and workers that
-//! have become suspect. The same reports carry the changes of `cover.rs`.
+//! The leader's reports to the meter, built from heartbeats: the progress of long runs, and workers
+//! that have become suspect. The same reports carry the changes from `cover.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,24 +14,26 @@ use super::state::day_of;
 
 /// Maximum number of runs in one request.
 const REPORT_RUNS_MAX: usize = 8_192;
-/// Maximum number of runs that wait for a request. Others are due again at their next heartbeat.
+/// Maximum number of runs that wait for a request. Further runs become due again at their next
+/// heartbeat.
 const DUE_MAX: usize = 16 * REPORT_RUNS_MAX;
-/// Runs that are paid, or near the end of a budget, are reported so many times as often as others.
+/// Runs that are paid, or near the end of a budget, are reported this many times more often than
+/// other runs.
 const URGENT_FACTOR: u32 = 5;
 
 /// The leader's next reports.
 #[derive(Debug, Default)]
 pub(super) struct DueReports {
-    /// By job, worker and chunk.
+    /// The progress of the runs that are due, keyed by job, worker and chunk.
     runs: BTreeMap<(JobId, NodeId, u32), RunProgress>,
     /// The suspicions at the last tick. A worker that is admitted again meanwhile stays admitted.
     suspicions: BTreeSet<Suspicion>,
 }
 
 impl Core {
-    /// Notes the runs of a worker of which too much time is not counted.
+    /// Queues a report for each of a worker's runs that has accumulated too much unmetered time.
     pub(super) fn note_progress(&mut self, worker: NodeId, running: &[RunningChunk]) {
-        // A worker cannot hold more than it has.
+        // A worker's runs cannot hold more CPUs than the worker has.
         let mut cpus_milli = self
             .state
             .nodes
@@ -82,8 +84,8 @@ impl Core {
         }
     }
 
-    /// Proposes what is due. A budget that is in use also needs an entry to learn that a new day
-    /// has begun.
+    /// Proposes the reports that are due. A budget that is in use also needs a log entry at the
+    /// start of each day.
     pub(super) fn consider_meter(&mut self, now: Instant, wall: WallTime) {
         if !self.is_ready() || self.is_disk_full || self.backlog.contains(RequestKey::Meter) {
             return;

@@ -133,10 +133,10 @@ pub struct Core {
     /// True once the state has all keys of the certificate directory.
     are_seeds_imported: bool,
     is_disk_full: bool,
-    /// True if a storage node was full when this master last looked as the leader.
+    /// True if a storage node was full at this master's last check as the leader.
     is_storage_full: bool,
     is_disk_low: bool,
-    /// Until then, a low or full disk refuses no request for good.
+    /// Until this time, requests that hit a low or full disk get a retryable error.
     disk_patience_ends_at: Instant,
     /// Time of the newest daily backup of this master.
     backed_up_at: Option<WallTime>,
@@ -144,7 +144,7 @@ pub struct Core {
     /// Time at which this master became leader and had applied all earlier entries. `None` if it
     /// does not lead.
     leading_since: Option<Instant>,
-    /// The term in which it became leader.
+    /// The term in which this master became leader.
     leading_term: u64,
     departure: Option<Departure>,
     // The following fields are only used while this master leads.
@@ -406,8 +406,8 @@ impl Core {
         self.leading_since.is_some()
     }
 
-    /// True while a new leader gives this node time to send its first message. Until then it does
-    /// not count as lost.
+    /// True while a new leader gives this node time to send its first message. During that time,
+    /// the node does not count as lost.
     fn awaits_contact(&self, node: NodeId, now: Instant) -> bool {
         self.presence.last_contact(node).is_none()
             && self

@@ -1,4 +1,4 @@
-//! Notices between masters, for what Raft's messages cannot say.
+//! Notices between masters, which carry information that Raft messages cannot.
 
 use wire::health::DiskState;
 use wire::record::NodeRecord;
@@ -8,11 +8,11 @@ use super::Core;
 use super::event::{Action, Turn};
 
 pub(super) const NOTICE_INTERVAL: Duration = Duration::from_secs(1);
-/// For this long after a restore, the former masters are told to stop.
+/// Time after a restore during which the former masters are sent notices to stop, in seconds.
 const FORMER_MASTERS_S: u64 = 90 * 86_400;
 
 impl Core {
-    /// The masters that may still run the generation before this one. Clients that reach them would
+    /// The masters that may still be running the previous generation. Clients that reach them would
     /// get acknowledgements for work that never runs.
     pub(super) fn former_masters(&self, wall: WallTime) -> impl Iterator<Item = &NodeRecord> {
         let is_recent =
@@ -47,7 +47,8 @@ impl Core {
         }
         .frame(turn.node, b"");
 
-        // A follower answers in Raft only after its writes, so the others would take it for dead.
+        // A follower replies to Raft messages only after its writes complete. Without a notice, the
+        // other masters would consider it dead while its disk is unhealthy.
         let members = self
             .state
             .members
@@ -67,7 +68,7 @@ impl Core {
             return;
         }
         if notice.generation > self.state.generation() {
-            let why = "the cluster was restored, and goes on without this master".to_owned();
+            let why = "the cluster was restored, and continues without this master".to_owned();
             turn.actions.push(Action::Halt { why });
         } else if from != turn.node {
             self.presence

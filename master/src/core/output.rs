@@ -1,6 +1,6 @@
 //! Forwards requests for the output of running chunks to their workers, and the answers to the
 //! clients. Requests to requeue or signal a chunk, or to open a stream to it (`streams.rs`), take
-//! the same path. So does the question why a job waits, which goes to the primary load balancer.
+//! the same path. So does the query why a job is waiting, which goes to the primary load balancer.
 //!
 //! The leader stores no output. If a request or answer is lost, for example because the leader
 //! changed, the client asks again. The leader's view of the running chunks may be slightly stale,
@@ -24,7 +24,8 @@ use super::state::{AcceptedJob, Caller, State};
 /// Maximum number of requests that wait for a worker. If all answers arrive at once, they take 16
 /// MiB.
 const READS_MAX: usize = 256;
-/// How long a worker may take to read a local file. Shorter than the client's timeout.
+/// Maximum time that a worker may take to read a local file. It is shorter than the client's
+/// timeout.
 pub(super) const WORKER_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// A request that only the worker of a running chunk can answer.
@@ -124,8 +125,8 @@ pub(super) struct OutputRelay {
     workers: BTreeMap<NodeId, PeerId>,
     /// The reverse of `workers`.
     by_peer: BTreeSet<(PeerId, NodeId)>,
-    /// Keyed by the request number sent to the worker. Numbers increase, so the oldest request is
-    /// first.
+    /// The forwarded requests, keyed by the request number sent to the worker. Numbers increase, so
+    /// the oldest request is first.
     reads: BTreeMap<u64, ForwardedRead>,
     shares: Shares,
     last_number: u64,
@@ -143,7 +144,7 @@ pub(super) struct ForwardedRead {
     /// The connection to the worker.
     pub to: PeerId,
     pub deadline: Instant,
-    /// The body of the answer to the client; `None` = that of the worker's answer.
+    /// The body of the answer to the client; `None` = use the body of the worker's answer.
     pub body: Option<Vec<u8>>,
 }
 
@@ -161,7 +162,7 @@ pub(super) fn job_with_chunk(
         .ok_or_else(|| ErrorReply::unknown_job(id))?;
     if job.is_hidden {
         let detail = format!(
-            "job {} is a copy: its output can be read when all copies have ended",
+            "job {} is a redundant run: its output can be read when all runs have ended",
             job.number
         );
         return Err(ErrorReply::new(ErrorCode::NotAllowed, detail));
@@ -205,8 +206,8 @@ impl OutputRelay {
         }
     }
 
-    /// Forwards a request to the worker that runs the chunk. If none does, answers it without
-    /// output.
+    /// Forwards a request to the worker that runs the chunk. If no worker runs it, answers the
+    /// request without output.
     pub(super) fn on_request(
         &mut self,
         from: PeerId,
@@ -267,7 +268,7 @@ impl OutputRelay {
         Ok(())
     }
 
-    /// Forwards the question why a job waits to the primary load balancer.
+    /// Forwards the query why a job is waiting to the primary load balancer.
     pub(super) fn on_explain(
         &mut self,
         from: PeerId,

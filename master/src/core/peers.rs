@@ -25,7 +25,7 @@ pub(super) struct MasterPeers {
     pub hello_at: Option<Instant>,
     /// Time of the last notices.
     pub notice_at: Option<Instant>,
-    /// What the last notice of each master said about its disk, and when.
+    /// The disk state in each master's last notice, and the time of that notice.
     pub disks: BTreeMap<NodeId, (DiskState, Instant)>,
 }
 
@@ -49,7 +49,8 @@ impl MasterPeers {
             .extend(nodes.into_iter().map(|node| (raft_id(node), node)));
     }
 
-    /// The disk of another master. It is well unless that master keeps saying otherwise.
+    /// The disk state of another master. The disk counts as healthy unless a recent notice reports
+    /// otherwise.
     pub(super) fn disk(&self, node: NodeId, now: Instant) -> DiskState {
         let recent = self
             .disks

@@ -18,7 +18,8 @@ use wire::{
 use super::entry::RunningRange;
 use super::state::{AcceptedJob, Epoch, Holder, State, WorkerBoot};
 
-/// Maximum number of running chunks of one worker, so that a hostile one cannot fill the memory.
+/// Maximum number of running chunks of one worker, so that a hostile worker cannot exhaust the
+/// master's memory.
 pub(super) const STARTS_MAX: usize = 1 << 15;
 
 /// The latest heartbeats. Contains only nodes that are or were registered.
@@ -33,13 +34,13 @@ pub(super) struct Presence {
     busy: BTreeSet<(Instant, NodeId)>,
     /// All runs by job and chunk, each with its worker.
     chunks: BTreeSet<(JobId, u32, NodeId)>,
-    /// For each job with running chunks, their number.
+    /// The number of running chunks of each job that has any.
     jobs: BTreeMap<JobId, u64>,
     /// Each worker's statistics on input files.
     inputs: BTreeMap<NodeId, InputCounts>,
-    /// Each worker's last survey, with the boot that has sent it.
+    /// Each worker's last capability report, with the boot that sent it.
     surveys: BTreeMap<NodeId, (BootNonce, Survey)>,
-    /// The workers and storage nodes whose disks are not well.
+    /// The workers and storage nodes whose disks are not healthy.
     disks: BTreeMap<NodeId, DiskState>,
     /// The disk space in the last heartbeat of each worker and storage node.
     spaces: BTreeMap<NodeId, DiskSpace>,
@@ -55,12 +56,12 @@ struct JoiningWorker {
 /// The last heartbeat of a worker.
 #[derive(Debug, Default)]
 struct WorkerRuns {
-    /// Its key in `Presence::busy`.
+    /// The worker's key in `Presence::busy`.
     expires_at: Instant,
     runs: BTreeMap<(JobId, u32), ReportedRun>,
 }
 
-/// A chunk that runs, according to its worker or to its lease.
+/// A running chunk, according to its worker or to its lease.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ReportedRun {
     pub job: JobId,
@@ -69,11 +70,11 @@ pub(super) struct ReportedRun {
     pub worker: NodeId,
     pub started_at: WallTime,
     pub load: Option<RunLoad>,
-    /// Its age at the last heartbeat.
+    /// The age of the run at the last heartbeat.
     age: Duration,
-    /// Its CPU time in microseconds, as the sum over the loads that this master has received.
+    /// The run's CPU time in microseconds, summed over the loads that this master has received.
     cpu_us: u64,
-    /// Silence after which it is given up.
+    /// How long the worker may be silent before the run is abandoned.
     wait: Duration,
     /// Time of the last heartbeat plus `wait`.
     expires_at: Instant,
@@ -98,7 +99,7 @@ impl ReportedRun {
             age: Duration::ZERO,
             cpu_us: 0,
             wait: Duration::from_millis(holder.wait_ms),
-            // Only the log ends a lease.
+            // A lease never expires here: only a log entry ends it.
             expires_at: Instant(u64::MAX),
         })
     }
@@ -108,7 +109,7 @@ impl ReportedRun {
         job.open.contains(self.chunk) && job.tries.of(self.chunk).counts(self.worker, self.attempt)
     }
 
-    /// Orders the runs of one chunk, the oldest first.
+    /// Returns a key that orders the runs of one chunk, oldest first.
     pub(super) fn seniority(&self) -> (WallTime, u32, NodeId) {
         (self.started_at, self.attempt, self.worker)
     }
@@ -126,15 +127,15 @@ struct Contact {
 pub(super) struct BalancerView {
     boot: BootNonce,
     epoch: u64,
-    /// The log index that it has read.
+    /// The log index up to which the load balancer has read.
     pub index: u64,
-    /// Number of workers that are connected to it.
+    /// Number of workers that are connected to the load balancer.
     pub workers_seen: u32,
-    /// The workers that it knows, but that do not answer its commands.
+    /// The workers that the load balancer knows, but that do not answer its commands.
     unready: BTreeSet<NodeId>,
-    /// The workers on which chunks keep failing, unlike on others.
+    /// The workers on which chunks keep failing, although they do not fail on other workers.
     pub suspects: BTreeSet<NodeId>,
-    /// The sold workers on which the jobs of one buyer do so.
+    /// The workers of sellers on which one buyer's jobs keep failing.
     pub suspicions: BTreeSet<Suspicion>,
 }
 
@@ -168,7 +169,7 @@ impl Presence {
         }
     }
 
-    /// Records the survey of a worker, unless it is malformed or from an earlier boot.
+    /// Records the capability report of a worker, unless it is malformed or from an earlier boot.
     pub(super) fn on_survey(&mut self, state: &State, fixed: &WorkerSurvey, body: &[u8]) {
         let node = fixed.header.sender();
         let is_registered = state
@@ -180,7 +181,7 @@ impl Presence {
         }
     }
 
-    /// The surveys of the registered boots of all workers, or of `only`.
+    /// The capability reports of the registered boots of all workers, or of `only`.
     pub(super) fn surveys(
         &self,
         state: &State,
@@ -232,7 +233,7 @@ impl Presence {
             .map(|(node, _)| *node)
     }
 
-    /// True if a storage node that is alive has no room for new input files.
+    /// True if a storage node that is alive has no disk space for new input files.
     pub(super) fn is_storage_full(
         &self,
         state: &State,
@@ -249,9 +250,9 @@ impl Presence {
             .any(|node| is_storage(&node) && self.is_alive(node, now, silence_max))
     }
 
-    /// Records the chunks that run on a worker, each with its wait. A chunk's start time is computed
-    /// from the first heartbeat that lists it, and then kept: later heartbeats would only make it
-    /// jitter with the network delay.
+    /// Records the chunks that run on a worker, each with its timeout. A chunk's start time is
+    /// computed from the first heartbeat that lists it, and then kept: later heartbeats would only
+    /// make it jitter with the network delay.
     pub(super) fn on_running<'a>(
         &mut self,
         worker: NodeId,
@@ -330,7 +331,7 @@ impl Presence {
         runs
     }
 
-    /// Forgets the runs whose workers have been silent for their wait.
+    /// Drops the runs whose workers have been silent for longer than the run's timeout.
     pub(super) fn expire_runs(&mut self, now: Instant) {
         while let Some((_, worker)) = self.busy.first().copied().filter(|(at, _)| *at <= now) {
             let mut runs = self.take_runs(worker);
@@ -341,7 +342,7 @@ impl Presence {
         }
     }
 
-    /// The chunks of `range` that run on a worker, and whose wait has not passed.
+    /// The chunks of `range` that run on a worker and have not timed out.
     pub(super) fn awaited(
         &self,
         worker: NodeId,
@@ -354,7 +355,7 @@ impl Presence {
             .map(|run| run.chunk)
     }
 
-    /// Forgets a worker that has left, except the runs for which the log still waits.
+    /// Removes a worker that has left, except for the runs for which the log still waits.
     pub(super) fn forget(&mut self, worker: NodeId, state: &State) {
         let mut runs = self.take_runs(worker);
         runs.retain(|(job, chunk), _| {
@@ -373,7 +374,7 @@ impl Presence {
         self.spaces.remove(&worker);
     }
 
-    /// True if a heartbeat of this worker has told which chunks it runs.
+    /// True if this worker has reported its running chunks in a heartbeat.
     pub(super) fn knows_runs(&self, worker: NodeId) -> bool {
         self.workers.contains_key(&worker)
     }
@@ -457,7 +458,7 @@ impl Presence {
             .is_some_and(|at| now.since(at) < silence_max)
     }
 
-    /// Number of a job's chunks that run, according to the last heartbeats.
+    /// Returns the number of a job's running chunks, according to the last heartbeats.
     pub(super) fn running_count(&self, job: &AcceptedJob) -> u64 {
         let runs = self.jobs.get(&job.job).copied().unwrap_or(0);
         runs.div_ceil(job.width())
@@ -476,7 +477,7 @@ impl Presence {
         self.jobs.keys().copied()
     }
 
-    /// The chunks that run on a worker, those of the newest jobs first.
+    /// The chunks that run on a worker, newest job first.
     pub(super) fn running_on(&self, worker: NodeId) -> impl Iterator<Item = &ReportedRun> {
         self.workers
             .get(&worker)
@@ -525,7 +526,7 @@ impl Presence {
         joined
     }
 
-    /// All runs of these chunks, in the order of the chunks.
+    /// Returns all runs of the given chunks, in chunk order.
     pub(super) fn runs_in(
         &self,
         job: JobId,
@@ -537,7 +538,7 @@ impl Presence {
             .map(|(job, chunk, worker)| &self.workers[worker].runs[&(*job, *chunk)])
     }
 
-    /// The runs of live jobs on a worker, reported or leased, those of the newest jobs first.
+    /// The reported and leased runs of live jobs on a worker, newest job first.
     pub(super) fn runs_on(&self, worker: NodeId, state: &State) -> Vec<ReportedRun> {
         let boot = state
             .nodes
@@ -575,8 +576,8 @@ impl Presence {
         runs
     }
 
-    /// The reported runs of a job that count, by chunk. If a chunk has two, this is the older one.
-    /// Of a gang, it is member 0.
+    /// The reported runs of a job that count, by chunk. For a chunk with two runs, only the older
+    /// one counts. For a gang, only member 0 counts.
     pub(super) fn reported_runs_of(
         &self,
         job: &AcceptedJob,
@@ -594,7 +595,7 @@ impl Presence {
         runs
     }
 
-    /// The same as `runs_of`, in the form of the log.
+    /// Like `runs_of`, but returns the runs in the format of the log.
     pub(super) fn running_of(&self, job: &AcceptedJob, within: ChunkRange) -> Vec<RunningRange> {
         let runs = self.runs_of(job, within).into_values();
         runs.map(|run| RunningRange {

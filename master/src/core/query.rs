@@ -30,13 +30,14 @@ use super::state::Caller;
 use super::state::access::owns;
 use page::{after_previous, by_position, numbered, page_of};
 
-/// A single record may exceed the page size, but must fit into a message.
+/// Maximum size of an answer in bytes. A single record may exceed the page size, but must fit into
+/// a message.
 const ANSWER_SIZE_MAX: usize = FRAME_SIZE_MAX - KIB;
-/// How long a master that has just started waits for the heartbeats of workers before it answers
-/// queries without them.
+/// Maximum time for which a master that has just started waits for the heartbeats of workers before
+/// it answers queries without them.
 const BLIND_MAX: Duration = Duration::from_secs(2);
 
-/// Who asks, and when.
+/// The sender and the time of a query.
 #[derive(Clone, Copy)]
 struct Asker {
     by: Caller,
@@ -45,7 +46,7 @@ struct Asker {
     wall: WallTime,
 }
 
-/// Encodes an answer. It does not compile unless the answer has the type that the question names.
+/// Encodes an answer. The types guarantee that the answer matches the query.
 fn encoded<Q: Question>(_: &Q, answer: Q::Answer) -> Vec<u8> {
     answer.to_record()
 }
@@ -238,7 +239,7 @@ impl Core {
         turn.send(to, answer.frame(turn.node, body));
     }
 
-    /// True if this master does not know yet which chunks run, because it has just started.
+    /// True if this master has just started, and does not know yet which chunks are running.
     fn is_blind(&self, now: Instant) -> bool {
         let is_unheard = |node: &NodeRecord| !node.has_left && !self.presence.knows_runs(node.node);
         now.since(self.started_at) < BLIND_MAX
@@ -381,7 +382,7 @@ impl Core {
     }
 }
 
-/// True if the answer says which chunks are running.
+/// True if the answer to this query depends on which chunks are running.
 fn is_about_runs(question: &AnyQuestion) -> bool {
     matches!(
         question,

@@ -1,5 +1,6 @@
-//! The leader's part in the questions about views: it adds those of workers to the log, tells
-//! workers and users' computers of each other, and ends the longest waits.
+//! The leader's handling of file requests for workspaces. It adds the workers' requests to the log,
+//! relays status between workers and users' computers, and times out requests that have waited too
+//! long.
 
 use std::collections::BTreeMap;
 
@@ -14,17 +15,17 @@ use super::event::ErrorReply;
 use super::state::access::owns;
 use super::state::{AcceptedJob, Caller};
 
-/// Chunks that are held for so long fail.
+/// Maximum time for which a chunk waits for an upload before it fails.
 const HOLD_MAX: Duration = Duration::from_secs(3 * 86_400);
-/// Interval at which the leader looks for such chunks.
+/// Interval at which the leader looks for chunks that have waited longer than `HOLD_MAX`.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum number of jobs in an answer to `ListAsking`.
 const ASKING_MAX: usize = 10_000;
 
-/// What the leader knows about the computers that answer.
+/// The leader's state for the users' computers that serve file requests.
 #[derive(Debug, Default)]
 pub(super) struct AnsweringComputers {
-    /// When each has last reported that it uploads.
+    /// The time at which each computer last reported an upload in progress.
     uploaded_at: BTreeMap<(AccountId, Hash), Instant>,
     checked_at: Option<Instant>,
 }
@@ -44,7 +45,7 @@ impl Core {
         let job = self.job(by, ask.job)?;
         let serves = matches!(by, Caller::Worker(audience) if self.state.serves(audience, job));
         if !serves && !owns(by, job) {
-            let detail = format!("only {} may see the view of job {}", job.owner, job.number);
+            let detail = format!("only {} may see the workspace of job {}", job.owner, job.number);
             return Err(ErrorReply::new(ErrorCode::NotAllowed, detail));
         }
         if !ask
@@ -52,7 +53,7 @@ impl Core {
             .iter()
             .all(|it| it == ALL_FILES || is_view_path(it))
         {
-            let detail = "a question must be a real path";
+            let detail = "a file request must name a real path";
             return Err(ErrorReply::new(ErrorCode::InvalidRequest, detail));
         }
 
@@ -103,7 +104,7 @@ impl Core {
         jobs
     }
 
-    /// Gives up the questions of a job whose chunks have been held for too long.
+    /// Times out the file requests of a job whose chunks have been held for too long.
     pub(super) fn consider_questions(&mut self, now: Instant, wall: WallTime) {
         let computers = &mut self.computers;
         if computers

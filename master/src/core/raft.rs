@@ -20,21 +20,22 @@ use frame::SnapshotFile;
 pub use frame::raft_id;
 pub use log::{Log, LogError};
 
-/// Ticks without a leader after which a follower may campaign. The actual timeout is random,
-/// between this value and twice this value.
+/// Number of ticks without a leader after which a follower may campaign. The actual timeout is
+/// random, between this value and twice this value.
 const ELECTION_TICKS: usize = 10;
 const HEARTBEAT_TICKS: usize = 2;
 
 /// A `Ready` of raft-rs that is not durable yet.
 struct PendingReady {
     number: u64,
-    /// `None` if it is durable, or contains nothing to persist. Even then it stays queued, because
-    /// raft-rs must be notified in order.
+    /// The ticket of the write; `None` if the `Ready` is durable, or contains nothing to persist.
+    /// Even then the `Ready` stays queued, because raft-rs must be notified in order.
     ticket: Option<Ticket>,
     since: Instant,
-    /// Messages to send once it is durable.
+    /// Messages to send once the `Ready` is durable.
     steps: Vec<Step>,
-    /// Index of the snapshot that it contains. raft-rs considers it applied once it is durable.
+    /// Index of the snapshot in the `Ready`. raft-rs considers the snapshot applied once it is
+    /// durable.
     snapshot: Option<u64>,
 }
 
@@ -56,8 +57,8 @@ pub struct RaftOutput {
 /// overflow.
 const COUNT_MAX: u64 = u64::MAX / 2;
 
-/// Reports a message that would make raft-rs panic. No correct master sends it, unless this one
-/// lost data.
+/// An error for a message that would make raft-rs panic. No correct master sends such a message,
+/// unless the receiving master has lost data.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum StepError {
     #[error(
@@ -90,7 +91,7 @@ pub struct Raft {
 }
 
 impl Raft {
-    /// A member whose state machine has applied all entries before the start of `log`.
+    /// Creates a member whose state machine has applied all entries before the start of `log`.
     pub fn new(id: NodeId, log: Log, seed: u64) -> Self {
         let config = RaftConfig {
             id: raft_id(id),
@@ -143,7 +144,7 @@ impl Raft {
         self.node.raft.raft_log.committed
     }
 
-    /// Index of the last entry, including those that were just proposed.
+    /// Returns the index of the last entry, including entries that were just proposed.
     pub fn proposed_index(&self) -> u64 {
         self.node.raft.raft_log.last_index()
     }
@@ -219,7 +220,8 @@ impl Raft {
             .is_some_and(|progress| progress.recent_active)
     }
 
-    /// Number of committed entries that the member is not known to have. Only leaders know it.
+    /// Returns the number of committed entries that the member is not known to have. Only a leader
+    /// knows this number.
     pub fn lag(&self, member: u64) -> u64 {
         let matched = self
             .node
@@ -230,8 +232,8 @@ impl Raft {
         self.commit_index().saturating_sub(matched)
     }
 
-    /// True if this leader recently received a message from the member, which lacks at most
-    /// `lag_max` entries.
+    /// True if this leader recently received a message from the member, and the member is at most
+    /// `lag_max` entries behind.
     pub fn has_caught_up(&self, member: u64, lag_max: u64) -> bool {
         let progress = self
             .node
@@ -360,8 +362,8 @@ impl Raft {
             .collect()
     }
 
-    /// The index up to which all other active members have the log. `u64::MAX` if there are none.
-    /// Only leaders know it.
+    /// Returns the index up to which all other active members have the log, or `u64::MAX` if there
+    /// are no such members. Only a leader knows this index.
     pub fn matched_by_others(&self) -> u64 {
         let me = self.node.raft.id;
         let others = self
@@ -481,7 +483,7 @@ impl Raft {
             .any(|waiting| waiting.ticket.is_some())
     }
 
-    /// When the oldest write was requested that has not ended.
+    /// The time at which the oldest unfinished write was requested.
     pub fn persisting_since(&self) -> Option<Instant> {
         self.unpersisted
             .iter()

@@ -1,8 +1,8 @@
-//! What the jobs of each account have read of its environments, so that a new worker can fetch that
-//! at once.
+//! Records which parts of its environments each account's jobs have read, so that a new worker can
+//! prefetch them.
 //!
-//! Without a hint, a worker is only slower. So hints are not in the log: a new leader has none, and
-//! learns them again from the next worker that reads.
+//! A missing hint only makes a worker slower, so hints are not in the log. A new leader starts
+//! without any, and gets them again from the next worker that reads an environment.
 
 use std::collections::VecDeque;
 
@@ -14,11 +14,11 @@ use super::Core;
 use super::event::ErrorReply;
 use super::state::Caller;
 
-/// Maximum number of hints of one account, and of all.
+/// Maximum number of hints per account, and in total.
 const ACCOUNT_HINTS_MAX: usize = 64;
 const HINTS_MAX: usize = 1_024;
 
-/// The most recently changed hint is first.
+/// The read hints, ordered with the most recently changed hint first.
 #[derive(Debug, Default)]
 pub(super) struct ReadHints(VecDeque<ReadHint>);
 
@@ -54,7 +54,7 @@ impl ReadHints {
         self.0.truncate(HINTS_MAX);
     }
 
-    /// The hint for the same command, or else the latest for the same environment.
+    /// Returns the hint for the same command, or else the latest hint for the same environment.
     fn find(&self, account: AccountId, share: &ShareReads) -> Option<&LayerReads> {
         let hints = self.0.iter();
         let hints = hints.filter(|hint| (hint.account, hint.layer) == (account, share.layer));
@@ -68,10 +68,10 @@ impl Core {
         by: Caller,
         share: &ShareReads,
     ) -> Result<LayerReads, ErrorReply> {
-        // The worker of another account may run a paid job, but gets no say in the owner's hints.
+        // A worker of another account may run a paid job, but must not influence the owner's hints.
         let owner = self.job(by, share.job)?.owner;
         if !matches!(by, Caller::Worker(audience) if audience.includes(owner)) {
-            let detail = format!("only the workers of {owner} may share what its jobs read");
+            let detail = format!("only the workers of {owner} may report which files its jobs read");
             return Err(ErrorReply::new(ErrorCode::NotAllowed, detail));
         }
 

@@ -60,7 +60,8 @@ struct Round {
     started_at: Instant,
     /// Number of requests at the front of the queue that this round confirms.
     served: usize,
-    /// Set when a majority has confirmed: the index that must be applied before the answers.
+    /// The index that must be applied before the requests are answered. It is set when a majority
+    /// has confirmed the round.
     index: Option<u64>,
 }
 
@@ -72,11 +73,12 @@ pub(super) struct PendingReads {
     round: Option<Round>,
 }
 
-/// Ticks after which an unconfirmed round is started again. raft-rs does not report lost messages.
+/// Number of ticks after which an unconfirmed round is started again. raft-rs does not report lost
+/// messages.
 const ROUND_TICKS: u32 = 10;
 
 impl PendingReads {
-    /// Queues a request. Returns false if there is no room: at most `max` requests can wait.
+    /// Queues a request. Returns false if the queue is full: at most `max` requests can wait.
     pub(super) fn push(&mut self, read: PendingRead, max: usize) -> bool {
         let has_room = self.shares.has_room(read.owner, 1, max);
         if has_room {
@@ -103,7 +105,8 @@ impl PendingReads {
         }
     }
 
-    /// A majority has confirmed that this master led when the round started.
+    /// Records that a majority has confirmed that this master was the leader when the round
+    /// started.
     pub(super) fn on_confirmed(&mut self, number: u64, index: u64) {
         if let Some(round) = self.round.as_mut().filter(|round| round.number == number) {
             round.index = Some(index);

@@ -173,7 +173,7 @@ impl Core {
                 self.outputs.on_answer(
                     from,
                     fixed.request,
-                    // A client decides by the worker whether it trusts the stream.
+                    // The client uses the worker's identity to decide whether it trusts the stream.
                     |read| StreamOpened {
                         request: read.request,
                         worker_uuid: read.worker,
@@ -260,7 +260,8 @@ impl Core {
         }
     }
 
-    /// Answers a message after the other masters have confirmed that this one still leads.
+    /// Answers a message after the other masters have confirmed that this master is still the
+    /// leader.
     pub(super) fn answer_when_confirmed(&mut self, received: Received<'_>, turn: &mut Turn<'_>) {
         let owner = received.sender(&self.state, turn.wall).by.into();
         if !self.reads.push(

@@ -13,7 +13,7 @@ use super::state::State;
 pub struct Recovered {
     /// Bytes of the newest `SaveSnapshot`.
     pub snapshot: Option<Vec<u8>>,
-    /// Sorted by index.
+    /// The log entries, sorted by index.
     pub entries: Vec<Entry>,
     pub hard_state: HardState,
 }
@@ -99,12 +99,13 @@ pub struct SnapshotHeader {
     pub term: u64,
     /// The build that wrote the snapshot.
     pub writer: BuildName,
-    /// The build that applies the entries after it. It differs from `writer` only at a switch.
+    /// The build that applies the entries after the snapshot. It differs from `writer` only at a
+    /// switch.
     pub successor: BuildName,
 }
 
 impl SnapshotHeader {
-    /// In bytes.
+    /// Maximum size of an encoded header, in bytes.
     pub const SIZE_MAX: usize = 256;
 
     /// Reads the header from the first bytes of a snapshot.
@@ -134,7 +135,7 @@ impl SnapshotHeader {
     }
 }
 
-/// Encodes a snapshot: its header, and the compressed state. `term` is that of the last entry.
+/// Encodes a snapshot: its header, and the compressed state. `term` is the term of the last entry.
 pub fn encode_snapshot(
     term: u64,
     state: &State,
@@ -150,7 +151,8 @@ pub fn encode_snapshot(
     to.bytes
 }
 
-/// Decodes a snapshot of any build, unless it has something that this one does not know.
+/// Decodes a snapshot written by any build. Fails if it contains data that this build does not
+/// know.
 pub fn decode_snapshot(bytes: &[u8]) -> Result<(State, SnapshotHeader), DecodeError> {
     let (header, state) = unpack(bytes)?;
     let state = State::decode(&state)?;
@@ -171,7 +173,7 @@ fn unpack(bytes: &[u8]) -> Result<(SnapshotHeader, Vec<u8>), DecodeError> {
 }
 
 /// Checks that the build `own` can continue from the snapshot of a switch. The error names the
-/// record that it cannot read.
+/// record that the build cannot read.
 pub fn check_snapshot(bytes: &[u8], own: &BuildName) -> Result<(), String> {
     let (header, state) =
         unpack(bytes).map_err(|error| format!("it cannot read the snapshot: {error}"))?;

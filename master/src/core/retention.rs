@@ -15,21 +15,22 @@ pub(super) struct RetentionClock {
     /// The time of the newest entry when this master became leader (see `Leaps`), and the monotonic
     /// time at that moment.
     start: Option<(u64, Instant)>,
-    /// Earliest time at which the next job's remains may be deleted early because storage is full.
+    /// Earliest time at which the next job's partial outputs may be deleted early because storage
+    /// is full.
     spare_at: Instant,
-    /// The same for looking for results that were written to a store.
+    /// Earliest time of the next search for results that were written to a store.
     drop_at: Instant,
 }
 
-/// While storage is full, the interval between deleting the remains of two jobs. Storage nodes need
-/// this time to free the space.
+/// While storage is full, the interval between deleting the partial outputs of two jobs. Storage
+/// nodes need this time to free the space.
 const SPARE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The same for the contents of written results.
+/// The interval between deleting the contents of results that were written to a store.
 const DROP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The log gets an entry at least this often, so that idle time counts: see `Leaps`. In
-/// microseconds.
+/// Maximum interval between two log entries, in microseconds, so that idle time counts: see
+/// `Leaps`.
 const ENTRY_INTERVAL_US: u64 = 3_000_000_000;
 
 impl RetentionClock {
@@ -43,7 +44,7 @@ impl RetentionClock {
     }
 
     /// The request to delete data that is older than `retention` allows, if there is any. If
-    /// storage is full, the request also deletes the remains of the oldest job.
+    /// storage is full, the request also deletes the partial outputs of the oldest job.
     pub(super) fn expiry(
         &mut self,
         state: &State,

@@ -1,8 +1,8 @@
 //! Encrypts secrets for the log, and decrypts them for the workers and gateways that need them.
 //!
-//! One key encrypts all secrets. The first leader that needs it derives it from its own secret key,
-//! and the log has it encrypted for each master, so it needs no file and no setting. A core draws
-//! no random numbers: each nonce is a keyed hash of what it encrypts.
+//! One key encrypts all secrets. The first leader that needs this key derives it from its own
+//! secret key. The log stores the key encrypted for each master, so no file or setting is needed. A
+//! core draws no random numbers: each nonce is a keyed hash of the plaintext.
 
 use content::{SealedRange, hash_bytes};
 use crypto_box::aead::Aead;
@@ -22,13 +22,13 @@ use super::state::{AcceptedJob, Caller};
 
 const NONCE_SIZE: usize = 24;
 
-/// A key of X25519.
+/// An X25519 key.
 #[derive(Clone, Copy)]
 struct BoxKey([u8; 32]);
 
 impl BoxKey {
-    /// A hash of `bytes` that only the holder of this key can compute. `purpose` keeps its uses
-    /// apart.
+    /// A hash of `bytes` that only the holder of this key can compute. `purpose` provides domain
+    /// separation.
     fn derive(self, purpose: &str, bytes: &[u8]) -> Hash {
         hash_bytes(&[&self.0, purpose.as_bytes(), &[0], bytes].concat())
     }
@@ -41,7 +41,7 @@ impl BoxKey {
         SalsaBox::new(&PublicKey::from(other.0), &SecretKey::from(self.0))
     }
 
-    /// Returns the nonce, then the ciphertext.
+    /// Encrypts `plain` for `receiver`, and returns the nonce followed by the ciphertext.
     fn encrypt(self, receiver: ClientKey, plain: &[u8]) -> Vec<u8> {
         let nonce = &self.derive("nonce", &[&receiver.0, plain].concat()).0[..NONCE_SIZE];
         let ciphertext = self
@@ -59,8 +59,8 @@ impl BoxKey {
     }
 }
 
-/// Precedes each value, so that equal values have different ciphertexts, and none is valid under
-/// another name.
+/// Returns the label that precedes a secret's value, so that equal values have different
+/// ciphertexts, and no ciphertext is valid under another name.
 fn label(account: AccountId, name: &str) -> Vec<u8> {
     [&account.padded(), name.as_bytes(), &[0]].concat()
 }
@@ -83,7 +83,7 @@ impl Core {
         });
         key.map(BoxKey).ok_or_else(|| {
             let detail = format!(
-                "{} lacks the key of secrets: restart it, so that another master leads",
+                "{} lacks the encryption key for secrets: restart it, so that another master leads",
                 self.config.name
             );
             ErrorReply::new(ErrorCode::NotAllowed, detail)
@@ -126,7 +126,7 @@ impl Core {
         }
     }
 
-    /// Gives the key to masters that have joined since it was made.
+    /// Shares the key that encrypts secrets with the masters that have joined since it was created.
     pub(super) fn consider_key_shares(&mut self) {
         let is_needed =
             self.state.secrets.key_hash.is_some() && self.without_share().next().is_some();
@@ -143,7 +143,8 @@ impl Core {
         }
     }
 
-    /// Returns the request that enters the log instead of the one with the plain value.
+    /// Encrypts a secret, and returns the request that enters the log instead of the request with
+    /// the plain value.
     pub(super) fn encrypt_secret(
         &self,
         account: AccountId,
@@ -161,7 +162,7 @@ impl Core {
         .frame())
     }
 
-    /// `None` if the account has no such secret.
+    /// Decrypts a secret. Returns `None` if the account has no such secret.
     fn decrypt_secret(
         &self,
         account: AccountId,
@@ -223,7 +224,7 @@ impl Core {
             return Ok(SecretsAnswer::NotHeld);
         };
 
-        // The customer of a reserved container has chosen its node, and signed that.
+        // The customer of a reserved container has chosen its node in a signed order.
         let serves_owner = match by {
             Caller::Worker(audience) => audience.includes(job.owner),
             Caller::Operator(_) | Caller::Account(_) | Caller::Invited(_) | Caller::Revoked => {
@@ -269,7 +270,8 @@ impl Core {
         })
     }
 
-    /// The keys of stores do not count, because no program gets them.
+    /// Computes a digest of a job's secret values. The keys of stores are excluded, because no
+    /// program gets them.
     fn digest_of(&self, account: AccountId, values: &SecretValues) -> Result<Hash, ErrorReply> {
         let mut bytes = Vec::new();
         for (variable, value) in values {

@@ -2,7 +2,7 @@
 //!
 //! A follower that needs deleted log entries is offered a snapshot, and fetches it from the leader
 //! in parts. raft-rs learns of the snapshot only when it is durable on the follower. If another
-//! build continues from it, only its header is read, and that build is run.
+//! build continues from the snapshot, only its header is read, and that build is run.
 
 use std::collections::BTreeMap;
 
@@ -20,21 +20,22 @@ use super::recovery::{SnapshotHeader, decode_snapshot, encode_snapshot};
 use super::state::State;
 use crate::config::{CoreConfig, Limits};
 
-/// Identifies the leader in a download, where it is the only holder.
+/// Identifies the leader in a download, where it is the only source.
 const LEADER: PeerId = PeerId(0);
-/// Offers of larger snapshots are invalid: no master could hold them in memory. In bytes.
+/// Maximum size of an offered snapshot, in bytes. No master could hold a larger snapshot in memory.
 const LENGTH_MAX: u64 = 1 << 38;
-/// Ticks without a request after which the leader assumes that a follower has stopped fetching the
-/// snapshot.
+/// Number of ticks without a request after which the leader assumes that a follower has stopped
+/// fetching the snapshot.
 const OFFER_TICKS: u32 = 100;
 
-/// The newest snapshot of this master, and the one that it fetches.
+/// This master's newest snapshot, and the snapshot that it is fetching.
 #[derive(Debug)]
 pub(super) struct Snapshots {
     /// The build of this program.
     build: BuildName,
-    /// While this master waits to join: the other builds that it has. It takes no snapshot that
-    /// needs another one, so that it can still join after the group has switched to its build.
+    /// The other builds that this master has installed. Set only while the master waits to join.
+    /// The master rejects a snapshot that needs any other build, so that it can still join after
+    /// the group has switched to its build.
     joins_with: Option<Vec<BuildName>>,
     /// Index of the newest snapshot. It may not be durable yet.
     pub index: u64,
@@ -61,7 +62,7 @@ struct SavingSnapshot {
     index: u64,
     term: u64,
     members: ConfState,
-    /// `None` in a group of one.
+    /// The encoded snapshot; `None` if this is the only master.
     bytes: Option<Vec<u8>>,
 }
 
@@ -169,7 +170,8 @@ impl Snapshots {
         });
     }
 
-    /// The build that continues from the fetched snapshot with this ticket, if it is another one.
+    /// Returns the build that continues from the fetched snapshot with this ticket, if it differs
+    /// from the running build.
     pub(super) fn other_build_after(&self, ticket: Ticket) -> Option<BuildName> {
         let fetch = self
             .fetch
@@ -435,8 +437,8 @@ impl Snapshots {
         });
     }
 
-    /// Reports members that have given up on the offered snapshot, and repeats a request that was
-    /// not answered.
+    /// Reports members that have stopped fetching the offered snapshot, and repeats a request that
+    /// was not answered.
     pub(super) fn on_tick(&mut self, raft: &mut Raft, tick: Duration, turn: &mut Turn<'_>) {
         for member in raft.snapshotting() {
             let requested_at = *self.requested_at.entry(member).or_insert(turn.now);

@@ -115,8 +115,8 @@ pub struct State {
     pub(crate) stalled_at: WallTime,
     #[bilrost(5)]
     pub epoch: Epoch,
-    /// Identifies the group of masters. Derived from the uuids of its founders; 0 while this master
-    /// waits to join a group.
+    /// Identifies the group of masters. Derived from the uuids of its initial masters; 0 while this
+    /// master waits to join a group.
     #[bilrost(7)]
     pub group: u64,
     #[bilrost(8)]
@@ -162,10 +162,10 @@ pub struct State {
     /// Jobs that have not ended.
     #[bilrost(ignore)]
     pub jobs_live: BTreeSet<JobId>,
-    /// Ended jobs, ordered by the time of their end.
+    /// Ended jobs, ordered by end time.
     #[bilrost(ignore)]
     pub(crate) jobs_ended: BTreeSet<TimedJob>,
-    /// Those of `jobs_ended` that have remains.
+    /// The jobs in `jobs_ended` that have partial outputs.
     #[bilrost(ignore)]
     pub(crate) with_remains: BTreeSet<TimedJob>,
     /// Live jobs that request redundancy.
@@ -210,7 +210,8 @@ pub struct State {
     pub(crate) leaps: leaps::Leaps,
     #[bilrost(32)]
     pub recent_use: RecentUse,
-    /// The account whose request is being applied. After a panic, it names the cause.
+    /// The account whose request is being applied. After a panic, this identifies the account that
+    /// caused it.
     #[bilrost(ignore)]
     pub applying: Option<AccountId>,
     /// Sum of `AcceptedJob::record_bytes`.
@@ -225,15 +226,15 @@ pub struct State {
     /// The images of tasks. Each is kept until its task is refreshed or removed.
     #[bilrost(tag(21), encoding(packed))]
     pub(crate) image_files: BTreeSet<FileId>,
-    /// Configured number of copies of each file. This is a setting of this master, not part of the
-    /// log.
+    /// Configured number of replicas of each file. This is a setting of this master, not part of
+    /// the log.
     #[bilrost(ignore)]
     pub(crate) copies: u32,
 }
 
 impl State {
-    /// The state of a new group. Without founders, the state of a master that waits to join a
-    /// group.
+    /// Creates the state of a new group with the given initial masters. If the list is empty,
+    /// creates the state of a master that waits to join a group.
     pub fn founded(founders: &[NodeId]) -> Self {
         let members: BTreeMap<_, _> = founders
             .iter()
@@ -335,7 +336,7 @@ impl State {
         outcome
     }
 
-    /// `account` owns what the request creates.
+    /// Applies one request. `account` owns the jobs and files that the request creates.
     fn apply_request<'a>(
         &mut self,
         request: LogRequest<'a>,

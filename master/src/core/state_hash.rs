@@ -11,17 +11,17 @@ use wire::{Duration, FixedPart, Hash, Instant, NodeId, StateHash};
 use super::event::{Action, Turn};
 use super::state::State;
 
-/// Entries between two comparisons.
+/// Number of entries between two comparisons.
 const INTERVAL: u64 = 1024;
-/// Number of this master's hashes to keep, for comparison with masters that lag.
+/// Maximum number of this master's hashes that are kept, for comparison with masters that lag.
 const HASHES_MAX: usize = 16;
-/// Ticks after which the newest hash is sent again, in case it was lost.
+/// Number of ticks after which the newest hash is sent again, in case it was lost.
 const RESEND_TICKS: u32 = 50;
 
 /// Hashes of this master and of the others.
 #[derive(Debug, Default)]
 pub(super) struct StateHashes {
-    /// Index and hash, oldest first.
+    /// This master's recent hashes, each with its index, oldest first.
     own: VecDeque<(u64, Hash)>,
     /// The last index and hash of each other master.
     others: BTreeMap<NodeId, (u64, Hash)>,
@@ -97,7 +97,7 @@ impl StateHashes {
             }
             if different.values().any(|count| *count * 2 > others) {
                 let why =
-                    format!("the state at entry {index} differs from that of most other masters");
+                    format!("the state at entry {index} differs from the state of most other masters");
                 return turn.actions.push(Action::Halt { why });
             }
         }

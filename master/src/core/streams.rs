@@ -20,9 +20,10 @@ use super::output::{ForwardedRead, WORKER_TIMEOUT, job_with_chunk};
 use super::shares::Shares;
 use super::state::{AcceptedJob, Caller, State};
 
-/// How long a request waits for its chunk to start. Shorter than the client's timeout.
+/// Maximum time for which a request waits for its chunk to start. It is shorter than the client's
+/// timeout.
 const PARK_TIME: Duration = Duration::from_secs(1);
-/// Memory for parked requests, in bytes.
+/// Maximum memory for parked requests, in bytes.
 const PARKED_SIZE_MAX: usize = 16 << 20;
 /// Maximum size of a request's body, which holds the command of a session.
 const BODY_SIZE_MAX: usize = 1 << 20;
@@ -39,7 +40,7 @@ pub(super) struct StreamRequest {
 /// The requests that wait for their chunks to start.
 #[derive(Debug, Default)]
 pub(super) struct ParkedRequests {
-    /// By number, with their deadlines. The oldest is first.
+    /// The requests with their deadlines, keyed by number, oldest first.
     requests: BTreeMap<u64, (StreamRequest, Instant)>,
     by_chunk: BTreeSet<(JobId, u32, u64)>,
     shares: Shares,
@@ -89,7 +90,7 @@ impl ParkedRequests {
         request
     }
 
-    /// Answers the requests for those chunks of a job that have ended.
+    /// Answers the requests for the chunks of a job that have ended.
     pub(super) fn decline_ended(&mut self, job: JobId, state: &State, turn: &mut Turn<'_>) {
         let is_open = |chunk| {
             state
@@ -186,7 +187,8 @@ impl Core {
             (fixed.worker_uuid, fixed.attempt)
         };
 
-        // A worker that answers knows best: a stream outlives its run until its last byte is sent.
+        // A reachable worker has the most accurate state, because a stream outlives its run until
+        // its last byte is sent.
         let to = self.outputs.peer_of(worker);
         let Some(to) = to.filter(|_| self.is_alive(worker, turn.now)) else {
             let is_current = is_open && job.tries.of(fixed.chunk).counts(worker, attempt);
@@ -231,8 +233,8 @@ impl Core {
             .is_alive(node, now, self.config.timings.grace_ms)
     }
 
-    /// The live storage node after the one that has failed. The streams of a job begin with the
-    /// same one, so that its client needs only one connection.
+    /// Chooses a relay: the next live storage node after the node that has failed. All streams of a
+    /// job start with the same node, so that the job's client needs only one connection.
     fn choose_relay(&self, request: &OpenStream, now: Instant) -> Result<RelayAddress, ErrorReply> {
         let listed = self.state.listed_nodes();
         let mut nodes: Vec<_> = listed

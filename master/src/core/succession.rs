@@ -16,7 +16,7 @@ use crate::config::CoreConfig;
 /// How long a primary must be connected to clearly fewer workers than another load balancer before
 /// it is replaced.
 const OUTNUMBERED_MAX: Duration = Duration::from_secs(3);
-/// How long a new leader waits for the heartbeat of a silent primary before it replaces it.
+/// How long a new leader waits for the heartbeat of a silent primary before replacing that primary.
 const LEADER_GRACE: Duration = Duration::from_millis(100);
 /// Upper limit of the hold-down: the time after a replacement during which the new primary is not
 /// replaced.
@@ -82,7 +82,7 @@ impl Succession {
                 && presence.is_alive(record.node, now, silence_max)
         });
 
-        // Drained load balancers are the last choice. Among equal ones, the lowest uuid wins.
+        // Drained load balancers are the last choice. Among equal candidates, the lowest uuid wins.
         let is_drained = |record: &NodeRecord| record.state == NodeState::Draining;
         let Some(next) = candidates
             .rev()

@@ -17,7 +17,7 @@ use super::event::{Action, ErrorReply, LogLevel, Ticket, Turn};
 use super::recovery::encode_snapshot;
 use super::state::{Membership, RequestOutcome};
 
-/// The switch that this leader prepares. Meanwhile it proposes nothing else.
+/// The switch that this leader is preparing. Meanwhile the leader proposes nothing else.
 #[derive(Debug)]
 pub(super) struct PendingSwitch {
     build: BuildName,
@@ -39,7 +39,8 @@ enum SwitchStage {
     Proposed,
 }
 
-/// How this build ends. It applies nothing more, and ignores all messages.
+/// The state of this build's shutdown after a switch. The master applies no more entries, and
+/// ignores all messages.
 #[derive(Debug)]
 pub(super) enum Departure {
     /// The snapshot of the switch is not durable yet.
@@ -51,7 +52,7 @@ pub(super) enum Departure {
 }
 
 impl Core {
-    /// Refuses a switch unless every voter has registered with this build as its next one.
+    /// Refuses a switch unless every voter has registered `build` as its next build.
     pub(super) fn check_voters_have(&self, build: &BuildName) -> Result<(), ErrorReply> {
         let voters = self
             .state
@@ -84,7 +85,7 @@ impl Core {
         });
     }
 
-    /// Starts the check, once everything is applied.
+    /// Starts the check of the next build, once all entries are applied.
     pub(super) fn consider_switch(&mut self, turn: &mut Turn<'_>) {
         let Some(PendingSwitch {
             build,
@@ -212,7 +213,7 @@ impl Core {
         self.departure = Some(Departure::Saving { ticket, build });
     }
 
-    /// Runs the next build if the snapshot with this ticket is one from which it continues.
+    /// Runs the next build if that build continues from the snapshot with this ticket.
     pub(super) fn depart_after(&mut self, saved: Ticket, turn: &mut Turn<'_>) {
         let build = match &self.departure {
             Some(Departure::Saving { ticket, build }) => (*ticket == saved).then(|| build.clone()),

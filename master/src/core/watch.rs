@@ -33,7 +33,7 @@ const EVENT_COST: usize = 64;
 /// An encoded event.
 #[derive(Debug)]
 struct EncodedEvent {
-    /// The job that it concerns.
+    /// The job that the event concerns.
     job: Option<JobId>,
     bytes: Box<[u8]>,
 }
@@ -69,12 +69,12 @@ pub(super) struct WatchSource<'a> {
 pub(super) struct Watchers {
     /// Entries after `start` that have events, in order.
     past: VecDeque<EntryEvents>,
-    /// Events up to this index are discarded.
+    /// The index up to which events are discarded.
     start: u64,
     size: usize,
     size_max: usize,
     watches_max: usize,
-    /// One per connection and topic. A new watch replaces the previous one.
+    /// The waiting watches, one per connection and topic. A new watch replaces the previous watch.
     waiting: BTreeMap<(Topic, PeerId), OpenWatch>,
     deadlines: BTreeSet<(Instant, Topic, PeerId)>,
     shares: Shares,
@@ -121,8 +121,8 @@ impl Watchers {
         }
     }
 
-    /// Index of the last entry that has events. If all events were discarded, the index of the last
-    /// discarded one.
+    /// Returns the index of the last entry that has events, or of the last discarded entry if all
+    /// events were discarded.
     pub(super) fn last(&self) -> u64 {
         self.past.back().map_or(self.start, |entry| entry.index)
     }
@@ -283,8 +283,8 @@ impl Watchers {
         }
     }
 
-    /// Sends the events after an index, or a snapshot if they were discarded. Returns false if
-    /// there are none.
+    /// Sends the events after an index, or a snapshot if the events were discarded. Returns false
+    /// if there are no new events.
     fn send_events(&self, watch: &OpenWatch, source: WatchSource<'_>, turn: &mut Turn<'_>) -> bool {
         if watch.after < self.start {
             source.send_snapshot(watch, turn);
@@ -393,8 +393,8 @@ impl WatchSource<'_> {
         self.send_parts(watch.from, batch, events, turn);
     }
 
-    /// Sends events in as many messages as necessary, at least one. `batch` has the fields that
-    /// they share.
+    /// Sends events in as many messages as necessary, at least one. `batch` has the fields that all
+    /// messages share.
     fn send_parts(&self, to: PeerId, batch: WatchBatch, events: &[&[u8]], turn: &mut Turn<'_>) {
         let all = parts(events);
         for (part, events) in (0..).zip(&all) {
@@ -429,7 +429,7 @@ fn parts<'a>(events: &'a [&'a [u8]]) -> Vec<&'a [&'a [u8]]> {
     parts
 }
 
-/// Everything that a newly started load balancer needs.
+/// Returns the events that describe the whole state to a newly started load balancer.
 fn dispatch_snapshot(state: &State) -> Vec<LogEvent<'_>> {
     let mut events: Vec<_> = state
         .nodes
@@ -496,7 +496,8 @@ fn job_snapshot<'a>(state: &State, job: &AcceptedJob, frame: &'a [u8]) -> Vec<Lo
     if whole.record_size() <= FRAME_SIZE_MAX - KIB {
         events.push(whole);
     } else {
-        // Too large for one event: first the job as it was submitted, then the changes.
+        // The job is too large for one event, so send the job as it was submitted, then the
+        // changes.
         let whole = ChunkSet::full(if blocked.is_empty() {
             0
         } else {

@@ -20,21 +20,21 @@ use super::snapshot;
 use crate::config::Config;
 use crate::core::Ticket;
 
-/// Folder of the backups of switches, and the number that is kept.
+/// Directory for the backups that are made at switches, and the number of backups that are kept.
 const BACKUPS: &str = "switches";
 const BACKUPS_KEPT: usize = 3;
 
-/// What this program does in a data directory.
+/// The role of this program in a data directory.
 pub(super) enum Duty {
-    /// It is the build of the log.
+    /// This program is the build of the log.
     Run(ProgramReport),
     /// The build of the log is missing.
     Wait,
 }
 
-/// What a master tells the others about its programs.
+/// The information about its programs that a master reports to the others.
 pub(super) struct ProgramReport {
-    /// The installed build, if that is another one.
+    /// The installed build, if it differs from the running one.
     pub(super) next_build: Option<BuildName>,
     /// See `NodeRecord::program_trouble`.
     pub(super) trouble: Option<String>,
@@ -99,11 +99,11 @@ pub(super) fn choose(config: &Config, settings: &Path) -> Result<Duty, Box<dyn E
     Ok(Duty::Wait)
 }
 
-/// Lets other builds load snapshots, each on a thread of its own.
+/// Has other builds load snapshots, each on a separate thread.
 pub(super) struct BuildChecks {
     dir: PathBuf,
     outbox: Outbox<(Ticket, Option<String>)>,
-    /// Each with the reason why the build has refused, if it has.
+    /// The finished checks, each with the reason if the build has refused the snapshot.
     pub(super) done: Inbox<(Ticket, Option<String>)>,
 }
 
@@ -145,7 +145,7 @@ impl BuildChecks {
     }
 }
 
-/// Writes the backup of a switch, and deletes old ones.
+/// Writes the backup of a switch, and deletes old backups.
 pub(super) fn keep_backup(dir: &Path, index: u64, bytes: &[u8]) -> io::Result<()> {
     let dir = dir.join(BACKUPS);
     DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;

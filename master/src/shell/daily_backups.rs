@@ -28,7 +28,8 @@ pub(super) struct DailyBackups {
 }
 
 impl DailyBackups {
-    /// `name` is that of the master. Several masters may share the directory.
+    /// Starts the backup thread. `name` is the master's name, because several masters may share the
+    /// directory.
     pub(super) fn start(dir: PathBuf, name: &str, bell: &Bell) -> io::Result<Self> {
         let ((outbox, news), (backups, received)) = (to_owner(1, bell), to_helper(1));
         let suffix = format!(".{}.backup", name.replace('/', "-"));
@@ -69,7 +70,7 @@ fn run(
     }
 }
 
-/// Writes a backup, and deletes the old ones of this master.
+/// Writes a backup, and deletes this master's old backups.
 fn write(dir: &Path, path: &Path, suffix: &str, bytes: &[u8]) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     node::disk::replace_file(path, bytes, 0o600)?;
@@ -80,7 +81,7 @@ fn write(dir: &Path, path: &Path, suffix: &str, bytes: &[u8]) -> io::Result<()> 
     let files = fs::read_dir(dir)?
         .flatten()
         .filter(|file| file.file_name().to_str().is_some_and(is_own));
-    // Days after today are from a wrong clock, and must not push today's backup out.
+    // Backups dated after today come from a wrong clock, and must not displace today's backup.
     let mut older: Vec<PathBuf> = files
         .map(|file| file.path())
         .filter(|other| other.as_path() < path)

@@ -13,10 +13,10 @@ use std::path::{Path, PathBuf};
 use node::{IdentityError, NodeIdentity};
 use wire::NodeId;
 
-/// Folder of the log in the data directory.
+/// Subdirectory for the log in the data directory.
 pub(super) const LOG: &str = "log";
-/// The uuids of the masters that found the group, one per line, or `JOINED`. If empty, this master
-/// founds it alone.
+/// The file with the uuids of the group's initial masters, one per line, or `JOINED`. If the file
+/// is empty, this master creates the group alone.
 pub(super) const FOUNDERS: &str = "FOUNDERS";
 /// Permanent copy of `FOUNDERS`, or `JOINED`.
 pub(super) const MEMBERS: &str = "MEMBERS";
@@ -29,13 +29,13 @@ pub enum DataDirError {
     #[error(
         "{} contains no master. To create a cluster, run zg cluster init. To add a master to an existing cluster, \
          invite it: zg invite master. If this master has run before, its data is lost: remove it with zg node \
-         remove-master and invite another one, or restore a backup: zg restore",
+         remove-master and invite another one, or restore a backup: zg restore BACKUP",
         dir.display()
     )]
     Empty { dir: PathBuf },
     #[error(
         "{} is missing, but {} exists, so this master may have lost acknowledged requests and cannot start. Remove it \
-         with zg node remove-master and invite another one, or restore a backup: zg restore",
+         with zg node remove-master and invite another one, or restore a backup: zg restore BACKUP",
         missing.display(), beside.display()
     )]
     Torn { missing: PathBuf, beside: PathBuf },
@@ -55,7 +55,8 @@ pub enum DataDirError {
 pub(super) struct DataDir {
     dir: PathBuf,
     pub(super) identity: NodeIdentity,
-    /// The founders of the group. Empty if this master joins, or has joined, an existing group.
+    /// The initial masters of the group. Empty if this master joins, or has joined, an existing
+    /// group.
     pub(super) founders: Vec<NodeId>,
     is_new: bool,
 }
@@ -138,7 +139,8 @@ impl DataDir {
     }
 }
 
-/// The founders of the group of a master that has data. Empty if it has joined an existing group.
+/// Returns the initial masters of the group of a master that has data. The list is empty if the
+/// master has joined an existing group.
 pub(super) fn founders_of(dir: &Path) -> Result<Vec<NodeId>, DataDirError> {
     let path = [MEMBERS, FOUNDERS]
         .map(|name| dir.join(name))

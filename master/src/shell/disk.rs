@@ -34,7 +34,7 @@ use super::load_error::LoadError;
 use super::mark::SyncMark;
 use super::{panics, snapshot};
 
-/// raft-engine can store several logs. This is the id of the only one.
+/// The id of this master's only log. raft-engine can store several logs.
 const GROUP: u64 = 1;
 const HARD_STATE: &[u8] = b"hard_state";
 /// Key under which the sequence number of the last write is stored, little-endian. See `mark`.
@@ -47,9 +47,10 @@ const COMPACTED: &[u8] = b"compacted";
 /// bytes.
 const FILE_HEAD: &[u8] = b"RAFT-LOG-FILE-HEADER-9986AB3E47F320B394C8E84916EB0ED5\0\0\0\0\0\0\0\x02";
 
-/// Commands in the channel to the log thread. Further ones wait in `DiskThreads::waiting`.
+/// Maximum number of commands in the channel to the log thread. Further commands wait in
+/// `DiskThreads::waiting`.
 const COMMANDS_MAX: usize = 1_024;
-/// Bytes of entries per write.
+/// Maximum size in bytes of the entries in one write.
 const WRITE_SIZE_MAX: usize = 16 * wire::limit::MIB;
 /// How often the free space of a full disk is checked.
 const FULL_RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -63,8 +64,8 @@ pub(super) enum DiskEvent {
     /// All data up to this ticket is durable.
     Persisted(Ticket),
     SnapshotSaved(Ticket),
-    /// There is no space for the log. The write is tried again, so a `Persisted` follows once there
-    /// is.
+    /// There is no space for the log. The write is retried, so a `Persisted` follows once space is
+    /// available.
     Full,
     /// The free space fell below `free_bytes_min`, or rose above it.
     Low(bool),
@@ -85,11 +86,12 @@ struct SnapshotCommand {
 /// Queues commands for the disk threads and returns their events.
 pub(super) struct DiskThreads {
     commands: Orders<LogCommand>,
-    /// Commands for which the channel has no room. Their number is limited, because the core limits
+    /// Commands that do not fit into the channel. Their number is limited, because the core limits
     /// its backlog.
     waiting: VecDeque<LogCommand>,
     saves: Orders<SnapshotCommand>,
-    /// At most two: this master's own snapshot, and one from the leader.
+    /// Snapshots that wait to be saved. There are at most two: this master's own snapshot, and one
+    /// from the leader.
     waiting_saves: VecDeque<SnapshotCommand>,
     done: Inbox<DiskEvent>,
     /// Duration of writes to the log, including fsync.
@@ -295,8 +297,8 @@ impl OpenedDisk {
     }
 }
 
-/// A panic of raft-engine means damage, unless its message shows a failed system call that lacked
-/// descriptors, memory or threads.
+/// Converts a panic of raft-engine to an error. A panic means damage, unless its message shows a
+/// failed system call that ran out of descriptors, memory or threads.
 fn error_of_panic(message: String) -> raft_engine::Error {
     let shortage = [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::AGAIN]
         .into_iter()
@@ -341,7 +343,7 @@ fn check_heads(log: &Path) -> Result<(), LoadError> {
     Ok(())
 }
 
-/// Reads the log and the newest snapshot of a master that does not run.
+/// Reads the log and the newest snapshot of a master that is not running.
 pub(super) fn read(dir: &Path) -> Result<Recovered, LoadError> {
     OpenedDisk::read(dir, engine_config()).map(|opened| opened.recovered)
 }
@@ -377,7 +379,7 @@ fn read_log(engine: &Engine) -> raft_engine::Result<(Vec<Entry>, HardState)> {
     ))
 }
 
-/// Reads a number. 0 if it does not exist.
+/// Reads the number stored under `name`. Returns 0 if it does not exist.
 fn number(engine: &Engine, name: &[u8]) -> u64 {
     let number = engine
         .get(GROUP, name)

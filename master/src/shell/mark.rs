@@ -20,7 +20,7 @@ pub(super) const NAME: &str = "SYNCED";
 pub(super) struct SyncMark {
     path: PathBuf,
     file: File,
-    /// The number that it contained when it was opened.
+    /// The number that the file contained when it was opened.
     pub(super) synced: u64,
 }
 

@@ -71,7 +71,7 @@ pub(super) fn write(core: &Core, now: wire::Instant, log_writes: &Histogram, to:
         ];
         let chunks = chunks.map(|(state, chunks)| (labels(&[("state", &state)]), chunks));
         to.gauges("master_chunks", "Chunks of live jobs.", chunks);
-        let help = "Workers on which chunks keep failing, unlike on others.";
+        let help = "Workers on which chunks keep failing while they succeed elsewhere.";
         to.gauge("master_workers_suspect", help, status.workers_suspect);
     }
 
@@ -84,7 +84,7 @@ pub(super) fn write(core: &Core, now: wire::Instant, log_writes: &Histogram, to:
     to.gauge("master_files", "Stored files.", status.files);
     to.gauge(
         "master_files_short",
-        "Files with fewer copies than configured.",
+        "Files with fewer replicas than configured.",
         status.files_short,
     );
 }

@@ -1,5 +1,5 @@
-//! Catches the panics after which a master has something to say. All others abort the process at
-//! once.
+//! Catches the panics for which a master can print a useful error. All other panics abort the
+//! process at once.
 
 use std::backtrace::Backtrace;
 use std::cell::Cell;
@@ -19,7 +19,7 @@ pub(super) struct CaughtPanic {
     pub(super) place: String,
 }
 
-/// Calls `work`, and returns its panic as an error. Whatever it has changed may then be
+/// Calls `work`, and returns its panic as an error. Any state that `work` has changed may then be
 /// inconsistent.
 pub(super) fn caught<T>(work: impl FnOnce() -> T) -> Result<T, CaughtPanic> {
     static HOOK: Once = Once::new();
@@ -47,7 +47,7 @@ pub(super) fn caught<T>(work: impl FnOnce() -> T) -> Result<T, CaughtPanic> {
     })
 }
 
-/// Names the entry whose request has caused a panic, and the way out.
+/// The error message for an entry whose request has caused a panic, with instructions for recovery.
 pub(super) fn poisoned(index: u64, account: AccountId) -> String {
     format!(
         "log entry {index}, with a request of {account}, crashes this master. If it crashes all masters, stop them, and \

@@ -1,8 +1,8 @@
 //! The copies of programs in a data directory, one for each build.
 //!
-//! They let a master go on with the build of its log after another one was installed. Programs of
-//! different builds start each other, so the names in this file never change: the paths, the
-//! options and the variable.
+//! They let a master continue with the build of its log after another one was installed. Programs
+//! of different builds start each other, so the names in this file never change: the paths, the
+//! options and the environment variable.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, BufRead, BufReader};
@@ -25,16 +25,17 @@ use crate::config::compiled_build;
 const DIR: &str = "programs";
 /// The file that names the build of a log without a snapshot.
 const BUILD: &str = "BUILD";
-/// Makes a master print its build.
+/// The option that makes a master print its build.
 pub const PRINT_BUILD: &str = "--build";
-/// Makes a master load a snapshot from its standard input. If it cannot, it prints why and fails.
+/// The option that makes a master load a snapshot from its standard input. If that fails, the
+/// master prints the reason and exits with an error.
 pub const CHECK_SNAPSHOT: &str = "--check-snapshot";
-/// Number of programs that are kept besides the installed one and the one that runs.
+/// Number of programs that are kept besides the installed program and the running program.
 const OTHERS_KEPT: usize = 2;
-/// If this variable is set, a hard link replaces the copy. That is safe only if the installed file
-/// is never overwritten in place, as with cargo.
+/// If this environment variable is set, a hard link replaces the copy. That is safe only if the
+/// installed file is never overwritten in place, as with cargo.
 const LINK_VARIABLE: &str = "ZG_LINK_PROGRAM";
-/// A test makes another build by appending this text and a word to the file of the program.
+/// A test creates another build by appending this text and a suffix to the file of the program.
 const SUFFIX_MARK: &str = "\nbuild suffix: ";
 
 /// The build of this program.
@@ -170,12 +171,14 @@ fn remove_old(dir: &Path) -> io::Result<()> {
 pub struct KeptProgram {
     build: BuildName,
     path: PathBuf,
-    /// The program, if its file system does not allow execution.
+    /// An in-memory copy of the program, used if the program's file system does not allow
+    /// execution.
     _in_memory: Option<File>,
 }
 
 impl KeptProgram {
-    /// Fails if the copy is missing, does not start, or is another build.
+    /// Opens the kept program of a build. Fails if the copy is missing, does not start, or is
+    /// another build.
     pub fn open(dir: &Path, build: &BuildName) -> io::Result<Self> {
         let mut path = std::path::absolute(program_path(dir, build))?;
         let mut file = File::open(&path)?;

@@ -1,9 +1,10 @@
-//! Reads the data directory of a master that does not run, and gives it the state of a new
+//! Reads the data directory of a stopped master, and replaces its state with the state of a new
 //! generation.
 //!
-//! The old data moves to `replaced-GENERATION`. That folder is called `replaced.partial` until the
-//! new data is complete, and the next restore finishes or undoes what a crash has interrupted.
-//! Meanwhile, the master has either all of its old data, or all of the new, or refuses to start.
+//! The old data moves to `replaced-GENERATION`. That directory is called `replaced.partial` until
+//! the new data is complete, and the next restore finishes or undoes a restore that a crash has
+//! interrupted. Meanwhile, the master has either all of its old data, or all of the new, or refuses
+//! to start.
 
 use std::fs::{self, File};
 use std::io;
@@ -21,9 +22,10 @@ use crate::core::state::{State, UsedNumbers};
 use crate::core::{RecoverError, encode_snapshot, entry};
 
 const PARTIAL: &str = "replaced.partial";
-/// What a restore replaces. Without the first two, a master does not start.
+/// The files and directories that a restore replaces. A master does not start without the first
+/// two.
 const DATA: [&str; 5] = [FOUNDERS, MEMBERS, LOG, mark::NAME, snapshot::DIR];
-/// Marks in `PARTIAL` that all old data is there.
+/// Marker file in `PARTIAL` which shows that all old data has been moved there.
 const MOVED: &str = "MOVED";
 
 /// Reports why the data of a master cannot be read for a restore.
@@ -58,7 +60,7 @@ pub struct StoppedMaster {
 }
 
 impl StoppedMaster {
-    /// Fails if the master runs.
+    /// Opens and locks a data directory. Fails if the master is running.
     pub fn open(dir: &Path) -> Result<Self, RestoreError> {
         let _lock = node::identity::lock(dir)?;
         let master = Self {
@@ -74,8 +76,8 @@ impl StoppedMaster {
         Ok(master)
     }
 
-    /// The state after all entries of the log, or those before an index, and the numbers that this
-    /// master has used.
+    /// Returns the state after all entries of the log, or after the entries before an index, and
+    /// the numbers that this master has used.
     ///
     /// Entries count even if this master does not know that they were committed: they may have been
     /// acknowledged.
@@ -108,8 +110,8 @@ impl StoppedMaster {
             let data = match (entry::payload(entry, own_build()), &switch) {
                 (Ok(data), _) => data,
                 (Err(EntryError::OtherBuild { build, .. }), Some((index, snapshot))) => {
-                    // That build has written an entry, so the switch was committed, and it can go
-                    // on from there.
+                    // That build has written an entry, so the switch was committed, and that build
+                    // can continue from there.
                     let saved = snapshot::save(&self.dir, *index, Vec::clone(snapshot));
                     saved.map_err(|source| LoadError::Io {
                         path: self.dir.clone(),
@@ -149,8 +151,8 @@ impl StoppedMaster {
         Ok((state, used))
     }
 
-    /// Makes `state` the only data of the master `node`. Returns the folder with the old data, if
-    /// there was any.
+    /// Makes `state` the only data of the master `node`. Returns the directory with the old data,
+    /// if there was any.
     pub fn replace(&self, node: NodeId, state: &State, term: u64) -> io::Result<Option<PathBuf>> {
         let has_data = DATA.iter().any(|name| self.dir.join(name).exists());
         for step in self.steps(node, state, term) {
@@ -204,7 +206,7 @@ impl StoppedMaster {
         steps
     }
 
-    /// Finishes a restore whose new data is complete, and undoes any other.
+    /// Finishes an interrupted restore if its new data is complete, and otherwise undoes it.
     fn settle(&self) -> io::Result<()> {
         let partial = self.dir.join(PARTIAL);
         if !partial.exists() {
@@ -245,7 +247,7 @@ mod tests {
 
     const NODE: NodeId = NodeId([1; 16]);
 
-    /// Starts a master as far as its directory is concerned, and returns the generation of its
+    /// Performs the data directory steps of a master's start, and returns the generation of its
     /// state.
     fn start(dir: &Path) -> Option<u64> {
         let data = DataDir::open(dir, Some(NODE)).ok()?;

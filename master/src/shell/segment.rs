@@ -27,7 +27,8 @@ pub(super) type Stored = (Ticket, Option<StoredFile>);
 pub(super) struct SegmentStore {
     orders: Orders<SegmentUpload>,
     done: Inbox<Stored>,
-    /// Uploads refused because the thread is still busy with one from an earlier term.
+    /// Uploads that were refused because the thread is still busy with an upload from an earlier
+    /// term.
     refused: Vec<Ticket>,
 }
 
@@ -93,8 +94,8 @@ fn run(mut holders: Holders, waiting: &channel::Receiver<SegmentUpload>, done: &
     }
 }
 
-/// Tries each node once. The hash selects the first one, and drained nodes are tried last. The core
-/// repeats failed uploads.
+/// Uploads a file, trying each node once. The hash selects the first node, and drained nodes are
+/// tried last. The core repeats failed uploads.
 fn put(holders: &mut Holders, mut source: Source, nodes: &[NodeRecord]) -> Option<StoredFile> {
     let hash = source.hash().expect("reading memory cannot fail");
     let first = usize::from(hash.0[0]);

@@ -20,8 +20,8 @@ const HASH_SIZE: usize = 32;
 /// Number of snapshots to keep.
 const KEPT: usize = 2;
 
-/// Reads the newest snapshot. `None` if there is none yet. It must contain all entries up to
-/// `compacted`, which the log has deleted.
+/// Reads the newest snapshot, or returns `None` if there is none yet. The snapshot must contain all
+/// entries up to `compacted`, which the log has deleted.
 pub(super) fn load(dir: &Path, compacted: u64) -> Result<Option<Vec<u8>>, LoadError> {
     let dir = dir.join(DIR);
     let failed = |path: &Path| {

@@ -187,7 +187,7 @@ fn the_loss_of_a_stopped_worker_is_not_a_crash() {
         ));
         assert_eq!(replica.state_of(0), (None, attempt + 1, 0));
     }
-    // Nor does it count as a failure of the chunk, which still has its retry.
+    // The attempt also does not count as a failure of the chunk, which still has its retry.
     replica.one(failed(W1, J1, 4, &[a_run(0, &[exit(1)])]).frame());
     assert_eq!(replica.state_of(0), (None, 5, 0));
     replica.one(failed(W1, J1, 5, &[a_run(0, &[exit(1)])]).frame());

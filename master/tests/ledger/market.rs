@@ -111,17 +111,17 @@ fn offers_follow_the_heartbeats_of_their_nodes_and_otherwise_need_few_blocks() {
     // The worker counts as up for at most a minute after its last heartbeat.
     assert!(matches!(work(80, false), (30..=61, 990..1000)));
     assert!(matches!(work(10_800, false), (89..=92, 495..505)));
-    // One block tells the ledger that it is back.
+    // One block records in the ledger that the worker is back.
     assert!(matches!(work(60, true), (1..=2, _)));
 }
 
-/// The operator reserves a container on its own node W1. Also returns the signature that ends the
-/// reservation.
+/// Creates a master on which the operator reserves a container on its own node W1. Also returns the
+/// signature that ends the reservation.
 fn a_master_with_a_reservation() -> (Scenario, String) {
     with_reservation(a_master_with_money(), 1, &OPERATOR)
 }
 
-/// The same for the customer with this number and secret key.
+/// Like `a_master_with_a_reservation`, but for the customer with the given number and secret key.
 fn with_reservation(
     mut master: Scenario,
     customer_tid: u64,

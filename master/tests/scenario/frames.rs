@@ -12,7 +12,8 @@ pub fn time(micros: u64) -> Option<WallTime> {
     (micros > 0).then_some(WallTime(micros))
 }
 
-/// The leader's request to cancel chunks of J1, of which these were running.
+/// Builds the leader's request to cancel chunks of J1, of which the chunks in `running` were
+/// running.
 pub fn cancel_running(first: u32, count: u32, running: &[RunningRange]) -> Vec<u8> {
     Cancel {
         job: J1,

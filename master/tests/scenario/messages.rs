@@ -54,7 +54,7 @@ pub fn submit_with(request: u64, job: JobId, spec: &JobSpec, inputs: &[FileId]) 
     fixed.frame(CLIENT, &JobBody::encode(b"", inputs, spec))
 }
 
-/// A job as the masters send it, with what they have added.
+/// Builds a job as the masters send it, with their additions.
 pub fn submit_with_additions(job: JobId, spec: &JobSpec, additions: &JobAdditions) -> Vec<u8> {
     [submit(0, job, spec), additions.to_record()].concat()
 }

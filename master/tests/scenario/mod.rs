@@ -299,7 +299,7 @@ impl Scenario {
         self.crashed().build()
     }
 
-    /// Like `crash_and_restart`, with clocks that go on.
+    /// Like `crash_and_restart`, but the clocks keep running.
     pub fn crash_at_the_same_time(self) -> Scenario {
         let now = self.now;
         self.crashed().build_at(now)

@@ -1,9 +1,9 @@
-//! Copies each file to other storage nodes.
+//! Replicates each file to other storage nodes.
 //!
-//! A client gets its receipts once the copies exist. If a node does not accept a copy, the next
-//! node is tried, and later uploads skip the failed node until it is available again. The masters
-//! use the receipts to find files with too few copies, and list those files in `copy_files` when
-//! enough nodes are available.
+//! A client gets its receipts once the replicas exist. If a node does not accept a replica, the
+//! next node is tried, and later uploads skip the failed node until it is available again. The
+//! masters use the receipts to find under-replicated files, and list those files in `copy_files`
+//! when enough nodes are available.
 
 use std::collections::BTreeMap;
 
@@ -18,8 +18,8 @@ use super::{Storage, Timer};
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Storage {
-    /// Called when a file is durable on this node. Starts copying it, or replies at once if the
-    /// file is itself a copy.
+    /// Called when a file is durable on this node. Starts replicating it, or replies at once if the
+    /// file is itself a replica.
     pub(super) fn on_sealed(&mut self, client: AwaitedReceipts, is_copy: bool) {
         if is_copy {
             return self.send_receipts(&client, &[]);
@@ -31,8 +31,8 @@ impl Storage {
         });
     }
 
-    /// Sends the file to the next node. If there are enough copies or no nodes are left, sends the
-    /// client its receipts.
+    /// Sends the file to the next node. If there are enough replicas or no nodes are left, sends
+    /// the client its receipts.
     fn continue_copies(&mut self, mut copies: AwaitedCopies) {
         let file = copies.client.sealed.file;
         let is_complete = copies.stored_by.len() + 1 >= self.copy_targets.copies;
@@ -69,8 +69,8 @@ impl Storage {
         self.continue_copies(copies);
     }
 
-    /// Counts the copies that a node has stored, and notes whether it is available. Returns the
-    /// files.
+    /// Counts the replicas that a node has stored, and records whether the node is available.
+    /// Returns the files.
     fn count_copies(&mut self, node: NodeId, result: DiskResult) -> Vec<Sealed> {
         let Ok(DiskOutput::Copied {
             files,
@@ -91,8 +91,8 @@ impl Storage {
         files
     }
 
-    /// Probes each unavailable node by copying an empty list of files to it. Without the probe, a
-    /// node that has recovered would get no files as long as other nodes are available.
+    /// Probes each unavailable node by replicating an empty list of files to it. Without the probe,
+    /// a node that has recovered would get no files as long as other nodes are available.
     pub(super) fn on_unavailable_due(&mut self) {
         let targets = &self.copy_targets;
         let is_unavailable = |node: &&NodeRecord| targets.unavailable.contains(&node.node);
@@ -152,8 +152,8 @@ impl Storage {
         self.send(*to, &fixed, &body.bytes);
     }
 
-    /// Handles the leader's list of files with too few copies. A list that arrives while another is
-    /// being copied is ignored, because the leader sends it again.
+    /// Handles the leader's list of under-replicated files. A list that arrives while another is
+    /// being processed is ignored, because the leader sends it again.
     pub(super) fn on_copy_files(&mut self, from: PeerId, num_files: u32, body: &[u8]) {
         let Ok(files) = Reader::new(body).slice::<FileId>(num_files as usize) else {
             return;
@@ -180,7 +180,7 @@ impl Storage {
         }
     }
 
-    /// Reports new copies to the masters. If a report is lost, the masters list the file again.
+    /// Reports new replicas to the masters. If a report is lost, the masters list the file again.
     pub(super) fn on_background_copied(&mut self, node: NodeId, result: DiskResult) {
         let files = self.count_copies(node, result);
         let Some(leader) = self.leader() else { return };

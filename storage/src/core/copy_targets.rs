@@ -1,4 +1,4 @@
-//! Chooses the storage nodes for the copies of each file.
+//! Chooses the storage nodes for the replicas of each file.
 //!
 //! The choice is computed from the ids of the file and the node, and from the node's weight
 //! (weighted rendezvous hashing). So each file has its own order of nodes, and adding or removing a
@@ -11,15 +11,16 @@ use wire::limit::COPIES_DEFAULT;
 use wire::record::NodeRecord;
 use wire::{FileId, NodeId, NodeState, Role};
 
-/// The other storage nodes, and how many copies each file needs.
+/// The other storage nodes, and how many replicas each file needs.
 #[derive(Debug)]
 pub struct CopyTargets {
-    /// Number of storage nodes that store each file, including this one.
+    /// Number of storage nodes that store each file, including this node.
     pub copies: usize,
     pub others: Vec<NodeRecord>,
     /// The failure domain of this node.
     failure_domain: String,
-    /// Nodes that did not accept the last copy. They are skipped while a client waits for receipts.
+    /// Nodes that did not accept the last replica. They are skipped while a client waits for
+    /// receipts.
     pub unavailable: BTreeSet<NodeId>,
 }
 
@@ -52,8 +53,9 @@ impl CopyTargets {
         self.others = others;
     }
 
-    /// Chooses the next node for a copy of `file`, excluding those in `asked`. Prefers available
-    /// nodes, then nodes that are not draining, then nodes in a failure domain without a copy.
+    /// Chooses the next node for a replica of `file`, excluding the nodes in `asked`. Prefers
+    /// available nodes, then nodes that are not draining, then nodes in a failure domain without a
+    /// replica.
     pub fn next(&self, file: FileId, asked: &[NodeId]) -> Option<&NodeRecord> {
         fn domain(node: &NodeRecord) -> &String {
             &node.placement.failure_domain
@@ -80,7 +82,7 @@ impl CopyTargets {
         })
     }
 
-    /// All nodes that should store a copy of `file`, except this one.
+    /// Returns all nodes that should store a replica of `file`, except this node.
     pub fn all(&self, file: FileId) -> Vec<NodeId> {
         let mut targets = Vec::new();
         while targets.len() + 1 < self.copies
@@ -92,8 +94,8 @@ impl CopyTargets {
     }
 }
 
-/// The nodes with the highest scores store the file. A node's chance of ranking first is
-/// proportional to its weight.
+/// Computes a node's score for a file. The nodes with the highest scores store the file. A node's
+/// chance of ranking first is proportional to its weight.
 fn score(file: FileId, node: &NodeRecord) -> f64 {
     let hash = hash_bytes(&[file.0, node.node.0].concat());
     let (first, _) = hash.0.split_first_chunk().expect("a hash has 32 bytes");

@@ -13,7 +13,7 @@ pub struct DiskTicket(pub u64);
 pub struct Sealed {
     pub file: FileId,
     pub hash: Hash,
-    /// Bytes.
+    /// Length of the file in bytes.
     pub length: u64,
 }
 
@@ -21,7 +21,7 @@ pub struct Sealed {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DiskOrder {
     /// Begin an upload with this number, unless the store has a file with this hash. With
-    /// `is_checked`, a stored copy counts only after it has been checked. Only results of chunks
+    /// `is_checked`, a stored replica counts only after it has been checked. Only results of chunks
     /// (`is_result`) may use the reserved disk space.
     Begin {
         upload: u64,
@@ -48,11 +48,11 @@ pub enum DiskOrder {
     Abort { upload: u64 },
     /// Read the content that a peer asks for.
     Read { ask: Ask },
-    /// Report which of these files the store has. With `is_read`, check their content first.
+    /// Report which of `files` the store has. With `is_read`, check their content first.
     Have { files: Vec<FileId>, is_read: bool },
     /// Check the content of a file, and remove the file from the store if it is damaged.
     Check { file: FileId },
-    /// Copy files to another storage node. With `is_awaited`, a client waits for the copy.
+    /// Replicate files to another storage node. With `is_awaited`, a client waits for the replica.
     Copy {
         to: Box<NodeRecord>,
         files: Vec<FileId>,
@@ -96,7 +96,7 @@ pub enum DiskOutput {
     /// The file was checked. If it was damaged, it has been removed from the store.
     Checked { is_right: bool },
     /// The files that the other node now has. `is_unavailable` is true if that node did not answer
-    /// or had no room.
+    /// or had no disk space.
     Copied {
         files: Vec<Sealed>,
         is_unavailable: bool,
@@ -109,7 +109,7 @@ pub enum DiskOutput {
     },
     /// The files are in the trash.
     Discarded,
-    /// Old files in the trash are deleted. `is_full` is true if the disk still has no room for new
+    /// Old files in the trash are deleted. `is_full` is true if the disk still has no space for new
     /// input files.
     TrashEmptied { is_full: bool },
     /// The file that was checked; nil if the end of the store was reached.
@@ -120,10 +120,10 @@ pub enum DiskOutput {
     },
 }
 
-/// Why an order was not performed.
+/// The reason why an order was not performed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DiskError {
-    /// The stored copy has to be checked first.
+    /// The stored replica has to be checked first.
     Unchecked(FileId),
     /// The order failed with this error, which is sent to the peer.
     Refused(ServeRefusal),

@@ -1,5 +1,5 @@
-//! Leases: once a file has been reported to a peer as stored, it is protected from deletion for
-//! some time.
+//! Grace periods: once a file has been reported to a peer as stored, it is protected from deletion
+//! for some time.
 //!
 //! The peer may be about to record the file with the masters. Until it does, the masters consider
 //! the file unreferenced.
@@ -8,18 +8,19 @@ use std::collections::BTreeSet;
 
 use wire::{Duration, FileId, Instant};
 
-/// Beyond this number, one lease for all files replaces the individual ones. This limits memory to
-/// a few hundred MB.
+/// Maximum number of individual grace periods. Beyond this number, one grace period for all files
+/// replaces them. This limits memory to a few hundred MB.
 const LEASES_MAX: usize = 4_000_000;
 
-/// Leased files. Leases expire in two generations, so each lasts between one and two lease periods.
+/// The files that are in their grace period. Entries expire in two generations, so each lasts
+/// between one and two periods.
 #[derive(Debug, Default)]
 pub struct Leases {
     young: BTreeSet<FileId>,
     old: BTreeSet<FileId>,
-    /// When the young leases become old.
+    /// The time at which the young generation becomes the old generation.
     turn_at: Instant,
-    /// All files are leased until this time.
+    /// The time until which all files are protected.
     all: Instant,
 }
 
@@ -37,7 +38,7 @@ impl Leases {
         self.all = now + lease;
     }
 
-    /// Drops expired leases.
+    /// Drops the entries whose grace period has expired.
     pub fn turn(&mut self, lease: Duration, now: Instant) {
         if now < self.turn_at {
             return;

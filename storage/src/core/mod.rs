@@ -1,4 +1,4 @@
-//! The decisions of a storage node: uploads, reads, copies, deletions, and relaying streams.
+//! The decisions of a storage node: uploads, reads, replication, deletions, and relaying streams.
 //!
 //! File contents never pass through the core. The shell keeps the bytes, and the core sees only
 //! their length. Each disk operation (an order) has a ticket, which comes back with the result. A
@@ -50,25 +50,25 @@ use upload_table::UploadTable;
 /// Limits of one storage node.
 #[derive(Clone, Copy, Debug)]
 pub struct StorageLimits {
-    /// Simultaneous uploads. Further ones are refused with `busy`.
+    /// Maximum number of simultaneous uploads. Further uploads are refused with `busy`.
     pub uploads_max: usize,
-    /// Blocks in flight per upload.
+    /// Maximum number of blocks in flight per upload.
     pub blocks_per_upload_max: u32,
-    /// Blocks in flight across all uploads.
+    /// Maximum number of blocks in flight across all uploads.
     pub blocks_in_flight_max: u32,
-    /// Files that wait to be checked.
+    /// Maximum number of files that wait to be checked.
     pub checks_max: usize,
-    /// Bytes that the disk may be reading for peers at the same time.
+    /// Maximum number of bytes that the disk may be reading for peers at the same time.
     pub read_bytes_max: u64,
-    /// Simultaneous reads and other requests of one peer.
+    /// Maximum number of simultaneous reads and other requests of one peer.
     pub reads_per_peer_max: usize,
-    /// An upload without progress is aborted after this time.
+    /// Time after which an upload without progress is aborted.
     pub upload_idle_timeout: Duration,
-    /// Bytes.
+    /// Maximum size of a file in bytes.
     pub file_size_max: u64,
     /// How long a file is protected from deletion after it was reported to a peer as stored.
     pub lease: Duration,
-    /// Deleted files stay in the trash for this long, if there is room.
+    /// How long deleted files stay in the trash, if there is enough disk space.
     pub trash_time: Duration,
 }
 
@@ -101,9 +101,9 @@ pub struct CoreConfig {
     pub bulk_endpoint: String,
     pub public_key: ClientKey,
     pub pid: u32,
-    /// Thousandths of a CPU.
+    /// The machine's CPUs, in thousandths.
     pub cpus_milli: u32,
-    /// Bytes.
+    /// The machine's memory in bytes.
     pub memory: u64,
     pub placement: Placement,
     pub receipt_key: [u8; 32],
@@ -117,7 +117,7 @@ pub struct CoreConfig {
 /// An input of the core.
 #[derive(Clone, Debug)]
 pub enum Event<'a> {
-    /// The first frame of a message, and the length of the second one in bytes (0 = none). The
+    /// The first frame of a message, and the length of the second frame in bytes (0 = none). The
     /// shell drops the second frame after this event, unless an action uses it. `key` is the key of
     /// an account or a worker, or zero for other peers.
     Received {
@@ -137,9 +137,10 @@ pub enum Event<'a> {
         peer: PeerId,
         address: MasterAddress,
     },
-    /// The disk has no room for new input files. The core finds out itself when it has room again.
+    /// The disk has no space for new input files. The core detects by itself when there is space
+    /// again.
     DiskFull,
-    /// Whether writes take many seconds.
+    /// The disk has become stalled (writes take many seconds), or has recovered.
     DiskStalled { is_stalled: bool },
     /// The free space of the disk was measured.
     SpaceMeasured { space: DiskSpace },
@@ -187,7 +188,7 @@ enum Timer {
     IdleUploads,
     /// Clean up the trash.
     Trash,
-    /// Check the next file, to find damage while intact copies still exist elsewhere.
+    /// Check the next file, to find damage while intact replicas still exist elsewhere.
     Scrub,
     /// Check whether unavailable storage nodes are back.
     Unavailable,
@@ -196,7 +197,7 @@ enum Timer {
 /// Counters since the start of the process.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct StorageCounts {
-    /// Files that other nodes have stored as copies.
+    /// Number of files that other nodes have stored as replicas.
     pub copies: u64,
     pub scrubbed_files: u64,
     pub scrubbed_bytes: u64,
@@ -208,9 +209,9 @@ pub struct StorageCounts {
 struct DropRequest {
     request: u64,
     files: BTreeSet<FileId>,
-    /// The files are missing or damaged.
+    /// True if the files are missing or damaged.
     are_lost: bool,
-    /// The masters have agreed, and the disk is deleting the files.
+    /// True if the masters have agreed, and the disk is deleting the files.
     is_agreed: bool,
 }
 
@@ -218,7 +219,7 @@ struct DropRequest {
 #[derive(Debug, Default)]
 struct Reconciler {
     leases: Leases,
-    /// Shorter leases, used instead of `leases` for files that a user has deleted.
+    /// Shorter grace periods, used instead of `leases` for files that a user has deleted.
     short_leases: Leases,
     dropping: Option<DropRequest>,
     /// True while the disk compares a page of the masters' file list with the store.
@@ -254,9 +255,10 @@ pub struct Storage {
     /// Bytes that the pending reads may return.
     read_bytes: u64,
     counts: StorageCounts,
-    /// The disk has no room for new input files.
+    /// True if the disk has no space for new input files.
     is_full: bool,
-    /// Until then it counts as full too, because the contents of a result did not fit.
+    /// The time until which the disk also counts as full, because the contents of a result did not
+    /// fit.
     lacks_room_until: Instant,
     is_stalled: bool,
     space: DiskSpace,
@@ -273,7 +275,7 @@ impl Storage {
     pub fn new(config: CoreConfig, now: Instant) -> Self {
         let mut timers = TimerTable::default();
         timers.set(Timer::IdleUploads, now + config.limits.upload_idle_timeout);
-        // A node without masters deletes nothing, and there are no other copies of damaged files.
+        // A node without masters deletes nothing, and there are no other replicas of damaged files.
         if !config.masters.is_empty() {
             timers.set(Timer::Heartbeat, now);
             timers.set(Timer::Trash, now + TRASH_INTERVAL);
@@ -341,7 +343,7 @@ impl Storage {
         actions.append(&mut self.actions);
     }
 
-    /// When `step` needs the next `Event::Tick`.
+    /// Returns the time at which `step` needs the next `Event::Tick`.
     pub fn next_deadline(&self) -> Option<Instant> {
         self.timers
             .next_deadline()
@@ -401,7 +403,7 @@ impl Storage {
                     rights.may_read(file)
                 })
             }
-            // Senders turn to another node if this one is silent, as they do if it is dead.
+            // Senders switch to another node if this node is silent, as they do if it is dead.
             ToStorage::PutBegin(..) | ToStorage::PutBlock(..) | ToStorage::PutCommit(..)
                 if self.is_stalled =>
             {

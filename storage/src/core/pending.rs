@@ -17,13 +17,13 @@ pub struct AwaitedReceipts {
     pub sealed: Sealed,
 }
 
-/// Progress of the copies of a file, while a client waits for them.
+/// Progress of a file's replication, while a client waits for it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AwaitedCopies {
     pub client: AwaitedReceipts,
-    /// Nodes that were asked to store a copy. The last one has not answered yet.
+    /// Nodes that were asked to store a replica. The last one has not answered yet.
     pub asked: Vec<NodeId>,
-    /// Nodes that have stored a copy.
+    /// Nodes that have stored a replica.
     pub stored_by: Vec<NodeId>,
 }
 

@@ -7,10 +7,10 @@ use super::disk::{DiskError, DiskOrder, DiskOutput, DiskResult};
 use super::pending::PendingOrder;
 use super::{Action, Storage, busy, refusal};
 
-/// Time before a worker can have the same copy checked again. A thousand workers may get the same
-/// wrong bytes, and the fault may lie with one of them.
+/// Time before a worker can have the same replica checked again. A thousand workers may get the
+/// same wrong bytes, and the fault may lie with one of them.
 const WORKER_CHECK_INTERVAL: Duration = Duration::from_secs(3_600);
-/// Maximum number of files that are checked for workers within that time.
+/// Maximum number of files that are checked for workers within `WORKER_CHECK_INTERVAL`.
 const WORKER_CHECKS_MAX: usize = 4_096;
 
 impl Storage {
@@ -51,13 +51,13 @@ impl Storage {
         }
     }
 
-    /// Converts a disk error to a refusal for the peer. If the stored copy may have been modified,
-    /// starts a check, after which the peer can try again.
+    /// Converts a disk error to a refusal for the peer. If the stored replica may have been
+    /// modified, starts a check, after which the peer can try again.
     pub(super) fn refusal_of(&mut self, error: DiskError) -> ServeRefusal {
         match error {
             DiskError::Unchecked(file) => {
                 self.check_file(file);
-                refusal(ErrorCode::NotReady, "the stored copy must be checked first")
+                refusal(ErrorCode::NotReady, "the stored replica must be checked first")
             }
             DiskError::Refused(refusal) => refusal,
         }
@@ -94,7 +94,7 @@ impl Storage {
         };
         let files: Vec<FileId> = ids.iter().map(shown).collect();
         let is_read = have.is_checked && (!is_worker || self.admit_worker_check(&files));
-        // A request that only checks the files needs no lease.
+        // A request that only checks the files needs no grace period.
         if !is_read
             && !files
                 .iter()
@@ -115,7 +115,7 @@ impl Storage {
         Ok(())
     }
 
-    /// Returns true if a worker may have these files checked now, and records that.
+    /// Returns true if a worker may have `files` checked now, and if so records the check.
     fn admit_worker_check(&mut self, files: &[FileId]) -> bool {
         let now = self.now;
         self.worker_checks

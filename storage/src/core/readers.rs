@@ -14,8 +14,8 @@ use super::{Action, Storage, busy};
 
 /// How long an answer stays in the cache.
 const ANSWER_TIME: Duration = Duration::from_secs(2);
-/// The same for a worker. While no master leads, its answers do not expire, so that running
-/// programs go on reading.
+/// How long an answer for a worker stays in the cache. While there is no leader, these answers do
+/// not expire, so that running programs can continue reading.
 const WORKER_ANSWER_TIME: Duration = Duration::from_secs(60);
 /// Maximum number of messages that wait for an answer from the masters.
 const WAITING_MAX: usize = 4_096;
@@ -25,12 +25,12 @@ const FILES_MAX: usize = 65_536;
 
 #[derive(Debug, Default)]
 pub(super) struct Readers {
-    /// Files that a key may read, and until when. Refusals are not cached: access may be gained at
-    /// any time.
+    /// The files that each key may read, each with the time at which the answer expires. Refusals
+    /// are not cached: access may be gained at any time.
     allowed: BTreeMap<(ClientKey, FileId), Instant>,
-    /// When expired answers are dropped next.
+    /// The time at which expired answers are next dropped.
     sweep_at: Instant,
-    /// What is not cached of the answer that is being handled.
+    /// The uncached parts of the answer that is currently being handled.
     answered: Option<Answered>,
     /// Queries that wait for an answer, keyed by their request numbers.
     waiting: BTreeMap<u64, OpenQuery>,
@@ -59,14 +59,14 @@ impl Readers {
 #[derive(Debug)]
 struct OpenQuery {
     sender: KeyedPeer,
-    /// The message that waits for the answer, and its connection.
+    /// The message that is waiting for the answer, and the connection on which it arrived.
     message: Option<(PeerId, Vec<u8>)>,
     /// The files in the query to the masters.
     files: Vec<FileId>,
     since: Instant,
 }
 
-/// An account with a limit of its own.
+/// An account that has its own limits on this node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum LimitedAccount {
     Operators,
@@ -89,7 +89,7 @@ pub(super) struct SenderRights {
     /// The account whose limits apply, if any.
     pub account: Option<LimitedAccount>,
     pub is_worker: bool,
-    /// For the begin of an upload: what the account may store. `None` = any amount.
+    /// Set for the start of an upload: the account's storage quota and usage. `None` = unlimited.
     pub room: Option<AccountRoom>,
     /// The files in the message that the sender may read; `None` = all files.
     readable: Option<BTreeSet<FileId>>,
@@ -167,13 +167,14 @@ impl Storage {
         })
     }
 
-    /// The peer with this key. `None` if it may read and store everything.
+    /// Returns the peer with this key, or `None` if the peer may read and store all files.
     fn keyed_peer(&self, key: ClientKey) -> Option<KeyedPeer> {
         if key == ClientKey::default() || self.config.masters.is_empty() {
             return None;
         }
 
-        // The masters sort their list. A key that it lacks counts with the operators' tokens.
+        // The masters' list of keys is sorted. A key that is not listed shares the limits of the
+        // operators' tokens.
         let keys = self.masters.keys();
         let listed = keys
             .binary_search_by_key(&key, |listed| listed.key)
@@ -191,8 +192,8 @@ impl Storage {
         })
     }
 
-    /// Returns those files in a message that its sender may read. Returns `None` if the masters
-    /// must be asked first; the message is then queued, or refused with `busy`.
+    /// Returns the files in a message that its sender may read. Returns `None` if the masters must
+    /// be asked first; the message is then queued, or refused with `busy`.
     fn readable(
         &mut self,
         from: PeerId,
@@ -219,7 +220,7 @@ impl Storage {
             }
         }
 
-        // The room of an account is never cached.
+        // An account's storage quota is never cached.
         let is_upload = matches!(message, ToStorage::PutBegin(..)) && !sender.is_worker;
         if is_upload && answered.is_none() {
             unknown.extend(files);
@@ -236,7 +237,7 @@ impl Storage {
         None
     }
 
-    /// Asks for the room of a key's account, and which of its uploads are recorded.
+    /// Queries the storage quota of a key's account, and which of its uploads are recorded.
     pub(super) fn ask_for_room(&mut self, key: ClientKey) {
         let Some(sender) = self.keyed_peer(key) else {
             return;

@@ -1,9 +1,10 @@
 //! Deletes unreferenced files, and reports missing and damaged ones.
 //!
 //! The leader sends its list of the files on this node page by page. A file that is marked as
-//! unreferenced, or that is not listed, is deleted unless it has a lease. The masters must agree
-//! first. While the deletion is pending, the file is not reported to any peer as stored. Files that
-//! are missing or damaged are reported as lost, so that they are copied again from other nodes.
+//! unreferenced, or that is not listed, is deleted unless it is in its grace period. The masters
+//! must agree first. While the deletion is pending, the file is not reported to any peer as stored.
+//! Files that are missing or damaged are reported as lost, so that they are replicated again from
+//! other nodes.
 
 use std::collections::BTreeSet;
 
@@ -15,21 +16,21 @@ use super::{DropRequest, Storage, Timer};
 
 /// Maximum number of files in one `drop_files`.
 const DROPPED_FILES_MAX: usize = 1_024;
-/// Lease period for files that a user has deleted. A peer usually records a file within this time
+/// Grace period for files that a user has deleted. A peer usually records a file within this time
 /// of storing it.
 const SHORT_LEASE: Duration = Duration::from_secs(20);
 /// Time between cleanups of the trash.
 pub(super) const TRASH_INTERVAL: Duration = Duration::from_secs(60);
 /// Time between cleanups of the trash while the disk is full.
 const FULL_TRASH_INTERVAL: Duration = Duration::from_secs(5);
-/// Average bytes per second that are read to find damaged files.
+/// Average number of bytes per second that are read to find damaged files.
 const SCRUB_RATE: u64 = 16 << 20;
 /// Minimum pause between scrubbing two files.
 const SCRUB_PAUSE: Duration = Duration::from_secs(1);
 
 impl Storage {
-    /// Renews the leases of all files. Needed after a restart or an outage of the masters, when any
-    /// file may have been reported to a peer that has not yet been able to record it.
+    /// Renews the grace periods of all files. Needed after a restart or an outage of the masters,
+    /// when any file may have been reported to a peer that has not yet been able to record it.
     pub(super) fn renew_all_leases(&mut self) {
         self.reconciler
             .leases
@@ -39,8 +40,8 @@ impl Storage {
             .renew_all(self.config.limits.lease.min(SHORT_LEASE), self.now);
     }
 
-    /// Renews the lease of a file before it is reported to a peer as stored. Returns false if the
-    /// file is being deleted.
+    /// Renews the grace period of a file before it is reported to a peer as stored. Returns false
+    /// if the file is being deleted.
     pub(super) fn renew_lease(&mut self, file: FileId) -> bool {
         if self
             .reconciler
@@ -118,7 +119,7 @@ impl Storage {
         leases.turn(lease, self.now);
         to_go.retain(|file| !self.reconciler.keeps_all && !leases.has(*file, self.now));
 
-        // Lost files are more urgent: they have to be copied again.
+        // Lost files are more urgent: they have to be replicated again.
         self.report_damaged();
         if !to_go.is_empty() && self.reconciler.dropping.is_none() {
             self.drop_files(to_go, false);
@@ -135,7 +136,7 @@ impl Storage {
 
     /// Reports a missing or damaged file to the masters.
     pub(super) fn on_damaged(&mut self, file: FileId) {
-        // The copy is gone, and the one that replaces it has not been checked.
+        // The replica was removed, and its replacement has not been checked.
         self.worker_checks.remove(&file);
         self.counts.damaged_files += u64::from(self.reconciler.damaged.insert(file));
         self.report_damaged();
@@ -205,8 +206,8 @@ impl Storage {
         }
     }
 
-    /// Handles a refusal of `drop_files`. If it is final, the request is abandoned and the files
-    /// are kept.
+    /// Handles a refusal of `drop_files`. If the refusal is final, the request is abandoned and the
+    /// files are kept.
     pub(super) fn on_request_refused(&mut self, request: u64, code: ErrorCode) {
         let is_final = !matches!(
             code,

@@ -1,21 +1,21 @@
 //! Forwards the packets of streams between clients and workers.
 //!
-//! The relay keeps no bytes, so its loss loses none. It connects the worker and the client that use
-//! the same stream id. The id is secret: the client chooses it, and only the leader passes it on, to
-//! the worker of a chunk that the client may attach to.
+//! The relay buffers nothing, so no data is lost if it fails. It connects the worker and the client
+//! that use the same stream id. The id is secret: the client chooses it, and only the leader passes
+//! it on, to the worker of a chunk that the client may attach to.
 
 use std::collections::BTreeMap;
 
 use wire::{ClientKey, Duration, Instant, PeerId, StreamId};
 
-/// An end is forgotten after this time without a packet. Each sends one every second.
+/// Time without a packet after which a stream end is dropped. Each end sends a packet every second.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
-/// Maximum number of the ends of one key. The packets of further streams are dropped.
+/// Maximum number of stream ends per key. The packets of further streams are dropped.
 const ENDS_PER_KEY_MAX: usize = 16_384;
 
 #[derive(Debug, Default)]
 pub(super) struct Relay {
-    /// By stream, and with true for the worker's end.
+    /// The stream ends, keyed by stream and by whether the end is the worker's.
     ends: BTreeMap<(StreamId, bool), RelayedEnd>,
     counts: BTreeMap<ClientKey, usize>,
     sweep_at: Instant,

@@ -1,9 +1,9 @@
-//! Checks before an upload that its account has room for it.
+//! Checks an account's storage quota before an upload.
 //!
-//! The masters count a file only once its sender records it, which is after the upload, or never.
-//! So this node adds what they cannot know: the account's open uploads, and its finished ones that
-//! are not recorded yet. Each query for the account's room lists the latter, so that no file counts
-//! twice or not at all.
+//! The masters count a file only once its sender records it, which happens after the upload, or
+//! never. So this node adds the usage that the masters cannot know: the account's open uploads, and
+//! its finished uploads that are not recorded yet. Each quota query lists the latter, so that every
+//! file is counted exactly once.
 //!
 //! The uploads of workers are not checked: the results of accepted jobs are always kept.
 
@@ -22,18 +22,18 @@ use super::{Storage, refusal};
 /// Maximum number of unrecorded files of one account. A client records its files 256 at a time.
 const UNRECORDED_MAX: usize = 8_192;
 
-/// The files that an account with a limit has uploaded to this node, but not recorded.
+/// The files that an account with a storage quota has uploaded to this node, but not recorded.
 #[derive(Debug, Default)]
 pub(super) struct UnrecordedFiles {
-    /// The key of its last upload, for queries to the masters.
+    /// The key of the account's last upload, for queries to the masters.
     key: ClientKey,
-    /// In bytes.
+    /// The length of each file in bytes.
     lengths: BTreeMap<FileId, u64>,
 }
 
 impl Storage {
-    /// Returns what a new upload counts against its account, or refuses it. `None` if the account
-    /// has no limit.
+    /// Returns the amount that a new upload is charged to its account, or refuses the upload.
+    /// `None` if the account has no storage quota.
     pub(super) fn charge_for(
         &self,
         rights: &SenderRights,
@@ -45,7 +45,7 @@ impl Storage {
         };
         let Some(length) = length else {
             return Err(not_allowed(format!(
-                "{} has the limit 'stored': announce the length of the file",
+                "{} has a 'stored' quota: announce the length of the file",
                 room.account
             )));
         };
@@ -69,8 +69,8 @@ impl Storage {
             }
         }
 
-        // A file that counts already may be sent again, for example if its last copy was lost. If
-        // other bytes arrive instead, they count from their commit on.
+        // A file that is already counted may be sent again, for example if its last replica was
+        // lost. If different bytes arrive instead, they are counted from their commit on.
         let file = FileId::of(hash);
         let recorded = room.recorded.get(&file).filter(|_| rights.may_read(file));
         let is_counted = recorded.or(unrecorded.get(&file)) == Some(&length) && !is_being_sent;
@@ -102,7 +102,7 @@ impl Storage {
         files.map_or(Vec::new(), |files| files.lengths.keys().copied().collect())
     }
 
-    /// Stops counting the files that the masters count.
+    /// Stops counting the files that the masters now count.
     pub(super) fn on_room(&mut self, account: LimitedAccount, room: &AccountRoom) {
         if let Some(files) = self.unrecorded.get_mut(&account) {
             files
@@ -111,9 +111,9 @@ impl Storage {
         }
     }
 
-    /// Asks which files have been recorded meanwhile, because the masters no longer know that some
-    /// time after a file is deleted. Files without a lease stop counting: they are about to be
-    /// deleted, unless another account has them too.
+    /// Asks the masters which files have been recorded in the meantime, because the masters drop
+    /// that information some time after a file is deleted. Files whose grace period has expired
+    /// stop counting: they are about to be deleted, unless another account has them too.
     pub(super) fn review_unrecorded(&mut self) {
         let leases = &self.reconciler.leases;
         self.unrecorded.retain(|_, files| {

@@ -20,16 +20,16 @@ use super::{Storage, Timer, busy, refusal};
 /// `put_begin.file_length` if the length is not known yet.
 const LENGTH_UNKNOWN: u64 = u64::MAX;
 
-const DELETING: &str = "the stored copy is being deleted";
+const DELETING: &str = "the stored replica is being deleted";
 const COMMITTING: &str = "the commit is in progress";
 
-/// How long a node counts as full after it has refused the contents of a result. They never get the
-/// space that is reserved for results, so that transfers can go on and make room.
+/// How long a node counts as full after it has refused the contents of a result. Contents never get
+/// the space that is reserved for results, so that transfers can continue and free space.
 const LACK_OF_ROOM_TIME: wire::Duration = wire::Duration::from_secs(5);
 
 impl Storage {
-    /// A sender that may not read the file must not learn that it is stored, and has to send all
-    /// bytes.
+    /// Handles `put_begin`. A sender that may not read the file must not learn that it is stored,
+    /// and has to send all bytes.
     pub(super) fn on_put_begin(
         &mut self,
         from: PeerId,
@@ -51,7 +51,7 @@ impl Storage {
                 // is alive.
                 (UploadState::Beginning, true) => Err(busy("disk space is being reserved")),
                 (UploadState::Checking { .. }, true) => {
-                    Err(busy("the stored copy is being checked"))
+                    Err(busy("the stored replica is being checked"))
                 }
                 (UploadState::Open | UploadState::Committing, true) => {
                     upload.active_at = self.now;
@@ -101,7 +101,7 @@ impl Storage {
         Ok(())
     }
 
-    /// Checks that a new upload stays within the limits of this node and of its account.
+    /// Checks that a new upload stays within the limits of this node and the quota of its account.
     fn check_upload_limits(
         &self,
         account: Option<LimitedAccount>,
@@ -130,7 +130,7 @@ impl Storage {
             )));
         }
 
-        // A tenth stays free for nodes, so that results can always be stored.
+        // A tenth of the uploads is reserved for nodes, so that results can always be stored.
         let open_max = if account.is_none() {
             max
         } else {
@@ -144,7 +144,7 @@ impl Storage {
         Ok(())
     }
 
-    /// Continues uploads that waited for the check of a stored copy.
+    /// Continues uploads that waited for the check of a stored replica.
     pub(super) fn continue_uploads(&mut self, file: FileId) {
         let mut orders = Vec::new();
         for (key, upload) in &mut self.uploads.open {
@@ -310,7 +310,8 @@ impl Storage {
         }
     }
 
-    /// Without `may_read`, the sender gets receipts only for bytes that it has sent.
+    /// Handles `put_commit`. Without `may_read`, the sender gets receipts only for bytes that it
+    /// has sent.
     pub(super) fn on_put_commit(
         &mut self,
         from: PeerId,
@@ -333,7 +334,7 @@ impl Storage {
         let mut hash = commit.hash;
         let number = if let Some(upload) = self.uploads.open.get_mut(&key) {
             if upload.is_secret {
-                // Without a hash, the disk does not look for a stored copy.
+                // Without a hash, the disk does not look for a stored replica.
                 hash = Hash::NIL;
             }
             upload.peer = from;
@@ -385,7 +386,7 @@ impl Storage {
     }
 
     /// Redirects the reply to a pending commit of this upload to `to`. Returns false if no commit
-    /// is waiting for the disk or for copies.
+    /// is waiting for the disk or for replicas.
     fn redirect_commit(&mut self, key: UploadKey, to: PeerId) -> bool {
         for order in self.pending.values_mut() {
             let (pending, peer) = if let PendingOrder::Commit { key, to, .. } = order {
@@ -503,8 +504,8 @@ impl Storage {
         self.send(to, &fixed, &[]);
     }
 
-    /// Blocks after `contiguous` that one upload may have in flight: an equal share of the limit,
-    /// but at least one.
+    /// Returns the number of blocks after `contiguous` that one upload may have in flight: an equal
+    /// share of the limit, but at least one.
     fn credit(&self) -> u32 {
         let limits = &self.config.limits;
         let share = limits.blocks_in_flight_max / (self.uploads.open.len().max(1) as u32);

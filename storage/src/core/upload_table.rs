@@ -12,7 +12,7 @@ use super::readers::LimitedAccount;
 pub enum UploadState {
     /// Disk space is being reserved.
     Beginning,
-    /// The disk checks the copy that is already stored.
+    /// The disk checks the replica that is already stored.
     Checking { request: u64 },
     /// Blocks are accepted.
     Open,
@@ -20,7 +20,7 @@ pub enum UploadState {
     Committing,
 }
 
-/// What an upload counts against the limit `stored` of its account.
+/// The amount that an upload counts against its account's `stored` quota.
 #[derive(Clone, Copy, Debug)]
 pub struct Charge {
     /// The sender's key.
@@ -34,22 +34,22 @@ pub struct Upload {
     pub number: u64,
     /// The sender's latest connection, for replies.
     pub peer: PeerId,
-    /// From `put_begin`. A repeated `put_begin` has the same hash and length.
+    /// The hash from `put_begin`. A repeated `put_begin` has the same hash and length.
     pub hash: Hash,
     pub length: Option<u64>,
     pub is_result: bool,
     /// True for the contents of a result, which may be dropped once they are written to a store.
     pub is_contents: bool,
-    /// The sender must not learn whether this content is stored already.
+    /// True if the sender must not learn whether this content is stored already.
     pub is_secret: bool,
     /// The account whose limit applies.
     pub account: Option<LimitedAccount>,
-    /// `None` if the account may store any amount.
+    /// The charge against the account's quota; `None` if the account has no storage quota.
     pub charge: Option<Charge>,
     pub state: UploadState,
     /// Length of the prefix that is on disk, in bytes.
     pub contiguous: u64,
-    /// Blocks that wait for the disk.
+    /// Number of blocks that wait for the disk.
     pub blocks_in_flight: u32,
     /// Time of the last progress, or of the last message from the sender.
     pub active_at: Instant,
@@ -63,7 +63,7 @@ impl Upload {
             is_result,
             ..
         } = *self;
-        // Without a hash, the disk does not look for a stored copy.
+        // Without a hash, the disk does not look for a stored replica.
         let hash = if self.is_secret { Hash::NIL } else { self.hash };
         DiskOrder::Begin {
             upload: number,
@@ -79,7 +79,7 @@ impl Upload {
 pub struct UploadTable {
     pub open: BTreeMap<UploadKey, Upload>,
     last_number: u64,
-    /// Blocks that wait for the disk, including those of aborted uploads.
+    /// Number of blocks that wait for the disk, including blocks of aborted uploads.
     pub blocks_in_flight: u32,
 }
 
@@ -89,7 +89,8 @@ impl UploadTable {
         self.last_number
     }
 
-    /// `writes` are the pending writes of each upload, `checks` the files that are being checked.
+    /// Panics if an invariant is broken. `writes` are the pending writes of each upload, and
+    /// `checks` are the files that are being checked.
     pub fn check_invariants(
         &self,
         writes: &BTreeMap<u64, u32>,

@@ -1,4 +1,4 @@
-//! Copies files to other storage nodes, on threads that may block.
+//! Replicates files to other storage nodes, on threads that may block.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -10,13 +10,13 @@ use wire::{Duration, ErrorCode, FileId, NodeId};
 
 use crate::core::{DiskOutput, Sealed};
 
-/// A copy fails after this long without progress.
+/// Time without progress after which replication fails.
 const COPY_TIMEOUT: Duration = Duration::from_secs(3);
 /// The other node sends no messages while it verifies and syncs a file, so the timeout grows with
 /// the file size: one second per this many bytes.
 const BYTES_PER_SECOND: u64 = 128 << 20;
-/// Copying a list of files stops after this time, so that the copies made so far can be reported to
-/// the masters.
+/// Maximum time for replicating one list of files, so that the replicas made so far can be reported
+/// to the masters.
 const LIST_TIME: Duration = Duration::from_secs(2);
 
 /// The state of one thread.
@@ -42,8 +42,8 @@ impl Copier {
         }
     }
 
-    /// Copies files to the node `to` for up to `LIST_TIME`. Returns at once if a client is waiting
-    /// and that node has failed recently.
+    /// Replicates files to the node `to` for up to `LIST_TIME`. Returns at once if a client is
+    /// waiting and that node has failed recently.
     pub(super) fn copy(
         &mut self,
         to: &NodeRecord,
@@ -61,7 +61,7 @@ impl Copier {
         let mut copied = Vec::new();
         let result = self.copy_each(to, files, &mut copied);
         if let Err(error) = &result {
-            tracing::warn!(node = to.name, %error, "another storage node does not accept copies");
+            tracing::warn!(node = to.name, %error, "another storage node does not accept replicas");
             unavailable().insert(to.node);
         } else {
             unavailable().remove(&to.node);
@@ -72,7 +72,8 @@ impl Copier {
         }
     }
 
-    /// Returns an error if the other node does not answer or has no room.
+    /// Replicates the files one by one. Returns an error if the other node does not answer or has
+    /// no disk space.
     fn copy_each(
         &mut self,
         to: &NodeRecord,
@@ -101,7 +102,7 @@ impl Copier {
         };
 
         for (file, is_known) in files.iter().zip(known) {
-            // A file that may have been modified is checked first. A missing one is skipped.
+            // A file that may have been modified is checked first. A missing file is skipped.
             let stat = store.sealed(*file).or_else(|_| store.check(*file));
             let Ok(Stat { hash, length }) = stat else {
                 continue;
@@ -127,7 +128,7 @@ impl Copier {
                     }),
                 ) => return Err(error.to_string()),
                 // The problem is this file, not the node.
-                Err(error) => tracing::warn!(node = to.name, %file, %error, "cannot copy a file"),
+                Err(error) => tracing::warn!(node = to.name, %file, %error, "cannot replicate a file"),
             }
 
             if clock.now() >= until {

@@ -1,13 +1,13 @@
 //! The disk threads: they perform the core's orders and return the results.
 //!
 //! There are several, so that reads do not wait for an fsync, and nothing waits until a large file
-//! is checked or copied:
+//! is checked or replicated:
 //!
 //! - one thread makes all changes to the store, in order. It takes the queued orders as one batch,
 //!   so that the commits among them share their fsyncs.
 //! - one thread reads,
 //! - one thread checks whole files,
-//! - several threads copy files to other nodes.
+//! - several threads replicate files to other nodes.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -31,8 +31,8 @@ const FINISHED_MAX: usize = 256;
 /// Maximum number of missing files, and of unlisted files, that one comparison returns.
 const COMPARED_MAX: usize = 1_024;
 
-/// Threads for copies that clients wait for. The other node combines the fsyncs of files that
-/// arrive together.
+/// Number of threads for replicas that clients wait for. The other node combines the fsyncs of
+/// files that arrive together.
 const COPIERS: usize = 4;
 
 /// An order with the bytes to write.
@@ -145,7 +145,8 @@ impl StoreThreads {
     }
 
     /// Waits until the writing and the reading thread have finished their current order. Checks and
-    /// copies can safely be interrupted, because they do not change the store until they finish.
+    /// replication can safely be interrupted, because they do not change the store until they
+    /// finish.
     pub(super) fn close(self) {
         let Self {
             writer,
@@ -252,7 +253,7 @@ fn write(store: &Store, jobs: &Receiver<DiskJob>, finished: &Outbox<FinishedOrde
     }
 }
 
-/// Copies files until the channel closes.
+/// Replicates files until the channel closes.
 fn copy(copier: &mut Copier, jobs: &Receiver<DiskJob>, finished: &Outbox<FinishedOrder>) {
     for DiskJob { ticket, order, .. } in jobs {
         let DiskOrder::Copy {
@@ -375,7 +376,7 @@ fn discard(store: &Store, files: Vec<FileId>) -> DiskOutput {
 }
 
 fn empty_trash(store: &Store, age: Duration) -> DiskOutput {
-    // Deleted files are only kept if there is room.
+    // Deleted files are only kept if there is enough disk space.
     let age = if is_full(store) { Duration::ZERO } else { age };
     if let Err(error) = store.empty_trash(age) {
         tracing::warn!(%error, "cannot empty the trash");
@@ -418,7 +419,7 @@ fn refused(refusal: ServeRefusal) -> DiskError {
 fn is_right(store: &Store, file: FileId) -> bool {
     match store.check(file) {
         Ok(_) => true,
-        // The disk is damaged, so the file has to be restored from another copy.
+        // The disk is damaged, so the file has to be restored from another replica.
         Err(StoreError::Io(error)) if error.raw_os_error() == Some(libc::EIO) => {
             tracing::error!(%file, "cannot read a file: input/output error");
             store.trash(file).is_err()
@@ -427,8 +428,8 @@ fn is_right(store: &Store, file: FileId) -> bool {
             tracing::warn!(%file, %error, "found a damaged file");
             false
         }
-        // No other error says anything about the content: the file may be being written to, for
-        // example.
+        // Other errors do not indicate damaged content. For example, the file may still be being
+        // written.
         Err(_) => true,
     }
 }
@@ -462,7 +463,7 @@ fn compare(
     DiskOutput::Compared { missing, unlisted }
 }
 
-/// Looks for a stored copy of the content. If there is one, returns the result for
+/// Looks for a stored replica of the content. If there is one, returns the result for
 /// `DiskOrder::Begin`.
 fn find_copy(store: &Store, hash: Hash, is_checked: bool) -> Option<DiskResult> {
     let file = FileId::of(hash);

@@ -29,7 +29,7 @@ pub(super) fn report(core: &Storage, store: &Store, to: &mut Metrics) {
 
     to.counter(
         "storage_copies_made",
-        "Files copied to other storage nodes.",
+        "Files replicated to other storage nodes.",
         copies,
     );
     to.counter(

@@ -109,7 +109,7 @@ impl Site {
         self.connect_to(&running.control)
     }
 
-    /// Like `connect`, but through another address, such as that of a proxy.
+    /// Like `connect`, but through another address, such as a proxy's address.
     pub fn connect_to(&self, control: &str) -> Holder {
         let address = HolderAddress {
             endpoint: control.to_owned(),

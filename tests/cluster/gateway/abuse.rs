@@ -94,7 +94,7 @@ mod soak {
         first.read_to_string(&mut answer).expect("it answers");
         assert!(answer.starts_with("HTTP/1.1 201"), "{answer}");
 
-        // The gateway eventually disconnects the silent clients, which makes room for new ones.
+        // The gateway eventually disconnects the idle clients, which frees capacity for new ones.
         // `Http::get` would open a second connection, which may still be refused.
         let token = format!("Bearer {}", http.token);
         let status = || {

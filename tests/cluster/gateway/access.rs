@@ -62,7 +62,7 @@ fn a_token_allows_its_scope_until_it_is_revoked_or_expires() {
         "{shard:?}"
     );
 
-    // One token expires, and one is revoked while its holder receives events.
+    // One token expires, and one is revoked while its user is receiving events.
     let guest = with_token(&dev, &["read", "--for", "10s", "--note", "a guest"]);
     assert_eq!(guest.get("/api/v1/jobs").status, 200);
     let bearer = format!("Bearer {}", reader.token);
@@ -208,7 +208,7 @@ fn signing_out_ends_that_session_for_good_and_no_other() {
     assert_eq!(status("DELETE", "/session", &reloaded), 204);
     assert_eq!(reads(), [401, 401, 200]);
 
-    // A new process knows no more than another gateway does.
+    // A restarted gateway has no more state than any other gateway.
     let old = Http::process(&dev);
     signal(old, libc::SIGKILL);
     dev.restart(&["master1"]);

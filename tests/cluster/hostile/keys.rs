@@ -53,7 +53,7 @@ fn a_worker_has_no_rights_of_an_operator() {
         .map(|entry| entry.path())
         .find(is_key);
     let own = node::Certificate::load(path.expect("its key")).expect("loaded");
-    // The masters go by their own list, not by what the certificate says.
+    // The masters use their own list of keys, not the role in the certificate.
     let disguised =
         node::Certificate::from_secret(own.secret.expect("it is secret")).with("role", "client");
     let who = as_client(

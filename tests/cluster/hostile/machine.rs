@@ -41,7 +41,7 @@ impl Machine {
     }
 }
 
-/// True if a file below `path` contains the secret. Follows no link.
+/// True if a file below `path` contains the secret. Symlinks are not followed.
 fn has_secret(path: &Path) -> bool {
     let Ok(metadata) = fs::symlink_metadata(path) else {
         return false;
@@ -120,7 +120,7 @@ fn a_folder_opens_no_directory_and_changes_nothing_on_the_machine() {
     }
 }
 
-/// Holds a lease on `a`, and replaces `z` by a link when someone opens `a`.
+/// Holds a file lease on `a`, and replaces `z` with a symlink when someone opens `a`.
 const LEASE: &str = "import fcntl, os, signal, sys, time
 fd = os.open('a', os.O_WRONLY)
 def swap(*_): os.remove('z'); os.symlink(sys.argv[1], 'z'); os._exit(0)
@@ -141,7 +141,7 @@ fn tricks(machine: &Machine) -> [(&'static str, String); 5] {
                 for n in $(busybox seq 0 20); do busybox ln -s /proc/self/fd/$n{marker} z$n; done"
             ),
         ),
-        // The image has no Python, so there the name only changes all the time.
+        // The image has no Python, so there the script keeps swapping the file instead.
         (
             "swap",
             format!(
@@ -246,7 +246,7 @@ fn no_option_makes_root_open_a_path_of_the_user() {
             !has_secret(&fetched) && !logs.iter().any(|log| log.text().contains(SECRET)),
             "{what}"
         );
-        // The trick was played, and its result kept.
+        // The attack was carried out, and its result was kept.
         if what.ends_with("--output link") {
             assert_eq!(record["state"], "finished", "{what}: {logs:?}");
         }

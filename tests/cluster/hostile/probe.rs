@@ -24,13 +24,13 @@ const WITH_FOLDER: &str = "--no-input --stdin d/f --input . --input ../software:
 const WITH_VIEW: &str = "--param p=d/f --stdin {p} --input ../software --input ../software:more";
 const WITH_IMAGE: &str = "--no-input --input . --image ../box.tar --param p=d/f --stdin {p}";
 
-/// A cluster with canaries, and an attacker `mal` whose folder has the probe.
+/// A cluster with canaries, and an attacker `mal` whose project directory has the probe.
 struct Hunt<'a> {
     dev: &'a Dev,
     /// The directories of the canaries that belong to no job.
     directories: Vec<TempDir>,
     canaries: Vec<String>,
-    /// Has links to directories of the machine, below `/tmp`.
+    /// A directory below `/tmp` with symlinks to directories of the machine.
     links: TempDir,
     /// Options of all jobs of the attacker.
     options: &'a str,
@@ -92,7 +92,8 @@ impl<'a> Hunt<'a> {
         let command = ["--", "sh", "-c", &script];
         let job = super::json(self.dev, who, &[&options[..], &command].concat());
         let id = job["job"]["id"].as_str().expect("an id");
-        // It lies beside the attacker's project, and so in the attacker's own view.
+        // The source is next to the attacker's project, and therefore in the attacker's own
+        // workspace.
         fs::remove_file(source).expect("it is ours");
 
         let written = format!(
@@ -161,7 +162,7 @@ impl<'a> Hunt<'a> {
         file
     }
 
-    /// The words that replace those of a job file.
+    /// The words that are substituted into a job file.
     fn hostile_words(&self) -> Vec<String> {
         let fixed = [
             "d",
@@ -225,7 +226,7 @@ fn mutants(file: &Value, words: &[String]) -> Vec<Value> {
         list_texts(&file[field], format!("/{field}"), &mut pointers);
     }
 
-    // These are no paths.
+    // These fields are not paths.
     pointers.retain(|it| {
         !["copying", "computer", "grants"]
             .iter()

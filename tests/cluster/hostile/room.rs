@@ -1,4 +1,4 @@
-//! An account that tries to store more than its limit.
+//! An account that tries to store more than its quota.
 
 use std::fs;
 use std::path::Path;
@@ -8,7 +8,7 @@ use super::{json, with_attacker};
 use crate::support::{Dev, Http};
 
 const MIB: usize = 1 << 20;
-const REFUSAL: &str = "the limit 'stored' of mal is 5";
+const REFUSAL: &str = "the quota 'stored' of mal is 5";
 
 fn limit(dev: &Dev) {
     dev.zg(&["user", "limit", "mal", "--stored", "5M"])
@@ -26,7 +26,7 @@ fn bytes_below(dir: &Path) -> usize {
     bytes
 }
 
-/// The whole MiB that the files of the storage node take.
+/// The disk space used by the storage node's files, in whole MiB.
 fn stored_mib(dev: &Dev) -> usize {
     bytes_below(&dev.cluster.join(dev.name_of("role", "storage"))) / MIB
 }

@@ -204,7 +204,7 @@ fn a_docker_engine_runs_images_as_crun_does_and_no_container_outlives_its_chunk_
     engine.expect_containers(0);
 
     // The engine dies while its container keeps running. The chunk fails, but its output so far is
-    // kept. The slot is free once both the engine and the container are gone.
+    // kept. The slot becomes free once both the engine and the container have exited.
     let job = submit();
     dev.wait_until("the container writes", || {
         dev.zg(&["job", "logs", &job]).text().contains("begun")

@@ -69,8 +69,8 @@ impl Dev {
             .map(|pair| pair[1])
             .collect();
 
-        // The folder is the project of all jobs. These files name its path, which a worker without
-        // a sandbox refuses.
+        // This directory is the project of all jobs. These files contain its path, which a worker
+        // without a sandbox refuses.
         let mut ignored = String::from("/*.log\n/*.invitation\n/ziggurat\n");
         for name in &users {
             ignored += &format!("/{name}\n");
@@ -325,7 +325,7 @@ impl Dev {
         process.kill().expect("it is ours");
     }
 
-    /// Stops the cluster, and returns its folder for another start.
+    /// Stops the cluster, and returns its directory for another start.
     pub fn stop(mut self) -> Folder {
         self.expect_clean_stop();
         std::mem::replace(&mut self.folder, short_folder())

@@ -1,11 +1,11 @@
-//! Temporary folders, and small disks that a test can fill.
+//! Temporary directories, and small disks that a test can fill.
 
 use std::ffi::CString;
 use std::path::{Path, PathBuf};
 
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
-/// A temporary folder that is alone in its directory, because the view of a job has the siblings of
+/// A temporary directory without siblings, because the workspace of a job includes the siblings of
 /// its project.
 pub struct Folder {
     path: PathBuf,
@@ -25,7 +25,7 @@ impl Drop for Folder {
     }
 }
 
-/// A folder whose path is short enough for the addresses of local sockets.
+/// A directory whose path is short enough for the addresses of local sockets.
 pub fn short_folder() -> Folder {
     let mut builder = tempfile::Builder::new();
     let above = builder

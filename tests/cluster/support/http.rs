@@ -188,8 +188,8 @@ pub fn curl(arguments: &[&str]) -> Option<(u16, String)> {
         .then(|| (status.parse().expect("a status"), body.to_owned()))
 }
 
-/// Checks all lists, and those of each account, against the OpenAPI document. An empty list always
-/// matches, so tests call this after they have filled some.
+/// Checks all lists, including each account's lists, against the OpenAPI document. An empty list
+/// always matches, so tests call this after they have filled some.
 pub fn check_all_lists(dev: &Dev) {
     let http = Http::of(dev);
     let accounts = http.get("/api/v1/accounts").json();

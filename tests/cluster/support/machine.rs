@@ -33,7 +33,7 @@ const SYSTEM_DIRECTORIES: [&str; 3] = ["/etc/ziggurat", "/var/lib/ziggurat", "/r
 const FUSE: &str = "/dev/fuse";
 
 /// Begins a test whose workers and commands run as an ordinary user. The workers have a sandbox and
-/// a mount if the machine allows them. The arguments are those of `xtask::needs!`.
+/// a mount if the machine allows them. The arguments are the same as for `xtask::needs!`.
 macro_rules! rootless {
     ($($needs:tt)*) => {
         $crate::support::Machine::of_test().give_up_root();
@@ -115,8 +115,8 @@ impl Machine {
             .stdin(Stdio::null())
             .env("PATH", format!("{}/bin:{PATH}", private.display()))
             .env("NO_COLOR", "1")
-            // This saves each master a durable copy. A link changes the ctime of the program, but
-            // no other test sees this one.
+            // This saves each master a durable copy. A hard link changes the ctime of the program,
+            // but no other test sees this program.
             .env("ZG_LINK_PROGRAM", "1");
         command
     }

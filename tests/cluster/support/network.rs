@@ -20,7 +20,7 @@ thread_local! {
     static IS_ISOLATED: OnceCell<bool> = const { OnceCell::new() };
     /// The lock on the default ports. It is released when the thread of the test ends.
     static PORTS_LOCK: OnceCell<File> = const { OnceCell::new() };
-    /// The same for the ZeroMQ context of this process.
+    /// The lock on the ZeroMQ context of this process, which is released in the same way.
     static ZEROMQ_LOCK: OnceCell<MutexGuard<'static, ()>> = const { OnceCell::new() };
 }
 

@@ -12,7 +12,7 @@ use super::network::reserve_default_ports;
 use super::processes::Process;
 use super::wait::{until, wait_until};
 
-/// A person whose home is a temporary folder.
+/// A user whose home is a temporary directory.
 pub struct Operator(Folder);
 
 impl Operator {

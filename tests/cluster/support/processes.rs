@@ -63,8 +63,8 @@ impl Mark {
         &self.0
     }
 
-    /// Lists the processes with the variable in their environment. `zg` is not among them: it only
-    /// has it as an argument.
+    /// Lists the processes that have the mark in their environment. `zg` is not among them, because
+    /// it only has the mark as an argument.
     pub fn processes(&self) -> Vec<libc::pid_t> {
         // A process that exits during the check does not count.
         let has_it = |pid: &libc::pid_t| {
@@ -82,7 +82,7 @@ impl Mark {
         });
     }
 
-    /// Waits until at least `count` processes have the variable.
+    /// Waits until at least `count` processes have the mark.
     pub fn wait_for(&self, count: usize) {
         wait_until(&format!("{count} marked processes run"), || {
             self.processes().len() >= count
@@ -110,8 +110,8 @@ pub fn command_lines() -> impl Iterator<Item = (libc::pid_t, Vec<String>)> {
     })
 }
 
-/// The processes that name a directory in their arguments or work in it, except the one with which a
-/// client answers for its jobs.
+/// The processes that name a directory in their arguments or work in it, except for the client
+/// process that serves file requests.
 pub fn processes_of(dir: &Path) -> Vec<(libc::pid_t, Vec<String>)> {
     let name = dir.to_string_lossy();
     let works_there =

@@ -1,12 +1,12 @@
-//! What the masters add to a job. It is a second record beside the spec, which stays as its owner
-//! sent it.
+//! The masters' additions to a job. They form a second record beside the spec, which stays as its
+//! owner sent it.
 
 use std::collections::BTreeMap;
 
 use super::{Dependency, JobSpec};
 use crate::{AccountId, JobId, WallTime};
 
-/// Empty for a job that a client has submitted.
+/// The masters' additions to a job. Empty for a job that a client has submitted.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct JobAdditions {
     #[bilrost(1)]
@@ -33,21 +33,22 @@ impl JobAdditions {
     }
 }
 
-/// Makes a job a copy: it runs the chunks of another job, so that the outputs can be compared.
+/// Marks a job as a redundant run: it runs the chunks of another job, so that the outputs can be
+/// compared.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct JobCopy {
     #[bilrost(1)]
     pub original: JobId,
     #[bilrost(2)]
     pub original_number: u64,
-    /// Position among the copies, from 1.
+    /// Position among the redundant runs, from 1.
     #[bilrost(3)]
     pub number: u32,
-    /// The account whose node runs the copy under an agreement.
+    /// The account whose node executes the redundant run under an agreement.
     #[bilrost(4)]
     pub seller: Option<AccountId>,
-    /// The dependencies that were still open when the copy was made. The jobs of others may have
-    /// been deleted.
+    /// The dependencies that were still open when the redundant run was created. The jobs of the
+    /// other dependencies may have been deleted.
     #[bilrost(5)]
     pub after: Vec<Dependency>,
     /// True for a check of an agreement. It has no original, and the ledger compares the outputs.
@@ -64,7 +65,7 @@ pub struct Service {
     pub reservation: u32,
     #[bilrost(2)]
     pub workload: u32,
-    /// The container may listen on this port of its node.
+    /// The port of the node on which the container may listen.
     #[bilrost(3)]
     pub port: u32,
     /// The end of the reservation.
@@ -72,7 +73,8 @@ pub struct Service {
     pub until: WallTime,
     #[bilrost(5)]
     pub volumes: Vec<Volume>,
-    /// For each of `Invocation::secrets`, the name of the secret that this variable gets.
+    /// For each of `Invocation::secrets`, the name of the secret that provides the value of this
+    /// environment variable.
     #[bilrost(6)]
     pub secrets: BTreeMap<String, String>,
 }
@@ -84,7 +86,7 @@ pub struct Volume {
     /// The volume's workload number in the reservation.
     #[bilrost(1)]
     pub workload: u32,
-    /// Bytes.
+    /// Size in bytes.
     #[bilrost(2)]
     pub size: u64,
     /// Absolute path in the container.

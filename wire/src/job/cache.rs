@@ -1,7 +1,7 @@
-//! `--cache`: a chunk whose work was done before takes the earlier result.
+//! `--cache`: a chunk whose work was done before reuses the earlier result.
 //!
 //! There is no global index. A job names some earlier jobs, and each result of a cached job has a
-//! key and a list of what it has read (`crate::reads`). See
+//! key and a list of the files that it read (`crate::reads`). See
 //! `doc/decisions/0023-reusing-results.md`.
 
 use super::JobSpec;
@@ -21,17 +21,17 @@ pub struct JobCache {
     /// name or command.
     #[bilrost(2)]
     pub is_chosen: bool,
-    /// True if neither the command nor an input mentions `$ZG_CHUNK`. The files of the view count
+    /// True if neither the command nor an input mentions `$ZG_CHUNK`. Workspace files are checked
     /// when they are read.
     #[bilrost(3)]
     pub ignores_numbers: bool,
-    /// The same for `$ZG_CHUNK_COUNT`.
+    /// True if neither the command nor an input mentions `$ZG_CHUNK_COUNT`.
     #[bilrost(4)]
     pub ignores_count: bool,
 }
 
 impl JobCache {
-    /// True for `--cache=refresh`.
+    /// Returns true for `--cache=refresh`.
     pub fn is_refresh(&self) -> bool {
         self.is_chosen && self.earlier.is_empty()
     }
@@ -40,27 +40,27 @@ impl JobCache {
 /// The part of a result that only cached jobs have.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct CacheMark {
-    /// Hash of the chunk's command, variables and inputs, without its view.
+    /// Hash of the chunk's command, environment variables and inputs, excluding its workspace.
     #[bilrost(1)]
     pub key: Hash,
-    /// True if no program ran: the outputs are those of an earlier job's chunk with the same key.
+    /// True if no program ran: the outputs come from an earlier job's chunk with the same key.
     #[bilrost(2)]
     pub is_reused: bool,
 }
 
 impl JobSpec {
-    /// False if the number of a chunk is not in its key, so that a row keeps its key when other rows
-    /// are added.
+    /// Returns false if the number of a chunk is not in its key, so that a row keeps its key when
+    /// other rows are added.
     pub fn keys_chunk_numbers(&self) -> bool {
         self.table.is_empty() || !self.cache.as_ref().is_some_and(|it| it.ignores_numbers)
     }
 
-    /// False if the size of the array is not in the keys, so that the array can grow.
+    /// Returns false if the size of the array is not in the keys, so that the array can grow.
     pub fn keys_chunk_count(&self) -> bool {
         self.keys_chunk_numbers() && !self.cache.as_ref().is_some_and(|it| it.ignores_count)
     }
 
-    /// The jobs whose results this one needs until it has ended.
+    /// Returns the jobs whose results this job needs until it has ended.
     pub fn needed_jobs(&self) -> impl Iterator<Item = JobId> {
         self.inputs
             .uses
@@ -102,12 +102,12 @@ impl JobSpec {
             (
                 self.redundancy.is_some(),
                 "--redundancy",
-                "each copy has to do the work itself",
+                "each redundant run has to do the work itself",
             ),
             (
                 self.payment.is_some(),
                 "a paid job",
-                "only work that is done can be paid for",
+                "only work that actually runs can be paid for",
             ),
         ];
         if let Some((_, option, why)) = obstacles.iter().find(|(applies, ..)| *applies) {

@@ -1,26 +1,26 @@
-//! The checkup: the job with which `zg doctor` tries one worker.
+//! The self-test: the job with which `zg doctor` tests one worker.
 //!
-//! It holds neither CPUs nor memory, so it starts on a busy worker and passes all limits. That is
-//! safe only because its owner chooses nothing but the worker and the few bytes of its input: every
-//! job without CPUs must equal `JobSpec::checkup`. A worker gets one checkup at a time, and accepts
-//! no signals or sessions for it.
+//! It holds neither CPUs nor memory, so it starts on a busy worker and is exempt from all quotas.
+//! That is safe only because its owner chooses nothing but the worker and the few bytes of its
+//! input: every job without CPUs must equal `JobSpec::checkup`. A worker gets one self-test at a
+//! time, and accepts no signals or sessions for it.
 
 use super::{Input, JobBody, JobShape, JobSpec};
 
-/// The input, to whose line the program appends ` changed`.
+/// The input file. The program appends ` changed` to its line.
 pub const CHECKUP_INPUT: &str = "input";
 /// The file that the program creates, with the line of the input.
 pub const CHECKUP_CREATED: &str = "created";
 /// Length of the input in bytes, with its newline.
 pub const CHECKUP_INPUT_LENGTH: u64 = 33;
 
-/// It uses only commands that are built into the shell.
+/// The self-test's script. It uses only commands that are built into the shell.
 const SCRIPT: &str =
     r#"read -r line <input && echo "$line changed" >input && echo "$line" >created"#;
 
 impl JobSpec {
-    /// The checkup of the worker with this name. Workers compare it with their own, so a change
-    /// makes those of earlier releases refuse it.
+    /// Returns the self-test for the worker with this name. Workers compare it with their own
+    /// version, so any change makes workers of earlier releases refuse it.
     pub fn checkup(worker: &str) -> Self {
         let mut spec = Self::of_command(["/bin/sh", "-c", SCRIPT]);
         spec.name = b"zg-doctor".to_vec();
@@ -46,7 +46,7 @@ impl JobSpec {
 }
 
 impl JobShape {
-    /// True for the shape of a checkup, which is the only job without CPUs.
+    /// Returns true for the shape of a self-test, which is the only job without CPUs.
     pub fn is_checkup(&self) -> bool {
         self.cpus_milli == 0
     }

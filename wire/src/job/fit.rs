@@ -1,4 +1,4 @@
-//! Decides whether a job may run on a worker, and if not, why. Every role asks
+//! Decides whether a job may run on a worker, and if not, why. Every role uses
 //! `JobDemand::misfits`.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,10 +10,10 @@ use crate::resources::{NamedAmounts, ResourceName, WHOLE, exact_size_text, thous
 use crate::view::Copying;
 use crate::{AccountId, Duration, NodeId, NodeName, Resources, WallTime};
 
-/// Follows `JobDemand::refusal` when a new job is refused.
+/// Appended to `JobDemand::refusal` when a new job is refused.
 pub const WAIT_HINT: &str = "; to wait for one, use --wait-for-workers";
 
-/// What to do about a view that cannot be copied.
+/// The hint for a workspace that cannot be copied.
 pub const COPY_HINT: &str = "without one, a job's files are copied, and this one has some that are \
                              large, private or outside the project: send them with --input, or \
                              list them in .zgignore";
@@ -22,7 +22,7 @@ pub const COPY_HINT: &str = "without one, a job's files are copied, and this one
 const PREEMPTIBLE_GRACE_MAX: Duration = Duration::from_secs(30);
 /// The number of CPUs that a GPU is worth, unless its worker states its own worth.
 const GPU_WORTH: u64 = 16;
-/// The thousandths of its share of the memory that a free GPU keeps by default.
+/// The fraction of its memory share that is reserved for a free GPU by default, in thousandths.
 const GPU_MEMORY_MILLI: u64 = 500;
 
 /// What each chunk of a job needs from a worker. Many jobs have the same shape. Shapes are ordered
@@ -31,49 +31,49 @@ const GPU_MEMORY_MILLI: u64 = 500;
 pub struct JobShape {
     /// Thousandths of a CPU.
     pub cpus_milli: u64,
-    /// Bytes; `None` = the chunk shares the memory that nobody has reserved.
+    /// Memory in bytes; `None` if the chunk shares the unreserved memory.
     pub memory: Option<u64>,
     pub requirements: Requirements,
     pub has_image: bool,
-    /// True if its view cannot be copied.
+    /// True if the job's workspace cannot be copied.
     pub needs_mount: bool,
     /// Time from SIGTERM to SIGKILL.
     pub grace: Duration,
-    /// The only nodes that may run the job; `None` = all that serve its owner.
+    /// The only nodes that may run the job; `None` allows all nodes that serve its owner.
     pub placement: Option<BTreeSet<NodeId>>,
-    /// The nodes of other accounts among them, each with the thousandths of CPUs that the job's
-    /// project may hold there.
+    /// The workers in `placement` that belong to other accounts, each with the CPUs that the job's
+    /// project may hold there, in thousandths.
     pub admitted: BTreeMap<NodeId, u64>,
-    /// True if it leaves the room that free GPUs keep: it has no GPUs, and fits a worker without
-    /// any. Only load balancers set this.
+    /// True if the job must not use the resources reserved for free GPUs: it needs no GPUs, and
+    /// fits on a worker without any. Only load balancers set this.
     pub spares_gpus: bool,
 }
 
-/// What workers of the same build have in common: everything but name and end. Kinds are ordered by
-/// account first.
+/// The properties that identically configured workers share: everything but name and end time.
+/// Kinds are ordered by account first.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct WorkerKind {
-    /// The only account whose jobs they run; `None` = all.
+    /// The only account whose jobs these workers run; `None` if they serve all accounts.
     pub account: Option<AccountId>,
     pub total: Resources,
     pub labels: BTreeMap<String, String>,
     pub runs_containers: bool,
     pub copies_views: bool,
-    /// Bytes that a chunk without a memory limit counts as.
+    /// The memory, in bytes, that is accounted for a chunk without a memory limit.
     pub default_memory: u64,
-    /// The thousandths of CPUs that the whole worker counts as in the recent use of accounts.
+    /// The CPUs that the whole worker counts as in the recent usage of accounts, in thousandths.
     pub worth_milli: u64,
-    /// The CPUs and the memory that each free GPU keeps. See `JobShape::spares_gpus`.
+    /// The CPUs and the memory that are reserved for each free GPU. See `JobShape::spares_gpus`.
     pub kept_per_gpu: Resources,
 }
 
-/// One worker.
+/// The properties of one worker.
 #[derive(Clone, Copy, Debug)]
 pub struct WorkerFacts<'a> {
     pub node: NodeId,
     pub name: &'a str,
     pub kind: &'a WorkerKind,
-    /// Time until its end; `None` = it has none.
+    /// Time until the worker's end time, if it has one.
     pub time_left: Option<Duration>,
 }
 
@@ -83,7 +83,7 @@ impl<'a> WorkerFacts<'a> {
     }
 }
 
-/// One job.
+/// The requirements of one job.
 #[derive(Clone, Copy, Debug)]
 pub struct JobDemand<'a> {
     pub shape: &'a JobShape,
@@ -98,21 +98,21 @@ pub struct JobDemand<'a> {
 pub enum Misfit {
     /// The worker serves another account, or the job was placed elsewhere.
     Account,
-    /// `--node` or `--exclude-node`.
+    /// `--node` or `--exclude-node` rules out the worker.
     Name,
-    /// This rule of `--require`.
+    /// The worker does not satisfy this rule of `--require`.
     Label(String),
     Containers,
-    /// The worker would have to copy a view that is too large or too private for that.
+    /// The worker would have to copy the workspace, which is too large or too private to be copied.
     Mount,
-    /// The worker has too little of this, even when it is idle.
+    /// The worker has too little of this resource, even when it is idle.
     Size(ResourceName),
     /// The worker ends before the time limit.
     End,
 }
 
 impl JobShape {
-    /// The shape of a job that was not placed.
+    /// Returns the shape of a job that was not placed.
     pub fn of(spec: &JobSpec) -> Self {
         let view = spec.project.view.as_ref();
         let mut grace = Duration::from_millis(spec.limits.grace_ms);
@@ -133,7 +133,7 @@ impl JobShape {
         }
     }
 
-    /// True if the runs of its chunks are the members of gangs.
+    /// Returns true if the job's chunks run as gangs.
     pub fn has_members(&self) -> bool {
         self.requirements.members.is_some()
     }
@@ -143,7 +143,7 @@ impl JobShape {
         self.requirements.width()
     }
 
-    /// The least that a chunk holds on any worker.
+    /// Returns the minimum resources that a chunk holds on any worker.
     pub fn resources(&self) -> Resources {
         Resources {
             cpus_milli: self.cpus_milli,
@@ -158,7 +158,7 @@ impl JobShape {
         kind.billed_cpus(&self.need_on(kind, AccountId::First).resources)
     }
 
-    /// What a chunk holds on a worker of this kind.
+    /// Returns the resources that a chunk holds on a worker of this kind.
     pub fn need_on(&self, kind: &WorkerKind, account: AccountId) -> ChunkNeed {
         let mut resources = self.resources();
         if self.memory.is_none() && !self.is_checkup() {
@@ -214,11 +214,12 @@ impl WorkerKind {
         }
     }
 
-    /// The thousandths of CPUs that a chunk which holds `held` counts as, for limits, budgets and
-    /// funds. If it holds a larger part of the memory or of the slots than of the CPUs, it keeps
-    /// that part of the CPUs from other work. The default memory counts as at most one CPU.
+    /// Returns the CPUs, in thousandths, that a chunk holding `held` is billed for in quotas,
+    /// budgets and funds. If it holds a larger share of the memory or slots than of the CPUs, it is
+    /// billed for that share of the CPUs, because other work cannot use them. The default memory
+    /// counts as at most one CPU.
     pub fn billed_cpus(&self, held: &Resources) -> u64 {
-        // A checkup holds nothing.
+        // A self-test holds no resources.
         if held.cpus_milli == 0 {
             return 0;
         }
@@ -235,9 +236,9 @@ impl WorkerKind {
         held.cpus_milli.max(of_memory).max(of_slots)
     }
 
-    /// The thousandths of CPUs that a chunk which holds `held` counts as in the recent use of its
-    /// account: the largest fraction of the worker that it blocks, times the worker's worth. The
-    /// worker of an account is worth nothing.
+    /// Returns the CPUs, in thousandths, that a chunk holding `held` adds to the recent usage of
+    /// its account: the largest fraction of the worker that it blocks, times the worker's worth. A
+    /// worker that serves only one account has a worth of zero.
     pub fn worth_of(&self, held: &Resources) -> u64 {
         if self.account.is_some() {
             return 0;
@@ -251,7 +252,8 @@ impl WorkerKind {
             .min(self.worth_milli)
     }
 
-    /// What so many free thousandths of GPUs keep from a chunk of this shape.
+    /// Returns the resources that a chunk of this shape may not use because they are reserved for
+    /// the free GPUs (given in thousandths).
     pub fn kept_from(&self, shape: &JobShape, free_gpus_milli: u64) -> Resources {
         let mut kept = Resources::default();
         if shape.spares_gpus {
@@ -260,7 +262,7 @@ impl WorkerKind {
         kept.part(WHOLE)
     }
 
-    /// True if the labels satisfy a rule of `Requirements::labels`.
+    /// Returns true if the labels satisfy a rule of `Requirements::labels`.
     fn satisfies(&self, rule: &str) -> bool {
         rule.split('|').any(|choice| match choice.split_once('=') {
             Some((key, value)) => self.labels.get(key).is_some_and(|known| known == value),
@@ -277,7 +279,7 @@ impl NodeRecord {
         WorkerKind::new(self.cpus_milli, self.memory, self.account, &self.offer)
     }
 
-    /// The facts of this worker at the time `now`. `kind` is its kind.
+    /// Returns the properties of this worker, which is of this `kind`, at the time `now`.
     pub fn facts<'a>(&'a self, kind: &'a WorkerKind, now: WallTime) -> WorkerFacts<'a> {
         let time_left = self
             .offer
@@ -293,8 +295,8 @@ impl NodeRecord {
 }
 
 impl<'a> JobDemand<'a> {
-    /// All reasons why the job may not run on this worker. If there is none, a chunk can start once
-    /// it has room.
+    /// Returns all reasons why the job may not run on this worker. If there are none, a chunk can
+    /// start once enough resources are free.
     pub fn misfits(&self, worker: WorkerFacts<'a>) -> impl Iterator<Item = Misfit> + use<'a> {
         let Requirements {
             nodes,
@@ -306,8 +308,8 @@ impl<'a> JobDemand<'a> {
             .placement
             .as_ref()
             .is_some_and(|nodes| !nodes.contains(&worker.node));
-        // A plain name excludes the workers of all owners, because to exclude too few is the worse
-        // mistake.
+        // A plain name excludes the workers of all owners, because excluding too few workers is
+        // worse than excluding too many.
         let name = worker.node_name();
         let is_excluded =
             excluded_nodes.contains(worker.name) || name.is_among(excluded_nodes, self.owner);
@@ -331,7 +333,7 @@ impl<'a> JobDemand<'a> {
         self.misfits(worker).next().is_none()
     }
 
-    /// Those of `misfits` that apply to all workers of a kind.
+    /// Returns the subset of `misfits` that applies to all workers of a kind.
     pub fn misfits_of(&self, kind: &'a WorkerKind) -> impl Iterator<Item = Misfit> + use<'a> {
         let Self {
             shape,
@@ -411,7 +413,7 @@ impl<'a> JobDemand<'a> {
             }
         }
 
-        // If some workers are wanted by name, only they are of interest.
+        // If the job requests workers by name, consider only those workers.
         let is_named =
             |(_, misfits): &(WorkerFacts<'_>, BTreeSet<Misfit>)| !misfits.contains(&Misfit::Name);
         let is_narrowed = judged.iter().any(is_named) && !judged.iter().all(is_named);
@@ -444,8 +446,8 @@ impl<'a> JobDemand<'a> {
         Some(format!("{nobody} has {}{remark}", self.need_text(common)))
     }
 
-    /// Explains why so many fitting workers are too few for a chunk. `None` if they are enough. For
-    /// none at all, see `refusal`.
+    /// Explains why `fitting` suitable workers are too few for a chunk. `None` if they are enough.
+    /// If no worker fits at all, see `refusal`.
     pub fn lack_of_workers(&self, fitting: usize) -> Option<String> {
         let width = self.shape.width();
         (1..width).contains(&(fitting as u64)).then(|| {
@@ -453,7 +455,7 @@ impl<'a> JobDemand<'a> {
         })
     }
 
-    /// Names what the job needs, as the object of "has".
+    /// Describes the unmet requirement, worded to follow "has".
     fn need_text(&self, misfit: &Misfit) -> String {
         let Requirements {
             gpus_milli,
@@ -505,7 +507,7 @@ impl<'a> JobDemand<'a> {
         }
     }
 
-    /// Names the worker that comes closest, or the way to mend the lack.
+    /// Names the worker that comes closest, or explains how to fix the problem.
     fn remark(
         &self,
         misfit: &Misfit,
@@ -655,8 +657,8 @@ mod tests {
         );
     }
 
-    /// The workers `w1` of the cluster, ann and bob on which a job of ann may run. Its project has
-    /// admitted bob's.
+    /// Returns which of the workers named `w1` (owned by the cluster, ann and bob) may run a job of
+    /// ann. The job's project has admitted bob's worker.
     fn allowed(nodes: &[&str], excluded: &[&str]) -> Vec<String> {
         let mut shape = JobShape::of(&JobSpec::default());
         shape.placement = Some([NodeId([1; 16])].into());

@@ -1,22 +1,24 @@
-//! The directories that the results of a job's chunks get.
+//! The names of the result directories of a job's chunks.
 //!
-//! A name depends only on its own row, so it stays when the table grows. `lr=0.1/seed=3` is the
-//! layout of Hive's partitions, which DuckDB, Spark and Arrow read.
+//! A name depends only on its own row, so it does not change when the table grows. `lr=0.1/seed=3`
+//! is the layout of Hive's partitions, which DuckDB, Spark and Arrow read.
 
 use super::{ChunkValues, JobTable, PlaceholderValues, RowRepeats, TableRow, TemplateNames};
 use crate::{ArraySpec, Hash, ResultNaming};
 
-/// Maximum bytes of a whole directory, and of one name in it. A key of S3 has at most 1,024.
+/// Maximum size in bytes of a whole directory path, and of one name in it. An S3 key has at most
+/// 1,024 bytes.
 const DIRECTORY_SIZE_MAX: usize = 768;
 const NAME_SIZE_MAX: usize = 240;
 
-/// With more columns, only the first gets a directory, and one more has a hash of the row.
+/// If a table has more columns than this, only the first column gets its own directory level,
+/// followed by a level with a hash of the row.
 const COLUMNS_MAX: usize = 12;
 
-/// What Hive writes for an empty value.
+/// The name that Hive uses for an empty value.
 const EMPTY_VALUE: &str = "__HIVE_DEFAULT_PARTITION__";
 
-/// What Hive escapes, and the mark of hashes and counters.
+/// The characters that Hive escapes, plus the marker that precedes hashes and counters.
 const SPECIAL: &str = "\"#%'*/:=?\\{[]^~";
 
 /// Names the results of one job.
@@ -32,7 +34,8 @@ pub struct ResultLayout<'a> {
 }
 
 impl ResultLayout<'_> {
-    /// The directory of the chunk with this index and row. `None` if the job is not an array.
+    /// Returns the directory of the chunk with this index and row. Returns `None` if the job is not
+    /// an array.
     pub fn directory(&self, index: u32, row: &TableRow) -> Option<Vec<u8>> {
         if let Some(template) = self.template {
             let values = ChunkValues {
@@ -53,7 +56,8 @@ impl ResultLayout<'_> {
         Some(directory.into_bytes())
     }
 
-    /// The relative path of a file. Readers of partitions skip names that begin with `.` or `_`.
+    /// Returns the relative path of a file. Readers of partitions skip names that begin with `.` or
+    /// `_`.
     fn of_file(&self, path: &[u8]) -> String {
         let names = path.split(|byte| *byte == b'/');
         let names = names.filter(|name| !matches!(*name, b"" | b"." | b".."));
@@ -66,7 +70,8 @@ impl ResultLayout<'_> {
         directory
     }
 
-    /// Rows that repeat an earlier one get `~2`, `~3` and so on.
+    /// Returns the directory that is named after a row's columns. Rows that repeat an earlier one
+    /// get `~2`, `~3` and so on.
     fn of_columns(&self, number: u64, row: &TableRow) -> String {
         let mut names = Vec::new();
         for (factor, before) in self.repeats.of(self.table, number) {
@@ -113,7 +118,8 @@ impl ResultLayout<'_> {
     }
 }
 
-/// Writes `%XX` for the `special` characters, for control characters, and for what is not UTF-8.
+/// Writes `%XX` for the `special` characters, control characters, and bytes that are not valid
+/// UTF-8.
 fn escaped(bytes: &[u8], special: &str) -> String {
     let mut text = String::new();
     for part in bytes.utf8_chunks() {
@@ -136,7 +142,7 @@ fn visible(name: String) -> String {
     }
 }
 
-/// Splits a directory or a URL for results before its first name with a column.
+/// Splits a result directory or URL before the first path component that contains a column.
 pub fn split_template<'a>(path: &'a [u8], table: &JobTable) -> (&'a [u8], Option<&'a [u8]>) {
     let names = TemplateNames {
         columns: table.columns(),

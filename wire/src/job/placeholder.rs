@@ -1,9 +1,9 @@
-//! Substitutions that are made for each chunk, all in one pass, so that a value is never searched
-//! again.
+//! Substitutions that are made for each chunk, all in one pass, so that a substituted value is
+//! never expanded again.
 //!
 //! `{lr}` is replaced only if the job has such a column, so every other brace reaches the program
-//! as it was typed. Paths on the worker's machine and the variables of `--chunk-env` may also
-//! contain placeholders such as `%{CHUNK}`.
+//! as it was typed. Paths on the worker's machine and the environment variables of `--chunk-env`
+//! may also contain placeholders such as `%{CHUNK}`.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -39,7 +39,7 @@ pub struct PlaceholderValues<'a> {
     pub node: &'a str,
     /// The CPUs that the run holds, rounded up.
     pub cpus: u32,
-    /// The indexes of its GPUs on the machine.
+    /// The indexes of the run's GPUs on the machine.
     pub gpus: &'a [usize],
     /// The hosts of the chunk's members, or the only one of a plain run.
     pub hosts: &'a [ChunkHost],
@@ -84,11 +84,11 @@ pub enum Substitute<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PathPart {
     Whole,
-    /// `b.tar.gz` of `a/b.tar.gz`.
+    /// The file name: `b.tar.gz` for `a/b.tar.gz`.
     Name,
-    /// `b.tar`.
+    /// The file name without its last extension: `b.tar` for `a/b.tar.gz`.
     Stem,
-    /// `a`, or `.` if there is no directory.
+    /// The directory: `a` for `a/b.tar.gz`, or `.` if there is no directory.
     Directory,
 }
 
@@ -118,7 +118,7 @@ impl PathPart {
 }
 
 impl<'a> TemplateNames<'a> {
-    /// The parts of `text` that are replaced, in order.
+    /// Returns the parts of `text` that are replaced, in order.
     pub fn find(&self, text: &'a [u8]) -> Vec<Substitution<'a>> {
         let mut found = Vec::new();
         let mut at = 0;
@@ -139,7 +139,7 @@ impl<'a> TemplateNames<'a> {
         found
     }
 
-    /// True if `text` differs from chunk to chunk.
+    /// Returns true if `text` differs from chunk to chunk.
     pub fn is_in(&self, text: &'a [u8]) -> bool {
         self.find(text)
             .iter()
@@ -196,15 +196,15 @@ pub struct ChunkValues<'a> {
 }
 
 impl ChunkValues<'_> {
-    /// An argument or a path among the inputs.
+    /// Expands an argument or an input path.
     pub fn argument(&self, text: &[u8]) -> Vec<u8> {
         self.escaped(text, |value, _| value.to_vec())
     }
 
-    /// The script of `--shell`. Each value becomes one word, or a part of one.
+    /// Expands the script of `--shell`. Each value becomes one shell word, or a part of one.
     pub fn script(&self, text: &[u8]) -> Vec<u8> {
-        // Without quotes, a value could continue the name of a variable or of a user. Digits before
-        // a redirection would be the number of a descriptor.
+        // Without quotes, a value could become part of a shell variable's name or a user name.
+        // Digits before a redirection would be read as a file descriptor.
         let has_names = text.contains(&b'$') || text.contains(&b'~');
         self.escaped(text, |value, rest| {
             shell_word(value, has_names || matches!(rest, [b'<' | b'>' | b'=', ..]))
@@ -219,8 +219,8 @@ impl ChunkValues<'_> {
         filled.unwrap_or_else(|never| match never {})
     }
 
-    /// A path on the worker's machine, or the value of a variable. These have placeholders, but no
-    /// text of `-I`.
+    /// Expands a path on the worker's machine, or the value of an environment variable.
+    /// Placeholders are replaced in these, but the text of `-I` is not.
     pub fn with_placeholders(&self, text: &[u8]) -> Result<Vec<u8>, PlaceholderError> {
         let values = Self {
             replace: None,
@@ -268,7 +268,7 @@ impl ChunkValues<'_> {
         Ok(filled)
     }
 
-    /// The value of `-I`: the chunk's line or file, or else its number.
+    /// Returns the value of `-I`: the chunk's line or file, or else its number.
     fn replaced(&self) -> Cow<'_, [u8]> {
         let cell = self.row.cell(LINE_COLUMN).or(self.row.cell(FILE_COLUMN));
         cell.map_or_else(
@@ -289,7 +289,7 @@ pub fn shell_word(value: &[u8], is_forced: bool) -> Vec<u8> {
 }
 
 impl PlaceholderValues<'_> {
-    /// The value of a name such as `CHUNK` or `CHUNK:4`.
+    /// Returns the value of a name such as `CHUNK` or `CHUNK:4`.
     fn get(&self, name: &str) -> Option<String> {
         let (name, width) = match name.split_once(':') {
             Some((name, width)) => (
@@ -332,14 +332,14 @@ impl PlaceholderValues<'_> {
     }
 }
 
-/// The value of `%{CHUNK_ID}` for the chunk with this index. The masters reserve the numbers that
-/// follow the job's own, so that no other job or chunk has them.
+/// Returns the value of `%{CHUNK_ID}` for the chunk with this index. The masters reserve the
+/// numbers that follow the job's own, so that no other job or chunk has them.
 pub fn chunk_id(job: u64, index: u32) -> u64 {
     job.saturating_add(1 + u64::from(index))
 }
 
 impl JobSpec {
-    /// True if a variable or a path has `%{CHUNK_ID}`.
+    /// Returns true if an environment variable or a path contains `%{CHUNK_ID}`.
     pub fn has_chunk_ids(&self) -> bool {
         let host = &self.host;
         let paths = [&host.cwd, &host.stdin, &host.stdout, &host.stderr];

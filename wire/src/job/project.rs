@@ -16,14 +16,15 @@ pub const IMAGE_PATH: &[u8] = b".zg/image";
 pub const TABLE_PATH: &[u8] = b".zg/table";
 /// The tree with the files of single chunks, each at its `FilePlace::key`.
 pub const CHUNK_FILES_PATH: &[u8] = b".zg/chunks";
-/// The content of a mount is the input at this path followed by the mount's own.
+/// The content of a mount is the input whose path is this prefix followed by the mount's path.
 pub const ROOT_PATH: &[u8] = b".zg/root";
-/// The working directory of a job without a folder.
+/// The working directory of a job without a project directory.
 pub const WORK_DIRECTORY: &str = "/zg/work";
 /// Maximum number of a job's mounts.
 pub const MOUNTS_MAX: usize = 256;
 
-/// Every machine has its own version of these directories, and no job may cover anything in them.
+/// Every machine has its own version of these directories, and no job may mount over anything in
+/// them.
 const SYSTEM_DIRECTORIES: [&str; 9] = [
     "/bin", "/sbin", "/usr", "/etc", "/proc", "/sys", "/dev", "/zg", "/.host",
 ];
@@ -36,14 +37,15 @@ const SOFTWARE_DIRECTORIES: [&str; 6] = [
     "/lib64",
     "/etc/alternatives",
 ];
-/// Directories that cannot be covered, although those below them can.
+/// Directories that a job cannot mount over, although it can mount over their subdirectories.
 const SHARED_DIRECTORIES: [&str; 6] = ["/", "/tmp", "/var", "/var/tmp", "/opt", "/run"];
 
 /// The paths of the user's machine that a job brings along. Empty for a job that runs in
 /// `WORK_DIRECTORY` with the worker's software.
 ///
-/// With a view, `mounts` lists what a worker that cannot mount it has to copy besides the folder.
-/// Only a `Prefix` is then an input of its own.
+/// If the job has a workspace, `mounts` lists the directories to copy, besides the project
+/// directory, on a worker that cannot mount the workspace. Only a `Prefix` is then a separate
+/// input.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct Project {
     /// The absolute path at which `WORK_DIRECTORY` appears in a sandbox.
@@ -51,20 +53,21 @@ pub struct Project {
     pub folder: Option<Vec<u8>>,
     #[bilrost(2)]
     pub mounts: Vec<JobMount>,
-    /// The files that each chunk gets from the view, or else from `CHUNK_FILES_PATH`.
+    /// The files that each chunk gets from the workspace, or else from `CHUNK_FILES_PATH`.
     #[bilrost(3)]
     pub chunk_inputs: Vec<ChunkInput>,
     /// The file to run, instead of looking up the first argument. A relative path is among the
     /// inputs.
     #[bilrost(tag(4), encoding(plainbytes))]
     pub program: Option<Vec<u8>>,
-    /// The processor that the software was built for, such as `x86_64`; `None` = any.
+    /// The processor architecture that the software was built for, such as `x86_64`; `None` if any
+    /// will do.
     #[bilrost(5)]
     pub architecture: Option<String>,
     /// The interpreters of the system that the software needs.
     #[bilrost(6)]
     pub interpreters: Vec<SystemPython>,
-    /// `None` = programs see only the inputs.
+    /// The job's workspace; `None` if programs see only the inputs.
     #[bilrost(8)]
     pub view: Option<JobView>,
 }
@@ -86,7 +89,8 @@ pub enum MountKind {
     Prefix = 1,
     /// Read-only files of single chunks.
     ChunkFiles = 2,
-    /// The working directory again. The user has reached the folder through a link with this path.
+    /// An alias of the working directory: the user reached the project directory through a symlink
+    /// with this path.
     Folder = 3,
 }
 
@@ -96,7 +100,7 @@ pub struct ChunkInput {
     /// The path on the user's machine, or a URL.
     #[bilrost(tag(1), encoding(plainbytes))]
     pub path: Vec<u8>,
-    /// The input path at which the chunk finds it; `None` = its own.
+    /// The input path at which the chunk finds the file; `None` if it keeps its own path.
     #[bilrost(tag(2), encoding(plainbytes))]
     pub to: Option<Vec<u8>>,
 }
@@ -114,14 +118,14 @@ pub struct SystemPython {
 /// Where a path of the user's machine lies.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum FilePlace {
-    /// This relative path in the folder; empty for the folder itself.
+    /// This relative path in the project directory; empty for the project directory itself.
     Inside(PathBuf),
     /// This absolute path.
     Outside(PathBuf),
 }
 
 impl FilePlace {
-    /// The path in the tree at `CHUNK_FILES_PATH`.
+    /// Returns the path in the tree at `CHUNK_FILES_PATH`.
     pub fn key(&self) -> PathBuf {
         match self {
             Self::Inside(path) => Path::new("inside").join(path),
@@ -131,7 +135,7 @@ impl FilePlace {
         }
     }
 
-    /// The path of an input that programs find at this place.
+    /// Returns the path of an input that programs find at this place.
     pub fn input_path(&self) -> Vec<u8> {
         match self {
             Self::Inside(path) => path.as_os_str().as_bytes().to_vec(),
@@ -166,17 +170,17 @@ impl Project {
         }
     }
 
-    /// The working directory, relative to `WORK_DIRECTORY`.
+    /// Returns the working directory, relative to `WORK_DIRECTORY`.
     pub fn subdirectory(&self) -> &Path {
         as_path(self.view.as_ref().map_or(&[], |view| &view.subdirectory))
     }
 
-    /// The directories of the view that are the worker's own.
+    /// Returns the directories of the workspace that come from the worker's own file system.
     pub fn shared_paths(&self) -> &[Vec<u8>] {
         self.view.as_ref().map_or(&[], |view| &view.shared)
     }
 
-    /// The absolute paths at which the working directory appears, besides `WORK_DIRECTORY`.
+    /// Returns the absolute paths at which the working directory appears, besides `WORK_DIRECTORY`.
     pub fn folder_paths(&self) -> impl Iterator<Item = &Path> {
         let aliases = self
             .mounts
@@ -190,13 +194,14 @@ impl Project {
             .chain(aliases)
     }
 
-    /// The path of a mount relative to the working directory, if it lies in there.
+    /// Returns the path of a mount relative to the working directory, if it lies in there.
     pub fn inner_path<'a>(&self, mount: &'a JobMount) -> Option<&'a Path> {
         self.in_folder(mount.path())
             .filter(|inner| !inner.as_os_str().is_empty())
     }
 
-    /// An absolute path relative to the working directory, if it is that or lies in there.
+    /// Makes an absolute path relative to the working directory, if it is in or equal to that
+    /// directory.
     pub fn in_folder<'a>(&self, path: &'a Path) -> Option<&'a Path> {
         let mut folders = self.folder_paths().chain([Path::new(WORK_DIRECTORY)]);
         folders.find_map(|folder| path.strip_prefix(folder).ok())
@@ -239,7 +244,8 @@ impl Project {
 }
 
 impl SystemPython {
-    /// A worker looks for the interpreter outside any sandbox, and reports what it finds.
+    /// Validates the interpreter. A worker looks for the interpreter outside any sandbox, and
+    /// reports what it finds.
     fn check(&self) -> Result<(), String> {
         if !is_system_software(as_path(&self.path)) {
             return Err(format!(
@@ -261,7 +267,7 @@ pub fn as_path(bytes: &[u8]) -> &Path {
     Path::new(OsStr::from_bytes(bytes))
 }
 
-/// Removes `.` and `..` from an absolute path, as if it had no links.
+/// Removes `.` and `..` from an absolute path, as if it had no symlinks.
 pub fn without_dots(path: &Path) -> PathBuf {
     let mut plain = PathBuf::from("/");
     for component in path.components() {
@@ -274,13 +280,13 @@ pub fn without_dots(path: &Path) -> PathBuf {
     plain
 }
 
-/// True for an absolute path without `.`, `..` and empty names.
+/// Returns true for an absolute path without `.`, `..` and empty names.
 pub(crate) fn is_plain_absolute(path: &[u8]) -> bool {
     path.strip_prefix(b"/")
         .is_some_and(|rest| super::rule::check_path(rest).is_ok())
 }
 
-/// True for a path in a directory of the operating system, such as `/usr` or `/lib64`.
+/// Returns true for a path in a directory of the operating system, such as `/usr` or `/lib64`.
 pub fn is_of_system(path: &Path) -> bool {
     let is_library = path.as_os_str().as_bytes().starts_with(b"/lib");
     let is_listed = SYSTEM_DIRECTORIES
@@ -293,8 +299,8 @@ pub fn is_of_system(path: &Path) -> bool {
         && !path.components().any(|name| name == Component::ParentDir)
 }
 
-/// True for a path among the programs and libraries of the operating system, which every sandbox
-/// shows.
+/// Returns true for a path among the programs and libraries of the operating system, which every
+/// sandbox shows.
 pub fn is_system_software(path: &Path) -> bool {
     let is_listed = SOFTWARE_DIRECTORIES
         .iter()
@@ -302,7 +308,8 @@ pub fn is_system_software(path: &Path) -> bool {
     is_listed && is_of_system(path)
 }
 
-/// True if a job may show its own files at this path. The sandbox itself depends on the others.
+/// Returns true if a job may mount its own files at this path. The sandbox itself depends on all
+/// other paths.
 pub fn can_be_covered(path: &Path) -> bool {
     let is_shared = SHARED_DIRECTORIES
         .iter()

@@ -102,7 +102,7 @@ pub enum SpecError {
     )]
     PreemptibleOnce,
     #[error(
-        "--preemptible goes after all other jobs, and --urgent before them: omit one of the two"
+        "--preemptible runs a job after all others, but --urgent runs it first: omit one of the two"
     )]
     PreemptibleUrgent,
 }
@@ -289,7 +289,7 @@ impl JobSpec {
         };
         if let Some(name) = secrets.iter().find(is_set) {
             return Err(format!(
-                "{name} is both a secret and a variable of the job. Remove one of them"
+                "{name} is both a secret and an environment variable of the job. Remove one of them"
             ));
         }
         secrets
@@ -351,12 +351,12 @@ impl JobSpec {
         }
         if project.folder.is_some() && self.host.cwd.is_some() {
             return Err(SpecError::Project(
-                "the job has both a folder and a directory on the worker's machine".into(),
+                "the job has both a project directory and a working directory on the worker's machine".into(),
             ));
         }
         if project.view.is_some() && (self.payment.is_some() || self.redundancy.is_some()) {
             return Err(SpecError::Project(
-                "a paid or redundant job cannot have a view: it gets only its inputs".into(),
+                "a paid or redundant job cannot have a workspace: it gets only its inputs".into(),
             ));
         }
         if project.view.is_none() && !project.chunk_inputs.is_empty() && !self.has_objects() {
@@ -518,7 +518,7 @@ fn check_distinct_paths(mut paths: Vec<&[u8]>) -> Result<(), SpecError> {
     // Sorted by components, a path is next to the paths below it. A file and a directory cannot
     // have the same path.
     for pair in paths.windows(2) {
-        // One mount may lie in another, as a venv does in its editable package.
+        // One mount may be nested in another, such as a venv inside its editable package.
         let is_mount = pair[0]
             .strip_prefix(ROOT_PATH)
             .is_some_and(|rest| rest.starts_with(b"/"));

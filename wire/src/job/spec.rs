@@ -1,4 +1,4 @@
-//! The spec of a job: everything that its owner has asked for, grouped by subject.
+//! The spec of a job: all the options that its owner has requested, grouped by subject.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,11 +32,11 @@ pub struct JobSpec {
     pub retry: RetryPolicy,
     #[bilrost(10)]
     pub start: StartRules,
-    /// `None` = the job is unpaid.
+    /// Who pays for the job; `None` if the job is unpaid.
     #[bilrost(11)]
     pub payment: Option<JobPayment>,
-    /// Number of copies, at least 2, that run on nodes of different owners, so that their outputs
-    /// can be compared. `None` = the job runs itself.
+    /// Number of redundant runs, at least 2, on nodes of different owners, so that their outputs
+    /// can be compared. `None` if the job runs normally.
     #[bilrost(12)]
     pub redundancy: Option<u32>,
     #[bilrost(13)]
@@ -45,13 +45,13 @@ pub struct JobSpec {
     pub project: Project,
     #[bilrost(15)]
     pub requirements: Requirements,
-    /// `None` = every chunk runs, and its result has no key.
+    /// The settings for reusing results. If `None`, every chunk runs, and its result has no key.
     #[bilrost(16)]
     pub cache: Option<JobCache>,
-    /// The project that its usage is charged to.
+    /// The project that the job's usage is charged to.
     #[bilrost(17)]
     pub charge: Option<AccountId>,
-    /// Notes of its owner, which have no effect. Every account can see them, except `PRIVATE_TAG`.
+    /// The owner's notes, which have no effect. Every account can see them, except `PRIVATE_TAG`.
     #[bilrost(18)]
     pub tags: Tags,
     /// The job of another account that an operator runs again. The new job has the same owner.
@@ -86,14 +86,14 @@ impl Default for JobSpec {
 }
 
 impl JobSpec {
-    /// A job of one chunk that runs this command.
+    /// Creates a job of one chunk that runs this command.
     pub fn of_command<W: Into<Vec<u8>>>(words: impl IntoIterator<Item = W>) -> Self {
         let mut spec = Self::default();
         spec.command.arguments = words.into_iter().map(Into::into).collect();
         spec
     }
 
-    /// The settings that can be changed later, as they were submitted.
+    /// Returns the settings that can be changed later, as they were submitted.
     pub fn control(&self) -> JobControl {
         JobControl {
             is_held: self.start.is_held,
@@ -126,7 +126,7 @@ impl JobSpec {
         self.start.is_urgent = is_urgent;
     }
 
-    /// The position in `inputs.files` of the input with this path.
+    /// Returns the position in `inputs.files` of the input with this path.
     pub fn input_at(&self, path: &[u8]) -> Option<usize> {
         self.inputs
             .files
@@ -134,7 +134,7 @@ impl JobSpec {
             .position(|input| input.path == path)
     }
 
-    /// True if an option names a file as the standard input of the programs.
+    /// Returns true if an option names a file as the standard input of the programs.
     pub fn has_stdin_file(&self) -> bool {
         self.host.stdin.is_some() || self.has_stored_stdin()
     }
@@ -144,8 +144,8 @@ impl JobSpec {
         self.inputs.stdin.is_some() || own.any(|it| it.to.as_deref() == Some(super::STDIN_PATH))
     }
 
-    /// The first host option of the job: an option that gives it more of the worker's machine than
-    /// the sandbox shows.
+    /// Returns the first host option of the job: an option that gives it more access to the
+    /// worker's machine than the sandbox does.
     pub fn host_option(&self) -> Option<&'static str> {
         let HostAccess {
             cwd,
@@ -176,15 +176,15 @@ impl JobSpec {
         self.host_option().is_some()
     }
 
-    /// True if all attempts of a chunk work on the same paths of the machine, so that two of them
-    /// must never run at once.
+    /// Returns true if all attempts of a chunk work on the same paths of the machine, so that two
+    /// of them must never run at once.
     pub fn shares_paths(&self) -> bool {
         let host = &self.host;
         let has_streams = host.stdout.is_some() || host.stderr.is_some();
         host.cwd.is_some() || has_streams || !self.project.shared_paths().is_empty()
     }
 
-    /// True if a worker needs a lease from the masters to run a chunk. See
+    /// Returns true if a worker needs a lease from the masters to run a chunk. See
     /// `doc/decisions/0030-leases.md`.
     pub fn is_leased(&self, additions: &super::JobAdditions) -> bool {
         let is_exempt = self.command.is_noop
@@ -194,24 +194,25 @@ impl JobSpec {
         !is_exempt && (self.forbids_overlap() || self.requirements.members.is_some())
     }
 
-    /// True if a run must be known to be gone before the next attempt of its chunk starts.
+    /// Returns true if a run must be known to have exited before the next attempt of its chunk
+    /// starts.
     pub fn forbids_overlap(&self) -> bool {
         self.shares_paths() || self.retry.crash_limit <= 1
     }
 
-    /// True for a job of `sbatch` or `srun`.
+    /// Returns true for a job of `sbatch` or `srun`.
     pub fn is_of_slurm(&self) -> bool {
         let variables = &self.command.chunk_environment;
         variables.contains_key(&b"SLURM_JOB_ID"[..])
     }
 
-    /// The option that keeps the job off the workers of other accounts, which show it neither their
-    /// files nor a network.
+    /// Returns the option that keeps the job off the workers of other accounts, which give it no
+    /// access to their files or network.
     pub fn needs_own_workers(&self) -> Option<&'static str> {
         if self.has_host_options() {
             self.host_option()
         } else if self.project.view.is_some() {
-            Some("a view of your files")
+            Some("a workspace with your files")
         } else if self.has_objects() {
             Some("a URL for each chunk")
         } else {
@@ -223,23 +224,24 @@ impl JobSpec {
 /// The tags of a job, by key.
 pub type Tags = BTreeMap<String, String>;
 
-/// The key of the tag that only those see who may read the job.
+/// The key of the tag that is visible only to accounts that may read the job.
 pub const PRIVATE_TAG: &str = "comment";
 
 /// Environment variables, by name.
 pub type Variables = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// The program of a job, and what it is started with.
+/// The program of a job, with its arguments and environment.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct Invocation {
     /// The name of the program, then its arguments. The program is looked up on the worker unless
     /// it is in the body.
     #[bilrost(tag(1), encoding(plainbytes))]
     pub arguments: Vec<Vec<u8>>,
-    /// Variables added to the base environment of the worker.
+    /// Environment variables added to the base environment of the worker.
     #[bilrost(tag(2), encoding(map<plainbytes, plainbytes>))]
     pub environment: Variables,
-    /// Further variables, whose values may contain columns, and placeholders such as `%{CHUNK}`.
+    /// Additional environment variables, whose values may contain columns, and placeholders such as
+    /// `%{CHUNK}`.
     #[bilrost(tag(3), encoding(map<plainbytes, plainbytes>))]
     pub chunk_environment: Variables,
     /// Pattern to replace in the arguments. It is replaced by the chunk's line or file, or else by
@@ -252,28 +254,30 @@ pub struct Invocation {
     /// Run no program: each chunk succeeds as soon as it could start.
     #[bilrost(6)]
     pub is_noop: bool,
-    /// The last argument is the script of a shell, so the values that are put into it are quoted.
+    /// True if the last argument is a shell script, so the values that are substituted into it are
+    /// quoted.
     #[bilrost(7)]
     pub is_shell: bool,
-    /// The names of the owner's secrets that programs get as variables.
+    /// The names of the owner's secrets that programs get as environment variables.
     #[bilrost(8)]
     pub secrets: BTreeSet<String>,
-    /// The prefixes of the owner's stores whose settings transfers get. Programs never do.
+    /// The prefixes of the owner's stores whose settings are passed to transfers. Programs never
+    /// get these settings.
     #[bilrost(9)]
     pub stores: BTreeSet<String>,
-    /// All members of a chunk run the program, instead of only member 0.
+    /// If true, all members of a chunk run the program, instead of only member 0.
     #[bilrost(10)]
     pub is_on_each: bool,
 }
 
 impl Invocation {
-    /// The names of the secrets that workers fetch for the job.
+    /// Returns the names of the secrets that workers fetch for the job.
     pub fn needed_secrets(&self) -> impl Iterator<Item = String> {
         let stores = self.stores.iter().map(|it| crate::store::secret_name(it));
         self.secrets.iter().cloned().chain(stores)
     }
 
-    /// The arguments of one chunk.
+    /// Returns the arguments of one chunk.
     pub fn arguments_with(&self, values: &ChunkValues<'_>) -> Vec<Vec<u8>> {
         match self.arguments.split_last() {
             Some((script, shell)) if self.is_shell => shell
@@ -296,13 +300,14 @@ pub struct JobInputs {
     /// Stored files, in the order of the uuids in the body.
     #[bilrost(1)]
     pub files: Vec<Input>,
-    /// Position in `files` of the file for standard input; `None` = /dev/null.
+    /// Position in `files` of the file for standard input; `None` means /dev/null.
     #[bilrost(2)]
     pub stdin: Option<u32>,
     /// Position in `files` of the program, if it is a stored file.
     #[bilrost(3)]
     pub program: Option<u32>,
-    /// Position in `files` of the container image in which the command runs; `None` = no container.
+    /// Position in `files` of the container image in which the command runs; `None` if it runs
+    /// without a container.
     #[bilrost(4)]
     pub image: Option<u32>,
     /// Inputs produced by other jobs. These jobs are also in `uses`.
@@ -324,7 +329,7 @@ pub struct Input {
     /// Length of the whole file in bytes.
     #[bilrost(2)]
     pub file_length: u64,
-    /// The piece of the file to use, as `(offset, length)`; `None` = the whole file.
+    /// The piece of the file to use, as `(offset, length)`; `None` for the whole file.
     #[bilrost(3)]
     pub piece: Option<(u64, u64)>,
     /// Relative path under `$ZG_INPUT_DIR`. A tree with an empty path is that directory itself; any
@@ -333,21 +338,21 @@ pub struct Input {
     pub path: Vec<u8>,
     #[bilrost(5)]
     pub executable: bool,
-    /// The file is a tree. The program finds its contents under `path`.
+    /// True if the file is a tree. The program finds its contents under `path`.
     #[bilrost(6)]
     pub is_tree: bool,
-    /// Modification time of a file in nanoseconds since 1970. `None` = just after that of all other
-    /// inputs, so that `make` never takes an old result for up to date.
+    /// Modification time of a file in nanoseconds since 1970. `None` means just after all other
+    /// inputs, so that `make` never considers an old result up to date.
     #[bilrost(7)]
     pub modified_ns: Option<u64>,
-    /// For a tree, the total length of the stored files that it lists, in bytes; `None` = unknown.
+    /// For a tree, the total length of the stored files that it lists, in bytes; `None` if unknown.
     /// It only guides the choice of workers, and is not verified.
     #[bilrost(8)]
     pub parts_length: Option<u64>,
 }
 
 impl Input {
-    /// True for a layer of the job's view.
+    /// Returns true for a layer of the job's workspace.
     pub fn is_layer(&self) -> bool {
         self.path.starts_with(crate::view::LAYERS_PATH)
     }
@@ -359,28 +364,29 @@ impl Input {
 pub struct ResultInput {
     #[bilrost(1)]
     pub job: JobId,
-    /// Only the results of the chunk with the same number.
+    /// If true, a chunk gets only the results of the chunk with the same number.
     #[bilrost(2)]
     pub is_same_chunk: bool,
-    /// A file or directory in the results; empty = all of them.
+    /// A file or directory in the results; empty for all results.
     #[bilrost(tag(3), encoding(plainbytes))]
     pub path: Vec<u8>,
     /// Relative path under `$ZG_INPUT_DIR`.
     #[bilrost(tag(4), encoding(plainbytes))]
     pub to: Vec<u8>,
-    /// The files of all finished chunks in one directory, instead of one for each chunk.
+    /// If true, the files of all finished chunks are merged into one directory, instead of one
+    /// directory per chunk.
     #[bilrost(5)]
     pub is_merged: bool,
 }
 
-/// What is kept of a chunk.
+/// Which outputs of a chunk are kept.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct JobOutputs {
     /// Patterns of `--output`. Each must match at least one file in the working directory.
     #[bilrost(tag(1), encoding(plainbytes))]
     pub patterns: Vec<Vec<u8>>,
-    /// Interval at which the output directory of running programs is saved, in milliseconds;
-    /// `None` = never.
+    /// Interval at which the output directory of running programs is saved, in milliseconds; `None`
+    /// means never.
     #[bilrost(2)]
     pub save_every_ms: Option<u64>,
     #[bilrost(3)]
@@ -397,13 +403,13 @@ pub struct JobOutputs {
 /// placeholders.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct HostAccess {
-    /// Working directory; `None` = a private directory for each run.
+    /// Working directory. If `None`, each run gets a private directory.
     #[bilrost(tag(1), encoding(plainbytes))]
     pub cwd: Option<Vec<u8>>,
-    /// File that standard output is appended to; `None` = the output is stored as a result.
+    /// File that standard output is appended to; `None` if the output is stored as a result.
     #[bilrost(tag(2), encoding(plainbytes))]
     pub stdout: Option<Vec<u8>>,
-    /// The same for standard error.
+    /// Like `stdout`, for standard error.
     #[bilrost(tag(3), encoding(plainbytes))]
     pub stderr: Option<Vec<u8>>,
     /// Run the program on the machine itself, without a sandbox.
@@ -415,10 +421,10 @@ pub struct HostAccess {
     /// File to read as standard input.
     #[bilrost(tag(6), encoding(plainbytes))]
     pub stdin: Option<Vec<u8>>,
-    /// Each attempt empties the files of `stdout` and `stderr` first.
+    /// If true, each attempt first truncates the files of `stdout` and `stderr`.
     #[bilrost(7)]
     pub truncates: bool,
-    /// The program's file mode creation mask, at most 0o777; `None` = that of the worker.
+    /// The program's file mode creation mask, at most 0o777. Defaults to the worker's umask.
     #[bilrost(8)]
     pub umask: Option<u32>,
 }
@@ -429,10 +435,10 @@ pub struct ChunkLimits {
     /// CPUs, in thousandths.
     #[bilrost(1)]
     pub cpus_milli: u32,
-    /// Bytes; `None` = not specified.
+    /// Memory in bytes; `None` if not specified.
     #[bilrost(2)]
     pub memory: Option<u64>,
-    /// `None` = no limit.
+    /// Time limit in milliseconds; `None` if there is no limit.
     #[bilrost(3)]
     pub time_limit_ms: Option<u64>,
     #[bilrost(4)]
@@ -464,28 +470,29 @@ pub struct Requirements {
     #[bilrost(2)]
     pub named: NamedAmounts,
     /// Rules that the worker's labels must all satisfy. A rule lists choices, separated by `|`. A
-    /// choice is `KEY=VALUE`, or a word that is the key or the value of a label.
+    /// choice is `KEY=VALUE`, or a single name that matches the key or the value of a label.
     #[bilrost(3)]
     pub labels: BTreeSet<String>,
-    /// The names of the workers that may run the job; empty = all.
+    /// The names of the workers that may run the job; empty allows all workers.
     #[bilrost(4)]
     pub nodes: BTreeSet<String>,
     #[bilrost(5)]
     pub excluded_nodes: BTreeSet<String>,
-    /// A chunk holds all CPUs of its worker.
+    /// If true, a chunk holds all CPUs of its worker.
     #[bilrost(6)]
     pub is_exclusive: bool,
-    /// A chunk runs only while no other needs its room. Limits of CPUs and GPUs do not apply to it.
+    /// If true, a chunk runs only while no other chunk needs its resources. CPU and GPU quotas do
+    /// not apply to such a chunk.
     #[bilrost(8)]
     pub is_preemptible: bool,
-    /// Number of workers on which each chunk has a member. All other amounts are those of one
-    /// member. `None` = a chunk is a plain run.
+    /// Number of workers on which each chunk has a member. All other amounts are per member. `None`
+    /// means that a chunk is a plain run.
     #[bilrost(9)]
     pub members: Option<u32>,
 }
 
 impl Requirements {
-    /// Number of workers that a chunk needs at once.
+    /// Returns the number of workers that a chunk needs at once.
     pub fn width(&self) -> u64 {
         self.members.unwrap_or(1).max(1).into()
     }
@@ -515,11 +522,12 @@ pub struct RetryPolicy {
     /// Delay before the first retry. It doubles with each further retry.
     #[bilrost(3)]
     pub wait_ms: u64,
-    /// Number of lost attempts after which the chunk fails. 0 = it also fails if the engine ends its
-    /// run for any other reason, such as the stop of its worker.
+    /// Number of lost attempts after which the chunk fails. With 0, the chunk also fails if the
+    /// engine ends its run for any other reason, such as a shutdown of its worker.
     #[bilrost(4)]
     pub crash_limit: u32,
-    /// The job is aborted if more chunks than this fail; `None` = never.
+    /// Maximum number of failed chunks, beyond which the job is aborted; `None` if there is no
+    /// limit.
     #[bilrost(5)]
     pub max_fails: Option<u32>,
 }
@@ -541,7 +549,7 @@ impl Default for RetryPolicy {
 pub struct RetryOn {
     #[bilrost(tag(1), encoding(packed))]
     pub causes: BTreeSet<Cause>,
-    /// Limits `Cause::Exit` to these exit codes; `None` = all.
+    /// Limits `Cause::Exit` to these exit codes; `None` matches all codes.
     #[bilrost(tag(2), encoding(plainbytes))]
     pub exit_codes: Option<Vec<u8>>,
 }
@@ -569,7 +577,7 @@ pub struct StartRules {
     /// Among the jobs of one account, those with a higher priority run first.
     #[bilrost(1)]
     pub priority: i32,
-    /// Jobs that have to end before this one starts.
+    /// Jobs that have to end before this job starts.
     #[bilrost(2)]
     pub after: Vec<Dependency>,
     /// Start nothing until the job is released.
@@ -578,7 +586,7 @@ pub struct StartRules {
     /// Start nothing before this time.
     #[bilrost(4)]
     pub begin_at: Option<WallTime>,
-    /// The job is served before those of all accounts. Only operators may set this.
+    /// If true, the job is served before the jobs of all accounts. Only operators may set this.
     #[bilrost(5)]
     pub is_urgent: bool,
     /// Accept the job even if no present worker can run it.
@@ -593,13 +601,14 @@ pub struct Dependency {
     pub kind: DependencyKind,
     #[bilrost(2)]
     pub job: JobId,
-    /// The number, in the array of `job`, of the only chunk that counts; `None` = the whole job.
+    /// The number, in the array of `job`, of the only chunk that counts; `None` if the whole job
+    /// counts.
     #[bilrost(3)]
     pub chunk: Option<u64>,
 }
 
 impl Dependency {
-    /// A dependency on a whole job.
+    /// Creates a dependency on a whole job.
     pub fn on(kind: DependencyKind, job: JobId) -> Self {
         Self {
             kind,
@@ -608,7 +617,8 @@ impl Dependency {
         }
     }
 
-    /// True if this waits for all of `job`, or for all of it chunk by chunk.
+    /// Returns true if this dependency waits for the whole of `job`, either at once or chunk by
+    /// chunk.
     pub fn is_on(&self, job: JobId) -> bool {
         self.job == job && self.chunk.is_none()
     }
@@ -619,7 +629,7 @@ impl Dependency {
 pub struct JobPayment {
     #[bilrost(1)]
     pub researcher: AccountId,
-    /// Owner of the ledger protocol that pays; `None` = the researcher's main protocol pays.
+    /// Owner of the ledger protocol that pays; `None` if the researcher's main protocol pays.
     #[bilrost(2)]
     pub protocol: Option<AccountId>,
 }
@@ -627,21 +637,21 @@ pub struct JobPayment {
 /// The settings that decide when the chunks of a job start. They can be changed until it ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct JobControl {
-    /// No further chunks are started.
+    /// If true, no further chunks are started.
     #[bilrost(1)]
     pub is_held: bool,
     #[bilrost(2)]
     pub priority: i32,
-    /// Maximum number of chunks that run at the same time; `None` = no limit.
+    /// Maximum number of chunks that run at the same time; `None` if there is no limit.
     #[bilrost(3)]
     pub running_max: Option<u32>,
     /// No chunk starts before this time. Once the time has passed, the masters remove it.
     #[bilrost(4)]
     pub begin_at: Option<WallTime>,
-    /// Time limit for each chunk; `None` = no limit.
+    /// Time limit for each chunk; `None` if there is no limit.
     #[bilrost(5)]
     pub time_limit_ms: Option<u64>,
-    /// Memory for each chunk, in bytes; `None` = not specified. It grows when a chunk is retried
+    /// Memory for each chunk, in bytes; `None` if not specified. It grows when a chunk is retried
     /// after running out of memory.
     #[bilrost(6)]
     pub memory: Option<u64>,

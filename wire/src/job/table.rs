@@ -50,13 +50,13 @@ pub enum FactorRows {
         #[bilrost(encoding(plainbytes))]
         cells: Vec<Vec<u8>>,
     },
-    /// The values of a single column. One such as `1-10` stands for each number of that range.
+    /// The values of a single column. A value such as `1-10` stands for each number in that range.
     #[bilrost(tag(3), message)]
     Values {
         #[bilrost(encoding(plainbytes))]
         values: Vec<Vec<u8>>,
     },
-    /// This many rows are in the input at `TableFactor::input_path`.
+    /// The number of rows, which are stored in the input at `TableFactor::input_path`.
     #[bilrost(4)]
     Stored(u32),
 }
@@ -73,7 +73,7 @@ impl TableRow {
             .map(|(_, cell)| &cell[..])
     }
 
-    /// The name of the chunk for people: its only cell, or else `lr=0.1 seed=3`.
+    /// Returns the name of the chunk for people: its only cell, or else `lr=0.1 seed=3`.
     pub fn name(&self) -> Vec<u8> {
         let cells: Vec<_> = self
             .0
@@ -92,7 +92,7 @@ impl TableRow {
     }
 }
 
-/// The variable in which programs find a column, such as `ZG_PARAM_lr`.
+/// Returns the environment variable that passes a column to programs, such as `ZG_PARAM_lr`.
 pub fn column_variable(column: &str) -> String {
     format!(
         "ZG_PARAM_{}",
@@ -105,7 +105,7 @@ impl JobTable {
         self.factors.is_empty()
     }
 
-    /// Number of rows, up to `u64::MAX`.
+    /// Returns the number of rows, up to `u64::MAX`.
     pub fn count(&self) -> u64 {
         self.factors
             .iter()
@@ -121,7 +121,7 @@ impl JobTable {
             .collect()
     }
 
-    /// True if `row` has to read a stored file.
+    /// Returns true if `row` has to read a stored file.
     pub fn is_stored(&self) -> bool {
         self.factors
             .iter()
@@ -151,7 +151,7 @@ impl JobTable {
         Ok(row)
     }
 
-    /// The position of row `number` in each factor.
+    /// Returns the position of row `number` in each factor.
     pub fn positions(&self, number: u64) -> impl Iterator<Item = (&TableFactor, u64)> {
         self.factors
             .iter()
@@ -241,7 +241,8 @@ pub struct RowRepeats {
 }
 
 impl RowRepeats {
-    /// `stored` returns the file of the stored factor at a position.
+    /// Finds the repeated rows of a table. `stored` returns the file of the stored factor at a
+    /// position.
     pub fn find<E: From<String>, B: AsRef<[u8]>>(
         table: &JobTable,
         mut stored: impl FnMut(usize) -> Result<B, E>,
@@ -268,7 +269,8 @@ impl RowRepeats {
         Ok(Self { before })
     }
 
-    /// Each factor, with the number of its earlier rows that equal its part of row `number`.
+    /// Returns each factor, with the number of its earlier rows that equal its part of row
+    /// `number`.
     pub fn of<'a>(
         &'a self,
         table: &'a JobTable,
@@ -285,7 +287,7 @@ impl RowRepeats {
     }
 }
 
-/// The piece `(offset, length)` of a stored factor.
+/// Returns the piece `(offset, length)` of a stored factor.
 pub fn piece_of(file: &[u8], (offset, length): (u64, u64)) -> Result<Vec<u8>, String> {
     let rest = file.get(offset as usize..);
     let piece = rest.and_then(|rest| rest.get(..length as usize));
@@ -295,7 +297,7 @@ pub fn piece_of(file: &[u8], (offset, length): (u64, u64)) -> Result<Vec<u8>, St
 }
 
 impl TableFactor {
-    /// The cells of the row at `index`. `read` returns a piece of the stored factor.
+    /// Returns the cells of the row at `index`. `read` returns a piece of the stored factor.
     fn cells<E: From<String>>(
         &self,
         index: u64,
@@ -310,12 +312,12 @@ impl TableFactor {
         })
     }
 
-    /// The input path of the stored factor at this position.
+    /// Returns the input path of the stored factor at this position.
     pub fn input_path(position: usize) -> Vec<u8> {
         [super::TABLE_PATH, b"/", position.to_string().as_bytes()].concat()
     }
 
-    /// Number of rows, up to `u64::MAX`.
+    /// Returns the number of rows, up to `u64::MAX`.
     pub fn count(&self) -> u64 {
         match &self.rows {
             FactorRows::Empty => 0,
@@ -329,7 +331,8 @@ impl TableFactor {
     }
 }
 
-/// The first and last number of a value that consists of two unsigned integers in rising order.
+/// Returns the first and last number of a value that consists of two unsigned integers in rising
+/// order.
 fn range_of(value: &[u8]) -> Option<(u64, u64)> {
     let number = |text: &str| {
         text.parse()
@@ -344,7 +347,7 @@ fn count_of(value: &[u8]) -> u64 {
     range_of(value).map_or(1, |(first, last)| (last - first).saturating_add(1))
 }
 
-/// How often `values` have the cell at `index` before that position.
+/// Returns how often the cell at `index` occurs earlier in `values`.
 fn equal_values_before(values: &[Vec<u8>], index: u64) -> u64 {
     let cell = value_at(values, index);
     let number = str::from_utf8(&cell)
@@ -371,7 +374,8 @@ fn equal_values_before(values: &[Vec<u8>], index: u64) -> u64 {
     count
 }
 
-/// A range with leading zeros, such as `01-10`, keeps the width of its first number.
+/// Returns the value at `index`. A range with leading zeros, such as `01-10`, keeps the width of
+/// its first number.
 fn value_at(values: &[Vec<u8>], mut index: u64) -> Vec<u8> {
     for value in values {
         if index >= count_of(value) {

@@ -11,20 +11,22 @@ use crate::JobId;
 /// The input with the `ObjectList` of the URLs that single chunks get.
 pub const OBJECTS_PATH: &[u8] = b".zg/table/objects";
 
-/// The object that says that all results of a job are below its prefix, and lists them.
+/// The name of the manifest object, which lists a job's results and confirms that all of them are
+/// below its prefix.
 pub const MANIFEST_NAME: &str = "_zg_manifest";
 
 /// The input in which a transfer that writes results finds their list, as lines of JSON.
 pub const WRITTEN_LIST_PATH: &str = "written";
 
-/// The beginning of the version that an object without an ETag gets, anew for each listing.
+/// The prefix of the version for an object without an ETag. Such an object gets a new version in
+/// each listing.
 pub const UNVERSIONED: &str = "none:";
 
 /// The name of an object whose URL has none.
 pub const NAMELESS_OBJECT: &str = "object";
 
-/// Transfers get those variables and secrets of their job whose names begin with one of these, in
-/// any case.
+/// Transfers get the job's environment variables and secrets whose names begin with one of these
+/// prefixes, ignoring case.
 const TRANSFER_PREFIXES: [&str; 7] = [
     "HADOOP_",
     "KRB5",
@@ -38,15 +40,15 @@ const TRANSFER_PREFIXES: [&str; 7] = [
 /// One version of an object.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct RemoteObject {
-    /// Its path below the URL that was listed; empty if that names it.
+    /// The object's path below the listed URL; empty if the URL names the object itself.
     #[bilrost(1)]
     pub path: String,
     #[bilrost(2)]
     pub url: String,
-    /// Its ETag, or see `UNVERSIONED`.
+    /// The object's ETag. For objects without one, see `UNVERSIONED`.
     #[bilrost(3)]
     pub version: String,
-    /// Bytes; `None` = its server does not say.
+    /// Size in bytes; `None` if the server does not report it.
     #[bilrost(4)]
     pub size: Option<u64>,
 }
@@ -62,15 +64,16 @@ pub struct ObjectList {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RowUrl {
     pub url: String,
-    /// The input path at which the chunk finds it.
+    /// The input path at which the chunk finds the URL's content.
     pub to: Vec<u8>,
-    /// The column whose cell is the URL, if it is not put together.
+    /// The column whose cell is the whole URL; `None` if the URL is assembled from several parts.
     pub column: Option<String>,
-    /// The column whose cell is a URL and stands for its key, because this begins with it.
+    /// The column whose cell is a URL with which this URL begins. For the program, that cell is
+    /// replaced by its key.
     pub base: Option<String>,
 }
 
-/// What a transfer that writes results has to do.
+/// The instructions for a transfer that writes results.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct WriteOrder<'a> {
     pub job: JobId,
@@ -79,7 +82,7 @@ pub struct WriteOrder<'a> {
     /// See `ResultLayout::template`.
     pub template: Option<&'a [u8]>,
     pub is_merged: bool,
-    /// False if it writes the files, and true if it writes the manifest.
+    /// True if the transfer writes the manifest, and false if it writes the files.
     pub is_manifest: bool,
 }
 
@@ -87,11 +90,11 @@ pub struct WriteOrder<'a> {
 /// a part of the worker.
 pub const TRANSFER_NAME: &[u8] = b":transfer";
 
-/// What the names of the columns that describe an object add to the name of the column with its
-/// path: its URL, its version, and its size in bytes.
+/// The suffixes of the columns that describe an object, appended to the name of its path column:
+/// its URL, its version, and its size in bytes.
 pub const OBJECT_SUFFIXES: [&str; 3] = ["_url", "_version", "_size"];
 
-/// The names of the four columns of an object: `column` for its path, then those of
+/// Returns the names of the four columns of an object: `column` for its path, then one for each of
 /// `OBJECT_SUFFIXES`.
 pub fn object_columns(column: &str) -> Vec<String> {
     [""].iter()
@@ -100,7 +103,7 @@ pub fn object_columns(column: &str) -> Vec<String> {
         .collect()
 }
 
-/// True if a word begins like a URL, as `s3://bucket` does.
+/// Returns true if an argument begins like a URL, as `s3://bucket` does.
 pub fn is_url(word: &[u8]) -> bool {
     let scheme = word
         .iter()
@@ -114,7 +117,7 @@ pub fn is_for_transfers(variable: &str) -> bool {
     TRANSFER_PREFIXES.iter().any(|it| name.starts_with(it))
 }
 
-/// The names of a URL after its bucket or host, without its query.
+/// Returns the names of a URL after its bucket or host, without its query.
 fn names_of(url: &str) -> impl Iterator<Item = &str> {
     let is_web = url.starts_with("http");
     let path = url
@@ -126,14 +129,15 @@ fn names_of(url: &str) -> impl Iterator<Item = &str> {
     path.split('/').skip(3).filter(|name| !name.is_empty())
 }
 
-/// The directory above the first wildcard of a URL that was typed as a pattern, or else all of it.
+/// Returns the directory above the first wildcard of a URL that was typed as a pattern, or else all
+/// of it.
 pub fn above_wildcards(url: &str) -> &str {
     let first = url.find(['*', '?']).filter(|_| !url.starts_with("http"));
     let above = first.and_then(|at| url[..at].rsplit_once('/'));
     above.map_or(url, |(directory, _)| directory)
 }
 
-/// The last name in a URL, or else its bucket or host.
+/// Returns the last name in a URL, or else its bucket or host.
 pub fn name_of_url(url: &str) -> &str {
     let host = url.split(['/', '?', '#']).nth(2);
     let name = names_of(url).last().or(host);
@@ -141,7 +145,7 @@ pub fn name_of_url(url: &str) -> &str {
         .unwrap_or(NAMELESS_OBJECT)
 }
 
-/// The relative path that stands for a URL: its key in the store.
+/// Returns the relative path that stands for a URL: its key in the store.
 fn key_of_url(url: &str) -> String {
     match Vec::from_iter(names_of(url)).join("/") {
         key if key.is_empty() => name_of_url(url).to_owned(),
@@ -150,7 +154,8 @@ fn key_of_url(url: &str) -> String {
 }
 
 impl ChunkInput {
-    /// `None` if the input is a file of the user for the chunk with these values.
+    /// Returns the URL of this input for the chunk with these values, or `None` if the input is a
+    /// local file.
     pub fn url_of(&self, values: &ChunkValues<'_>) -> Option<RowUrl> {
         let word = values.argument(&self.path);
         let url = is_url(&word).then(|| String::from_utf8_lossy(&word).into_owned())?;
@@ -189,8 +194,8 @@ impl ChunkInput {
         })
     }
 
-    /// This input with its values, or the directory above its first wildcard if `url` is a pattern.
-    /// A wildcard in a cell is part of a name.
+    /// Expands this input with the chunk's values. If `url` is a pattern, returns only the
+    /// directory above the first wildcard. A wildcard character in a cell is treated literally.
     pub fn literal_part(&self, url: &str, values: &ChunkValues<'_>) -> String {
         let wildcard = self.path.iter().position(|byte| b"*?".contains(byte));
         let wildcard = wildcard.filter(|_| !url.starts_with("http"));
@@ -205,7 +210,7 @@ impl ChunkInput {
 }
 
 impl TableRow {
-    /// This row with keys in the place of URLs.
+    /// Returns this row with its URLs replaced by keys.
     pub(super) fn with_keys(&self) -> Self {
         let mut row = self.clone();
         for (_, cell) in row.0.iter_mut().filter(|(_, cell)| is_url(cell)) {
@@ -214,8 +219,8 @@ impl TableRow {
         row
     }
 
-    /// Replaces each cell that is one of these URLs, or their beginning, by its path. `directory` has
-    /// the inputs, unless the program runs in it.
+    /// Replaces each cell that is one of these URLs, or the beginning of one, by the corresponding
+    /// input path. `directory` is the input directory, or `None` if the program runs in it.
     pub fn replace_urls(&mut self, urls: &[RowUrl], directory: Option<&[u8]>) {
         for (column, cell) in &mut self.0 {
             let mut own = urls.iter().filter(|it| it.column.as_ref() == Some(column));
@@ -235,7 +240,7 @@ impl TableRow {
         }
     }
 
-    /// True for a column that describes the object whose path is in another column.
+    /// Returns true for a column that describes the object whose path is in another column.
     pub(super) fn is_about_object(&self, column: &str) -> bool {
         let mut others = OBJECT_SUFFIXES
             .iter()
@@ -256,13 +261,14 @@ impl JobSpec {
             .is_some_and(|name| name == TRANSFER_NAME)
     }
 
-    /// True if single chunks get objects from outside the cluster.
+    /// Returns true if single chunks get objects from outside the cluster.
     pub fn has_objects(&self) -> bool {
         self.input_at(OBJECTS_PATH).is_some()
     }
 
-    /// `None` unless this is a transfer that writes results. Its arguments are `put` or `manifest`,
-    /// `merged` or `results`, the prefix, and the template.
+    /// Returns the instructions of a transfer that writes results, or `None` for any other job. The
+    /// transfer's arguments are `put` or `manifest`, `merged` or `results`, the prefix, and the
+    /// template.
     pub fn write_order(&self) -> Option<WriteOrder<'_>> {
         let [name, verb, layout, prefix, template] = &self.command.arguments[..] else {
             return None;

@@ -35,7 +35,7 @@ pub struct NodeRecord {
     /// Thousandths of a cpu.
     #[bilrost(7)]
     pub cpus_milli: u32,
-    /// Bytes.
+    /// Memory in bytes.
     #[bilrost(8)]
     pub memory: u64,
     #[bilrost(9)]
@@ -53,13 +53,13 @@ pub struct NodeRecord {
     /// Endpoint of the control socket. It may have several hosts, joined by `+`.
     #[bilrost(14)]
     pub endpoint: String,
-    /// Endpoint for file transfers. For a master, the endpoint that other masters connect to.
-    /// Empty = none.
+    /// Endpoint for file transfers. For a master, the endpoint that other masters connect to. Empty
+    /// if there is none.
     #[bilrost(15)]
     pub bulk_endpoint: String,
     #[bilrost(16)]
     pub placement: Placement,
-    /// Workers: the only account whose jobs the worker runs; `None` = it runs the jobs of all
+    /// Workers: the only account whose jobs the worker runs; `None` if it runs the jobs of all
     /// accounts.
     #[bilrost(17)]
     pub account: Option<AccountId>,
@@ -71,7 +71,7 @@ pub struct NodeRecord {
     /// record then.
     #[bilrost(20)]
     pub has_left: bool,
-    /// The version of its program.
+    /// The version of the node's program.
     #[bilrost(21)]
     pub version: String,
     /// Masters: the installed build, if it is not the one that runs.
@@ -85,7 +85,7 @@ pub struct NodeRecord {
     #[bilrost(24)]
     pub program_trouble: Option<String>,
     /// For the master of a server: the other keys in the server's directory. They belong to its
-    /// load balancer, storage node and gateway, and to the operator who founded the cluster there.
+    /// load balancer, storage node and gateway, and to the operator who created the cluster there.
     #[bilrost(tag(25), encoding(packed))]
     pub server_keys: Vec<ClientKey>,
 }
@@ -96,44 +96,46 @@ pub struct WorkerOffer {
     /// Number of GPUs.
     #[bilrost(1)]
     pub gpus: u32,
-    /// The sizes of its own pools.
+    /// The sizes of the worker's own pools.
     #[bilrost(2)]
     pub pools: NamedAmounts,
     #[bilrost(3)]
     pub labels: BTreeMap<String, String>,
     #[bilrost(4)]
     pub runs_containers: bool,
-    /// Bytes that a chunk without a memory limit counts as.
+    /// The memory, in bytes, that is accounted for a chunk without a memory limit.
     #[bilrost(5)]
     pub default_memory: u64,
-    /// The time at which it stops; `None` = never.
+    /// The time at which the worker stops; `None` if it has no end time.
     #[bilrost(6)]
     pub ends_at: Option<WallTime>,
-    /// True if control groups limit the memory of programs.
+    /// True if cgroups limit the memory of programs.
     #[bilrost(7)]
     pub limits_memory: bool,
-    /// True if control groups limit their CPU time.
+    /// True if cgroups limit the CPU time of programs.
     #[bilrost(8)]
     pub limits_cpus: bool,
     /// The name of the allocation that the worker runs in, if an allocator has started it.
     #[bilrost(9)]
     pub allocation: Option<String>,
-    /// True if it can build the sandbox for jobs of other accounts than its owner.
+    /// True if the worker can build the sandbox for jobs of accounts other than its owner.
     #[bilrost(10)]
     pub isolates: bool,
-    /// The name or address at which the ports of its containers are reached.
+    /// The name or address at which the ports of the worker's containers are reached.
     #[bilrost(11)]
     pub host: String,
-    /// True if it lacks a sandbox, FUSE or overlays, and so cannot mount the view of a job.
+    /// True if the worker has no sandbox, FUSE or overlays, and so cannot mount the workspace of a
+    /// job.
     #[bilrost(12)]
     pub copies_views: bool,
-    /// See `WorkerKind::worth_milli`; `None` = its CPUs, plus 16 for each GPU.
+    /// See `WorkerKind::worth_milli`. Defaults to the worker's CPUs, plus 16 for each GPU.
     #[bilrost(13)]
     pub worth_milli: Option<u32>,
-    /// Thousandths of CPUs that each free GPU keeps; `None` = one CPU.
+    /// The CPUs reserved for each free GPU, in thousandths. Defaults to one CPU.
     #[bilrost(14)]
     pub gpu_keeps_cpus_milli: Option<u32>,
-    /// Thousandths of its share of the memory that each free GPU keeps; `None` = half.
+    /// The fraction of its memory share that is reserved for each free GPU, in thousandths.
+    /// Defaults to half.
     #[bilrost(15)]
     pub gpu_keeps_memory_milli: Option<u32>,
 }
@@ -175,15 +177,15 @@ pub struct RunLoad {
     /// Thousandths of a CPU, as the mean since the last measurement.
     #[bilrost(1)]
     pub cpus_milli: u64,
-    /// Bytes, without cached files.
+    /// Memory in bytes, excluding cached files.
     #[bilrost(2)]
     pub memory: u64,
-    /// `None` for a sum of several runs.
+    /// The run's total usage; `None` for a sum of several runs.
     #[bilrost(3)]
     pub totals: Option<RunTotals>,
 }
 
-/// What a run has used since it was first measured.
+/// The total usage of a run since it was first measured.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct RunTotals {
     #[bilrost(1)]
@@ -203,12 +205,12 @@ impl RunLoad {
     }
 }
 
-/// What an account uses of one of its limits. `LimitKind` gives the unit.
+/// An account's usage of one of its quotas. `LimitKind` gives the unit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct AccountUse {
     #[bilrost(1)]
     pub kind: LimitKind,
-    /// `None` for the weight and the time.
+    /// The amount used; `None` for the weight and the time limit.
     #[bilrost(2)]
     pub used: Option<u64>,
     #[bilrost(3)]
@@ -216,12 +218,12 @@ pub struct AccountUse {
 }
 
 impl NodeRecord {
-    /// True if this worker runs the jobs of `owner`.
+    /// Returns true if this worker runs the jobs of `owner`.
     pub fn serves(&self, owner: AccountId) -> bool {
         self.account.is_none_or(|only| only == owner)
     }
 
-    /// True if this worker can keep the jobs of other accounts away from its owner.
+    /// Returns true if this worker can isolate the jobs of other accounts from its owner.
     pub fn can_be_sold(&self) -> bool {
         self.offer.isolates
     }
@@ -264,8 +266,8 @@ pub struct Placement {
     /// Share of the files that the node gets, relative to the weights of the others; 0 counts as 1.
     #[bilrost(1)]
     pub weight: u32,
-    /// Name of a rack or room that can fail as a whole. Copies of a file go to different domains.
-    /// Empty = none.
+    /// Name of a rack or server room that can fail as a whole. Replicas of a file are placed in
+    /// different domains. Empty if not set.
     #[bilrost(2)]
     pub failure_domain: String,
 }
@@ -283,18 +285,18 @@ pub struct NodeHealth {
     /// Workers: number of running chunks.
     #[bilrost(3)]
     pub chunks_running: u64,
-    /// Workers: what the running chunks have asked for.
+    /// Workers: the resources that the running chunks have requested.
     #[bilrost(4)]
     pub held: Resources,
-    /// Workers: what they use; `None` = it is not measured.
+    /// Workers: the actual usage of the running chunks; `None` if it is not measured.
     #[bilrost(5)]
     pub load: Option<RunLoad>,
-    /// Workers: true if chunks keep failing there, unlike on others.
+    /// Workers: true if chunks keep failing on this worker, but not on others.
     #[bilrost(6)]
     pub is_suspect: bool,
     #[bilrost(7)]
     pub disk: DiskState,
-    /// Workers and storage nodes; `None` = it has not been reported.
+    /// Workers and storage nodes: the disk space; `None` if it has not been reported.
     #[bilrost(8)]
     pub space: Option<crate::health::DiskSpace>,
     /// Workers: see `Survey::health_failure`.
@@ -346,7 +348,7 @@ pub struct ChunkCounts {
     /// Canceled chunks that were running; also counted in `canceled`.
     #[bilrost(7)]
     pub killed: u64,
-    /// Chunks whose runs are not yet known to be gone; also counted in `canceled` or `aborted`.
+    /// Chunks whose runs are not yet known to have exited; also counted in `canceled` or `aborted`.
     #[bilrost(8)]
     pub stopping: u64,
 }
@@ -373,7 +375,7 @@ impl ChunkCounts {
         }
     }
 
-    /// The state of a job whose chunks are in these states.
+    /// Returns the state of a job whose chunks are in these states.
     pub fn job_state(&self) -> JobState {
         if self.waiting + self.running > 0 {
             return if self.running == 0 && self.ended() == 0 {
@@ -408,20 +410,20 @@ pub struct JobRecord {
     /// Earliest start of a chunk that has a result.
     #[bilrost(6)]
     pub started_at: Option<WallTime>,
-    /// End of the last chunk; `None` = the job has not ended.
+    /// End of the last chunk; `None` if the job has not ended.
     #[bilrost(7)]
     pub finished_at: Option<WallTime>,
     #[bilrost(tag(8), encoding(plainbytes))]
     pub name: Vec<u8>,
     #[bilrost(9)]
     pub array: ArraySpec,
-    /// The first words of the command, for lists.
+    /// The first arguments of the command, for job lists.
     #[bilrost(tag(10), encoding(plainbytes))]
     pub command: Vec<u8>,
     /// Files of the job, inputs or results, that no storage node has any more.
     #[bilrost(11)]
     pub files_lost: u64,
-    /// Bytes of the stored files that it keeps. Only set while storage is full.
+    /// Total size in bytes of the stored files that the job keeps. Only set while storage is full.
     #[bilrost(35)]
     pub stored: Option<u64>,
     #[bilrost(12)]
@@ -431,7 +433,7 @@ pub struct JobRecord {
     /// Number of chunks that wait for other jobs.
     #[bilrost(14)]
     pub blocked: u64,
-    /// Numbers of the jobs that those chunks wait for.
+    /// Numbers of the jobs that the blocked chunks wait for.
     #[bilrost(tag(15), encoding(packed))]
     pub waits_for: Vec<u64>,
     /// If chunks were aborted because an `--after` condition was not met: the number of the job
@@ -444,68 +446,71 @@ pub struct JobRecord {
     /// The jobs that this job depends on, except deleted ones.
     #[bilrost(18)]
     pub after: Vec<Awaited>,
-    /// Number of the graph that it belongs to.
+    /// Number of the graph that the job belongs to.
     #[bilrost(19)]
     pub graph: Option<u64>,
     /// If this record describes a graph: the number of its jobs, which the other fields then
     /// summarize.
     #[bilrost(20)]
     pub num_jobs: Option<u64>,
-    /// Owner of the ledger protocol that pays for the job; `None` = the job is not paid for.
+    /// Owner of the ledger protocol that pays for the job; `None` if the job is not paid for.
     #[bilrost(21)]
     pub payer: Option<AccountId>,
-    /// Number of chunks that may run because the protocol's fund covers them. `None` = there is no
+    /// Number of chunks that may run because the protocol's fund covers them. `None` if there is no
     /// such limit.
     #[bilrost(22)]
     pub covered: Option<u32>,
-    /// Numbers of this job's copies. The copies run instead of the job, and their outputs are
+    /// Job numbers of this job's redundant runs. They run instead of the job, and their outputs are
     /// compared.
     #[bilrost(tag(23), encoding(packed))]
     pub copies: Vec<u64>,
     #[bilrost(24)]
     pub requirements: Requirements,
-    /// What its running chunks use together; `None` = it is not measured.
+    /// The total usage of the job's running chunks; `None` if it is not measured.
     #[bilrost(25)]
     pub load: Option<RunLoad>,
-    /// Number of finished chunks that have taken an earlier job's result; `None` = the job is not
+    /// Number of finished chunks that have reused an earlier job's result; `None` if the job is not
     /// cached.
     #[bilrost(26)]
     pub reused: Option<u64>,
-    /// The project that it is charged to.
+    /// The project that the job is charged to.
     #[bilrost(27)]
     pub project: Option<AccountId>,
-    /// What its runs have held and used so far, with those of its copies.
+    /// The resources that the job's runs have held and used so far, including redundant runs.
     #[bilrost(28)]
     pub used: MeteredUse,
-    /// The budget that covers no more of its chunks, and keeps them waiting.
+    /// The exhausted budget that keeps the job's chunks waiting.
     #[bilrost(29)]
     pub over_budget: Option<BudgetRecord>,
-    /// Numbers of the copies of an ended job that were kept, because their outputs differed.
+    /// Job numbers of an ended job's redundant runs that were kept because their outputs differed.
     #[bilrost(tag(30), encoding(packed))]
     pub kept_copies: Vec<u64>,
     #[bilrost(31)]
     pub tags: crate::job::Tags,
-    /// For a kept copy: the index of the first chunk whose output the other copies have outvoted.
+    /// For a kept redundant run: the index of the first chunk whose output the other runs have
+    /// outvoted.
     #[bilrost(32)]
     pub wrong_chunk: Option<u32>,
-    /// True if it is certain that only workers of the cluster and of its owner have run it so far.
+    /// True if it is certain that the job has so far run only on workers of the cluster and of its
+    /// owner.
     #[bilrost(33)]
     pub ran_on_own_workers: bool,
-    /// Number of the files and directories of its view that workers wait for.
+    /// Number of open file requests: workspace files and directories that workers are waiting for.
     #[bilrost(34)]
     pub open_questions: u32,
-    /// True if it is held because a budget has stopped its chunks.
+    /// True if the job is held because a budget has stopped its chunks.
     #[bilrost(36)]
     pub is_held_by_budget: bool,
     /// A budget that has less left than one chunk can use within its time limit.
     #[bilrost(37)]
     pub short_budget: Option<BudgetRecord>,
-    /// True if the numbers after its own are those of its chunks; see `job::chunk_id`.
+    /// True if the job numbers after this job's number are reserved for its chunks; see
+    /// `job::chunk_id`.
     #[bilrost(38)]
     pub has_chunk_ids: bool,
 }
 
-/// A dependency of a job. It is displayed as `--after` takes it.
+/// A dependency of a job. It is displayed in the syntax of `--after`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct Awaited {
     #[bilrost(1)]
@@ -576,22 +581,22 @@ impl JobRecord {
 pub struct AccountRecord {
     #[bilrost(1)]
     pub account: AccountId,
-    /// `None` for the first account.
+    /// When the account was created; `None` for the first account.
     #[bilrost(2)]
     pub created_at: Option<WallTime>,
     /// Unix user id under which the account's programs run, on workers that run as root.
     #[bilrost(3)]
     pub user_id: u32,
-    /// Name of this Unix user. `None` = the cluster allocated the id to the account, and no such
+    /// Name of this Unix user. `None` if the cluster allocated the id to the account, and no such
     /// user has to exist on the machine.
     #[bilrost(4)]
     pub user_name: Option<String>,
-    /// Its keys and open invitations.
+    /// The account's keys and open invitations.
     #[bilrost(5)]
     pub keys: Vec<KeyRecord>,
     #[bilrost(6)]
     pub uses: Vec<AccountUse>,
-    /// True if it was granted the rights of an operator. See `is_operator`.
+    /// True if the account was granted the rights of an operator. See `is_operator`.
     #[bilrost(7)]
     pub is_granted_operator: bool,
     /// True if the named user runs only the jobs with host options.
@@ -611,7 +616,7 @@ pub struct KeyRecord {
     pub key: ClientKey,
     #[bilrost(2)]
     pub kind: KeyKind,
-    /// Role of the key's holder, or of the processes that an invitation admits.
+    /// Role of the key's owner, or of the processes that an invitation admits.
     #[bilrost(3)]
     pub role: Role,
     /// Permissions of an access token.
@@ -619,7 +624,7 @@ pub struct KeyRecord {
     pub scope: Scope,
     #[bilrost(5)]
     pub added_at: WallTime,
-    /// When an invitation or a token expires; `None` = never.
+    /// When an invitation or a token expires; `None` means never.
     #[bilrost(6)]
     pub ends_at: Option<WallTime>,
     /// Number of keys that can still be registered with an invitation.
@@ -628,8 +633,8 @@ pub struct KeyRecord {
     /// The owner's description of a token, or the name of the allocation that an invitation is for.
     #[bilrost(8)]
     pub note: String,
-    /// The keys through which this one was made, nearest first: its invitation, the key that made
-    /// that, and so on.
+    /// The keys through which this key was created, nearest first: its invitation, the key that
+    /// created the invitation, and so on.
     #[bilrost(tag(9), encoding(packed))]
     pub origins: Vec<ClientKey>,
 }
@@ -662,29 +667,30 @@ pub struct ChunkRecord {
     /// The worker that runs the chunk, sent its result, or ran it when it was canceled.
     #[bilrost(5)]
     pub node: Option<NodeId>,
-    /// `None` = the chunk has not started, or its start is not known.
+    /// When the chunk started; `None` if it has not started, or its start is not known.
     #[bilrost(6)]
     pub started_at: Option<WallTime>,
-    /// `None` = the chunk has not ended, or ended without a start.
+    /// When the chunk ended; `None` if it has not ended, or ended without starting.
     #[bilrost(7)]
     pub finished_at: Option<WallTime>,
-    /// The accepted result, if there is one. `started_at` and `finished_at` are then those of the
+    /// The accepted result, if there is one. `started_at` and `finished_at` then come from the
     /// result.
     #[bilrost(8)]
     pub result: Option<ChunkResult>,
-    /// What a running chunk uses; `None` = it is not measured.
+    /// The usage of a running chunk; `None` if it is not measured.
     #[bilrost(9)]
     pub load: Option<RunLoad>,
     /// Chunks that have not ended: number of attempts that were requeued, preempted or interrupted.
     #[bilrost(10)]
     pub stops: u32,
-    /// The workers of its members, by rank. Empty if it has none, or they are no longer known.
+    /// The workers of the chunk's members, by rank. Empty if it has no members, or they are no
+    /// longer known.
     #[bilrost(tag(11), encoding(packed))]
     pub members: Vec<NodeId>,
 }
 
 impl ChunkRecord {
-    /// `members` if they are known, or else `node`.
+    /// Returns `members` if they are known, or else `node`.
     pub fn workers(&self) -> &[NodeId] {
         if self.members.is_empty() {
             self.node.as_slice()
@@ -705,7 +711,7 @@ pub struct FileRecord {
     pub length: u64,
     #[bilrost(4)]
     pub class: FileClass,
-    /// Number of durable copies.
+    /// Number of durable replicas.
     #[bilrost(5)]
     pub copies: u32,
     #[bilrost(6)]
@@ -713,10 +719,10 @@ pub struct FileRecord {
     /// Number of jobs and trees that need the file.
     #[bilrost(7)]
     pub needed_by: u64,
-    /// `None` = the file is not pinned.
+    /// The time until which the file is pinned; `None` if it is not pinned.
     #[bilrost(8)]
     pub pinned_until: Option<WallTime>,
-    /// Name under which a person stored it; empty = the cluster stored it for a job.
+    /// Name under which a user stored the file; empty if the cluster stored it for a job.
     #[bilrost(tag(9), encoding(plainbytes))]
     pub name: Vec<u8>,
     /// For a tree, the total length of the stored files that it lists, in bytes.
@@ -755,10 +761,10 @@ pub struct StatusRecord {
     pub log_first_index: u64,
     #[bilrost(13)]
     pub snapshot_index: u64,
-    /// Files with fewer copies than configured, although there are enough storage nodes.
+    /// Files with fewer replicas than configured, although there are enough storage nodes.
     #[bilrost(14)]
     pub files_short: u64,
-    /// Files without any copy.
+    /// Files without any replica.
     #[bilrost(15)]
     pub files_lost: u64,
     #[bilrost(16)]
@@ -766,16 +772,16 @@ pub struct StatusRecord {
     /// Masters whose clocks are wrong, and by how many seconds they are ahead of the others.
     #[bilrost(17)]
     pub clocks_wrong: Vec<(NodeId, i32)>,
-    /// Nodes whose disks have no room for new work or files.
+    /// Nodes with too little disk space for new work or files.
     #[bilrost(tag(18), encoding(packed))]
     pub full: Vec<NodeId>,
-    /// The pools of the cluster: their sizes, and what running chunks hold of them.
+    /// The pools of the cluster: the size of each, and the amount that running chunks hold.
     #[bilrost(20)]
     pub pools: BTreeMap<String, (u64, u64)>,
-    /// The limits of accounts that have no settings of their own.
+    /// The quotas of accounts that have no settings of their own.
     #[bilrost(21)]
     pub default_limits: BTreeMap<LimitKind, u64>,
-    /// Number of workers on which chunks keep failing, unlike on others.
+    /// Number of workers on which chunks keep failing although they succeed on other workers.
     #[bilrost(22)]
     pub workers_suspect: u64,
     /// The restores in the history of the cluster, oldest first.
@@ -792,11 +798,11 @@ pub struct StatusRecord {
 /// A restore of the masters, from a backup or from one survivor.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct RestoreRecord {
-    /// The time of the restore in seconds since 1970, but above the generation before. A new
-    /// cluster has generation 0.
+    /// The time of the restore in seconds since 1970, raised if necessary to exceed the previous
+    /// generation. A new cluster has generation 0.
     #[bilrost(1)]
     pub generation: u64,
-    /// Everything after this time was lost.
+    /// The time up to which the state was kept. Everything after it was lost.
     #[bilrost(2)]
     pub kept_until: WallTime,
     /// Number of the last record of the ledger's journal that was kept.

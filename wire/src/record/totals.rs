@@ -41,7 +41,7 @@ impl DurationCounts {
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct Totals {
-    /// Chunks by their final state.
+    /// Number of chunks that finished. The following fields count the other final states.
     #[bilrost(1)]
     pub finished: u64,
     #[bilrost(2)]
@@ -56,7 +56,7 @@ pub struct Totals {
     /// Duration of each attempt that has a result.
     #[bilrost(6)]
     pub ran: DurationCounts,
-    /// CPU time of these attempts, in microseconds.
+    /// CPU time of the attempts that have a result, in microseconds.
     #[bilrost(7)]
     pub cpu_us: u64,
     /// Total size of the stored output files, in bytes.
@@ -65,7 +65,7 @@ pub struct Totals {
 }
 
 impl Totals {
-    /// Number of chunks that have ended.
+    /// Returns the number of chunks that have ended.
     pub fn ended(&self) -> u64 {
         self.finished + self.failed + self.canceled + self.aborted
     }

@@ -25,8 +25,8 @@ use super::result::EndedChunk;
 use super::settings::{JOBS_MAX, KILLS_MAX, QUEUED_RANGES_MAX, UNCONFIRMED_MAX};
 use super::slots::{SlotRun, StopReason};
 
-/// A bound on the credit of `JOBS_MAX` jobs in 4,096 slots, in bytes, unless they name many
-/// resources.
+/// An upper bound on the encoded size of the credit for `JOBS_MAX` jobs in 4,096 slots, in bytes.
+/// It may not hold if the jobs use many named resources.
 const CREDIT_SIZE_MAX: usize = 128 * wire::limit::KIB;
 /// An inventory fits into one frame even if every chunk that the credit allows needs a separate
 /// item.
@@ -81,7 +81,7 @@ enum AssignError {
     UnknownJob(JobId),
     #[error("{0}")]
     Malformed(String),
-    #[error("this worker cannot take the Unix user of the job")]
+    #[error("this worker cannot switch to the job's Unix user")]
     User(UserRefusal),
     #[error("chunks {}+{} are out of range: job {job} has {chunk_count}", range.first, range.count)]
     OutOfRange {
@@ -131,7 +131,7 @@ impl Worker {
             Sequence::Again => {}
             Sequence::Next => {
                 if let Err(error) = self.assign(request, body, now, actions) {
-                    // Resending would not fix these, so the command counts as executed.
+                    // Resending would not fix these errors, so the command counts as executed.
                     if let AssignError::Malformed(_) = error {
                         self.assignment.seen = sequence;
                         self.refuse_job(job, None);
@@ -203,7 +203,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Notes a job that this worker cannot run. The next credit returns its chunks to the load
+    /// Records a job that this worker cannot run. The next credit returns its chunks to the load
     /// balancers.
     pub(super) fn refuse_job(&mut self, job: JobId, user: Option<UserRefusal>) {
         let refused = &mut self.assignment.refused;
@@ -308,7 +308,8 @@ impl Worker {
         let job = self.jobs.at(id).expect("the caller has added the job");
         let can_run = self.can_ever_run(job);
         if job.held.count_in(range) > 0 {
-            // Another attempt of a leased chunk may have used its files since.
+            // Abandon older runs of a leased chunk, because another attempt may have used their
+            // files in the meantime.
             let is_leased = job.is_leased;
             let given_up: Vec<SlotIndex> = self
                 .slots

@@ -1,5 +1,5 @@
-//! Requests of users about a running chunk: read its output, requeue it, signal it, or open a
-//! stream to it.
+//! User requests for a running chunk: read its output, requeue it, signal it, or open a stream to
+//! it.
 
 use wire::stream::{StreamOrder, StreamPurpose};
 use wire::{
@@ -20,14 +20,14 @@ impl Worker {
             .map(|(slot, run)| (slot, run.run))
     }
 
-    /// True for a checkup. It holds no resources, so its owner may neither suspend it nor run
-    /// commands beside it.
+    /// True for a self-test job. A self-test holds no resources, so its owner may neither suspend
+    /// it nor run commands beside it.
     fn is_checkup(&self, job: JobId) -> bool {
         self.jobs.at(job).is_some_and(|job| job.shape.is_checkup())
     }
 
-    /// Identifies a run in the cluster. The upper half of the boot nonce differs between boots of
-    /// one worker, and the lower half between workers.
+    /// Returns the number that identifies a run in the cluster. The upper half of the boot nonce
+    /// differs between boots of one worker, and the lower half between workers.
     fn public_number(&self, run: u64) -> u64 {
         self.settings.boot.0 ^ run
     }

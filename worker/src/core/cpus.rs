@@ -15,7 +15,7 @@ pub(super) struct CpuLoads {
 #[derive(Debug)]
 struct ChosenCpus {
     numbers: Vec<u32>,
-    /// The load that the run puts on each of them, in thousandths.
+    /// The load that the run puts on each of its CPUs, in thousandths.
     share: u64,
 }
 

@@ -1,4 +1,5 @@
-//! Computes the worker's credit (see `wire::credit`), and decides when the load balancers get it.
+//! Computes the worker's credit (see `wire::credit`), and decides when to send it to the load
+//! balancers.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,8 @@ use super::settings::UNCONFIRMED_MAX;
 use super::streaks::PROVEN_AGE;
 use super::{Timer, Worker};
 
-/// A queue of prefetched chunks is reported at once when it has shrunk by this part of its window.
+/// The queue of prefetched chunks is reported immediately when it has shrunk by its window divided
+/// by this number.
 const QUEUE_STEP_DIVISOR: u64 = 4;
 /// Smoothing divisors of the moving average. The average rises fast and falls slowly, because an
 /// estimate that is too high only idles a slot for one round trip, while one that is too low queues
@@ -24,7 +26,7 @@ const FASTER_WEIGHT: u64 = 32;
 /// The measured duration of a job's successful chunks.
 #[derive(Debug, Default)]
 pub(super) struct Pace {
-    /// Moving average; `None` until a chunk has succeeded.
+    /// The moving average of the chunk duration; `None` until a chunk has succeeded.
     chunk_time_us: Option<u64>,
 }
 
@@ -49,12 +51,13 @@ impl Pace {
 pub(super) struct ReportedCredit {
     credit: Credit,
     number: u64,
-    /// False if not all load balancers got it, or if commands have been processed since.
+    /// False if some load balancers have not been sent this credit, or if commands have been
+    /// processed since.
     pub(super) is_known_to_all: bool,
 }
 
 impl Worker {
-    /// The resources that no chunk holds, and what each job holds.
+    /// The free resources, and the resources that each job holds.
     pub fn credit(&self, now: Instant) -> Credit {
         let refused = self.assignment.refused.iter();
         let mut credit = Credit {
@@ -103,7 +106,7 @@ impl Worker {
         credit
     }
 
-    /// What the runs of each job hold.
+    /// The resources that the runs of each job hold.
     fn credit_of_runs(&self, now: Instant) -> BTreeMap<JobId, JobCredit> {
         let mut jobs = BTreeMap::<JobId, JobCredit>::new();
         for (_, run) in self.slots.runs() {
@@ -136,7 +139,8 @@ impl Worker {
         jobs
     }
 
-    /// Adds the queued chunks to their jobs, and takes what they hold from the rooms of `credit`.
+    /// Adds the queued chunks to their jobs, and subtracts the resources that they hold from the
+    /// free resources in `credit`.
     fn add_queue(&self, credit: &mut Credit, jobs: &mut BTreeMap<JobId, JobCredit>, now: Instant) {
         let mut entries: Vec<_> = self
             .queue
@@ -177,7 +181,7 @@ impl Worker {
             of_job.prefetched += prefetched;
 
             if prefetched > 0 && self.streaks.is_failing(job.need.account, queued.job) {
-                // They will not start here, so they are overdue at once.
+                // These chunks will not start here, so report them as overdue immediately.
                 of_job.queued_at = Some(Instant(0));
             } else if prefetched > 0 || !can_start {
                 of_job.queued_at.get_or_insert(queued.since);
@@ -241,8 +245,8 @@ impl Worker {
     /// Sends a changed credit at the end of a turn: at once if it can make a load balancer act,
     /// otherwise after a delay.
     pub(super) fn send_credit_if_due(&mut self, now: Instant, actions: &mut Vec<Action>) {
-        // Such a load balancer may know only the original protocol, and none has sent a numbered
-        // command.
+        // No load balancer has sent a numbered command yet, so they may support only the original
+        // protocol.
         if self.assignment.epoch == 0 {
             return;
         }

@@ -1,8 +1,8 @@
-//! Decides which run ends when the disk is almost full, and who is to blame.
+//! Decides which run to kill when the disk is almost full, and whether the run is at fault.
 //!
-//! A run is ended only for its own files: they have to take a good part of the bytes, or of the
-//! inodes, that must stay free. Outputs that wait for storage are the engine's files, and a run
-//! that ends because of them runs again without using a retry.
+//! A run is blamed only for its own files: they must take up a significant part of the bytes, or of
+//! the inodes, that must stay free. Outputs that are waiting for upload belong to the engine, and a
+//! run that is killed because of them runs again without using a retry.
 
 use wire::JobId;
 
@@ -12,7 +12,7 @@ use super::job::WorkerJob;
 use super::slots::StopReason;
 
 impl DiskUsage {
-    /// Minimum disk usage of a run that is blamed.
+    /// The minimum disk usage for which a run is blamed.
     fn run_min(&self) -> u64 {
         self.free_min / 4
     }
@@ -34,7 +34,8 @@ impl Worker {
         }
     }
 
-    /// True if another run of the job may start. The first run with a copy always may.
+    /// True if there is disk space for another run of the job to copy its inputs. The first run
+    /// that needs a copy may always start.
     pub(super) fn has_room_for_copy(&self, job: &WorkerJob) -> bool {
         if job.copy_size == 0 {
             return true;
@@ -48,15 +49,15 @@ impl Worker {
         taken == 0 || taken.saturating_add(job.copy_size) <= job.copy_room
     }
 
-    /// Kills the run that uses the most space, without a SIGTERM, so that it cannot fill the disk
-    /// further. No other run is killed until the files of that one are deleted.
+    /// Kills the run that uses the most disk space, without a SIGTERM, so that it cannot fill the
+    /// disk further. No other run is killed until that run's files are deleted.
     pub(super) fn on_disk_measured(&mut self, usage: &DiskUsage, actions: &mut Vec<Action>) {
         if usage.free >= usage.free_min || self.slots.runs().any(|(_, held)| held.is_evicted) {
             return;
         }
 
-        // If there would be room without the outbox, a run is ended only to keep the disk from
-        // filling up completely.
+        // If there would be enough disk space without the outbox, a run is killed only to keep the
+        // disk from filling up completely.
         let is_engine_to_blame = usage.free.saturating_add(usage.outbox) >= usage.free_min;
         if is_engine_to_blame && usage.free >= usage.run_min() {
             return;
@@ -91,7 +92,8 @@ impl Worker {
         });
     }
 
-    /// Excuses a run whose program has failed on a full disk, unless it has filled the disk itself.
+    /// Exempts a run from blame if its program has failed on a full disk, unless the run has filled
+    /// the disk itself.
     pub(super) fn on_failed_on_full_disk(&mut self, run: u64, usage: &DiskUsage) {
         let amount = usage.runs.get(&run).copied().unwrap_or(0);
         if amount < usage.run_min() || usage.outbox >= usage.free_min {

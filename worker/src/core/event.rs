@@ -1,4 +1,4 @@
-//! The events that a worker's core takes, the actions that it returns, and the data in them.
+//! The events that a worker's core handles, the actions that it returns, and the data in them.
 
 use std::collections::BTreeMap;
 
@@ -29,8 +29,8 @@ pub type SlotIndex = u32;
 pub enum StartTrouble {
     /// The machine lacks memory, processes or file descriptors.
     NoResources,
-    /// Chunks without a memory limit have grown into the memory of this one since they were last
-    /// measured.
+    /// Since they were last measured, chunks without a memory limit have grown into the memory that
+    /// this chunk needs.
     MemoryInUse,
     /// The Docker Engine is unavailable.
     EngineAway,
@@ -40,33 +40,34 @@ pub enum StartTrouble {
     SlotNotReady,
 }
 
-/// What a disk can run out of.
+/// A disk resource that can be exhausted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DiskResource {
     Bytes,
     Inodes,
 }
 
-/// What fills the worker's disk. All amounts are in units of `resource`.
+/// A breakdown of the worker's disk usage. All amounts are in units of `resource`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DiskUsage {
     pub resource: DiskResource,
     pub free: u64,
     /// The amount that must stay free.
     pub free_min: u64,
-    /// Outputs that wait for storage.
+    /// The usage of outputs that are waiting for upload.
     pub outbox: u64,
-    /// The files of each run whose program has not ended.
+    /// The usage of each run whose program is still running.
     pub runs: BTreeMap<u64, u64>,
 }
 
-/// Why a run did not get what it needs. If several apply, the last one counts.
+/// An external problem that affected a run. If several apply, the last one counts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Disturbance {
-    /// Trouble of the engine, such as unreachable storage. The chunk runs again without using a
+    /// A problem in the engine, such as unreachable storage. The chunk runs again without using a
     /// retry.
     Temporary,
-    /// The user's computer has not sent a file of the view. The chunk is held until it does.
+    /// The user's computer has not uploaded a workspace file. The chunk is held until the file is
+    /// uploaded.
     Unanswered,
     /// An input does not exist, or can never be provided. The chunk fails.
     InputMissing,
@@ -106,13 +107,13 @@ pub struct JobDetails {
     pub spec: JobSpec,
     pub additions: JobAdditions,
     pub account: AccountId,
-    /// The user of its programs, if this worker can change its user.
+    /// The user that the job's programs run as, if this worker can switch users.
     pub user: JobUser,
     /// True if this worker belongs to another account than the job.
     pub is_foreign: bool,
 }
 
-/// The Unix user that the masters have stated for a job.
+/// The Unix user that the masters have specified for a job.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum JobUser {
     Root,
@@ -131,7 +132,7 @@ impl JobUser {
         let name: Vec<u8> = padded.take_while(|byte| *byte != 0).collect();
 
         match request.user_id {
-            // The original protocol states no user.
+            // The original protocol does not specify a user.
             0 if name.is_empty() => Self::Allocated(USER_ID_FIRST),
             0 => Self::Root,
             id if name.is_empty() => Self::Allocated(id),
@@ -165,8 +166,8 @@ impl JobDetails {
         }
     }
 
-    /// The port on which a reserved container listens: that in its own variable `PORT`, or else
-    /// that of its node.
+    /// The port that a reserved container listens on: its own `PORT` environment variable, or else
+    /// the port of its node.
     pub fn container_port(&self) -> Option<u16> {
         let own = self
             .spec
@@ -180,7 +181,7 @@ impl JobDetails {
             .map(|service| own.unwrap_or(service.port as u16))
     }
 
-    /// The uuid that programs see. It is the same in all copies of a job.
+    /// Returns the job uuid that programs see. It is the same in all copies of a job.
     pub fn shown_id(&self) -> JobId {
         self.additions
             .copy
@@ -198,7 +199,7 @@ impl JobDetails {
             || self.spec.has_objects()
     }
 
-    /// True if something must be fetched before its first chunk starts.
+    /// True if files must be fetched before the job's first chunk starts.
     pub fn has_files(&self) -> bool {
         !self.program.is_empty() || self.has_inputs() || self.spec.cache.is_some()
     }
@@ -257,8 +258,8 @@ pub enum Event<'a> {
     Staged {
         job: JobId,
     },
-    /// Each run of the job needs a copy of `size` bytes, and the disk has `room` for the copies of
-    /// all jobs. Precedes `Staged`.
+    /// Each run of the job needs a copy of `size` bytes, and the disk has `room` bytes available
+    /// for the copies of all jobs. Precedes `Staged`.
     CopiesMeasured {
         job: JobId,
         size: u64,
@@ -271,7 +272,7 @@ pub enum Event<'a> {
         job: JobId,
         is_temporary: bool,
     },
-    /// This worker cannot take the Unix user of the job.
+    /// This worker cannot switch to the job's Unix user.
     UserRefused {
         job: JobId,
         refusal: UserRefusal,
@@ -285,11 +286,12 @@ pub enum Event<'a> {
     InputsCounted {
         counts: InputCounts,
     },
-    /// The endpoints of `Worker::needed_endpoints` were dialed, and these did not answer.
+    /// The endpoints of `Worker::needed_endpoints` were dialed. The event lists the ones that did
+    /// not respond.
     Dialed {
         unreachable: Vec<Unreachable>,
     },
-    /// The run did not get what it needs, so its exit code says nothing.
+    /// An external problem affected the run, so its exit code is meaningless.
     Disturbed {
         run: u64,
         by: Disturbance,
@@ -302,7 +304,7 @@ pub enum Event<'a> {
     Unkeyed {
         run: u64,
     },
-    /// The job cannot be staged until the user's computer has answered.
+    /// The job cannot be staged until the user's computer has uploaded the requested files.
     StageUnanswered {
         job: JobId,
     },
@@ -311,17 +313,18 @@ pub enum Event<'a> {
         job: JobId,
         by: Disturbance,
     },
-    /// Answers `BindPorts`. `None` = they could not be bound.
+    /// Answers `BindPorts`. `None` = the ports could not be bound.
     PortsBound {
         job: JobId,
         chunk: u32,
         address: Option<MemberAddress>,
     },
-    /// The outputs of the other members are missing from this run's. `Uploaded` follows.
+    /// The other members' outputs could not be added to this run's outputs. `Uploaded` follows.
     MergeFailed {
         run: u64,
     },
-    /// The key of a run is known. If it is reused, `Exited` follows without a program.
+    /// The cache key of a run is known. If an earlier result is reused, `Exited` follows and no
+    /// program is started.
     Keyed {
         run: u64,
         keyed: KeyedRun,
@@ -332,8 +335,8 @@ pub enum Event<'a> {
         trouble: StartTrouble,
         at: WallTime,
     },
-    /// The slot's process has ended without a program, so a start that waits for a new process can
-    /// go on.
+    /// The slot process has exited while no program was running, so a start that is waiting for a
+    /// new slot process can continue.
     SlotProcessEnded {
         slot: SlotIndex,
     },
@@ -366,11 +369,11 @@ pub enum Event<'a> {
     DiskLow {
         is_low: bool,
     },
-    /// Whether writes take many seconds. No chunk starts while they do.
+    /// Whether disk writes are taking many seconds. No chunk starts while the disk is stalled.
     DiskStalled {
         is_stalled: bool,
     },
-    /// The outcome of the `health_command` has changed. No chunk starts while it has a failure.
+    /// The outcome of the `health_command` has changed. No chunk starts while it is failing.
     HealthChecked {
         failure: Option<String>,
     },
@@ -378,17 +381,17 @@ pub enum Event<'a> {
     SpaceMeasured {
         space: DiskSpace,
     },
-    /// The disk is almost full, and neither the cache nor the trash can give up space.
+    /// The disk is almost full, and no space can be freed from the cache or the trash.
     DiskMeasured {
         usage: &'a DiskUsage,
     },
-    /// The program of this run has failed, and writes to the disk failed while it ran. `usage` is
-    /// of that time. `Exited` follows.
+    /// The program of this run has failed, and writes to the disk failed while it ran. `usage` was
+    /// measured at that time. `Exited` follows.
     FailedOnFullDisk {
         run: u64,
         usage: &'a DiskUsage,
     },
-    /// What the programs of some runs are using.
+    /// The measured resource usage of some runs.
     Measured {
         loads: &'a BTreeMap<u64, RunLoad>,
     },
@@ -397,7 +400,7 @@ pub enum Event<'a> {
         request: u64,
         question: AnyQuestion,
     },
-    /// The worker is shutting down. It starts no more chunks, and returns those that it has.
+    /// The worker is shutting down. It starts no more chunks, and returns the chunks that it holds.
     Stop,
     /// The process of this slot has received SIGTERM, so its programs probably have too.
     SlotSignaled {
@@ -416,7 +419,8 @@ pub enum Take {
     /// Standard output and error, and the output files. A declared output that is missing is an
     /// error.
     Everything,
-    /// Like `Everything`, for a failed or canceled run: declared outputs may be missing.
+    /// Partial outputs: like `Everything`, but for a failed or canceled run, so declared outputs
+    /// may be missing.
     Remains,
     /// Standard output and error.
     Streams,
@@ -440,7 +444,7 @@ impl Take {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{detail}")]
 pub struct Refusal {
-    /// `None` if this build does not know the code.
+    /// The error code; `None` if this build does not know the code.
     pub code: Option<ErrorCode>,
     pub detail: String,
 }
@@ -490,7 +494,7 @@ pub enum Action {
     RemoveJob {
         job: JobId,
     },
-    /// Reserve the ports of a member with so many CPUs, until its program starts. Answered by
+    /// Reserve the ports for a member with this many CPUs, until its program starts. Answered by
     /// `PortsBound`.
     BindPorts {
         job: JobId,
@@ -513,9 +517,9 @@ pub enum Action {
         memory: Option<u64>,
         /// The numbers of the CPUs that the program may use.
         cpus: Vec<u32>,
-        /// Its share of them, in thousandths of a CPU.
+        /// The program's share of these CPUs, in thousandths of a CPU.
         cpus_milli: u32,
-        /// The positions of its GPUs among those of the worker.
+        /// The indexes of the program's GPUs in the worker's list of GPUs.
         gpus: Vec<u32>,
         /// The program is frozen from this time on, in microseconds of `CLOCK_BOOTTIME`. `None` =
         /// never.
@@ -523,7 +527,7 @@ pub enum Action {
         /// Set for a member. The outputs of member 0 are kept even if they are empty.
         gang: Option<Box<GangStart>>,
     },
-    /// Moves the `lease_end` of a run, and thaws the run if it is frozen.
+    /// Change the `lease_end` of a run, and thaw the run if it is frozen.
     Renew {
         slot: SlotIndex,
         run: u64,
@@ -554,7 +558,7 @@ pub enum Action {
     Terminate {
         slot: SlotIndex,
         run: u64,
-        /// Why, in the words of Slurm, which tools look for after `CANCELLED AT` and a time.
+        /// The reason in Slurm's wording, which tools look for after `CANCELLED AT` and a time.
         reason: &'static str,
     },
     /// Send SIGKILL to all processes of the run.
@@ -567,9 +571,10 @@ pub enum Action {
         slot: SlotIndex,
         run: u64,
         resource: DiskResource,
-        /// How much of it the run uses.
+        /// The amount of the disk resource that the run uses.
         held: u64,
-        /// True if there would be room without the outputs that wait for storage.
+        /// True if there would be enough disk space without the outputs that are waiting for
+        /// upload.
         is_engine_to_blame: bool,
     },
     /// Collect the run's outputs and clean its slot. Answered by `Collected` or `CleanFailed`.
@@ -584,7 +589,7 @@ pub enum Action {
         run: u64,
         is_kept: bool,
     },
-    /// Stop reading the run's files, and name the rest as left out.
+    /// Stop reading the run's files, and report the remaining ones as omitted.
     StopCollecting {
         slot: SlotIndex,
         run: u64,

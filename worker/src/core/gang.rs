@@ -1,7 +1,7 @@
 //! The members of gangs on this worker. See `doc/decisions/0036-gangs.md`.
 //!
 //! A member stays queued until the log has started its gang. Member 0 keeps its result until all
-//! others have ended, because its program may have failed only for lack of one of them.
+//! others have ended, because its program may have failed only because another member was lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,15 +25,15 @@ pub(super) struct Members(BTreeMap<ChunkKey, Member>);
 #[derive(Debug)]
 struct Member {
     attempt: u32,
-    /// `None` while its ports are being bound.
+    /// The member's address; `None` while its ports are being bound.
     address: Option<MemberAddress>,
-    /// From the last reply that has listed it.
+    /// The gang's state in the last reply that listed it.
     gang: Option<GangState>,
-    /// True if a later reply has omitted it.
+    /// True if a later reply no longer listed the gang.
     is_released: bool,
     /// See `MemberReport::phase`.
     phase: GangPhase,
-    /// The run whose outputs wait for the ends of the other members.
+    /// The run whose outputs are waiting for the other members to end.
     waiting_run: Option<u64>,
 }
 
@@ -43,17 +43,17 @@ impl Members {
         member.filter(|member| member.attempt == queued.attempt)
     }
 
-    /// True if the first chunk of this entry has its ports, so that it can ask for a lease.
+    /// True if the first chunk of this queue entry has its ports, so that it can request a lease.
     pub(super) fn has_ports(&self, queued: &Queued) -> bool {
         self.of(queued).is_some_and(|it| it.address.is_some())
     }
 
-    /// The gang of that chunk, if it has started.
+    /// Returns the gang of the first chunk of this queue entry, if the gang has started.
     pub(super) fn gang_of(&self, queued: &Queued) -> Option<&GangState> {
         self.of(queued)?.gang.as_ref()
     }
 
-    /// True if the log has started a gang with other ports than those of this member.
+    /// True if the log has started a gang with different ports than this member has.
     pub(super) fn is_outdated(&self, gang: &GangState) -> bool {
         let member = self.0.get(&(gang.job, gang.chunk));
         let own = member.filter(|member| member.attempt == gang.attempt);
@@ -61,7 +61,7 @@ impl Members {
         listed.is_none() || listed != own.and_then(|member| member.address.as_ref())
     }
 
-    /// Takes the gangs of a `lease_reply`.
+    /// Updates the members from the gangs in a `lease_reply`.
     pub(super) fn update(&mut self, mut gangs: Vec<GangState>) {
         gangs.retain(|gang| !self.is_outdated(gang));
         for member in self.0.values_mut() {
@@ -126,7 +126,7 @@ impl Worker {
         }
     }
 
-    /// Brings the members in line with their chunks and their gangs. Call it after every event.
+    /// Reconciles the members with their chunks and their gangs. Must be called after every event.
     pub(super) fn review_members(&mut self, now: Instant, actions: &mut Vec<Action>) {
         for key in self.members.0.keys().copied().collect::<Vec<_>>() {
             self.review_member(key, now, actions);
@@ -212,7 +212,8 @@ impl Worker {
         let member = self.members.0.get_mut(&key).expect("the caller has it");
         let Some(gang) = &member.gang else { return };
 
-        // A run that was abandoned for a newer attempt has the number of that, but not its gang.
+        // A run that was abandoned for a newer attempt has the newer attempt's number, but does not
+        // belong to its gang.
         let ended = self.results.ended.get_mut(&key).expect("the caller has it");
         let is_released = member.is_released || member.attempt < ended.attempt;
 
@@ -238,7 +239,7 @@ impl Worker {
         });
     }
 
-    /// The outputs of the other members could not be fetched, so the chunk has to run again.
+    /// Makes the chunk run again, because the outputs of the other members could not be fetched.
     pub(super) fn on_merge_failed(&mut self, run: u64) {
         let mut results = self.results.ended.values_mut();
         let ended = results.find(|it| it.kept == Some(run) && it.state == ResultState::Uploading);
@@ -248,7 +249,7 @@ impl Worker {
     }
 }
 
-/// The result of a gang whose member 0 has the result `own`.
+/// Computes the result of a gang from member 0's result `own` and the ends of the other members.
 fn verdict(own: ChunkResult, ends: &[MemberEnd]) -> ChunkResult {
     if own.cause == Cause::Canceled {
         return own;
@@ -260,7 +261,7 @@ fn verdict(own: ChunkResult, ends: &[MemberEnd]) -> ChunkResult {
         };
     }
 
-    // Any other cause is a reason for which this worker has stopped the run itself.
+    // Any other cause means that this worker stopped the run for a reason of its own.
     let may_be_effect = matches!(
         own.cause,
         Cause::None | Cause::Exit | Cause::Signal | Cause::Requeued

@@ -21,7 +21,8 @@ pub(super) enum StagingState {
     Absent,
     Fetching,
     Ready,
-    /// The files cannot be fetched, so the queued chunks fail. The next ones to arrive try again.
+    /// The files cannot be fetched, so the queued chunks fail. The fetch is retried when further
+    /// chunks arrive.
     Failed,
 }
 
@@ -29,8 +30,8 @@ pub(super) enum StagingState {
 pub(super) struct WorkerJob {
     pub(super) shape: JobShape,
     pub(super) need: ChunkNeed,
-    /// Number of its chunks that hold resources: the running ones, and the first of the queued
-    /// ones.
+    /// Number of the job's chunks that hold resources: the running chunks, and the chunks at the
+    /// front of its queue.
     pub(super) holding: u32,
     pub(super) running: u32,
     pub(super) pace: Pace,
@@ -42,7 +43,7 @@ pub(super) struct WorkerJob {
     pub(super) staging: StagingState,
     /// Bytes that each run needs for a copy of its inputs.
     pub(super) copy_size: u64,
-    /// Bytes that the disk had for all copies when it was staged.
+    /// Disk space that was available for all copies when the job was staged, in bytes.
     pub(super) copy_room: u64,
     /// Chunks that are queued, running, or have an unconfirmed result.
     pub(super) held: ChunkSet,
@@ -53,9 +54,9 @@ pub(super) struct WorkerJob {
     pub(super) sandbox: SandboxLevel,
     /// True if the job has no program.
     pub(super) is_noop: bool,
-    /// True if its chunks need a lease. See `lease.rs`.
+    /// True if the job's chunks need a lease. See `lease.rs`.
     pub(super) is_leased: bool,
-    /// True if its runs are frozen while the lease is over.
+    /// True if the job's runs are frozen while the lease is expired.
     pub(super) freezes: bool,
     /// True if a chunk that has run must not be returned for another attempt.
     pub(super) runs_once: bool,
@@ -76,7 +77,7 @@ impl WorkerJob {
             .min()
     }
 
-    /// The time by which a run that starts at `start` has ended. `None` = it has no time limit.
+    /// The latest end time of a run that starts at `start`. `None` if it has no time limit.
     pub(super) fn end_after(&self, start: Instant, origin: Origin) -> Option<Instant> {
         Some(start + self.time_limit_of(origin)? + self.grace)
     }
@@ -123,7 +124,7 @@ impl WorkerJobs {
             .any(|job| job.is_noop && !job.held.is_empty())
     }
 
-    /// True if any leased chunk is here.
+    /// True if this worker holds any leased chunk.
     pub(super) fn has_leased(&self) -> bool {
         self.jobs
             .values()
@@ -149,7 +150,7 @@ impl WorkerJobs {
 }
 
 impl Worker {
-    /// Adds a job. The caller has checked that there is room.
+    /// Adds a job. The caller has checked that there is capacity for it.
     pub(super) fn add_job(
         &mut self,
         details: JobDetails,
@@ -227,10 +228,10 @@ impl Worker {
         }
     }
 
-    /// False if a chunk of the job could not start even if this worker were idle. The pools of the
-    /// cluster are left to the load balancer. A job in an image may start without a runtime,
-    /// because it then fails with the reason. Names are left to the load balancer too, because only
-    /// the masters know the owner of this worker.
+    /// False if a chunk of the job could not start even if this worker were idle. Cluster-wide
+    /// pools are checked by the load balancer. So are node names, because only the masters know the
+    /// owner of this worker. A job with an image may start without a container runtime, because it
+    /// then fails with an explanation.
     pub(super) fn can_ever_run(&self, job: &WorkerJob) -> bool {
         let shape = &job.shape;
         let owner = job.need.account;
@@ -253,14 +254,14 @@ impl Worker {
             .all(|misfit| matches!(misfit, Misfit::Containers | Misfit::Mount | Misfit::Name))
     }
 
-    /// False if a run that starts now could reach the end of this worker before its time limit.
+    /// False if this worker would stop before a run that starts now reaches its time limit.
     pub(super) fn ends_in_time(&self, job: &WorkerJob, now: Instant) -> bool {
         self.settings
             .ends_at
             .is_none_or(|end| now + job.time_limit.unwrap_or_default() < end)
     }
 
-    /// Gives up the resources that the job holds for chunks that are no longer queued or running.
+    /// Releases the resources that the job holds for chunks that are no longer queued or running.
     pub(super) fn trim_holding(&mut self, id: JobId) {
         let queued = self.queue.count_of(id);
         let job = self

@@ -1,8 +1,8 @@
-//! Asks the leader for the right to run leased chunks, and keeps it.
+//! Acquires and renews the lease that allows this worker to run leased chunks.
 //!
-//! A leased chunk stays queued until the log names this worker as its holder. Its run may then go on
-//! until the lease ends, which the leader's replies put off. The slot freezes the run at that time,
-//! even if this process hangs. See `doc/decisions/0030-leases.md`.
+//! A leased chunk stays queued until the log names this worker as its holder. Its run may then
+//! continue until the lease expires; each reply from the leader extends the lease. The slot freezes
+//! the run when the lease expires, even if this process hangs. See `doc/decisions/0030-leases.md`.
 
 use std::collections::BTreeMap;
 
@@ -21,10 +21,11 @@ use super::life::is_ready;
 use super::queue::Queued;
 use super::slots::{SlotRun, StopReason};
 
-/// How long a leased chunk waits on a worker that has no leader. An election takes less.
+/// Maximum time that a leased chunk waits on a worker that cannot reach a leader. An election takes
+/// less time.
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(3);
 
-/// The wish to start a queued chunk.
+/// A request for the lease to start a queued chunk.
 #[derive(Clone, Copy, Debug)]
 struct Claim {
     attempt: u32,
@@ -34,7 +35,7 @@ struct Claim {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum ClaimState {
     Unsent,
-    /// `since` is the number of the first request that has asked for it.
+    /// `since` is the number of the first request that included the claim.
     Asked {
         since: u64,
     },
@@ -48,7 +49,7 @@ enum ClaimState {
 /// `CLOCK_BOOTTIME`, which also counts while the machine is suspended.
 #[derive(Debug, Default)]
 pub(super) struct Lease {
-    /// By job and chunk.
+    /// The claims, by job and chunk.
     claims: BTreeMap<(JobId, u32), Claim>,
     /// `CLOCK_BOOTTIME` minus the core's clock.
     pub(super) clock_offset_us: i64,
@@ -56,14 +57,15 @@ pub(super) struct Lease {
     sent: u64,
     answered: u64,
     pub(super) ends_at: u64,
-    /// True from the end of the lease until its renewal.
+    /// True from the expiry of the lease until its renewal.
     pub(super) is_over: bool,
-    /// True if the leader's last heartbeat has asked for a request.
+    /// True if the leader's last heartbeat asked for a lease request.
     pub(super) is_holder: bool,
     /// True if a gang has changed since the last request, here or in the log.
     pub(super) has_news: bool,
-    /// True from when a leased chunk has waited too long for a leader until there is one. Other
-    /// workers may reach it, so this one gives its leased chunks back and takes no new ones.
+    /// Set when a leased chunk has waited too long for a leader, and cleared when there is one.
+    /// Other workers may still reach the leader, so this worker returns its leased chunks and
+    /// accepts no new ones.
     pub(super) is_cut_off: bool,
     /// True once the worker has registered with the masters.
     pub(super) is_offered: bool,
@@ -74,7 +76,7 @@ impl Lease {
         now.0.saturating_add_signed(self.clock_offset_us)
     }
 
-    /// True if the first chunk of this entry may start.
+    /// True if the first chunk of this queue entry may start.
     pub(super) fn allows(&self, queued: &Queued) -> bool {
         let claim = self.claims.get(&(queued.job, queued.range.first));
         !self.is_over
@@ -108,7 +110,8 @@ impl Lease {
 type HeldAttempts = BTreeMap<(JobId, u32), u32>;
 
 impl Worker {
-    /// Stops the time limits of frozen runs if the lease has ended. Call it before every event.
+    /// Pauses the time limits of frozen runs if the lease has expired. Must be called before every
+    /// event.
     pub(super) fn check_lease(&mut self, now: Instant) {
         if self.lease.is_over || self.lease.clock(now) < self.lease.ends_at {
             return;
@@ -120,7 +123,7 @@ impl Worker {
         }
     }
 
-    /// The slots whose programs are frozen while the lease is over.
+    /// The slots whose programs are frozen while the lease is expired.
     fn freezable_slots(&self) -> Vec<SlotIndex> {
         let runs = self.slots.runs();
         runs.filter(|(_, run)| self.is_freezable(run))
@@ -132,8 +135,8 @@ impl Worker {
         run.result.is_none() && self.jobs.at(run.job).is_some_and(|job| job.freezes)
     }
 
-    /// Asks for the chunks that have become ready to start. While a request is on its way, they
-    /// wait for its reply or for the next heartbeat.
+    /// Requests leases for the chunks that have become ready to start. While a request is in
+    /// flight, new chunks wait for its reply or for the next heartbeat.
     pub(super) fn request_lease_if_due(&mut self, now: Instant, actions: &mut Vec<Action>) {
         let has_leader = self.masters.leader().is_some();
         self.lease.is_cut_off &= !has_leader;
@@ -158,8 +161,9 @@ impl Worker {
         }
     }
 
-    /// Drops the claims of chunks that have left the queue, and claims those that lack only a lease:
-    /// the masters show a leased chunk as running.
+    /// Drops the claims of chunks that have left the queue, and claims the chunks that only need a
+    /// lease to start. Other chunks are not claimed, because the masters show a leased chunk as
+    /// running.
     fn update_claims(&mut self, now: Instant) {
         let queue = &self.queue;
         self.lease.claims.retain(|(job, chunk), claim| {
@@ -198,7 +202,7 @@ impl Worker {
         }
     }
 
-    /// Number of chunks to claim for the job of this entry.
+    /// Returns the number of chunks to claim for the job of this queue entry.
     fn claim_count(&self, queued: &Queued, now: Instant) -> u32 {
         let job = self.jobs.at(queued.job).expect("it has chunks");
         let waiting = job.holding - job.running;
@@ -212,7 +216,8 @@ impl Worker {
         }
     }
 
-    /// Returns the refused chunks, and renews the lease. Call it at each heartbeat.
+    /// Returns the refused chunks to the load balancers, and renews the lease. Must be called at
+    /// each heartbeat.
     pub(super) fn renew_lease(&mut self, now: Instant, actions: &mut Vec<Action>) {
         self.update_claims(now);
         let claims = &mut self.lease.claims;
@@ -226,7 +231,7 @@ impl Worker {
         self.request_lease(now, actions);
     }
 
-    /// Sends a request if the worker has leased chunks, or the log says that it holds some.
+    /// Sends a request if the worker has leased chunks, or holds some according to the log.
     pub(super) fn request_lease(&mut self, now: Instant, actions: &mut Vec<Action>) {
         let is_needed = self.lease.is_holder || self.jobs.has_leased();
         let Some(leader) = self.masters.leader().filter(|_| is_needed) else {
@@ -260,7 +265,8 @@ impl Worker {
         actions.push(Action::Send { to: leader, frame });
     }
 
-    /// The unconfirmed results that keep their chunks, so that no other worker runs them again.
+    /// The chunks with unconfirmed results that stay leased, so that no other worker runs them
+    /// again.
     fn leased_results(&self) -> impl Iterator<Item = ChunkItem> {
         let results = self.results.ended.iter();
         results
@@ -293,8 +299,8 @@ impl Worker {
         )
     }
 
-    /// The messages that release the chunks of this boot. No program may be left. Chunks that have
-    /// run and may not be repeated stay held, and fail when they are given up.
+    /// The messages that release the chunks of this boot. All programs must have ended. Chunks that
+    /// have run and must not be repeated stay held, and fail when their lease is revoked.
     pub(super) fn lease_returns(&self) -> Vec<(PeerId, Vec<u8>)> {
         if !self.lease.is_holder && !self.jobs.has_leased() {
             return Vec::new();
@@ -340,7 +346,7 @@ impl Worker {
         self.members.update(gangs.all);
         self.lease.settle_claims(number, &held);
 
-        // The runs that were given up must be dead before the others are thawed.
+        // Runs whose lease was revoked must be killed before the others are thawed.
         let given_up: Vec<SlotIndex> = self
             .slots
             .runs()
@@ -381,8 +387,8 @@ impl Worker {
         }
     }
 
-    /// Kills a leased run that the log has given up. It gets no time to save its state, because the
-    /// next attempt may be using its files.
+    /// Kills a run whose lease the log has revoked. The run gets no time to save its state, because
+    /// the next attempt may be using its files.
     pub(super) fn abandon_run(&mut self, slot: SlotIndex, now: Instant, actions: &mut Vec<Action>) {
         let run = self.slots.at(slot).expect("the slot has a run");
         if std::mem::replace(&mut run.is_abandoned, true) {

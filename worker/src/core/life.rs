@@ -47,10 +47,10 @@ impl Worker {
             return;
         };
         if is_temporary {
-            // The engine's trouble must not fail the chunks. Load balancers retract them if the
+            // A problem in the engine must not fail the chunks. Load balancers retract them if the
             // disk stays full.
             job.staging = StagingState::Absent;
-            // Their copies of inputs may take the space that it needs.
+            // The input copies of idle jobs may occupy the disk space that this job needs.
             self.remove_all_idle_jobs(actions);
             return self.stage_queued(actions);
         }
@@ -61,7 +61,7 @@ impl Worker {
         }
     }
 
-    /// Returns the job's chunks, which the masters hold until the answer exists.
+    /// Returns the job's chunks, which the masters hold until the requested files are uploaded.
     pub(super) fn on_stage_unanswered(
         &mut self,
         id: JobId,
@@ -74,7 +74,7 @@ impl Worker {
         }
     }
 
-    /// Returns the chunks of a job whose Unix user this worker cannot take.
+    /// Returns the chunks of a job whose Unix user this worker cannot switch to.
     pub(super) fn on_user_refused(
         &mut self,
         id: JobId,
@@ -82,7 +82,7 @@ impl Worker {
         now: Instant,
         actions: &mut Vec<Action>,
     ) {
-        // Nobody else could run the chunk of a seed job, so it fails.
+        // No other worker could run the chunk of a seed job, so it fails.
         if self.jobs.is_seed(id) {
             return self.on_stage_failed(id, false, now, actions);
         }
@@ -167,8 +167,8 @@ impl Worker {
                 .expect("a job with chunks is known");
             let room = self.room_for(job);
             if room.count_of(&job.need) == 0 {
-                // A load balancer takes such a chunk back. In the original protocol nothing does,
-                // so smaller chunks must not overtake it.
+                // A load balancer retracts a chunk that does not fit. The original protocol has no
+                // retraction, so smaller chunks must not overtake it.
                 if job.seed_peer.is_some() {
                     return;
                 }
@@ -194,7 +194,8 @@ impl Worker {
     }
 
     /// True if the next of these queued chunks holds resources, has its files, and would end before
-    /// the worker does. It may still lack room and, unless it is a member of a gang, its lease.
+    /// the worker stops. It may still be waiting for free resources and, unless it is a member of a
+    /// gang, for its lease.
     pub(super) fn may_start(&self, queued: &Queued, now: Instant) -> bool {
         let job = self
             .jobs
@@ -329,8 +330,8 @@ impl Worker {
         }
     }
 
-    /// Stops a run at its time limit. If it was backfilled, and its job has got more time since, it
-    /// starts again with that time.
+    /// Stops a run at its time limit. If it was backfilled and its job's time limit has since been
+    /// raised, it restarts with the new limit.
     pub(super) fn on_time_limit(
         &mut self,
         slot: SlotIndex,
@@ -467,7 +468,7 @@ impl Worker {
             return;
         }
 
-        // On one worker too, nothing outlives a program that ends by itself.
+        // Kill immediately, like the leftover processes of a program that exits on a single worker.
         if stop == StopReason::GangFinished {
             actions.push(Action::Kill { slot, run: number });
         } else {
@@ -611,12 +612,12 @@ impl Worker {
 
         let known = self.jobs.at_mut(job).expect("a job with chunks is known");
         known.running -= 1;
-        // The failure of a member says little about its worker.
+        // A member's failure is weak evidence of a problem with its worker, so it is not counted.
         if known.seed_peer.is_none() && !known.shape.is_checkup() && !known.shape.has_members() {
             self.streaks
                 .on_ended(known.need.account, &ended_run, &self.slots, now);
             if self.streaks.is_failing(known.need.account, job) {
-                // No prefetched chunk takes over its resources.
+                // No prefetched chunk takes over the run's resources.
                 known.holding -= 1;
             }
         }
@@ -634,7 +635,7 @@ impl Worker {
             if let (Cause::None, Some(by)) = (result.cause, disturbance)
                 && !result.is_reused()
             {
-                // Its files could not be collected.
+                // The run's files could not be collected.
                 result.cause = cause_of(by);
             }
             if result.cause == Cause::None {
@@ -701,7 +702,7 @@ impl Worker {
     }
 }
 
-/// True if the fetching of the job's files has ended.
+/// True if fetching the job's files has finished, successfully or not.
 pub(super) fn is_ready(job: &WorkerJob) -> bool {
     matches!(job.staging, StagingState::Ready | StagingState::Failed)
 }

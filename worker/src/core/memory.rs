@@ -1,8 +1,8 @@
-//! The memory that nobody has reserved, which the chunks without a memory limit share.
+//! The unreserved memory, which the chunks without a memory limit share.
 //!
-//! When it runs out, the kernel kills its largest process. That one need not belong to the largest
-//! run, which then ends too. A run is to blame only if it has used at least its CPUs' part of the
-//! worker's memory.
+//! When this memory runs out, the kernel kills the largest process. That process need not belong to
+//! the largest run, which is then killed too. A run is blamed only if it has used at least the
+//! share of the worker's memory that corresponds to its CPUs.
 
 use std::collections::BTreeMap;
 
@@ -12,8 +12,9 @@ use super::Worker;
 use super::event::{Action, Disturbance, Usage};
 use super::slots::{SlotRun, StopReason};
 
-/// Many small processes can fill the memory between two measurements. After so many attempts, a
-/// killed run is taken to have used all that the others did not, or it could run again for ever.
+/// Many small processes can fill the memory between two measurements. After this many attempts, a
+/// killed run is assumed to have used all memory that the other runs did not use. Otherwise it
+/// could be retried forever.
 const UNMEASURED_ATTEMPTS_MAX: u32 = 3;
 
 impl Worker {

@@ -98,7 +98,7 @@ enum Timer {
     Holds,
     /// Returns all chunks of a stopping worker, unless a program is left.
     Return,
-    /// The worker's end, and then the end of the wait for its last results.
+    /// Fires at the worker's end time, and again when the wait for its last results times out.
     End,
     /// The next save of the outputs of the run in this slot.
     Save(SlotIndex),
@@ -106,7 +106,7 @@ enum Timer {
     Retry(SlotIndex),
 }
 
-/// Attempts that have ended on this worker since its start.
+/// Counts of the attempts that have ended on this worker since its start.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct EndedCounts {
     pub finished: u64,
@@ -299,7 +299,7 @@ impl Worker {
         self.expect_noops(now);
 
         if has_left {
-            // Any message would make a load balancer take this worker for a new one.
+            // Any message would make a load balancer treat this worker as a new one.
             let mut added = actions.split_off(first_action);
             added.retain(|action| {
                 !matches!(action, Action::Send { to, .. } if self.load_balancers.contains(*to))
@@ -327,7 +327,7 @@ impl Worker {
         self.is_ready
     }
 
-    /// CPUs offered to chunks.
+    /// Returns the number of CPUs offered to chunks.
     pub fn slot_count(&self) -> u32 {
         self.settings.slots
     }
@@ -340,12 +340,12 @@ impl Worker {
         self.slots.run_count()
     }
 
-    /// Chunks that wait for a slot.
+    /// Returns the number of chunks that are waiting for a slot.
     pub fn queued_count(&self) -> u64 {
         self.queue.chunk_count()
     }
 
-    /// Ended chunks whose results are not yet confirmed.
+    /// Returns the number of ended chunks whose results are not yet confirmed.
     pub fn unconfirmed_count(&self) -> usize {
         self.results.len()
     }
@@ -377,7 +377,7 @@ impl Worker {
         Some((item.state, item.attempt))
     }
 
-    /// Proves to the masters that the chunk in this slot was assigned to this worker.
+    /// Returns the proof for the masters that the chunk in this slot was assigned to this worker.
     pub fn proof_for(&self, slot: SlotIndex) -> Option<AssignmentProof> {
         let (_, run) = self.slots.runs().find(|(other, _)| *other == slot)?;
         let epoch = run.origin.epoch;

@@ -1,8 +1,8 @@
-//! Stops preemptible runs to make room for other chunks.
+//! Stops preemptible runs to free resources for other chunks.
 //!
-//! A load balancer assigns other chunks as if the preemptible ones were not here. They hold their
-//! resources from their arrival, so nothing else gets the room that is made for them. Runs are
-//! stopped only when such a chunk has its files and its lease.
+//! A load balancer assigns other chunks as if the preemptible ones were not here. These chunks hold
+//! their resources from their arrival, so nothing else can take the resources that are freed for
+//! them. Runs are stopped only when such a chunk has its files and its lease.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,8 @@ use super::job::WorkerJob;
 use super::slots::StopReason;
 
 impl Worker {
-    /// Stops the youngest preemptible runs without which the waiting chunks of these jobs fit.
+    /// Stops the youngest preemptible runs, as many as needed for the queued chunks of the
+    /// `waiting` jobs to fit.
     pub(super) fn preempt_for(
         &mut self,
         waiting: &BTreeSet<JobId>,
@@ -58,7 +59,8 @@ impl Worker {
         );
     }
 
-    /// Number of the waiting chunks of these jobs that could start if the runs `gone` had ended.
+    /// Returns how many queued chunks of the `waiting` jobs could start if the runs in `gone` had
+    /// ended.
     fn starts_without(&self, waiting: &BTreeSet<JobId>, gone: &BTreeSet<u64>) -> u64 {
         let mut room = self.slots.room_beside(|run| !gone.contains(&run));
         let mut starts = 0;
@@ -72,8 +74,8 @@ impl Worker {
         starts
     }
 
-    /// The room in which chunks of this job may start. Preemptible ones leave the room that the
-    /// waiting chunks of other jobs hold.
+    /// The free resources available to chunks of this job. Preemptible chunks cannot use the
+    /// resources that the waiting chunks of other jobs hold.
     pub(super) fn room_for(&self, job: &WorkerJob) -> WorkerRoom {
         let mut room = self.slots.room();
         if !job.need.is_preemptible {
@@ -88,7 +90,8 @@ impl Worker {
         room
     }
 
-    /// The room beside the runs that are not preemptible. `None` if no preemptible chunk is here.
+    /// The resources that would be free if all preemptible runs were stopped. `None` if there is no
+    /// preemptible chunk here.
     pub(super) fn room_if_preempted(&self) -> Option<WorkerRoom> {
         let mut jobs = self.jobs.all();
         jobs.any(|(_, job)| job.need.is_preemptible && job.holding > 0)

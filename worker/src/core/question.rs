@@ -1,5 +1,5 @@
-//! Queries from the shell to the masters. They are sent to the leader, and repeated with each
-//! heartbeat until it answers.
+//! Queries from the shell to the masters. Each query is sent to the leader, and repeated with each
+//! heartbeat until the leader answers.
 
 use std::collections::BTreeMap;
 

@@ -19,7 +19,7 @@ pub(super) struct Origin {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Queued {
     pub(super) job: JobId,
-    /// Never empty.
+    /// The chunks. The range is never empty.
     pub(super) range: ChunkRange,
     pub(super) attempt: u32,
     pub(super) origin: Origin,
@@ -27,7 +27,7 @@ pub(super) struct Queued {
     pub(super) since: Instant,
 }
 
-/// A queue in the order of arrival. Invariant, kept by the caller: no chunk is in it twice.
+/// The queued chunks, in order of arrival. The caller must ensure that no chunk is queued twice.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     entries: VecDeque<Queued>,
@@ -39,7 +39,7 @@ impl Queue {
         self.chunks
     }
 
-    /// Number of the job's chunks.
+    /// Returns the number of the job's queued chunks.
     pub(super) fn count_of(&self, job: JobId) -> u64 {
         self.entries
             .iter()

@@ -12,21 +12,23 @@ use super::event::Action;
 use super::settings::{CoreConfig, ServerAddress};
 use super::{Timer, Worker};
 
-/// Number of heartbeats that starts may cause in one heartbeat interval, on average.
+/// Maximum average number of early heartbeats that program starts may trigger per heartbeat
+/// interval.
 const START_REPORTS_PER_INTERVAL: u32 = 4;
-/// A worker may save up the unused reports of this many intervals.
+/// Maximum number of heartbeat intervals whose unused early heartbeats a worker may accumulate.
 const SAVED_INTERVALS_MAX: u32 = 2;
 
 /// A load balancer that this worker is connected to, or should be.
 #[derive(Debug)]
 struct Link {
     server: ServerAddress,
-    /// `None` until the connection is established.
+    /// The load balancer's peer id; `None` until the connection is established.
     peer: Option<PeerId>,
     /// The connection that was requested, whether or not it is established yet.
     attempt: Option<PeerId>,
     is_requested: bool,
-    /// True if it is listed in the settings. It is then kept even if the masters do not list it.
+    /// True if the load balancer is listed in the settings. It is then kept even if the masters do
+    /// not list it.
     is_fixed: bool,
     /// True if this load balancer is waiting for an inventory, which is sent once the worker has
     /// registered.
@@ -36,7 +38,7 @@ struct Link {
 #[derive(Debug, Default)]
 pub(super) struct LoadBalancers {
     links: Vec<Link>,
-    /// True once this worker has returned its chunks. It then exchanges nothing more with load
+    /// True once this worker has returned its chunks. The worker then stops communicating with load
     /// balancers.
     pub(super) has_left: bool,
 }
@@ -81,8 +83,8 @@ impl LoadBalancers {
         left
     }
 
-    /// Adds a load balancer unless it is known. Keys decide, because a new one may have the address
-    /// of a lost one.
+    /// Adds a load balancer unless it is known. Load balancers are identified by key, because a new
+    /// one may have the address of a lost one.
     fn add(&mut self, server: ServerAddress, is_fixed: bool) {
         let is_same = |link: &Link| match (link.server.key, server.key) {
             (Some(known), Some(new)) => known == new,
@@ -144,10 +146,11 @@ impl Worker {
         &self.masters
     }
 
-    /// The messages to send at shutdown, after all programs have ended. No answer is expected.
+    /// Returns the messages to send at shutdown, after all programs have ended. No answer is
+    /// expected.
     ///
-    /// They let the load balancers reassign this worker's chunks. A worker without runs and results
-    /// also deregisters, so that the masters do not list it as lost.
+    /// The messages let the load balancers reassign this worker's chunks. A worker without runs and
+    /// results also deregisters, so that the masters do not list it as lost.
     pub fn farewell(&self) -> Vec<(PeerId, Vec<u8>)> {
         if !self.masters.is_registered() {
             return Vec::new();
@@ -298,8 +301,8 @@ impl Worker {
         }
     }
 
-    /// Reports a start with an early heartbeat. If many programs start, a leaky bucket delays it,
-    /// so that short chunks cost no message each.
+    /// Reports a program start with an early heartbeat. If many programs start, a leaky bucket
+    /// delays the heartbeat, so that short chunks do not cost one message each.
     pub(super) fn report_soon(&mut self, now: Instant) {
         let saved_max = self.settings.heartbeat_interval * SAVED_INTERVALS_MAX;
         let earliest = self.reports_drained_at - saved_max;
@@ -320,7 +323,7 @@ impl Worker {
         self.check_activity(now);
         let (num_items, running) = self.running_body(now);
         let status = self.idle_status(num_items);
-        // Any master may lead next, and should then know what runs.
+        // Any master may become the next leader, and should then know which chunks are running.
         for peer in self.masters.peers() {
             self.send(peer, status, &running, actions);
         }

@@ -35,11 +35,11 @@ pub(super) struct EndedChunk {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum ResultState {
-    /// Its outputs are being uploaded.
+    /// The result's outputs are being uploaded.
     Uploading,
-    /// It is complete, but is held back. See `Results::holds`.
+    /// The result is complete, but is held back. See `Results::holds`.
     Held,
-    /// It can be sent with the next batch.
+    /// The result can be sent with the next batch.
     Ready,
     Sent {
         batch: u64,
@@ -120,12 +120,12 @@ pub(super) struct Batch {
     /// Time of the next resend.
     pub(super) due: Instant,
     pub(super) interval: Duration,
-    /// True if its storage receipts were refused or are too old. When the batch is due, its outputs
-    /// are uploaded again and the batch itself is not resent.
+    /// True if the batch's storage receipts were refused or are too old. When the batch is due, its
+    /// outputs are uploaded again and the batch itself is not resent.
     pub(super) is_refused: bool,
     /// True if the leader refused the batch because it was busy or its disk was full.
     pub(super) is_postponed: bool,
-    /// Time of its oldest receipt.
+    /// Time of the batch's oldest storage receipt.
     pub(super) receipts_at: Option<Instant>,
 }
 
@@ -135,9 +135,9 @@ struct OutputFile {
     stored: StoredFile,
     /// See `Event::Uploaded`.
     contents: Option<StoredFile>,
-    /// Time at which its receipts arrived.
+    /// Time at which the file's storage receipts arrived.
     at: Instant,
-    /// Number of results whose outputs are in it.
+    /// Number of results whose outputs are in the file.
     references: u32,
 }
 
@@ -218,8 +218,8 @@ impl Results {
         assert!(known.is_none(), "chunk {chunk} of job {job} ended twice");
     }
 
-    /// Ends the holds that `is_selected` chooses by their end and slot. With `is_returned`, their
-    /// chunks run again.
+    /// Ends the holds that `is_selected` accepts, given their end time and slot. With
+    /// `is_returned`, their chunks run again.
     pub(super) fn release_holds(
         &mut self,
         is_selected: impl Fn(Instant, SlotIndex) -> bool,
@@ -429,7 +429,7 @@ impl Results {
     /// Takes ready chunks for one batch.
     pub(super) fn take_ready(&mut self) -> Option<(BatchKey, ChunkSet)> {
         let mut entry = self.ready.first_entry()?;
-        // A chunk with two files takes twice the room.
+        // A chunk with two files takes twice the space in a batch.
         let has_contents = self.files.values().any(|file| file.contents.is_some());
         let count_max = BATCH_CHUNKS_MAX / if has_contents { 2 } else { 1 };
 
@@ -461,7 +461,7 @@ impl Results {
         self.ended.range(keys(job, range)).map(|(_, ended)| ended)
     }
 
-    /// Time of the oldest receipt for outputs of these chunks.
+    /// Returns the time of the oldest receipt for the outputs of `chunks`.
     pub(super) fn receipts_at(&self, job: JobId, chunks: &ChunkSet) -> Option<Instant> {
         let bundles = chunks
             .ranges()
@@ -470,7 +470,7 @@ impl Results {
         bundles.map(|bundle| self.files[&bundle.file].at).min()
     }
 
-    /// Returns the seals of these chunks, which prove that they were assigned to this worker.
+    /// Returns the seals of `chunks`, which prove that the chunks were assigned to this worker.
     pub(super) fn seals(&self, job: JobId, chunks: &ChunkSet) -> Vec<Seal> {
         let mut seals: Vec<Seal> = chunks
             .ranges()
@@ -499,7 +499,8 @@ impl Results {
                                 if is_reused {
                                     files.push(StoredFile::reference(bundle.file));
                                 } else {
-                                    // The masters expect contents just before their bundle's file.
+                                    // The masters expect a contents file immediately before its
+                                    // bundle's file.
                                     let own = &self.files[&bundle.file];
                                     files.extend(own.contents.iter().chain([&own.stored]).cloned());
                                 }
@@ -517,8 +518,8 @@ impl Results {
         )
     }
 
-    /// The oldest postponed batch. Only this one is sent again; once the leader accepts it, the
-    /// others follow.
+    /// Returns the oldest postponed batch. Only that batch is resent; once the leader accepts it,
+    /// the other batches follow.
     pub(super) fn first_postponed(&self) -> Option<u64> {
         self.batches
             .iter()

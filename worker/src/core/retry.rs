@@ -12,15 +12,16 @@ const SIGTERM: u8 = 15;
 
 /// The first pause after a failed start.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
-/// Number of times that the pause doubles.
+/// Maximum number of times that the pause doubles.
 const DOUBLINGS_MAX: u32 = 5;
-/// Number of retries if the machine lacks resources to start a program. They span 3 s.
+/// Maximum number of retries if the machine lacks resources to start a program. The retries span 3
+/// s.
 const RESOURCE_RETRIES_MAX: u32 = 5;
-/// Number of retries while the Docker Engine is unavailable, for example during an upgrade. They
-/// span over a minute.
+/// Maximum number of retries while the Docker Engine is unavailable, for example during an upgrade.
+/// The retries span over a minute.
 const ENGINE_RETRIES_MAX: u32 = 25;
-/// Number of retries while the mount is missing. They span 30 s; the mount normally returns within
-/// a second.
+/// Maximum number of retries while the mount is missing. The retries span 30 s; the mount normally
+/// returns within a second.
 const MOUNT_RETRIES_MAX: u32 = 300;
 /// Pause before a slot is prepared or cleaned again: disk space must be freed first.
 const SLOT_PAUSE: Duration = Duration::from_secs(1);
@@ -32,7 +33,7 @@ pub(super) enum Retry {
     Clean { is_kept: bool },
 }
 
-/// How often the start of a run has failed.
+/// Counts of the failed starts of a run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct FailedStarts {
     program: u32,
@@ -49,7 +50,7 @@ impl FailedStarts {
                 self.mount += 1;
                 return (self.mount <= MOUNT_RETRIES_MAX).then_some(PAUSE_MIN);
             }
-            // That may last, and another worker may have room.
+            // This may last a long time, and another worker may have free memory.
             StartTrouble::MemoryInUse => 1,
             StartTrouble::NoResources => RESOURCE_RETRIES_MAX,
             StartTrouble::EngineAway => ENGINE_RETRIES_MAX,
@@ -92,8 +93,8 @@ impl Worker {
             return;
         }
 
-        // A chunk that cannot get enough memory or processes may be the cause itself. The rest is
-        // the engine's trouble.
+        // A chunk that cannot get enough memory or processes may be the cause itself. All other
+        // failures are the engine's fault.
         if trouble != StartTrouble::NoResources {
             held.disturbance = held.disturbance.max(Some(Disturbance::Temporary));
         }

@@ -42,7 +42,7 @@ struct Report {
 
 #[derive(Debug, Default)]
 pub(super) struct Saves {
-    /// Keyed by save number. Saves and runs share one number sequence.
+    /// The saves, keyed by save number. Saves and runs share one number sequence.
     saves: BTreeMap<u64, Save>,
 }
 

@@ -19,18 +19,18 @@ pub const JOBS_MAX: usize = 512;
 /// Maximum number of unanswered kills.
 pub const KILLS_MAX: usize = 1024;
 
-/// The results of shorter runs are not held back.
+/// Minimum duration of a run whose result is held back.
 pub const HELD_DURATION_MIN: Duration = Duration::from_secs(1);
-/// Maximum time between SIGTERM and SIGKILL when the worker stops. Batch systems kill it after
-/// about 30 s.
+/// Maximum time between SIGTERM and SIGKILL when the worker stops. Batch systems kill the worker
+/// after about 30 s.
 pub const STOP_GRACE_MAX: Duration = Duration::from_secs(20);
 /// How long a stopping worker waits for its last results, from the end of its last program, before it
 /// returns all its chunks.
 pub const RETURN_DELAY_MAX: Duration = Duration::from_secs(1);
-/// How long a worker that has reached its end waits until the results of its last runs are
+/// How long a worker that has reached its end time waits for the results of its last runs to be
 /// confirmed.
 pub const END_WAIT_MAX: Duration = Duration::from_secs(30);
-/// Bytes that a chunk without a memory limit counts as, unless the settings say otherwise.
+/// Memory assumed for a chunk without a memory limit, in bytes, unless the settings override it.
 pub const DEFAULT_MEMORY: u64 = 256 << 20;
 /// How long the files of a run may still be read after it was canceled or has reached its time
 /// limit.
@@ -40,7 +40,7 @@ pub const COLLECT_TIME_MAX: Duration = Duration::from_secs(60);
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ServerAddress {
     pub endpoint: String,
-    /// `None` on a local socket.
+    /// The server's public key; `None` on a local socket.
     pub key: Option<ClientKey>,
 }
 
@@ -51,7 +51,7 @@ pub struct LeftRun {
     pub chunk: u32,
     pub attempt: u32,
     pub started_at: WallTime,
-    /// Time at which its outputs were found.
+    /// Time at which the run's outputs were found.
     pub found_at: WallTime,
 }
 
@@ -68,13 +68,13 @@ pub struct CoreConfig {
     /// The worker's own control socket; empty if it binds none.
     pub endpoint: String,
     pub pid: u32,
-    /// CPUs offered to chunks.
+    /// Number of CPUs offered to chunks.
     pub slots: u32,
-    /// The numbers of the CPUs that programs may use. Empty = they are not pinned.
+    /// The numbers of the CPUs that programs may use. Empty = programs are not pinned.
     pub cpus: Vec<u32>,
     /// Memory offered to chunks, in bytes.
     pub memory: u64,
-    /// All else that it offers. `runs_containers` is taken from `containers`.
+    /// Everything else that the worker offers. `runs_containers` is derived from `containers`.
     pub offer: WorkerOffer,
     /// The time of `offer.ends_at` on the monotonic clock.
     pub ends_at: Option<Instant>,
@@ -86,14 +86,15 @@ pub struct CoreConfig {
     pub containers: Option<Executor>,
     /// The sandbox level of programs that run without a container.
     pub sandbox: SandboxLevel,
-    /// What the trials at its start have found.
+    /// The capabilities that the worker detected at startup.
     pub abilities: Abilities,
-    /// True if it runs only the jobs of the account that invited it, even with an invitation for
-    /// all accounts.
+    /// True if the worker runs only the jobs of the account that invited it, even with an
+    /// invitation for all accounts.
     pub serves_one_account: bool,
-    /// True if it may be unable to take the Unix user of a job. Each job is then staged first.
+    /// True if the worker may be unable to switch to a job's Unix user. Each job is then staged
+    /// first.
     pub checks_users: bool,
-    /// True if whoever stops the worker may signal its programs too. See `RESULT_HOLD`.
+    /// True if the process that stops the worker may signal its programs too. See `RESULT_HOLD`.
     pub holds_results: bool,
     /// Connections to the masters listed in the settings, in the same order.
     pub masters: Vec<(PeerId, MasterAddress)>,

@@ -11,7 +11,8 @@ use super::event::{Disturbance, KeyedRun, SlotIndex};
 use super::queue::Origin;
 use super::retry::{FailedStarts, Retry};
 
-/// Memory in use is rounded up to a multiple of this, so that the credit seldom changes with it.
+/// Memory in use is rounded up to a multiple of this many bytes, so that small changes in usage
+/// seldom change the credit.
 const MEMORY_STEP: u64 = 16 << 20;
 
 /// Why a run was stopped.
@@ -24,17 +25,17 @@ pub(super) enum StopReason {
     Overfull,
     /// The chunk was requeued or preempted, or the worker returns it because it stops.
     Requeued,
-    /// The worker has reached its end.
+    /// The worker has reached its end time.
     WorkerEnded,
     /// The shared memory has run out, and this run used the most.
     OutOfMemory,
-    /// The run has missed a file of its view.
+    /// The run needed a workspace file that was unavailable.
     Abandoned,
     /// The run is member 0, and another member has ended.
     MemberEnded,
-    /// The run is another member, and its gang is in the phase `Stopping`.
+    /// The run is a member other than member 0, and its gang is in the phase `Stopping`.
     GangStopped,
-    /// The same for the phase `Finished`.
+    /// Like `GangStopped`, for the phase `Finished`.
     GangFinished,
     Canceled,
 }
@@ -63,15 +64,15 @@ pub(super) struct SlotRun {
     pub(super) chunk: u32,
     pub(super) attempt: u32,
     pub(super) origin: Origin,
-    /// What it was last measured to use.
+    /// The run's most recently measured resource usage.
     pub(super) load: Option<RunLoad>,
     pub(super) started_at: Instant,
-    /// Time for which it was frozen, which does not count towards its time limit.
+    /// Time for which the run was frozen, which does not count towards its time limit.
     pub(super) frozen: Duration,
-    /// True once the log has given it up.
+    /// True once the log has revoked the run's lease.
     pub(super) is_abandoned: bool,
     pub(super) stop: StopReason,
-    /// True once it was killed because the disk is almost full.
+    /// True once the run was killed because the disk is almost full.
     pub(super) is_evicted: bool,
     pub(super) failed_starts: FailedStarts,
     /// Set while `Timer::Retry` runs.
@@ -87,12 +88,12 @@ pub(super) struct SlotRun {
     pub(super) held_until: Option<Instant>,
     /// Set when the program has ended, while the outputs are collected and the slot is cleaned.
     pub(super) result: Option<ChunkResult>,
-    /// Set if its job is cached.
+    /// The run's cache key, if its job is cached.
     pub(super) keyed: Option<KeyedRun>,
 }
 
 impl SlotRun {
-    /// True if it was told to stop, or its program has ended.
+    /// True if the run is being stopped, or its program has ended.
     pub(super) fn is_ending(&self) -> bool {
         self.stop != StopReason::No || self.result.is_some()
     }
@@ -102,18 +103,18 @@ impl SlotRun {
 #[derive(Debug)]
 struct RunHold {
     need: ChunkNeed,
-    /// The positions of its GPUs.
+    /// The indexes of the run's GPUs.
     devices: Vec<u32>,
 }
 
 /// All slots of a worker.
 #[derive(Debug)]
 pub(super) struct Slots {
-    /// It grows when all slots are taken.
+    /// The run in each slot. The list grows when all slots are occupied.
     runs: Vec<Option<SlotRun>>,
     /// For each slot, whether its last run had a memory limit.
     had_limit: Vec<bool>,
-    /// By the number of the run.
+    /// The resources that each run holds, by run number.
     holds: BTreeMap<u64, RunHold>,
     unused: WorkerRoom,
 }
@@ -138,7 +139,7 @@ impl Slots {
         self.room_beside(|_| true)
     }
 
-    /// The resources that none of the runs with the selected numbers holds.
+    /// The resources that would be free if only the runs with the selected numbers existed.
     pub(super) fn room_beside(&self, is_selected: impl Fn(u64) -> bool) -> WorkerRoom {
         let mut room = self.unused.clone();
         let mut counted = 0_u64;
@@ -162,10 +163,10 @@ impl Slots {
         &self.holds[&run].need
     }
 
-    /// Puts a run with this need on these devices into a free slot.
+    /// Puts a run into a free slot, and records the resources and devices that it holds.
     pub(super) fn occupy(&mut self, run: SlotRun, need: ChunkNeed, devices: Vec<u32>) -> SlotIndex {
-        // Runs with and without a memory limit are in different control groups, so a slot that
-        // changes between them needs a new process.
+        // Runs with and without a memory limit are in different cgroups, so a slot that changes
+        // between them needs a new process.
         let mut free = (0..self.runs.len()).filter(|slot| self.runs[*slot].is_none());
         let alike = free
             .clone()

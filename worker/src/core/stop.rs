@@ -1,12 +1,12 @@
-//! A worker that is told to stop returns its chunks, so that they run again without using a retry.
+//! A worker that is asked to stop returns its chunks, so that they run again without using a retry.
 //!
-//! A batch system sends SIGTERM to the programs too, perhaps first, and a program may answer it
-//! with exit code 0. So the results of the last moments are not trusted: they are held back for
-//! `RESULT_HOLD`, and returned as well.
+//! A batch system sends SIGTERM to the programs too, perhaps first, and a program may react by
+//! exiting with code 0. So the most recent results are not trusted: they are held back for
+//! `RESULT_HOLD`, and their chunks are returned as well.
 //!
-//! A worker that reaches its own end first ends its runs with a cause of their own, so that the
-//! masters can count how often that happens to a chunk. Then it stops like any other. So does a
-//! guest that is no longer needed.
+//! A worker that reaches its own end time first stops its runs with a dedicated cause, so that the
+//! masters can count how often that happens to a chunk. Then it shuts down like any other worker.
+//! So does an ephemeral worker that is no longer needed.
 
 use wire::{Cause, Duration, FixedPart, Instant, Inventory, PeerId};
 
@@ -15,26 +15,26 @@ use super::settings::{END_WAIT_MAX, RETURN_DELAY_MAX};
 use super::slots::StopReason;
 use super::{Timer, Worker};
 
-/// The stages of a worker that has an end.
+/// The shutdown stages of a worker that stops by itself.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum EndStage {
     Running,
-    /// Its runs were told to end.
+    /// The worker has reached its end time, and its runs are being stopped.
     Ended,
-    /// It no longer waits for the confirmation of their results.
+    /// The worker no longer waits for the confirmation of its last results.
     Overdue,
-    /// It has had no chunks for `idle_max`.
+    /// The worker has had no chunks for `idle_max`.
     Idle,
-    /// It has had no leader for `leaderless_max`.
+    /// The worker has had no leader for `leaderless_max`.
     Leaderless,
 }
 
-/// When a worker was last of use.
+/// Tracks when the worker was last in use.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Activity {
     busy_at: Instant,
     led_at: Instant,
-    /// True if a chunk has started since `busy_at`. Short ones start and end between two checks.
+    /// True if a chunk has started since `busy_at`. Short chunks start and end between two checks.
     pub(super) has_started: bool,
 }
 
@@ -49,7 +49,7 @@ impl Activity {
 }
 
 impl Worker {
-    /// True if the worker has reached its end, and should be stopped now.
+    /// True if the worker has reached its end time, and should be stopped now.
     pub fn is_over(&self) -> bool {
         match self.lifetime {
             EndStage::Running => false,
@@ -58,7 +58,7 @@ impl Worker {
         }
     }
 
-    /// True if the worker was told to restart, and would lose nothing by it.
+    /// True if a restart was requested, and the worker would lose no work by restarting.
     pub fn may_restart(&self) -> bool {
         self.must_restart
             && self.lifetime == EndStage::Running
@@ -66,26 +66,27 @@ impl Worker {
     }
 
     pub(super) fn on_restart_order(&mut self, must_restart: bool, actions: &mut Vec<Action>) {
-        // Before the welcome, the order may be meant for the previous boot.
+        // Until the worker has registered, the request may be meant for its previous boot.
         let must_restart = must_restart && self.masters.is_registered();
         if std::mem::replace(&mut self.must_restart, must_restart) && !must_restart {
             self.stage_queued(actions);
         }
     }
 
-    /// Why the worker stops by itself, if it does.
+    /// Returns the reason why the worker stops by itself, if it does.
     pub fn end_reason(&self) -> Option<&'static str> {
         match self.lifetime {
             EndStage::Running => None,
-            EndStage::Ended | EndStage::Overdue => Some("it has reached its end"),
+            EndStage::Ended | EndStage::Overdue => Some("it has reached its end time"),
             EndStage::Idle => Some("it is idle"),
             EndStage::Leaderless => Some("no master answers"),
         }
     }
 
-    /// Ends a guest that has been idle, or without a leader, for too long.
+    /// Stops an ephemeral worker that has been idle, or without a leader, for too long.
     pub(super) fn check_activity(&mut self, now: Instant) {
-        // Checkups do not count, or a regular `zg doctor` would keep a guest for ever.
+        // Self-tests do not count, or a regular `zg doctor` would keep an ephemeral worker alive
+        // forever.
         let has_chunks = self
             .jobs
             .all()
@@ -134,13 +135,13 @@ impl Worker {
         self.is_stopping = true;
         self.send_credit(0, &[], now, actions);
         self.return_runs(|_| true, now, actions);
-        // Results that are on their way would be lost to a chunk that is returned at once. Programs
-        // that save their state quickly also get it to their next attempts.
+        // Returning the chunks immediately would lose results that are still in flight. The delay
+        // also lets programs that save their state quickly pass it to their next attempts.
         self.timers.set(Timer::Return, now + RETURN_DELAY_MAX);
     }
 
-    /// Returns the chunks that run in the selected slots, or whose results from there are held
-    /// back.
+    /// Gives back the chunks that run in the selected slots, or that ran there and whose results
+    /// are held back.
     pub(super) fn return_runs(
         &mut self,
         is_selected: impl Fn(SlotIndex) -> bool,
@@ -182,8 +183,8 @@ impl Worker {
         }
     }
 
-    /// Lets the load balancers assign all chunks of this worker elsewhere, and ends the exchange
-    /// with them. The remains of the runs still go to the masters.
+    /// Lets the load balancers assign all chunks of this worker elsewhere, and stops communicating
+    /// with them. The partial outputs of the runs are still reported to the masters.
     pub(super) fn return_all(&mut self, actions: &mut Vec<Action>) {
         // The end of each program sets the timer again.
         let has_program = self.slots.runs().any(|(_, run)| run.result.is_none());
@@ -199,7 +200,7 @@ impl Worker {
         self.load_balancers.has_left = true;
     }
 
-    /// The messages that tell the load balancers that this boot holds no chunks any more.
+    /// The messages that notify the load balancers that this boot no longer holds any chunks.
     pub fn stopped_notices(&self) -> Vec<(PeerId, Vec<u8>)> {
         let stopped = Inventory {
             boot: self.settings.boot,

@@ -1,10 +1,10 @@
-//! Counts the runs of each account that have failed in a row. Load balancers judge these streaks.
+//! Counts the consecutive failed runs of each account. Load balancers evaluate these streaks.
 //!
-//! A run ends a streak if it succeeds, or has run for a minute. The failures of other jobs then
-//! still count for these jobs, because the worker may lack only what they need.
+//! A run ends a streak if it succeeds, or has run for a minute. The failures of other jobs still
+//! count for those jobs, because the worker may be missing something that only they need.
 //!
-//! A run that started before the first failed one shows only that the worker used to work. It ends
-//! only a short streak, and only if a run that started between the failed ones has outlived them.
+//! A run that started before the first failed run shows only that the worker used to work. It ends
+//! only a short streak, and only if a run that started between the failed runs has outlived them.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ use super::slots::{SlotRun, Slots};
 
 /// A run of this age counts as a success.
 pub(super) const PROVEN_AGE: Duration = Duration::from_secs(60);
-/// A streak is forgotten so long after its last failure.
+/// A streak expires this long after its last failure.
 const STREAK_AGE_MAX: Duration = Duration::from_secs(3_600);
 
 #[derive(Debug, Default)]
@@ -46,7 +46,7 @@ impl Streaks {
         streak.is_some_and(|streak| fails_job(&streak.failures, job))
     }
 
-    /// Records the outcome of a run. One that was stopped or reused shows nothing.
+    /// Records the outcome of a run. Runs that were stopped or reused are ignored.
     pub(super) fn on_ended(
         &mut self,
         account: AccountId,
@@ -65,7 +65,7 @@ impl Streaks {
                 | Cause::Interrupted
                 | Cause::Unanswered
         );
-        // Programs that go on from a checkpoint reach their time limit all together.
+        // Programs that continue from a checkpoint all reach their time limit at the same time.
         let has_used_its_time =
             result.cause == Cause::Timeout && PROVEN_AGE <= now.since(run.started_at);
 
@@ -125,7 +125,8 @@ impl Streaks {
 }
 
 impl Worker {
-    /// Ends the streaks that are old, and those whose account has a run that has just become old.
+    /// Ends expired streaks, and the streaks of accounts with a run that has just reached
+    /// `PROVEN_AGE`.
     pub(super) fn age_streaks(&mut self, now: Instant) {
         let streaks = &mut self.streaks;
         let since = std::mem::replace(&mut streaks.aged_at, now);

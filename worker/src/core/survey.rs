@@ -1,7 +1,8 @@
-//! Reports the worker's abilities, and the addresses that it cannot reach, to the leader.
+//! Sends the leader a capability report: the worker's capabilities, and the addresses that it
+//! cannot reach.
 //!
-//! The report is a message of its own, so heartbeats stay small. It has no answer, and is repeated
-//! in case it was lost.
+//! The report is a separate message, so that heartbeats stay small. It has no reply, and is
+//! repeated in case it was lost.
 
 use wire::record::NodeRecord;
 use wire::survey::{Survey, Unreachable};
@@ -24,14 +25,14 @@ pub struct NeededEndpoint {
 #[derive(Debug, Default)]
 pub(super) struct SurveyState {
     needed: Vec<NeededEndpoint>,
-    /// `None` until the shell has dialed.
+    /// The endpoints that did not respond; `None` until the shell has dialed.
     unreachable: Option<Vec<Unreachable>>,
-    /// `None` = the leader does not have the current survey.
+    /// When the current report was sent to the leader; `None` if it has not been sent.
     sent_at: Option<Instant>,
 }
 
 impl SurveyState {
-    /// Takes the needed endpoints from the masters' list of nodes.
+    /// Updates the needed endpoints from the masters' list of nodes.
     pub(super) fn follow(&mut self, nodes: &[NodeRecord]) {
         self.needed.clear();
         for node in nodes {

@@ -40,7 +40,8 @@ use crate::supply::{CachePin, FileCache, InputError, Supplied, Supplier};
 /// Time limit for opening a file and for looking up a file by id. It is short because a process
 /// cannot be killed while it waits for either.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
-/// Number of closed files that stay registered for passthrough, which makes the next open cheaper.
+/// Maximum number of closed files that stay registered for passthrough, which makes the next open
+/// cheaper.
 const KEPT_MAX: usize = 1024;
 
 /// Statistics since the worker started.
@@ -78,7 +79,7 @@ pub enum Missed {
 /// replaced.
 pub(super) struct FileServer<K: Kernel> {
     inodes: RwLock<InodeTable>,
-    /// Never locked before `inodes`.
+    /// The traces of cached runs. Never locked before `inodes`.
     pub(super) traces: Mutex<Traces>,
     cache: Arc<dyn FileCache>,
     supplier: Supplier,
@@ -202,7 +203,7 @@ impl<K: Kernel> FileServer<K> {
         self.note_missed(affected, &error);
     }
 
-    /// Keeps the gravest error of each process or job.
+    /// Keeps the most severe error of each process or job.
     fn note_missed(&self, affected: impl IntoIterator<Item = Missed>, error: &InputError) {
         let mut missed = lock(&self.missed);
         for who in affected {
@@ -336,7 +337,7 @@ impl<K: Kernel> FileServer<K> {
         // Pin the file before reading its state: an eviction would look like a change.
         let pin = CachePin::new(self.cache.clone(), content.file);
         if content.is_whole()
-            // A sparse result has to prove its hash even if it is cached.
+            // A sparse result must be verified against its hash even if it is cached.
             && (!has_waited || !self.cache.store().have(content.file))
             && let Some(listing) = self.inodes().listing_with(inode, content.file)
         {
@@ -561,7 +562,8 @@ impl<K: Kernel> FileServer<K> {
             return;
         };
         if let Some((cached, _)) = &open_file.cached {
-            // The blocks that were fetched while it was open must not make the next open a miss.
+            // The blocks that were fetched while the file was open must not make the next open a
+            // miss.
             cached.take_filled();
         }
         let (inode, Some(mode)) = (open_file.inode, open_file.counted) else {
@@ -592,7 +594,7 @@ impl<K: Kernel> FileServer<K> {
         }
     }
 
-    /// Cancels fetching these files unless something needs them.
+    /// Cancels the fetches of `files`, except for files that are still needed.
     pub(super) fn forget(&self, files: &BTreeSet<FileId>) {
         files.iter().for_each(|file| {
             self.cache
@@ -605,7 +607,7 @@ impl<K: Kernel> FileServer<K> {
 /// The result of registering a cache file with the kernel.
 enum Registration {
     Done,
-    /// The kernel rejects it.
+    /// The kernel has rejected the file.
     Rejected,
     /// Another version of the file is registered and open.
     Conflict,
@@ -642,7 +644,8 @@ impl OpenFile {
         }
     }
 
-    /// True if its content is not in the cache yet, or was fetched since the file was last open.
+    /// True if the file's content is not in the cache yet, or was fetched since the file was last
+    /// open.
     fn is_miss(&self) -> bool {
         let Some((cached, _)) = &self.cached else {
             return false;

@@ -44,7 +44,7 @@ pub const ROOT: u64 = 1;
 pub const BY_ID: u64 = 2;
 pub const JOBS: u64 = 3;
 pub const ENVIRONMENTS: u64 = 4;
-/// Smaller numbers are reserved.
+/// The first inode number that is allocated. Smaller numbers are reserved.
 const FIRST: u64 = 16;
 /// Bit position of the owner index in the inode numbers passed to the kernel.
 const OWNER_SHIFT: u32 = 48;
@@ -80,7 +80,7 @@ pub enum Lookup {
     Unlisted,
 }
 
-/// The inputs that others were to be added to are gone.
+/// The base inputs, which new inputs were to be added to, have been withdrawn.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("the inputs of the job are not published")]
 pub struct BaseWithdrawn;
@@ -92,7 +92,7 @@ const PLAIN: u32 = 0o644;
 #[derive(Debug)]
 enum Inode {
     Directory {
-        /// Sorted by name.
+        /// The directory's entries, sorted by name.
         children: Vec<(Vec<u8>, u64)>,
         mode: u32,
         modified: EntryTime,
@@ -104,7 +104,7 @@ enum Inode {
     },
     Tree {
         count: u64,
-        /// `None` if no job currently uses the tree.
+        /// The tree's inodes; `None` if no job currently uses the tree.
         shown: Option<TreeInodes>,
     },
     /// The results of an array job. The inode numbers that follow belong to the directories of its
@@ -114,7 +114,7 @@ enum Inode {
         listing: Arc<Listing>,
         pages: BTreeMap<u32, u64>,
     },
-    /// The entries of a layer whose content depends on the other layers of this job's view.
+    /// The entries of a layer whose content depends on the other layers of this job's workspace.
     Viewed {
         job: JobId,
         layer: usize,
@@ -146,7 +146,7 @@ enum Target<'a> {
 #[derive(Debug)]
 struct TreeInodes {
     tree: Arc<InputTree>,
-    /// The inode of its first entry.
+    /// The inode of the tree's first entry.
     base: u64,
     /// Inodes of the entries that are stored as files of their own.
     large: BTreeMap<u32, u64>,
@@ -154,12 +154,12 @@ struct TreeInodes {
 
 #[derive(Debug, Default)]
 struct JobInodes {
-    /// Includes the owner bits.
+    /// The inode of the job's directory, including the owner bits.
     inode: u64,
     directories: Vec<u64>,
     trees: BTreeSet<u64>,
     files: BTreeSet<FileId>,
-    /// The layers that the quiet mount shows for it.
+    /// The job's layers that the quiet mount shows.
     environments: Vec<Arc<InputTree>>,
 }
 
@@ -174,7 +174,8 @@ pub struct InodeTable {
     /// Inodes of files, by stored file, offset, length, permission bits and modification time.
     files: BTreeMap<(FileId, u64, u64, u32, EntryTime), u64>,
     trees: BTreeMap<FileId, u64>,
-    /// For the inodes of large files: the tree that has shown each last, and its position there.
+    /// For each inode of a large file: the tree that most recently contained it, and its position
+    /// in that tree.
     origins: BTreeMap<u64, (u64, usize)>,
     /// The directory of each environment's layer in the quiet mount.
     environments: BTreeMap<FileId, u64>,
@@ -197,7 +198,7 @@ enum PathTree {
 }
 
 impl InodeTable {
-    /// `owner` is the id of the worker's user.
+    /// Creates the table. `owner` is the id of the worker's user.
     pub fn new(mtime_s: i64, owner: u32) -> Self {
         Self {
             next: FIRST,
@@ -214,8 +215,8 @@ impl InodeTable {
         }
     }
 
-    /// Adds the inputs of a job that has none yet, on top of those of `base`. They belong to the
-    /// user `owner`.
+    /// Adds the inputs of a job that has none yet, on top of the inputs of `base`. They belong to
+    /// the user `owner`.
     pub fn publish(
         &mut self,
         job: JobId,
@@ -280,8 +281,8 @@ impl InodeTable {
         }
 
         let position = self.owner_index(owner);
-        // Its root needs a new number even if nothing was added: the kernel may remember the old
-        // one.
+        // The job's root needs a new number even if nothing was added: the kernel may have cached
+        // the old one.
         self.children_of(&mut root).remove(HOLLOW_NAME.as_bytes());
         let bits = (position as u64) << OWNER_SHIFT | self.next_branch() << BRANCH_SHIFT;
         own.inode = self.number(root, &mut own.directories) | bits;
@@ -340,7 +341,7 @@ impl InodeTable {
         }
     }
 
-    /// Returns the place of a path. Whatever lies above it becomes a directory.
+    /// Returns the node at `path`. All of its ancestors become directories.
     fn descend<'a>(&self, mut tree: &'a mut PathTree, path: &[u8]) -> &'a mut PathTree {
         for name in path.split(|byte| *byte == b'/') {
             tree = self
@@ -351,7 +352,8 @@ impl InodeTable {
         tree
     }
 
-    /// Makes `tree` a directory whose entries can be changed. If it was a directory, it keeps them.
+    /// Turns `tree` into a directory whose entries can be changed. If it was a directory already,
+    /// it keeps its entries.
     fn children_of<'a>(&self, tree: &'a mut PathTree) -> &'a mut BTreeMap<Vec<u8>, PathTree> {
         if let PathTree::Inode(inode) = *tree {
             let mut children = BTreeMap::new();
@@ -399,8 +401,8 @@ impl InodeTable {
         (!pages.contains_key(&page)).then(|| (listing.clone(), page))
     }
 
-    /// Returns the listing that contains this sparse result, among those of the user who owns
-    /// `inode`.
+    /// Returns the listing that contains this sparse result, among the listings of the user who
+    /// owns `inode`.
     pub fn listing_with(&self, inode: u64, file: FileId) -> Option<Arc<Listing>> {
         let jobs = self
             .jobs
@@ -574,7 +576,7 @@ impl InodeTable {
         })
     }
 
-    /// Returns the target of a symbolic link.
+    /// Returns the target of a symlink.
     pub fn link_target(&self, inode: u64) -> Option<&[u8]> {
         match self.find(split(inode).1)? {
             Target::TreeEntry(inodes, entry) if entry.kind() == EntryKind::Symlink => {
@@ -625,7 +627,7 @@ impl InodeTable {
         let (owner, inode) = split(inode);
         let mut add = |at: usize, name: &[u8], child: u64| {
             // A child inherits the owner bits of its parent. The numbers of job directories already
-            // include theirs.
+            // include their owner bits.
             let Some(attr) = self.attr(owner | child) else {
                 return false;
             };
@@ -827,7 +829,7 @@ impl InodeTable {
         base
     }
 
-    /// Hides each of these trees unless a job uses it.
+    /// Hides each of `trees` unless a job uses it.
     fn hide_unused(&mut self, trees: &BTreeSet<u64>) {
         for base in trees {
             let is_used = self.jobs.values().any(|job| job.trees.contains(base));
@@ -863,7 +865,8 @@ impl InodeTable {
 }
 
 impl TreeInodes {
-    /// False for what only the view can tell about. A layer is listed by itself in the quiet mount.
+    /// False for entries that can only be resolved with the whole workspace. The quiet mount lists
+    /// each layer on its own.
     fn is_shown(&self, position: usize) -> bool {
         let entry = &self.tree.tree.entries()[position];
         match entry.state() {

@@ -23,7 +23,7 @@ pub struct Attr {
     pub length: u64,
     /// Permission bits.
     pub mode: u32,
-    /// Id of the user and group that own it.
+    /// Id of the owning user and group.
     pub user: u32,
     pub modified: EntryTime,
     /// Time of the last change of any kind; `None` = `modified`.
@@ -34,7 +34,7 @@ pub struct Attr {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Content {
     pub file: FileId,
-    /// `None` if only the id is known.
+    /// The stored file's hash; `None` if only its id is known.
     pub hash: Option<Hash>,
     /// Length of the stored file, in bytes.
     pub file_length: u64,
@@ -60,7 +60,7 @@ impl Content {
     }
 }
 
-/// An input of a job. It replaces what an earlier one has at its path.
+/// An input of a job. It replaces any earlier input at the same path.
 #[derive(Clone, Debug)]
 pub struct PublishedInput {
     /// Relative path, whose components `wire` has checked.
@@ -81,7 +81,7 @@ pub enum InputKind {
     Tree(Arc<InputTree>),
     /// The results of an array.
     Listing(Arc<Listing>),
-    /// The directory at `path` of a job's view, with the job's own layers.
+    /// The directory at `path` in a job's workspace, with the job's own layers.
     View {
         view: Arc<MountedView>,
         layers: Vec<Arc<InputTree>>,
@@ -126,12 +126,12 @@ pub struct InputTree {
     pub(super) neighbours: Mutex<Neighbours>,
 }
 
-/// What a tree is for.
+/// The purpose of a tree.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LayerRole {
-    /// It has one environment, and stays the same from job to job.
+    /// The tree holds one environment, and stays the same from job to job.
     Environment,
-    /// It has the files of all rows.
+    /// The tree holds the files of all rows.
     Rows,
     Other,
 }
@@ -169,8 +169,8 @@ impl InputTree {
         })
     }
 
-    /// Decodes and checks a layer of a view. Its large files share no inodes with other trees,
-    /// because they have times of change.
+    /// Decodes and checks a layer of a workspace. Its large files share no inodes with other trees,
+    /// because they have their own change times.
     pub fn decode_layer(
         file: FileId,
         bytes: TreeBytes,
@@ -237,8 +237,8 @@ impl InputTree {
 
     pub(super) fn attr(&self, entry: &Entry, inode: u64) -> Attr {
         let is_directory = entry.kind() == EntryKind::Directory;
-        // The owner of a plain input may always change it, through the overlay. A view has the
-        // user's own permissions.
+        // The owner of a plain input may always change it, through the overlay. A workspace keeps
+        // the user's own permissions.
         let granted = match self.tree.is_layer() {
             true => 0,
             false if is_directory => 0o700,

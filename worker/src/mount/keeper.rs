@@ -25,10 +25,10 @@ use crate::{lock, subprocess};
 const READ_AHEAD_KIB: u32 = 1024;
 /// Interval of heartbeats to the watchdog.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
-/// Number of heartbeats that the supply thread may leave unanswered before the worker counts as
+/// Number of heartbeats that the fetcher thread may leave unanswered before the worker counts as
 /// stopped.
 const HEARTBEATS_MISSED_MAX: u64 = 3;
-/// Number of times that mounting is retried if the mount point was just removed.
+/// Maximum number of times that mounting is retried if the mount point was just removed.
 const TRIES_MAX: u32 = 8;
 
 #[derive(Clone, Debug)]
@@ -71,18 +71,19 @@ pub enum MountError {
 
 /// The connection of the current mount.
 pub(super) struct CurrentMount {
-    /// Counted from 1.
+    /// The number of this mount, counted from 1.
     pub(super) number: u64,
-    /// `poll` reports an error on such a descriptor once the kernel has closed its connection.
+    /// The FUSE device descriptors. `poll` reports an error on one once the kernel has closed its
+    /// connection.
     pub(super) devices: Vec<OwnedFd>,
     pub(super) namespaces: Option<NamespaceFiles>,
     names: NameInvalidator,
 }
 
-/// One for each of `MountKind::ALL`.
+/// One connection for each of `MountKind::ALL`.
 type Connections = Vec<FuseConnection>;
 
-/// Where a file system is mounted, and what removes it if the worker dies.
+/// Where a file system is mounted, which determines how it is removed if the worker dies.
 enum Place {
     Machine(Watchdog),
     Namespace(MountNamespace),
@@ -253,7 +254,7 @@ impl Keeper {
             match &mut self.mounted {
                 Some((_, Place::Namespace(_))) => {}
                 Some((_, Place::Machine(watchdog))) => {
-                    // If the supply thread is stuck, programs hang as if the worker were stopped.
+                    // If the fetcher thread is stuck, programs hang as if the worker were stopped.
                     // Withhold the heartbeat, so that the watchdog unmounts.
                     let is_stuck = self.server.supplier().send_heartbeat() >= HEARTBEATS_MISSED_MAX;
                     if !is_stuck && !watchdog.send_heartbeat() {
@@ -313,8 +314,8 @@ impl Keeper {
     }
 }
 
-/// Sets the kernel's readahead for the mount of inputs. Of the libraries in the quiet mount, programs
-/// use only some pages.
+/// Sets the kernel's readahead for the input mount only. Programs use only a few pages of the
+/// libraries in the quiet mount.
 fn set_readahead(source: &str) {
     let set = mount_table::find(source).and_then(|mounts| match mounts.last() {
         Some(mount) => {

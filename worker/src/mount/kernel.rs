@@ -37,6 +37,6 @@ pub(super) trait Kernel: Sized + 'static {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Validity {
     Forever,
-    /// It has to ask again at the next use, which a trace must see.
+    /// The kernel must look the name up again at its next use, so that a trace records the access.
     Once,
 }

@@ -53,8 +53,8 @@ use session::Fuser;
 pub use trace::{UsedPaths, ViewPlace};
 pub use view::{FetchedNews, MountedView, PATIENCE_MIN, ViewSource};
 
-/// Number of withdrawn jobs that may be queued for the keeper. If the queue is full, a job's name
-/// stays in the kernel's cache until the job is published again.
+/// Maximum number of withdrawn jobs that are queued for the keeper. If the queue is full, a job's
+/// name stays in the kernel's cache until the job is published again.
 const WITHDRAWN_MAX: usize = 4096;
 
 /// The mounted file system. Dropping it unmounts.
@@ -113,7 +113,7 @@ impl Mount {
         (events == Ok(0)).then_some(mount.number)
     }
 
-    /// The namespaces of the current mount, unless it is one of the machine.
+    /// The namespaces of the current mount, unless it is mounted directly on the host.
     pub fn namespaces(&self) -> Option<NamespaceFiles> {
         lock(&self.current).as_ref()?.namespaces.clone()
     }
@@ -130,9 +130,9 @@ impl Mount {
         std::mem::take(&mut lock(&self.server.missed))
     }
 
-    /// Fails the reads that wait for storage although their programs are to end: those of killed
-    /// processes, and those below these children of the worker. A read fails if it has waited since
-    /// the previous call.
+    /// Fails the reads that are waiting for storage although their programs are being stopped:
+    /// reads of killed processes, and of descendants of `slot_processes`. A read fails if it has
+    /// been waiting since the previous call.
     pub fn fail_reads_of_ending(&self, slot_processes: &[u32]) {
         self.server.fail_reads_of_ending(slot_processes);
     }
@@ -148,8 +148,8 @@ impl Mount {
     }
 
     /// Shows the inputs of a job as files of the user `owner`, replacing earlier ones. They are
-    /// added to those of `base`, which must stay published meanwhile. Must not be called on the
-    /// main loop or on a thread that answers the kernel.
+    /// added to the inputs of `base`, which must stay published meanwhile. Must not be called on
+    /// the main loop or on a thread that answers the kernel.
     ///
     /// Returns the names in the quiet mount of the layers that complete the job's `HOLLOW_NAME`.
     pub fn publish(
@@ -167,8 +167,8 @@ impl Mount {
         Ok(inodes.environments_of(job))
     }
 
-    /// Records which paths of the view programs use through these inputs. No program may have used
-    /// them yet.
+    /// Starts recording which workspace paths programs access through `inputs`. No program may have
+    /// used the inputs yet.
     pub fn trace(&self, inputs: JobId, view: ViewPlace) -> Result<(), BaseWithdrawn> {
         let root = self.server.inodes().root_of(inputs).ok_or(BaseWithdrawn)?;
         lock(&self.server.traces).begin(inputs, root, view);
@@ -180,17 +180,19 @@ impl Mount {
         lock(&self.server.traces).end(inputs)
     }
 
-    /// The view of a job, with the answers so far.
+    /// The workspace of a job, including the uploads so far.
     pub fn view_of(&self, job: JobId) -> Option<View<TreeBytes>> {
         self.server.inodes().view_of(job)
     }
 
-    /// What the programs of a user have read of an environment's layer since the worker started.
+    /// The parts of an environment's layer that a user's programs have read since the worker
+    /// started.
     pub fn reads(&self, owner: u32, layer: FileId) -> LayerReads {
         self.server.reads(owner, layer)
     }
 
-    /// Fetches these blocks of a layer in the background, as far as they fit the cache.
+    /// Fetches the blocks of a layer that `read` lists in the background, as far as they fit the
+    /// cache.
     pub fn fetch_blocks(&self, layer: &InputTree, read: &LayerReads) {
         self.server.fetch_blocks(layer, read);
     }

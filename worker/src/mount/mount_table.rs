@@ -15,20 +15,21 @@ use wire::NodeId;
 /// Maximum number of stacked mounts to remove. More than this would indicate a bug.
 const STACKED_MAX: usize = 100;
 
-/// A worker has one mount of each kind, with the same source. They come and go together.
+/// A worker has one mount of each kind, with the same source. They are mounted and unmounted
+/// together.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MountKind {
     /// The inputs of jobs.
     Inputs,
-    /// Environments. The kernel never asks to open a file there, and that can be arranged only for
-    /// a whole mount.
+    /// Environments. The kernel sends no open requests for this mount, a behaviour that can only be
+    /// enabled for a whole mount.
     Quiet,
 }
 
 impl MountKind {
     pub const ALL: [Self; 2] = [Self::Inputs, Self::Quiet];
 
-    /// Its path, given that of the mount of inputs.
+    /// The path of this mount, given the path of the input mount.
     pub fn path(self, inputs: &Path) -> PathBuf {
         match self {
             Self::Inputs => inputs.to_owned(),

@@ -2,11 +2,11 @@
 //!
 //! Such a worker may mount only in a user namespace, but it does not enter one: its programs with
 //! `--no-sandbox` could not use setuid programs there. A helper process (`zg-worker mount`) creates
-//! the namespaces, mounts, and passes the descriptors to the worker. Sandboxes are made inside these
-//! namespaces.
+//! the namespaces, mounts, and passes the descriptors to the worker. Sandboxes are made inside
+//! these namespaces.
 //!
-//! On the machine, the mount's path is a link to the worker's descriptor of the mount's root. So the
-//! path works everywhere, and nothing stays mounted if the worker is killed.
+//! On the host, the mount's path is a symlink to the worker's descriptor of the mount's root. So
+//! the path works everywhere, and nothing stays mounted if the worker is killed.
 
 use std::fs::{self, File};
 use std::io;
@@ -30,7 +30,8 @@ pub const FUSE_DEVICE: &str = "/dev/fuse";
 
 const PRIVATE: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV);
 
-/// The helper passes the device and the root of each mount, and then the two namespaces.
+/// Number of descriptors that the helper passes: the device and the root of each mount, and then
+/// the two namespaces.
 const FILES: usize = 6;
 
 /// Keeps a mount and its namespaces alive.
@@ -77,14 +78,14 @@ impl MountNamespace {
 
 impl Drop for MountNamespace {
     fn drop(&mut self) {
-        // The next mount replaces a link that is left.
+        // If a symlink cannot be removed, the next mount replaces it.
         for kind in MountKind::ALL {
             let _ = fs::remove_file(kind.path(&self.path));
         }
     }
 }
 
-/// The path at which other processes of this user reach a descriptor of this one.
+/// Returns the path at which other processes of this user reach a descriptor of this process.
 fn public_path(file: &OwnedFd) -> PathBuf {
     format!("/proc/{}/fd/{}", std::process::id(), file.as_raw_fd()).into()
 }
@@ -107,7 +108,7 @@ pub fn mount_and_send(path: &Path, source: &str) -> io::Result<()> {
     enter_user_namespace()?;
     enter_mount_namespace()?;
 
-    // This hides the machine's links, which would be in the way of the mount points.
+    // This hides the host's symlinks, which have the same paths as the mount points.
     mount("zg", parent(path), "tmpfs", PRIVATE, c"mode=700")?;
 
     let mut files = Vec::new();
@@ -123,7 +124,7 @@ pub fn mount_and_send(path: &Path, source: &str) -> io::Result<()> {
 
 /// Returns the device and the root of a new mount.
 fn mount_at(path: &Path, source: &str) -> io::Result<[OwnedFd; 2]> {
-    // The kernel wants the device to be opened in the namespace of the mount.
+    // The kernel requires the device to be opened in the namespace of the mount.
     let device = File::options().read(true).write(true).open(FUSE_DEVICE);
     let device =
         device.map_err(|error| io::Error::other(format!("cannot open {FUSE_DEVICE}: {error}")))?;
@@ -141,7 +142,7 @@ fn mount_at(path: &Path, source: &str) -> io::Result<[OwnedFd; 2]> {
     let flags = PRIVATE | MountFlags::RDONLY | MountFlags::NOATIME;
     mount(source, path, "fuse.zg", flags, options.as_c_str())?;
 
-    // Nobody answers requests yet, and this way of opening sends none.
+    // No thread serves requests yet, and opening with `O_PATH` sends none.
     let root = rustix::fs::open(path, OFlags::PATH, Mode::empty())?;
     Ok([device.into(), root])
 }

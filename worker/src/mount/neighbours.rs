@@ -1,9 +1,10 @@
-//! Guesses which files of a tree a program will read next: those that follow the one that it reads,
+//! Guesses which files of a tree a program will read next: the files that follow the one being read
 //! and have the same extension.
 //!
-//! Guesses are paid for with credit, in bytes. A missed file earns a part of its first block, and a guess that is
-//! read earns a multiple of its own. So a program that reads one file fetches only that, one that
-//! reads many soon fills the link, and wrong guesses stop by themselves.
+//! Guesses are paid for with credit, in bytes. A cache miss earns a fraction of the file's first
+//! block, and a guessed block that is then read earns a multiple of its size. So a program that
+//! reads one file fetches only that file, a program that reads many soon saturates the network, and
+//! wrong guesses stop by themselves.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -14,13 +15,14 @@ use wire::tree::{Entry, EntryKind, EntryState, Tree};
 use super::input::LayerRole;
 
 const BLOCK: u64 = BLOCK_SIZE as u64;
-/// The factor by which a guess that is read pays back, and the divisor for a miss.
+/// A guess that is read earns `HIT_FACTOR` times its size. A miss earns its size divided by
+/// `MISS_DIVISOR`.
 const HIT_FACTOR: u64 = 3;
 const MISS_DIVISOR: u64 = 2;
-/// How far guesses lead the reader, in bytes and in entries.
+/// How far ahead of the reader guesses may get, in bytes and in entries.
 pub(super) const WINDOW_MAX: u64 = 16 * MIB as u64;
 const ENTRIES_MAX: usize = 4_096;
-/// Only the beginning of a large file is guessed. Reading that fetches the rest ahead.
+/// Only the beginning of a large file is prefetched. Reading it triggers readahead for the rest.
 const GUESS_SIZE_MAX: u64 = 4 * BLOCK;
 
 /// The position of a stored file in its tree, and the number of a block of it.
@@ -34,7 +36,7 @@ enum BlockUse {
 
 #[derive(Debug)]
 pub(super) struct Neighbours {
-    /// The positions within which one entry may be guessed from another. Sorted.
+    /// Sorted ranges of positions. Reading an entry leads to guesses only within its range.
     groups: Vec<Range<usize>>,
     blocks: BTreeMap<TreeBlock, BlockUse>,
     credit: u64,
@@ -59,7 +61,7 @@ impl Neighbours {
     pub(super) fn new(tree: &Tree<impl AsRef<[u8]>>, role: LayerRole) -> Self {
         let mut groups = Vec::new();
         if role == LayerRole::Rows {
-            // This layer describes a directory only if that belongs to one row.
+            // This layer lists a directory only if the directory belongs to a single row.
             let entries = tree.entries().iter();
             let own = entries.filter(|entry| entry.state() == EntryState::Present);
             groups.extend(
@@ -77,8 +79,8 @@ impl Neighbours {
         }
     }
 
-    /// Notes that a program reads `length` bytes of an entry from `offset` on. Returns true if that
-    /// has earned credit.
+    /// Records that a program reads `length` bytes of an entry, starting at `offset`. Returns true
+    /// if the read earned credit.
     pub(super) fn note_read(
         &mut self,
         tree: &Tree<impl AsRef<[u8]>>,
@@ -86,7 +88,7 @@ impl Neighbours {
         (offset, length): (u64, u64),
         is_miss: bool,
     ) -> bool {
-        // Further into a large file, the reader says nothing about other files.
+        // Reads further into a large file do not predict reads of other files.
         let length = length.min(GUESS_SIZE_MAX.saturating_sub(offset));
 
         let first = blocks_of(entry, 0, 1).next();
@@ -106,8 +108,8 @@ impl Neighbours {
         earned > 0
     }
 
-    /// Returns the blocks to fetch for a reader of the entry at this position. They lead it by at
-    /// most `window` bytes.
+    /// Returns the blocks to fetch for a reader of the entry at this position. They are at most
+    /// `window` bytes ahead of the reader.
     pub(super) fn guess(
         &mut self,
         tree: &Tree<impl AsRef<[u8]>>,
@@ -155,7 +157,8 @@ fn size_of(tree: &Tree<impl AsRef<[u8]>>, (file, block): TreeBlock) -> u64 {
     length.saturating_sub(u64::from(block) * BLOCK).min(BLOCK)
 }
 
-/// Empty if the name has none. Digits are a version or a number, as in `libz.so.1` and `part.003`.
+/// The extension of a file name, or empty if it has none. Digits are a version or a number, as in
+/// `libz.so.1` and `part.003`.
 fn extension_of(name: &[u8]) -> &[u8] {
     let parts = name.split(|byte| *byte == b'.').skip(1);
     let words = parts.filter(|part| !part.iter().all(u8::is_ascii_digit));

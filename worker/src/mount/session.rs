@@ -125,8 +125,8 @@ fn file_attr(attr: &Attr) -> FileAttr {
     }
 }
 
-/// The group of the files of a user. In a user namespace, the worker's own is the only one that
-/// exists, and an overlay could not change a file that has another.
+/// The group of a user's files. In a user namespace, the worker's own group is the only one that
+/// exists, and an overlay could not change a file with any other group.
 fn group_of(user: u32) -> u32 {
     static OWN: LazyLock<(u32, u32)> = LazyLock::new(|| (geteuid().as_raw(), getegid().as_raw()));
 
@@ -283,8 +283,8 @@ impl Filesystem for FuseHandler {
         reply.ok();
     }
 
-    /// Never waits for a listing: an overlay that copies up a directory opens it while it blocks
-    /// the renames of its whole disk.
+    /// Never waits for a listing, because an overlay that copies up a directory opens it while
+    /// blocking all renames on its disk.
     fn opendir(&self, _: &Request, inode: INodeNo, _: OpenFlags, reply: ReplyOpen) {
         if self.kind == MountKind::Quiet {
             return self.open_quietly(FopenFlags::FOPEN_CACHE_DIR, reply);

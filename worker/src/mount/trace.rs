@@ -1,9 +1,9 @@
-//! Records which paths of its view a cached run uses.
+//! Records which workspace paths a cached run accesses.
 //!
-//! The kernel answers a lookup from its cache if any program has made it before. So each directory
-//! gets an inode number of its own for a traced run, called an alias, and all names below it are new
-//! to the kernel. Files keep their numbers, and with them their pages. That is why a file counts as
-//! read once it has been looked up.
+//! The kernel answers a lookup from its cache if any program has made it before. So for a traced
+//! run each directory gets a separate inode number, called an alias, which makes all names below it
+//! new to the kernel. Files keep their numbers, and with them their cached pages. That is why a
+//! file counts as read once it has been looked up.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -16,19 +16,19 @@ use wire::reads::Access;
 
 use super::inodes::{ALIAS_BIT, HOLLOW_NAME};
 
-/// How often, and at which interval, a process is looked at until it waits for its answer.
+/// How many times, and at which interval, a process is polled until it is blocked on its request.
 const LOOKS_MAX: u32 = 5_000;
 const LOOK_INTERVAL: Duration = Duration::from_micros(20);
 
-/// The real paths in a view that a run has used.
+/// The real workspace paths that a run has accessed.
 pub type UsedPaths = BTreeSet<(Access, PathBuf)>;
 
-/// Where the inputs of a run have its view.
+/// The location of the workspace among a run's inputs.
 #[derive(Clone, Debug)]
 pub struct ViewPlace {
     /// The path among the inputs.
     pub place: PathBuf,
-    /// The path in the view that is shown there.
+    /// The workspace path that is shown at `place`.
     pub path: PathBuf,
 }
 
@@ -52,9 +52,9 @@ struct RunTrace {
 struct TracedDirectory {
     run: JobId,
     inode: u64,
-    /// Its path among the inputs.
+    /// The directory's path among the inputs.
     place: PathBuf,
-    /// The aliases of its subdirectories, by name.
+    /// The aliases of the subdirectories, by name.
     children: BTreeMap<Vec<u8>, u64>,
     is_listed: bool,
 }
@@ -77,7 +77,8 @@ impl Traces {
         self.roots.insert(root, alias);
     }
 
-    /// `None` if these inputs are not traced.
+    /// Ends a trace and returns the accessed paths. Returns `None` if the inputs of `run` are not
+    /// traced.
     pub(super) fn end(&mut self, run: JobId) -> Option<UsedPaths> {
         let trace = self.runs.remove(&run)?;
         for alias in &trace.aliases {
@@ -87,7 +88,7 @@ impl Traces {
         Some(trace.used)
     }
 
-    /// The inode for which an alias stands. Any other number stands for itself.
+    /// The inode that an alias refers to. Any other number is returned unchanged.
     pub(super) fn inode_of(&self, alias: u64) -> u64 {
         self.directories.get(&alias).map_or(alias, |it| it.inode)
     }
@@ -106,7 +107,7 @@ impl Traces {
             return *alias;
         }
 
-        // The hollow copy stands for the directory of the slot.
+        // The hollow copy corresponds to the slot's directory.
         let is_hollow_copy = directory.place == Path::new("") && name == HOLLOW_NAME.as_bytes();
         let slot = self.runs[&directory.run].view.place.iter().next();
         let place = match slot.filter(|_| is_hollow_copy) {
@@ -142,7 +143,7 @@ impl Traces {
         self.directories.get(&alias).is_some_and(|it| it.is_listed)
     }
 
-    /// Records a use of a directory, or of a name in it.
+    /// Records an access to a directory, or to a name in it.
     pub(super) fn note(&mut self, alias: u64, name: Option<&[u8]>, access: Access) {
         let Some(directory) = self.directories.get_mut(&alias) else {
             return;

@@ -1,4 +1,4 @@
-//! The view of a job as the mount shows it, and the programs that wait for its entries.
+//! A job's workspace as the mount shows it, and the programs that are waiting for its entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -16,26 +16,27 @@ use crate::core::Disturbance;
 use crate::lock;
 use crate::supply::InputError;
 
-/// A run waits for an answer as long as it has run, but at least this long.
+/// A run waits for an upload for as long as it has already run, but at least this long.
 pub const PATIENCE_MIN: Duration = Duration::from_secs(60);
-/// Number of hidden paths that a note names.
+/// Maximum number of hidden paths that a note lists.
 const HIDDEN_MAX: usize = 8;
 
-/// Passes questions about a view to the masters.
+/// Sends a workspace's file requests to the masters.
 pub trait ViewSource: Send + Sync {
-    /// Asks for these paths, and fetches the answers after the first `known`. It waits for the
+    /// Requests `paths`, and fetches the uploads after the first `known` ones. Waits for the
     /// masters and for storage, but not for the user's computer.
     fn ask(&self, paths: Vec<Vec<u8>>, known: u32) -> Result<FetchedNews, InputError>;
 }
 
 pub struct FetchedNews {
     pub news: ViewNews,
-    /// Those of `news`.
+    /// The layers of the uploads in `news`.
     pub layers: Vec<Arc<InputTree>>,
 }
 
 impl FetchedNews {
-    /// For how long nothing has happened about a question, for which a run has `waited` itself.
+    /// How long the file request for `path` has made no progress. `waited` is how long the run
+    /// itself has waited for it.
     pub fn silence(&self, path: &[u8], waited: Duration) -> Duration {
         let question = self.news.open.iter().find(|open| open.path == path);
         let age = Duration::from_millis(question.map_or(0, |open| open.age_ms));
@@ -44,10 +45,10 @@ impl FetchedNews {
     }
 }
 
-/// Continues a request of the kernel, or fails it with an error number.
+/// Continues a kernel request, or fails it with an error number.
 pub(super) type Continuation = Box<dyn FnOnce(Result<(), i32>) + Send>;
 
-/// A request that waits for a file to be stored, or for a directory to be listed.
+/// A kernel request that is waiting for a file to be uploaded, or for a directory to be listed.
 pub(super) struct WaitingUse {
     pub(super) inode: u64,
     pub(super) path: PathBuf,
@@ -69,7 +70,7 @@ fn between(start: Instant, end: Instant) -> Duration {
 
 #[derive(Default)]
 pub(super) struct WaitingUses {
-    /// Those that the asking thread has not seen yet.
+    /// The accesses that the requesting thread has not seen yet.
     pub(super) new: Vec<WaitingUse>,
     pub(super) has_thread: bool,
 }
@@ -88,7 +89,7 @@ pub struct MountedView {
 
 impl fmt::Debug for MountedView {
     fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(to, "the view of job {}", self.job)
+        write!(to, "the workspace of job {}", self.job)
     }
 }
 
@@ -122,7 +123,7 @@ impl MountedView {
         lock(&self.starts).insert(slot_process, Clock::new().now());
     }
 
-    /// How long a run waits for an answer, from `since` on. A program that a Docker Engine has
+    /// How long a run waits for an upload, starting at `since`. A program that a Docker Engine has
     /// started has no slot process.
     pub(super) fn patience(&self, slot_process: Option<u32>, since: Instant) -> Duration {
         let started_at = slot_process.and_then(|process| lock(&self.starts).get(&process).copied());

@@ -1,13 +1,13 @@
-//! Requests of the kernel that wait for storage.
+//! Kernel requests that are waiting for storage.
 //!
-//! They may wait for minutes, and a process cannot be killed while the worker has not answered its
-//! request. So the requests of processes that are to end are failed early.
+//! They may wait for minutes, and a process cannot be killed until the worker has answered its
+//! request. So the requests of processes that are being stopped are failed early.
 
 use std::sync::{Arc, Mutex, Weak};
 
 use crate::lock;
 
-/// The reply to a waiting request. Whoever takes it first answers the request.
+/// The reply to a waiting request. The first thread to take it answers the request.
 pub(super) struct SharedReply<R> {
     reply: Mutex<Option<R>>,
     fail: fn(R),
@@ -39,7 +39,7 @@ struct WaitingRequest {
     /// The process id that the kernel has reported.
     reader: u32,
     reply: Weak<dyn Failable>,
-    /// True if it was already waiting at the previous check.
+    /// True if the request was already waiting at the previous check.
     is_slow: bool,
 }
 

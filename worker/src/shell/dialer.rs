@@ -1,7 +1,7 @@
-//! A thread that finds the addresses of the cluster which this worker cannot reach.
+//! A thread that detects which of the cluster's addresses this worker cannot reach.
 //!
-//! ZeroMQ retries a connection silently, and a worker connects to storage only when it needs a file.
-//! Without this thread, a worker behind a firewall would look healthy.
+//! ZeroMQ retries a connection silently, and a worker connects to storage only when it needs a
+//! file. Without this thread, a worker behind a firewall would look healthy.
 
 use std::io;
 use std::thread;
@@ -14,14 +14,14 @@ use wire::survey::Unreachable;
 
 use crate::core::NeededEndpoint;
 
-/// Time between two rounds while all addresses answer.
+/// Time between two rounds while all addresses are reachable.
 const INTERVAL: Duration = Duration::from_secs(60);
-/// Time between two rounds while one does not.
+/// Time between two rounds while any address is unreachable.
 const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 /// Pause before an address that has failed is dialed again. Its node may just be restarting.
 const SECOND_TRY_DELAY: Duration = Duration::from_secs(1);
 
-/// The main loop's end of the thread, which ends when this is dropped.
+/// The main loop's handle to the thread, which exits when this is dropped.
 pub(super) struct Dialer {
     needed: Vec<NeededEndpoint>,
     orders: Sender<Vec<NeededEndpoint>>,

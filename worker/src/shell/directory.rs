@@ -191,7 +191,7 @@ impl Directory {
         self.root.join("slot").join(slot.to_string())
     }
 
-    /// What the outputs that are not confirmed yet take of the disk.
+    /// The disk usage of the outputs that are not confirmed yet.
     pub(super) fn held_by_outbox(&self) -> Held {
         held_by_tree(&self.root.join("outbox"), HELD_ENTRIES_MAX)
     }
@@ -239,7 +239,7 @@ fn remove_views(scratch: &Path) {
 }
 
 /// Returns the path of an input relative to `ChunkRun::job_files`. Inputs appear in the working
-/// directory, except for those that the client has put below `.zg`, such as standard input and
+/// directory, except for the ones that the client has put below `.zg`, such as standard input and
 /// software.
 pub(super) fn place_of(path: &[u8]) -> Vec<u8> {
     match path {
@@ -251,14 +251,14 @@ pub(super) fn place_of(path: &[u8]) -> Vec<u8> {
 
 /// The working directory, relative to `ChunkRun::job_files`.
 pub(super) const WORK_PLACE: &[u8] = b"zg/work";
-/// The same for the rest of a view.
+/// The rest of the workspace, relative to `ChunkRun::job_files`.
 pub(crate) const VIEW_PLACE: &[u8] = b"zg/view";
 
 /// Maximum number of directory entries visited to estimate the size of a tree. A tree with more is
 /// large anyway.
 pub(super) const HELD_ENTRIES_MAX: u64 = 100_000;
 
-/// What some files take of the disk.
+/// The disk usage of a set of files.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Held {
     pub(crate) bytes: u64,
@@ -274,7 +274,7 @@ impl Held {
     }
 }
 
-/// Estimates what a directory tree takes of the disk. The size of a file is divided among its hard
+/// Estimates the disk usage of a directory tree. The size of a file is divided among its hard
 /// links. A tree that is too large or too deep to be visited counts as `entries_max` inodes.
 pub(super) fn held_by_tree(path: &Path, entries_max: u64) -> Held {
     let mut held = Held::default();
@@ -286,7 +286,7 @@ pub(super) fn held_by_tree(path: &Path, entries_max: u64) -> Held {
     let mut linked = BTreeSet::new();
     let mut seen = 0;
     while let Some(path) = waiting.pop() {
-        // A running program may replace a directory with a link. Unreadable and vanished
+        // A running program may replace a directory with a symlink. Unreadable and vanished
         // directories count as empty.
         let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
         let resolve = ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
@@ -324,7 +324,7 @@ pub(super) fn held_by_tree(path: &Path, entries_max: u64) -> Held {
     held
 }
 
-/// Restores a directory's mode and removes its default ACL. Follows no link.
+/// Restores a directory's mode and removes its default ACL. Does not follow symlinks.
 pub(super) fn restore_mode(path: &Path, mode: u32) -> io::Result<()> {
     // Checking for the ACL is cheaper than removing one that does not exist.
     if lgetxattr(path, DEFAULT_ACL, &mut [0_u8; 0]).is_ok() {

@@ -14,7 +14,8 @@ use super::{Shell, ShellError};
 use crate::core::{DiskResource, DiskUsage, Event, SlotIndex};
 
 const RESOURCES: [DiskResource; 2] = [DiskResource::Bytes, DiskResource::Inodes];
-/// One inode must stay free for this many bytes that must. It is the default ratio of ext4.
+/// One inode must stay free for every this many bytes that must stay free. This is the default
+/// ratio of ext4.
 const BYTES_PER_INODE: u64 = 16 << 10;
 const INTERVAL_MIN: Duration = Duration::from_millis(20);
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
@@ -25,9 +26,9 @@ struct Gauge {
     free: u64,
     /// The amount that must stay free.
     free_min: u64,
-    /// With less, writes are likely to fail.
+    /// Below this amount, writes are likely to fail.
     full_below: u64,
-    /// The most that all programs are assumed to take in a second.
+    /// The assumed maximum amount that all programs together consume per second.
     fill_rate: u64,
 }
 
@@ -58,7 +59,7 @@ impl Gauge {
         self.free < self.full_below
     }
 
-    /// Time until it could be low.
+    /// The shortest time after which the resource could be low.
     fn time_to_fill(&self) -> Duration {
         let millis = self.free.saturating_sub(self.free_min) / (self.fill_rate / 1000);
         Duration::from_millis(millis).clamp(INTERVAL_MIN, INTERVAL_MAX)
@@ -69,8 +70,8 @@ pub(super) struct DiskMonitor {
     root: PathBuf,
     bytes: Gauge,
     inodes: Gauge,
-    /// What filled the disk when it was last full. The cause may be gone when a program that it
-    /// has harmed ends.
+    /// The disk usage when the disk was last full. The cause may have been removed by the time an
+    /// affected program exits.
     last_full: Option<DiskUsage>,
     /// Time of the next measurement.
     pub(super) due: Instant,
@@ -95,7 +96,8 @@ impl DiskMonitor {
         self.bytes.is_low() || self.inodes.is_low()
     }
 
-    /// What filled the disk, if it was full while this run's program ran.
+    /// The disk usage when the disk was full, if that happened while this run's program was
+    /// running.
     pub(super) fn usage_when_full(&self, run: u64) -> Option<DiskUsage> {
         let usage = self.last_full.as_ref()?;
         usage.runs.contains_key(&run).then(|| usage.clone())
@@ -120,8 +122,8 @@ impl DiskMonitor {
 }
 
 impl Shell {
-    /// Measures the free bytes and inodes, and reports to the core what fills the disk if there are
-    /// too few.
+    /// Measures the free bytes and inodes, and reports the disk usage to the core if there are too
+    /// few.
     pub(super) fn check_disk(&mut self) -> Result<(), ShellError> {
         let was_low = self.disk.is_low();
         self.disk.measure(self.now);
@@ -131,7 +133,7 @@ impl Shell {
             }
         }
 
-        // The cache gives way before anything is killed.
+        // Shrink the cache before killing anything.
         if self.disk.is_low() {
             self.discard_idle_copies(|_| true);
             for slot in self.runs.slots.iter_mut() {

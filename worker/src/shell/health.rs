@@ -1,7 +1,7 @@
 //! A thread that runs the `health_command`.
 //!
-//! A command that hangs counts as a failure, because that is how a dead mount or GPU driver shows.
-//! Such a process may survive SIGKILL, so the thread never blocks on it.
+//! A command that hangs counts as a failure, because that is the symptom of a dead mount or GPU
+//! driver. Such a process may survive SIGKILL, so the thread never blocks on it.
 
 use std::io::{self, PipeReader, Read};
 use std::os::unix::process::CommandExt;
@@ -18,7 +18,7 @@ use wire::survey::TEXT_SIZE_MAX;
 const INTERVAL: Duration = Duration::from_secs(10);
 const TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Bytes of output that are read at each poll. A pipe holds no more.
+/// Maximum number of output bytes read at each poll, which is the most that a pipe holds.
 const READ_SIZE_MAX: u64 = 1 << 20;
 
 type Outcome = Result<(), HealthFailure>;
@@ -39,7 +39,7 @@ pub(super) enum HealthFailure {
     TimedOut { last_line: Option<String> },
 }
 
-/// The main loop's end of the thread. Dropping it kills a running command.
+/// The main loop's handle to the thread. Dropping it kills a running command.
 pub(super) struct HealthCheck {
     outcomes: Receiver<Outcome>,
     running: Option<(Sender<()>, JoinHandle<()>)>,
@@ -83,9 +83,9 @@ impl Drop for HealthCheck {
 
 struct Checker {
     command: String,
-    /// Disconnects when the worker stops.
+    /// A channel that disconnects when the worker stops.
     stop: Receiver<()>,
-    /// The shell of the last check. After a timeout, it may still be there.
+    /// The shell process of the last check. After a timeout, it may still be running.
     killed: Option<Child>,
 }
 
@@ -112,7 +112,8 @@ impl Checker {
         }
     }
 
-    /// Runs the command once. `None` if the last one is still there, or the worker stops.
+    /// Runs the command once. Returns `None` if the previous command is still running, or the
+    /// worker is stopping.
     fn check(&mut self) -> io::Result<Option<Outcome>> {
         if let Some(killed) = &mut self.killed
             && killed.try_wait()?.is_none()
@@ -164,9 +165,9 @@ impl Checker {
     }
 }
 
-/// Appends what the pipe holds, and keeps only the end.
+/// Appends the data in the pipe to `tail`, and keeps only the end.
 fn read_tail(output: &PipeReader, tail: &mut Vec<u8>) {
-    // The error says that the pipe is empty for now.
+    // An error means that the pipe is empty for now.
     let _ = output.take(READ_SIZE_MAX).read_to_end(tail);
     tail.drain(..tail.len().saturating_sub(TEXT_SIZE_MAX));
 }

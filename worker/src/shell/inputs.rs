@@ -1,7 +1,8 @@
 //! The inputs of programs: how they are fetched, cached and shown.
 //!
-//! Helper threads (stagers) prepare the files of a job before its first run, and those of a single
-//! run before it starts. The contents of mounted files are fetched when a program reads them.
+//! Helper threads (stagers) prepare the files of a job before its first run, and the files of a
+//! single run before it starts. The contents of mounted files are fetched when a program reads
+//! them.
 
 pub(super) mod cache;
 pub(super) mod copied_view;
@@ -65,7 +66,7 @@ use stage::{
 };
 use written::WrittenSoftware;
 
-/// Interval at which reads of programs that are to end are failed.
+/// Interval at which the pending reads of programs that are being stopped are failed.
 const READS_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The state of the inputs. Dropping it unmounts them.
@@ -75,7 +76,7 @@ pub(super) struct InputState {
     pub(super) software: Arc<WrittenSoftware>,
     pub(super) supplier: Supplier,
     pub(super) mount: Option<Arc<Mount>>,
-    /// Why the files of these jobs cannot be fetched.
+    /// For each job whose files cannot be fetched, the reason.
     pub(super) stage_failures: BTreeMap<JobId, String>,
     pub(super) staged_jobs: BTreeMap<JobId, Arc<StagedJob>>,
     pub(super) stager: OrderQueue<StageOrder>,
@@ -215,8 +216,8 @@ impl InputState {
             .then_some(self.reads_checked_at + READS_CHECK_INTERVAL)
     }
 
-    /// Fails the reads of programs that are to end. `ending` has the process ids of their slot
-    /// processes.
+    /// Fails the reads of programs that are being stopped. `ending` has the process ids of their
+    /// slot processes.
     pub(super) fn fail_reads(&mut self, ending: &[u32], now: Instant) {
         self.reads_checked_at = now;
         if let Some(mount) = &self.mount {
@@ -224,7 +225,8 @@ impl InputState {
         }
     }
 
-    /// What a cached run that has ended has used of its view. `None` if that is not mounted.
+    /// The workspace paths that a finished cached run has accessed. `None` if its workspace is not
+    /// mounted.
     pub(super) fn take_trace(&self, run: &ChunkRun) -> Option<ViewTrace> {
         let mount = self.mount.as_ref()?;
         Some(ViewTrace {
@@ -233,7 +235,7 @@ impl InputState {
         })
     }
 
-    /// Frees some disk space. Returns false if the cache has nothing more to give up.
+    /// Frees some disk space. Returns false if the cache has nothing left to evict.
     pub(super) fn give_way(&self) -> bool {
         let has_shrunk = self.cache.give_way();
         if let Some(mount) = &self.mount {
@@ -242,7 +244,7 @@ impl InputState {
         has_shrunk
     }
 
-    /// Passes the masters' answer to the stager that has asked.
+    /// Forwards the masters' answer to the stager that sent the query.
     pub(super) fn on_answered(&mut self, request: u64, answer: Result<Vec<u8>, Refusal>) {
         if let Some(asker) = self.open_questions.remove(&request) {
             // An error means that the thread has ended.
@@ -261,7 +263,7 @@ fn open_cache(
             .cache_size_max
             .unwrap_or_else(|| node::disk::total_bytes(directory.root()) / 2),
         disk: directory.cache(),
-        // The cache gives way before the disk counts as almost full.
+        // The cache shrinks before the disk counts as almost full.
         free_bytes_min: config
             .free_bytes_min
             .saturating_add(config.free_bytes_min / 2),

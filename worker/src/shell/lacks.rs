@@ -1,4 +1,5 @@
-//! Turns the failed trials of a worker into advice: what its machine lacks, and the cure.
+//! Turns a worker's failed startup checks into advice: which capabilities its machine is missing,
+//! and how to fix that.
 
 use std::fmt::Display;
 use std::fs::{self, File};
@@ -9,10 +10,11 @@ use wire::abilities::{Ability, Lack};
 
 use crate::mount::FUSE_DEVICE;
 
-/// Is 1 if only programs with an AppArmor profile may use user namespaces, as on Ubuntu 24.04.
+/// Contains 1 if only programs with an AppArmor profile may use user namespaces, as on Ubuntu
+/// 24.04.
 const APPARMOR_RESTRICTION: &str = "/proc/sys/kernel/apparmor_restrict_unprivileged_userns";
 
-/// An ability whose trial has failed with this error.
+/// A capability whose check has failed with this error.
 pub(super) fn failed(ability: Ability, why: impl Display) -> Lack {
     let cure = match ability {
         Ability::Sandbox => cure_for_namespaces(),
@@ -21,7 +23,7 @@ pub(super) fn failed(ability: Ability, why: impl Display) -> Lack {
             "use Linux 5.11 or later, and set scratch_dir to a directory on ext4 or XFS".to_owned()
         }
         Ability::ControlGroups if is_in_container() => {
-            "give the container a control group that it may change".to_owned()
+            "give the container a writable cgroup".to_owned()
         }
         Ability::ControlGroups => "run it as a service: zg join FILE --service".to_owned(),
         Ability::LocalDisk => "set scratch_dir to a directory on a local disk".to_owned(),
@@ -31,7 +33,7 @@ pub(super) fn failed(ability: Ability, why: impl Display) -> Lack {
     Lack { ability, why, cure }
 }
 
-/// An ability that a setting has turned off.
+/// A capability that a setting has turned off.
 pub(super) fn turned_off(ability: Ability, setting: &str) -> Lack {
     Lack {
         ability,
@@ -40,7 +42,8 @@ pub(super) fn turned_off(ability: Ability, setting: &str) -> Lack {
     }
 }
 
-/// Logs what the worker lacks. Without namespaces it cannot mount either, so there is one cure.
+/// Logs the missing capabilities. Without namespaces the worker cannot mount an overlay either, so
+/// both get the same fix.
 pub(super) fn settle(mut lacks: Vec<Lack>) -> Vec<Lack> {
     lacks.sort_by_key(|lack| lack.ability);
 
@@ -52,7 +55,7 @@ pub(super) fn settle(mut lacks: Vec<Lack>) -> Vec<Lack> {
         }
 
         tracing::warn!(
-            "this worker has no {} ({}), so {}. To mend that, {}",
+            "this worker has no {} ({}), so {}. To fix that, {}",
             lack.ability.name(),
             lack.why,
             lack.ability.consequence(),
@@ -72,7 +75,7 @@ fn cure_for_namespaces() -> String {
         }
         Ok(program) if is_restricted => format!("run: {}", apparmor_command(&program)),
         _ if geteuid().is_root() => {
-            "start it with CAP_SYS_ADMIN, and without a filter of system calls".into()
+            "start it with CAP_SYS_ADMIN, and without a system call filter".into()
         }
         _ => "start it as root, or let root allow user namespaces: \
               sysctl user.max_user_namespaces=15000"

@@ -7,7 +7,8 @@ use node::channel::Orders;
 /// Sends requests to a helper thread, and buffers them while its channel is full.
 pub(super) struct OrderQueue<T> {
     orders: Orders<T>,
-    /// Bounded by the jobs and unconfirmed runs that the core allows.
+    /// The buffered requests. Their number is bounded by the jobs and unconfirmed runs that the
+    /// core allows.
     waiting: VecDeque<T>,
 }
 

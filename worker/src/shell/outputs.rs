@@ -126,7 +126,7 @@ impl OutputState {
 }
 
 impl Shell {
-    /// Passes the results of the helper threads on.
+    /// Forwards the results of the helper threads.
     pub(super) fn poll_outputs(&mut self) -> Result<(), ShellError> {
         while let Ok(outputs) = self.outputs.left.try_recv() {
             let run = outputs.run.id;
@@ -163,7 +163,7 @@ impl Shell {
         Ok(())
     }
 
-    /// Replaces the outputs of member 0 with those of its whole gang, and uploads them.
+    /// Replaces the outputs of member 0 with the merged outputs of its gang, and uploads them.
     fn on_merged(&mut self, merged: merge::Merged) -> Result<(), ShellError> {
         let run = merged.outputs.run.id;
         let Some(own) = self.outputs.outbox.remove(&run) else {

@@ -53,7 +53,7 @@ pub(super) struct RunState {
     has_mount: bool,
     /// True if a Docker Engine runs the containers.
     has_engine: bool,
-    /// True if it can build the sandbox for jobs of other accounts.
+    /// True if this worker can build the sandbox for jobs of other accounts.
     pub(crate) isolates: bool,
     pub(super) user_rules: UserRules,
     /// The Unix users of the jobs that were staged.
@@ -62,7 +62,7 @@ pub(super) struct RunState {
     /// Reserved containers are reached at this address.
     host: IpAddr,
     ports: ports::MemberPorts,
-    /// Bytes that all programs may use together.
+    /// Maximum memory that all programs may use together, in bytes.
     memory: u64,
     /// When the running programs are measured next.
     pub(super) measure_at: Instant,
@@ -122,7 +122,7 @@ impl RunState {
         })
     }
 
-    /// Decides how the runs of a job are separated.
+    /// Decides how the runs of a job are isolated.
     pub(super) fn isolation_of(&self, job: &JobDetails) -> Isolation {
         let has_image = job.spec.inputs.image.is_some();
         let level = if job.spec.host.no_sandbox || has_image {
@@ -202,22 +202,22 @@ fn find_level(
     }
 }
 
-/// True if the overlay has passed its trial.
+/// True if mounting an overlay works on this machine.
 fn find_overlay(startup: &mut Startup<'_>, level: SandboxLevel) -> bool {
     let lack = match &startup.scratch.overlay {
         Err(error) => lacks::failed(Ability::Overlay, error),
         Ok(()) if level != SandboxLevel::None || geteuid().is_root() => return true,
         Ok(()) => Lack {
             cure: "give it a sandbox".to_owned(),
-            ..lacks::failed(Ability::Overlay, "a user can mount one only in a sandbox")
+            ..lacks::failed(Ability::Overlay, "without root, it needs a sandbox")
         },
     };
     startup.lacks.push(lack);
     false
 }
 
-/// Returns the numbers of the CPUs that programs may use: the `chosen` ones, or else all that this
-/// process may use.
+/// Returns the numbers of the CPUs that programs may use: the `chosen` ones, or else all CPUs
+/// available to this process.
 pub(super) fn usable_cpus(chosen: &[u32]) -> io::Result<Vec<u32>> {
     let usable = sched_getaffinity(None)?;
     let usable: Vec<u32> = (0..CpuSet::MAX_CPU)

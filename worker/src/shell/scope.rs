@@ -1,8 +1,9 @@
-//! Asks systemd for a control group that the worker may change.
+//! Requests a cgroup from systemd that the worker may modify.
 //!
-//! The group of a login session belongs to systemd, and holds the shell too. A worker that was
-//! started there moves into a delegated scope. It never leaves the group of a batch job, a container
-//! or a service, or one with limits, because it would escape those limits and their end.
+//! The cgroup of a login session belongs to systemd, and contains the shell too. A worker that was
+//! started there moves into a delegated scope. It never leaves the cgroup of a batch job, a
+//! container or a service, or a cgroup with limits, because it would escape those limits and would
+//! not be stopped with the cgroup.
 
 use std::fs;
 use std::io;
@@ -27,14 +28,14 @@ const BATCH_VARIABLES: [&str; 6] = [
     "_CONDOR_SLOT",
     "ZG_JOB_ID",
 ];
-/// The files of a group that begin with `max` unless it has a limit.
+/// The cgroup files that begin with `max` unless the cgroup has a limit.
 const LIMITS: [&str; 3] = ["memory.max", "memory.high", "cpu.max"];
 
 /// The wait for systemd to move the worker.
 const MOVE_PAUSE: Duration = Duration::from_millis(10);
 const MOVE_PAUSES_MAX: u32 = 500;
 
-/// True if the worker may move out of its control group.
+/// True if the worker may move out of its cgroup.
 pub(super) fn may_leave_group() -> bool {
     let Some(group) = own_group().filter(|group| is_of_session(group)) else {
         return false;
@@ -47,8 +48,8 @@ pub(super) fn may_leave_group() -> bool {
     !is_in_batch_job() && !has_limit && !is_in_container()
 }
 
-/// True unless whoever has started this worker promises that a stop signals only the worker. A batch
-/// job may have inherited that promise from an allocator.
+/// True unless the process that started this worker guarantees that a stop signals only the worker.
+/// A batch job may have inherited that guarantee from an allocator.
 pub(super) fn may_signal_all() -> bool {
     let is_promised = std::env::var_os("ZG_KILL_MODE").is_some_and(|mode| mode == "mixed");
     !is_promised || is_in_batch_job()
@@ -60,13 +61,13 @@ fn is_in_batch_job() -> bool {
         .any(|name| std::env::var_os(name).is_some())
 }
 
-/// The path of this process's group, if the machine has only version 2.
+/// The path of this process's cgroup, if the machine has only cgroup v2.
 fn own_group() -> Option<String> {
     let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
     Some(groups.strip_prefix("0::")?.trim_end().to_owned())
 }
 
-/// True for the group of a login session or of a terminal window.
+/// True for the cgroup of a login session or of a terminal window.
 fn is_of_session(group: &str) -> bool {
     group.starts_with("/user.slice/") && group.ends_with(".scope")
 }
@@ -111,8 +112,8 @@ pub(super) fn enter(node: NodeId) -> io::Result<()> {
 
 /// Leaves a process in the session, until the returned pipe is closed.
 ///
-/// systemd stops a user's scopes when her last session ends, and a session ends with its last
-/// process. A worker that was started with `nohup` would otherwise not survive the logout.
+/// systemd stops a user's scopes when the user's last session ends, and a session ends with its
+/// last process. A worker that was started with `nohup` would otherwise not survive the logout.
 fn keep_session_open() -> io::Result<OwnedFd> {
     let (reader, writer) = io::pipe()?;
 

@@ -1,9 +1,9 @@
 //! Chooses the directory for a worker's cache and slots.
 //!
 //! The candidates are the worker's own directory, and a new one below `$TMPDIR`, `/var/tmp`, `/tmp`
-//! or `/dev/shm`. Each must pass a trial of what chunks need. The first on a local disk wins; among
-//! those, one on which overlays work comes first. Memory is the last resort, and if there is none
-//! either, the worker stays on its network file system.
+//! or `/dev/shm`. Each is tested for the features that chunks need. The first candidate on a local
+//! disk wins, with a preference for one on which overlays work. A file system in memory is the last
+//! resort. If there is none either, the worker stays on its network file system.
 //!
 //! A choice outside the worker's directory is recorded there, and kept for as long as it exists:
 //! the next boot must find the slots of this one.
@@ -24,12 +24,12 @@ use wire::job::as_path;
 use crate::config::Config;
 use crate::subprocess;
 
-/// The file in the worker's directory that has the path of a scratch directory elsewhere.
+/// The file in the worker's directory that stores the path of an external scratch directory.
 const RECORD: &str = "SCRATCH";
-/// The file in such a scratch directory that has the path of the record.
+/// The file in an external scratch directory that stores the path of `RECORD`.
 const OWNER: &str = "OWNER";
 const PREFIX: &str = "zg-scratch-";
-/// The directory of the trial, in the candidate.
+/// The subdirectory in which a candidate is tested.
 const TRIAL: &str = "zg-trial";
 
 const SHARED_PARENTS: [&str; 3] = ["/var/tmp", "/tmp", "/dev/shm"];
@@ -56,7 +56,7 @@ const ON_NETWORK: [u32; 16] = [
     0x6573_5546, // FUSE
 ];
 
-/// What holds a file system, from the best to the worst.
+/// The medium that stores a file system, from best to worst.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Medium {
     Disk,
@@ -77,10 +77,10 @@ impl Medium {
     }
 }
 
-/// A directory that has passed the trial. Dropping it removes it if it is temporary.
+/// A directory that has passed the tests. If it is temporary, it is removed when this is dropped.
 #[derive(Debug)]
 pub(super) struct Scratch {
-    /// Absolute, and without links.
+    /// The directory's absolute path, without symlinks.
     pub(super) path: PathBuf,
     pub(super) medium: Medium,
     /// The result of trying an overlay.
@@ -88,7 +88,7 @@ pub(super) struct Scratch {
     /// True if a copy of a file takes no space.
     pub(super) has_reflinks: bool,
     is_temporary: bool,
-    /// `systemd-tmpfiles` deletes nothing in a locked directory.
+    /// A lock on the directory: `systemd-tmpfiles` deletes nothing in a locked directory.
     _lock: File,
 }
 
@@ -98,7 +98,7 @@ impl Scratch {
         let recorded = fs::read(config.dir.join(RECORD)).unwrap_or_default();
         let recorded = as_path(&recorded);
 
-        // It may have been deleted, and made again by somebody else.
+        // The directory may have been deleted, and recreated by another user.
         if is_private(recorded) {
             recorded.to_owned()
         } else {
@@ -106,7 +106,7 @@ impl Scratch {
         }
     }
 
-    /// Chooses the directory. The error names each candidate with its fault.
+    /// Chooses the directory. The error lists each candidate and why it was rejected.
     pub(super) fn choose(config: &Config) -> io::Result<Self> {
         let own = config.dir.canonicalize()?;
         let parents = parents(config, &own)?;
@@ -128,7 +128,7 @@ impl Scratch {
             replace_file(&record, scratch.path.as_os_str().as_bytes(), 0o600)?;
             fs::write(scratch.path.join(OWNER), record.as_os_str().as_bytes())?;
         }
-        // It lives as long as the worker's directory.
+        // The scratch directory lives as long as the worker's directory.
         scratch.is_temporary = config.guest.is_some() || Medium::of(&own)? == Medium::Memory;
         if scratch.medium != Medium::Network {
             remove_abandoned(scratch.path.parent().expect("it has a name"));
@@ -156,7 +156,8 @@ impl Scratch {
         remove_tree(&trial)?;
 
         Ok(Self {
-            // A worker must start on a full disk, to report it and to make room.
+            // A worker must start on a full disk, so that it can report the problem and free disk
+            // space.
             has_reflinks: has_reflinks.or_else(|error| match is_full(&error) && !is_temporary {
                 true => Ok(false),
                 false => Err(error),
@@ -169,7 +170,7 @@ impl Scratch {
         })
     }
 
-    /// Lower is better.
+    /// Returns a sort key for choosing among candidates. Lower is better.
     fn rank(&self) -> (Medium, bool) {
         (self.medium, self.overlay.is_err())
     }
@@ -185,7 +186,8 @@ impl Drop for Scratch {
     }
 }
 
-/// The worker's own directory, and those in which a scratch directory may be made, in order.
+/// The worker's own directory, and the directories in which a scratch directory may be created, in
+/// order.
 fn parents(config: &Config, own: &Path) -> io::Result<Vec<PathBuf>> {
     if let Some(chosen) = &config.scratch_dir {
         let found = fs::create_dir_all(chosen).and_then(|()| chosen.canonicalize());
@@ -222,7 +224,8 @@ fn best(config: &Config, own: &Path, parents: &[PathBuf]) -> io::Result<Scratch>
 
         match tried {
             Ok(found) if found.rank() == (Medium::Disk, false) => return Ok(found),
-            // A full disk fails the trial of overlays, which is no reason to leave it.
+            // The overlay test fails on a full disk, which is not a reason to choose another
+            // directory.
             Ok(found) if parent == own && is_full_disk(&found, config) => return Ok(found),
             Ok(found)
                 if best
@@ -240,7 +243,8 @@ fn is_full_disk(scratch: &Scratch, config: &Config) -> bool {
     scratch.medium == Medium::Disk && free_bytes(&scratch.path) < config.free_bytes_min
 }
 
-/// Does in an empty directory what workers and programs do. Returns whether it has reflinks.
+/// Tests, in an empty directory, the file operations that workers and programs need. Returns
+/// whether reflinks are supported.
 fn try_files(trial: &Path) -> io::Result<bool> {
     let program = trial.join("file");
     fs::write(&program, "text")?;
@@ -269,7 +273,8 @@ fn is_private(path: &Path) -> bool {
     })
 }
 
-/// True for a directory that a worker has made, unlike its own directory.
+/// True for a scratch directory that a worker has created, as opposed to the worker's own
+/// directory.
 fn was_made(scratch: &Path) -> bool {
     let name = scratch.file_name().unwrap_or_default();
     name.as_bytes().starts_with(PREFIX.as_bytes()) && scratch.join(OWNER).exists()
@@ -288,7 +293,7 @@ fn remove_abandoned(parent: &Path) {
     for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
         let path = entry.path();
         if was_made(&path) && is_private(&path) && is_abandoned(&path) {
-            // Another worker may be removing it too.
+            // Another worker may be removing the directory too.
             let _ = remove_tree(&path);
         }
     }

@@ -1,4 +1,5 @@
-//! The start of a worker: finds out what the machine offers, and opens the parts of the shell.
+//! Worker startup: detects the machine's resources and capabilities, and opens the parts of the
+//! shell.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs;
@@ -33,7 +34,7 @@ use super::{
 use crate::config::Config;
 use crate::core::{CoreConfig, ServerAddress, Worker};
 
-/// Time without a leader after which a guest leaves.
+/// Time without a leader after which an ephemeral worker leaves.
 const GUEST_LEADERLESS_MAX: Duration = Duration::from_secs(300);
 
 pub(super) fn open_endpoint(
@@ -52,7 +53,7 @@ pub(super) fn open_endpoint(
     })?)
 }
 
-/// Chooses the scratch directory, and clears what the previous process has left.
+/// Chooses the scratch directory, and deletes the previous process's leftovers.
 pub(super) fn open_directories(
     config: &Config,
     stop: signal::Stop,
@@ -74,7 +75,8 @@ pub(super) fn open_directories(
 }
 
 impl Shell {
-    /// Finds out what this machine offers, and starts the slots and the helper threads.
+    /// Detects this machine's resources and capabilities, and starts the slots and the helper
+    /// threads.
     pub(super) fn open(
         mut startup: Startup<'_>,
         mut endpoint: Endpoint,
@@ -90,8 +92,8 @@ impl Shell {
         let bound = endpoint.bound().first().cloned().unwrap_or_default();
         let control = announcer.endpoint(config.endpoint.as_deref(), &bound);
 
-        // Open the control groups first. That kills the processes left by an earlier worker, which
-        // could otherwise still start a container.
+        // Open the cgroups first. That kills the processes left by an earlier worker, which could
+        // otherwise still start a container.
         let groups = open_groups(config, node).unwrap_or_else(|lack| {
             startup.lacks.push(lack);
             Groups::none()
@@ -115,8 +117,8 @@ impl Shell {
             ends_at,
             ..settings(config, &startup.ourselves, control.clone())
         };
-        // A guest that may use more CPUs than it was given shares them with others, who would
-        // choose the same ones.
+        // An ephemeral worker that can use more CPUs than it was allocated shares them with other
+        // workers, which would pin their programs to the same CPUs.
         if config.guest.is_some() && (settings.slots as usize) < settings.cpus.len() {
             settings.cpus.clear();
         }
@@ -200,7 +202,7 @@ fn wait_for_earlier_slots(left: &Path, stop: signal::Stop) -> Result<(), ShellEr
     Ok(())
 }
 
-/// Opens the control groups, in a scope of systemd if those at hand cannot be changed.
+/// Opens the cgroups. Moves to a systemd scope first if the current cgroups cannot be modified.
 fn open_groups(config: &Config, node: NodeId) -> Result<Groups, Lack> {
     if !config.groups {
         return Err(lacks::turned_off(Ability::ControlGroups, "groups"));
@@ -210,13 +212,13 @@ fn open_groups(config: &Config, node: NodeId) -> Result<Groups, Lack> {
         if !scope::may_leave_group() {
             return Err(error.to_string());
         }
-        scope::enter(node).map_err(|error| format!("systemd has given it no scope: {error}"))?;
+        scope::enter(node).map_err(|error| format!("cannot create a systemd scope: {error}"))?;
         Groups::open(node).map_err(|error| error.to_string())
     });
     opened.map_err(|why| lacks::failed(Ability::ControlGroups, why))
 }
 
-/// Collects the results of all trials, and logs what the worker lacks.
+/// Collects the results of all startup checks, and logs the missing capabilities.
 fn abilities(startup: &mut Startup<'_>) -> Abilities {
     let mut lacks = std::mem::take(&mut startup.lacks);
     let scratch = startup.scratch.path.display().to_string();
@@ -258,7 +260,8 @@ fn bound_address(bound: &str) -> IpAddr {
         .map_or(Ipv4Addr::UNSPECIFIED.into(), |address| address.ip())
 }
 
-/// The host at which other machines reach this one. `control` is empty if the worker has no port.
+/// Returns the host at which other machines reach this machine. `control` is empty if the worker
+/// has no port.
 fn announced_host(announcer: &Announcer, control: &str) -> String {
     let host =
         HostAddress::split(control).map_or_else(|| announcer.host(), HostAddress::first_host);
@@ -275,7 +278,7 @@ fn serves_one_account(config: &Config, level: SandboxLevel) -> Result<bool, Stri
     let serves_one_account = level != SandboxLevel::Full && !config.trust_all_accounts;
     if serves_one_account {
         tracing::info!(
-            "this worker cannot change its user, so it runs only the jobs of those who invited it"
+            "this worker cannot change its user, so it runs only the jobs of the account that invited it"
         );
     }
     Ok(serves_one_account)

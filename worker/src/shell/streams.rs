@@ -34,15 +34,15 @@ use relay_thread::{RelayOrder, RelayThread};
 use session::Session;
 use stdin::RunStdin;
 
-/// Maximum number of a run's streams that read its output. Those whom a job is shared with may open
-/// them.
+/// Maximum number of a run's streams that read its output. Users that the job is shared with may
+/// open them too.
 const OUTPUT_STREAMS_MAX: usize = 16;
 /// Maximum number of a run's sessions and forwarded connections.
 const SESSIONS_MAX: usize = 64;
 
 pub(super) struct StreamState {
     ourselves: LocalIdentity,
-    /// Both are started when they are first needed.
+    /// The relay thread. Like `watcher`, it is started when it is first needed.
     relays: Option<RelayThread>,
     watcher: Option<SpoolWatcher>,
     runs: BTreeMap<u64, RunStreams>,
@@ -58,7 +58,7 @@ pub(super) struct StreamState {
 struct RunStreams {
     /// The streams that wait for the program to start.
     waiting: Vec<(StreamId, StreamPurpose)>,
-    /// All its streams, each with true if it reads the output.
+    /// All of the run's streams, each with a flag that is true if it reads the output.
     all: Vec<(StreamId, bool)>,
     /// True once a client has a stream to standard input.
     has_client: bool,
@@ -67,11 +67,11 @@ struct RunStreams {
     sessions: BTreeMap<u64, Session>,
 }
 
-/// What the thread of a stream tells the main loop.
+/// A report from a stream's thread to the main loop.
 enum StreamReport {
     /// See `RunStdin::failure`.
     StdinFailed { run: u64 },
-    /// The client of a session is gone.
+    /// The client of a session has disconnected.
     Abandoned { run: u64, session: u64 },
 }
 
@@ -147,7 +147,7 @@ impl StreamState {
         Ok(true)
     }
 
-    /// Gives a stream a pair of sockets, and returns the one for its threads.
+    /// Creates a socket pair for a stream, and returns the end for the stream's threads.
     fn connect(&self, stream: StreamId) -> io::Result<RecordSocket> {
         let (of_relay, own) = UnixStream::pair()?;
         self.order(RelayOrder::SetSocket(stream, of_relay.into()));
@@ -319,8 +319,8 @@ impl Shell {
         Ok(())
     }
 
-    /// Queues the events that follow from what a run has done with its standard input. Returns true
-    /// if the run has to fail.
+    /// Queues the events that result from a run's use of its standard input. Returns true if the
+    /// run has to fail.
     pub(super) fn check_stdin(&mut self, run: u64) -> bool {
         let streams = self.streams.runs.get(&run);
         let stdin = streams.and_then(|streams| streams.stdin.as_ref());

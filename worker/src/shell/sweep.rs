@@ -8,7 +8,7 @@ use std::{fs, io, thread};
 use node::channel::{self, Orders};
 use node::remove::{move_away, remove_tree};
 
-/// Trees that may be queued for deletion. Further trees are deleted by the caller.
+/// Maximum number of trees that are queued for deletion. Further trees are deleted by the caller.
 const WAITING_MAX: usize = 1024;
 
 /// Moves trees to the trash directory and deletes them on a thread.
@@ -17,7 +17,7 @@ pub(super) struct Sweeper {
     trash: PathBuf,
     number: u64,
     orders: Orders<PathBuf>,
-    /// Trees that are not yet deleted.
+    /// Number of trees that are not yet deleted.
     pending: Arc<AtomicUsize>,
 }
 

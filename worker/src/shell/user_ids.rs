@@ -1,7 +1,7 @@
-//! Chooses the range of Unix ids that a worker gives to accounts.
+//! Chooses the range of Unix ids that a worker assigns to accounts.
 //!
-//! Root of a user namespace can take only the ids that the namespace maps. The default ranges are
-//! fixed, so that an account keeps its id when the worker restarts.
+//! Root in a user namespace can switch only to the ids that the namespace maps. The default ranges
+//! are fixed, so that an account keeps its id when the worker restarts.
 
 use std::fs;
 
@@ -17,7 +17,7 @@ const LOW_ID_FIRST: u32 = 35_000;
 #[error(
     "this worker's user namespace does not map all ids from {first} to {}, which it needs for \
      accounts. Set user_id_first to the first of {USER_ID_COUNT} unused ids in /proc/self/uid_map \
-     and gid_map, or start the worker as another user than root",
+     and gid_map, or start the worker as a user other than root",
     first + USER_ID_COUNT - 1
 )]
 pub(super) struct UnmappedIds {

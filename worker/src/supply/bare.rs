@@ -14,7 +14,7 @@ use wire::{FileId, FilePart, FileRequest, FileResponse, FixedPart, NodeId, PeerI
 /// Maximum total size of the contents in memory, in bytes. The oldest is dropped first, and is
 /// requested again.
 const BYTES_MAX: usize = 4 * WHOLE_FILE_SIZE_MAX as usize;
-/// Maximum number of these contents.
+/// Maximum number of files whose contents are kept in memory.
 const FILES_MAX: usize = 1_024;
 
 /// True if the response has only the fields of the original protocol.

@@ -1,14 +1,14 @@
 //! Remembers the files for which a storage node has sent wrong data.
 //!
-//! That node is asked to check its copy, and sets it aside if it is damaged. Later requests then
-//! find no file at all, but their error should still name the cause.
+//! That node is asked to verify its replica, and quarantines it if it is damaged. Later requests
+//! then find no file at all, but their error should still name the cause.
 
 use std::collections::VecDeque;
 
 use content::FetchError;
 use wire::{Duration, FileAddress, FileId, Instant};
 
-/// Number of reports that are kept, and for how long.
+/// Maximum number of reports that are kept, and their maximum age.
 const REPORTS_MAX: usize = 256;
 const REPORT_AGE_MAX: Duration = Duration::from_secs(3_600);
 
@@ -45,7 +45,7 @@ impl DamageReports {
         self.0.iter().map(|report| report.file).collect()
     }
 
-    /// Replaces the error about a missing file by that about its wrong data.
+    /// Replaces the error about a missing file with the earlier error about its wrong data.
     pub(super) fn explain(&self, error: FetchError, now: Instant) -> FetchError {
         let FetchError::FileUnknown(address) = error else {
             return error;

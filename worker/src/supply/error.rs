@@ -9,7 +9,8 @@ use wire::DecodeError;
 
 use crate::core::Disturbance;
 
-/// An input could not be provided. Plain texts and local errors count as lasting.
+/// An input could not be provided. Errors converted from strings and local errors count as
+/// permanent.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{why}")]
 pub struct InputError {
@@ -18,7 +19,7 @@ pub struct InputError {
 }
 
 impl InputError {
-    /// An error that is the engine's trouble.
+    /// A temporary error, caused by the engine.
     pub fn temporary(why: impl Display) -> Self {
         Self {
             why: why.to_string(),
@@ -26,7 +27,7 @@ impl InputError {
         }
     }
 
-    /// An error that trying again does not mend.
+    /// A permanent error, which retrying does not fix.
     pub fn lasting(why: impl Display) -> Self {
         why.to_string().into()
     }
@@ -93,7 +94,7 @@ impl From<&FetchError> for InputError {
             | FetchError::Protocol { .. }
             | FetchError::Mismatch { .. } => error.to_string().into(),
             FetchError::Wrong { .. } => format!(
-                "{error}. The storage node was asked to check its copy; if it had the only one, send the file again"
+                "{error}. The storage node was asked to check its replica; if it had the only one, send the file again"
             )
             .into(),
         }

@@ -16,13 +16,13 @@ pub trait FileCache: Send + Sync + 'static {
     fn store(&self) -> &Store;
     /// Called when a file uses more disk space than before.
     fn update_size(&self, file: FileId);
-    /// Called when a block was written. Returns the blocks that were dropped to make room, with
+    /// Called when a block was written. Returns the blocks that were dropped to free space, with
     /// their files.
     fn on_filled(&self, cached: &Arc<Cached>, block: u64) -> Vec<(FileId, u64)>;
     /// Number of files that were evicted so far.
     fn evictions(&self) -> u64;
-    /// Bytes that may be fetched before anything reads them. They must not evict each other, nor
-    /// fill the disk.
+    /// Returns the number of bytes that may be prefetched. Prefetched data must not evict other
+    /// prefetched data, nor fill the disk.
     fn room_ahead(&self) -> u64;
     /// Explains the failure of a read if the files that are in use exceed the space of the cache.
     fn overflow(&self) -> Option<String>;
@@ -30,7 +30,7 @@ pub trait FileCache: Send + Sync + 'static {
     /// `unpin`.
     fn pin(&self, file: FileId);
     fn unpin(&self, file: FileId);
-    /// Evicts unneeded files, but not this one, because the disk is full. Concurrent callers wait.
+    /// Evicts unneeded files other than `file`, because the disk is full. Concurrent callers wait.
     fn make_room(&self, file: FileId);
     /// Calls `cancel` if nothing needs the file. A job that starts to need the file meanwhile waits
     /// until `cancel` returns, so that its own request is not canceled.
@@ -60,7 +60,7 @@ impl<C: Deref<Target: FileCache>> Drop for CachePin<C> {
 pub(super) struct FillerOrder {
     pub(super) work: SupplyTaskId,
     pub(super) task: SupplyTask,
-    /// `None` for the task that opens the file.
+    /// The cache file; `None` for the task that opens the file.
     pub(super) cached: Option<Arc<Cached>>,
     /// The received block or outline.
     pub(super) bytes: Frame,
@@ -75,7 +75,7 @@ pub(super) struct FinishedTask {
     pub(super) opened: Option<Arc<Cached>>,
     /// The verified block, if the task stored one.
     pub(super) block: Option<Arc<Block>>,
-    /// The blocks that were dropped to make room for it.
+    /// The blocks that were dropped to free space for the stored block.
     pub(super) dropped: Vec<(FileId, u64)>,
 }
 
@@ -167,7 +167,8 @@ impl Filler {
         let outcome = match &opened {
             Err(error) => Outcome::Failed(error.to_string()),
             Ok(cached) if cached.is_sealed() => {
-                // Another filler may be sealing it now. This waits until the store lists it.
+                // Another filler may be sealing the file now. This call waits until the store lists
+                // the file.
                 let _ = self.cache.store().seal(cached);
                 Outcome::Sealed
             }

@@ -588,7 +588,7 @@ impl Drop for Running {
     }
 }
 
-/// Returns the directories of a worker's control groups in all hierarchies.
+/// Returns the directories of a worker's cgroups in all hierarchies.
 pub fn groups_of(node: impl std::fmt::Display) -> Vec<PathBuf> {
     let found = Command::new("find")
         .arg("/sys/fs/cgroup")

@@ -1,4 +1,4 @@
-//! Guest users, who are invited, submit one job, and then have their key revoked.
+//! Temporary users, who are invited, submit one job, and then have their key revoked.
 
 use client::{ClientError, Cluster, Connection, JobDraft, account};
 use wire::{AccountId, ArraySpec, Duration, Role};
@@ -40,7 +40,7 @@ impl Client<'_> {
         })
     }
 
-    /// Repeats a request while the cluster cannot answer. `None` = the test is over.
+    /// Repeats a request while the cluster is unavailable. Returns `None` if the test is over.
     fn until_answered<T>(
         &mut self,
         mut ask: impl FnMut(&mut Self) -> Result<T, ClientError>,

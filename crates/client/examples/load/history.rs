@@ -44,7 +44,7 @@ pub enum HistoryLine<'a> {
         what: &'a str,
     },
     /// `VERB BEGUN ENDED AMOUNT HOW`: the work time that was recorded or paid, in microseconds. HOW
-    /// is `now`, `before` if an earlier copy of the command took effect, or the error code.
+    /// is `now`, `before` if an earlier transmission of the command took effect, or the error code.
     Ledger {
         verb: &'a str,
         begun: Instant,
@@ -52,8 +52,8 @@ pub enum HistoryLine<'a> {
         amount: u64,
         how: &'a str,
     },
-    /// `guest BEGUN ENDED WHAT`: a guest joined, submitted a job, and lost access. WHAT is `right`,
-    /// or the error.
+    /// `guest BEGUN ENDED WHAT`: a temporary user joined, submitted a job, and lost access. WHAT is
+    /// `right`, or the error.
     Guest {
         begun: Instant,
         ended: Instant,

@@ -33,7 +33,7 @@ use crate::payments::Accounts;
 use crate::state::{Client, Shared};
 
 /// Number of clients that submit small jobs. Nine more cancel jobs, query jobs, wait for jobs, use
-/// files, record work, pay for work, invite guests, and run long jobs (two clients).
+/// files, record work, pay for work, invite temporary users, and run long jobs (two clients).
 const SUBMITTERS: u64 = 4;
 const CLIENTS: u64 = SUBMITTERS + 9;
 /// Pause between two requests of a client.

@@ -20,9 +20,10 @@ pub struct Pacing {
     pub resend_interval: Duration,
     /// Time without an answer from a connected master before the others are probed.
     pub silence_max: Duration,
-    /// The same for a master that is not connected.
+    /// Like `silence_max`, but for a master that is not connected.
     pub connect_timeout: Duration,
-    /// Maximum probes for one request. After that, it is sent to another master anyway.
+    /// Maximum number of probes for one request. After that, the request is sent to another master
+    /// anyway.
     pub probes_max: usize,
 }
 
@@ -90,7 +91,7 @@ impl Resend {
     pub fn on_refusal(&mut self, code: Option<ErrorCode>, master_count: usize, now: Instant) {
         self.is_answered = true;
         self.refusals += 1;
-        // The interval grows only while masters are silent.
+        // The interval grows only while the masters do not respond.
         self.interval = self.pacing.resend_interval;
 
         // After a redirect, ask the next master at once. Pause only after as many refusals as there

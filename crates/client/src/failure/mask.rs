@@ -7,7 +7,7 @@ const PATH: &str = "PATH";
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Token<'a> {
     text: &'a str,
-    /// What stands for it if it is a number or a path.
+    /// The placeholder that replaces the token if it is a number or a path.
     mask: Option<&'static str>,
 }
 
@@ -19,13 +19,14 @@ pub fn masked(line: &str) -> String {
         .collect()
 }
 
-/// What lines with the same mask have in common: only the parts that differ are masked.
+/// Returns the common form of lines that are equal when masked. Only the parts that differ between
+/// them are masked.
 pub fn common_form(lines: &[&str]) -> String {
     let all: Vec<Vec<Token<'_>>> = lines.iter().map(|line| tokens(line)).collect();
     let Some(first) = all.first() else {
         return String::new();
     };
-    // A line may contain the very word that is a mask.
+    // A line may literally contain one of the placeholders.
     if all.iter().any(|other| other.len() != first.len()) {
         return masked(lines[0]);
     }

@@ -19,11 +19,11 @@ use crate::{ClientError, directory_name};
 pub enum CacheChoice {
     /// The job is not cached.
     Off,
-    /// The newest cached jobs with its name or command.
+    /// Reuse the newest cached jobs with the same name or command.
     Recent,
-    /// None, but later jobs can reuse its own.
+    /// Reuse nothing, but let later jobs reuse this job's results.
     Refresh,
-    /// The jobs that these words select.
+    /// Reuse the jobs that these selectors match.
     Jobs(Vec<String>),
 }
 
@@ -99,7 +99,8 @@ impl CacheChoice {
 
         Ok(match self {
             Self::Off => None,
-            // `Connection::draft` looks them up, because that needs the arguments.
+            // `Connection::draft` looks up the earlier jobs, because that requires the job's
+            // arguments.
             Self::Recent => Some(JobCache::default()),
             Self::Refresh => Some(JobCache {
                 is_chosen: true,

@@ -1,7 +1,7 @@
 //! The request for a graph: several jobs that refer to each other by name.
 //!
-//! The keys beside `job` apply to all jobs. The jobs are sorted so that each depends only on
-//! earlier ones, and their names are replaced by their UUIDs, so a name of the graph is never
+//! Top-level keys other than `job` apply to all jobs. The jobs are sorted so that each depends only
+//! on earlier ones. Their names are replaced by their UUIDs, so a name within the graph is never
 //! mistaken for another job.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,18 +20,19 @@ use crate::ClientError;
 pub struct GraphRequest {
     /// The jobs
     pub job: Vec<JobRequest>,
-    /// The name and the idempotency key are those of the graph. The other options are already
-    /// merged into the jobs.
+    /// The top-level options. The name and the idempotency key belong to the graph itself. The
+    /// other options are already merged into the jobs.
     #[serde(flatten)]
     pub shared: JobRequest,
-    /// False for a single job without `job`. Its name may select an earlier job.
+    /// False if the request is a single job without a `job` list. In that case its name may refer
+    /// to an earlier job.
     #[schemars(skip)]
     pub has_list: bool,
 }
 
 /// A job of a graph, ready to be built.
 pub struct GraphJob {
-    /// For messages, e.g. `job 'count'`.
+    /// Identifies the job in messages, e.g. `job 'count'`.
     pub place: String,
     pub request: JobRequest,
 }
@@ -95,9 +96,9 @@ impl GraphRequest {
         })
     }
 
-    /// The jobs in the order of their dependencies. Their IDs are derived from `graph`, so that a
-    /// repeated request has the same ones. The jobs must have all their options by now, also those
-    /// of the command line and of scripts.
+    /// Returns the jobs in dependency order. Their IDs are derived from `graph`, so a repeated
+    /// request gets the same IDs. All options must already be merged into the jobs, including
+    /// options from the command line and from scripts.
     pub fn ordered(self, graph: JobId) -> Result<Vec<GraphJob>, ClientError> {
         let id_of = |position: usize| {
             graph.part(hash_bytes(
@@ -191,7 +192,7 @@ fn read_job(table: Map<String, Value>, shared: &JobRequest) -> Result<JobRequest
     JobRequest::from_json(table)?.over(&JobRequest::from_json(inherited)?)
 }
 
-/// The positions of the jobs with each name. Several jobs may have the name that their script sets.
+/// The indexes of the jobs with each name. Several jobs can share a name if their script sets it.
 type GraphNames = BTreeMap<String, Vec<usize>>;
 
 /// Replaces the names of the graph's jobs with their UUIDs. Returns the positions of these jobs.
@@ -233,7 +234,7 @@ fn replace_names(
         let Some(results) = FutureResults::parse(input) else {
             continue;
         };
-        // In `job:step.1`, a job named `step.1` comes before chunk 1 of `step`.
+        // In `job:step.1`, a job named `step.1` takes precedence over chunk 1 of `step`.
         let with_chunk = results
             .chunk
             .map(|chunk| format!("{}.{chunk}", results.job));
@@ -248,8 +249,8 @@ fn replace_names(
     Ok(needs)
 }
 
-/// Sorts positions so that each comes after those that it needs. If there is a cycle, returns those
-/// that are left.
+/// Sorts indexes topologically, so that each comes after its dependencies. If there is a cycle,
+/// returns the indexes that could not be sorted.
 fn in_order(needs: &[Vec<usize>]) -> Result<Vec<usize>, Vec<usize>> {
     let mut order = Vec::with_capacity(needs.len());
     let mut is_placed = vec![false; needs.len()];

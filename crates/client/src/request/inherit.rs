@@ -1,4 +1,4 @@
-//! A cached job inherits the table of the job that it follows chunk by chunk.
+//! A cached job inherits the table of a job on which it depends chunk by chunk.
 
 use wire::job::{OBJECTS_PATH, TABLE_PATH};
 use wire::{ArraySpec, DependencyKind};
@@ -48,7 +48,7 @@ impl JobRequest {
             .is_some_and(|choice| *choice != CacheChoice::Off)
     }
 
-    /// The words for the jobs that this one follows chunk by chunk.
+    /// The selectors of the jobs on which this job depends chunk by chunk.
     pub(super) fn each_parents(&self) -> Vec<String> {
         let inputs = self
             .input

@@ -335,13 +335,13 @@ impl<'a> FutureResults<'a> {
         })
     }
 
-    /// The same input with another word for the job.
+    /// Returns the same input with a different job selector.
     pub fn with_job(&self, job: &str) -> Text {
         format!("{JOB}{job}{}", &self.word[self.job.len()..]).into()
     }
 
-    /// Adds the results to a job's inputs, and makes the job wait until they exist. `is_listed` =
-    /// the request names the other job in `uses`, as a printed request does.
+    /// Adds the results to a job's inputs, and makes the job wait until they exist. `is_listed` is
+    /// true if the request names the other job in `uses`, as a printed request does.
     fn add_to(
         &self,
         spec: &mut JobSpec,
@@ -389,7 +389,7 @@ impl<'a> FutureResults<'a> {
         Ok(())
     }
 
-    /// The input that these results of `parent` become.
+    /// Converts this selection of the results of `parent` to an input.
     pub fn input(&self, parent: &ParentJob) -> Result<ResultInput, ClientError> {
         let wrong = |what: &str| {
             Err(ClientError::field(

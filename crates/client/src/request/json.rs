@@ -51,14 +51,15 @@ impl JobRequest {
     }
 
     /// Adds the options of `base` that this request does not set. The values of repeatable options
-    /// add up.
+    /// are concatenated.
     pub fn over(&self, base: &Self) -> Result<Self, ClientError> {
         let mut base = base.clone();
         base.table
             .0
             .retain(|source| !self.table.0.iter().any(|own| own.collides_with(source)));
 
-        // These options say the same in two ways, so this request's way replaces both.
+        // These options are alternative ways to set the same thing, so setting either one overrides
+        // both in `base`.
         if !self.command.is_empty() || self.shell.is_some() {
             base.command.clear();
             base.shell = None;

@@ -47,9 +47,9 @@ impl Connection {
         Ok(draft)
     }
 
-    /// Adds what a request takes from elsewhere, unless it has that: the full name and the fund of
-    /// its project, the `datadir` of the protocol that pays for it, and with `cache`, the table of
-    /// the job that it follows chunk by chunk.
+    /// Fills in the values that a request inherits, unless it sets them: the full name and the fund
+    /// of its project, the `datadir` of the protocol that pays for it, and with `cache`, the table
+    /// of the job on which it depends chunk by chunk.
     pub fn completed(
         &mut self,
         mut request: JobRequest,
@@ -130,12 +130,12 @@ impl Connection {
         };
         let protocols = match self.view_all(&format!("protocols?researcher={researcher}")) {
             Err(error) if error.affects_all() => return Err(error),
-            // The masters refuse the job, and say why.
+            // The masters will refuse the job and report the reason.
             found => found.unwrap_or_default(),
         };
 
-        // As in `Ledger::protocol_for`: the named one, or else the project's or the researcher's
-        // own, or else the only one.
+        // As in `Ledger::protocol_for`: use the named protocol, else the protocol of the project or
+        // researcher, else the only one.
         let owner = payment.protocol.map_or(researcher, Name::of).to_string();
         let first = protocols.first().filter(|_| payment.protocol.is_none());
         let found = of_project
@@ -153,7 +153,8 @@ impl Connection {
             .map(str::to_owned))
     }
 
-    /// Names the jobs whose results a cached job reuses, unless its owner has chosen them.
+    /// Selects the earlier jobs whose results a cached job reuses, unless its owner has chosen
+    /// them.
     pub(crate) fn find_earlier_jobs(&mut self, spec: &mut JobSpec) -> Result<(), ClientError> {
         if let Some(cache) = spec.cache.as_mut().filter(|cache| !cache.is_chosen) {
             let name = spec.name.clone();
@@ -169,7 +170,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Adds what a request refers to, unless `referents` has it. Local forms are skipped.
+    /// Looks up the files and jobs that a request refers to, unless they are already in
+    /// `referents`. Local forms are skipped.
     pub fn look_up(
         &mut self,
         request: &JobRequest,
@@ -228,7 +230,8 @@ impl Connection {
     }
 }
 
-/// The stored files that a request names, and the words for the jobs whose results it uses.
+/// Returns the stored files that a request names, and the selectors of the jobs whose results it
+/// uses.
 fn named_in(request: &JobRequest) -> (Vec<FileAddress>, Vec<String>) {
     let single = [&request.program_file, &request.image, &request.stdin];
     let mut files: Vec<FileAddress> = single

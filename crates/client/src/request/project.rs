@@ -1,5 +1,5 @@
-//! The project of a request: its view, and the paths at which its inputs appear. `zg` derives it
-//! from the local options, and it is printed with a job's definition.
+//! The project of a request: its workspace, and the paths at which its inputs appear. `zg` derives
+//! it from the local options, and it is printed with a job's definition.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -18,19 +18,19 @@ pub struct ProjectRequest {
     /// Directories at absolute paths. The content of PATH is the input .zg/root/PATH
     #[serde(skip_serializing_if = "Vec::is_empty")]
     mounts: Vec<MountRequest>,
-    /// Paths with columns in them, which each chunk gets from the input .zg/chunks
+    /// Paths that contain table columns; each chunk gets its files from the input .zg/chunks
     #[serde(skip_serializing_if = "Vec::is_empty")]
     chunk_inputs: Vec<ChunkInputRequest>,
     /// File to run, instead of looking up the first argument
     #[serde(skip_serializing_if = "Option::is_none")]
     program: Option<Text>,
-    /// Processor that the software needs, e.g. x86_64
+    /// CPU architecture that the software needs, e.g. x86_64
     #[serde(skip_serializing_if = "Option::is_none")]
     architecture: Option<String>,
-    /// Pythons that the workers must have
+    /// Python interpreters that the workers must have
     #[serde(skip_serializing_if = "Vec::is_empty")]
     interpreters: Vec<InterpreterRequest>,
-    /// The files of the user's computer. Its layers are the inputs in .zg/view
+    /// The workspace: the files of the user's computer. Its layers are the inputs in .zg/view
     #[serde(skip_serializing_if = "Option::is_none")]
     view: Option<ViewRequest>,
 }
@@ -39,13 +39,13 @@ pub struct ProjectRequest {
 #[serde(rename_all = "snake_case")]
 #[schemars(inline)]
 enum MountRequest {
-    /// Read-only files of all chunks
+    /// Read-only files for all chunks
     Software(Text),
-    /// The same, and its bin comes first in PATH
+    /// Read-only files for all chunks, whose bin directory comes first in PATH
     Prefix(Text),
-    /// Read-only files of single chunks
+    /// Read-only files for individual chunks
     ChunkFiles(Text),
-    /// Another path of the working directory
+    /// An additional path at which the working directory appears
     Folder(Text),
 }
 

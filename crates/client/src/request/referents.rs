@@ -1,4 +1,4 @@
-//! The files, jobs and times that the words of a request stand for.
+//! The files, jobs and times that the values in a request refer to.
 
 use std::collections::BTreeMap;
 
@@ -10,21 +10,21 @@ use super::table::TableSources;
 use super::value::{After, Text};
 use crate::{ClientError, Staged, directory_of};
 
-/// The word that selects the newest job. Only `zg` accepts it in a request: a program cannot know
-/// what it will select.
+/// The selector for the newest job. Only `zg` accepts it in a request, because a program cannot
+/// know which job it will select.
 pub(super) const LAST: &str = "last";
 
-/// What the words of requests stand for.
+/// The resolved files and jobs that requests refer to.
 #[derive(Debug, Default)]
 pub struct Referents {
     pub now: WallTime,
-    /// The account that submits. It is looked up only if it matters.
+    /// The submitting account. It is looked up only when needed.
     pub sender: AccountId,
     /// Files that are stored, or will be before the job is submitted.
     pub files: BTreeMap<FileAddress, Staged>,
-    /// The job that each word selects, or the jobs of its graph.
+    /// For each selector, the job that it matches, or the jobs of the graph that it matches.
     pub jobs: BTreeMap<String, Vec<ParentJob>>,
-    /// The sender's unfinished jobs with the name of the request.
+    /// The sender's unfinished jobs that have the same name as the request.
     pub namesakes: Vec<JobId>,
     /// The rows of the jobs that were built so far, if they have a table.
     pub rows: BTreeMap<JobId, Option<ParentRows>>,
@@ -51,11 +51,11 @@ impl ParentJob {
     }
 }
 
-/// The rows of a job, as the options that give them to another one.
+/// The table rows of a job, in the form of options that give another job the same rows.
 #[derive(Debug, Clone)]
 pub struct ParentRows {
     pub(super) table: TableSources,
-    /// The inputs with its stored factors.
+    /// The inputs that contain the table's stored factors.
     pub(super) inputs: Vec<Text>,
     pub(super) array: ArraySpec,
     pub(super) naming: ResultNaming,
@@ -74,7 +74,7 @@ impl Referents {
         }
     }
 
-    /// The single job that a word selects.
+    /// Returns the single job that a selector matches.
     pub fn job(&self, field: &str, word: &str) -> Result<&ParentJob, ClientError> {
         match self.selected(field, word)? {
             [job] => Ok(job),

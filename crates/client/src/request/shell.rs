@@ -1,11 +1,11 @@
-//! Checks the script of `--shell`. A value is quoted where it is put in, and that makes it one
-//! literal word only where the shell reads words: not inside quotes, a comment, a here-document or
-//! an arithmetic expression.
+//! Checks the script of `--shell`. Values are quoted when they are substituted. Quoting yields a
+//! single literal word only where the shell parses words: not inside quotes, a comment, a
+//! here-document or an arithmetic expression.
 
 use wire::bytes_text;
 use wire::job::{Substitute, TemplateNames, column_variable};
 
-/// A construct of the shell that has begun and not ended.
+/// A shell construct that has been opened and not yet closed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Construct {
     Parentheses,
@@ -19,7 +19,7 @@ enum Construct {
 }
 
 impl Construct {
-    /// `None` where the shell reads words.
+    /// Returns `None` for constructs in which the shell parses words.
     fn name(self) -> Option<&'static str> {
         match self {
             Self::Parentheses => None,
@@ -31,7 +31,7 @@ impl Construct {
     }
 }
 
-/// Returns why a value could become code, if it could.
+/// Returns an error if a substituted value could be interpreted as code.
 pub(super) fn check(script: &[u8], names: &TemplateNames<'_>) -> Result<(), String> {
     let places = places(script);
     for found in names.find(script) {
@@ -50,12 +50,12 @@ pub(super) fn check(script: &[u8], names: &TemplateNames<'_>) -> Result<(), Stri
     Ok(())
 }
 
-/// For each byte, the place that it is in; `None` where the shell reads words.
+/// Returns the enclosing construct of each byte, or `None` where the shell parses words.
 fn places(script: &[u8]) -> Vec<Option<&'static str>> {
     use Construct::*;
     let mut places = Vec::with_capacity(script.len());
     let mut open: Vec<Construct> = Vec::new();
-    // The words that end the here-documents which begin after this line.
+    // The delimiters of the here-documents that begin after this line.
     let mut documents: Vec<Vec<u8>> = Vec::new();
 
     while places.len() < script.len() {
@@ -94,7 +94,7 @@ fn places(script: &[u8]) -> Vec<Option<&'static str>> {
             (Some(Arithmetic), [b'(', ..]) | (None | Some(Parentheses), [b'(', b'(', ..]) => {
                 begin(Arithmetic, 1)
             }
-            // The `)` of its patterns would be taken for the end of the command.
+            // The `)` in a `case` pattern would be mistaken for the end of the command.
             (_, [b'c', b'a', b's', b'e', ..]) if reads_words && begins_word && place.is_some() => {
                 (rest.len(), place)
             }
@@ -119,7 +119,8 @@ fn places(script: &[u8]) -> Vec<Option<&'static str>> {
     places
 }
 
-/// Reads the word after `<<`. Returns the bytes that it takes, and the line that ends the document.
+/// Parses the word after `<<`. Returns the number of bytes consumed, and the here-document's
+/// delimiter.
 fn document_end(word: &[u8]) -> (usize, Vec<u8>) {
     let skipped = word
         .iter()
@@ -139,15 +140,15 @@ fn line_length(text: &[u8]) -> usize {
     text.iter().take_while(|byte| **byte != b'\n').count()
 }
 
-/// The bytes that here-documents with these last lines take at the start of `lines`.
+/// Returns the length in bytes of the here-documents with these delimiters at the start of `lines`.
 fn documents_length(lines: &[u8], ends: Vec<Vec<u8>>) -> usize {
     let mut lines = lines.split_inclusive(|byte| *byte == b'\n');
     let mut length = 0;
     for end in ends {
         for line in lines.by_ref() {
             length += line.len();
-            // An indented end counts only after `<<-`. Taking it for a line of the document errs on
-            // the safe side.
+            // An indented delimiter is valid only after `<<-`. Treating it as a line of the
+            // document errs on the safe side.
             if line[..line_length(line)] == end {
                 break;
             }

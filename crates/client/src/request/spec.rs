@@ -236,8 +236,8 @@ impl JobRequest {
         Ok(draft)
     }
 
-    /// The request that gives this job, without the options that have their defaults. `word_of`
-    /// returns the word that selects another job.
+    /// Returns the request that produces this job, omitting options that have their default values.
+    /// `word_of` returns the selector for another job.
     pub fn of(draft: &JobDraft, word_of: impl Fn(JobId) -> String) -> Self {
         let input::Sources {
             program_file,
@@ -265,7 +265,7 @@ impl JobRequest {
             requirements,
             cache,
             tags,
-            // A job file makes a new job of whoever submits it.
+            // A job file creates a new job, owned by the user who submits it.
             rerun_of: _,
         } = draft.spec.clone();
 
@@ -369,7 +369,7 @@ impl JobRequest {
             withholds_stdin: client_stdin != ClientStdin::Unused,
             places: unless(project, Project::default()).map(ProjectRequest::from),
             uses,
-            // Even if it is empty. Otherwise `zg` would add its own directory.
+            // Set it even if it is empty. Otherwise `zg` would fill in its own directory.
             submit_dir: Some(Text(submit_dir.unwrap_or_default())),
             input,
             output: patterns.into_iter().map(OutputPattern::unchecked).collect(),
@@ -473,7 +473,7 @@ fn all_rows(table: &JobTable) -> ArraySpec {
     }
 }
 
-/// Refuses the options that `zg` would have replaced.
+/// Refuses the options that only `zg` on the user's machine can resolve.
 fn refuse_local(software: &[Text], env_all: bool, has_get: bool) -> Result<(), ClientError> {
     if has_get {
         let what = "a destination for results".to_owned();
@@ -573,8 +573,8 @@ fn absolute(field: &str, path: Option<Text>) -> Result<Option<Vec<u8>>, ClientEr
     }
 }
 
-/// A paid job is for its sender, unless it names a researcher. An operator's is for the owner of
-/// the protocol.
+/// The researcher of a paid job is its sender, unless the job names one. For an operator's job, it
+/// is the owner of the protocol.
 pub(super) fn payment(
     researcher: Option<AccountName>,
     protocol: Option<AccountName>,

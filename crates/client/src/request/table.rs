@@ -1,4 +1,5 @@
-//! The options that give a job its table. They multiply in the order in which they were written.
+//! The options that define a job's table. Their Cartesian product is taken in the order in which
+//! they were written.
 
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 use schemars::{JsonSchema, Schema};
@@ -45,29 +46,32 @@ pub struct TableSources(pub Vec<TableSource>);
 struct TableFlags {
     /// Values of a parameter, e.g. lr=0.1,0.01 or seed=1-10; the command gets each as {NAME}
     ///
-    /// Several options of this section multiply: each combination is a chunk, and the last option
-    /// changes fastest. Column lr is replaced in the arguments, in --env and in the paths of other
-    /// options, and is also $ZG_PARAM_lr. {{lr}} is the literal text {lr}. A value is a range only
-    /// if it is two unsigned integers in rising order. Write \, for a comma in a value.
+    /// If you give several options from this section, the job has one chunk for each combination,
+    /// and the last option varies fastest.
+    ///
+    /// {lr} is replaced in the arguments, in --env and in the paths of other options. The value is
+    /// also available as $ZG_PARAM_lr. Write {{lr}} for the literal text {lr}, and \, for a comma
+    /// in a value. A value is a range only if it consists of two unsigned integers in ascending
+    /// order.
     #[arg(long, value_name = "NAME=VALUES", help_heading = TABLE)]
     param: Vec<Text>,
     /// Run one chunk for each {file} that matches, e.g. 'clips/*.avi'
     ///
-    /// {file.dir}, {file.name} and {file.stem} are the directory, the name, and the name without
-    /// its extension. With NAME=GLOB, the column has another name.
+    /// {file.dir}, {file.name} and {file.stem} are the file's directory, its name, and its name
+    /// without the extension. Use NAME=GLOB to give the column another name.
     ///
-    /// GLOB may be a URL, such as 's3://BUCKET/raw/*.csv'. Each chunk's worker then fetches its own
-    /// object, which the cluster does not store.
+    /// GLOB can also be a URL, such as 's3://BUCKET/raw/*.csv'. Each chunk's worker then fetches
+    /// its own object directly, and the cluster does not store it.
     #[arg(long, value_name = "GLOB", help_heading = TABLE)]
     each_file: Vec<Text>,
     /// Run one chunk for each {line} of a file
     ///
-    /// FILE can be - for standard input. With NAME=FILE, the column has another name.
+    /// Use - as FILE to read standard input. Use NAME=FILE to give the column another name.
     #[arg(long, value_name = "FILE", help_heading = TABLE)]
     each_line: Vec<Text>,
     /// Run one chunk for each row of a CSV, TSV or JSON Lines file
     ///
-    /// Its header or its keys name the columns.
+    /// The column names come from the file's header, or from its JSON keys.
     #[arg(long, value_name = "FILE", help_heading = TABLE)]
     each_row: Vec<Text>,
 }
@@ -116,7 +120,8 @@ impl FromArgMatches for TableSources {
     }
 }
 
-/// Removes the keys of a request that are short for factors, and returns these in order.
+/// Removes the keys of a request that are shorthand for factors, and returns those factors in
+/// order.
 pub(super) fn take_short_forms(
     object: &mut Map<String, Value>,
 ) -> Result<Vec<TableSource>, ClientError> {
@@ -150,7 +155,7 @@ pub(super) fn take_short_forms(
     Ok(sources)
 }
 
-/// Adds the short forms that are not local to the schema of a request.
+/// Adds the shorthand keys to the schema of a request, except those that refer to local files.
 pub(super) fn describe_short_forms(schema: &mut Schema) {
     let Some(Value::Object(properties)) = schema.get_mut("properties") else {
         return;
@@ -172,7 +177,7 @@ pub(super) fn describe_short_forms(schema: &mut Schema) {
 }
 
 impl TableSource {
-    /// True if both would give the same column, so that one has to replace the other.
+    /// True if both define the same column, so that one has to replace the other.
     pub(super) fn collides_with(&self, other: &Self) -> bool {
         let column = |source: &Self| match source {
             Self::Param(text) => text.to_string().split('=').next().map(str::to_owned),

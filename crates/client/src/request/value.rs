@@ -1,5 +1,5 @@
-//! The values of a request's options. Each type has one parser, which serves the command line and
-//! JSON alike, and prints what that parser reads.
+//! The value types of a request's options. Each type has a single parser for both the command line
+//! and JSON, and is printed in a form that this parser accepts.
 
 mod amount;
 mod failure;

@@ -1,4 +1,4 @@
-//! The view of a request, as it is printed with a job's definition.
+//! The workspace of a request, as it is printed with a job's definition.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -11,28 +11,28 @@ use super::value::Text;
 #[serde(deny_unknown_fields)]
 #[schemars(inline)]
 pub(super) struct ViewRequest {
-    /// Real path of the project
+    /// Real path of the project directory
     folder: Option<Text>,
-    /// Working directory, relative to the folder
+    /// Working directory, relative to the project directory
     subdirectory: Text,
     home: Option<Text>,
-    /// Each path at which the view appears, with its real path
+    /// Each path at which the workspace appears, with its real path
     roots: Vec<(Text, Text)>,
-    /// Directories that are the worker's own
+    /// Directories that come from the worker's own file system
     shared: Vec<Text>,
-    /// What a worker without FUSE has to do
+    /// Instructions for a worker without FUSE
     copying: CopyingRequest,
-    /// Host name of the computer that answers questions
+    /// Host name of the computer that serves file requests
     computer_name: String,
-    /// Identifies the process that answers there
+    /// Identifies the process that serves file requests on that computer
     #[serde(with = "hexadecimal")]
     #[schemars(with = "String")]
     computer: Hash,
-    /// Identifies the record on that computer of what may be sent
+    /// Identifies that computer's record of which files may be uploaded
     #[serde(with = "hexadecimal")]
     #[schemars(with = "String")]
     grants: Hash,
-    /// Microseconds since 1970
+    /// Time at which the files were listed, in microseconds since 1970
     listed_at: u64,
 }
 

@@ -1,7 +1,7 @@
-//! Reads the JSON object in a chunk's last line.
+//! Parses the JSON object in a chunk's last line.
 //!
-//! Python writes `NaN` and `Infinity`, which JSON lacks, and integers of any length, which a float
-//! would round. These become strings with the same text.
+//! Python writes `NaN` and `Infinity`, which are not valid JSON, and integers of any length, which
+//! a float would round. These become strings with the same text.
 
 use serde_json::{Map, Value};
 

@@ -1,5 +1,7 @@
-//! Decides which local files a result may replace: one that equals what the job saw at its path, and
-//! in a directory that a get has made, one that a get has written. No other content is ever lost.
+//! Decides which local files a result may replace.
+//!
+//! A file may be replaced if it equals the file that the job saw at that path, or if `zg job get`
+//! wrote it into a directory that `zg job get` created. No other content is ever lost.
 
 use std::fs::{self, Metadata};
 use std::io::{self, ErrorKind};
@@ -16,15 +18,16 @@ use crate::index::FileStamp;
 use crate::sent::SeenFile;
 use crate::{HashIndex, SentFiles};
 
-/// The directory of a destination that keeps replaced files whose content is not on the cluster.
+/// The subdirectory of a destination that keeps replaced files whose content is not stored on the
+/// cluster.
 const REPLACED: &str = ".zg/replaced";
 
-/// What is known of the files in the directory that results are written to.
+/// The state of the local directory to which results are written.
 #[derive(Debug, Default)]
 pub struct Destination {
-    /// Replace any file or link.
+    /// Replace any file or symlink.
     pub is_forced: bool,
-    /// True while results go to a directory that a get has made.
+    /// True while results are written to a directory that `zg job get` created.
     pub is_refreshed: bool,
     /// The number of the job, and the files that it saw.
     pub job: Option<(u64, Arc<SentFiles>)>,
@@ -32,10 +35,10 @@ pub struct Destination {
     written: HashIndex,
 }
 
-/// What has to be done with the local entry at the path of a result.
+/// The action to take on the local entry at the path of a result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Replacement {
-    /// It has the content of the result already.
+    /// The entry already has the content of the result.
     Needless,
     Safe,
     AfterMovingAside,
@@ -53,7 +56,7 @@ impl Destination {
         }
     }
 
-    /// Fails with `ErrorKind::AlreadyExists` if `to` has other content that must stay.
+    /// Fails with `ErrorKind::AlreadyExists` if `to` has different content that must be kept.
     pub(super) fn check(
         &self,
         result: &ResultEntry,
@@ -125,14 +128,16 @@ impl Destination {
     }
 }
 
-/// Also after an error or an interrupt, so that the next fetch knows what this one wrote.
+/// Saves the index even after an error or an interrupt, so that the next fetch knows which files
+/// this one wrote.
 impl Drop for Destination {
     fn drop(&mut self) {
         self.written.save();
     }
 }
 
-/// `None` if the local entry, whose content may be known, is not what the job saw.
+/// Returns `None` if the local entry differs from the file that the job saw. `local` is the hash of
+/// the entry's content, if known.
 fn replacement_of(seen: SeenFile, found: &Metadata, local: Option<Hash>) -> Option<Replacement> {
     match seen {
         SeenFile::Stored { hash, .. } => {

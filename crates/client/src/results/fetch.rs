@@ -83,8 +83,8 @@ impl Connection {
         }
     }
 
-    /// Writes results to files below `root`, without following any link there. Large files that are
-    /// there already are not fetched again.
+    /// Writes results to files below `root`, without following symlinks there. Large files that
+    /// already exist are not fetched again.
     pub fn fetch_results(
         &mut self,
         results: &[ResultEntry],
@@ -189,7 +189,7 @@ impl Connection {
     }
 }
 
-/// The stored bytes of a result. Storage verifies those of a file with holes, because hashing the
+/// The stored bytes of a result. For a sparse file, storage verifies the bytes, because hashing the
 /// holes would take longer than creating them.
 fn range_of(result: &ResultEntry) -> Option<StoredRange> {
     let check = if result.entry.holes.is_empty() {
@@ -266,7 +266,7 @@ impl<W: Write> Write for PartWriter<W> {
 }
 
 impl Fetched {
-    /// Counts a result that was written, or notes why it was not.
+    /// Counts a result that was written, or records why it was not.
     fn add(
         &mut self,
         result: &ResultEntry,
@@ -282,7 +282,8 @@ impl Fetched {
         Ok(())
     }
 
-    /// Notes a file that cannot be fetched or written. Returns errors that would affect all files.
+    /// Records a file that cannot be fetched or written. Returns errors that would affect all
+    /// files.
     fn fail(&mut self, result: &ResultEntry, error: ReadError) -> Result<(), ReadError> {
         if matches!(&error, ReadError::Client(error) if error.affects_all()) {
             return Err(error);
@@ -355,8 +356,8 @@ fn write_small(
     })
 }
 
-/// Gives `to` the content of a result, unless it has that. `create` writes it under another name,
-/// so that it appears only when it is complete.
+/// Writes the content of a result to `to`, unless it is already there. `create` writes to a
+/// temporary name, so that the file appears only when it is complete.
 fn place(
     result: &ResultEntry,
     to: &DirectoryEntry,
@@ -368,8 +369,8 @@ fn place(
         let part = to.sibling(
             format!(".zg-part-{}", wire::hex(&hash_bytes(&result.path).0[..8])).as_bytes(),
         )?;
-        // An interrupted call may have left a part. After an error, the first one is the one to
-        // report.
+        // An interrupted call may have left a partial file. After an error, report the original
+        // error instead of any error from the cleanup.
         part.remove()
             .and_then(|()| create(&part))
             .and_then(|()| match replacement {

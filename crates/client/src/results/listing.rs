@@ -21,12 +21,13 @@ pub struct ResultEntry {
     pub place: Option<FileAddress>,
     /// True if the pattern selects this path itself, and not only a directory above it.
     pub is_match: bool,
-    /// Index of the chunk that has made it.
+    /// Index of the chunk that produced it.
     pub chunk: u32,
 }
 
 impl ResultEntry {
-    /// Says where the file is, if an error means that storage has dropped it.
+    /// If an error means that storage has dropped the file, adds where the file can be found
+    /// instead.
     pub fn explain(&self, error: ClientError) -> ClientError {
         match &self.entry.contents {
             Some(contents)
@@ -206,7 +207,7 @@ impl<'a> ResultPages<'a> {
                 continue;
             };
 
-            // A link that is selected by name is replaced by its target.
+            // A symlink that is selected by name is replaced by its target.
             let named = OutputEntry {
                 name: entry.name.clone(),
                 ..target.clone()
@@ -243,8 +244,8 @@ impl<'a> ResultPages<'a> {
     }
 }
 
-/// Resolves a symlink among the outputs of its chunk. `None` if `link` is not a symlink or leads to
-/// none of them.
+/// Resolves a symlink among the outputs of its chunk. Returns `None` if `link` is not a symlink or
+/// does not point to one of the outputs.
 fn follow<'a>(
     link: &OutputEntry,
     outputs: &[(&'a OutputEntry, Option<FileAddress>)],
@@ -262,8 +263,8 @@ fn follow<'a>(
     find(&link.follow(|name| Some(find(name)?.0))?)
 }
 
-/// The default name of the directory for the results of a job with this name. `None` if it is empty
-/// or would be a hidden one, such as `.ssh`.
+/// The default name of the results directory for a job with this name. `None` if the name is empty
+/// or would make a hidden directory, such as `.ssh`.
 pub fn directory_name(name: &[u8]) -> Option<Vec<u8>> {
     if matches!(name, [] | [b'.', ..]) {
         return None;

@@ -1,4 +1,4 @@
-//! The directories that the results of a job's chunks get, from its table.
+//! Names the result directories of a job's chunks after the job's table.
 
 use std::collections::BTreeMap;
 
@@ -41,7 +41,8 @@ impl ResultDirectoryNames {
         }
     }
 
-    /// Uses the end of a directory or URL that has columns as the names. Returns its beginning.
+    /// If a directory or URL contains columns, uses that trailing part as the template for the
+    /// names. Returns the part before it.
     pub fn take_template<'a>(&mut self, destination: &'a [u8]) -> &'a [u8] {
         let (prefix, template) = split_template(destination, &self.table.table);
         self.template = template.map(<[u8]>::to_vec);
@@ -70,7 +71,8 @@ impl ResultDirectoryNames {
         Ok(layout.directory(index, &self.table.row(self.array.number(index))?))
     }
 
-    /// Fails if the results of two chunks could get the same path, or one that leads elsewhere.
+    /// Fails if the results of two chunks could get the same path, or a path outside the
+    /// destination.
     pub fn check(&self, is_merged: bool) -> Result<(), ClientError> {
         let refused = |why: String| Err(ClientError::Request(why));
         if is_merged && self.has_template() {
@@ -122,7 +124,8 @@ impl ResultDirectoryNames {
 }
 
 impl Connection {
-    /// Reads the names of a job's results. They are numbers for an account that may not see its table.
+    /// Reads the directory names of a job's results. An account that may not see the job's table
+    /// gets chunk numbers instead.
     pub fn directory_names(
         &mut self,
         job: &JobRecord,

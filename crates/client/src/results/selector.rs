@@ -13,7 +13,8 @@ use crate::{ChunkSelector, ParseError};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ResultSelector {
     pub chunks: ChunkSelector,
-    /// Selects files by their path, in the chunk's directory or that of the job. `None` = all.
+    /// Selects files by their path, relative to the chunk's directory or the job's directory.
+    /// `None` selects all files.
     pub pattern: Option<PathPattern>,
 }
 

@@ -21,7 +21,8 @@ pub struct JobJson {
     pub number: u64,
     /// Display name; may be empty
     pub name: String,
-    /// Once ended, the first of canceled, aborted, failed and finished that any chunk is in
+    /// State of the job. An ended job is canceled, aborted, failed or finished: the first of these
+    /// states that any of its chunks is in
     #[schemars(extend("enum" = words(JobState::ALL)))]
     pub state: &'static str,
     /// 0 if all chunks have finished, otherwise 1. Null until the job has ended
@@ -41,9 +42,9 @@ pub struct JobJson {
     pub command: String,
     /// The numbers of the chunks, such as 1-1000
     pub array: String,
-    /// Number of the job's files that have no copy left
+    /// Number of the job's files that have no replica left
     pub files_lost: u64,
-    /// Number of chunks that have taken the result of an earlier job; null if the job is not cached
+    /// Number of chunks that reused the result of an earlier job; null if the job is not cached
     pub reused: Option<u64>,
     /// The account that submitted it. Null for an operator
     pub owner: Option<String>,
@@ -62,11 +63,11 @@ pub struct JobJson {
     pub cpus: f64,
     /// GPUs per chunk
     pub gpus: f64,
-    /// True if it is served before the jobs of all accounts
+    /// True if the job is scheduled before the jobs of all accounts
     pub is_urgent: bool,
-    /// The notes of `tag`
+    /// The tags that were set with `tag`
     pub tags: std::collections::BTreeMap<String, String>,
-    /// What its running chunks use together. Null if that is not measured
+    /// Total resource usage of its running chunks. Null if it is not measured
     pub load: Option<LoadJson>,
     /// Memory per chunk; 0 = no limit
     pub memory_bytes: u64,
@@ -76,17 +77,19 @@ pub struct JobJson {
     pub after: Vec<String>,
     /// Number of the graph that the job is part of
     pub graph: Option<u64>,
-    /// Numbers of the copies of `redundancy` that were kept, because their outputs differed
+    /// Job numbers of the redundant runs (see `redundancy`) that were kept because their outputs
+    /// differed
     pub kept_copies: Vec<u64>,
     /// For a graph, the number of its jobs
     pub jobs: Option<u64>,
-    /// True if it is certain that only workers of the cluster and of its owner have run it so far
+    /// True if the job is known to have run only on workers that belong to the cluster or to the
+    /// job's owner
     pub ran_on_own_workers: bool,
     /// Owner of the research protocol that pays
     pub protocol: Option<String>,
     /// The project that it is charged to
     pub project: Option<String>,
-    /// What its runs have held and used so far, whatever their outcome
+    /// Resources that its runs have reserved and used so far, regardless of their outcome
     pub usage: UsageJson,
     /// The request that submits the same job. Only get_job returns it
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -113,7 +116,7 @@ pub struct ChunkCountsJson {
     pub aborted: u64,
     /// Canceled chunks that were running at the time
     pub killed: u64,
-    /// Canceled or aborted chunks whose programs are not yet known to be gone
+    /// Canceled or aborted chunks whose programs are not yet known to have exited
     pub stopping: u64,
 }
 
@@ -145,16 +148,17 @@ pub struct ExplanationJson {
     /// State of the job
     #[schemars(extend("enum" = words(JobState::ALL)))]
     pub state: &'static str,
-    /// What the primary load balancer says. Null if the reason is known without it
+    /// The job's place in the queue, from the primary load balancer. Null if the reason is known
+    /// without it
     pub queue: Option<QueueJson>,
     /// Why it waits, such as held, dependency or resources
     pub reason: Option<&'static str>,
     /// The reason as a sentence
     pub detail: Option<String>,
-    /// The failed chunks, by cause and last line. The commonest are first
+    /// The failed chunks, grouped by cause and last line. The largest group is first
     pub failures: Vec<FailureGroupJson>,
-    /// The number of failed chunks that were examined; null if all were. The counts are then
-    /// estimates
+    /// Number of failed chunks that were examined, if only a sample was; the counts are then
+    /// estimates. Null if all were examined
     pub failures_sampled: Option<u64>,
 }
 
@@ -165,30 +169,31 @@ pub struct QueueJson {
     pub accounts_ahead: u64,
     /// Number of the owner's jobs that are served first
     pub jobs_ahead: u64,
-    /// The owner's part of the recent use of all accounts, from 0 to 1
+    /// The owner's share of the recent usage of all accounts, from 0 to 1
     pub share: f64,
     /// The owner's weight
     pub weight: f64,
     /// The resource that most workers lack, such as cpus
     pub scarce: Option<String>,
-    /// The worker that is kept for the job's next chunk
+    /// The worker that is reserved for the job's next chunk
     pub kept_worker: Option<String>,
-    /// Seconds until time limits free enough room on a worker, if no waiting job can get it first
+    /// Seconds until time limits free enough resources on a worker, provided that no other waiting
+    /// job can take them first
     pub room_in_s: Option<f64>,
-    /// Workers on which the owner's chunks keep failing, and which get one at a time
+    /// Workers on which the owner's chunks keep failing. They get only one chunk at a time
     pub paused_workers: Vec<String>,
     /// Workers that cannot decode the job, because they run another release
     pub unreadable_on: Vec<String>,
-    /// Workers that cannot take the job's Unix user, each with the reason
+    /// Workers that cannot run as the job's Unix user, each with the reason
     pub refused_by: BTreeMap<String, String>,
 }
 
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 #[schemars(rename = "Load")]
 pub struct LoadJson {
-    /// CPUs, as the mean of about the last second
+    /// CPUs in use, averaged over about the last second
     pub cpus: f64,
-    /// Memory without cached files
+    /// Memory in use, excluding the page cache
     pub memory_bytes: u64,
 }
 
@@ -206,7 +211,7 @@ pub struct HeldJson {
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 #[schemars(rename = "Pool")]
 pub struct PoolJson {
-    /// The amount that exists
+    /// Total size of the pool
     pub size: u64,
     /// The amount that running chunks hold
     pub held: u64,
@@ -215,17 +220,19 @@ pub struct PoolJson {
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 #[schemars(rename = "FailureGroup")]
 pub struct FailureGroupJson {
-    /// The worker on which all of them ran, if it finished no chunk and others did
+    /// The worker on which all of these chunks ran, if it finished no chunk successfully and other
+    /// workers did
     pub only_worker: Option<String>,
     /// The cause, such as exit code 1
     pub cause: String,
     /// Number of chunks in this group
     pub count: u64,
-    /// The count, the message and the shared parameters, for people
+    /// Human-readable summary of the count, the message and the shared parameters
     pub summary: String,
-    /// Their last line, with N and PATH for the numbers and paths that differ. May be empty
+    /// Last line of these chunks, with N and PATH in place of the numbers and paths that differ.
+    /// May be empty
     pub message: String,
-    /// The parameters that all of them have, but not all chunks of the job
+    /// Parameter values that all of these chunks share, but not all chunks of the job
     #[schemars(with = "BTreeMap<String, String>")]
     pub shared: serde_json::Map<String, Value>,
     /// Number of an example chunk
@@ -262,8 +269,8 @@ pub struct ChunkJson {
     pub attempt: u32,
     /// Exit code of the program
     pub exit_code: Option<u8>,
-    /// Whether the result is that of an earlier job; null unless the chunk has finished in a cached
-    /// job
+    /// Whether the result was reused from an earlier job; null unless the chunk has finished in a
+    /// cached job
     pub reused: Option<bool>,
     /// Signal that ended the program
     pub signal: Option<u8>,
@@ -280,7 +287,7 @@ pub struct ChunkJson {
     pub cpu_us: Option<u64>,
     /// Peak memory
     pub max_rss_bytes: Option<u64>,
-    /// What a running chunk uses. Null if that is not measured
+    /// Resource usage of a running chunk. Null if it is not measured
     pub load: Option<LoadJson>,
     /// Start of the last attempt
     #[schemars(extend("format" = "date-time"))]
@@ -346,7 +353,7 @@ pub struct FileRecordJson {
     pub name: Option<String>,
     /// input, result, temp, tree or segment
     pub class: &'static str,
-    /// Number of storage nodes that have it
+    /// Number of replicas on storage nodes
     pub copies: u32,
     /// Time of the upload
     #[schemars(extend("format" = "date-time"))]
@@ -409,9 +416,9 @@ pub struct NodeJson {
     pub entries_behind: u64,
     /// Chunks running on the node
     pub chunks_running: u64,
-    /// The only account that it works for
+    /// If set, the node serves only this account
     pub account: Option<String>,
-    /// Name that means the same to all accounts: OWNER/NAME, unless it is a node of the cluster
+    /// Name that is the same for all accounts: OWNER/NAME, or just NAME for a node of the cluster
     pub full_name: String,
     /// For a worker: full, user or none
     pub sandbox: Option<&'static str>,
@@ -424,27 +431,28 @@ pub struct NodeJson {
     /// The time at which a worker stops. Null = never
     #[schemars(extend("format" = "date-time"))]
     pub ends_at: Option<String>,
-    /// What the running chunks of a worker have asked for
+    /// Resources that the running chunks of a worker have requested
     pub held: HeldJson,
-    /// What they use. Null if that is not measured
+    /// Resources that those chunks actually use. Null if this is not measured
     pub load: Option<LoadJson>,
-    /// True if chunks keep failing on this worker, unlike on others
+    /// True if chunks keep failing on this worker but not on others
     pub is_suspect: bool,
-    /// The last line of a worker's `health_command` while that fails. It then takes no new work
+    /// The last line of output of a worker's `health_command` while it is failing. The worker then
+    /// accepts no new work
     pub health_failure: Option<String>,
-    /// `ok`, `full` or `stalled`; a node takes new work only if its disk is ok
+    /// `ok`, `full` or `stalled`; a node accepts new work only if its disk is ok
     pub disk: &'static str,
     /// Size of the disk of a worker or storage node. Null until it has reported that
     pub disk_bytes: Option<u64>,
-    /// The free part of that disk
+    /// Free space on that disk
     pub disk_free_bytes: Option<u64>,
     /// Version of its program
     pub version: Option<String>,
-    /// The installed build of a master, if another one runs
+    /// The build that is installed on a master, if it differs from the running build
     pub next_build: Option<String>,
-    /// Whether a worker finishes its chunks in order to restart
+    /// True if a worker is finishing its chunks before a restart
     pub is_restarting: bool,
-    /// What a worker cannot enforce, in words
+    /// Descriptions of the restrictions that a worker cannot enforce
     pub not_enforced: Vec<&'static str>,
 }
 
@@ -470,7 +478,7 @@ pub struct ClusterStatusJson {
     pub epoch: u64,
     /// UUID of the primary load balancer
     pub primary: Option<String>,
-    /// Index of the last log entry that the primary has followed
+    /// Index of the last log entry that the primary load balancer has applied
     pub primary_index: u64,
     /// Numbers of jobs
     pub jobs: JobTotalsJson,
@@ -478,11 +486,11 @@ pub struct ClusterStatusJson {
     pub chunks: ChunkTotalsJson,
     /// Number of stored files
     pub files: u64,
-    /// Files with fewer copies than required
+    /// Files with fewer replicas than required
     pub files_short_of_copies: u64,
-    /// Files without any copy
+    /// Files without any replica
     pub files_lost: u64,
-    /// Masters whose clocks differ from that of the leader
+    /// Masters whose clocks differ from the leader's clock
     pub clocks_wrong: Vec<WrongClockJson>,
     /// Names of nodes whose disks are almost full
     pub nodes_full: Vec<String>,
@@ -490,7 +498,7 @@ pub struct ClusterStatusJson {
     pub nodes_lost: Vec<String>,
     /// Names of drained nodes
     pub nodes_draining: Vec<String>,
-    /// Names of workers on which chunks keep failing, unlike on others
+    /// Names of workers on which chunks keep failing while they succeed elsewhere
     pub nodes_suspect: Vec<String>,
     /// The pools that all workers share
     pub pools: BTreeMap<String, PoolJson>,
@@ -533,23 +541,24 @@ pub struct WrongClockJson {
     pub ahead_s: i32,
 }
 
-/// What runs have held from their start to their end, and how much of it they have used
+/// Resources that runs reserved from start to end, and how much of them they used
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 #[schemars(rename = "Usage")]
 pub struct UsageJson {
-    /// CPUs held, or the share of a worker held by memory, multiplied by hours. Budgets and pay count this
+    /// CPUs reserved, or the share of a worker reserved by memory, multiplied by hours. Budgets and
+    /// payments are based on this
     pub cpu_hours: f64,
     /// User and system time, in hours
     pub cpu_hours_used: f64,
-    /// GiB of memory held, multiplied by hours
+    /// GiB of memory reserved, multiplied by hours
     pub memory_gib_hours: f64,
     /// Peak memory in GiB, multiplied by hours
     pub memory_gib_hours_used: f64,
-    /// GPUs held, multiplied by hours
+    /// GPUs reserved, multiplied by hours
     pub gpu_hours: f64,
     /// Number of chunks that have finished
     pub chunks_finished: u64,
-    /// What funds pay for it, in ZIG
+    /// The amount that funds pay for this usage, in ZIG
     pub cost: f64,
 }
 
@@ -557,16 +566,16 @@ pub struct UsageJson {
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 #[schemars(rename = "UsageRow")]
 pub struct UsageRowJson {
-    /// Its name, a day such as 2026-12-27, or an old month such as 2026-09. Empty for work without
-    /// a project, and for nodes that are not counted by name
+    /// Name of the user, project or node, a day such as 2026-12-27, or a past month such as
+    /// 2026-09. Empty for work without a project, and for nodes that are not counted by name
     pub name: String,
     /// The owner of a node; null for the cluster's nodes
     pub owner: Option<String>,
-    /// The sums
+    /// Total usage
     pub usage: UsageJson,
 }
 
-/// The most that an account or a project may hold in each period
+/// The maximum usage of an account or a project in each period
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 #[schemars(rename = "Budget")]
 pub struct BudgetJson {
@@ -578,7 +587,7 @@ pub struct BudgetJson {
     pub per: String,
     /// The budget, in its unit
     pub limit: f64,
-    /// What was held in the current period
+    /// Usage in the current period
     pub used: f64,
 }
 
@@ -595,15 +604,15 @@ pub struct CallerJson {
     pub scope: &'static str,
 }
 
-/// The part of the cluster that an account holds now
+/// The share of the cluster that an account currently holds
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 #[schemars(rename = "AccountShare")]
 pub struct AccountShareJson {
     /// The name of the account. Null for the operators
     pub account: Option<String>,
-    /// What its running chunks have asked for
+    /// Resources that its running chunks have requested
     pub held: HeldJson,
-    /// The largest of its parts of all workers' CPUs, memory and GPUs, from 0 to 1
+    /// Its largest share of the total CPUs, memory or GPUs of all workers, from 0 to 1
     pub share: f64,
     /// Its weight. Only the account itself and operators see it
     pub weight: Option<f64>,

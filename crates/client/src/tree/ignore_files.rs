@@ -10,12 +10,13 @@ use crate::ClientError;
 pub const GIT_IGNORE: &str = ".gitignore";
 pub const ZG_IGNORE: &str = ".zgignore";
 
-/// The patterns that apply in a directory, in rising precedence.
+/// The patterns that apply in a directory, from lowest to highest precedence.
 #[derive(Clone, Debug, Default)]
 pub struct IgnoreFiles(Vec<Rc<Gitignore>>);
 
 impl IgnoreFiles {
-    /// The patterns that git applies to a whole repository, besides those of its `.gitignore`.
+    /// The patterns that git applies to a whole repository, in addition to the patterns in its
+    /// `.gitignore`.
     pub fn of_repository(top: &Path) -> Self {
         let mut patterns = GitignoreBuilder::new(top);
         let own = top.join(".git/info/exclude");
@@ -40,7 +41,7 @@ impl IgnoreFiles {
         Ok(Self(vec![Rc::new(patterns)]))
     }
 
-    /// Returns these patterns and those of a file, if it exists.
+    /// Returns these patterns plus the patterns in `file`, if it exists.
     pub fn with(&self, file: &Path) -> Result<Self, ClientError> {
         let mut all = self.clone();
         if !file.is_file() {

@@ -1,7 +1,8 @@
-//! Builds a set as a layer of a view (`wire::view`), whose entries have absolute paths and states.
+//! Builds a file set as a workspace layer (`wire::view`), whose entries have absolute paths and
+//! states.
 //!
-//! A layer promises that a file has the size and the time of its entry. So a file that changes while
-//! it is read is copied, and the layer describes the copy.
+//! A layer guarantees that each file has the size and modification time of its entry. A file that
+//! changes while it is read is therefore copied, and the layer describes the copy.
 
 use std::fs::{File, Metadata};
 use std::io::{self, Read};
@@ -29,7 +30,8 @@ impl FileSet {
         }
     }
 
-    /// Adds a local entry at its own real path. `metadata` is that of the entry itself.
+    /// Adds a local entry at its own real path. `metadata` describes the entry itself, not the
+    /// target of a symlink.
     pub fn put(&mut self, path: &Path, metadata: &Metadata, state: EntryState) {
         if state == EntryState::Hidden {
             return self.put_unknown(path, false, state);
@@ -56,7 +58,7 @@ impl FileSet {
         }
     }
 
-    /// Adds an entry of which only the name and the state are told.
+    /// Adds an entry that has only a name and a state.
     pub fn put_unknown(&mut self, path: &Path, is_directory: bool, state: EntryState) {
         if is_directory {
             self.pass(path).state = state;
@@ -76,7 +78,7 @@ impl FileSet {
         self.insert(path, SetEntry::File(file));
     }
 
-    /// Stores other bytes of the same length for a file that was added.
+    /// Replaces the content of an added file with different bytes of the same length.
     pub fn replace_content(&mut self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         let directory = self.pass(path.parent().unwrap_or(path));
         let name = path.file_name().unwrap_or_default().as_bytes();
@@ -86,7 +88,7 @@ impl FileSet {
         }
     }
 
-    /// Adds the directories up to this one, as described by another layer.
+    /// Adds this directory and its ancestors as entries that another layer describes.
     pub fn add_passed(&mut self, directory: &Path) {
         self.pass(directory);
     }
@@ -127,8 +129,8 @@ impl FileSet {
         has_changed
     }
 
-    /// The first program that mentions this variable. With `all`, other small files count too if they
-    /// are stored, except for documentation.
+    /// Returns the first program that mentions this environment variable. With `all`, other small
+    /// files count too if they are stored, except for documentation.
     pub fn mentions(&mut self, variable: wire::reads::Access, all: bool) -> Option<PathBuf> {
         let mut found = None;
         self.root.for_each_file(&mut |file| {
@@ -187,7 +189,8 @@ impl SetFile {
         let (file, before) = open(&self.path)?;
         self.copy_from((&file).take(before.len()))?;
 
-        // If the copy mixes two versions, it must not pass for the first.
+        // If the copy mixes two versions of the file, it must not be mistaken for the first
+        // version.
         self.modified = modified(&file.metadata()?);
         Ok(())
     }
@@ -202,7 +205,7 @@ impl SetFile {
     }
 }
 
-/// Opens a regular file, and nothing else that may have taken its place.
+/// Opens a regular file. Fails if the path has been replaced with anything else.
 fn open(path: &Path) -> io::Result<(File, Metadata)> {
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let file = File::from(rustix::fs::open(path, flags, Mode::empty())?);
@@ -214,7 +217,8 @@ fn open(path: &Path) -> io::Result<(File, Metadata)> {
     }
 }
 
-/// The job's user owns all entries of a view, so the mode has to say what this user may read.
+/// The job's user owns all workspace entries, so the mode has to reflect what the submitting user
+/// may read.
 fn usable_mode(path: &Path, mode: u32, needed: u32) -> u32 {
     if mode & needed == needed {
         mode

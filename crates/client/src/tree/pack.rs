@@ -1,10 +1,12 @@
 //! Hashes the files of a set, joins the small ones into packs, and writes the tree.
 //!
-//! Packs are filled in path order, and end where the hash of a path says so. A new or changed file
-//! therefore changes only the pack that it falls into, and all others are stored already. The index
-//! supplies the hashes of unchanged files and packs, so they are not even read.
+//! Packs are filled in path order, and their boundaries are determined by the hashes of the paths.
+//! A new or changed file therefore changes only the pack that contains it, and all other packs are
+//! already stored. The index supplies the hashes of unchanged files and packs, so they are not even
+//! read.
 //!
-//! Python's bytecode has packs of its own, because an import reads it and not the source beside it.
+//! Python bytecode is packed separately, because an import reads the bytecode and not the source
+//! next to it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
@@ -22,12 +24,12 @@ use crate::index::{FileStamp, HashIndex};
 
 /// Average size of a pack, in bytes.
 const PACK_SIZE: u64 = 1 << 20;
-/// A file that has changed this recently may change again without getting another time, so its hash
-/// is not remembered. In microseconds, for file systems whose times have fractions of a second, and
-/// for the others.
+/// A file that changed this recently may change again without getting a new timestamp, so its hash
+/// is not cached. In microseconds: the first value is for file systems with sub-second timestamps,
+/// and the second for all others.
 const RECENT_US: [u64; 2] = [20_000, 2_000_000];
 
-/// A file to store: the concatenated beginnings of local files, with their lengths.
+/// A file to store: the concatenation of local files, each read up to the given length.
 #[derive(Debug)]
 pub(super) struct JoinedContent {
     pub(super) hash: Hash,
@@ -46,7 +48,7 @@ impl JoinedContent {
     }
 }
 
-/// The hash of a file, and the position of its stored file with the offset in it.
+/// The hash of a file, the index of the stored file that contains it, and its offset there.
 type FileContent = (Hash, Option<(u32, u64)>);
 
 struct Packing<'a> {
@@ -161,7 +163,7 @@ impl<'a> Packing<'a> {
         }
     }
 
-    /// Ends the open pack. Equal files are in it only once.
+    /// Closes the current pack. Identical files are included only once.
     fn close(&mut self) -> Result<(), ClientError> {
         let files = std::mem::take(&mut self.open);
         self.open_length = 0;
@@ -199,7 +201,7 @@ impl<'a> Packing<'a> {
         Ok(())
     }
 
-    /// Returns the hash of the pack of these files, and their own.
+    /// Returns the hash of the pack of these files, and the hash of each file.
     fn read_pack(&mut self, files: &[&SetFile]) -> Result<(Hash, Vec<Hash>), ClientError> {
         let mut pack = Hasher::default();
         let mut hashes = Vec::new();
@@ -207,7 +209,7 @@ impl<'a> Packing<'a> {
         let mut bytes = Vec::new();
         for file in files {
             bytes.clear();
-            // A log may have grown meanwhile. It is sent as it was.
+            // A log file may have grown in the meantime. Only its original length is sent.
             let read = File::open(&file.path)
                 .and_then(|opened| opened.take(file.length).read_to_end(&mut bytes));
             if read.map_err(|error| ClientError::local(file.path.display(), error))? as u64
@@ -248,7 +250,7 @@ impl<'a> Packing<'a> {
         }
     }
 
-    /// Returns the position of a stored file. Equal ones are stored once.
+    /// Returns the index of a stored file. Identical files are stored once.
     fn store(&mut self, content: JoinedContent) -> u32 {
         *self.positions.entry(content.hash).or_insert_with(|| {
             self.contents.push(content);

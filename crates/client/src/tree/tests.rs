@@ -1,4 +1,4 @@
-//! What becomes of local files: which are taken, how they are packed, and which are read.
+//! Tests which local files are included in a tree, how they are packed, and which are read.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -9,7 +9,7 @@ use wire::{WallTime, bytes_text};
 
 use super::*;
 
-/// A directory with these files, each of which contains its own path. `a>b` is a link, and `a=b`
+/// A directory with these files, each of which contains its own path. `a>b` is a symlink, and `a=b`
 /// has the content `b`.
 fn a_directory(entries: &str) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
@@ -38,7 +38,7 @@ fn read(path: &Path, rules: &WalkRules<'_>) -> LocalTree {
     LocalTree::read(path, set_of(path, rules), &mut HashIndex::default()).unwrap()
 }
 
-/// The files and links of a tree, in the notation of `a_directory`.
+/// The files and symlinks of a tree, in the notation of `a_directory`.
 fn listed(local: &LocalTree) -> String {
     let tree = local.tree();
     let mut found = Vec::new();

@@ -20,7 +20,7 @@ use crate::index::FileStamp;
 #[derive(Debug, Default)]
 pub struct FileSet {
     pub(super) root: SetDirectory,
-    /// True for a layer of a view: see `FileSet::layer`.
+    /// True for a workspace layer: see `FileSet::layer`.
     pub(super) is_layer: bool,
 }
 
@@ -45,7 +45,7 @@ pub(super) enum SetEntry {
 
 #[derive(Debug)]
 pub(super) struct SetFile {
-    /// The file that has its bytes.
+    /// The local file from which the content is read.
     pub(super) path: PathBuf,
     pub(super) length: u64,
     pub(super) modified: EntryTime,
@@ -58,13 +58,13 @@ pub(super) struct SetFile {
     pub(super) copy: Option<TempPath>,
 }
 
-/// Returns true for an entry to leave out. It gets the real path.
+/// Returns true for an entry to leave out. It is called with the real path.
 type SkipRule<'a> = &'a dyn Fn(&Path) -> bool;
 
-/// What is taken from a directory, besides what its `.zgignore` files exclude.
+/// Rules for which entries of a directory to include, in addition to its `.zgignore` files.
 #[derive(Clone, Default)]
 pub struct WalkRules<'a> {
-    /// Further patterns, which take precedence over the files.
+    /// Additional patterns, which take precedence over the ignore files.
     pub exclude: &'a [String],
     pub links: LinkRule,
     pub skips: Option<SkipRule<'a>>,
@@ -75,7 +75,7 @@ pub enum LinkRule {
     #[default]
     Keep,
     Follow,
-    /// Follow the links that leave the directory, unless they lead to the system.
+    /// Follow symlinks that point outside the directory, unless they point to system directories.
     FollowLeaving,
 }
 
@@ -122,8 +122,9 @@ impl FileSet {
         self.root.children.is_empty()
     }
 
-    /// Adds a file or directory at the relative path `to`, in place of what is there. `source`
-    /// itself is followed if it is a link. With an empty `to`, the directory becomes the whole set.
+    /// Adds a file or directory at the relative path `to`, replacing any existing entry. If
+    /// `source` itself is a symlink, it is followed. With an empty `to`, the directory becomes the
+    /// whole set.
     pub fn add(
         &mut self,
         to: &Path,
@@ -160,8 +161,8 @@ impl FileSet {
         Ok(())
     }
 
-    /// Returns the directory above `to`. Missing ones get the mode and time of those above `source`
-    /// with their names.
+    /// Returns the parent directory of `to`. Missing ancestors are created with the mode and time
+    /// of the ancestors of `source` that have the same names.
     fn parent_of(&mut self, to: &Path, source: &Path) -> &mut SetDirectory {
         let names: Vec<&OsStr> = to.iter().collect();
         let mut at = &mut self.root;
@@ -190,7 +191,7 @@ impl FileSet {
         at
     }
 
-    /// Lets the file at this path be run, if there is one.
+    /// Makes the file at this path executable, if it exists.
     pub fn make_executable(&mut self, path: &Path) {
         let mut at = &mut self.root;
         for name in path {
@@ -213,12 +214,12 @@ struct Walk<'a> {
 /// A directory that is being listed.
 #[derive(Clone, Copy)]
 struct Listed<'a> {
-    /// Its absolute path, through the links that were followed.
+    /// The directory's absolute path, including the symlinks that were followed.
     path: &'a Path,
     real: &'a Path,
-    /// The real path of the directory that links may not leave.
+    /// The real path of the directory that symlinks must stay within.
     boundary: &'a Path,
-    /// The patterns of the directories above it.
+    /// The ignore patterns of its ancestors.
     ignored: &'a IgnoreFiles,
 }
 
@@ -333,7 +334,7 @@ impl Walk<'_> {
         Ok(Some(SetEntry::Directory(self.list(at, metadata, exclude)?)))
     }
 
-    /// The target that a link has in the tree; `None` if the link is followed.
+    /// The target of a symlink in the tree, or `None` if the symlink is followed.
     fn kept_target(
         &self,
         parent: Listed<'_>,
@@ -370,13 +371,13 @@ impl Walk<'_> {
             {
                 None
             }
-            // It leads to the system, nowhere, or in a circle.
+            // The symlink points to a system directory, is dangling, or forms a loop.
             Some(_) | None => Some(target),
         })
     }
 }
 
-/// True if a link this many directories below the top never leads above it.
+/// True if a symlink that is `depth` directories below the root never points outside the root.
 fn stays_within(target: &Path, depth: usize) -> bool {
     let step = |depth: usize, component| match component {
         Component::Normal(_) => Some(depth + 1),

@@ -1,8 +1,8 @@
-//! Joins the ranges of a list into spans, each of which is requested as one.
+//! Joins the ranges of a list into spans, each of which is requested as a unit.
 //!
-//! The outputs of chunks that have ended together are neighbours in one stored file, but a list in
-//! the order of the chunks alternates between the files of all workers. So a range may join any
-//! recent span, which then stays in memory until its last range is read.
+//! The outputs of chunks that ended together are adjacent in one stored file, but a list in chunk
+//! order alternates between the files of all workers. So a range may join any recent span, which
+//! then stays in memory until its last range is read.
 
 use std::collections::BTreeMap;
 
@@ -10,12 +10,12 @@ use wire::limit::{BLOCK_SIZE, MIB};
 use wire::tree::{Entry, TreeFile};
 use wire::{FileAddress, FileId, Hash};
 
-/// Bytes between two ranges that are fetched to save a request.
+/// The largest gap between two ranges, in bytes, that is fetched too in order to save a request.
 const GAP_MAX: u64 = 16 * 1024;
-/// Bytes of the spans that further ranges may join.
+/// Maximum total size of the recent spans that further ranges may join, in bytes.
 const RECENT_SIZE_MAX: u64 = 16 * MIB as u64;
 
-/// Bytes of a stored file.
+/// A byte range of a stored file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StoredRange {
     pub file: FileId,
@@ -27,11 +27,11 @@ pub struct StoredRange {
 /// Who verifies a range.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RangeCheck {
-    /// The download does. The range is all of the file with this hash.
+    /// The download verifies the range, which covers the whole file with this hash.
     Hash(Hash),
-    /// The storage node does, before it sends the range.
+    /// The storage node verifies the range before sending it.
     Holder,
-    /// The caller does. So the range may come from a copy that is damaged elsewhere.
+    /// The caller verifies the range, so it may come from a replica that is damaged elsewhere.
     Caller,
 }
 
@@ -45,7 +45,7 @@ impl StoredRange {
         }
     }
 
-    /// `None` if the address is that of a whole file, whose length it does not tell.
+    /// Returns `None` if the address refers to a whole file, because such an address has no length.
     pub fn of_piece(address: FileAddress, check: RangeCheck) -> Option<Self> {
         let (offset, length) = address.piece?;
         Some(Self {
@@ -56,7 +56,7 @@ impl StoredRange {
         })
     }
 
-    /// The content of a tree's entry, which lies in `file`.
+    /// Returns the content of a tree's entry, which lies in `file`.
     pub fn of_entry(entry: &Entry, file: &TreeFile) -> Self {
         let whole = Self::of_file(file.hash, file.length.get());
         if entry.length() == whole.length {
@@ -85,7 +85,7 @@ impl StoredRange {
         }
     }
 
-    /// The span that covers two pieces of one file, if they are near and fit into a block.
+    /// Returns the span that covers two pieces of one file, if they are near and fit into a block.
     fn join(&self, other: &Self) -> Option<Self> {
         let offset = self.offset.min(other.offset);
         let own_end = self.offset.checked_add(self.length)?;
@@ -106,7 +106,7 @@ impl StoredRange {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Span {
     pub(super) range: StoredRange,
-    /// Position in the list of the last range that lies in it.
+    /// The list index of the last range in this span.
     pub(super) last: usize,
 }
 

@@ -29,7 +29,7 @@ pub enum SourcePart {
 }
 
 impl SourcePart {
-    /// Bytes.
+    /// Returns the length in bytes.
     pub fn length(&self) -> u64 {
         match self {
             SourcePart::Bytes(bytes) => bytes.len() as u64,
@@ -48,7 +48,8 @@ pub struct Source {
     /// The file read last. Only one is kept open, because there may be more parts than a process
     /// may open files.
     open: Option<(PathBuf, File)>,
-    /// True if reads wait while descriptors or memory have run out, instead of failing.
+    /// If true, reads wait instead of failing while the process is out of file descriptors or
+    /// memory.
     pub is_patient: bool,
 }
 
@@ -73,7 +74,7 @@ impl Source {
         Self::new(vec![SourcePart::Bytes(bytes)])
     }
 
-    /// The regular file at `path`, with its current length.
+    /// Creates a source from the regular file at `path`, with its current length.
     pub fn of_file(path: &Path) -> Result<Self, PutError> {
         let open = || {
             let file = File::open(path)?;
@@ -93,8 +94,8 @@ impl Source {
         }]))
     }
 
-    /// Everything that `reader` returns. It is copied to an unnamed temporary file, because an
-    /// upload reads its content several times and a pipe can be read only once.
+    /// Creates a source from all data in `reader`. The data is copied to an unnamed temporary file,
+    /// because an upload reads its content several times and a pipe can be read only once.
     pub fn of_reader(mut reader: impl Read) -> Result<Self, PutError> {
         let mut spool = || {
             let mut file = tempfile::tempfile()?;
@@ -106,7 +107,7 @@ impl Source {
         Ok(Self::new(vec![SourcePart::Open { file, length }]))
     }
 
-    /// Bytes.
+    /// Returns the length in bytes.
     pub fn length(&self) -> u64 {
         self.length
     }

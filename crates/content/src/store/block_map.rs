@@ -50,7 +50,7 @@ impl BlockMap {
     }
 
     pub(super) fn set(&self, block: u64, to: BlockState) {
-        // In this order `held` is never too high.
+        // This order of updates ensures that `held` never overcounts.
         if self.get(block) == BlockState::Held {
             self.held.fetch_sub(1, Ordering::AcqRel);
         }

@@ -19,8 +19,8 @@ use super::{Expected, Store};
 const BYTES_PER_DISK_BLOCK: u64 = 512;
 
 impl Store {
-    /// The cache's copy of a file of `length` bytes, which may be partial or empty. All callers
-    /// share it.
+    /// Returns the cache's copy of a file of `length` bytes, which may be partial or empty. All
+    /// callers share it.
     pub fn cached(
         &self,
         file: FileId,
@@ -77,7 +77,7 @@ impl Store {
         let _ = self.cache_shared.lenders.set(lenders);
     }
 
-    /// True if the file can be read in place from a store on this machine.
+    /// Returns true if the file can be read in place from a store on this machine.
     pub fn can_borrow(&self, file: FileId, length: u64) -> bool {
         self.cache_shared.lent(file, length).is_some()
     }
@@ -89,14 +89,14 @@ impl Store {
             .store(size_max, std::sync::atomic::Ordering::Relaxed);
     }
 
-    /// The file, if it is borrowed and completely verified.
+    /// Returns the file, if it is borrowed and completely verified.
     pub fn borrowed(&self, file: FileId) -> Option<Arc<Cached>> {
         let known = lock(&self.cached).get(&file).cloned();
         known.filter(|cached| cached.is_borrowed() && cached.is_sealed())
     }
 
-    /// All complete and partial files with their size on disk, the least recently read first.
-    /// Also deletes what a crash has left in `partial/`, so call it before the cache is used.
+    /// Lists all complete and partial files with their size on disk, least recently read first.
+    /// Also deletes the leftovers of a crash in `partial/`, so call it before the cache is used.
     pub fn usage(&self) -> Result<Vec<(FileId, u64)>, StoreError> {
         let partial = self.layout.scan_partial()?;
         let whole: Vec<FileId> = lock(&self.files).keys().copied().collect();
@@ -107,7 +107,7 @@ impl Store {
                 .into_iter()
                 .map(|file| (file, self.layout.part_of(file))),
         ) {
-            // It may have been deleted meanwhile.
+            // The file may have been deleted in the meantime.
             let Ok(metadata) = fs::symlink_metadata(path) else {
                 continue;
             };
@@ -124,7 +124,7 @@ impl Store {
             .collect())
     }
 
-    /// Size on disk of a complete or partial file, in bytes.
+    /// Returns the size on disk of a complete or partial file, in bytes.
     pub fn size_on_disk(&self, file: FileId) -> u64 {
         let paths = [self.layout.of(file).1, self.layout.part_of(file)];
         let size = |path| {
@@ -157,7 +157,8 @@ impl Store {
             }
         }
 
-        // Up to 65,792 empty directories would keep their inodes. This fails for those in use.
+        // Remove empty directories, of which up to 65,792 could otherwise use up inodes. Removal
+        // fails for directories that are in use.
         for directory in self.layout.of(file).0.iter().rev() {
             let _ = fs::remove_dir(directory);
         }

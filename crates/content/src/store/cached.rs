@@ -34,8 +34,8 @@ const BLOCK: u64 = BLOCK_SIZE as u64;
 /// Files below this size are copied instead of borrowed, because a copy survives when the lender
 /// deletes its file.
 const BORROWED_SIZE_MIN: u64 = 8 * BLOCK;
-/// Maximum files that a cache keeps open for later reads. A job may have 10,000 inputs, more than a
-/// process may open.
+/// Maximum number of files that a cache keeps open for later reads. A job may have 10,000 inputs,
+/// more than a process may open.
 const OPEN_FILES_MAX: usize = 256;
 
 /// One file of a cache. Every method may be called from any thread.
@@ -53,19 +53,19 @@ pub struct Cached {
     /// The verified hash.
     hash: OnceLock<Hash>,
     outline: OnceLock<Outline>,
-    /// Changed only with `state` locked.
+    /// The state of each block. Changed only with `state` locked.
     blocks: BlockMap,
     state: Mutex<CachedState>,
     /// Number of times that another process changed the content.
     modifications: AtomicU64,
-    /// True once the store has deleted the file. Whoever still holds this value has to ask the
-    /// store for a new one.
+    /// True once the store has deleted the file. Code that still holds this value must get a new
+    /// one from the store.
     is_evicted: AtomicBool,
     /// True if a block was written since `take_filled` was last called.
     is_filled: AtomicBool,
     /// Locked for writing while a block is dropped, so that no read returns the zeros of its hole.
     reading: RwLock<()>,
-    /// Not part of `state`, so that readers never wait for a write.
+    /// The open file. Not part of `state`, so that readers never wait for a write.
     open: Mutex<Weak<File>>,
     shared: Arc<CacheShared>,
 }
@@ -77,14 +77,15 @@ pub(super) struct CacheShared {
     pub(super) layout: StoreLayout,
     /// Stores on this machine that lend files.
     pub(super) lenders: OnceLock<Vec<StoreLayout>>,
-    /// Larger files get their space block by block, because they may never be complete.
+    /// Files above this size are allocated block by block, because they may never be fetched
+    /// completely.
     pub(super) preallocated_size_max: AtomicU64,
-    /// The most recently opened file is last.
+    /// The files that are kept open, with the most recently opened one last.
     pub(super) open: Mutex<VecDeque<(FileId, Arc<File>)>>,
 }
 
 impl CacheShared {
-    /// The path from which this file can be borrowed.
+    /// Returns the path from which this file can be borrowed.
     pub(super) fn lent(&self, file: FileId, length: u64) -> Option<PathBuf> {
         let lenders = self.lenders.get().filter(|_| length >= BORROWED_SIZE_MIN)?;
         let has_file = |path: &PathBuf| {
@@ -183,19 +184,21 @@ impl Cached {
         self.blocks.get(block)
     }
 
-    /// Whether all blocks of the range are held. The range may extend beyond the end of the file.
+    /// Returns whether all blocks of the range are held. The range may extend beyond the end of the
+    /// file.
     pub fn holds(&self, offset: u64, length: u64) -> bool {
         let end = offset.saturating_add(length).min(self.length);
         (offset / BLOCK..end.div_ceil(BLOCK)).all(|block| self.state(block) == BlockState::Held)
     }
 
-    /// Whether every block is held. Takes no lock, because it is called for each read.
+    /// Returns whether every block is held. Takes no lock, because it is called for each read.
     pub fn is_whole(&self) -> bool {
         self.blocks.held() == self.blocks.count()
     }
 
-    /// Whether the file is sealed and unchanged since it was verified, so that programs may read it
-    /// without further checks. If it has changed, all its blocks are unverified from now on.
+    /// Returns whether the file is sealed and unchanged since it was verified, so that programs may
+    /// read it without further checks. If it has changed, all its blocks are unverified from now
+    /// on.
     pub fn is_sealed(&self) -> bool {
         self.observe().was_sealed()
     }
@@ -256,9 +259,9 @@ impl Cached {
         lock(&self.state).location == Location::Borrowed
     }
 
-    /// Whether another process has changed or replaced the file's content since `observation`, so
-    /// that data read without checks may be wrong. Changed links and permissions do not count.
-    /// Waits for a write only if the file was not sealed.
+    /// Returns whether another process has changed or replaced the file's content since
+    /// `observation`, so that data read without checks may be wrong. Changes to hard links and
+    /// permissions do not count. Waits for a write only if the file was not sealed.
     pub fn was_changed_since(&self, observation: &Observation) -> bool {
         let is_unchanged = match &observation.sealed {
             Some(sealed) => self
@@ -271,9 +274,9 @@ impl Cached {
         !is_unchanged || self.modifications.load(Ordering::Acquire) != observation.modifications
     }
 
-    /// Like `was_changed_since`, but changed links and permissions count too. This also detects a
-    /// writer that reset the modification time, but is only useful if no links to the file are
-    /// handed out.
+    /// Like `was_changed_since`, but changes to hard links and permissions count too. This also
+    /// detects a writer that reset the modification time, but is only useful if no hard links to
+    /// the file are handed out.
     pub fn was_touched_since(&self, observation: &Observation) -> bool {
         observation.sealed.is_some() && self.fingerprint_now(observation) != observation.sealed
             || self.was_changed_since(observation)
@@ -286,12 +289,12 @@ impl Cached {
             .map(|found| Fingerprint::of(&found))
     }
 
-    /// The hash of the whole file, once it is verified.
+    /// Returns the hash of the whole file, once it is verified.
     pub fn hash(&self) -> Option<Hash> {
         self.hash.get().copied()
     }
 
-    /// The outline, if known; always known for a file of one block.
+    /// Returns the outline, if known; always known for a file of one block.
     pub fn outline(&self) -> Option<&Outline> {
         self.outline.get()
     }
@@ -334,7 +337,7 @@ impl Cached {
         file.read_exact_at(bytes, offset)
     }
 
-    /// The open file, for reading only.
+    /// Returns the open file, for reading only.
     pub fn file(&self) -> io::Result<Arc<File>> {
         if let Some(file) = lock(&self.open).upgrade() {
             return Ok(file);
@@ -391,7 +394,7 @@ impl Cached {
     /// Frees the space of a held block of an incomplete file. Returns false if there is no such
     /// block.
     pub fn drop_block(&self, block: u64) -> Result<bool, StoreError> {
-        // Readers take this lock after that of the state is released.
+        // Readers take this lock after releasing the state lock.
         let mut state = lock(&self.state);
         self.detect_changes(&mut state)?;
         if state.location != Location::Partial
@@ -464,9 +467,9 @@ impl Cached {
             self.set_hash(outline, &bytes);
         } else {
             tracing::warn!(file = %self.file, block, "a cached block is wrong and is fetched again");
-            // The first reset is either the first look at a file from an earlier process, or a
-            // change that `detect_changes` or the observation of a sealed file has reported
-            // already.
+            // The first reset is either the initial check of a file from an earlier process, or a
+            // change that `detect_changes` or the observation of a sealed file has already
+            // reported.
             if state.resets > 1 {
                 self.modifications.fetch_add(1, Ordering::AcqRel);
             }
@@ -476,7 +479,7 @@ impl Cached {
     }
 
     /// Verifies all unverified blocks and returns whether the file is sealed. Also resets the
-    /// modification time to the fixed value for sealed files, because programs see it through
+    /// modification time to the fixed value for sealed files, because programs see it through hard
     /// links.
     pub fn check(&self) -> Result<bool, StoreError> {
         {
@@ -500,13 +503,13 @@ impl Cached {
         Ok(self.is_sealed())
     }
 
-    /// Calls `place` to link or copy the sealed file. Returns `None` if the file is not sealed or
-    /// has changed; the caller must then discard the link or copy.
+    /// Calls `place` to hard-link or copy the sealed file. Returns `None` if the file is not sealed
+    /// or has changed; the caller must then discard the hard link or copy.
     pub fn place(
         &self,
         place: impl FnOnce(&Path) -> io::Result<()>,
     ) -> io::Result<Option<Observation>> {
-        // Locked during the whole call, because a concurrent link would look like a change.
+        // Locked during the whole call, because a concurrent hard link would look like a change.
         let mut state = lock(&self.state);
         self.detect_changes(&mut state)?;
         let Some(before) = state.fingerprint.filter(|_| self.is_sealed_in(&state)) else {
@@ -571,7 +574,7 @@ impl Cached {
         Ok(committed)
     }
 
-    /// Whether `hash` and `length` are consistent with everything known about this file.
+    /// Returns whether `hash` and `length` are consistent with everything known about this file.
     pub(super) fn may_be(&self, hash: Option<Hash>, length: u64) -> bool {
         self.length == length
             && hash.is_none_or(|asked| {
@@ -617,7 +620,8 @@ impl Cached {
     }
 
     /// Compares the file's metadata with the fingerprint taken after our last change. If they
-    /// differ, marks held blocks as unverified. If the file is gone, marks all blocks as absent.
+    /// differ, marks held blocks as unverified. If the file was deleted, marks all blocks as
+    /// absent.
     fn detect_changes(&self, state: &mut CachedState) -> io::Result<()> {
         let found = match fs::symlink_metadata(self.path(state.location)) {
             Ok(metadata) => Some(Fingerprint::of(&metadata)),
@@ -628,8 +632,8 @@ impl Cached {
             return Ok(());
         }
 
-        // Adding or removing a link changes the metadata but not the content. Only sealed and
-        // borrowed files have links.
+        // Adding or removing a hard link changes the metadata but not the content. Only sealed and
+        // borrowed files have hard links.
         let may_have_links = matches!(state.location, Location::Sealed | Location::Borrowed);
         let has_content_of =
             |known| found.is_some_and(|found| may_have_links && found.has_content_of(&known));

@@ -292,7 +292,7 @@ fn a_damaged_sealed_file_loses_only_the_wrong_block() {
         (inode, 0o444)
     );
 
-    // Shortened.
+    // The file is truncated.
     fs::set_permissions(&path, Permissions::from_mode(0o600)).expect("permitted");
     OpenOptions::new()
         .write(true)
@@ -303,7 +303,7 @@ fn a_damaged_sealed_file_loses_only_the_wrong_block() {
     remote.complete(&store).expect("complete");
     assert!(cached.is_sealed() && remote.is_read_right(&cached));
 
-    // Extended.
+    // The file is extended.
     fs::set_permissions(&path, Permissions::from_mode(0o600)).expect("permitted");
     OpenOptions::new()
         .append(true)
@@ -663,7 +663,7 @@ fn changed_content_is_detected_later_and_changed_links_are_ignored() {
     assert!(cached.was_changed_since(&again));
 }
 
-/// The store of a storage node on this machine that has the file.
+/// Returns the store of a storage node on this machine that has the file.
 fn lender(remote: &Remote) -> (tempfile::TempDir, PathBuf) {
     let dir = tempfile::tempdir().expect("a directory");
     let store = Store::open(dir.path(), NodeId([2; 16])).expect("opened");

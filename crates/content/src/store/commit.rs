@@ -64,7 +64,7 @@ impl Store {
                 }) => {
                     lock(&self.uploads).remove(&commit.upload);
                 }
-                // Another thread may be committing it.
+                // Another thread may be committing the same upload.
                 Err(StoreError::UploadUnknown(_)) => {}
                 Ok(_) | Err(_) => self.abort(commit.upload),
             }
@@ -264,7 +264,8 @@ impl Store {
 
     /// Syncs only these files, because syncing the filesystem would wait for all its writers.
     fn sync_contents(&self, contents: &[&File]) -> io::Result<()> {
-        // Then the disk writes them together, and the first sync commits the journal for all.
+        // Start all writes first, so that the disk performs them together and the first sync
+        // commits the journal for all files.
         for content in contents {
             Disk::start_writing(content);
         }

@@ -52,7 +52,7 @@ pub(super) struct Disk {
     bad: AtomicBool,
     /// True in a cache: see `move_by_link`.
     moves_by_link: bool,
-    /// Number of moves by link so far. It makes their temporary names unique.
+    /// Number of calls to `move_by_link` so far, used to make temporary names unique.
     moves: AtomicU64,
     #[cfg(test)]
     pub(super) faults: std::sync::Mutex<faults::Faults>,
@@ -159,7 +159,7 @@ impl Disk {
         Ok(())
     }
 
-    /// The hash stored by `set_hash`, if any.
+    /// Returns the hash stored by `set_hash`, if any.
     pub(super) fn hash_of(path: &Path) -> Option<Hash> {
         let mut hash = Hash::NIL;
         (rustix::fs::getxattr(path, HASH_ATTRIBUTE, &mut hash.0) == Ok(32)).then_some(hash)
@@ -221,13 +221,14 @@ impl Disk {
         let moving = to.with_extension(format!("{number}.{MOVING_EXTENSION}"));
         if let Err(error) = self.link(from, &moving) {
             return match Errno::from_io_error(&error) {
-                // The filesystem has no hard links, and so no overlay writes to it.
+                // The filesystem does not support hard links, so it cannot be the writable layer of
+                // an overlay.
                 Some(Errno::PERM | Errno::OPNOTSUPP | Errno::NOSYS) => self.rename(from, to),
                 Some(_) | None => Err(error),
             };
         }
 
-        // The rename is last, because removing a link changes the fingerprint of a file.
+        // The rename is last, because removing a hard link changes the fingerprint of a file.
         let moved = self.remove(from).and_then(|()| self.rename(&moving, to));
         if moved.is_err() {
             let _ = self.link(&moving, from);
@@ -272,14 +273,15 @@ impl Disk {
     }
 }
 
-/// Whether the file's modification time is still `SEALED_AT`. Any write would have changed it.
+/// Returns whether the file's modification time is still `SEALED_AT`. Any write would have changed
+/// it.
 pub(super) fn is_sealed(metadata: &Metadata) -> bool {
     metadata.is_file()
         && metadata.mtime() == SEALED_AT.as_secs() as i64
         && metadata.mtime_nsec() == 0
 }
 
-/// Free space for users other than root on the filesystem of `file`, in bytes.
+/// Returns the free space for users other than root on the filesystem of `file`, in bytes.
 fn free_bytes(file: &File) -> io::Result<u64> {
     let filesystem = rustix::fs::fstatvfs(file)?;
     Ok(filesystem.f_bavail.saturating_mul(filesystem.f_frsize))

@@ -11,7 +11,7 @@ pub enum StoreError {
     Unusable { path: PathBuf, why: String },
     #[error("an fsync failed: the store is unusable until it is opened again")]
     Bad,
-    #[error("no room on the disk")]
+    #[error("no space left on the disk")]
     DiskFull,
     #[error("no file {0} in this store")]
     FileUnknown(FileId),
@@ -36,7 +36,7 @@ pub enum StoreError {
 }
 
 impl StoreError {
-    /// The code that is sent to a peer.
+    /// Returns the code that is sent to a peer.
     pub fn code(&self) -> ErrorCode {
         match self {
             Self::Unusable { .. }

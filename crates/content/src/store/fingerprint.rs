@@ -8,10 +8,10 @@ use std::os::unix::fs::MetadataExt;
 pub(super) struct Fingerprint {
     pub(super) inode: u64,
     pub(super) length: u64,
-    /// Seconds and nanoseconds.
+    /// The modification time, in seconds and nanoseconds.
     modified: (i64, i64),
-    /// Seconds and nanoseconds. No program can set it, and it also changes with links and
-    /// permissions.
+    /// The change time, in seconds and nanoseconds. No program can set this time, and changes to
+    /// hard links and permissions update it too.
     changed: (i64, i64),
 }
 
@@ -25,8 +25,8 @@ impl Fingerprint {
         }
     }
 
-    /// Whether the content is unchanged; links and permissions may differ. A write goes unnoticed
-    /// if the writer resets the modification time.
+    /// Returns whether the content is unchanged; the link count and permissions may differ. A write
+    /// goes unnoticed if the writer resets the modification time.
     pub(super) fn has_content_of(&self, other: &Self) -> bool {
         Self {
             changed: other.changed,

@@ -45,12 +45,12 @@ impl StoreLayout {
         self.dir.join("trash")
     }
 
-    /// Where a damaged copy of `file` is kept.
+    /// Returns the path at which a damaged replica of `file` is kept.
     pub(super) fn damaged(&self, file: FileId) -> PathBuf {
         self.dir.join("damaged").join(format!("{file}.dat"))
     }
 
-    /// The two directories of `file`, the outer one first, and its path.
+    /// Returns the two directories of `file`, the outer one first, and its path.
     pub(super) fn of(&self, file: FileId) -> ([PathBuf; 2], PathBuf) {
         let name = file.to_string();
         let outer = self.files().join(&name[0..2]);
@@ -189,7 +189,8 @@ impl StoreLayout {
         Ok(found)
     }
 
-    /// Lists the partial files, and deletes outlines without one or whose move was interrupted.
+    /// Lists the partial files, and deletes outlines that have no partial file or whose move was
+    /// interrupted.
     pub(super) fn scan_partial(&self) -> io::Result<Vec<FileId>> {
         let entries = match fs::read_dir(self.partial()) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),

@@ -17,12 +17,13 @@ pub(super) struct StoreUpload {
     /// Bytes received, from the start of the file.
     pub(super) held: u64,
     pub(super) hasher: OutlineHasher,
-    /// The content is verified and must not change any more.
+    /// True once the content is verified and must not change any more.
     pub(super) is_ending: bool,
 }
 
 impl StoreUpload {
-    /// The part of `bytes` that continues the upload; empty for a repetition or after a gap.
+    /// Returns the part of `bytes` that continues the upload; empty for a repetition or after a
+    /// gap.
     pub(super) fn new_part<'a>(&self, offset: u64, bytes: &'a [u8]) -> &'a [u8] {
         let Some(known) = self.held.checked_sub(offset) else {
             return &[];
@@ -48,6 +49,6 @@ pub struct CommittedFile {
     pub file: FileId,
     pub hash: Hash,
     pub length: u64,
-    /// The store had the file already.
+    /// True if the store already had the file.
     pub already_there: bool,
 }

@@ -33,7 +33,7 @@ pub enum FetchError {
 }
 
 impl FetchError {
-    /// The same error about another address.
+    /// Returns the same error about another address.
     pub(crate) fn at(mut self, other: FileAddress) -> Self {
         match &mut self {
             Self::FileUnknown(address)
@@ -47,8 +47,8 @@ impl FetchError {
         self
     }
 
-    /// The error for a refusal with this code; `None` for a temporary one, after which the request
-    /// can be repeated.
+    /// Returns the error for a refusal with this code; `None` for a temporary one, after which the
+    /// request can be repeated.
     pub(crate) fn of_refusal(address: FileAddress, code: u16, detail: &[u8]) -> Option<Self> {
         match ErrorCode::from_number(code) {
             Some(ErrorCode::Busy | ErrorCode::NotReady) => None,

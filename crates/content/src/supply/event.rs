@@ -1,19 +1,19 @@
-//! Settings, events and actions of a [`Supply`](super::Supply).
+//! Settings, events and actions of a [`Supply`](super::Fetcher).
 
 use wire::{Duration, FileId, FileRequest, Hash, PeerId, ToClient};
 
 use crate::{BlockState, FetchError};
 
-/// Settings of a supply.
+/// Settings of a fetcher.
 #[derive(Clone, Copy, Debug)]
 pub struct SupplySettings {
-    /// Maximum blocks that are requested, or received and not yet verified. Fewer while holders
-    /// answer slowly. Short blocks count as a fraction.
+    /// Maximum number of blocks that are requested, or received and not yet verified. The effective
+    /// limit is lower while sources respond slowly. Short blocks count as a fraction.
     pub blocks_in_flight_max: usize,
     /// Maximum number of files that are being fetched at a time.
     pub files_max: usize,
-    /// Request the blocks of a file from all its holders in turn, instead of from the first one
-    /// that has it.
+    /// If true, the blocks of a file are requested round-robin from all its sources, instead of
+    /// from the first source that has the file.
     pub spreads: bool,
 }
 
@@ -41,7 +41,7 @@ pub struct Wanted {
     pub file: FileId,
     /// If `None`, only the 122 bits in the id are verified.
     pub hash: Option<Hash>,
-    /// If `None`, a holder is asked.
+    /// If `None`, the length is requested from a source.
     pub length: Option<u64>,
 }
 
@@ -50,12 +50,12 @@ pub struct Wanted {
 pub struct WantedRange {
     pub wanted: Wanted,
     pub offset: u64,
-    /// Bytes.
+    /// Length in bytes.
     pub length: u64,
 }
 
 impl WantedRange {
-    /// All of a file whose hash and length are known.
+    /// Returns the range that covers a whole file whose hash and length are known.
     pub fn of_file(hash: Hash, length: u64) -> Self {
         let wanted = Wanted {
             file: FileId::of(hash),
@@ -75,7 +75,7 @@ impl WantedRange {
 pub enum NeededData {
     /// The length of the file.
     Length,
-    /// These bytes, verified and in the cache. The range may extend beyond the end of the file.
+    /// This byte range, verified and in the cache. The range may extend beyond the end of the file.
     Range { offset: u64, length: u64 },
     /// The whole file, verified and sealed.
     Whole,
@@ -96,12 +96,12 @@ pub enum SupplyTask {
     /// Open or create the file in the cache, and keep it open until `SupplyAction::Close`. Its
     /// length is known.
     Open(Wanted),
-    /// Verify the payload of the last received message, which came from this holder, and write it
+    /// Verify the payload of the last received message, which came from this source, and write it
     /// as this block.
     Fill { block: u64, from: PeerId },
     /// Verify a block that was found in the cache.
     Check { block: u64 },
-    /// Verify and store the outline, which has now been received completely from this holder.
+    /// Verify and store the outline, which has now been received completely from this source.
     Outline { from: PeerId },
     /// All blocks are verified: seal the file.
     Seal,
@@ -115,7 +115,7 @@ pub enum Outcome {
         blocks: Vec<BlockState>,
         has_outline: bool,
     },
-    /// The file is open, and the whole of it is verified and sealed already.
+    /// The file is open, and is already completely verified and sealed.
     Sealed,
     /// Success: the data is correct.
     Right,
@@ -127,7 +127,7 @@ pub enum Outcome {
 
 #[derive(Debug)]
 pub enum SupplyEvent<'a> {
-    /// All holders, in order of preference, with their names for error messages.
+    /// All sources, in order of preference, with their names for error messages.
     Holders(&'a [(PeerId, String)]),
     /// A request for data. It fails if it is not answered within `timeout`. If `timeout` is more
     /// than two seconds, it restarts as long as data keeps arriving.
@@ -152,17 +152,17 @@ pub enum SupplyEvent<'a> {
     Forgotten { file: FileId },
     /// The cached file was modified or removed by another process.
     Doubted { file: FileId },
-    /// The copies of the file may have been repaired, so all holders may be asked again.
+    /// The replicas of the file may have been repaired, so all sources may be tried again.
     Renewed { file: FileId },
-    /// The cache has dropped this block to make room. It is fetched again when it is needed.
+    /// The cache has dropped this block to free disk space. It is fetched again when it is needed.
     Dropped { file: FileId, block: u64 },
-    /// A message from a holder.
+    /// A message from a source.
     Received {
         from: PeerId,
         message: &'a ToClient<'a>,
         payload_length: u64,
     },
-    /// Data from a holder is arriving, but no message is complete yet.
+    /// Data from a source is arriving, but no message is complete yet.
     Moving { from: PeerId },
     /// A task has finished.
     Done {
@@ -192,13 +192,13 @@ pub enum SupplyAction {
         ticket: SupplyTicket,
         why: FetchError,
     },
-    /// This holder sent wrong data for the file.
+    /// This source sent wrong data for the file.
     Distrust {
         holder: PeerId,
         file: FileId,
         what: &'static str,
     },
-    /// For the log: this holder sent wrong data for several files, and is now used only as a last
+    /// For the log: this source sent wrong data for several files, and is now used only as a last
     /// resort.
     Rest { holder: PeerId },
     /// Close the file in the cache.

@@ -1,7 +1,7 @@
-//! Exclusions: parts of a file that are temporarily not requested from a holder.
+//! Exclusions: parts of a file that are temporarily not requested from a source.
 //!
-//! Wrong data excludes a holder only for that part of that file, and only for a few seconds: its
-//! copy may have been repaired since.
+//! Wrong data excludes a source only for that part of that file, and only for a few seconds: its
+//! replica may have been repaired since.
 
 use std::collections::BTreeMap;
 
@@ -21,10 +21,10 @@ pub(super) enum Part {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Reason {
-    /// The holder sent wrong data.
+    /// The source sent wrong data.
     Wrong(&'static str),
     Refused(FetchError),
-    /// The holder will have the file soon.
+    /// The source will have the file soon.
     NotReady,
 }
 
@@ -33,7 +33,7 @@ pub(super) enum Reason {
 pub(super) struct Exclusions {
     /// Each reason with its expiry time.
     reasons: BTreeMap<(PeerId, Part), (Instant, Reason)>,
-    /// Holders that sent wrong data for this file, each with the time at which that mark expires.
+    /// Sources that sent wrong data for this file, each with the time at which that mark expires.
     wrong: BTreeMap<PeerId, Instant>,
 }
 
@@ -54,12 +54,12 @@ impl Exclusions {
         self.reasons(holder, part, now).next().is_some()
     }
 
-    /// Whether the holder recently sent wrong data for the file.
+    /// Returns whether the source recently sent wrong data for the file.
     pub(super) fn has_wrong(&self, holder: PeerId, now: Instant) -> bool {
         self.wrong.get(&holder).is_some_and(|until| now < *until)
     }
 
-    /// Whether the holder has refused the file, however long ago.
+    /// Returns whether the source has refused the file, however long ago.
     pub(super) fn has_refused(&self, holder: PeerId) -> bool {
         matches!(
             self.reasons.get(&(holder, Part::File)),

@@ -4,8 +4,8 @@ use super::holders::FILES_MAX;
 use super::*;
 
 impl Supply {
-    /// Excludes a holder that sent wrong data. If a wrong file length could be the cause, also
-    /// excludes the holder that reported the length.
+    /// Excludes a source that sent wrong data. If a wrong file length could be the cause, also
+    /// excludes the source that reported the length.
     pub(super) fn on_wrong_data(
         &mut self,
         file: FileId,
@@ -25,7 +25,7 @@ impl Supply {
         let is_length_right =
             matches!(part, Part::Block(block) if block + 1 < entry.blocks.len() as u64);
         if !is_length_right {
-            // With a wrong length the data of every holder looks wrong.
+            // With a wrong length the data of every source looks wrong.
             self.exclude(file, reporter, Part::File, "the length may be wrong");
             self.restart(file);
         }
@@ -67,8 +67,8 @@ impl Supply {
         }
     }
 
-    /// The error if every holder sent wrong data for this part or refused it; `None` if a holder
-    /// may still send it.
+    /// Returns the error if every source sent wrong data for this part or refused it; `None` if a
+    /// source may still send it.
     pub(super) fn why_unavailable(&self, file: FileId, part: Part) -> Option<FetchError> {
         let address = FileAddress { file, piece: None };
         let exclusions = &self.files.get(&file)?.exclusions;
@@ -99,7 +99,7 @@ impl Supply {
             }
         }
 
-        // A holder is listed twice if it is excluded for both the whole file and this block.
+        // A source is listed twice if it is excluded for both the whole file and this block.
         holders.dedup();
         what.map(|what| FetchError::Wrong {
             address,
@@ -109,7 +109,7 @@ impl Supply {
         .or(refusal.cloned())
     }
 
-    /// Fails the tickets that need a block which no holder can send. Other blocks are still fetched
+    /// Fails the tickets that need a block which no source can send. Other blocks are still fetched
     /// on demand.
     pub(super) fn fail_block(&mut self, file: FileId, block: u64, why: &FetchError) {
         let entry = self.files.get_mut(&file).expect("the caller has the file");

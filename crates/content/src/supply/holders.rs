@@ -1,4 +1,4 @@
-//! The holders of files, and which of them to ask next.
+//! Tracks the sources of files, and chooses the one to send the next request to.
 
 use std::collections::BTreeMap;
 
@@ -7,29 +7,29 @@ use wire::{Duration, FileId, Instant, PeerId};
 use super::FAST_RESPONSE;
 use super::exclusion::{Exclusions, Part};
 
-/// If a holder has problems with this many files at once, the holder itself is considered faulty.
+/// If a source has problems with this many files at once, the source itself is considered faulty.
 pub(super) const FILES_MAX: usize = 4;
-/// Time between probes of a holder that has stopped answering.
+/// Time between probes of a source that has stopped answering.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Default, Debug)]
 pub(super) struct HolderView {
     pub(super) name: String,
-    /// Time when data last arrived from this holder.
+    /// Time when data last arrived from this source.
     pub(super) silent_since: Instant,
     /// Response time of the last answered request.
     pub(super) response_time: Duration,
-    /// Set after wrong data for several files. Until this time, the holder is used only as a last
+    /// Set after wrong data for several files. Until this time, the source is used only as a last
     /// resort.
     pub(super) rests_until: Option<Instant>,
-    /// Set if the holder is busy. It gets no requests until this time.
+    /// Set if the source is busy. It gets no requests until this time.
     pub(super) pauses_until: Option<Instant>,
-    /// Set after a timeout. Until this time, the holder is used only as a last resort.
+    /// Set after a timeout. Until this time, the source is used only as a last resort.
     pub(super) slow_until: Option<Instant>,
-    /// Set from a timeout until the holder's next message: the time of its next probe. Meanwhile
+    /// Set from a timeout until the source's next message: the time of its next probe. Meanwhile
     /// blocks are not spread to it, because each would delay its reader by another timeout.
     pub(super) probe_at: Option<Instant>,
-    /// Files that it did not have ready, and when to ask for them again.
+    /// Files that the source did not have ready, and when to request them again.
     not_ready: BTreeMap<FileId, Instant>,
 }
 
@@ -39,7 +39,7 @@ impl HolderView {
         self.slow_until = None;
     }
 
-    /// Records that the holder does not have a file ready. With several such files the holder
+    /// Records that the source does not have a file ready. With several such files the source
     /// itself is paused.
     pub(super) fn on_not_ready(&mut self, file: FileId, until: Instant) {
         self.not_ready.insert(file, until);
@@ -51,13 +51,13 @@ impl HolderView {
 
 #[derive(Default, Debug)]
 pub(super) struct HolderViews {
-    /// In order of preference.
+    /// The sources, in order of preference.
     pub(super) order: Vec<PeerId>,
     by_peer: BTreeMap<PeerId, HolderView>,
 }
 
 impl HolderViews {
-    /// Sets the list of holders and returns those that are no longer on it.
+    /// Sets the list of sources and returns those that are no longer on it.
     pub(super) fn replace(&mut self, peers: &[(PeerId, String)]) -> Vec<PeerId> {
         let before = std::mem::replace(
             &mut self.order,
@@ -80,8 +80,8 @@ impl HolderViews {
         self.by_peer.contains_key(&peer)
     }
 
-    /// Returns a holder, which must be known. The holder of a pending request always is, because
-    /// requests to removed holders are dropped.
+    /// Returns a source, which must be known. The source of a pending request always is, because
+    /// requests to removed sources are dropped.
     pub(super) fn get(&self, peer: PeerId) -> &HolderView {
         &self.by_peer[&peer]
     }
@@ -91,7 +91,7 @@ impl HolderViews {
         self.by_peer.get_mut(&peer).expect("a known holder")
     }
 
-    /// The best holder that may be asked now; `preferred` wins among equals.
+    /// Returns the best source that may receive a request now; `preferred` wins ties.
     pub(super) fn choose(
         &self,
         preferred: Option<PeerId>,
@@ -112,7 +112,7 @@ impl HolderViews {
                     rests_until,
                     ..
                 } = self.get(*peer);
-                // Among slow holders, prefer the one whose last timeout is the oldest.
+                // Among slow sources, prefer the one whose last timeout is the oldest.
                 (
                     *slow_until,
                     rests_until.is_some(),
@@ -122,8 +122,8 @@ impl HolderViews {
             })
     }
 
-    /// Chooses the holder of a block so that all holders of the file share the work. They take
-    /// turns, but a holder that answers slowly is skipped while it has open requests.
+    /// Chooses the source of a block so that all sources of the file share the load. They are used
+    /// round-robin, but a slow source is skipped while it has outstanding requests.
     pub(super) fn in_turn(
         &self,
         turn: usize,
@@ -154,14 +154,14 @@ impl HolderViews {
         sound.into_iter().min_by_key(backlog)
     }
 
-    /// Records that a holder is reachable.
+    /// Records that a source is reachable.
     pub(super) fn on_message(&mut self, from: PeerId) {
         if let Some(holder) = self.by_peer.get_mut(&from) {
             holder.probe_at = None;
         }
     }
 
-    /// A holder whose probe is due. Its next probe is scheduled.
+    /// Returns a source whose probe is due, and schedules its next probe.
     pub(super) fn take_probe(&mut self, now: Instant) -> Option<PeerId> {
         let is_due = |holder: &HolderView| holder.probe_at.is_some_and(|at| at <= now);
         let (peer, holder) = self.by_peer.iter_mut().find(|(_, holder)| is_due(holder))?;
@@ -183,7 +183,7 @@ impl HolderViews {
         }
     }
 
-    /// When the next pause ends.
+    /// Returns the time at which the next pause ends.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         let all = self.by_peer.values();
         all.flat_map(|holder| {

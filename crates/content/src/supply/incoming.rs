@@ -11,19 +11,19 @@ use super::exclusion::Exclusions;
 use crate::{BlockState, FetchError};
 
 pub(super) const BLOCK: u64 = BLOCK_SIZE as u64;
-/// Maximum sequential readers per file.
+/// Maximum number of sequential readers per file.
 const STREAMS_MAX: usize = 8;
 /// A read at most this many blocks away from the last one continues its stream.
 const STRIDE_MAX: u64 = 3;
-/// Maximum blocks to read ahead of a sequential reader.
+/// Maximum number of blocks to read ahead of a sequential reader.
 const READ_AHEAD_MAX: u64 = 16;
 
 /// Why a block is queued.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Priority {
-    /// A ticket waits for it.
+    /// A ticket is waiting for the block.
     Demand,
-    /// A sequential reader will read it next.
+    /// A sequential reader will read the block next.
     Ahead,
 }
 
@@ -38,9 +38,9 @@ pub(super) enum BlockProgress {
         priority: Priority,
         is_unverified: bool,
     },
-    /// Requested from a holder.
+    /// Requested from a source.
     Requested,
-    /// The driver is verifying it.
+    /// The driver is verifying the block.
     Verifying,
     /// In the cache and verified.
     Held,
@@ -48,11 +48,11 @@ pub(super) enum BlockProgress {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum FileStage {
-    /// A holder has to report the length. The file is not open yet.
+    /// A source has to report the length. The file is not open yet.
     Length { is_requested: bool },
     /// The driver is opening the file or verifying its outline.
     Working,
-    /// A holder has to send the outline; `from` sent the bytes before `offset`.
+    /// A source has to send the outline; `from` sent the bytes before `offset`.
     Outline {
         from: Option<PeerId>,
         offset: u64,
@@ -75,13 +75,13 @@ struct Stream {
 #[derive(Debug)]
 pub(super) struct IncomingFile {
     pub(super) wanted: Wanted,
-    /// If `wanted` has no length: the length that a holder reported, and that holder. The length
+    /// If `wanted` has no length: the length that a source reported, and that source. The length
     /// may be wrong.
     pub(super) reported: Option<(u64, PeerId)>,
     pub(super) stage: FileStage,
     pub(super) is_unsealable: bool,
     pub(super) how: Fetching,
-    /// Empty until the file is open.
+    /// The progress of each block. Empty until the file is open.
     pub(super) blocks: Vec<BlockProgress>,
     pub(super) held: u64,
     /// For `Fetching::Whole`: all blocks before this one have been started.
@@ -90,11 +90,11 @@ pub(super) struct IncomingFile {
     /// The blocks of listed ranges that are not held yet.
     pub(super) listed: BTreeSet<u64>,
     pub(super) exclusions: Exclusions,
-    /// The holder that sent the last block.
+    /// The source that sent the last block.
     pub(super) preferred: Option<PeerId>,
     /// Set while the file is muted: until this time, reads fail at once with this error.
     pub(super) muted: Option<(Instant, FetchError)>,
-    /// The most recently active one is last.
+    /// The sequential readers, with the most recently active one last.
     streams: Vec<Stream>,
 }
 
@@ -141,7 +141,7 @@ impl IncomingFile {
             .count() as u64;
     }
 
-    /// Length of the file in bytes, if it is known.
+    /// Returns the length of the file in bytes, if it is known.
     pub(super) fn length(&self) -> Option<u64> {
         self.wanted
             .length
@@ -161,7 +161,7 @@ impl IncomingFile {
         }
     }
 
-    /// True if something is to be fetched of it.
+    /// Returns true if any part of the file has to be fetched.
     pub(super) fn is_needed(&self) -> bool {
         !self.tickets.is_empty() || !self.listed.is_empty() || self.how == Fetching::Whole
     }
@@ -170,14 +170,14 @@ impl IncomingFile {
         self.held == self.blocks.len() as u64
     }
 
-    /// Whether the cache has all blocks, verified or not.
+    /// Returns whether the cache has all blocks, verified or not.
     pub(super) fn is_all_in_cache(&self) -> bool {
         self.blocks
             .iter()
             .all(|block| matches!(block, BlockProgress::Unverified | BlockProgress::Held))
     }
 
-    /// Size of a block in bytes.
+    /// Returns the size of a block in bytes.
     pub(super) fn size_of(&self, block: u64) -> u64 {
         self.length()
             .unwrap_or(0)
@@ -190,7 +190,7 @@ impl IncomingFile {
             // Sealing the file answers all its tickets.
             NeededData::Whole => false,
             NeededData::Length if self.wanted.length.is_some() => true,
-            // A length that a holder reported is confirmed by the only block, or by an outline of
+            // A length that a source reported is confirmed by the only block, or by an outline of
             // the right size.
             NeededData::Length if self.blocks.len() == 1 => self.is_complete(),
             NeededData::Length => self.has_outline(),
@@ -202,7 +202,7 @@ impl IncomingFile {
         matches!(self.stage, FileStage::Ready | FileStage::Sealing)
     }
 
-    /// The blocks that have to be fetched or verified for `need` now.
+    /// Returns the blocks that have to be fetched or verified for `need` now.
     pub(super) fn missing(&self, need: NeededData) -> Vec<u64> {
         if self.stage != FileStage::Ready {
             return Vec::new();
@@ -212,8 +212,8 @@ impl IncomingFile {
             .collect()
     }
 
-    /// The blocks that `need` demands; none for `NeededData::Whole`, which is fetched with a lower
-    /// priority.
+    /// Returns the blocks that `need` requires. Empty for `NeededData::Whole`, which is fetched
+    /// with a lower priority.
     fn blocks_of(&self, need: NeededData) -> Range<u64> {
         let count = self.blocks.len() as u64;
         match need {
@@ -232,7 +232,7 @@ impl IncomingFile {
             .any(|need| self.blocks_of(*need).contains(&block))
     }
 
-    /// The tickets that fail if the block cannot be fetched.
+    /// Returns the tickets that fail if the block cannot be fetched.
     pub(super) fn tickets_for(&self, block: u64) -> Vec<SupplyTicket> {
         let needs_it = |need: &NeededData| {
             *need == NeededData::Whole || self.blocks_of(*need).contains(&block)

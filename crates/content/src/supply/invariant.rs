@@ -1,4 +1,4 @@
-//! The invariants of a supply between two steps.
+//! The invariants of a fetcher between two steps.
 
 use super::*;
 
@@ -73,7 +73,7 @@ impl Supply {
         );
     }
 
-    /// Checks that the requests and tasks of a file are those of its stage and its blocks.
+    /// Checks that the requests and tasks of a file are consistent with its stage and its blocks.
     fn check_stage(&self, file: FileId, entry: &IncomingFile) {
         let requests = self
             .requests

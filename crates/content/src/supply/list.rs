@@ -1,8 +1,8 @@
-//! Fetches a list of ranges in its order, before tickets ask for them.
+//! Prefetches a list of ranges in order, before tickets request them.
 
 use super::*;
 
-/// A step looks no further than this many listed blocks that cannot be requested yet.
+/// Maximum number of listed blocks that one step skips because they cannot be requested yet.
 const WAITING_MAX: usize = 256;
 
 impl Supply {
@@ -25,7 +25,7 @@ impl Supply {
         }
     }
 
-    /// Requests listed blocks while the window has room.
+    /// Requests listed blocks until the window is full.
     pub(super) fn start_listed(&mut self) {
         let mut waiting = 0;
         let mut has_room = self.in_flight() < self.window;
@@ -54,7 +54,7 @@ impl Supply {
             Some(BlockProgress::Absent | BlockProgress::Unverified) => {
                 self.start_block(file, block)
             }
-            // It stays listed, so that it returns to the queue if its request fails.
+            // The block stays listed, so that it returns to the queue if its request fails.
             Some(
                 BlockProgress::Queued { .. } | BlockProgress::Requested | BlockProgress::Verifying,
             ) => true,

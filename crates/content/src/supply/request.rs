@@ -1,4 +1,4 @@
-//! Queues the data to request, chooses a holder for it, and sends the request.
+//! Queues the data to request, chooses a source for it, and sends the request.
 
 use super::*;
 
@@ -16,7 +16,7 @@ impl Supply {
                     is_requested: false,
                 }
             }
-            // Start over, because the next holder may send a different outline.
+            // Start over, because the next source may send a different outline.
             Part::Outline => {
                 entry.stage = FileStage::Outline {
                     from: None,
@@ -69,13 +69,14 @@ impl Supply {
             .extract_if(.., |_, request| request.to == holder)
             .map(|(_, request)| request)
             .collect();
-        // In reverse, because each goes to the front of its queue.
+        // Iterate in reverse, because each request is pushed to the front of its queue.
         for request in requests.into_iter().rev() {
             self.requeue(request.file, request.part);
         }
     }
 
-    /// The whole blocks that the unanswered requests and the blocks being verified add up to.
+    /// Returns the total size of the outstanding requests and of the blocks being verified, in
+    /// whole blocks.
     pub(super) fn in_flight(&self) -> usize {
         let requested = self.requests.values().map(|request| request.length);
         let verified = self.works.values().filter_map(|work| work.block_length);
@@ -143,7 +144,7 @@ impl Supply {
         false
     }
 
-    /// Requests the length or the next part of the outline. Returns false if no holder may be asked
+    /// Requests the length or the next part of the outline. Returns false if no source may be asked
     /// for it now.
     fn request_metadata(&mut self, file: FileId) -> bool {
         let Some(entry) = self.files.get_mut(&file) else {
@@ -207,7 +208,7 @@ impl Supply {
         true
     }
 
-    /// Verifies a block that is in the cache already, or requests it. Returns false if no holder
+    /// Verifies a block that is in the cache already, or requests it. Returns false if no source
     /// may be asked for it now.
     pub(super) fn start_block(&mut self, file: FileId, block: u64) -> bool {
         let entry = self
@@ -234,7 +235,7 @@ impl Supply {
                 .filter(|request| request.to == peer)
                 .count()
         };
-        // Files of one block take turns too.
+        // Offset by the file id, so that single-block files are spread over the sources too.
         let turn = usize::from(file.0[0]) + block as usize;
         let preferred = if self.settings.spreads {
             self.holders
@@ -282,7 +283,7 @@ impl Supply {
         });
     }
 
-    /// Sends an empty request to a holder that has stopped answering. Nothing waits for the
+    /// Sends an empty request to a source that has stopped answering. Nothing waits for the
     /// response.
     fn probe(&mut self, file: FileId) {
         let Some(to) = self.holders.take_probe(self.now) else {

@@ -1,4 +1,4 @@
-//! Handles responses from holders.
+//! Handles responses from sources.
 
 use super::*;
 
@@ -48,7 +48,7 @@ impl Supply {
         }
 
         if entry.length() != Some(response.file_length) {
-            // One of two holders reported a wrong length. Suspect the first: its report was never
+            // One of two sources reported a wrong length. Suspect the first: its report was never
             // confirmed.
             let suspect = entry.reported.map_or(from, |(_, reporter)| reporter);
             self.requeue(file, request.part);
@@ -145,7 +145,7 @@ impl Supply {
         }
     }
 
-    /// Marks earlier requests to the same holder as overtaken, and adapts the window to the
+    /// Marks earlier requests to the same source as overtaken, and adapts the window to the
     /// response time.
     fn on_answer(&mut self, number: u64, request: &SentRequest) {
         let response_time = self.now.since(request.at);
@@ -169,8 +169,8 @@ impl Supply {
         }
     }
 
-    /// Restarts the timeouts of requests to this holder, and of all tickets except those that wait
-    /// for another holder.
+    /// Restarts the timeouts of requests to this source, and of all tickets except those that wait
+    /// for another source.
     pub(super) fn on_moving(&mut self, from: PeerId) {
         if !self.holders.is_known(from) {
             return;

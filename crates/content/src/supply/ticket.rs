@@ -33,8 +33,8 @@ impl Supply {
         let entry = self.files.get_mut(&file).expect("added above");
         entry.tickets.insert(ticket, need);
         // The kernel repeats failed reads at once, so a read keeps the exclusions. Any other
-        // request is a fresh attempt, and a holder's copy may have been repaired since, so it
-        // clears them.
+        // request is a fresh attempt and clears them, because a source's replica may have been
+        // repaired since.
         if !matches!(need, NeededData::Range { .. }) {
             entry.exclusions = Exclusions::default();
         }
@@ -140,7 +140,7 @@ impl Supply {
         }
     }
 
-    /// Has the driver close the file, and drops all requests and tasks for it.
+    /// Makes the driver close the file, and drops all requests and tasks for it.
     fn cancel_work(&mut self, file: FileId) {
         let Some(entry) = self.files.get(&file) else {
             return;
@@ -169,9 +169,9 @@ impl Supply {
         }
     }
 
-    /// Closes files without tickets to make room for another file. Lazily fetched files go first,
-    /// starting with those that are not muted (see `MUTE_TIME`). Files that are fetched whole are
-    /// closed only if the new file has a ticket.
+    /// Closes files without tickets so that another file can be opened. Lazily fetched files are
+    /// closed first, starting with those that are not muted (see `MUTE_TIME`). Files that are
+    /// fetched whole are closed only if the new file has a ticket.
     fn make_room(&mut self, has_ticket: bool) -> bool {
         let now = self.now;
         let is_muted =

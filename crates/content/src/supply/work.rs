@@ -147,7 +147,7 @@ impl Supply {
         self.requeue(file, Part::Block(block));
     }
 
-    /// The file is open and has its outline: blocks can be fetched.
+    /// Starts fetching blocks, once the file is open and has its outline.
     fn on_ready(&mut self, file: FileId) {
         let entry = self.files.get_mut(&file).expect("the caller has the file");
         entry.stage = FileStage::Ready;

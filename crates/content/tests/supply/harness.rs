@@ -1,4 +1,4 @@
-//! Test harness: passes events to a supply and returns its actions as short texts.
+//! Test harness: passes events to a fetcher and returns its actions as short texts.
 
 use std::collections::BTreeMap;
 
@@ -90,8 +90,8 @@ impl Builder {
         supply
     }
 
-    /// Builds a supply whose file is open and has its outline but no blocks. The request window has
-    /// its maximum size.
+    /// Builds a fetcher whose file is open and has its outline but no blocks. The request window
+    /// has its maximum size.
     pub fn ready(self) -> SupplyTest {
         let warm = self.settings.blocks_in_flight_max as u64;
         let blocks = vec![BlockState::Absent; content::blocks(self.length) as usize];
@@ -113,7 +113,7 @@ pub struct SupplyTest {
     is_opened: bool,
     /// The id of the latest task, by its description, such as `fill 2`.
     works: BTreeMap<String, SupplyTaskId>,
-    /// The number of the latest request, by holder and requested part.
+    /// The number of the latest request, by source and requested part.
     requests: BTreeMap<(PeerId, String), u64>,
 }
 
@@ -219,7 +219,7 @@ impl SupplyTest {
         self.asks_for(ticket, self.wanted, need, timeout)
     }
 
-    /// A program reads `count` blocks.
+    /// Simulates a program that reads `count` blocks.
     pub fn reads(&mut self, ticket: u64, block: u64, count: u64) -> Vec<String> {
         let need = NeededData::Range {
             offset: block * BLOCK + 1,
@@ -258,7 +258,7 @@ impl SupplyTest {
         })
     }
 
-    /// Time passes while data from the holder arrives.
+    /// Advances the time while data from the source is arriving.
     pub fn moves(&mut self, from: PeerId, duration: Duration) -> Vec<String> {
         self.now = self.now + duration;
         self.step(SupplyEvent::Moving { from })
@@ -322,7 +322,7 @@ impl SupplyTest {
         self.answers(from, &format!("outline {offset}"), offset, true, length)
     }
 
-    /// Sends the start of the content, like a holder that does not support outlines.
+    /// Sends the start of the content, like a source that does not support outlines.
     pub fn sends_instead_of_outline(&mut self, from: PeerId) -> Vec<String> {
         self.answers(from, "outline 0", 0, false, outline_size(self.length))
     }
@@ -404,7 +404,7 @@ impl SupplyTest {
         }
     }
 
-    /// Number of requested blocks that have not arrived.
+    /// Returns the number of requested blocks that have not arrived.
     pub fn in_flight(&mut self) -> usize {
         let asked: Vec<(PeerId, String)> = self.requests.keys().cloned().collect();
         asked

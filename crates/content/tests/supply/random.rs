@@ -1,4 +1,4 @@
-//! Property tests: random events, with holders that are slow, silent, busy or wrong. Each ticket is
+//! Property tests: random events, with sources that are slow, silent, busy or wrong. Each ticket is
 //! answered or fails before its deadline, and is never answered with unverified data.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -19,7 +19,7 @@ const FILES: usize = 3;
 const HOLDERS: u64 = 3;
 const CASES: u32 = 4_000;
 
-/// How a holder responds to a request.
+/// How a source responds to a request.
 #[derive(Clone, Copy, Debug)]
 enum Behavior {
     Honest,
@@ -405,7 +405,7 @@ impl World {
         if fails {
             return self.step(SupplyEvent::Done {
                 work,
-                outcome: Outcome::Failed("no room on the disk".into()),
+                outcome: Outcome::Failed("no space left on the disk".into()),
             });
         }
 
@@ -464,7 +464,7 @@ impl World {
 
         for file in 0..FILES {
             if files_max < FILES {
-                // The supply cannot hold all files at once, so forget the others first.
+                // The fetcher cannot hold all files at once, so forget the others first.
                 (0..FILES).for_each(|other| self.run(&Incident::Forget { file: other }));
             }
             self.ask(file, NeededData::Whole, Duration::from_secs(60));
@@ -490,7 +490,7 @@ impl World {
     }
 }
 
-/// A holder's copy of a file, which does not change.
+/// A source's replica of a file, which does not change.
 #[derive(Clone, Debug)]
 enum HolderCopy {
     Here {
@@ -499,7 +499,7 @@ enum HolderCopy {
         are_right: Vec<bool>,
     },
     Unknown,
-    /// The holder does not answer.
+    /// The source does not answer.
     Away,
 }
 
@@ -519,10 +519,11 @@ fn holder_copy() -> impl Strategy<Value = HolderCopy> {
     ]
 }
 
-/// The copies of one file, one for each holder.
+/// The replicas of one file, one for each source.
 type FileCopies = Vec<HolderCopy>;
 
-/// Whether the holders can satisfy a need; `None` if that depends on holders that do not answer.
+/// Returns whether the sources can satisfy a need; `None` if that depends on sources that do not
+/// answer.
 fn can_be_had(copies: &FileCopies, length: u64, need: NeededData) -> Option<bool> {
     let has_outline = |copy: &HolderCopy| {
         matches!(
@@ -624,7 +625,7 @@ proptest! {
         let is_any_away = files.iter().flatten().any(|copy| matches!(copy, HolderCopy::Away));
         for (fared, expected) in all_at_once(&files, &asks) {
             match fared {
-                // A ticket may only stay pending if some holder does not answer.
+                // A ticket may only stay pending if some source does not answer.
                 None => prop_assert!(is_any_away),
                 Some(_) => prop_assert_eq!(fared, expected),
             }

@@ -1,4 +1,4 @@
-//! Tests of a supply that spreads the blocks of a file over its holders.
+//! Tests of a fetcher that spreads the blocks of a file over its sources.
 
 use content::{Fetching, Outcome};
 use wire::{Duration, ErrorCode};
@@ -7,7 +7,7 @@ use super::harness::{A, B, a_supply};
 
 const S: fn(u64) -> Duration = Duration::from_secs;
 
-/// The holders that these requests go to, sorted, such as `AAB`.
+/// Returns the sources that these requests go to, sorted, such as `AAB`.
 fn holders(requests: &[String]) -> String {
     let mut names: Vec<&str> = requests.iter().map(|request| &request[..1]).collect();
     names.sort_unstable();

@@ -1,5 +1,5 @@
-//! Tests with holders that send wrong data. A wrong block is requested from another holder and does
-//! not affect other blocks. A read fails at once if every holder's copy of the block is wrong.
+//! Tests with sources that send wrong data. A wrong block is requested from another source and does
+//! not affect other blocks. A read fails at once if every source's replica of the block is wrong.
 
 use content::{BlockState, Fetching, NeededData, Outcome};
 use wire::{Duration, ErrorCode};
@@ -264,7 +264,7 @@ fn a_holder_that_does_not_support_outlines_fails_at_once() {
         supply.opened(&[BlockState::Absent; 4], false),
         ["A: outline 0"]
     );
-    // The holder ignores the request's `part` field and sends the file's content.
+    // The source ignores the request's `part` field and sends the file's content.
     assert_eq!(
         supply.sends_instead_of_outline(A),
         ["distrust A", "fail 1: Wrong from A"]

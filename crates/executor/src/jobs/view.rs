@@ -1,4 +1,4 @@
-//! The definition of an executor's jobs, with a view that is renewed when it is outdated.
+//! The definition of an executor's jobs, with a workspace that is renewed when it is outdated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -17,7 +17,8 @@ use crate::frame::{Definition, Demand};
 use crate::history::Version;
 use crate::{Shared, lock, system_failure};
 
-/// The cluster deletes unused files after a day, so those of an older job are not used again.
+/// The cluster deletes unused files after a day, so the files of a job older than this are not
+/// reused.
 const UNUSED_TIME_MAX: Duration = Duration::from_secs(12 * 3_600);
 /// The directory of the inputs that are blobs.
 const BLOBS_PATH: &str = ".ziggurat";
@@ -27,7 +28,7 @@ pub(super) struct ViewSource {
     command: Vec<String>,
     variables: BTreeMap<String, Option<String>>,
     current: Option<Arc<ExecutorView>>,
-    /// When the current view was taken or last submitted.
+    /// When the current workspace was captured or last submitted.
     used_at: Instant,
     stored_blobs: BTreeMap<String, Staged>,
 }
@@ -36,7 +37,7 @@ pub(super) struct ViewSource {
 pub(super) struct ExecutorView {
     draft: JobDraft,
     pub version: Version,
-    /// `None` if the job has no view of the user's files.
+    /// `None` if the job has no workspace.
     pub listed_at: Option<WallTime>,
     /// The local directory that is `/zg/work`. `None` if calls run in a directory of the worker.
     pub project: Option<PathBuf>,
@@ -66,7 +67,7 @@ impl ViewSource {
         self.current.is_some()
     }
 
-    /// Returns a new job, its view, and the names of the blobs among its inputs.
+    /// Returns a new job, its workspace, and the names of the blobs among its inputs.
     pub(super) fn draft(
         &mut self,
         connection: &mut Connection,
@@ -180,7 +181,7 @@ impl ViewSource {
     }
 }
 
-/// Gives a job the environments of an earlier one, whatever has been installed since.
+/// Gives a job the software environments of an earlier job, ignoring anything installed since.
 fn keep_environments(draft: &mut JobDraft, earlier: &JobDraft) {
     for (file, input) in earlier.inputs.iter().zip(&earlier.spec.inputs.files) {
         let position = draft.spec.input_at(&input.path);

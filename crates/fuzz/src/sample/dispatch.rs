@@ -20,8 +20,8 @@ use super::subject::{
 };
 use crate::messages::balancer_heartbeat;
 
-/// A body that starts with the credit of a worker on which `holding` short chunks run, and the
-/// length of the credit.
+/// Returns a body that starts with the credit of a worker on which `holding` short chunks run, and
+/// the length of the credit.
 pub(super) fn with_credit(number: u64, holding: u32, rest: &[u8]) -> (Vec<u8>, u32) {
     let total = Resources {
         cpus_milli: 2_000,
@@ -140,7 +140,7 @@ pub(super) fn worker_statuses() -> Vec<Vec<u8>> {
     frames
 }
 
-/// Messages from workers to load balancers, except statuses.
+/// Returns messages from workers to load balancers, except statuses.
 pub(super) fn worker_inventories() -> Vec<Vec<u8>> {
     let mut frames = Vec::new();
     for worker in [WORKER, OTHER_WORKER] {
@@ -180,7 +180,7 @@ pub(super) fn worker_inventories() -> Vec<Vec<u8>> {
     frames
 }
 
-/// A worker's survey.
+/// Returns a worker's capability report.
 pub(super) fn survey() -> Vec<u8> {
     let survey = Survey {
         abilities: Abilities {
@@ -207,7 +207,7 @@ pub(super) fn survey() -> Vec<u8> {
     fixed.frame(WORKER, &survey.to_record())
 }
 
-/// A client's answer to a worker's question.
+/// Returns a client's upload in response to a worker's file request.
 pub(super) fn view_answer() -> Vec<u8> {
     let answer = view::ViewAnswer {
         layer: Some(FileId::of(Hash([1; 32]))),
@@ -221,7 +221,7 @@ pub(super) fn view_answer() -> Vec<u8> {
     fixed.frame(WORKER, &answer.to_record())
 }
 
-/// A worker's request for a lease, and the master's reply.
+/// Returns a worker's request for a lease, and the master's reply.
 pub(super) fn leases() -> Vec<Vec<u8>> {
     let items = &items(JOBS[0])[..2];
     let request = LeaseRequest {
@@ -250,7 +250,7 @@ pub(super) fn leases() -> Vec<Vec<u8>> {
     ]
 }
 
-/// The `MemberReports` and the `GangStates` of a gang with one member.
+/// Returns the `MemberReports` and the `GangStates` of a gang with one member.
 fn gang_records() -> [Vec<u8>; 2] {
     let address = MemberAddress {
         ip: "10.0.0.1".into(),
@@ -282,7 +282,7 @@ fn gang_records() -> [Vec<u8>; 2] {
     ]
 }
 
-/// Messages from load balancers to workers and masters.
+/// Returns messages from load balancers to workers and masters.
 pub(super) fn balancer_messages() -> Vec<Vec<u8>> {
     let mut frames = vec![
         InventoryRequest {

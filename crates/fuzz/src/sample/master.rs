@@ -15,7 +15,7 @@ use super::subject::{
     submit,
 };
 
-/// Events of every kind, in a valid order.
+/// Returns events of every kind, in a valid order.
 pub fn events(submits: &[Vec<u8>; 2]) -> Vec<LogEvent<'_>> {
     let [first, second] = JOBS;
     let ranges = vec![ChunkRange::new(0, 2), ChunkRange::new(5, 1)];
@@ -103,7 +103,7 @@ pub fn events(submits: &[Vec<u8>; 2]) -> Vec<LogEvent<'_>> {
     ]
 }
 
-/// Messages from masters.
+/// Returns messages from masters.
 pub(super) fn master_messages() -> Vec<Vec<u8>> {
     let list = NodeList {
         nodes: nodes().into(),
@@ -278,7 +278,7 @@ fn errors() -> Vec<Vec<u8>> {
     ]
 }
 
-/// One batch for each kind of event.
+/// Returns one batch for each kind of event.
 fn watch_batches() -> Vec<Vec<u8>> {
     let submits = [
         submit(1, JOBS[0], &plain_spec()),
@@ -306,7 +306,7 @@ fn watch_batches() -> Vec<Vec<u8>> {
 /// The value of `RaftMessage::step` for a snapshot, whose message also lists the members.
 const SNAPSHOT_STEP: u8 = 8;
 
-/// Raft messages of every type.
+/// Returns Raft messages of every type.
 pub fn steps(to: NodeId, from: NodeId) -> Vec<Vec<u8>> {
     let step = |step| {
         let mut body = Writer::new();

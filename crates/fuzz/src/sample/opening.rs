@@ -15,7 +15,8 @@ use super::subject::{
 use super::transfer::transfers;
 use crate::messages::{a_spec, balancer_heartbeat, submit_with_additions};
 
-/// Gives a master nodes, a primary load balancer, an account, and jobs of which one has copies.
+/// Gives a master nodes, a primary load balancer, an account, and jobs, one of which has redundant
+/// runs.
 pub fn master_opening() -> Vec<Vec<u8>> {
     let mut frames = of_kinds(requests(), &[Kind::NodeHello, Kind::RecordFile]);
     frames.extend(of_kinds(worker_statuses(), &[Kind::WorkerStatus]));
@@ -35,8 +36,8 @@ pub fn master_opening() -> Vec<Vec<u8>> {
     frames
 }
 
-/// Makes a load balancer the primary. One worker is full of chunks, and then gets a reserved
-/// container; the other has a job that was placed on it, as copies are.
+/// Returns messages that make a load balancer the primary. One worker is filled with chunks, and
+/// then gets a reserved container; the other has a job that is pinned to it, as redundant runs are.
 pub fn balancer_opening() -> Vec<Vec<u8>> {
     let submits = [
         submit(1, JOBS[0], &plain_spec()),
@@ -152,7 +153,7 @@ pub fn worker_opening() -> Vec<Vec<u8>> {
     frames
 }
 
-/// Registers a storage node that has another one to copy to, and begins uploads.
+/// Registers a storage node that has a peer to replicate to, and begins uploads.
 pub fn storage_opening() -> Vec<Vec<u8>> {
     [
         of_kinds(master_messages(), &[Kind::NodeWelcome]),

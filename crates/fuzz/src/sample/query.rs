@@ -6,7 +6,7 @@ use wire::*;
 
 use super::subject::{BALANCER, CLIENT, JOBS, KEYS, STREAM, WORKER, stored_file};
 
-/// One query of each kind.
+/// Returns one query of each kind.
 pub fn questions() -> Vec<AnyQuestion> {
     let job = JOBS[0];
     let file = stored_file(b"input").file;
@@ -105,7 +105,7 @@ pub fn questions() -> Vec<AnyQuestion> {
     ]
 }
 
-/// Queries and watches.
+/// Returns queries and watches.
 pub(super) fn queries() -> Vec<Vec<u8>> {
     let mut frames = Vec::new();
     for (request, question) in (1..).zip(questions()) {
@@ -162,7 +162,7 @@ pub(super) fn queries() -> Vec<Vec<u8>> {
     frames
 }
 
-/// A request for a stream. The leader's has a `StreamOrder` as its body.
+/// Returns a request for a stream. When the leader sends it, its body is a `StreamOrder`.
 pub(super) fn open_stream(sender: NodeId, body: &[u8]) -> Vec<u8> {
     let fixed = OpenStream {
         request: 1,

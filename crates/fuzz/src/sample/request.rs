@@ -17,7 +17,7 @@ use crate::messages::{
     J1, a_finished_chunk, a_result, failed, hello, record_file, submit_graph, succeeded,
 };
 
-/// Messages that can become log entries.
+/// Returns messages that can become log entries.
 pub fn requests() -> Vec<Vec<u8>> {
     let file = stored_file(b"input");
     let mut frames = vec![record_file(3, &file)];
@@ -280,7 +280,7 @@ pub(super) fn quota_changes() -> Vec<QuotaChange> {
     ]
 }
 
-/// Results of every kind.
+/// Returns results of every kind.
 fn all_results() -> Vec<Vec<u8>> {
     let file = stored_file(b"outputs of some chunks");
     let bundle = Bundle {
@@ -358,7 +358,7 @@ fn lost(job: JobId, has_newer_boot: bool) -> Vec<u8> {
     fixed.frame(BALANCER, records_bytes(&items))
 }
 
-/// Commands to the ledger, in a valid order.
+/// Returns commands to the ledger, in a valid order.
 pub(super) fn commands() -> Vec<Vec<u8>> {
     use ledger::Kind::{CreateToken, IssueToken, RegisterMarketWorker, StartPackage};
     let operator = name("operator").0.to_le_bytes();

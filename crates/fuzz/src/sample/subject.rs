@@ -18,13 +18,13 @@ pub const KEYS: [ClientKey; 3] = [ClientKey([0; 32]), ClientKey([11; 32]), Clien
 pub const JOBS: [JobId; 2] = [J1, J2];
 /// The job of a reserved container.
 pub const RESERVED: JobId = JobId([30; 16]);
-/// The boot of every node.
+/// The boot nonce of every node.
 pub const BOOT: BootNonce = BootNonce(1 << 32 | 0xABCD);
 pub const STREAM: wire::StreamId = wire::StreamId([40; 16]);
 pub const EPOCH: u64 = 1;
 /// Number of chunks of each job.
 pub const CHUNKS: u32 = 12;
-/// The id of a cluster founded by `MASTER`.
+/// The id of a cluster created by `MASTER`.
 pub const CLUSTER: [u8; 16] = [
     187, 130, 114, 26, 158, 88, 40, 11, 36, 204, 215, 55, 195, 108, 242, 114,
 ];
@@ -64,7 +64,7 @@ pub fn stored_file(content: &[u8]) -> StoredFile {
     }
 }
 
-/// A spec that uses fields of most subjects.
+/// Returns a spec that sets fields from most feature areas.
 pub fn spec() -> JobSpec {
     let input = stored_file(b"input");
     JobSpec {

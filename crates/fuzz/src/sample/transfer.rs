@@ -4,7 +4,7 @@ use wire::*;
 
 use super::subject::{CLIENT, STORAGE, STREAM, WORKER, stored_file};
 
-/// File transfers and streams, from both sides.
+/// Returns file transfers and streams, from both sides.
 pub(super) fn transfers() -> Vec<Vec<u8>> {
     let file = stored_file(b"input");
     let file_uuid = file.file;

@@ -10,7 +10,7 @@ use wire::{ChunkRange, WallTime, log};
 
 use crate::for_each_plan;
 
-/// Requests as log entries contain them, including those that the leader generates itself.
+/// Returns requests as log entries contain them, including those that the leader generates itself.
 pub(crate) fn requests() -> Vec<Vec<u8>> {
     let mut frames = sample::requests();
     for epoch in [sample::EPOCH, sample::EPOCH + 1] {
@@ -80,7 +80,7 @@ pub(crate) fn requests() -> Vec<Vec<u8>> {
     frames
 }
 
-/// A state to which the samples refer.
+/// Returns a state to which the samples refer.
 pub(crate) fn a_state() -> State {
     let mut state = State::default();
     let samples = requests();

@@ -34,7 +34,7 @@ fn a_load_balancer() -> LoadBalancer {
     LoadBalancer::new(config, Instant(0))
 }
 
-/// The most likely sender.
+/// Returns the most likely sender.
 fn likely_sender(frame: &[u8]) -> PeerId {
     let is_master = |kind: Kind| kind.senders() == [wire::Role::Master];
     match frame.first().copied().and_then(Kind::from_number) {

@@ -38,7 +38,7 @@ struct Group {
 }
 
 impl Group {
-    /// Three masters with a leader and some jobs.
+    /// Creates three masters with a leader and some jobs.
     fn new() -> Self {
         let now = Instant(1_000_000);
         let core = |node| {

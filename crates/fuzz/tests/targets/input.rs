@@ -7,7 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use fuzz::{PLAN_SIZE_MAX, Plan};
 
-/// True if the environment asks for fresh inputs, or for the replay of one.
+/// Returns true if the environment asks for fresh inputs, or for the replay of one.
 pub(crate) fn is_from_bolero() -> bool {
     [
         "BOLERO_RANDOM_TEST_TIME_MS",
@@ -27,7 +27,7 @@ pub(crate) fn for_each_fixed(count: u64, test: impl Fn(&mut Plan<'_>)) {
     }
 }
 
-/// A chain of hashes that depends only on `number`.
+/// Returns a chain of hashes that depends only on `number`.
 fn fixed(number: u64) -> Vec<u8> {
     let mut hash = content::hash_bytes(&number.to_le_bytes()).0;
     let length = usize::from(u16::from_le_bytes([hash[0], hash[1]])) % (PLAN_SIZE_MAX + 1);

@@ -6,7 +6,7 @@ use ledger::{Genesis, Kind, Ledger, Name, Reply};
 
 use crate::for_each_plan;
 
-/// Valid command bodies, and names to build others from.
+/// Returns valid command bodies, and names to build others from.
 fn bodies() -> Vec<Vec<u8>> {
     let commands =
         sample::requests()

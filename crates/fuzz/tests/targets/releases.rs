@@ -1,7 +1,8 @@
-//! This version reads the messages of every release, as `tests/releases/VERSION/messages.json` has
-//! recorded them, and those of a fresh record.
+//! Checks that this version can read the messages of every release, as recorded in
+//! `tests/releases/VERSION/messages.json`, and a fresh recording of its own messages.
 //!
-//! `cargo xtask release` sets `RECORD_RELEASE` to the folder that gets those of this version.
+//! `cargo xtask release` sets `RECORD_RELEASE` to the directory in which to record the messages of
+//! this version.
 
 use std::fs;
 use std::path::Path;
@@ -13,7 +14,7 @@ use wire::event::LogEvent;
 use wire::query::AnyQuestion;
 use wire::{KINDS, Kind, KindRow, Message, Reader, Record, hex, parse_hex};
 
-/// Masters of different builds exchange these, so they cannot even grow.
+/// Masters of different builds exchange these kinds, so not even new fields may be added.
 const FROZEN: [Kind; 1] = [Kind::RaftMessage];
 
 fn layout(row: &KindRow) -> Value {
@@ -25,7 +26,7 @@ fn layout(row: &KindRow) -> Value {
     json!({ "number": row.kind as u8, "name": row.name, "size_min": row.size_min, "fields": fields })
 }
 
-/// The kind of a message, and what its body was read as.
+/// Returns the kind of a message, and a description of its decoded body.
 fn reading(frame: &[u8]) -> Option<String> {
     let message = Message::decode(frame).ok()?;
     let body = match message {
@@ -46,7 +47,7 @@ fn reading(frame: &[u8]) -> Option<String> {
     Some(format!("{}: {body}", message.kind().name()))
 }
 
-/// The content of `messages.json` for this version.
+/// Returns the content of `messages.json` for this version.
 fn record() -> Value {
     let layouts: Vec<Value> = KINDS.iter().map(layout).collect();
     let samples: Vec<Value> = sample::frames()

@@ -8,7 +8,7 @@ use wire::{WallTime, log};
 use crate::apply::{a_state, requests};
 use crate::for_each_plan;
 
-/// A variety of states.
+/// Returns a variety of states.
 fn states() -> Vec<State> {
     let mut states = vec![State::default(), a_state()];
     let samples = requests();

@@ -55,7 +55,7 @@ fn a_storage_node() -> Storage {
     Storage::new(config, Instant(0))
 }
 
-/// A possible result of a disk order.
+/// Returns a possible result of a disk order.
 fn result(order: &DiskOrder, plan: &mut Plan<'_>) -> DiskResult {
     let may_fail = matches!(
         order,

@@ -22,8 +22,8 @@ use wire::{
 
 use crate::for_each_plan;
 
-/// Maximum allocation for an input of this length. Decoded records take more space than their
-/// bytes.
+/// Returns the maximum allocation for an input of this length. Decoded records take more space than
+/// their bytes.
 fn room_for(bytes: &[u8]) -> usize {
     64 * 1024 + 64 * bytes.len()
 }
@@ -177,7 +177,7 @@ fn messages_are_decoded_or_refused() {
     });
 }
 
-/// Valid records of every type.
+/// Returns valid records of every type.
 fn bodies() -> Vec<Vec<u8>> {
     let mut file = Writer::new();
     sample::stored_file(b"bytes").encode(&mut file);

@@ -50,7 +50,7 @@ fn a_worker(node: NodeId) -> Worker {
     worker
 }
 
-/// The most likely sender.
+/// Returns the most likely sender.
 fn likely_sender(frame: &[u8]) -> PeerId {
     match frame.first().copied().and_then(Kind::from_number) {
         Some(kind) if kind.senders() == [Role::LoadBalancer] => BALANCERS[0],

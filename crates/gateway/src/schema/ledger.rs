@@ -52,7 +52,7 @@ objects! {
     }
     ACCOUNT_KEY "AccountKey" {
         "pubkey": Text, "Public key in hex";
-        "login": Nullable(&Text), "The key in `zg key list` with which it ends";
+        "login": Nullable(&Text), "The key in `zg key list` that it is tied to: it is valid only as long as that key";
         "last_nonce": LARGE, "Nonce of the last command that it has signed";
     }
     pub BALANCE "Balance" {
@@ -66,18 +66,18 @@ objects! {
         "role": Text, "worker, dispatcher or tester";
         "account": Text, "The account that earns";
         "customer": Text, "The account that pays";
-        "quantity": Text, "CPU time, or the time of a lease";
+        "quantity": Text, "CPU time, or the duration of a rental";
         "rate": Text, "Price for a unit";
         "sum": Text, "Amount; negative if this account has paid it";
     }
     pub STATEMENT "Statement" {
         "account": Text, "Name";
         "balances": List(&Text), "The amounts that it can spend";
-        "locked": List(&LOCKED), "Its money in funds and leases";
+        "locked": List(&LOCKED), "Its money that is locked in funds and rentals";
         "earned": List(&STATEMENT_ROW), "What it has earned, by customer";
         "spent": List(&STATEMENT_ROW), "What it has spent, by seller";
-        "earned_total": List(&Text), "The sums of what it has earned, by token";
-        "spent_total": List(&Text), "The sums of what it has spent, by token";
+        "earned_total": List(&Text), "Its total earnings, by token";
+        "spent_total": List(&Text), "Its total spending, by token";
     }
     LOCKED "LockedMoney" {
         "for": Text, "The fund or lease";
@@ -92,7 +92,7 @@ objects! {
         "workers": List(&Text), "The sellers";
         "work": Text, "Cost of the workers";
         "testers": Integer, "Number of testers";
-        "testing": Text, "The most that they can cost";
+        "testing": Text, "Maximum cost of the testers";
         "cost": Text, "The sum of both";
     }
     pub EARNINGS "Earnings" {
@@ -152,7 +152,7 @@ objects! {
         "dispatcher_pay": Text, "Pay of dispatchers";
         "pay_by_hand": Flag, "True if it pays only when payout is called";
         "owed": Text, "The part of the fund that is due";
-        "admitted": List(&ADMITTED), "The nodes of others that its owner has chosen";
+        "admitted": List(&ADMITTED), "Nodes of other accounts that the protocol's owner has admitted";
     }
     ADMITTED "AdmittedWorker" {
         "node": Text, "Name of the node";
@@ -176,14 +176,14 @@ objects! {
         "to": List(&Text), "The projects and accounts that it serves; empty = all";
         "cpus": Integer, "Number of CPUs";
         "memory": LARGE, "Memory in MiB";
-        "disk": Integer, "Room for volumes in GiB";
+        "disk": Integer, "Disk space for volumes in GiB";
         "reserved": Map(&Integer), "The reserved part of cpu, memory and disk";
         "cpu_price": Text, "Price of a CPU, such as 1 ZIG/cpu-hour";
         "memory_price": Text, "Price of memory, such as 0.1 ZIG/gib-hour";
         "disk_price": Text, "Price of volumes";
         "sign_orders": Flag, "True if its owner signs each order";
-        "busy": Flag, "True if a part of it is leased";
-        "agreement": Nullable(&Text), "Address of the agreement that holds all of it";
+        "busy": Flag, "True if a part of it is rented";
+        "agreement": Nullable(&Text), "Address of the agreement that rents the whole worker";
         "uptime": Integer, "Share of the time that it was up, from 0 to 1000";
         "reputation": Map(&Integer), "Counters of its past agreements, and a score from 0 to 1000";
     }
@@ -223,7 +223,7 @@ objects! {
         "since": Integer, "Block in which it was chosen";
         "paid": Text, "Amount that it has received";
         "reports": Integer, "Number of checks that it has answered";
-        "agreed": Integer, "Number of these in which its output was right";
+        "agreed": Integer, "Number of answered checks in which its output was correct";
     }
     pub LETTER "Letter" {
         "id": Text, "Hash of the letter, in hex";

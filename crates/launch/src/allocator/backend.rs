@@ -39,7 +39,7 @@ pub struct Templates {
     pub cancel: String,
     /// Prints the end of an allocation's log. Without it, the file `$log` is read.
     pub log: Option<String>,
-    /// The path of `zg` in an allocation. Default: that of this program.
+    /// The path of `zg` in an allocation. Defaults to the path of this program.
     pub program: Option<String>,
 }
 
@@ -88,7 +88,7 @@ impl Templates {
 /// Runs the templates.
 pub struct Backend {
     pub templates: Templates,
-    /// The variables that all templates get.
+    /// The environment variables that all templates get.
     pub variables: Vec<(&'static str, String)>,
     /// The user's arguments, as `"$@"`.
     pub arguments: Vec<String>,
@@ -174,8 +174,8 @@ enum RunError {
     Failed { status: ExitStatus, stderr: String },
 }
 
-/// The streams are files without names, so that a process that the command leaves behind blocks
-/// nothing.
+/// The standard streams are unnamed files, so that a process that the command leaves behind cannot
+/// block the caller.
 fn run_with_timeout(command: &mut Command, input: &str) -> Result<String, RunError> {
     let mut stdin = tempfile::tempfile()?;
     let stdout = tempfile::tempfile()?;

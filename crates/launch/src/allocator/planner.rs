@@ -1,15 +1,15 @@
 //! Decides which allocations to submit and to cancel. It performs no I/O and reads no clock.
 //!
-//! The other system's queue is the only state that matters. What the planner remembers only makes
-//! it more careful: it acts on a demand that two polls in a row have shown, and it pauses after
-//! failures.
+//! The other system's queue is the only authoritative state. The planner's own state only makes it
+//! more careful: it acts on a demand only after two consecutive polls have shown it, and it pauses
+//! after failures.
 
 use std::collections::BTreeMap;
 
 use wire::allocator::WorkerDemand;
 use wire::{Duration, Instant};
 
-/// The pause after a failure doubles from the first to the second of these.
+/// The pause after a failure doubles, from `PAUSE_MIN` up to `PAUSE_MAX`.
 const PAUSE_MIN: Duration = Duration::from_secs(5);
 const PAUSE_MAX: Duration = Duration::from_secs(600);
 /// Maximum number of submits after one poll.
@@ -17,7 +17,7 @@ const SUBMITS_MAX: usize = 20;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Allocation {
-    /// Its id in the other system.
+    /// The allocation's ID in the other system.
     pub id: String,
     pub name: String,
     pub state: AllocationState,
@@ -27,7 +27,7 @@ pub struct Allocation {
 pub enum AllocationState {
     Pending,
     Running,
-    /// It stays listed until it is canceled.
+    /// An ended allocation stays listed until it is canceled.
     Ended,
 }
 
@@ -36,11 +36,11 @@ pub enum AllocStep {
     Submit,
     /// Cancels a pending allocation, or removes an ended one from the list.
     Cancel(Allocation),
-    /// Its worker has registered under this name.
+    /// The allocation's worker has registered under this name.
     Started(Allocation, String),
-    /// It has ended after its worker had registered, or because it was canceled here.
+    /// The allocation ended after its worker had registered, or because the planner canceled it.
     Ended(Allocation),
-    /// It has ended without a worker.
+    /// The allocation ended before its worker registered.
     Failed(Allocation),
 }
 
@@ -58,7 +58,7 @@ pub struct Planner {
     tracked: BTreeMap<String, Tracked>,
     /// The demand at the last poll.
     demand: Option<usize>,
-    /// The current pause; `None` = nothing has failed since a worker has registered.
+    /// The current pause, or `None` if nothing has failed since a worker last registered.
     pause: Option<Duration>,
     paused_until: Instant,
 }
@@ -71,8 +71,8 @@ impl Planner {
         }
     }
 
-    /// Takes this allocator's allocations, those that should start last at the end, and the demand
-    /// after them.
+    /// Handles a poll. `listed` holds this allocator's allocations, ending with those that should
+    /// start last. `demand` must have been read after that listing.
     pub fn on_poll(
         &mut self,
         listed: &[Allocation],
@@ -92,7 +92,7 @@ impl Planner {
             .min(SUBMITS_MAX);
         let submits = match self.pause {
             None => missing,
-            // After a failure, one allocation at a time finds out whether the cause is gone.
+            // After a failure, submit one allocation at a time to test whether the cause is fixed.
             Some(_) => missing.min(usize::from(coming == 0 && now >= self.paused_until)),
         };
         steps.extend(vec![AllocStep::Submit; submits]);
@@ -147,7 +147,7 @@ impl Planner {
                 steps.push(AllocStep::Started(allocation.clone(), worker.clone()));
             }
 
-            // It may have started just before it was to be canceled.
+            // The allocation may have started just before it was canceled.
             let is_canceled = was_canceled && !has_registered;
             self.tracked.insert(
                 allocation.name.clone(),
@@ -231,8 +231,8 @@ impl Planner {
         self.pause.unwrap_or_default()
     }
 
-    /// The numbers of allocations whose workers are yet to come, and of those whose workers have
-    /// registered.
+    /// The number of allocations whose workers have not registered yet, and the number whose
+    /// workers have.
     pub fn counts(&self) -> (usize, usize) {
         let wanted = || self.tracked.values().filter(|tracked| !tracked.is_canceled);
         let running = wanted().filter(|tracked| tracked.has_registered).count();

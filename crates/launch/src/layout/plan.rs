@@ -102,7 +102,7 @@ pub struct NodePlan {
     pub certificate: Certificate,
     /// The address that its control socket binds.
     pub bind: String,
-    /// The same for the second socket, which masters use for Raft and storage nodes for bulk
+    /// The address of the second socket, which masters use for Raft and storage nodes for bulk
     /// transfers.
     pub second_bind: String,
     /// The setting `address`.
@@ -211,7 +211,7 @@ impl BoundEndpoints {
 }
 
 impl FreePorts {
-    /// The endpoints of a process on this machine. Those in an existing settings file are kept,
+    /// The endpoints of a process on this machine. Endpoints in an existing settings file are kept,
     /// because other processes may refer to them.
     fn binds(&mut self, dir: &ProcessDir, role: Role) -> Result<(String, String), Failure> {
         let bound = if dir.is_complete() {

@@ -2,7 +2,7 @@
 
 use rustix::thread::{CpuSet, sched_getaffinity};
 
-/// What each worker offers instead of its share of the machine.
+/// Overrides for the resources that each worker offers, instead of its share of the machine.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Pretence {
     pub cpus: Option<u32>,
@@ -26,7 +26,7 @@ pub fn of_this_machine(workers: usize, pretence: Pretence) -> Vec<MachineShare> 
     let usable = sched_getaffinity(None).ok();
     let cpus =
         (0..CpuSet::MAX_CPU).filter(|cpu| usable.map_or(*cpu == 0, |usable| usable.is_set(*cpu)));
-    // A control group may allow less time than its CPUs have.
+    // A cgroup may limit CPU time to less than its number of CPUs.
     let count = std::thread::available_parallelism().map_or(1, usize::from);
     let cpus: Vec<u32> = cpus.take(count).map(|cpu| cpu as u32).collect();
     let machine = rustix::system::sysinfo();

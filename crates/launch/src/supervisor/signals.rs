@@ -13,7 +13,7 @@ use wire::ErrorCode;
 pub struct Signals {
     fd: OwnedFd,
     stops_at_hangup: bool,
-    /// True if the last signal that asked to stop was SIGINT.
+    /// True if the last stop signal was SIGINT.
     pub was_interrupt: Cell<bool>,
 }
 
@@ -71,7 +71,7 @@ impl Signals {
         Ok(())
     }
 
-    /// Waits for a signal, up to `timeout`. Returns true if one has asked to stop.
+    /// Waits for a signal, up to `timeout`. Returns true if a stop signal has arrived.
     pub fn wait(&self, timeout: Option<Duration>) -> bool {
         // Rounded up, so that the caller's deadline has passed afterwards.
         let timeout =

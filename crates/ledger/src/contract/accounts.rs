@@ -101,7 +101,7 @@ impl Ledger {
         Ok(tid)
     }
 
-    /// Opens an account without a key, as which a project is funded. Does nothing if the name is
+    /// Opens the keyless account through which a project is funded. Does nothing if the name is
     /// taken.
     pub fn open_project(&mut self, name: Name, epoch_us: u64) -> Applied {
         if self.account(name).is_some() {

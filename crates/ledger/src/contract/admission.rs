@@ -29,7 +29,7 @@ impl Ledger {
         working.map(|(node, worker)| (*node, worker.cpus)).collect()
     }
 
-    /// Why an admitted node gets no work, in a word.
+    /// Returns a short code for the reason why an admitted node gets no work.
     pub(crate) fn admission_obstacle(
         &self,
         protocol: &Protocol,
@@ -57,8 +57,8 @@ impl Ledger {
                 && pay.amount >= price.amount
     }
 
-    /// The protocol whose workers and dispatcher `sender` chooses: its own, or the main one if it
-    /// acts for the jobs contract.
+    /// Returns the protocol whose workers and dispatcher `sender` chooses: the sender's own
+    /// protocol, or the researcher's main protocol if the sender acts for the jobs contract.
     pub(super) fn protocol_of_sender(&self, sender: Name, researcher: Name) -> Result<ProtocolKey> {
         if self.protocol(sender, researcher).is_some() {
             self.expect_connected()?;
@@ -151,7 +151,8 @@ impl Ledger {
         let protocol = self.registry.protocols.get_mut(&key);
         let admitted = &mut protocol.expect("the caller has found it").admitted;
 
-        // Time that has passed stays at the number of CPUs that was admitted then.
+        // Time that has already passed is still counted with the previously admitted number of
+        // CPUs.
         let unused = admitted
             .get(&node)
             .filter(|known| known.end.is_none())
@@ -169,8 +170,8 @@ impl Ledger {
         );
     }
 
-    /// Ends the admission of a worker's nodes, or of one of them. The worker's row stays while
-    /// something is owed.
+    /// Ends the admission of one or all of a worker's nodes. The worker's row is kept while it is
+    /// still owed money.
     pub(crate) fn delete_worker(&mut self, sender: Name, body: &[u8]) -> Result<()> {
         let (worker, researcher, node) =
             unpack(body, |from| (from.name(), from.name(), from.node()))?;
@@ -220,8 +221,8 @@ impl Ledger {
         self.remove_contributor(ContributorRole::Worker, worker, researcher)
     }
 
-    /// Ends the admission of a node on which jobs of this protocol fail that succeed elsewhere.
-    /// Other protocols keep the node, because the failures may be the fault of these jobs.
+    /// Ends the admission of a node that fails jobs of this protocol which succeed on other nodes.
+    /// Other protocols keep the node, because these jobs may be at fault.
     pub fn suspend(&mut self, key: ProtocolKey, node: NodeUuid, epoch_us: u64) -> Applied {
         let protocol = self.registry.protocols.get_mut(&key);
         let admitted = protocol.and_then(|protocol| protocol.admitted.get_mut(&node));

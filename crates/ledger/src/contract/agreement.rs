@@ -1,4 +1,4 @@
-//! Agreements after their purchase: acknowledgement, the end of leases, and the settlement.
+//! Agreements after their purchase: acknowledgement, the end of rentals, and the settlement.
 //!
 //! The masters run the client's job on the bought workers. What that job does never changes pay.
 //! `reputation.rs` decides the verdicts on the workers.
@@ -127,7 +127,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// Acknowledges an agreement for the worker with this lease, in the first block in which its
+    /// Acknowledges an agreement for the worker with this rental, in the first block in which its
     /// node is up.
     pub(super) fn on_worker_up(&mut self, address: Address, lease: LeaseId) {
         let height = self.height();
@@ -178,13 +178,14 @@ impl Ledger {
         ensure!(
             has_left,
             "not_authorized",
-            "'{sender}' neither holds nor sells a lease of this agreement"
+            "'{sender}' is neither the buyer nor the seller of a rental in this agreement"
         );
         Ok(())
     }
 
-    /// Ends an account's part in an open agreement: all of it for the client, otherwise its own
-    /// lease. Returns false if it has none.
+    /// Ends an account's participation in an open agreement. The client ends the whole agreement;
+    /// any other account ends only its own rental. Returns false if the account is not a
+    /// participant.
     pub(super) fn leave_agreement(&mut self, address: Address, account: Name) -> bool {
         let agreement = &self.market.agreements[&address];
         if agreement.is_open() && agreement.client == account {
@@ -208,7 +209,7 @@ impl Ledger {
             worker.has_passed = worker.verdict(blocks, height).filter(|passed| !passed);
             worker.has_left = true;
         }
-        // The others can no longer be a majority for any chunk.
+        // The remaining workers can no longer form a majority for any chunk.
         if agreement.serving().count() * 2 <= agreement.redundancy as usize {
             self.settle(address);
         } else {
@@ -259,7 +260,7 @@ impl Ledger {
         }
     }
 
-    /// Ends the leases of the workers that have not acknowledged in time.
+    /// Ends the rentals of the workers that have not acknowledged in time.
     fn drop_no_shows(&mut self, address: Address) {
         let mut missing = Vec::new();
         for worker in &mut self.market.agreement(address).workers {
@@ -284,7 +285,7 @@ impl Ledger {
         }
     }
 
-    /// Ends all leases of an agreement, and turns its reports into reputation.
+    /// Ends all rentals of an agreement, and turns its reports into reputation.
     fn settle(&mut self, address: Address) {
         let mut agreement = self.market.agreements[&address].clone();
         let mut paid = 0;

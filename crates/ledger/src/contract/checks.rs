@@ -20,16 +20,17 @@ use crate::table::id::Address;
 use crate::table::lease::LeaseUse;
 use crate::{Digest, Name, NodeUuid, Offer, Result};
 
-/// The longest that a check takes, in blocks.
+/// Maximum duration of a check, in blocks.
 const CHECK_BLOCKS: u64 = 30;
-/// A tester is not drawn if one CPU of it costs more than this many times a whole bought worker.
-/// Otherwise one offer could make every purchase too dear.
+/// Maximum ratio of the price of one CPU of a tester to the price of a whole bought worker. More
+/// expensive testers are not drawn, because one offer could otherwise make every purchase too
+/// expensive.
 const PRICE_FACTOR_MAX: i128 = 10;
 /// The script of the built-in check.
 const BUILT_IN_CHECK: &str = r#"x=$CHECK_SEED; for i in $(seq 20); do x=$({ echo "$x"; seq 20000; } | sha256sum) || exit; done; echo "$x""#;
 
 impl Ledger {
-    /// The command of check jobs. It finds its input in `$CHECK_SEED`.
+    /// Returns the command line of check jobs. The command reads its input from `$CHECK_SEED`.
     pub fn check_command_line(&self) -> Vec<String> {
         if self.market.check.is_empty() {
             ["sh", "-c", BUILT_IN_CHECK].map(String::from).into()
@@ -58,7 +59,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// The offers that may test these workers for a client, in the order of their registration.
+    /// Returns the offers that may act as testers of `workers` for `client`, in the order of their
+    /// registration.
     pub(crate) fn tester_candidates(&self, client: Name, workers: &[Offer]) -> Vec<&Offer> {
         let dearest = workers
             .iter()
@@ -101,7 +103,8 @@ impl Ledger {
         .collect()
     }
 
-    /// The blocks for which a tester is held in an agreement that lasts `length` more blocks.
+    /// The number of blocks for which a tester is rented in an agreement that lasts `length` more
+    /// blocks.
     fn testing_blocks(&self, length: u64) -> u64 {
         match self.market.rules.rotate_testers_every {
             0 => CHECK_BLOCKS,
@@ -112,7 +115,7 @@ impl Ledger {
         }
     }
 
-    /// The most that these testers can cost. `None` if nobody can pay it.
+    /// Returns the maximum cost of `testers`, or `None` if it exceeds the largest possible amount.
     pub(crate) fn testing_cost(&self, testers: &[Offer], length: u64) -> Option<u64> {
         total(
             testers
@@ -121,7 +124,7 @@ impl Ledger {
         )
     }
 
-    /// Leases a tester. The caller has checked the client's balance.
+    /// Rents a tester. The caller has checked the client's balance.
     pub(super) fn add_tester(&mut self, address: Address, offer: &Offer) {
         let Agreement { end, .. } = *self.market.agreement(address);
         let escrow = self
@@ -155,7 +158,7 @@ impl Ledger {
         });
     }
 
-    /// The testers of an agreement whose leases have not ended.
+    /// The testers of an agreement whose rentals have not ended.
     pub fn current_testers<'a>(
         &'a self,
         agreement: &'a Agreement,
@@ -166,8 +169,8 @@ impl Ledger {
             .filter(|tester| self.leases.open.contains(&tester.lease))
     }
 
-    /// Replaces each tester with one that is not dearer, if there is one. The new one gets the
-    /// escrow of the old one, so the client never pays more than at the purchase.
+    /// Replaces each tester with one that costs no more, if there is one. The new tester takes over
+    /// the old tester's escrow, so the client never pays more than was agreed at the purchase.
     pub(super) fn rotate_testers(&mut self, address: Address) {
         let current: Vec<Tester> = self
             .current_testers(&self.market.agreements[&address])
@@ -235,8 +238,8 @@ impl Ledger {
         })
     }
 
-    /// Ends a check if nothing more can be learned from it: all nodes have answered, a majority
-    /// that has all workers agrees, or its time is over. Otherwise changes nothing.
+    /// Ends a check once its outcome is final: all nodes have answered, a majority that includes
+    /// all workers agrees, or the check has timed out. Otherwise changes nothing.
     pub fn end_check(
         &mut self,
         address: Address,
@@ -262,7 +265,8 @@ impl Ledger {
         let all = [&of_workers[..], &of_testers].concat();
         let outputs: Vec<CheckResult> = all.iter().copied().filter(is_output).collect();
 
-        // The right output is that of most nodes that have one, and a tester must be among them.
+        // The correct output is the majority output among the nodes that produced one. That
+        // majority must include a tester.
         let right = majority(&outputs, outputs.len())
             .copied()
             .filter(|right| of_testers.contains(right));
@@ -339,7 +343,8 @@ impl Ledger {
 
         if result == right {
             worker.checks_passed += 1;
-        // Later checks run beside the client's job, which can keep them from starting or ending.
+        // Later checks run alongside the client's job, which can prevent them from starting or
+        // finishing.
         } else if is_first || is_output(&result) {
             worker.has_failed_check = true;
             emit!(

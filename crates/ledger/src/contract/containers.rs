@@ -36,13 +36,14 @@ pub struct ReservedContainer {
     /// Uuid of the node.
     pub node: [u8; 16],
     pub image: String,
-    /// Empty = the image's own command.
+    /// The command line. If it is empty, the image's own command is used.
     pub command: Vec<String>,
     pub environment: Vec<(String, String)>,
-    /// The variables that get secrets of the customer, each with the name of its secret.
+    /// The environment variables that are set from the customer's secrets, each with the name of
+    /// its secret.
     pub secrets: Vec<(String, String)>,
     pub cpus: u32,
-    /// MiB.
+    /// Memory in MiB.
     pub memory: u64,
     pub volumes: Vec<ReservedVolume>,
     /// Time at which the reservation ends, in microseconds since 1970.
@@ -53,7 +54,7 @@ pub struct ReservedContainer {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReservedVolume {
     pub id: WorkloadId,
-    /// GiB.
+    /// Size in GiB.
     pub size: u64,
     pub path: String,
 }
@@ -68,8 +69,9 @@ impl Ledger {
             .collect()
     }
 
-    /// If a command registers a reservation: its customer, unless the sender may not order for that
-    /// one, and the fields that must hold names of the customer's secrets, each with its value.
+    /// For a command that registers a reservation, returns the customer (`None` if the sender may
+    /// not order for that customer), and the name and value of each field that must name one of the
+    /// customer's secrets.
     pub fn secrets_in(&self, command: &[u8]) -> (Option<Name>, Vec<(String, String)>) {
         let command = SignedCommand::decode(command)
             .ok()
@@ -223,8 +225,8 @@ impl Ledger {
     }
 }
 
-/// The order in a `register_reservation`, and the tid of its customer. Null and 0 if it is
-/// malformed.
+/// Returns the order in a `register_reservation`, and the tid of its customer. Returns null and 0
+/// if the body is malformed.
 fn order_in(body: &[u8]) -> (Value, u32) {
     let fields = unpack(body, |from| {
         (
@@ -239,8 +241,8 @@ fn order_in(body: &[u8]) -> (Value, u32) {
         .unwrap_or_default()
 }
 
-/// The words of an entry point: a list in JSON, as in a Dockerfile, or else a text with spaces
-/// between them.
+/// Splits an entry point into arguments. It is either a JSON list, as in a Dockerfile, or a
+/// space-separated string.
 fn words_of(entrypoint: &str) -> Vec<String> {
     serde_json::from_str(entrypoint)
         .unwrap_or_else(|_| entrypoint.split_whitespace().map(str::to_owned).collect())

@@ -1,8 +1,8 @@
-//! The money of leases: it is locked when one begins, paid for the time that it is held, and
-//! returned when it ends.
+//! Payment for rentals: money is locked when a rental begins and paid out for the time that the
+//! node is held. The rest is refunded when the rental ends.
 //!
 //! Pay depends only on the masters' clock and on the heartbeats of the node. Neither side can
-//! change it by what its programs do.
+//! influence it through the programs that it runs.
 
 use crate::event::emit;
 use crate::ledger::{Applied, Ledger};
@@ -12,12 +12,13 @@ use crate::table::id::LeaseId;
 use crate::table::lease::{Lease, LeaseUse};
 use crate::{Name, NodeUuid, Offer, Rate};
 
-/// The time that one block of an agreement is paid as, in microseconds.
+/// The time that is billed for one block of an agreement, in microseconds.
 pub(crate) const BLOCK_US: u64 = 1_000_000;
-/// Of a longer pause between two blocks, a reservation pays only this much, in microseconds.
+/// The maximum time that a reservation is billed for the interval between two blocks, in
+/// microseconds.
 const PAUSE_MAX_US: u64 = 10_000_000;
 
-/// The terms of a new lease.
+/// The terms of a new rental.
 pub(super) struct NewLease {
     pub(super) buyer: Name,
     pub(super) usage: LeaseUse,
@@ -26,7 +27,7 @@ pub(super) struct NewLease {
 }
 
 impl Ledger {
-    /// Locks the buyer's money for a lease on the node of `offer`. The caller has checked the
+    /// Locks the buyer's money for a rental on the node of `offer`. The caller has checked the
     /// balance.
     pub(super) fn open_lease(&mut self, offer: &Offer, terms: NewLease) -> LeaseId {
         let NewLease {
@@ -67,8 +68,9 @@ impl Ledger {
         );
     }
 
-    /// The nodes of which the next block needs to know whether they are up: those that have a lease
-    /// or are down, and the other offered ones twice per heartbeat window.
+    /// Returns the nodes whose liveness must be reported for the next block. Rented nodes and nodes
+    /// that are down are checked in every block, all other offered nodes twice per heartbeat
+    /// window.
     pub fn watched_nodes(&self) -> Vec<NodeUuid> {
         let is_due = self
             .height()
@@ -87,8 +89,8 @@ impl Ledger {
         nodes
     }
 
-    /// Records that these nodes are up in this block. No signature is needed: a seller consents by
-    /// making an offer.
+    /// Records that `nodes` are up in the current block. No signature is needed: a seller consents
+    /// by making an offer.
     pub fn on_nodes_up(&mut self, nodes: &[NodeUuid], epoch_us: u64) -> Applied {
         self.advance_time(epoch_us);
         for node in nodes {
@@ -114,8 +116,8 @@ impl Ledger {
         self.finish(LedgerInput::NodesUp(nodes.to_vec()))
     }
 
-    /// Pays the seller for the time that the lease has been held. A fraction of the smallest unit
-    /// waits for the next time.
+    /// Pays the seller for the time that the rental has been held. A fraction of the smallest unit
+    /// is carried over to the next settlement.
     pub(crate) fn settle_lease(&mut self, id: LeaseId) {
         let lease = self.leases.existing(id);
         let pay = (lease.price.earned(lease.held_us).units() as u64 - lease.paid).min(lease.escrow);
@@ -151,7 +153,8 @@ impl Ledger {
         );
     }
 
-    /// Settles a lease and returns the rest to the buyer. Does nothing if it has ended.
+    /// Settles a rental and refunds the remaining escrow to the buyer. Does nothing if the rental
+    /// has already ended.
     pub(super) fn close_lease(&mut self, id: LeaseId) {
         if !self.leases.open.remove(&id) {
             return;

@@ -1,8 +1,8 @@
-//! Keeps the keys of an account in step with its logins to the cluster. Only the masters give these
+//! Keeps the keys of an account in sync with its cluster logins. Only the masters submit these
 //! inputs.
 //!
-//! Each is a record of the journal, so an audit knows which keys were valid when a command was
-//! signed.
+//! Each input is recorded in the journal, so an audit knows which keys were valid when a command
+//! was signed.
 
 use crate::crypto::is_usable;
 use crate::event::emit;
@@ -14,8 +14,8 @@ use crate::text::hex;
 use crate::{Account, AccountKey, Login, Name, PublicKey, Result, SignedCommand};
 
 impl Ledger {
-    /// The account and key of a self-registration that this key has signed. It proves that the
-    /// sender has the key.
+    /// Returns the account and key of a self-registration, if it is signed with that key. The
+    /// signature proves that the sender has the key.
     pub fn offered_key(&self, command: &[u8]) -> Option<(Name, PublicKey)> {
         let command = SignedCommand::decode(command)
             .ok()
@@ -39,8 +39,8 @@ impl Ledger {
         })
     }
 
-    /// Makes a key the only one of a login. The reply has the tid of the account, as that of a
-    /// registration does.
+    /// Makes a key the only key of a login. Like the reply to a registration, the reply contains
+    /// the account's tid.
     pub fn add_key(
         &mut self,
         name: Name,
@@ -111,7 +111,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// Revokes the keys of these logins.
+    /// Revokes the keys that `logins` have authorized.
     pub fn end_logins(&mut self, logins: &[(Name, Login)], epoch_us: u64) -> Applied {
         if logins.is_empty() {
             return self.unchanged(Ok(()));
@@ -141,8 +141,8 @@ impl Ledger {
         }
     }
 
-    /// Revokes all keys of an account, and ends its protocols, offers and leases. `heir` gets its
-    /// money, also what is paid or refunded to it later.
+    /// Revokes all keys of an account, and ends its protocols, offers and rentals. `heir` receives
+    /// its money, including later payments and refunds.
     pub fn close_account(&mut self, name: Name, heir: Option<Name>, epoch_us: u64) -> Applied {
         if self.account(name).is_none() || self.is_contract(name) {
             return self.unchanged(Ok(()));
@@ -172,7 +172,7 @@ impl Ledger {
         }
         self.end_reservations_of(name);
 
-        // An heir that has an heir could close a cycle.
+        // An heir that has an heir of its own could create a cycle.
         if let Some(heir) =
             heir.filter(|heir| *heir != name && !self.tokens.heirs.contains_key(heir))
         {

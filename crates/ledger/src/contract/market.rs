@@ -1,4 +1,4 @@
-//! Purchases: a client buys an agreement, which leases whole nodes for a number of blocks.
+//! Purchases: a client buys an agreement, which rents whole nodes for a number of blocks.
 
 use std::collections::BTreeSet;
 
@@ -16,22 +16,22 @@ use crate::table::id::Address;
 use crate::table::lease::LeaseUse;
 use crate::{Name, Offer, PublicKey, Rate, Result};
 
-/// What a client asks for.
+/// A client's purchase request.
 pub(crate) struct Purchase {
     pub(crate) client: Name,
     pub(crate) redundancy: u32,
     pub(crate) length: u64,
-    /// For a block of one worker.
+    /// Maximum price per worker and block.
     pub(crate) max_price: Option<u64>,
     pub(crate) app_type: String,
-    /// The sellers. Empty = choose the cheapest suitable ones.
+    /// The sellers to buy from. If the list is empty, the cheapest suitable sellers are chosen.
     pub(crate) workers: Vec<Name>,
 }
 
 /// The nodes chosen for a purchase.
 pub(crate) struct Deal {
     pub(crate) workers: Vec<Offer>,
-    /// Of the workers, for all blocks.
+    /// The cost of all workers for all blocks.
     pub(crate) cost: u64,
     /// Block height at which the agreement ends.
     pub(crate) end: u64,
@@ -52,7 +52,8 @@ pub(crate) struct Bought {
     testing: u64,
 }
 
-/// The cost of so many blocks at the price of an hour. `None` if nobody can pay it.
+/// The cost of `blocks` blocks at an hourly price. `None` if it exceeds the largest possible
+/// amount.
 pub(crate) fn cost_of_blocks(price: Rate, blocks: u64) -> Option<u64> {
     price.cost(u128::from(blocks) * u128::from(BLOCK_US))
 }
@@ -215,7 +216,7 @@ impl Ledger {
         })
     }
 
-    /// The cheapest fitting offer of each seller, the cheapest first. Ties are broken by
+    /// Returns each seller's cheapest suitable offer, sorted by ascending price. Ties are broken by
     /// reputation.
     fn cheapest_offers(&self, purchase: &Purchase) -> Vec<&Offer> {
         let offers = self.market.offers.values();
@@ -255,7 +256,7 @@ impl Ledger {
         ])
     }
 
-    /// Leases the workers of a deal.
+    /// Rents the workers of a deal.
     fn create_agreement(
         &mut self,
         address: Address,
@@ -396,7 +397,7 @@ impl Ledger {
     }
 }
 
-/// The sum of costs. `None` if nobody can pay it.
+/// The sum of the costs. `None` if it exceeds the largest possible amount.
 pub(crate) fn total(costs: impl IntoIterator<Item = Option<u64>>) -> Option<u64> {
     let add = |sum: u64, cost: Option<u64>| {
         Some(sum + cost?).filter(|sum| *sum <= crate::asset::AMOUNT_MAX as u64)
@@ -404,7 +405,7 @@ pub(crate) fn total(costs: impl IntoIterator<Item = Option<u64>>) -> Option<u64>
     costs.into_iter().try_fold(0, add)
 }
 
-/// Returns the first reason that applies as an error.
+/// Fails with the first of `reasons` whose condition is true.
 fn refuse_if<const N: usize>(reasons: [(bool, &'static str); N]) -> Result<(), &'static str> {
     reasons
         .into_iter()

@@ -15,8 +15,9 @@ use crate::table::jobs::{
 use crate::table::shards::JobRow;
 
 impl Ledger {
-    /// The part of reported time that is paid. A node of another account gets at most its admitted
-    /// CPUs multiplied by the time on the masters' clock, and nothing if it was never admitted.
+    /// Returns the part of the reported time that is paid. A node of another account is paid for at
+    /// most its admitted CPUs multiplied by the time on the masters' clock, and for nothing if it
+    /// was never admitted.
     pub fn paid_time(&self, work: &MeteredWork, epoch_us: u64) -> u64 {
         let Some(protocol) = self.protocol(work.owner, work.researcher) else {
             return 0;
@@ -84,7 +85,7 @@ impl Ledger {
         self.finish(LedgerInput::Work(*work))
     }
 
-    /// Pays what the protocols owe, except those that pay by hand.
+    /// Pays the debts of all protocols, except those with manual payouts.
     pub(crate) fn pay_debts(&mut self) {
         for (key, role, contributor) in self.payable_debts().collect::<Vec<_>>() {
             self.pay(key, role, contributor);

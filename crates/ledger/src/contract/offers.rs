@@ -1,7 +1,7 @@
-//! Offers: the owner of a node says whom it serves, and at which price.
+//! Offers: the owner of a node declares which buyers it serves, and at what price.
 //!
-//! An offer is the only way in which a node comes to run the work of another account. Projects
-//! admit it (`admission.rs`), and agreements and reservations lease it (`leases.rs`).
+//! A node runs the work of another account only through an offer. Projects admit the node
+//! (`admission.rs`), and agreements and reservations rent it (`leases.rs`).
 
 use std::collections::BTreeSet;
 
@@ -20,9 +20,9 @@ const BUYERS_MAX: usize = 100;
 
 /// The arguments of `offer` and of `registerWorker`.
 struct OfferTerms {
-    /// The node's name or uuid; empty = the sender's only worker.
+    /// The node's name or uuid. An empty string selects the sender's only worker.
     node: String,
-    /// Empty = the node's name.
+    /// The name of the offer. If it is empty, the node's name is used.
     name: String,
     to: Vec<Name>,
     prices: Result<Prices>,
@@ -71,8 +71,8 @@ impl OfferTerms {
         }
     }
 
-    /// Keeps the restrictions of an offer that a registration replaces. It has no argument for the
-    /// buyers, and its kind of work is optional.
+    /// Keeps the restrictions of the offer that a registration replaces. A registration has no
+    /// argument for the buyers, and its kind of work is optional.
     fn keep_restrictions(&mut self, known: &Offer) {
         self.to.clone_from(&known.to);
         if self.app_type.is_empty() {
@@ -80,7 +80,7 @@ impl OfferTerms {
         }
     }
 
-    /// `None` if the command makes no offer.
+    /// Reads the terms of the offer in a command. Returns `None` if the command makes no offer.
     fn of(command: &SignedCommand<'_>) -> Option<Result<Self>> {
         let is = |kind: Kind| command.kind == kind as u16;
         let of_offer = is(Kind::OfferNode).then(|| unpack(command.body, Self::of_offer));
@@ -120,14 +120,14 @@ impl Ledger {
             .map_or(1000, |share| share as u64)
     }
 
-    /// If a command offers a node: its sender, and the node's name or uuid. Empty = the sender's
-    /// only worker. The masters look the node up, and call `apply_on`.
+    /// For a command that offers a node, returns the sender and the node's name or uuid (empty =
+    /// the sender's only worker). The masters look the node up, and call `apply_on`.
     pub fn offered_node(command: &[u8]) -> Option<(Name, String)> {
         let command = SignedCommand::decode(command).ok()?;
         Some((command.account, OfferTerms::of(&command)?.ok()?.node))
     }
 
-    /// Makes or replaces an offer, and returns its index. Leases keep the price at which they were
+    /// Makes or replaces an offer, and returns its index. Rentals keep the price at which they were
     /// bought.
     pub(crate) fn make_offer(
         &mut self,
@@ -229,7 +229,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// Deletes an offer. Its leases go on until one side ends them.
+    /// Deletes an offer. Its rentals continue until one side ends them.
     pub(crate) fn unregister_market_worker(&mut self, sender: Name, body: &[u8]) -> Result<()> {
         let node = unpack(body, |from| from.node())?;
         self.withdraw_offer(self.market.offer_of(sender, &node)?.machine.uuid);
@@ -252,12 +252,12 @@ impl Ledger {
         }
     }
 
-    /// Adds the length of the last block to the times of the offers. Blocks differ in length, so
-    /// they are not counted.
+    /// Adds the duration of the last block to each offer's offered time and uptime. Uptime is
+    /// measured in time rather than in blocks, because blocks differ in length.
     pub(crate) fn count_uptime(&mut self, length_us: u64) {
         let height = self.height();
         let oldest = height.saturating_sub(self.market.rules.heartbeat_window);
-        // Once a lease has begun to count, the masters report its node in every block.
+        // Once billing of a rental has started, the masters report its node in every block.
         let counting = self.leases.open_ones().filter(|lease| lease.held_us > 0);
         let leased: BTreeSet<NodeUuid> = counting.map(|lease| lease.node).collect();
 
@@ -267,7 +267,8 @@ impl Ledger {
                 continue;
             }
 
-            // The rest of a longer block is a pause of the masters.
+            // A missed block counts as at most `BLOCK_US` of downtime. Any further time is a pause
+            // of the masters.
             let has_missed = leased.contains(node) && offer.last_heartbeat + 1 < height;
             let down_us = if has_missed { BLOCK_US } else { 0 };
             offer.up_us += length_us.saturating_sub(down_us);

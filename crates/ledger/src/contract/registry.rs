@@ -18,7 +18,7 @@ impl Ledger {
     }
 
     /// The protocol that pays for a researcher's job, and its owner. `owner` = `None` selects the
-    /// researcher's own, or else the only one.
+    /// researcher's own protocol, or else the only protocol for that researcher.
     pub fn protocol_for(&self, owner: Option<Name>, researcher: Name) -> Result<(Name, &Protocol)> {
         self.expect_connected()?;
         let owner = match owner {
@@ -258,8 +258,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// Pays the contributors of a protocol as far as its fund goes, returns the rest, and deletes
-    /// it.
+    /// Pays the contributors of a protocol as far as its fund allows, refunds the rest, and deletes
+    /// the protocol.
     pub(super) fn end_protocol(&mut self, key: ProtocolKey) {
         let ProtocolKey { owner, researcher } = key;
         self.flush_metered(|of| of.protocol == key);

@@ -1,4 +1,4 @@
-//! Verdicts on the workers of agreements, from which the scores of their sellers follow.
+//! Verdicts on the workers of agreements. The verdicts determine the sellers' scores.
 //!
 //! A worker fails if it fails a check, is down for too long, or gives a wrong output. The client's
 //! program decides which output is wrong, and it can tell workers apart. So wrong outputs cost a
@@ -11,18 +11,18 @@ use crate::record::LedgerInput;
 use crate::table::agreement::{Agreement, AgreementWorker};
 use crate::table::id::Address;
 
-/// A worker passes only if it was down for at most one in so many of its blocks.
+/// A worker passes only if it was down for at most one block out of this many.
 const BLOCKS_PER_DOWN_BLOCK: u64 = 10;
-/// Number of blocks for which a worker may be down, however long its agreement is.
+/// Maximum number of blocks for which a worker may be down, however long its agreement is.
 const DOWN_BLOCKS_MAX: u64 = 60;
-/// Number of missed blocks that are never a failure. After a restart, the masters miss a few of
-/// every worker.
+/// Number of missed blocks that never count as a failure. After a restart, the masters miss a few
+/// blocks for every worker.
 const DOWN_BLOCKS_EXCUSED: u64 = 5;
 
 impl AgreementWorker {
-    /// True if the worker passes when its lease ends at `height`, after it was up for `blocks_up`.
-    /// `None` if the lease was too short to tell, so that a client who ends it at once changes no
-    /// score.
+    /// True if the worker passes when its rental ends at `height`, after it was up for `blocks_up`.
+    /// `None` if the rental was too short for a verdict, so that a client who ends it at once
+    /// changes no score.
     pub(super) fn verdict(&self, blocks_up: u64, height: u64) -> Option<bool> {
         if self.has_failed_check {
             return Some(false);
@@ -45,8 +45,9 @@ impl Agreement {
 }
 
 impl Ledger {
-    /// Revises the verdict on a seller whose copy of a job had a wrong output. The job belongs to
-    /// `owner`, and its agreement is settled. The seller loses the pass, and may fail instead.
+    /// Revises the verdict on a seller whose redundant run of a job produced a wrong output. The
+    /// job belongs to `owner`, and its agreement is settled. The seller loses the pass, and may
+    /// fail instead.
     pub fn judge_wrong_output(
         &mut self,
         job: [u8; 16],
@@ -58,7 +59,8 @@ impl Ledger {
             return self.unchanged(Ok(()));
         };
 
-        // An owner who has bought under another name may own the workers of the majority.
+        // If the job's owner bought the agreement under another name, it may also own the workers
+        // that formed the majority.
         let client = self.market.agreements[&address].client;
         let is_failure = client == owner && !self.has_failed_for(client, seller);
 

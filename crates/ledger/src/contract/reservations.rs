@@ -1,7 +1,7 @@
 //! Reservations: workloads for specific nodes, signed by the customer, the signers and the farmers.
 //!
 //! An order holds neither capacity nor money until its last signature. Then both are checked, and
-//! its nodes are leased. Until then, its customer or one of its sellers can withdraw it.
+//! its nodes are rented. Until then, its customer or one of its sellers can withdraw it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -171,7 +171,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// Adds to a new order its nodes at today's prices, and the farmers who have to sign.
+    /// Completes a new order with its nodes, at their current prices, and with the farmers who have
+    /// to sign it.
     fn price_nodes(&self, customer: Name, reservation: &mut Reservation) -> Result<()> {
         for (node, needs) in reservation.needs(|_, _| true) {
             let offer = self.offer_for(customer, &node)?;
@@ -231,7 +232,7 @@ impl Ledger {
             if let Some(why) = short.or_else(|| offer.capacity().shortage(reserved.plus(asked))) {
                 reject!(
                     "capacity_exceeded",
-                    "node {} of '{}' has no room: {why}",
+                    "node {} of '{}' has insufficient capacity: {why}",
                     offer.machine.name,
                     offer.seller
                 );
@@ -254,7 +255,7 @@ impl Ledger {
     }
 
     /// Checks that the sellers still accept the prices of a reservation, and that its customer can
-    /// pay for so many seconds. Returns their cost.
+    /// pay for `seconds` seconds. Returns the cost.
     fn check_cost(&self, reservation: &Reservation, seconds: u64) -> Result<u64> {
         let customer = self.customer_of(reservation);
         for (id, needs) in reservation.needs(|_, _| true) {
@@ -284,7 +285,7 @@ impl Ledger {
         Ok(cost)
     }
 
-    /// Leases the nodes of an order that has passed `check_complete`.
+    /// Rents the nodes of an order that has passed `check_complete`.
     fn lease_nodes(&mut self, id: u32) {
         let reservation = &self.reservations.by_id[&id];
         let buyer = self.customer_of(reservation);
@@ -530,8 +531,8 @@ impl Ledger {
             ..
         } = &reservation.data;
 
-        // The signers for a deletion protect workloads that run. Until then, either side may
-        // withdraw.
+        // The list of deletion signers exists to protect running workloads. While the reservation
+        // is still an order, either side may withdraw.
         let is_party = tid == reservation.customer_tid || sellers.contains(&tid);
         if purpose == Purpose::Delete && reservation.is_order() && is_party {
             return Ok(());

@@ -1,7 +1,7 @@
-//! Deletes agreements and reservations that have been over for long, with their leases. The journal
-//! keeps their history.
+//! Deletes agreements and reservations that ended long ago, together with their rentals. The
+//! journal keeps their history.
 //!
-//! Days are counted, not computed, so a leap of the clock counts as one.
+//! Age is a counter that is incremented once a day, so a clock jump counts as only one day.
 
 use crate::ledger::Ledger;
 use crate::table::reservations::digest_of;
@@ -10,7 +10,8 @@ const DAYS_KEPT: u32 = 90;
 const DAY_US: u64 = 86_400_000_000;
 
 impl Ledger {
-    /// Acts in the first block of each day. `before_us` is the time of the block before.
+    /// Deletes old rows in the first block of each day. `before_us` is the time of the previous
+    /// block.
     pub(crate) fn tick_retention(&mut self, before_us: u64) {
         if self.epoch_us / DAY_US == before_us / DAY_US {
             return;
@@ -30,11 +31,11 @@ impl Ledger {
             is_kept
         });
 
-        // The newest one gives the next its id.
+        // The newest reservation is kept, because the next id is derived from its id.
         let newest = self.reservations.by_id.keys().next_back().copied();
         self.reservations.by_id.retain(|id, reservation| {
-            // From its end on, the same order cannot be registered again, so its digest is not
-            // needed.
+            // Once a reservation has ended, the same order cannot be registered again, so its
+            // digest is no longer needed.
             reservation.days_over += u32::from(reservation.end < epoch);
             let own = || reservation.nodes.values().filter_map(|node| node.lease);
             let is_kept = reservation.days_over <= DAYS_KEPT

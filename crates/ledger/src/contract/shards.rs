@@ -25,8 +25,8 @@ impl Ledger {
         self.jobs.shards.content(shard)
     }
 
-    /// Shards with more than `rows_max` rows in memory. Returns none while no registry is
-    /// connected, because shards cannot be moved to files then.
+    /// Returns the shards with more than `rows_max` rows in memory. The result is empty while no
+    /// registry is connected, because shards cannot be moved to files then.
     pub fn long_shards(&self, rows_max: usize) -> impl Iterator<Item = u16> {
         let is_connected = self.jobs.is_connected;
         let long = self

@@ -18,7 +18,7 @@ use crate::table::tasks::{
 };
 use crate::{Digest, Kind, Name, Result, SignedCommand};
 
-/// Maximum bytes of a command and its parameters, as for any job.
+/// Maximum size in bytes of a command and its parameters. The same limit applies to every job.
 const COMMAND_SIZE_MAX: usize = 128 << 10;
 const TASKS_MAX: usize = 10_000;
 const TASKS_PER_ACCOUNT_MAX: usize = 1_000;
@@ -66,12 +66,13 @@ impl Ledger {
         (registry_of(&task.repository) == registry).then_some(task.owner)
     }
 
-    /// True for the names under which operators act.
+    /// True if `name` is one of the names under which operators act.
     pub fn is_of_operators(&self, name: Name) -> bool {
         self.accounts.has_roles(name, OPERATOR | GATEWAY)
     }
 
-    /// True if all tasks with this image are private to others than `account`.
+    /// True if every task with this image is private and belongs to an account other than
+    /// `account`.
     pub fn is_image_private(&self, digest: Digest, account: AccountId) -> bool {
         let mut tasks = self
             .tasks
@@ -269,7 +270,7 @@ impl Ledger {
     }
 
     /// Imports the image of a task again, or another image under the same name. Runs that have
-    /// begun keep the old one.
+    /// already started keep the old image.
     pub(crate) fn refresh_task(&mut self, sender: Name, body: &[u8]) -> Result<()> {
         let (id, repository, other) = refresh(body)?;
         self.expect_owner(id, sender, other)?;
@@ -558,7 +559,7 @@ fn check_parameter(name: &str) -> Result<()> {
     ensure!(
         is_name,
         "parameter_invalid",
-        "'{name}' is not a valid variable name"
+        "'{name}' is not a valid environment variable name"
     );
     ensure!(
         !name.starts_with("ZG_"),
@@ -568,7 +569,7 @@ fn check_parameter(name: &str) -> Result<()> {
     Ok(())
 }
 
-/// The arguments of a valid `task_run`, with an empty command line and no parameters.
+/// Returns the arguments of a valid `task_run` with the command line and the parameters removed.
 pub(crate) fn without_private_arguments(body: &[u8]) -> Vec<u8> {
     let public = unpack(body, |from| {
         let task = from.u64();

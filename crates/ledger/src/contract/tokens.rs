@@ -16,7 +16,7 @@ impl Ledger {
         })
     }
 
-    /// All balances of a holder, with the token's contract.
+    /// Returns all balances of an account, each with the token's contract.
     pub fn balances(&self, holder: Name) -> impl Iterator<Item = (Name, Asset)> {
         self.tokens.by_key.iter().filter_map(move |(key, token)| {
             let amount = *self.tokens.balances.get(&key.held_by(holder))?;

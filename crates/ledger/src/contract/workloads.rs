@@ -14,8 +14,8 @@ use crate::table::reservations::{
 use crate::{Name, Result};
 
 impl Ledger {
-    /// A node of the workload that the sender owns. One that has no result in `state` yet comes
-    /// first.
+    /// Returns a node of the workload that the sender owns, preferring a node that has no result in
+    /// `state` yet.
     fn node_of(
         sender: Name,
         reservation: &Reservation,
@@ -106,7 +106,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// Records that a node has deleted a workload. Operators may report it for a node that is gone.
+    /// Records that a node has deleted a workload. Operators may report the deletion for a node
+    /// that no longer exists.
     pub(crate) fn delete_workload(&mut self, sender: Name, body: &[u8]) -> Result<()> {
         let (gwid, node) = unpack(body, |from| (from.any_text(), from.any_text()))?;
         self.reservations.expect_started()?;

@@ -8,9 +8,9 @@ use crate::crypto::{SignatureBytes, is_signed_by};
 use crate::reply::require;
 use crate::{Digest, Name, PublicKey, Reply, Result};
 
-/// May act for any contract account.
+/// The role that may act for any contract account.
 pub const OPERATOR: u16 = 1;
-/// Forwards requests signed by other accounts.
+/// The role that forwards requests signed by other accounts.
 pub(crate) const GATEWAY: u16 = 16;
 /// All roles: operator, worker, dispatcher, storage, gateway.
 pub(crate) const ROLES: u16 = 31;
@@ -19,18 +19,19 @@ pub(crate) const ROLES: u16 = 31;
 pub struct Account {
     /// The account's number, counted from 1 in the order of creation.
     pub tid: u32,
-    /// The keys that can sign for it, the oldest first. A contract for which only operators act has
-    /// none.
+    /// The keys that can sign for the account, oldest first. A contract for which only operators
+    /// act has no keys.
     pub keys: Vec<AccountKey>,
-    /// True if it has ever had a key.
+    /// True if the account has ever had a key.
     pub has_had_key: bool,
     pub roles: u16,
     pub email: String,
     pub host: String,
     pub description: String,
-    /// Seconds since 1970.
+    /// Creation time in seconds since 1970.
     pub created: u64,
-    /// The last commands, so that a client that lost a reply can ask again.
+    /// The most recent commands with their replies, so that a client that lost a reply can ask
+    /// again.
     pub(crate) replies: VecDeque<AnsweredCommand>,
 }
 
@@ -40,8 +41,8 @@ pub type Login = [u8; 32];
 #[derive(Clone, Copy, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
 pub struct AccountKey {
     pub pubkey: PublicKey,
-    /// The login that has authorized it, and with which it ends. `None` for one from the genesis or
-    /// a registration.
+    /// The login that authorized this key. The key is revoked when that login ends. `None` for a
+    /// key from the genesis or from a registration.
     pub login: Option<Login>,
     pub last_nonce: u64,
 }
@@ -66,7 +67,8 @@ impl Account {
         self.keys.last().map(|key| key.pubkey)
     }
 
-    /// The highest nonce of its keys. Any of them accepts a higher one.
+    /// The highest nonce used by any of the account's keys. A higher nonce is valid for all of
+    /// them.
     pub fn last_nonce(&self) -> u64 {
         self.keys
             .iter()
@@ -99,7 +101,8 @@ pub(crate) struct AnsweredCommand {
 pub(crate) struct Accounts {
     pub(crate) by_name: BTreeMap<Name, Account>,
     by_tid: Vec<Name>,
-    /// Also the revoked keys. If one were added again, its old commands could be replayed.
+    /// The account of each key. Includes revoked keys: if a revoked key were added again, its old
+    /// commands could be replayed.
     pub(crate) by_key: BTreeMap<PublicKey, Name>,
     pub(crate) grants: BTreeSet<Grant>,
 }

@@ -26,12 +26,13 @@ pub struct AgreementWorker {
     pub acked_at: Option<u64>,
     /// True if the worker did not acknowledge in time.
     pub is_no_show: bool,
-    /// True once its lease has ended.
+    /// True once the worker's rental has ended.
     pub has_left: bool,
     pub checks_passed: u64,
-    /// True if it has failed a check that the testers passed.
+    /// True if the worker has failed a check that the testers passed.
     pub has_failed_check: bool,
-    /// The verdict, once its lease has ended. `None` if it counts for nothing.
+    /// The verdict, once the worker's rental has ended. `None` if the rental does not affect the
+    /// score.
     pub has_passed: Option<bool>,
 }
 
@@ -42,9 +43,9 @@ pub struct Tester {
     pub(crate) lease: LeaseId,
     /// Height at which the tester was drawn.
     pub since: u64,
-    /// Number of checks that it has answered.
+    /// Number of checks that the tester has answered.
     pub reports: u64,
-    /// Number of these in which its output was the right one.
+    /// Number of answered checks in which the tester's output was correct.
     pub agreed: u64,
 }
 
@@ -53,24 +54,24 @@ pub struct Tester {
 pub struct AgreementCheck {
     /// The input of the job. Nobody knows it before the check starts.
     pub seed: Digest,
-    /// Height at which it started.
+    /// Height at which the check started.
     pub start: u64,
 }
 
-/// How a check has ended on one node.
+/// The result of a check on one node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
 pub enum CheckResult {
-    /// It succeeded, and its output has this digest.
+    /// The check succeeded. Contains the digest of its output.
     Output(Digest),
     Failed,
-    /// It has not ended.
+    /// The check has not finished on this node.
     Missing,
 }
 
 #[derive(Clone, PartialEq, Debug, Default, BorshSerialize, BorshDeserialize)]
 pub struct Agreement {
     pub client: Name,
-    /// The key that has signed the purchase. Letters to the client are sealed for it.
+    /// The key that signed the purchase. Letters to the client are encrypted for this key.
     pub client_pubkey: PublicKey,
     pub workers: Vec<AgreementWorker>,
     /// All testers drawn so far, including replaced ones.
@@ -87,7 +88,7 @@ pub struct Agreement {
     pub check: Option<AgreementCheck>,
     /// Number of checks that have ended.
     pub checks: u64,
-    /// Days since it was settled.
+    /// Number of days since the agreement was settled.
     pub(crate) days_over: u32,
 }
 
@@ -102,12 +103,12 @@ impl Agreement {
             .find(|worker| worker.account == account)
     }
 
-    /// The workers whose leases have not ended.
+    /// The workers whose rentals have not ended.
     pub fn serving(&self) -> impl Iterator<Item = &AgreementWorker> {
         self.workers.iter().filter(|worker| !worker.has_left)
     }
 
-    /// The leases of its workers and testers.
+    /// Returns the rentals of the agreement's workers and testers.
     pub(crate) fn leases(&self) -> impl Iterator<Item = LeaseId> {
         self.workers
             .iter()

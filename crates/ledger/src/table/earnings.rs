@@ -1,5 +1,5 @@
-//! Table of earnings: the latest payments to and from each account, and the sums that each customer
-//! has paid it.
+//! Table of earnings: the latest payments to and from each account, and the total that each
+//! customer has paid to each account.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -29,8 +29,8 @@ pub(crate) enum Work {
         time: u64,
         rate: Rate,
     },
-    /// The time for which a lease was held in microseconds, its price for an hour, and the smallest
-    /// units paid.
+    /// The billed duration of a rental in microseconds, its hourly price, and the amount paid in
+    /// smallest units.
     Lease {
         usage: LeaseUse,
         time: u64,
@@ -63,7 +63,7 @@ pub(crate) struct Relation {
 
 #[derive(Clone, PartialEq, Debug, Default, BorshSerialize, BorshDeserialize)]
 pub(crate) struct Earnings {
-    /// What each account has recently earned or paid, oldest first.
+    /// Each account's recent incoming and outgoing payments, oldest first.
     pub(crate) recent: BTreeMap<Name, VecDeque<Earning>>,
     /// Lifetime earnings, indexed by `Payer`.
     pub(crate) totals: BTreeMap<Relation, [Due; 3]>,
@@ -96,7 +96,7 @@ impl Work {
         rate.hourly().symbol
     }
 
-    /// The sum of two payments for the same job or lease. `None` if they are for different things.
+    /// The sum of two payments for the same job or rental. `None` if they are for different things.
     fn plus(self, more: Self) -> Option<Self> {
         match (self, more) {
             (
@@ -155,8 +155,8 @@ impl Work {
 }
 
 impl Earnings {
-    /// Adds a payment to the histories of both sides. Those for the same job or lease are one
-    /// entry.
+    /// Adds a payment to the histories of both parties. Payments for the same job or rental are
+    /// merged into one entry.
     pub(crate) fn add(&mut self, earning: Earning) {
         let Earning {
             customer,

@@ -10,14 +10,14 @@ pub type Address = [u8; 20];
 /// The uuid of a node, in text order.
 pub type NodeUuid = [u8; 16];
 
-/// Leases are numbered from 0, in the order of their beginnings.
+/// Rentals are numbered from 0, in the order in which they begin.
 pub(crate) type LeaseId = usize;
 
 /// A workload of a reservation. It is written as `7-3`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, BorshSerialize, BorshDeserialize)]
 pub struct WorkloadId {
     pub reservation: u32,
-    /// Its number within the reservation.
+    /// The workload's number within the reservation.
     pub number: u32,
 }
 

@@ -132,7 +132,7 @@ impl Jobs {
     }
 }
 
-/// The time for which runs of a paid job have held a node, whatever their outcome.
+/// The time for which runs of a paid job occupied a node, regardless of their outcome.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
 pub struct MeteredWork {
     /// Number of the job.
@@ -140,7 +140,8 @@ pub struct MeteredWork {
     /// Owner of the protocol that pays.
     pub owner: Name,
     pub researcher: Name,
-    /// `None` = a node of the cluster, for which its first operator is paid.
+    /// The node that did the work. `None` means a node of the cluster, for which the first operator
+    /// is paid.
     pub node: Option<NodeUuid>,
     /// The protocol had no work for any node before this time, in microseconds since 1970.
     pub since_us: u64,

@@ -1,6 +1,6 @@
-//! Leases: a node, or a part of one, that a buyer holds and pays for by time.
+//! Rentals: a node, or a part of one, that a buyer holds and pays for by time.
 //!
-//! Agreements, their testers and reservations all hold leases. No other money of theirs is locked.
+//! Agreements, their testers and reservations all use rentals, and lock money only through them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use super::id::{Address, LeaseId, NodeUuid};
 use crate::{Name, Rate};
 
-/// What a lease was bought for.
+/// The purpose of a rental.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
 pub(crate) enum LeaseUse {
     /// The whole node, for an agreement.
@@ -25,32 +25,33 @@ pub(crate) struct Lease {
     pub(crate) seller: Name,
     pub(crate) node: NodeUuid,
     pub(crate) usage: LeaseUse,
-    /// The price of an hour of the whole lease.
+    /// The hourly price of the whole rental.
     pub(crate) price: Rate,
     /// The buyer's money that is neither paid nor returned yet, in smallest units.
     pub(crate) escrow: u64,
-    /// The time for which it was held while the node was up, in microseconds.
+    /// The time for which the rental was held while the node was up, in microseconds.
     pub(crate) held_us: u64,
     /// The part of `held_us` that is settled.
     pub(crate) settled_us: u64,
-    /// What the seller has received, in smallest units.
+    /// The amount paid to the seller so far, in smallest units.
     pub(crate) paid: u64,
-    /// Since when its time counts, in microseconds since 1970. `None` = it does not count now.
+    /// Start of the current billing period, in microseconds since 1970. `None` = not being billed
+    /// now.
     pub(crate) held_since: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Debug, Default, BorshSerialize, BorshDeserialize)]
 pub(crate) struct LeaseTable {
-    /// Ended ones stay as long as their agreements and reservations.
+    /// All rentals by id. Ended rentals are kept as long as their agreement or reservation.
     pub(crate) all: BTreeMap<LeaseId, Lease>,
     pub(crate) next: LeaseId,
     pub(crate) open: BTreeSet<LeaseId>,
 }
 
 impl LeaseTable {
-    /// A lease whose agreement or reservation exists.
+    /// Returns a rental whose agreement or reservation is known to exist.
     pub(crate) fn existing(&mut self, id: LeaseId) -> &mut Lease {
-        self.all.get_mut(&id).expect("the lease exists")
+        self.all.get_mut(&id).expect("the rental exists")
     }
 
     pub(crate) fn open_ones(&self) -> impl Iterator<Item = &Lease> {
@@ -67,7 +68,7 @@ impl LeaseTable {
             })
     }
 
-    /// True if no part of the node is leased.
+    /// True if no part of the node is rented.
     pub(crate) fn is_free(&self, node: NodeUuid) -> bool {
         self.open_ones().all(|lease| lease.node != node)
     }
@@ -76,11 +77,11 @@ impl LeaseTable {
         for (id, lease) in &self.all {
             assert!(
                 self.open.contains(id) || lease.escrow == 0,
-                "lease {id} has ended, but holds money"
+                "rental {id} has ended, but holds money"
             );
             assert!(
                 lease.paid as i64 <= lease.price.earned(lease.held_us).units(),
-                "lease {id} has paid too much"
+                "rental {id} has paid too much"
             );
         }
     }

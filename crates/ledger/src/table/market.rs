@@ -11,7 +11,7 @@ use super::workload::NodeCapacity;
 use crate::reply::require;
 use crate::{Asset, Name, PublicKey, Rate, Result, Symbol};
 
-/// Blocks in an hour.
+/// Number of blocks in an hour.
 pub(crate) const HOUR_BLOCKS: u64 = 3600;
 
 /// The token in which the market pays.
@@ -32,11 +32,11 @@ impl Currency {
 pub struct MarketRules {
     pub token: Currency,
     pub tester_count: usize,
-    /// Blocks after which new testers are drawn; 0 = never.
+    /// Number of blocks after which new testers are drawn; 0 = never.
     pub rotate_testers_every: u64,
-    /// Blocks within which a worker has to acknowledge.
+    /// Number of blocks within which a worker has to acknowledge an agreement.
     pub ack_blocks: u64,
-    /// Blocks for which a node counts as up after a heartbeat.
+    /// Number of blocks for which a node counts as up after a heartbeat.
     pub heartbeat_window: u64,
 }
 
@@ -55,54 +55,56 @@ impl Default for MarketRules {
     }
 }
 
-/// A worker that the sender of a command owns, as the masters know it.
+/// The masters' description of a worker that the sender of a command owns.
 #[derive(Clone, PartialEq, Eq, Debug, Default, BorshSerialize, BorshDeserialize)]
 pub struct OwnedWorker {
     pub uuid: NodeUuid,
-    /// Its name in orders. See `node_id`.
+    /// The node's name in orders. See `node_id`.
     pub node_id: String,
-    /// Its name in the cluster.
+    /// The node's name in the cluster.
     pub name: String,
     pub cpus: u32,
-    /// MiB.
+    /// Memory in MiB.
     pub memory: u64,
 }
 
-/// What a seller asks for a node. All amounts are smallest units of the market's token.
+/// A seller's prices for a node. All amounts are smallest units of the market's token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
 pub enum Prices {
-    /// For an hour of a CPU, of a GiB of memory, and of a GiB of volumes.
+    /// Hourly prices per CPU, per GiB of memory, and per GiB of volumes.
     Hourly { cpu: u64, memory: u64, disk: u64 },
-    /// For a block of the whole node.
+    /// The price of the whole node per block.
     PerBlock(u64),
 }
 
 /// The terms on which a node works for other accounts.
 #[derive(Clone, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
 pub struct Offer {
-    /// Order of first registration, from 0.
+    /// The offer's position in the order of first registration, starting at 0.
     pub index: u32,
     pub seller: Name,
-    /// The key that has signed the offer. Letters to the worker are sealed for it.
+    /// The key that signed the offer. Letters to the worker are encrypted for this key.
     pub pubkey: PublicKey,
     pub machine: OwnedWorker,
     /// The name that the market shows.
     pub name: String,
-    /// The projects and accounts that it serves; empty = all.
+    /// The projects and accounts that the node serves; empty = all.
     pub to: Vec<Name>,
     pub prices: Prices,
-    /// Room for volumes, in GiB.
+    /// Disk space for volumes, in GiB.
     pub disk: u64,
     /// Maximum length of an agreement, in blocks.
     pub max_length: u64,
     /// Kind of work; empty = any.
     pub app_type: String,
     pub is_tester: bool,
-    /// True if the seller signs each order. Otherwise the offer is that signature.
+    /// True if the seller signs each order. Otherwise the offer itself counts as the seller's
+    /// signature.
     pub signs_orders: bool,
     /// Block height of the last heartbeat.
     pub last_heartbeat: u64,
-    /// Microseconds since the registration, and those of them in which the node was up.
+    /// Time since the registration, and the part of that time in which the node was up, in
+    /// microseconds.
     pub offered_us: u64,
     pub up_us: u64,
 }
@@ -112,7 +114,7 @@ impl Offer {
         self.to.is_empty() || self.to.contains(&buyer)
     }
 
-    /// The prices for an hour of a CPU, of a GiB of memory, and of a GiB of volumes.
+    /// The hourly prices per CPU, per GiB of memory, and per GiB of volumes.
     pub(crate) fn unit_prices(&self) -> [u64; 3] {
         match self.prices {
             Prices::Hourly { cpu, memory, disk } => [cpu, memory, disk],
@@ -132,14 +134,14 @@ impl Offer {
         }
     }
 
-    /// The price of an hour of these resources.
+    /// Returns the hourly price of the resources in `part`.
     pub(crate) fn price_of(&self, part: NodeCapacity) -> Rate {
         let [cpu, memory, disk] = self.unit_prices().map(u128::from);
         let of_memory = (memory * u128::from(part.memory)).div_ceil(1024);
         Rate::of_money(cpu * u128::from(part.cpu) + of_memory + disk * u128::from(part.disk))
     }
 
-    /// The price of an hour of all its CPUs and memory.
+    /// The hourly price of all the node's CPUs and memory.
     pub(crate) fn whole_price(&self) -> Rate {
         match self.prices {
             Prices::Hourly { .. } => self.price_of(NodeCapacity {
@@ -150,7 +152,7 @@ impl Offer {
         }
     }
 
-    /// The price of an hour of one CPU.
+    /// The hourly price of one CPU.
     pub(crate) fn cpu_price(&self) -> Rate {
         self.price_of(NodeCapacity {
             cpu: 1,
@@ -174,7 +176,7 @@ pub struct Reputation {
 }
 
 impl Reputation {
-    /// From 0 to 1000; without a record it is 500.
+    /// Returns the account's score, from 0 to 1000. An account without a history has 500.
     pub fn score(&self) -> u64 {
         1000 * (self.passed + 1) / (self.passed + self.failed + self.no_show + 2)
     }
@@ -210,8 +212,8 @@ impl Market {
         }
     }
 
-    /// Finds the offer of a seller by the name or the `node_id` of its node. Empty = the seller's
-    /// only offer.
+    /// Finds a seller's offer by the name or the `node_id` of its node. An empty `node` selects the
+    /// seller's only offer.
     pub(crate) fn offer_of(&self, seller: Name, node: &str) -> Result<&Offer> {
         let is_named = |offer: &&Offer| {
             node.is_empty() || offer.machine.name == node || offer.machine.node_id == node
@@ -246,7 +248,7 @@ impl Market {
             .find(|offer| offer.machine.node_id == node_id)
     }
 
-    /// An agreement that is known to exist, because its address was just looked up.
+    /// Returns an agreement that is known to exist, because its address was just looked up.
     pub(crate) fn agreement(&mut self, address: Address) -> &mut Agreement {
         self.agreements
             .get_mut(&address)

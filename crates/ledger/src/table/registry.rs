@@ -19,7 +19,7 @@ const STOPPING_US: u64 = 60_000_000;
 pub struct Protocol {
     pub title: String,
     pub datadir: String,
-    /// Receives the rest of the fund when the protocol is deleted.
+    /// The account that receives the rest of the fund when the protocol is deleted.
     pub fundaccount: Name,
     /// Money in escrow, from which contributors are paid.
     pub fund: Asset,
@@ -30,14 +30,14 @@ pub struct Protocol {
     pub(crate) debts: BTreeMap<Creditor, Debt>,
     /// True if contributors are paid only when somebody calls `payout`.
     pub pays_by_hand: bool,
-    /// The nodes of other accounts that its owner has chosen.
+    /// The nodes of other accounts that the protocol's owner has admitted.
     pub(crate) admitted: BTreeMap<NodeUuid, AdmittedWorker>,
     /// The account that is credited for dispatching its jobs; `None` = the cluster's account.
     pub(crate) dispatcher: Option<Name>,
 }
 
 worded!(
-    /// Why a node is no longer admitted.
+    /// The reason why a node is no longer admitted.
     AdmissionEnd { Dismissed = "dismissed", Suspect = "suspect" }
 );
 
@@ -53,17 +53,17 @@ pub(crate) struct AdmittedWorker {
     pub(crate) end: Option<Dismissal>,
 }
 
-/// Why and when an admission has ended.
+/// The reason for the end of an admission, and its time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
 pub(crate) struct Dismissal {
     pub(crate) reason: AdmissionEnd,
-    /// Microseconds since 1970.
+    /// Time of the dismissal, in microseconds since 1970.
     pub(crate) at_us: u64,
 }
 
 impl AdmittedWorker {
-    /// The CPU time that can still be counted for work between `since` and `now`. All are
-    /// microseconds.
+    /// Returns the CPU time that can still be counted for work between `since` and `now`. All times
+    /// are in microseconds.
     pub(crate) fn allowance(&self, since: u64, now: u64) -> u64 {
         let until = self.end.map_or(now, |end| now.min(end.at_us + STOPPING_US));
         until
@@ -180,8 +180,8 @@ impl Registry {
         })
     }
 
-    /// The protocol that pays if none is named: the researcher's own, or else that of the first
-    /// owner.
+    /// Returns the protocol that pays by default: the researcher's own protocol, or else the first
+    /// owner's.
     pub(crate) fn main_of(&self, researcher: Name) -> Result<ProtocolKey> {
         let owners = self.owners.get(&researcher);
         let owners = require!(owners, "protocol_unknown", "'{researcher}' has no protocol");

@@ -19,7 +19,7 @@ pub(crate) enum Shape {
     /// A string of at most this many bytes.
     Text(usize),
     Flag,
-    /// One of these words, in any case.
+    /// One of the listed keywords, case-insensitive.
     Word(&'static [&'static str]),
     /// An IP address.
     Address,
@@ -31,7 +31,7 @@ pub(crate) enum Shape {
     Texts,
 }
 
-/// Name, whether the field is required, type.
+/// A field's name, whether the field is required, and its type.
 pub(crate) type JsonField = (&'static str, bool, Shape);
 
 use Shape::{Address, Flag, List, Number, Object, Range, Text, Texts, Word};
@@ -39,7 +39,7 @@ use Shape::{Address, Flag, List, Number, Object, Range, Text, Texts, Word};
 /// The fields that hold names of secrets, at any depth.
 const SECRET_FIELDS: [&str; 4] = ["secret_environment", "password", "cluster_secret", "secret"];
 
-/// The longest that an order may wait for its signatures, in seconds.
+/// Maximum time that an order may wait for its signatures, in seconds.
 const PROVISIONING_MAX_S: u64 = 7 * 24 * 3600;
 
 const ANY: usize = usize::MAX;
@@ -161,7 +161,7 @@ worded!(
 );
 
 impl Category {
-    /// The field that lists the workloads of this category, and the shape of one.
+    /// Returns the field that lists the workloads of this category, and the shape of each workload.
     pub(crate) fn field(self) -> (&'static str, &'static Shape) {
         match self {
             Category::Zdb => ("zdbs", &ZDB),
@@ -178,7 +178,7 @@ pub struct Workload {
     /// Workloads of a reservation are numbered from 1, over all categories.
     pub id: u32,
     pub category: Category,
-    /// Only a network has several nodes.
+    /// The nodes that provide the workload. Only a network has several nodes.
     pub nodes: Vec<String>,
     pub(crate) farmer_tid: u32,
 }
@@ -196,9 +196,9 @@ pub struct ReservationData {
     pub workloads: Vec<Workload>,
     pub provision: SigningRequest,
     pub delete: SigningRequest,
-    /// Seconds since 1970.
+    /// The time by which provisioning must be complete, in seconds since 1970.
     pub expiration_provisioning: u64,
-    /// Seconds since 1970.
+    /// The time at which the reservation expires, in seconds since 1970.
     pub expiration_reservation: u64,
     pub(crate) cluster_id: Option<String>,
 }
@@ -307,7 +307,7 @@ pub(crate) fn secret_fields(order: &Value) -> Vec<(String, String)> {
     fields
 }
 
-/// The list in a field; empty if the field is missing.
+/// Returns the list in the field `name`, or an empty list if the field is missing.
 fn list<'a>(json: &'a Value, name: &str) -> &'a [Value] {
     json[name].as_array().map_or(&[], Vec::as_slice)
 }
@@ -335,7 +335,7 @@ fn signing_request(json: &Value) -> SigningRequest {
     }
 }
 
-/// A number whose range was checked; zero if it is missing.
+/// Reads a number whose range was already checked. Returns zero if the number is missing.
 fn number(json: &Value) -> u32 {
     json.as_u64().unwrap_or(0) as u32
 }

@@ -35,7 +35,7 @@ worded!(
 pub struct ReservationSignature {
     pub tid: u32,
     pub signature: SignatureBytes,
-    /// Seconds since 1970.
+    /// Time of the signature, in seconds since 1970.
     pub epoch: u64,
 }
 
@@ -62,7 +62,7 @@ pub struct WorkloadResult {
     pub message: String,
     pub data_json: String,
     pub signature: SignatureBytes,
-    /// Seconds since 1970.
+    /// Time of the report, in seconds since 1970.
     pub epoch: u64,
 }
 
@@ -75,25 +75,27 @@ pub struct Reservation {
     pub customer_tid: u32,
     pub customer_signature: Option<SignatureBytes>,
     pub next_action: NextAction,
-    /// By purpose.
+    /// The signatures, indexed by `Purpose`.
     pub(crate) signatures: [Vec<ReservationSignature>; Purpose::ALL.len()],
-    /// Seconds since 1970.
+    /// Time of registration, in seconds since 1970.
     pub epoch: u64,
     pub results: BTreeMap<ResultKey, WorkloadResult>,
     /// The owners of reserved nodes who have to sign.
     pub(crate) farmers: BTreeSet<u32>,
     /// Farmers whom the customer has paid for this reservation.
     pub(crate) paid: BTreeSet<u32>,
-    /// By `node_id`.
+    /// The reserved nodes, keyed by `node_id`.
     pub(crate) nodes: BTreeMap<String, ReservedNode>,
-    /// Its end in seconds since 1970: `expiration_reservation`, unless it was extended.
+    /// The end of the reservation, in seconds since 1970. It equals `expiration_reservation` unless
+    /// the reservation was extended.
     pub end: u64,
-    /// True if it was withdrawn before its last signature, if a seller has ended it, or if one of
-    /// its parties was removed.
+    /// True if the reservation was withdrawn before its last signature, if a seller has ended it,
+    /// or if one of its parties was removed.
     pub(crate) is_withdrawn: bool,
-    /// Makes the uuids of its jobs unpredictable. It is set by the last signature.
+    /// A seed that makes the uuids of the reservation's jobs unpredictable. It is set by the last
+    /// signature.
     pub(crate) seed: Digest,
-    /// Days since its `end`.
+    /// Number of days since `end`.
     pub(crate) days_over: u32,
 }
 
@@ -102,15 +104,15 @@ pub struct Reservation {
 pub(crate) struct ReservedNode {
     pub(crate) uuid: NodeUuid,
     pub(crate) seller: Name,
-    /// The price of an hour of its workloads when the order was registered. The customer never pays
-    /// more.
+    /// The hourly price of the node's workloads when the order was registered. The customer never
+    /// pays more.
     pub(crate) price: Rate,
-    /// `None` until the last signature.
+    /// The rental of the node. `None` until the last signature.
     pub(crate) lease: Option<LeaseId>,
 }
 
 impl Reservation {
-    /// True while it waits for signatures.
+    /// True while the reservation is waiting for signatures.
     pub(crate) fn is_order(&self) -> bool {
         matches!(
             self.next_action,
@@ -236,7 +238,7 @@ impl Reservations {
         ))
     }
 
-    /// A reservation that was just found.
+    /// Returns a reservation that is known to exist, because it was just looked up.
     pub(crate) fn existing(&mut self, id: u32) -> &mut Reservation {
         self.by_id.get_mut(&id).expect("the reservation exists")
     }

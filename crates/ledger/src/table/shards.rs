@@ -32,24 +32,24 @@ pub(crate) struct RowKey {
     pub(crate) time: u64,
 }
 
-/// The place within its shard of a row that is in memory.
+/// The position of an in-memory row within its shard.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, BorshSerialize, BorshDeserialize)]
 pub(crate) struct HotRow {
     pub(crate) bucket: u8,
     pub(crate) key: RowKey,
 }
 
-/// A file with all rows that a shard had when it was written.
+/// A file with all rows that a shard had when the file was written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
 pub struct StoredShard {
     pub shard: u16,
-    /// Uuid in text order.
+    /// The file's uuid, in text order.
     pub file: [u8; 16],
     pub digest: Digest,
 }
 
 impl StoredShard {
-    /// `content` is the result of `Ledger::shard_content`.
+    /// Describes a stored file. `content` is the result of `Ledger::shard_content`.
     pub fn new(shard: u16, file: [u8; 16], content: &[u8]) -> Self {
         Self {
             shard,
@@ -62,14 +62,15 @@ impl StoredShard {
 /// A file with rows of a shard.
 #[derive(Clone, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
 pub(crate) struct ColdSegment {
-    /// Uuid in text order.
+    /// The file's uuid, in text order.
     pub(crate) file: [u8; 16],
     pub(crate) digest: Digest,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, BorshSerialize, BorshDeserialize)]
 pub(crate) struct Shards {
-    /// The researcher, by worker and time. `None` = the row is in a cold segment.
+    /// The researcher of each row, keyed by worker and time. `None` means that the row is in a cold
+    /// segment.
     pub(crate) rows: BTreeMap<RowKey, Option<Name>>,
     /// Keys of the rows that are in memory, by shard.
     pub(crate) hot: BTreeMap<u16, BTreeSet<HotRow>>,
@@ -167,7 +168,7 @@ impl Shards {
         (0..SHARDS).map(|shard| self.root(shard)).collect()
     }
 
-    /// Non-empty shards: number, rows in memory, cold segments.
+    /// Returns each non-empty shard's number, its number of rows in memory, and its cold segments.
     pub(crate) fn in_use(&self) -> impl Iterator<Item = (u16, usize, &[ColdSegment])> {
         let in_use: BTreeSet<u16> = self
             .hot
@@ -210,7 +211,7 @@ impl Shards {
         Ok(())
     }
 
-    /// Takes the rows of a cold segment back into memory.
+    /// Loads the rows of a cold segment back into memory.
     pub(crate) fn load_cold(&mut self, shard: u16, file: [u8; 16], content: &[u8]) -> Result<()> {
         expect_shard(shard)?;
         let position = self

@@ -13,14 +13,14 @@ use crate::crypto::sha256;
 use crate::word::worded;
 use crate::{Digest, Name};
 
-/// Largest number of executions in one run.
+/// Maximum number of executions in one run.
 pub const TIMES_MAX: u64 = 1_000_000;
-/// Maximum number of runs kept. Beyond it, the oldest finished run is dropped.
+/// Maximum number of runs that are kept. When there are more, the oldest finished run is dropped.
 pub(crate) const RUNS_MAX: usize = 100_000;
 /// The value of `error` in a READY status that marks the task as a program instead of an image.
 pub const PROGRAM: &str = "program";
 
-/// In the place of `PROGRAM`: the image has needed a password.
+/// Used instead of `PROGRAM` to mark an image whose import needed a password.
 pub const PRIVATE: &str = "private";
 
 worded!(
@@ -47,24 +47,25 @@ impl TaskStatus {
 #[derive(Clone, PartialEq, Eq, Debug, Default, BorshSerialize, BorshDeserialize)]
 pub struct Task {
     pub repository: String,
-    /// The account that registered it.
+    /// The account that registered the task.
     pub owner: Name,
     pub name: String,
     pub status: TaskStatus,
     /// BLAKE3 hash of the stored image. During a refresh, this is still the previous image.
     pub digest: Option<Digest>,
     pub size: u64,
-    /// The stored file is a program that runs without a container.
+    /// True if the stored file is a program that runs without a container.
     pub is_program: bool,
-    /// The import needed a password, so only the owner and operators may run the image.
+    /// True if the import needed a password, so that only the owner and operators may run the
+    /// image.
     pub is_private: bool,
     pub error: String,
-    /// During a refresh, the repository of the previous image. The task returns to it if the import
-    /// fails.
+    /// During a refresh, the repository of the previous image. The task reverts to that image if
+    /// the import fails.
     pub(crate) previous: Option<String>,
     /// Number of imports requested so far, including retries and refreshes.
     pub imports: u64,
-    /// Seconds since 1970.
+    /// Creation time in seconds since 1970.
     pub created: u64,
     pub updated: u64,
     /// Idempotency key of the request; empty = none.
@@ -75,22 +76,22 @@ pub struct Task {
 #[derive(Clone, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
 pub struct TaskRun {
     pub task: u64,
-    /// Empty = the image's own command.
+    /// The command line. If it is empty, the image's own command is used.
     pub command: Vec<String>,
     pub parameters: Vec<(String, String)>,
     pub times: u64,
     pub researcher: Option<Name>,
     /// Uuid of the job in text order.
     pub job: [u8; 16],
-    /// Microseconds since 1970.
+    /// Submission time in microseconds since 1970.
     pub submitted_us: u64,
     pub first_detail: u64,
-    /// `None` = the job has not ended.
+    /// The result of the run; `None` until its job has ended.
     pub end: Option<TaskRunEnd>,
     pub(crate) key: RequestKey,
 }
 
-/// Recognizes a repeated request to run a task.
+/// The key by which a repeated request to run a task is recognized.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, BorshSerialize, BorshDeserialize)]
 pub(crate) struct RequestKey {
     pub(crate) signer: Name,
@@ -107,7 +108,7 @@ pub struct TaskRunEnd {
     pub failed: u64,
     pub canceled: u64,
     pub killed: u64,
-    /// Microseconds since 1970; 0 = nothing was started.
+    /// Start time in microseconds since 1970; 0 if nothing was started.
     pub started_us: u64,
     pub ended_us: u64,
 }

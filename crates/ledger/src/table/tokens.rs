@@ -49,9 +49,9 @@ pub(crate) struct BalanceKey {
 #[derive(Clone, PartialEq, Eq, Debug, Default, BorshSerialize, BorshDeserialize)]
 pub(crate) struct Tokens {
     pub(crate) by_key: BTreeMap<TokenKey, Token>,
-    /// A row remains when its balance falls to zero.
+    /// The balances. A row is kept even when its balance falls to zero.
     pub(crate) balances: BTreeMap<BalanceKey, i64>,
-    /// For closed accounts: the account that gets their money. There is no cycle.
+    /// For each closed account, the account that receives its money. The mapping has no cycles.
     pub(crate) heirs: BTreeMap<Name, Name>,
     /// Amounts in escrow.
     locked: BTreeMap<TokenKey, i64>,
@@ -80,7 +80,8 @@ impl Tokens {
         Ok(token)
     }
 
-    /// Returns `None` if the holder has no row for this token, or if the precision differs.
+    /// Returns an account's balance, or `None` if the account has no row for this token or the
+    /// precision differs.
     pub(crate) fn balance(&self, contract: Name, holder: Name, symbol: Symbol) -> Option<i64> {
         self.find(contract, symbol).ok()?;
         self.balances

@@ -13,9 +13,9 @@ use super::reservations::Reservation;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize)]
 pub(crate) struct NodeCapacity {
     pub(crate) cpu: u64,
-    /// MiB.
+    /// Memory in MiB.
     pub(crate) memory: u64,
-    /// GiB of volumes.
+    /// Disk space for volumes, in GiB.
     pub(crate) disk: u64,
 }
 
@@ -44,7 +44,7 @@ impl NodeCapacity {
 }
 
 impl Reservation {
-    /// The signed text, parsed.
+    /// Parses the signed JSON text.
     pub(crate) fn data_json(&self) -> Value {
         serde_json::from_str(&self.json).unwrap_or_default()
     }

@@ -105,7 +105,7 @@ fn key_json(key: &AccountKey) -> Value {
     json!({ "pubkey": hex(&key.pubkey), "login": login, "last_nonce": number_json(key.last_nonce) })
 }
 
-/// The code of a token by its letters.
+/// Parses the letters of a token into its code.
 fn token_code(letters: &str) -> Result<u64> {
     let zero = format!("0 {letters}").parse::<Asset>().ok();
     Ok(require!(

@@ -15,7 +15,7 @@ use crate::table::lease::LeaseUse;
 use crate::text::address;
 use crate::{Asset, Name, ProtocolKey, Result, Symbol};
 
-/// What an account has earned and spent in one token.
+/// An account's earnings and spending in one token.
 #[derive(Default)]
 struct Turnover {
     earned: Due,
@@ -28,7 +28,7 @@ fn due_text(due: Due, symbol: Symbol) -> String {
 }
 
 impl Ledger {
-    /// What an account has recently earned and paid, newest first.
+    /// An account's recent incoming and outgoing payments, newest first.
     pub(super) fn history_page(&self, name: Name, query: ViewParameters) -> Result<View> {
         self.accounts.expect(name)?;
         let (after, page) = query.page(value::<u64>)?;
@@ -38,8 +38,8 @@ impl Ledger {
             .fill(earnings.map(|earning| (earning.seq.to_string(), earning_json(name, earning)))))
     }
 
-    /// An account's money: what it has, what is locked, what it has earned and spent, and the part
-    /// of each that is not paid out yet.
+    /// An account's statement: its balance, its locked money, its earnings and spending, and the
+    /// part of each that is not paid out yet.
     pub(super) fn statement_json(&self, name: Name) -> Result<Value> {
         self.accounts.expect(name)?;
 
@@ -56,7 +56,7 @@ impl Ledger {
                 continue;
             }
 
-            let symbol = Symbol::new(symbol).expect("it is that of a token");
+            let symbol = Symbol::new(symbol).expect("the symbol belongs to a token");
             let amount = sum_of(totals);
             let sum = due_text(amount, symbol);
             let due = due_text(self.due_between(customer, account, symbol), symbol);
@@ -85,7 +85,7 @@ impl Ledger {
         }))
     }
 
-    /// The funds and leases in which money of an account is locked.
+    /// The funds and rentals in which money of an account is locked.
     fn locked_json(&self, name: Name) -> Vec<Value> {
         let mut locked = Vec::new();
         for (ProtocolKey { researcher, .. }, protocol) in self
@@ -106,7 +106,7 @@ impl Ledger {
         locked
     }
 
-    /// What the funds of a customer owe an account.
+    /// The amount that a customer's funds owe an account.
     fn due_between(&self, customer: Name, account: Name, symbol: Symbol) -> Due {
         let protocols = self
             .registry
@@ -138,7 +138,7 @@ impl Ledger {
                 },
                 totals,
             )| {
-                let symbol = Symbol::new(*symbol).expect("it is that of a token");
+                let symbol = Symbol::new(*symbol).expect("the symbol belongs to a token");
                 let sum = |amount| Asset { amount, symbol }.to_string();
                 let mut row =
                     json!({ "customer": customer.to_string(), "account": account.to_string() });
@@ -188,7 +188,7 @@ fn lease_text(usage: LeaseUse) -> String {
     }
 }
 
-/// A row of the history of `name`. What it has paid to others is negative.
+/// A row of the history of `name`. Outgoing payments are negative.
 fn earning_json(name: Name, earning: &Earning) -> Value {
     let (job, role, work, time, rate) = match earning.work {
         Work::Job {

@@ -48,7 +48,8 @@ impl Ledger {
         ))
     }
 
-    /// The offer with this `node_id`, or the only one of this account.
+    /// Returns the offer with the given `node_id`, or the only offer of the account with the given
+    /// name.
     pub(super) fn market_worker_json(&self, word: &str) -> Result<Value> {
         let offer = match self.market.offer_by_id(word) {
             Some(offer) => offer,
@@ -94,8 +95,8 @@ impl Ledger {
         })
     }
 
-    /// What a purchase would cost now. Testers are drawn only then, so the quote has the dearest
-    /// ones.
+    /// The current cost of a purchase. Testers are drawn only at the purchase, so the quote assumes
+    /// the most expensive ones.
     pub(super) fn quote_json(&self, mut query: ViewParameters) -> Result<View> {
         let client = query
             .take("client", str::parse::<Name>)?
@@ -236,7 +237,7 @@ impl Ledger {
         })
     }
 
-    /// Letters to one key.
+    /// Lists the letters addressed to one key.
     pub(super) fn letters_page(
         &self,
         mailbox: &Mailbox,

@@ -80,7 +80,7 @@ impl Ledger {
 
 impl View {
     /// Empties the command and the parameters of the task runs in this view, unless `is_own`
-    /// accepts the uuid of their job. They may contain passwords.
+    /// accepts the uuid of the run's job. Commands and parameters may contain passwords.
     pub fn hide_runs(&mut self, is_own: impl Fn(&str) -> bool) {
         let rows: Vec<&mut Value> = if self.body.is_array() {
             self.body.as_array_mut().into_iter().flatten().collect()

@@ -1,4 +1,4 @@
-//! Workloads as nodes read them (ledger spec §5.1).
+//! Views of workloads, in the form in which nodes read them (ledger spec §5.1).
 
 use serde_json::{Value, json};
 

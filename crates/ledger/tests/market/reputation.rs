@@ -1,9 +1,9 @@
-//! How uptime, wrong outputs and testers change a seller's score and lease.
+//! How uptime, wrong outputs and testers change a seller's score and rental.
 
 use super::*;
 
-/// The score of bob after a lease in which his node is up for `up` blocks and then down for `down`,
-/// and which `ender` ends.
+/// Returns bob's score after a rental in which his node is up for `up` blocks and then down for
+/// `down` blocks. `ender` ends the rental.
 fn score_after(up: u64, down: u64, ender: &str) -> u64 {
     let mut world = World::with_money();
     world.offer("bob", json!({}));
@@ -130,7 +130,7 @@ fn a_check_that_a_worker_fails_and_the_testers_pass_ends_its_lease() {
         deal.address,
         &[("bob", 2), ("carol", 1), ("dave", 1)],
     );
-    // bob alone is no majority of two. Everybody is paid for the time until now.
+    // bob alone is not a majority of two. Everybody is paid for the time so far.
     assert_eq!(state(&world, deal.address), AgreementState::Settled);
     assert_eq!(
         [

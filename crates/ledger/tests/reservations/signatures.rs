@@ -1,4 +1,4 @@
-//! What a signature of a reservation is valid for.
+//! The scope in which a reservation's signature is valid.
 
 use super::*;
 

@@ -91,13 +91,13 @@ pub fn account_of(tid: u8) -> String {
     format!("t{}{}", letter(tid / 10), letter(tid % 10))
 }
 
-/// The uuid of an account's worker. `NAME/2` is its second one.
+/// Returns the uuid of an account's worker. `NAME/2` names the account's second worker.
 pub fn node_of(worker: &str) -> NodeUuid {
     std::array::from_fn(|at| worker.as_bytes().get(at).copied().unwrap_or(0))
 }
 
-/// A worker with 8 CPUs and 16 GiB of memory. The first one of account 43 is the node of the
-/// specification.
+/// Returns a worker with 8 CPUs and 16 GiB of memory. The first worker of account 43 is the node of
+/// the specification.
 pub fn machine(worker: &str) -> OwnedWorker {
     let uuid = node_of(worker);
     let node_id = if worker == account_of(43) {

@@ -21,8 +21,8 @@ use crate::tunnel::Tunnel;
 /// While a connection to a host name is down, the name is resolved again at this interval.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A server refuses a key by silence in the middle of the handshake (see `zap`). It admits one in
-/// less than this time.
+/// A server refuses a key by not responding in the middle of the handshake (see `zap`). Admitting a
+/// key takes less than this time.
 const ADMISSION_TIME_MAX: Duration = Duration::from_millis(700);
 
 /// An outgoing connection.
@@ -42,7 +42,7 @@ pub(super) struct Dealer {
     pub(super) is_connected: bool,
     /// True if the server has refused this key since the last connection.
     pub(super) is_refused: bool,
-    /// True once a master has named its generation on the current connection.
+    /// True once a master has reported its generation on the current connection.
     pub(super) has_generation: bool,
     pub(super) queue: SendQueue,
 }
@@ -63,13 +63,13 @@ struct NameState {
 }
 
 impl Dealer {
-    /// Time of the next lookup of its host names.
+    /// Returns the time at which the connection's host names are next resolved.
     pub(super) fn lookup_at(&self) -> Option<Instant> {
         let is_wanted = !self.names.is_empty() && self.is_needed && !self.is_connected;
         is_wanted.then_some(self.lookup_at)
     }
 
-    /// The addresses to try, each with one host.
+    /// Returns the addresses to try, each with one host.
     fn targets(&self) -> BTreeSet<String> {
         let Some(address) = HostAddress::split(&self.address) else {
             return BTreeSet::from([self.address.clone()]);
@@ -81,7 +81,8 @@ impl Dealer {
                 targets.insert(address.with_host(host));
                 continue;
             };
-            // A token is not sent to the IPv6 port beside a node's IPv4 port, which anybody may take.
+            // Never send a token to the IPv6 counterpart of a node's IPv4 port, because any process
+            // could bind that port.
             let is_ipv4_only =
                 !self.address.starts_with("tcp://") && addresses.iter().any(IpAddr::is_ipv4);
             for ip in addresses.iter().filter(|ip| ip.is_ipv4() || !is_ipv4_only) {
@@ -120,7 +121,8 @@ impl Dealer {
         is_lost
     }
 
-    /// Records the lookup of one of its names. Returns true if the addresses have changed.
+    /// Records the result of resolving one of the connection's host names. Returns true if the
+    /// addresses have changed.
     fn on_lookup(&mut self, name: &str, found: &std::io::Result<Vec<IpAddr>>) -> bool {
         let Some(state) = self.names.get_mut(name) else {
             return false;
@@ -148,7 +150,7 @@ impl DealerLink {
         Some(change)
     }
 
-    /// True if the right server has fallen silent in the middle of the handshake.
+    /// Returns true if the expected server has stopped responding in the middle of the handshake.
     fn is_unanswered(&self, now: Instant) -> bool {
         self.opened_at
             .is_some_and(|at| now.since(at) >= ADMISSION_TIME_MAX)

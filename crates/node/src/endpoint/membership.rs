@@ -1,5 +1,5 @@
-//! The endpoint of a node as a part of its cluster: its masters, and the reasons to stop or to
-//! start afresh.
+//! A node's membership in its cluster: the connections to its masters, and the conditions under
+//! which it must stop or restart.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
@@ -11,24 +11,23 @@ use crate::error::{EndpointError, Removed, StartAfresh};
 use crate::peer::PeerClass;
 use crate::{contacts, settings};
 
-/// Time without a leader that is not worth a line in the log. An election takes less.
+/// Periods without a leader that are shorter than this are not logged. An election takes less time.
 const LEADERLESS_MIN: Duration = Duration::from_secs(3);
 
-/// A master that starts refuses keys until it has applied its log, which usually takes less than
-/// this.
+/// A starting master refuses keys until it has applied its log, which usually takes less than this.
 const REFUSED_MIN: Duration = Duration::from_secs(10);
 
-/// What a node has on disk about its masters, and whether it has a leader.
+/// A node's saved information about its masters, and whether it currently has a leader.
 #[derive(Default)]
 pub(super) struct NodeStanding {
     dir: PathBuf,
-    /// As in the data directory.
+    /// The contacts as last saved in the data directory.
     pub(super) saved: Contacts,
-    /// When the loss of the leader is reported, or `CONTACTS` is read again. `None` = there is a
-    /// leader.
+    /// When the loss of the leader is reported, or `CONTACTS` is read again. `None` while there is
+    /// a leader.
     check_at: Option<Instant>,
     is_loss_logged: bool,
-    /// Since when a master refuses the key of this node, while there is no leader.
+    /// When a master began to refuse this node's key while there was no leader.
     refused_since: Option<Instant>,
     is_refusal_logged: bool,
 }
@@ -77,7 +76,7 @@ impl Endpoint {
         Ok(connections)
     }
 
-    /// The highest generation of the cluster that this node has saved. Known after
+    /// Returns the highest generation of the cluster that this node has saved. Known after
     /// `connect_masters`.
     pub fn generation(&self) -> u64 {
         self.standing.saved.generation
@@ -96,7 +95,8 @@ impl Endpoint {
         }
     }
 
-    /// Call this after each turn. Fails with `Removed` or `StartAfresh` if this process must end.
+    /// Checks that the node is still a member of its cluster; call this after each turn. Fails with
+    /// `Removed` or `StartAfresh` if this process must end.
     pub fn check_membership(&mut self, link: &MasterLink) -> Result<(), Box<dyn Error>> {
         if self.is_removed {
             let advice = "this node was removed from the cluster, and its key is refused. To use this machine again, move \
@@ -109,7 +109,7 @@ impl Endpoint {
 
         if link.leader().is_some() || link.target().is_none() {
             if std::mem::take(&mut self.standing.is_loss_logged) {
-                tracing::info!("a master leads again");
+                tracing::info!("the masters have a leader again");
             }
             self.standing.check_at = None;
             self.standing.is_refusal_logged = false;
@@ -123,7 +123,7 @@ impl Endpoint {
         }
         self.standing.check_at = Some(now + REFRESH_INTERVAL);
         if !std::mem::replace(&mut self.standing.is_loss_logged, true) {
-            tracing::warn!("no leading master answers: waiting for one. See: zg doctor");
+            tracing::warn!("the masters have no reachable leader: waiting for one. See: zg doctor");
         }
 
         let is_refused = link.peers().any(|peer| self.is_refused(peer));
@@ -136,8 +136,8 @@ impl Endpoint {
             && !std::mem::replace(&mut self.standing.is_refusal_logged, true)
         {
             tracing::error!(
-                "a master does not know the key of this node. That passes if the masters are starting. Only if the cluster \
-                 was restored from a backup that is older than this node, it needs a new invitation: move its directory \
+                "a master does not know the key of this node. This is temporary if the masters are starting. If the cluster \
+                 was restored from a backup that is older than this node, the node needs a new invitation: move its directory \
                  away, and join again"
             );
         }

@@ -17,8 +17,8 @@ use crate::queue::SendQueue;
 use crate::socket::{self, ReceivedMessage};
 
 impl Endpoint {
-    /// Receives one message from a peer that connected to us. `None` = no message is waiting,
-    /// `Some(false)` = it was refused.
+    /// Receives one message from a peer that connected to us. Returns `None` if no message is
+    /// waiting, and `Some(false)` if the message was refused.
     pub(super) fn receive_from_router(
         &mut self,
         router: usize,
@@ -92,7 +92,7 @@ impl Endpoint {
         }
     }
 
-    /// Counts a connection against the holder of its key. libzmq reveals the key of a connection
+    /// Counts a connection against the owner of its key. libzmq reveals the key of a connection
     /// only with a message.
     fn identify_connection(&mut self, connection: RawFd, peer: PeerId, is_new: bool) {
         let inbound = self.inbound.get(peer).expect("it has sent a message");
@@ -278,8 +278,8 @@ impl Endpoint {
         )
     }
 
-    /// The key of the node that owns the token in this routing id. The token grants the same rights
-    /// as the node's certificate.
+    /// Returns the key of the node that owns the token in this routing id. The token grants the
+    /// same rights as the node's certificate.
     fn key_by_token(&self, routing_id: &[u8]) -> Option<ClientKey> {
         let (node, token) = socket::token_of(routing_id)?;
         let is_valid = self
@@ -302,8 +302,8 @@ fn size(frames: &[Frame]) -> usize {
     frames.iter().map(|frame| frame.len()).sum()
 }
 
-/// The refusal of a message on a connection whose key or token is not admitted. `first` is its
-/// first frame.
+/// Returns the refusal of a message on a connection whose key or token is not admitted. `first` is
+/// its first frame.
 fn refusal_without_grant(
     first: &[u8],
     protection: Protection,

@@ -27,8 +27,8 @@ impl Endpoint {
         Ok(())
     }
 
-    /// True if the peer connected with a key that is no longer admitted. It may get errors, but no
-    /// work and no data.
+    /// Returns true if the peer connected with a key that is no longer admitted. It may get errors,
+    /// but no work and no data.
     fn is_revoked(&mut self, peer: PeerId) -> bool {
         let Some(inbound) = self.inbound.get_mut(peer) else {
             return false;
@@ -136,7 +136,7 @@ impl Endpoint {
     }
 }
 
-/// The frames that a ROUTER socket needs before those of the message.
+/// Returns the frames that a ROUTER socket needs in front of the message's own frames.
 fn envelope(routing_id: &[u8], has_delimiter: bool) -> impl ExactSizeIterator<Item = &[u8]> {
     [routing_id, b""]
         .into_iter()

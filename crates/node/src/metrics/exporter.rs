@@ -49,7 +49,7 @@ pub enum MetricsError {
 pub struct About {
     pub role: Role,
     pub name: String,
-    /// Its data directory.
+    /// The data directory of the process.
     pub dir: PathBuf,
 }
 
@@ -252,7 +252,7 @@ fn answer(mut stream: TcpStream, request: &str, text: impl FnOnce() -> String) -
     stream.write_all((head + &body).as_bytes())
 }
 
-/// Builds the text: metrics of the process, then those of the owner.
+/// Builds the text: the process metrics, followed by the owner's metrics.
 fn text(about: &About, latest: Option<&OwnerMetrics>) -> String {
     let mut metrics = Metrics::default();
     let build = labels(&[
@@ -324,7 +324,7 @@ fn one<V>(value: V) -> [(String, V); 1] {
 struct ProcessUsage {
     cpu_seconds: f64,
     resident_bytes: u64,
-    /// Seconds since 1970.
+    /// Start time of the process, in seconds since 1970.
     started_at: f64,
 }
 

@@ -12,7 +12,8 @@ pub struct Buckets {
 }
 
 impl Buckets {
-    /// The last count is for the bucket without an upper bound.
+    /// Creates the buckets from their upper bounds and counts. The last count is for the bucket
+    /// without an upper bound.
     pub fn new(bounds_us: &[u64], counts: impl IntoIterator<Item = u64>, sum_us: u64) -> Self {
         let bounds = bounds_us
             .iter()

@@ -52,19 +52,19 @@ pub struct ProcessSettings {
     pub slots: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub memory: Option<u64>,
-    /// Workers: `true` = it serves all accounts even if it cannot change its user.
+    /// Workers: if true, the worker serves all accounts even if it cannot change its Unix user.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub trust_all_accounts: Option<bool>,
-    /// Workers: `true` = it runs the programs of accounts that are mapped to root.
+    /// Workers: if true, the worker runs the programs of accounts that are mapped to root.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub allow_root: Option<bool>,
-    /// Workers: the hosts through which it reaches the cluster with ssh.
+    /// Workers: the ssh hosts through which the worker reaches the cluster.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub via: Vec<String>,
     /// Masters: the Unix user who has started the cluster, as `USER:ID`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub starter: Option<String>,
-    /// Workers: `false` = inputs are copied, not mounted.
+    /// Workers: if false, inputs are copied instead of mounted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fuse: Option<bool>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -99,8 +99,8 @@ impl From<&Server> for MasterEntry {
 }
 
 impl ProcessSettings {
-    /// The settings of a process in its own directory. `binds` are the addresses of its control
-    /// socket and of its second one, if its role has one. An empty address is not bound.
+    /// Creates the settings of a process in its own directory. `binds` are the addresses of its
+    /// control socket and of its second socket, if its role has one. An empty address is not bound.
     pub fn new(
         own: &Certificate,
         (bind, second): (String, String),
@@ -148,7 +148,7 @@ pub fn carry_over(new: &str, old: &str, keys: &[&str]) -> Result<String, String>
     Ok(new.to_string())
 }
 
-/// The text of a client's `cluster.toml`.
+/// Returns the text of a client's `cluster.toml`.
 pub fn client_settings(masters: &[Server], via: &Via) -> String {
     if via.is_direct() {
         return masters_line(masters);
@@ -171,7 +171,7 @@ pub fn masters_line(masters: &[Server]) -> String {
     )
 }
 
-/// The default port of a role's control socket. Its second socket uses the next port.
+/// Returns the default port of a role's control socket. Its second socket uses the next port.
 pub fn default_port(role: Role) -> u16 {
     match role {
         Role::Master => 7001,
@@ -182,8 +182,8 @@ pub fn default_port(role: Role) -> u16 {
     }
 }
 
-/// The default port of the role, or the first one in steps of ten that is free together with the
-/// next.
+/// Returns the role's default port, or the first alternative in steps of ten, such that both the
+/// port and the next one are free.
 pub fn free_port(role: Role) -> u16 {
     let is_free = |port: u16| TcpListener::bind(("0.0.0.0", port)).is_ok();
     let mut candidates = (0..PORTS_TRIED).map(|step| default_port(role) + 10 * step);
@@ -192,8 +192,8 @@ pub fn free_port(role: Role) -> u16 {
         .unwrap_or(default_port(role))
 }
 
-/// Keeps other processes from choosing this port while this one runs: a port is chosen some time
-/// before it is bound.
+/// Prevents other processes from choosing this port while this process runs, because a port is
+/// chosen some time before it is bound.
 fn claim(port: u16) -> bool {
     let name = SocketAddr::from_abstract_name(format!("ziggurat-port-{port}"));
     match name.and_then(|name| UnixListener::bind_addr(&name)) {
@@ -203,8 +203,8 @@ fn claim(port: u16) -> bool {
     true
 }
 
-/// The addresses to bind for a control socket at `port`, and a second one at the next, on all
-/// interfaces.
+/// Returns the addresses to bind for a control socket at `port`, and a second one at the next, on
+/// all interfaces.
 pub fn binds_on_all_interfaces(port: u16) -> (String, String) {
     (
         format!("tcp://{ANY_HOST}:{port}"),

@@ -1,11 +1,11 @@
-//! Finds the control groups that this process is in.
+//! Finds the cgroups that this process is in.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 pub(super) const MEMORY: &str = "memory";
 
-/// The smallest memory limit of this process's group and of the groups above it, in bytes.
+/// The smallest memory limit of this process's cgroup and its ancestors, in bytes.
 pub fn own_memory_limit() -> Option<u64> {
     let own = fs::read_to_string("/proc/self/cgroup").ok()?;
     let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
@@ -18,7 +18,7 @@ pub fn own_memory_limit() -> Option<u64> {
         .min()
 }
 
-/// Returns the directory of this process's group, if that has the controller.
+/// Returns the directory of this process's cgroup, if the controller is available there.
 pub(super) fn own_group(own: &str, mounts: &str, controller: &str) -> Option<PathBuf> {
     let has_it = |path: &PathBuf| match fs::read_to_string(path.join("cgroup.controllers")) {
         Ok(controllers) => controllers
@@ -33,8 +33,8 @@ pub(super) fn own_group(own: &str, mounts: &str, controller: &str) -> Option<Pat
     group_in_hierarchy(own, mounts, controller).filter(has_it)
 }
 
-/// Returns the directory of this process's group in the hierarchy of a controller, or else in the
-/// unified one.
+/// Returns the directory of this process's cgroup in the hierarchy of a controller, or else in the
+/// unified hierarchy.
 pub(super) fn group_in_hierarchy(own: &str, mounts: &str, controller: &str) -> Option<PathBuf> {
     let mut unified = None;
     for line in own.lines() {
@@ -51,7 +51,7 @@ pub(super) fn group_in_hierarchy(own: &str, mounts: &str, controller: &str) -> O
     unified
 }
 
-/// Returns the directory of a group according to `/proc/self/mountinfo`.
+/// Returns the directory of a cgroup according to `/proc/self/mountinfo`.
 fn mounted(mounts: &str, kind: &str, controller: &str, group: &str) -> Option<PathBuf> {
     mounts.lines().find_map(|line| {
         let (mount, tree) = line.split_once(" - ")?;
@@ -97,7 +97,7 @@ mod tests {
             found("4:memory:/docker/abc\n", "memory").as_deref(),
             Some(Path::new("/sys/fs/cgroup/memory/"))
         );
-        // Groups outside of the mount, or above this namespace, are not accessible.
+        // Cgroups outside of the mount, or above this namespace, are not accessible.
         for outside in [
             "4:memory:/docker/other\n",
             "4:memory:/docker/abc/../other\n",

@@ -1,4 +1,4 @@
-//! The open files through which a group's CPU time and memory are limited.
+//! The open files that set a cgroup's CPU time and memory limits.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -10,7 +10,7 @@ const CPU_PERIOD_US: u64 = 100_000;
 /// The kernel refuses a smaller limit per period.
 const CPU_QUOTA_MIN_US: u64 = 1_000;
 
-/// The limit on the CPU time of a slot's group.
+/// The CPU time limit of a slot's cgroup.
 #[derive(Debug)]
 pub(crate) struct CpuTime {
     file: fs::File,
@@ -57,16 +57,16 @@ impl CpuTime {
     }
 }
 
-/// The memory controller of a slot's group. Its files stay open, so that a check takes only a
+/// The memory controller of a slot's cgroup. Its files stay open, so that a check takes only a
 /// microsecond.
 #[derive(Debug)]
 pub(crate) struct Memory {
     /// The limit files, in the order in which they must be written to lower the limit.
     limits: Vec<fs::File>,
     unlimited: &'static str,
-    /// Peak usage; writing to it resets it.
+    /// The file with the peak memory usage. Writing to it resets the peak.
     peak: Option<fs::File>,
-    /// Contains a line `oom_kill N`.
+    /// The file that counts out-of-memory kills, in a line `oom_kill N`.
     events: fs::File,
     /// Current limit, as last written; `None` if unknown.
     pub(super) limit: Option<Option<u64>>,
@@ -122,10 +122,10 @@ impl Memory {
         Ok(Some(memory))
     }
 
-    /// Sets the memory limit of the group in bytes.
+    /// Sets the memory limit of the cgroup in bytes.
     pub(crate) fn limit(&mut self, bytes: Option<u64>) -> io::Result<()> {
         if bytes.is_some() {
-            // Reset the peak. Some kernels cannot do that, and report the peak since the group was
+            // Reset the peak. Some kernels cannot do that, and report the peak since the cgroup was
             // created.
             self.peak.iter().for_each(|peak| drop(write(peak, "0")));
         }
@@ -134,8 +134,8 @@ impl Memory {
         }
 
         let text = bytes.map_or_else(|| self.unlimited.to_owned(), |bytes| bytes.to_string());
-        // The limit of memory plus swap cannot be below that of memory alone. Raising needs one
-        // order and lowering the other; the kernel rejects the wrong order without harm.
+        // The limit on memory plus swap cannot be below the limit on memory alone. Raising needs
+        // one order and lowering the other; the kernel rejects the wrong order without harm.
         let raised = self
             .limits
             .iter()

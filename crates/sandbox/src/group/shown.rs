@@ -1,12 +1,14 @@
-//! The `/sys/fs/cgroup` of sandboxes and containers: only the slot's own group, and read-only.
+//! The `/sys/fs/cgroup` of sandboxes and containers, which exposes only the slot's own cgroup,
+//! read-only.
 //!
-//! Dask and Ray read their memory limit at the top of a hierarchy, as in a container. Java appends
-//! the path in `/proc/self/cgroup` to a mount point that it finds in `/proc/self/mountinfo`, which
-//! may be a covered one. Both ways must lead to the limit.
+//! Dask and Ray read their memory limit at the root of a hierarchy, as in a container. Java appends
+//! the path in `/proc/self/cgroup` to a mount point from `/proc/self/mountinfo`, which may be
+//! hidden by another mount. Both methods must find the limit.
 //!
-//! The limit is a plain file that covers the kernel's. So it is also right for a chunk that shares
-//! the worker's memory, and on a worker without control groups. There, the slot process also writes
-//! the usage that it measures. Otherwise Ray would subtract that of the whole machine from the limit.
+//! The limit is a regular file mounted over the kernel's file. It is therefore also correct for a
+//! chunk that shares the worker's memory, and on a worker without cgroups. On such a worker, the
+//! slot process also writes the usage that it measures. Otherwise Ray would subtract the whole
+//! machine's usage from the limit.
 
 use std::ffi::{CStr, CString};
 use std::fs;
@@ -24,16 +26,16 @@ use crate::namespace;
 use crate::path::{PRIVATE, descriptor_path};
 use crate::protocol::c_path;
 
-/// The mount point of control groups.
+/// The cgroup mount point.
 pub const GROUPS: &str = "/sys/fs/cgroup";
 /// The directory of a container that its runtime has to mount at `GROUPS`.
 pub const CONTAINER_GROUPS: &str = "groups";
 
-/// The files of the memory controller that differ between the versions.
+/// The files of the memory controller that differ between cgroup v1 and v2.
 struct MemoryFiles {
     limit: &'static str,
     usage: &'static str,
-    /// The lines of `memory.stat` which say that the usage includes no page cache.
+    /// The lines of `memory.stat` which report that the usage includes no page cache.
     no_cache: &'static str,
 }
 
@@ -48,21 +50,21 @@ const VERSION_2: MemoryFiles = MemoryFiles {
     no_cache: "inactive_file 0\nactive_file 0\n",
 };
 
-/// The groups of this process that its programs see.
+/// The cgroups of this process that are visible to its programs.
 #[derive(Debug)]
 pub(crate) struct ShownGroups {
-    /// The slot's group in each hierarchy in which it has one.
+    /// The slot's cgroup in each hierarchy that has one.
     own: Vec<GroupPath>,
-    /// The group with the memory controller. It need not be the slot's own.
+    /// The cgroup with the memory controller. It need not be the slot's own.
     memory: GroupPath,
     /// The list of CPUs in version 1. Java ignores all limits unless that hierarchy is mounted too.
     cpu_list: Option<PathBuf>,
 }
 
-/// The directory of a group. Both paths are relative to `GROUPS`.
+/// The directory of a cgroup. Both paths are relative to `GROUPS`.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct GroupPath {
-    /// The top of its hierarchy; empty in version 2.
+    /// The root of the cgroup's hierarchy; empty in cgroup v2.
     top: PathBuf,
     whole: PathBuf,
 }
@@ -85,7 +87,8 @@ pub(crate) struct ShownUsage(Rc<fs::File>);
 pub(crate) struct GroupMounts(Vec<(CString, CString)>);
 
 impl ShownGroups {
-    /// `own` has the directories of the slot's group, which this process has entered.
+    /// Finds the visible cgroups. `own` lists the directories of the slot's cgroup, which this
+    /// process has entered.
     pub(crate) fn find(own: &[PathBuf]) -> Self {
         let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
         let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
@@ -100,9 +103,9 @@ impl ShownGroups {
         }
     }
 
-    /// Covers the machine's groups at `at`, in the new root directory of a sandbox.
+    /// Mounts over the machine's cgroups at `at`, in the new root directory of a sandbox.
     pub(crate) fn show_in_sandbox(&self, at: &Path) -> io::Result<ShownLimit> {
-        // Since version 25, Java requires that the top of version 2 is the kernel's file system.
+        // Since version 25, Java requires the root of cgroup v2 to be the kernel's file system.
         let is_at_top = has_one_hierarchy() && !self.own.is_empty() && enter_group_namespace();
 
         mount("zg", at, "tmpfs", PRIVATE, c"mode=755")?;
@@ -113,8 +116,8 @@ impl ShownGroups {
         Ok(limit)
     }
 
-    /// Prepares `CONTAINER_GROUPS` in the directory of a container, which has a namespace for
-    /// control groups. `memory` is in bytes.
+    /// Prepares `CONTAINER_GROUPS` in the directory of a container, which has its own cgroup
+    /// namespace. `memory` is in bytes.
     pub(crate) fn for_container(&self, directory: &Path, memory: u64) -> io::Result<GroupMounts> {
         let limit = directory.join("limit");
         ShownLimit::create(&limit)?.set(memory)?;
@@ -124,7 +127,7 @@ impl ShownGroups {
         self.lay_out(&at, &limit, true)
     }
 
-    /// Creates the files for the usage below `at`, unless the slot's group has them.
+    /// Creates the usage files below `at`, unless the slot's cgroup provides them.
     pub(crate) fn show_usage(&self, at: &Path) -> io::Result<Option<ShownUsage>> {
         if self.own.iter().any(|group| group.top == self.memory.top) {
             return Ok(None);
@@ -139,8 +142,8 @@ impl ShownGroups {
         Ok(Some(ShownUsage(Rc::new(usage))))
     }
 
-    /// Creates the mount points below `at`. With `is_at_top`, each group is the top of its
-    /// hierarchy. Otherwise it keeps its path, and the top has links to its files.
+    /// Creates the mount points below `at`. With `is_at_top`, each cgroup is the root of its
+    /// hierarchy. Otherwise it keeps its path, and the root has symlinks to its files.
     fn lay_out(&self, at: &Path, limit: &Path, is_at_top: bool) -> io::Result<GroupMounts> {
         let mut mounts = GroupMounts::default();
         mounts.add(at, at)?;
@@ -224,7 +227,8 @@ impl ShownLimit {
 }
 
 impl ShownUsage {
-    /// The text has a fixed length, so that a reader never finds the rest of an earlier one.
+    /// Writes the memory usage. The text has a fixed length, so that a reader never sees leftovers
+    /// of an earlier value.
     pub(crate) fn set(&self, bytes: u64) -> io::Result<()> {
         self.0.write_all_at(format!("{bytes:<20}\n").as_bytes(), 0)
     }
@@ -245,7 +249,8 @@ impl GroupMounts {
         self.add(source, point)
     }
 
-    /// Makes only system calls, so a new process may call it after a fork.
+    /// Performs the mounts. Makes only system calls, so a new process may call this function after
+    /// a fork.
     pub(crate) fn mount(&self) -> Result<(), Errno> {
         for (source, point) in &self.0 {
             mount_read_only(source, point)?;
@@ -260,13 +265,14 @@ fn mount_read_only(source: &CStr, point: &CStr) -> Result<(), Errno> {
     mount_remount(point, flags, c"")
 }
 
-/// True if the machine has only version 2.
+/// True if the machine has only cgroup v2.
 fn has_one_hierarchy() -> bool {
     super::is_version_2(Path::new(GROUPS))
 }
 
-/// Makes the group of this process its topmost one, and returns whether it could. Before Linux
-/// 5.16, the process could then no longer change its limits through the files that it has open.
+/// Enters a new cgroup namespace rooted at this process's cgroup, and returns whether it did. Does
+/// nothing before Linux 5.16, where the process could then no longer change its limits through its
+/// open files.
 fn enter_group_namespace() -> bool {
     let system = rustix::system::uname();
     let release = system.release().to_string_lossy();
@@ -297,7 +303,7 @@ fn create_file(path: &Path) -> io::Result<fs::File> {
     Ok(file)
 }
 
-/// Creates a link, unless its name is taken.
+/// Creates a symlink, unless the path already exists.
 fn link(target: &Path, at: &Path) -> io::Result<()> {
     match symlink(target, at) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),

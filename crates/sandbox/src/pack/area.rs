@@ -1,8 +1,9 @@
-//! A directory that outputs are taken from, and how the names and links in it are opened.
+//! An area is a directory that outputs are collected from. This module opens its files and
+//! symlinks.
 //!
-//! Names are opened beneath the directory, without following any link. Links are left to the
-//! kernel: in a sandbox it resolves them as it did for the program, and elsewhere only as far as
-//! they stay in the run's directories.
+//! Names are opened beneath the directory, without following symlinks. Symlinks are resolved by the
+//! kernel: in a sandbox exactly as for the program, and elsewhere only as long as they stay in the
+//! run's directories.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -28,27 +29,28 @@ const BENEATH: ResolveFlags = ResolveFlags::BENEATH.union(ResolveFlags::NO_SYMLI
 pub(super) struct Area {
     directory: OwnedFd,
     /// True if the directory belongs to the run alone and the run has ended. The packer may then
-    /// change what is in it.
+    /// modify the directory's contents.
     pub(super) is_disposable: bool,
     links: LinkView,
     /// Paths that no listing contains: the copies of inputs that are unchanged.
     pub(super) unlisted: BTreeSet<Vec<u8>>,
-    /// The name of the area itself among the results. All names in it begin with this.
+    /// The name of the area itself among the results. All names in the area begin with this prefix.
     pub(super) prefix: Vec<u8>,
-    /// For a part of a view, its path on the user's machine.
+    /// For a part of a workspace, its path on the user's machine.
     pub(super) origin: Option<PathBuf>,
 }
 
-/// How the links of an area are resolved.
+/// How the symlinks of an area are resolved.
 pub(super) enum LinkView {
-    /// From the root directory, in which the area has the path `area`. `folders` are other paths of
-    /// `/zg/work`, and `roots` those of the view.
+    /// From the root directory, in which the area has the path `area`. `folders` are the other
+    /// paths of `/zg/work`, and `roots` are the workspace's root paths.
     Sandbox {
         area: PathBuf,
         folders: Vec<PathBuf>,
         roots: Vec<PathBuf>,
     },
-    /// Beneath `base`, in which the area has the path `area`. The program knew `base` as `seen`.
+    /// Beneath `base`, in which the area has the path `area`. The program saw `base` at the path
+    /// `seen`.
     Beneath {
         base: OwnedFd,
         area: PathBuf,
@@ -77,7 +79,7 @@ impl Area {
         path(inner.strip_prefix(b"/").unwrap_or(inner))
     }
 
-    /// The path of a name on the user's machine, if the area is a part of a view.
+    /// The path of a name on the user's machine, if the area is part of a workspace.
     pub(super) fn origin_of(&self, name: &[u8]) -> Option<PathBuf> {
         let joined = self.origin.as_ref()?.join(self.inner(name));
         Some(joined.components().collect())
@@ -91,7 +93,7 @@ impl Area {
         }
     }
 
-    /// True if a path that `resolve` has returned is one of the job's view.
+    /// True if a path returned by `resolve` is in the job's workspace.
     pub(super) fn is_in_view(&self, real: &Path) -> bool {
         let slot = match &self.links {
             LinkView::Sandbox { .. } => Some(SLOT.into()),
@@ -102,7 +104,7 @@ impl Area {
             && inner.is_some_and(|it| it.starts_with("work") || it.starts_with(VIEW))
     }
 
-    /// Opens a name without reading it. An empty name is the area itself.
+    /// Opens a name without reading it. An empty name refers to the area itself.
     fn find(&self, name: &[u8]) -> io::Result<File> {
         open(
             &self.directory,
@@ -120,7 +122,7 @@ impl Area {
         Ok(rustix::fs::readlinkat(self.find(name)?, c"", Vec::new())?.into_bytes())
     }
 
-    /// The names in a directory, in no order.
+    /// Lists the names in a directory, in arbitrary order.
     pub(super) fn names(
         &self,
         name: &[u8],
@@ -173,8 +175,7 @@ impl Area {
         self.path_of(&self.open_linked(b"", b".", OFlags::PATH).ok()?)
     }
 
-    /// The real path of a file. For a file in `/zg` that has other paths too, it is the one in
-    /// there.
+    /// The real path of a file. If a file in `/zg` has several paths, returns the one in `/zg`.
     fn path_of(&self, file: &File) -> Option<PathBuf> {
         let real = real_path(file)?;
         let LinkView::Sandbox { folders, roots, .. } = &self.links else {
@@ -205,8 +206,8 @@ impl Area {
         )
     }
 
-    /// Returns the real path and the metadata of a link's target. Unless `follows`, a target that
-    /// is a link itself is not followed.
+    /// Returns the real path and the metadata of a symlink's target. If the target is itself a
+    /// symlink, it is followed only if `follows` is set.
     pub(super) fn resolve(
         &self,
         link: &[u8],
@@ -222,7 +223,7 @@ impl Area {
         Some((self.path_of(&file)?, file.metadata().ok()?))
     }
 
-    /// Opens the regular file that a link leads to, if it still has the path that `resolve`
+    /// Opens the regular file that a symlink points to, if it still has the path that `resolve`
     /// returned.
     pub(super) fn open_target(&self, link: &[u8], target: &[u8], real: &Path) -> io::Result<File> {
         if self.is_disposable && real.starts_with(SLOT) {
@@ -246,8 +247,8 @@ impl Area {
         }
     }
 
-    /// True if a link leads to something that disappears with the run. `real` is the path that
-    /// `resolve` returned.
+    /// True if a symlink's target is deleted when the run ends. `real` is the path that `resolve`
+    /// returned.
     pub(super) fn is_fleeting(&self, target: &[u8], real: Option<&Path>) -> bool {
         let is_private = |path: &Path| {
             [SLOT, "/tmp", "/var/tmp", "/dev/shm"]
@@ -257,7 +258,7 @@ impl Area {
         match (real, &self.links) {
             (Some(real), _) => self.is_of_run(real) || is_private(real),
             (None, LinkView::Sandbox { .. }) => false,
-            // It cannot be followed from here.
+            // The symlink cannot be followed from this process.
             (None, LinkView::Beneath { base, .. }) => {
                 is_private(path(target))
                     || real_path(base).is_some_and(|base| path(target).starts_with(base))
@@ -296,7 +297,7 @@ impl Area {
     }
 }
 
-/// Opens a directory beneath another one, without following any link.
+/// Opens a directory beneath another one, without following symlinks.
 pub(super) fn open_directory(base: &OwnedFd, name: &Path) -> io::Result<OwnedFd> {
     Ok(open(
         base,
@@ -307,7 +308,8 @@ pub(super) fn open_directory(base: &OwnedFd, name: &Path) -> io::Result<OwnedFd>
     .into())
 }
 
-/// Opens a directory as the program would, except for links to the open files of processes.
+/// Opens a directory as the program would, but does not follow the magic symlinks to the open files
+/// of processes.
 pub(super) fn open_directory_of_machine(name: &Path) -> io::Result<OwnedFd> {
     Ok(open(
         CWD,
@@ -336,8 +338,8 @@ fn open(
     }
 }
 
-/// Opens a file with `open`, which gets the flags. A named pipe in its place is refused instead of
-/// awaited.
+/// Opens a regular file by calling `open` with the flags to use. Fails on a named pipe instead of
+/// blocking.
 fn open_regular(open: impl FnOnce(OFlags) -> io::Result<File>) -> io::Result<File> {
     let file = open(OFlags::NONBLOCK | OFlags::NOCTTY)?;
     if file.metadata()?.is_file() {

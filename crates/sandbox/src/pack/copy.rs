@@ -1,8 +1,8 @@
-//! Copies the outputs of a run into its pack, and hashes them on the way.
+//! Copies the outputs of a run into its pack, and hashes them while copying.
 //!
-//! Small files go first, so that one huge file does not cost the others their place or their time.
-//! Whatever cannot be copied is named in the manifest, and the chunk then does not count as
-//! finished.
+//! Small files are copied first, so that one huge file cannot use up the size limit or the time
+//! before them. Files that cannot be copied are listed in the manifest, and the chunk then does not
+//! count as finished.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -33,19 +33,20 @@ const HOLES_SIZE_MIN: u64 = MIB as u64;
 const HOLES_MAX: usize = 1000;
 /// Bytes per read.
 const STEP: u64 = MIB as u64;
-/// A disposable file is deleted before it is copied, and gives back its space in steps of this
-/// size. Outputs therefore do not need their size twice on the disk.
+/// A disposable file is unlinked before it is copied, and its disk space is freed in steps of this
+/// size. Outputs therefore do not need twice their size on disk.
 const RELEASE_SIZE: u64 = 8 * STEP;
-/// Smaller files are not worth the extra calls.
+/// Minimum size of a file that is unlinked before it is copied, in bytes. Smaller files are not
+/// worth the extra system calls.
 const TAKEN_SIZE_MIN: u64 = 64 * 1024;
 /// Upper bound for the bytes of an entry in the manifest, without its name, target and holes.
 const ENTRY_SIZE: usize = 96;
 
-/// What becomes of the large files of a run that has ended.
+/// What happens to the large files of a finished run when they are packed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum SourceFiles {
     Kept,
-    /// They are deleted while they are copied.
+    /// The files are deleted while they are copied.
     Consumed,
 }
 
@@ -114,7 +115,7 @@ pub(super) fn pack(
         )?;
     }
 
-    // A save replaces the one before it, which may hold the file that is missing here.
+    // A save replaces the previous save, which may contain the file that is missing here.
     if is_live && manifest.is_incomplete {
         return Err(io::Error::other("the save is incomplete"));
     }
@@ -136,7 +137,8 @@ fn refuse_files_beside(
         let is_of_agent = order.is_partial && name == wire::gang::AGENT_DIRECTORY.as_bytes();
         if !is_of_agent && !known.any(|known| known.as_bytes() == name) {
             manifest.fail(format!(
-                "it has created ../{}, which is outside its folder. Write results below the folder",
+                "it has created ../{}, which is outside the project directory. Write results \
+                 inside that directory",
                 String::from_utf8_lossy(&name)
             ));
         }
@@ -144,7 +146,7 @@ fn refuse_files_beside(
     Ok(())
 }
 
-/// Finds the outputs, and the files of the working directory whose names are taken.
+/// Finds the outputs, and the files in the working directory whose names collide with them.
 fn find<'a, 'm>(
     order: &'a PackOrder,
     out: Option<&'a Area>,
@@ -218,7 +220,7 @@ struct PackWriter<'a> {
     order: &'a PackOrder,
     /// Bytes of the files that were copied completely.
     length: u64,
-    /// Upper bound for the bytes of their entries in the manifest.
+    /// Upper bound for the size of the copied files' entries in the manifest, in bytes.
     listed: usize,
     buffer: Vec<u8>,
 }
@@ -319,7 +321,7 @@ impl PackWriter<'_> {
 
     /// Reserves bytes in the manifest.
     fn list(&mut self, size: usize) -> io::Result<()> {
-        // The rest is for the notes.
+        // The remaining space is reserved for the notes.
         if self.listed + size > MANIFEST_SIZE_MAX - MIB {
             return Err(io::Error::other("the list of the outputs is too long"));
         }
@@ -327,8 +329,8 @@ impl PackWriter<'_> {
         Ok(())
     }
 
-    /// Appends a file without its holes, and returns the hash of all its `length` bytes. `is_taken`
-    /// means that the file is deleted, and gives back its space.
+    /// Appends a file without its holes, and returns the hash of all its `length` bytes. If
+    /// `is_taken` is set, the file has been unlinked, and its disk space is freed while it is read.
     fn append(
         &mut self,
         file: &File,
@@ -349,7 +351,7 @@ impl PackWriter<'_> {
             }
 
             let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-            // A small file gives back its space at its end.
+            // A small file's disk space is freed in one step at the end.
             if is_taken && length <= 2 * RELEASE_SIZE {
                 return Ok(());
             }
@@ -373,7 +375,7 @@ impl PackWriter<'_> {
             Ok(_) => self.length = end,
             Err(_) => pack.set_len(self.length)?,
         }
-        // Closing it is not enough, because an overlay still refers to it.
+        // Closing the file would not free its disk space, because an overlay still refers to it.
         if is_taken {
             let _ = file.set_len(0);
         }
@@ -418,8 +420,8 @@ impl PackWriter<'_> {
         Ok(hasher.finish())
     }
 
-    /// Names the files of the working directory that are lost because the output directory has
-    /// others with their names. A copy of such a file loses nothing.
+    /// Reports the files in the working directory that are lost because the output directory has
+    /// files with the same names. Nothing is lost if the two files are identical.
     fn compare_shadowed(&mut self, shadowed: Vec<FoundOutput<'_>>, manifest: &mut PackManifest) {
         for FoundOutput { entry, area, .. } in shadowed {
             let position = manifest
@@ -430,7 +432,7 @@ impl PackWriter<'_> {
             if is_same && entry.kind == EntryKind::Symlink {
                 let name = shown(&entry.name);
                 manifest.note(format!(
-                    "the link '{name}' is not kept: $ZG_OUTPUT_DIR has a file with this name"
+                    "the symlink '{name}' is not kept: $ZG_OUTPUT_DIR has a file with this name"
                 ));
             } else if !is_same {
                 let why =
@@ -442,11 +444,11 @@ impl PackWriter<'_> {
 
     fn is_same(&mut self, area: &Area, entry: &OutputEntry, kept: &OutputEntry) -> bool {
         match entry.kind {
-            // A link has no content of its own.
+            // A symlink has no content of its own.
             EntryKind::Symlink => true,
             EntryKind::Directory => false,
-            // The file in the output directory may be a link to this one, which was replaced by its
-            // content.
+            // The file in the output directory may have been a symlink to this file, and been
+            // replaced by its content.
             EntryKind::File => {
                 let hash = area
                     .open_file(&entry.name)

@@ -1,4 +1,4 @@
-//! The empty outputs that stand for deleted files: those of the view, and those of earlier attempts.
+//! Empty outputs that mark deleted files, either from the workspace or from earlier attempts.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -14,22 +14,23 @@ use super::manifest::{OUTPUTS_MAX, PackManifest, PackedFile};
 use super::{OuterArea, PackOrder, PackScope};
 use crate::deletions::read_deletions;
 
-/// Number of deleted paths of the view that the results name.
+/// Maximum number of deleted workspace paths that the results list.
 pub(super) const DELETED_MAX: usize = 100;
 
-/// Names these absolute paths of the view.
+/// Records the given absolute workspace paths as deleted.
 pub(super) fn add_deleted(deleted: Vec<PathBuf>, manifest: &mut PackManifest) {
     add_marks(DELETED_RESULTS, deleted, DELETED_MAX, manifest);
 }
 
-/// Names the files of earlier attempts that the run has deleted, and has not written again.
+/// Records the files of earlier attempts that the run has deleted and not written again.
 pub(super) fn add_deleted_previous(
     order: &PackOrder,
     record: &File,
     manifest: &mut PackManifest,
 ) -> io::Result<()> {
     let mut areas = vec![Path::new("out")];
-    // A save lacks the files of the working directory that have replaced the deleted ones.
+    // A save does not include the files in the working directory that have replaced the deleted
+    // ones.
     if order.scope != PackScope::Save {
         let work = order.view.as_ref().and_then(|view| view.work.as_ref());
         areas.push(work.map_or(Path::new("work"), OuterArea::place));

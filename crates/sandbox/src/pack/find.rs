@@ -32,7 +32,8 @@ const DEPTH_MAX: usize = 256;
 pub(super) struct FoundOutput<'a> {
     pub(super) entry: OutputEntry,
     pub(super) area: &'a Area,
-    /// For a link that is replaced by a file: the link's target, and the real path of the file.
+    /// For a symlink that is replaced by a file: the symlink's target, and the real path of the
+    /// file.
     pub(super) linked: Option<(Vec<u8>, PathBuf)>,
 }
 
@@ -46,7 +47,7 @@ pub(super) struct Finder<'a, 'm> {
     pub(super) is_live: bool,
     /// True once `OUTPUTS_MAX` was exceeded.
     pub(super) is_full: bool,
-    /// The paths of the view that the program has deleted.
+    /// The workspace paths that the program has deleted.
     pub(super) deleted: Vec<PathBuf>,
 }
 
@@ -82,8 +83,8 @@ impl<'a> Finder<'a, '_> {
         is_matched
     }
 
-    /// True for a directory of the inputs in which the run has left nothing. The overlay may have
-    /// copied it for an earlier chunk.
+    /// True for an input directory that the run has left nothing in. The overlay may have copied it
+    /// up for an earlier chunk.
     fn is_bare(&self, area: &Area, name: &[u8]) -> bool {
         let work = self.leftovers.work_area(area);
         let inputs = work.and_then(|work| work.inputs.as_ref());
@@ -96,8 +97,8 @@ impl<'a> Finder<'a, '_> {
         })
     }
 
-    /// Adds these names and everything below them, level by level: if there are too many, the
-    /// deepest are left out.
+    /// Adds `names` and everything below them, level by level, so that the deepest entries are
+    /// omitted if there are too many.
     fn add_trees(&mut self, area: &'a Area, names: Vec<Vec<u8>>) {
         let mut directories = VecDeque::new();
         let mut names = names;
@@ -194,7 +195,7 @@ impl<'a> Finder<'a, '_> {
                 .take_while(|parent| !parent.is_empty())
                 .any(below_file);
         match self.found.get(name) {
-            // Two patterns match it, or two directories are merged.
+            // Two patterns match the same name, or two directories are merged.
             Some(known) if std::ptr::eq(known.area, area) => {}
             Some(known) if is_directory && known.entry.kind == EntryKind::Directory => {}
             Some(_) => self.shadowed.push(output),
@@ -223,7 +224,7 @@ impl<'a> Finder<'a, '_> {
         }
     }
 
-    /// Returns `None` for something that has no content to keep.
+    /// Returns `None` for an entry that has no content to keep.
     fn describe(&mut self, area: &Area, name: &[u8]) -> io::Result<Option<OutputEntry>> {
         check_time()?;
         if name.len() >= PATH_SIZE_MAX {
@@ -262,7 +263,7 @@ impl<'a> Finder<'a, '_> {
         }))
     }
 
-    /// Removes the directories of the inputs that contain no results.
+    /// Removes the input directories that contain no results.
     pub(super) fn drop_input_directories(&mut self) {
         let directories = self
             .found
@@ -289,10 +290,11 @@ impl<'a> Finder<'a, '_> {
         }
     }
 
-    /// Decides about each link. It stays a link if its target is kept too. Otherwise it is replaced
-    /// by the file that it leads to, if that file belongs to the run. In a required area, the chunk
-    /// fails if a link leads to anything else that disappears with the run. Elsewhere, a link from
-    /// the view to the view stays a link, as it would on the user's machine.
+    /// Decides how to store each symlink. It stays a symlink if its target is kept too. Otherwise
+    /// it is replaced by its target file, if that file belongs to the run. In a required area, the
+    /// chunk fails if a symlink points to anything else that is deleted when the run ends.
+    /// Elsewhere, a symlink within the workspace stays a symlink, as it would on the user's
+    /// machine.
     pub(super) fn settle_links(&mut self, areas: &[&Area], is_required: impl Fn(&Area) -> bool) {
         let is_link = |output: &&FoundOutput<'_>| {
             output.entry.kind == EntryKind::Symlink && output.area.prefix.is_empty()
@@ -345,14 +347,14 @@ impl<'a> Finder<'a, '_> {
                     let name = shown(&name);
                     let target = shown(&target);
                     self.manifest.fail(format!(
-                        "'{name}' is a link to '{target}', which is not kept. Move or copy it"
+                        "'{name}' is a symlink to '{target}', which is not kept. Move or copy it"
                     ));
                 }
                 (None, _) => {
                     let name = shown(&name);
                     let target = shown(&target);
                     self.manifest.note(format!(
-                        "'{name}' is kept as a link to '{target}', which is not kept"
+                        "'{name}' is kept as a symlink to '{target}', which is not kept"
                     ));
                 }
             }
@@ -375,8 +377,7 @@ impl<'a> Finder<'a, '_> {
 }
 
 /// Returns the sorted paths that match a pattern. If a directory matches, its contents are not
-/// listed. A pattern that leaves the area matches nothing, and so does one that leads through a
-/// link.
+/// listed. A pattern matches nothing if it leaves the area or passes through a symlink.
 fn matches(area: &Area, pattern: &[u8]) -> io::Result<Vec<Vec<u8>>> {
     let text = str::from_utf8(pattern).map_err(|_| io::Error::other("it is not UTF-8"))?;
     if text.starts_with('/') || text.split('/').any(|name| name == "..") {
@@ -397,7 +398,7 @@ fn matches(area: &Area, pattern: &[u8]) -> io::Result<Vec<Vec<u8>>> {
     // a large home directory.
     let start = literal_directory(&names);
     if area.is_disposable {
-        // Listing a directory restores the permissions that the next one needs.
+        // Listing a directory restores the permissions that are needed to enter the next one.
         for (end, _) in start.match_indices('/') {
             let _ = area.names(&start.as_bytes()[..end]);
         }
@@ -447,7 +448,7 @@ fn matches(area: &Area, pattern: &[u8]) -> io::Result<Vec<Vec<u8>>> {
     Ok(found)
 }
 
-/// The directory that the names of a pattern lead to before the first wildcard.
+/// The directory formed by the components of a pattern before its first wildcard.
 fn literal_directory(names: &[&str]) -> String {
     names[..names.len() - 1]
         .iter()
@@ -491,7 +492,7 @@ fn entry(name: &[u8], kind: EntryKind, metadata: &Metadata) -> OutputEntry {
     }
 }
 
-/// The relative target for a link at `from` that points to `to`. Both paths are relative to the
+/// The relative target for a symlink at `from` that points to `to`. Both paths are relative to the
 /// same directory.
 fn relative(from: &[u8], to: &[u8]) -> Vec<u8> {
     let from: Vec<&[u8]> = components(from).collect();

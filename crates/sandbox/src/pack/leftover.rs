@@ -1,7 +1,6 @@
-//! Recognizes the files of the working directory that are no results, although the program has left
-//! them there.
+//! Recognizes files that the program has left in the working directory but that are not results.
 //!
-//! An overlay copies an input as soon as it is opened for writing, as sqlite does to read a
+//! An overlay copies an input as soon as it is opened for writing, as sqlite does even to read a
 //! database. And Python writes its caches wherever it imports a module.
 
 use std::io::{self, BufRead, BufReader};
@@ -20,12 +19,12 @@ pub(super) const PYTHON_CACHE: &str = "__pycache__";
 /// An area in which a program has changed its inputs.
 pub(super) struct WorkArea {
     pub(super) changes: Area,
-    /// The inputs that it began with, under the same names.
+    /// The inputs that the area started with, under the same names.
     pub(super) inputs: Option<Area>,
 }
 
 pub(super) struct Leftovers<'a> {
-    /// The working directory, and the other parts of the view.
+    /// The working directory, and the other parts of the workspace.
     pub(super) areas: Vec<&'a WorkArea>,
     /// True if `--output` names Python's caches.
     pub(super) keeps_caches: bool,
@@ -38,8 +37,8 @@ impl<'a> Leftovers<'a> {
         areas.find(|work| std::ptr::eq(&work.changes, area))
     }
 
-    /// True for a cache of Python, an unchanged object, or a file with the content, mode and time
-    /// of its input.
+    /// True for a Python cache, an unchanged object, or a file with the same content, mode and time
+    /// as its input.
     pub(super) fn contains(&self, area: &Area, name: &[u8], kind: EntryKind) -> bool {
         let Some(work) = self.work_area(area) else {
             return false;
@@ -52,7 +51,7 @@ impl<'a> Leftovers<'a> {
         is_cache || work.inputs.as_ref().is_some_and(is_unchanged)
     }
 
-    /// True for a placeholder under any name, and for whatever has taken the place of one.
+    /// True for a placeholder under any name, and for any file that has replaced a placeholder.
     pub(super) fn is_placeholder(&self, area: &Area, name: &[u8]) -> bool {
         let view = self.order.view.as_ref();
         if !view.is_some_and(|it| it.has_sparse_files) {
@@ -76,7 +75,7 @@ impl<'a> Leftovers<'a> {
             .is_ok_and(|it| it.is_file() && it.blocks() == 0)
     }
 
-    /// True for a part of a view that is never kept. See `ViewAreas::drops`.
+    /// True for a part of a workspace that is never kept. See `ViewAreas::drops`.
     pub(super) fn is_dropped(&self, area: &Area, name: &[u8]) -> bool {
         let inputs = self.work_area(area).and_then(|work| work.inputs.as_ref());
 
@@ -84,13 +83,13 @@ impl<'a> Leftovers<'a> {
         view.is_some_and(|(view, path)| view.drops(&path, name, inputs))
     }
 
-    /// True if an outer area has the working directory under this name.
+    /// True if this name in an outer area is the working directory.
     pub(super) fn is_working_directory(&self, area: &Area, name: &[u8]) -> bool {
         let directory = self.order.view.as_ref().and_then(ViewAreas::directory);
         directory.is_some() && area.origin_of(name).as_deref() == directory
     }
 
-    /// True for a directory that the inputs have too, or that was made for a mount.
+    /// True for a directory that also exists in the inputs, or that was created for a mount.
     pub(super) fn is_input_directory(&self, area: &Area, name: &[u8]) -> bool {
         let Some(work) = self.work_area(area) else {
             return false;

@@ -1,11 +1,10 @@
-//! The manifest at the end of a pack: which files the pack holds, where, and what was left out.
+//! The manifest at the end of a pack: which files the pack holds, where, and which were omitted.
 //!
 //! ```text
 //! contents of the files | manifest | u64 length of the manifest
 //! ```
 //!
-//! The packer runs as the job's user, so the worker checks a manifest like a message from a
-//! stranger.
+//! The packer runs as the job's user, so the worker validates a manifest as untrusted input.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -13,13 +12,13 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use wire::result::{OutputEntry, OutputIndex};
 use wire::{DecodeError, EntryKind, Reader, Writer, bytes_text};
 
-/// Maximum number of files, directories and links in the outputs of a chunk.
+/// Maximum number of files, directories and symlinks in the outputs of a chunk.
 pub const OUTPUTS_MAX: usize = 65_536;
 /// Maximum size of a manifest in bytes.
 pub(super) const MANIFEST_SIZE_MAX: usize = 64 << 20;
-/// Number of notes that name single files. Further ones are only counted.
+/// Maximum number of notes about individual files. Further notes are only counted.
 const NOTES_MAX: usize = 20;
-/// Bytes of a name that a note shows.
+/// Maximum number of bytes of a file name in a note.
 const SHOWN_SIZE_MAX: usize = 200;
 
 /// An output, and the position of its stored bytes in the pack.
@@ -32,11 +31,11 @@ pub struct PackedFile {
 /// The description of a pack.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PackManifest {
-    /// Sorted by the components of their names.
+    /// The packed files, sorted by the components of their names.
     pub files: Vec<PackedFile>,
     /// Length of `$ZG_ERROR_FILE` in bytes. Its content is at the start of the pack.
     pub error_length: u64,
-    /// Lines for the end of standard error.
+    /// Lines to append to the chunk's standard error.
     pub notes: Vec<String>,
     /// Number of notes beyond `NOTES_MAX`.
     pub notes_omitted: u64,
@@ -155,7 +154,7 @@ impl PackManifest {
         })
     }
 
-    /// `contents_length` is the number of bytes before the manifest.
+    /// Validates the manifest. `contents_length` is the number of bytes before the manifest.
     fn check(&self, contents_length: u64, size_max: u64) -> Result<(), &'static str> {
         let mut total = self.error_length;
         for PackedFile { entry, offset } in &self.files {
@@ -186,7 +185,7 @@ pub(super) fn components(name: &[u8]) -> impl Iterator<Item = &[u8]> {
     name.split(|byte| *byte == b'/')
 }
 
-/// A name for a note.
+/// Formats a file name for a note.
 pub(super) fn shown(name: &[u8]) -> String {
     match name.get(..SHOWN_SIZE_MAX) {
         Some(start) => format!("{}…", bytes_text(start)),

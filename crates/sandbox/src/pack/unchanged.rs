@@ -1,7 +1,7 @@
 //! Hides the copies of inputs that a program has not changed.
 //!
-//! What remains of the working directory is what an overlay would have stored, so results do not
-//! depend on which of the two a worker uses.
+//! The remaining files are the ones that an overlay would have stored, so results do not depend on
+//! whether a worker uses copies or overlays.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read};
@@ -14,8 +14,8 @@ use super::leftover::{WorkArea, is_same_file};
 use crate::relocation::Relocation;
 use crate::stamp::Stamps;
 
-/// Returns the paths of the view that were deleted. `work` has no inputs after a restart of the
-/// worker. `inner` is its path in the directory of the copies.
+/// Returns the workspace paths that were deleted. `work` has no inputs after a worker restart.
+/// `inner` is the path of `work` in the directory of the copies.
 pub(super) fn unlist_unchanged(
     work: &mut WorkArea,
     inner: &Path,
@@ -79,7 +79,7 @@ impl Search<'_> {
         Ok(are_unchanged)
     }
 
-    /// Returns true if the file, link or directory is unchanged.
+    /// Returns true if the file, symlink or directory is unchanged.
     fn visit(&mut self, path: &[u8]) -> io::Result<bool> {
         let found = self.work.metadata(path)?;
         let copy = self.copy_path(path);
@@ -106,7 +106,7 @@ impl Search<'_> {
         self.inner.join(self.work.inner(name))
     }
 
-    /// True if a file differs from its input only by the path of the folder.
+    /// True if a file differs from its input only in the path of the project directory.
     fn is_relocated(&self, inputs: &Area, path: &[u8]) -> io::Result<bool> {
         let length = inputs.metadata(path)?.len();
         let Some(relocation) = self

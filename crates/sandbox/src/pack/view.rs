@@ -1,5 +1,5 @@
-//! The results of a run with a view: what it has written outside its working directory, what is not
-//! kept although it has written it, and what it has deleted.
+//! The results of a run with a workspace: the files that it wrote outside its working directory,
+//! the written files that are discarded, and the files that it deleted.
 
 use std::ffi::CString;
 use std::fs;
@@ -17,21 +17,21 @@ use super::deleted::DELETED_MAX;
 use super::manifest::{OUTPUTS_MAX, PackManifest};
 use crate::c_text::CText;
 
-/// A note names a directory in which more bytes than this are not kept.
+/// A directory gets a note if more than this many bytes in it are discarded.
 const DROPPED_SIZE_MIN: u64 = 64 * MIB as u64;
 
-/// Where the files of a view are in a slot. Its paths are those of the user's machine.
+/// The locations of a workspace's files in a slot. Workspace paths are paths on the user's machine.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct ViewAreas {
-    /// The working directory; `None` = it is a directory of the machine.
+    /// The working directory; `None` if it is a directory of the machine.
     #[bilrost(1)]
     pub work: Option<OuterArea>,
     #[bilrost(2)]
     pub outer: Vec<OuterArea>,
-    /// Nothing at or below these paths is kept.
+    /// The paths whose contents are discarded, including everything below them.
     #[bilrost(tag(3), encoding(unpacked<CText>))]
     pub dropped: Vec<CString>,
-    /// The paths at which a sandbox has shown parts of the view.
+    /// The paths at which parts of the workspace were mounted in the sandbox.
     #[bilrost(tag(4), encoding(unpacked<CText>))]
     pub roots: Vec<CString>,
     /// True if the files of other rows are placeholders.
@@ -42,10 +42,10 @@ pub struct ViewAreas {
     pub has_used_placeholder: bool,
 }
 
-/// A directory of the slot that has the changes to a directory of the view.
+/// A directory of the slot that holds the changes to a workspace directory.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct OuterArea {
-    /// Relative to `/zg`.
+    /// The directory's path relative to `/zg`.
     #[bilrost(tag(1), encoding(CText))]
     pub place: CString,
     #[bilrost(tag(2), encoding(CText))]
@@ -77,8 +77,8 @@ impl ViewAreas {
         self.dropped.iter().map(|path| as_path(path.to_bytes()))
     }
 
-    /// True if nothing of this entry is kept: it is a cache, or a part of an environment that existed.
-    /// Neither applies to the working directory and what lies above it.
+    /// True if this entry is discarded entirely, because it is a cache or part of an existing
+    /// environment. The working directory and its ancestors are never discarded.
     pub(super) fn drops(&self, path: &Path, name: &[u8], inputs: Option<&Area>) -> bool {
         if self.directory().is_some_and(|it| it.starts_with(path)) {
             return false;
@@ -93,14 +93,15 @@ impl ViewAreas {
         self.dropped().any(|dropped| dropped == path) || is_of_venv || has(name, b"conda-meta")
     }
 
-    /// True for a directory that the sandbox may have made on the way to another.
+    /// True for a directory that the sandbox may have created as an ancestor of another.
     pub(super) fn leads_to_place(&self, path: &Path) -> bool {
         let mut places = self.dropped().chain(self.directory());
         places.any(|place| place.starts_with(path))
     }
 }
 
-/// Notes a directory that is not kept if the run has written much there, since each run will.
+/// Adds a note if the run wrote a lot of data to a discarded directory, because every run will
+/// repeat that work.
 pub(super) fn note_dropped(area: &Area, name: &[u8], manifest: &mut PackManifest) {
     let mut size = 0;
     let mut visited = 0;
@@ -127,9 +128,10 @@ pub(super) fn note_dropped(area: &Area, name: &[u8], manifest: &mut PackManifest
     }
 }
 
-/// The inputs that have disappeared because their directory was deleted and made again. An overlay
-/// records this in an attribute that only root can read, but it also counts one link for each
-/// directory that it merges. `seen` is the directory as the program saw it.
+/// Returns the inputs that disappeared because their directory was deleted and recreated. An
+/// overlay records this in an attribute that only root can read, but it can also be detected from
+/// the link count, which is 1 for a merged directory. `seen` is the directory as the program saw
+/// it.
 pub(super) fn deleted_with_directory(
     area: &Area,
     inputs: &Area,

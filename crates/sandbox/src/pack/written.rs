@@ -1,4 +1,5 @@
-//! Opens the directories in which a run has written: its working directory and the rest of its view.
+//! Opens the directories that a run has written to: its working directory and the rest of its
+//! workspace.
 
 use std::ffi::CString;
 use std::io::{self, ErrorKind};
@@ -15,10 +16,10 @@ use crate::stamp::Stamps;
 
 #[derive(Default)]
 pub(super) struct WrittenAreas {
-    /// `None` if nothing is taken from the working directory.
+    /// The working directory; `None` if no outputs are collected from it.
     pub(super) work: Option<WorkArea>,
     pub(super) outer: Vec<WorkArea>,
-    /// The paths of the view whose copies were deleted.
+    /// The workspace paths whose copies were deleted.
     pub(super) deleted: Vec<PathBuf>,
 }
 
@@ -46,7 +47,7 @@ impl WrittenAreas {
         written
     }
 
-    /// Opens a part of the view, or else `/zg/work`.
+    /// Opens a part of the workspace, or else `/zg/work`.
     fn open_in_slot(
         &mut self,
         order: &PackOrder,
@@ -68,7 +69,7 @@ impl WrittenAreas {
         area.changes.prefix = prefix;
 
         if let Some(stamps) = stamps {
-            // The rest of the view is copied as a whole, and its stamps have absolute paths.
+            // The rest of the workspace is copied as a whole, and its stamps have absolute paths.
             let inner = place.strip_prefix("work").unwrap_or(Path::new("/"));
             let relocation = order.relocation.as_ref();
             let deleted = unlist_unchanged(&mut area, inner, stamps, relocation);
@@ -78,7 +79,7 @@ impl WrittenAreas {
     }
 }
 
-/// Returns an area if it could be opened. A program may delete a directory that it has no use for.
+/// Returns an area if it could be opened. A program may delete a directory that it does not need.
 pub(super) fn existing<T>(
     opened: io::Result<T>,
     what: &str,
@@ -89,7 +90,7 @@ pub(super) fn existing<T>(
         Err(error) if error.kind() == ErrorKind::NotFound => {}
         Err(error) if matches!(error.raw_os_error(), Some(libc::ELOOP | libc::ENOTDIR)) => {
             manifest.fail(format!(
-                "{what} is not kept: it was replaced by a link or a file"
+                "{what} is not kept: it was replaced by a symlink or a file"
             ));
         }
         Err(error) => manifest.fail(format!("{what} is not kept: {error}")),
@@ -123,7 +124,7 @@ pub(super) fn slot_area(
     Ok(Area::new(directory, is_disposable, links))
 }
 
-/// The path from which a program in a sandbox has followed the relative links in a directory.
+/// The path against which a sandboxed program resolved the relative symlinks in a directory.
 fn seen_path(order: &PackOrder, place: &Path) -> PathBuf {
     let work = order.view.as_ref().and_then(|view| view.work.as_ref());
     let has_own_path = |work: &OuterArea| {
@@ -155,7 +156,8 @@ fn beneath(directory: &OwnedFd, seen: &Path) -> io::Result<LinkView> {
     })
 }
 
-/// A working directory of the machine or of an image. `None` if nothing is taken from it.
+/// Opens a working directory on the host or in an image. Returns `None` if no outputs are collected
+/// from it.
 fn foreign_area(order: &PackOrder, files: &PackFiles) -> io::Result<Option<Area>> {
     if order.patterns.is_empty() {
         return Ok(None);

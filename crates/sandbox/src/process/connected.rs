@@ -1,7 +1,7 @@
-//! Creates the standard streams that lead to the worker: pipes, terminals and sockets.
+//! Creates the standard streams that are connected to the worker: pipes, terminals and sockets.
 //!
-//! They are created here and as the run's user, so that the program can open them again, as
-//! `/dev/stdin` or under the name of its terminal.
+//! They are created here and as the run's user, so that the program can reopen them as `/dev/stdin`
+//! or under the name of its terminal.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -25,7 +25,7 @@ pub(super) struct ConnectedStreams {
 }
 
 impl ConnectedStreams {
-    /// The caller has taken on the run's user.
+    /// Creates the connected streams. The caller must have switched to the run's user.
     pub(super) fn open(start: &StartProgram, is_session: bool) -> io::Result<Self> {
         match start.connected {
             Connected::Nothing => Ok(Self::default()),
@@ -86,7 +86,7 @@ pub fn set_terminal_size(master: &OwnedFd, size: TerminalSize) {
 }
 
 impl SlotProcess {
-    /// Prepares the worker's ends of the streams of a run's program, and passes them on.
+    /// Prepares the worker's ends of a run's streams, and sends them to the worker.
     pub(super) fn connect_run(&mut self, start: &StartProgram, ends: &[OwnedFd]) -> io::Result<()> {
         match start.connected {
             Connected::Nothing => return Ok(()),

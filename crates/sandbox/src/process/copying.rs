@@ -24,7 +24,7 @@ impl SlotProcess {
     }
 
     fn launch_copier(&mut self, start: &StartProgram) -> Result<Copier, StartError> {
-        // The limit of the last run may be too small for the list of the copies.
+        // The previous run's memory limit may be too small for the list of copied files.
         if let Some(memory) = &mut self.memory {
             memory.limit(None).map_err(in_slot)?;
         }
@@ -35,7 +35,7 @@ impl SlotProcess {
         Copier::start(order, start.user.as_ref(), files).map_err(in_slot)
     }
 
-    /// Continues with a run whose copier has ended.
+    /// Continues a run after its copier has exited.
     pub(super) fn finish_copying(&mut self) {
         let running = self.running.take().expect("the slot has a run");
         let (copier, start) = running.copying.expect("its inputs were being copied");

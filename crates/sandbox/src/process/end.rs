@@ -44,7 +44,7 @@ impl SlotProcess {
         let mut memory_peak_bytes = 0;
         if is_out_of_memory && let Some(memory) = &mut self.memory {
             memory_peak_bytes = memory.peak();
-            // Lift the limit: in-memory files may still fill the group, and the kernel would kill
+            // Lift the limit: in-memory files may still fill the cgroup, and the kernel would kill
             // this process next.
             if let Err(error) = memory.limit(None) {
                 eprintln!("zg-worker slot: cannot remove the memory limit: {error}");
@@ -100,7 +100,7 @@ impl SlotProcess {
     }
 
     /// Returns true if the kernel has killed a process of the run for lack of memory, or, without a
-    /// control group, if the run exceeds its limit.
+    /// cgroup, if the run exceeds its limit.
     pub(super) fn has_run_out_of_memory(&mut self) -> bool {
         let Some(running) = &mut self.running else {
             return false;
@@ -136,7 +136,7 @@ impl SlotProcess {
         };
         running.grace = None;
         if let Some((copier, _)) = &mut running.copying {
-            // It may have succeeded just now.
+            // The copier may have just succeeded, but the program must not start.
             copier.is_canceled = true;
         }
         if running.end.is_none() {
@@ -165,7 +165,7 @@ impl SlotProcess {
             match waitpid(Pid::from_raw(pid), WaitOptions::NOHANG) {
                 Ok(None) if now() < deadline => {}
                 Ok(None) => {
-                    // It is reaped later as a stray.
+                    // The sweeper is reaped later as a stray.
                     self.strays.extend(tree::kill_descendants(&self.strays));
                     return Err(SweepError::TimedOut);
                 }
@@ -184,7 +184,7 @@ impl SlotProcess {
         loop {
             let mut status = 0;
             let mut usage = MaybeUninit::<libc::rusage>::uninit();
-            // SAFETY: both are written by the call before it returns a process id.
+            // SAFETY: the call writes both the status and the usage before it returns a process id.
             let pid = unsafe { libc::wait4(-1, &mut status, libc::WNOHANG, usage.as_mut_ptr()) };
             match pid {
                 0 => return true,
@@ -192,7 +192,7 @@ impl SlotProcess {
                     self.strays.clear();
                     return false;
                 }
-                // Only the threads that this process traces report that.
+                // Only threads that this process traces are reported as stopped.
                 1.. if libc::WIFSTOPPED(status) => self.lease.freezer.on_halted(pid, status),
                 // SAFETY: a child was reaped, so its usage was written.
                 1.. => self.count(pid, status, unsafe { usage.assume_init_ref() }),
@@ -206,8 +206,8 @@ impl SlotProcess {
             return;
         }
         if let Some(packer) = self.packer.take_if(|packer| packer.pid == pid) {
-            // It is not part of the run. If it exits with an error, its pack shows that, but a save
-            // is dropped.
+            // The packer is not part of the run. If it exits with an error, its pack records the
+            // error, but a save is dropped.
             let is_interrupted = libc::WIFSIGNALED(status) || packer.is_live && status != 0;
             return self.report(&SlotReport::Packed {
                 number: packer.number,
@@ -254,17 +254,19 @@ fn timeval_us(time: libc::timeval) -> u64 {
 }
 
 impl RunningProgram {
-    /// Shows the run its usage of memory, and returns true if that exceeds its limit.
+    /// Publishes the run's memory usage to its programs, and returns true if the usage exceeds the
+    /// limit.
     fn measure_memory(&self) -> bool {
         if self.memory_max.is_none() && self.shown_usage.is_none() {
             return false;
         }
 
-        // Ray kills its tasks at 95 % of the limit, so the figure has to be exact before that.
+        // Ray kills its tasks at 95 % of the limit, so the value must be exact before usage gets
+        // that high.
         let limit = self.memory_max.unwrap_or(self.shown_memory);
         let used = tree::memory_bytes(limit / 10 * 9);
         if let Some(usage) = &self.shown_usage {
-            // The program then reads the figure before.
+            // If this fails, the program reads the previous value.
             let _ = usage.set(used);
         }
         self.memory_max.is_some_and(|limit| limit < used)

@@ -1,4 +1,5 @@
-//! Has the files of a run packed: by this process if they are few and small, or else by a packer.
+//! Packs the files of a run: in this process if they are few and small, and otherwise in a packer
+//! process.
 
 use std::io;
 
@@ -19,7 +20,7 @@ impl SlotProcess {
         }
     }
 
-    /// Returns `None` if the files need a packer.
+    /// Packs a few small files in this process. Returns `None` if the files need a packer process.
     fn pack_additions(&self, order: &PackOrder) -> Option<SlotReport> {
         let is_alone = self.running.is_none() && self.packer.is_none() && self.strays.is_empty();
         if !order.may_send || !is_alone {
@@ -44,7 +45,7 @@ impl SlotProcess {
             if self.packer.is_some() || is_live != self.running.is_some() {
                 return Err(io::Error::other("the run has ended"));
             }
-            // Leaving a control group takes milliseconds, so after a run its limit is lifted
+            // Leaving a cgroup takes milliseconds, so after a run the cgroup's limit is lifted
             // instead.
             if let Some(memory) = self.memory.as_mut().filter(|_| !is_live) {
                 memory.limit(None)?;
@@ -78,8 +79,7 @@ impl SlotProcess {
         }
     }
 
-    /// Kills the packer without waiting for it: it may be stuck on a file system that does not
-    /// answer.
+    /// Kills the packer without waiting for it: it may be stuck on an unresponsive file system.
     pub(super) fn kill_packer(&mut self) {
         let Some(packer) = self.packer.take() else {
             return;

@@ -180,13 +180,14 @@ impl SlotProcess {
             directory = directory.detach()?;
         }
 
-        // The user that an image asks for does not own the inputs.
+        // The user that an image specifies does not own the inputs.
         let _acting = AsUser::of(start.user.as_ref().filter(|_| !start.is_runtime))?;
         directory.open_below(&start.stdin, OFlags::RDONLY)
     }
 
     /// Opens standard output or error: the job's own `file`, or else a pipe to `spool`. The caller
-    /// has taken on the run's user, so that the program can reopen a pipe as `/dev/stdout`.
+    /// must have switched to the run's user, so that the program can reopen a pipe as
+    /// `/dev/stdout`.
     fn open_output(
         &mut self,
         start: &StartProgram,

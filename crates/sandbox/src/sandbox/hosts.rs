@@ -1,4 +1,4 @@
-//! Gives a run an `/etc/hosts` in which the workers of its chunk have names.
+//! Gives a run an `/etc/hosts` that resolves the names of its chunk's workers.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -10,9 +10,9 @@ use crate::mount_point;
 const HOSTS: &str = "/etc/hosts";
 
 impl Sandbox {
-    /// `entries` are addresses with their names.
+    /// Mounts an `/etc/hosts` that includes `entries`, which are pairs of an address and a name.
     pub(super) fn show_hosts(&mut self, entries: &[(String, String)]) -> io::Result<()> {
-        // A machine without the file has no place for the mount.
+        // If the machine does not have the file, there is nothing to mount over.
         if entries.is_empty() || !Path::new(HOSTS).exists() {
             return Ok(());
         }
@@ -29,8 +29,8 @@ impl Sandbox {
     }
 }
 
-/// Other addresses of these names are removed, because a resolver may prefer them. Debian gives the
-/// machine's own name to a loopback address.
+/// Adds `entries` to the contents of a hosts file. Other addresses of the same names are removed,
+/// because a resolver may prefer them. Debian gives the machine's own name to a loopback address.
 fn with_entries(original: &str, entries: &[(String, String)]) -> String {
     let mut text = String::new();
     for line in original.lines() {

@@ -1,9 +1,10 @@
-//! Opens the paths of the machine that a job names: its standard streams and its working directory.
+//! Opens the host paths that a job specifies: its standard streams and its working directory.
 //!
-//! A descriptor must give a program nothing that its sandbox hides. So the machine only resolves
-//! the links in a path, and the result is opened inside the finished sandbox. The exceptions are
-//! the directories that a run replaces with its own, such as `/tmp`: a log that was opened in there
-//! would be deleted with the run. All of this happens as the job's user.
+//! A descriptor must not give a program access to anything that its sandbox hides. So the host's
+//! file system is only used to resolve the symlinks in a path, and the result is opened inside the
+//! finished sandbox. The exceptions are the directories that a run replaces with its own, such as
+//! `/tmp`: a log that was opened there would be deleted with the run. All of this happens as the
+//! job's user.
 
 use std::fs;
 use std::os::fd::OwnedFd;
@@ -18,15 +19,16 @@ use super::{MEMORY_DIRECTORIES, Sandbox, TMP_DIRECTORIES};
 use crate::path::{SLOT, descriptor_path, open_in_root};
 use crate::root::HOST;
 
-/// File systems of the kernel that are private to a sandbox. The machine's show other jobs, and the
-/// sandbox's `/proc` gives this process more than it gives a program.
+/// Kernel file systems that are private to a sandbox. The host's instances expose other jobs, and
+/// the sandbox's `/proc` gives this process more access than a program has.
 const KERNEL_DIRECTORIES: [&str; 3] = ["/proc", "/dev/pts", "/dev/mqueue"];
 
 const PLACE: OFlags = OFlags::PATH.union(OFlags::CLOEXEC);
 
 impl Sandbox {
-    /// Opens the file of a standard stream. The caller has taken on the job's user. The call does
-    /// not wait for a pipe or a lease, and follows no link to the open files of a process.
+    /// Opens the file of a standard stream. The caller must have switched to the job's user. The
+    /// call does not block on a pipe or a lease, and does not follow the magic symlinks to the open
+    /// files of a process.
     pub(crate) fn open_stream(&self, path: &Path, flags: OFlags) -> Result<OwnedFd, Errno> {
         let flags = flags | OFlags::CLOEXEC | OFlags::NONBLOCK | OFlags::NOCTTY;
         let mode = if flags.contains(OFlags::CREATE) {
@@ -43,8 +45,8 @@ impl Sandbox {
         open_resolved(is_replaced.then_some(host), &real, flags, mode)
     }
 
-    /// Opens a directory that is to be mounted, and returns it with its real path. The caller has
-    /// taken on the job's user.
+    /// Opens a directory that is to be mounted, and returns it with its real path. The caller must
+    /// have switched to the job's user.
     pub(super) fn open_directory(&self, path: &Path) -> Result<(OwnedFd, PathBuf), Errno> {
         let host = self.host.as_ref().expect("only a sandbox has mounts");
         let real = self.resolve(host, path)?;
@@ -54,7 +56,7 @@ impl Sandbox {
         Ok((directory, real))
     }
 
-    /// Opens a directory of the machine that a job shares. The caller has taken on the job's user.
+    /// Opens a host directory that a job shares. The caller must have switched to the job's user.
     /// The hidden paths in it stay covered, because it is opened in the sandbox.
     pub(super) fn open_shared(&self, path: &Path) -> Result<OwnedFd, Errno> {
         let (directory, real) = self.open_directory(path)?;
@@ -89,7 +91,7 @@ impl Sandbox {
     }
 
     /// True if the job has a mount in the same top-level directory as this path. The mount, or the
-    /// room that was made for it, may cover the machine's file.
+    /// tmpfs that was created for its mount point, may hide the host's file.
     fn has_mounts_beside(&self, real: &Path) -> bool {
         let top = real.iter().nth(1);
         self.mounts
@@ -104,7 +106,7 @@ fn is_temporary(real: &Path) -> bool {
     real.starts_with(SLOT) || TMP_DIRECTORIES.iter().any(|tmp| real.starts_with(tmp))
 }
 
-/// Follows the links in a path of the machine, without opening its file.
+/// Resolves the symlinks in a host path, without opening the file.
 fn real_path(host: &OwnedFd, path: &Path) -> Result<PathBuf, Errno> {
     let file = open_in_root(host, path, PLACE, Mode::empty())?;
     let seen = fs::read_link(descriptor_path(&file)).map_err(|_| Errno::NAMETOOLONG)?;
@@ -123,8 +125,8 @@ fn real_path(host: &OwnedFd, path: &Path) -> Result<PathBuf, Errno> {
     Ok(Path::new("/").join(real))
 }
 
-/// Opens a real path in the sandbox, or with `host` on the machine. A link that has appeared in it
-/// since it was checked is not followed.
+/// Opens a real path in the sandbox, or with `host` on the machine. Symlinks that have appeared in
+/// the path since it was checked are not followed.
 fn open_resolved(
     host: Option<&OwnedFd>,
     real: &Path,

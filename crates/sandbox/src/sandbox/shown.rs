@@ -1,7 +1,8 @@
-//! Shows the directories of a job at the paths that they have on its user's machine.
+//! Mounts the directories of a job at the paths that they have on the user's machine.
 //!
-//! A job chooses these paths and all links in its files, and this process is privileged. So it
-//! follows no link to a source, and opens a shared directory of the machine as the job's user.
+//! The job controls these paths and all symlinks in its files, and this process is privileged. So
+//! it does not follow symlinks when opening a mount source, and it opens shared host directories as
+//! the job's user.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -46,8 +47,9 @@ impl Sandbox {
         Ok(())
     }
 
-    /// A new mount point covers its parent with copies of the mounts in there, and the cover stays.
-    /// So these points are made before any mount of the run, which would otherwise outlive it.
+    /// Creating a mount point covers its parent with a permanent tmpfs that has copies of the
+    /// mounts below it. So these mount points are created before any of the run's mounts, whose
+    /// copies would otherwise outlive the run.
     fn make_outermost_points(
         &mut self,
         mounts: &SandboxMounts,
@@ -130,14 +132,15 @@ impl Sandbox {
         self.points.make(tmp, below, kind, user)
     }
 
-    /// Replaces the link from a directory for temporary files to `/zg/tmp` by a mount. Through the
-    /// link, a program would find another path than its own with `getcwd`.
+    /// Replaces the symlink from a temporary directory to `/zg/tmp` with a mount. With the symlink,
+    /// `getcwd` would return a different path than the program expects.
     fn mount_tmp(&mut self, tmp: &Path, user: Option<&Credentials>) -> io::Result<OwnedFd> {
         let root = Path::new("/");
         let name = tmp.strip_prefix(root).expect("the path is absolute");
         let point = self.points.make(root, name, PointKind::Directory, user)?;
 
-        // With `--host-tmp`, each of the job's directories in there comes here.
+        // With `--host-tmp`, this is called for each of the job's directories below `tmp`, so it
+        // may be mounted already.
         let source = open_path(Path::new("/zg/tmp"))?;
         if mount_point::is_same(&source, &point)? {
             return Ok(point);
@@ -164,7 +167,7 @@ impl Sandbox {
     }
 }
 
-/// A link is mounted like a file. It is the placeholder of a root that was not listed.
+/// A symlink is mounted like a file. It is the placeholder of a root that was not listed.
 fn point_kind(source: &OwnedFd) -> io::Result<PointKind> {
     Ok(match PointKind::of(source)? {
         PointKind::Directory => PointKind::Directory,

@@ -47,7 +47,7 @@ impl EpochChecker {
     }
 }
 
-/// The epoch of a load balancer's command.
+/// Returns the epoch of a load balancer's command.
 fn epoch_of(message: &Message<'_>) -> Option<u64> {
     match message {
         Message::WorkerRequest(request, _) => Some(request.epoch),

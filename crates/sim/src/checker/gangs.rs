@@ -8,7 +8,7 @@ use wire::{Cause, ChunkRange, NodeId};
 use crate::process::{EXIT_CODE_PEER_GONE, Ending, RunEntry, RunJournal};
 
 /// Checks chunks whose attempt the log has just ended. `is_excused` selects the runs that were
-/// given up, or that a restore has forgotten.
+/// abandoned, or lost in a restore.
 pub fn check_attempts(
     job: &AcceptedJob,
     range: ChunkRange,

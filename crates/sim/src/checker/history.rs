@@ -30,7 +30,7 @@ use crate::trace;
 /// Number of entries between two comparisons of the states. They are also compared after each start
 /// of a master.
 const ENTRIES_PER_COMPARISON: u64 = 256;
-/// A failure lists at most this many of the jobs that have not ended.
+/// Maximum number of unfinished jobs that a failure message lists.
 const STUCK_LISTED_MAX: usize = 3;
 
 /// An effect of an entry that allows a second run.
@@ -62,12 +62,12 @@ struct LeaderTerm {
 
 #[derive(Clone, Debug, Default)]
 pub struct History {
-    /// The boots of which the log has given up a run.
+    /// The worker boots that have a run which the log has abandoned.
     given_up: BTreeSet<(wire::NodeId, wire::BootNonce)>,
     pub state: State,
-    /// Number of copies that each file should have, if there are enough storage nodes.
+    /// Number of replicas that each file should have, if there are enough storage nodes.
     pub copies: u32,
-    /// The build of the next entry; `None` before the first.
+    /// The build that writes the next entry; `None` before the first entry.
     pub build: Option<BuildName>,
     /// The indexes of all switches.
     pub switches: Vec<u64>,
@@ -101,7 +101,7 @@ impl History {
 
     pub fn on_master_start(&mut self, host: Host, shell: &MasterShell) {
         if self.state.group == 0 {
-            // No log entry lists the founding members.
+            // No log entry lists the initial masters.
             let founders: Vec<NodeId> = shell.core.state().members.keys().copied().collect();
             self.state = State::founded(&founders);
             self.state.set_copies(self.copies);
@@ -116,7 +116,7 @@ impl History {
         self.compared.remove(&host);
     }
 
-    /// A leader refused a batch as busy, so the batch does not count as received.
+    /// Records that a leader refused a batch as busy. The batch does not count as received.
     pub fn on_refused(&mut self, machines: &[Machine], from: Host, to: Host, error: &wire::Error) {
         let is_batch = error.regarding == Kind::WorkerStatus as u8;
         if !is_batch || ErrorCode::from_number(error.code) != Some(ErrorCode::Busy) {
@@ -209,7 +209,7 @@ impl History {
             let entry = shell.disk.entry(next);
             let entry = entry
                 .unwrap_or_else(|| panic!("{name} applied entry {next}, which is not on its disk"));
-            // A change of the members has the bytes in `context`.
+            // For a membership change, the bytes are in `context`.
             let bytes = if entry.context.is_empty() {
                 &entry.data
             } else {
@@ -355,7 +355,8 @@ impl History {
         }
     }
 
-    /// A leased chunk runs again after each release without a result. `leases` checks that it may.
+    /// Returns the effects of the leases that an event releases. A leased chunk runs again after
+    /// each release without a result. `leases` checks that it may.
     fn released_by(&self, event: &LogEvent<'_>) -> Vec<Effect> {
         let LogEvent::ChunksWaiting { job, ranges, .. } = event else {
             return Vec::new();
@@ -402,7 +403,7 @@ impl History {
             }
         }
 
-        // Redundant copies of a job are deleted as soon as they are compared.
+        // The jobs for redundant runs are deleted as soon as their results are compared.
         let is_kept = self.state.jobs.contains_key(job);
         for range in ranges
             .iter()
@@ -509,7 +510,7 @@ impl History {
         }
     }
 
-    /// Number of chunks that have ended, in all jobs.
+    /// Returns the number of chunks that have ended, in all jobs.
     pub fn ended_count(&self) -> u64 {
         let sets = self.ended.values().flat_map(BTreeMap::values);
         sets.map(ChunkSet::len).sum()
@@ -565,7 +566,7 @@ impl History {
         let untidy = self.untidy(machines);
         assert!(
             untidy.is_empty(),
-            "copies of files differ from the log: {untidy:?}"
+            "replicas of files differ from the log: {untidy:?}"
         );
         let short: Vec<_> = self.short_of_copies(machines).collect();
         assert!(
@@ -579,7 +580,7 @@ impl History {
         metering::check_end(&self.state, &self.records, journal);
     }
 
-    /// Lists files that have too few copies. No file needs more copies than there are storage
+    /// Lists files that have too few replicas. No file needs more replicas than there are storage
     /// nodes.
     pub fn short_of_copies(&self, machines: &[Machine]) -> impl Iterator<Item = FileId> + '_ {
         let storages = machines
@@ -592,8 +593,8 @@ impl History {
             .map(|(file, _)| file)
     }
 
-    /// Lists files whose copies on disk differ from the copies in the log, and files that are still
-    /// to be deleted.
+    /// Lists files whose replicas on disk differ from the replicas in the log, and files that are
+    /// still to be deleted.
     pub fn untidy(&self, machines: &[Machine]) -> Vec<(FileId, String)> {
         let mut untidy = Vec::new();
         for machine in machines {
@@ -668,7 +669,7 @@ impl History {
     }
 }
 
-/// True while this boot of a worker runs, paused or not.
+/// Returns true while this boot of a worker runs, paused or not.
 pub fn is_alive(machines: &[Machine], worker: NodeId, boot: BootNonce) -> bool {
     machines
         .iter()

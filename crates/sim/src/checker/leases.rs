@@ -13,7 +13,8 @@ use crate::process::RunJournal;
 pub fn check(machines: &[Machine], journal: &RunJournal, history: &History, now: Instant) {
     for (number, lease_end) in &journal.leases {
         let run = &journal.runs[number.0];
-        // A worker that has not learnt of a restore yet goes on with the work of the lost time.
+        // A worker that has not learned of a restore yet continues work that the restored state
+        // does not contain.
         let machine = &machines[run.host.0];
         if *lease_end <= now || machine.generation != history.state.generation() {
             continue;

@@ -12,7 +12,7 @@ use wire::{ChunkState, JobId};
 use super::records::RecordChecker;
 use crate::process::{Ending, RunEntry, RunJournal};
 
-/// The time of a run, in microseconds. A simulated program uses one CPU all the time.
+/// Returns the duration of a run, in microseconds. A simulated program uses one CPU all the time.
 fn took(run: &RunEntry) -> u64 {
     run.ended
         .map_or(0, |(at, _)| at.since(run.started_at).as_micros() as u64)

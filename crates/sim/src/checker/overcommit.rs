@@ -1,4 +1,4 @@
-//! Checks that no worker runs, or is sent, more than it has.
+//! Checks that the chunks that a worker runs or is assigned never exceed its resources.
 
 use std::collections::BTreeMap;
 

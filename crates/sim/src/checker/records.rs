@@ -81,7 +81,7 @@ impl RecordChecker {
     }
 }
 
-/// The records that the masters still hold for ended chunks.
+/// Returns the records that the masters still hold for ended chunks.
 fn kept(job: &AcceptedJob, range: ChunkRange) -> Vec<ChunkRecord> {
     let accepted = job.results.read(range);
     let mut accepted = accepted.iter().peekable();

@@ -36,10 +36,10 @@ pub struct Reruns {
 /// The state of one load balancer.
 #[derive(Debug, Default)]
 struct LoadBalancerView {
-    /// The epoch in which it acts as primary, and since when. Two load balancers may act as primary
-    /// at the same time.
+    /// The epoch in which the load balancer acts as primary, and since when. Two load balancers may
+    /// act as primary at the same time.
     epoch: Option<(u64, Instant)>,
-    /// Log index that it has reached.
+    /// Log index that the load balancer has reached.
     index: u64,
     /// The last inventory (list of held chunks) from each boot of a worker: its epoch, and the log
     /// index that the load balancer must reach before it can use the inventory.
@@ -47,7 +47,7 @@ struct LoadBalancerView {
 }
 
 impl LoadBalancerView {
-    /// True if the load balancer has used an inventory from the worker in this epoch.
+    /// Returns true if the load balancer has used an inventory from the worker in this epoch.
     fn has_inventory(&self, machine: &Machine, epoch: u64) -> bool {
         let known = self.inventories.get(&(machine.host, machine.boots));
         known.is_some_and(|(of_epoch, index)| *of_epoch == epoch && *index <= self.index)
@@ -218,7 +218,8 @@ impl Reruns {
     ) {
         let job = run.job;
         let chunk = run.chunk;
-        // A worker that has not learnt of a restore yet goes on with the work of the lost time.
+        // A worker that has not learned of a restore yet continues work that the restored state
+        // does not contain.
         let is_current = |machine: &Machine| machine.generation == history.state.generation();
         if !is_current(&machines[run.host.0]) {
             return;

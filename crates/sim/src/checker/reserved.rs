@@ -1,8 +1,9 @@
-//! Checks that no chunk is sent into reserved room unless, by the limits known then, it ends first.
-//! If the time of the room is unknown, it must have a limit of at most an hour.
+//! Checks backfilling: a chunk may be assigned to reserved resources only if, by the time limits
+//! known then, it ends before they are needed. If that time is unknown, the chunk must have a time
+//! limit of at most an hour.
 //!
-//! The load balancer tells only which worker it keeps for which job, and the last credit that it
-//! has. The time at which that job has room is computed here.
+//! The load balancer reports only which worker it reserves for which job, and its last credit from
+//! that worker. The time at which that job fits is computed here.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,11 +18,11 @@ use crate::role::Process;
 
 #[derive(Debug, Default)]
 pub struct ReservedRoom {
-    /// By epoch and boot of a worker, and then by sequence number. `None` = the masters have
-    /// forgotten its job.
+    /// The assignments that were sent, keyed by epoch and worker boot, and then by sequence number.
+    /// `None` means that the masters have deleted the assignment's job.
     sent: BTreeMap<(u64, Host, BootNonce), BTreeMap<u64, Option<SentChunks>>>,
     preemptible: BTreeSet<JobId>,
-    /// Number of assignments to kept workers that were checked.
+    /// Number of checked assignments to reserved workers.
     pub backfills: u64,
 }
 
@@ -105,7 +106,8 @@ impl ReservedRoom {
             to.name, kept.number
         );
 
-        // Preemptible chunks give way to the others, and get no promise from them.
+        // Preemptible chunks yield to other chunks, which therefore need not respect their
+        // reservations.
         let is_preemptible = |job: JobId| self.preemptible.contains(&job);
         let is_for_preemptible = kept.shape().requirements.is_preemptible;
         if is_preemptible(new.job) != is_for_preemptible {
@@ -115,12 +117,13 @@ impl ReservedRoom {
         let mut held = held_chunks(credit, earlier);
         held.retain(|it| is_for_preemptible || !is_preemptible(it.job));
         let need = kept.shape().need_on(&kind, kept.owner).resources;
-        // Credit does not say on which device a fraction is, so the time of the room is not exact.
+        // Credit does not show which device a GPU fraction is on, so the time at which the
+        // resources become free is not exact.
         if has_gpu_fraction(&need) || held.iter().any(|it| has_gpu_fraction(&it.resources)) {
             return;
         }
 
-        // A gang needs the room only when its last worker has some too.
+        // A gang needs the reserved resources only once its last worker has free resources too.
         let gang_time = balancer.core.gang_time(kept.job);
         let unknown = Instant(u64::MAX);
         let now = gang_time.map_or(now, |at| at.unwrap_or(unknown));
@@ -136,7 +139,7 @@ impl ReservedRoom {
         let after = ExpectedRoom::of(&kind.total, &held, &need, now);
         assert!(
             after == before,
-            "{} is kept for job {}, whose room changes from {before:?} to {after:?} for chunks of job {}",
+            "{} is reserved for job {}, whose expected start changes from {before:?} to {after:?} for chunks of job {}",
             to.name,
             kept.number,
             { request.job_number },
@@ -145,7 +148,8 @@ impl ReservedRoom {
     }
 }
 
-/// The chunks that hold resources on a worker: those in its credit, and those sent since.
+/// Returns the chunks that hold resources on a worker: the chunks in its credit, and any that were
+/// sent since.
 fn held_chunks(credit: &Credit, sent: Vec<SentChunks>) -> Vec<HeldUntil> {
     let mut held = Vec::new();
     let mut counts = BTreeMap::new();
@@ -188,12 +192,13 @@ fn has_gpu_fraction(resources: &Resources) -> bool {
     !resources.gpus_milli.is_multiple_of(WHOLE)
 }
 
-/// The prospects of the chunk for which a worker is kept.
+/// When the chunk for which a worker is reserved is expected to fit.
 #[derive(PartialEq, Eq, Debug)]
 enum ExpectedRoom {
-    /// The first time at which it fits beside the chunks that have not ended.
+    /// The first time at which the chunk fits beside the chunks that have not ended.
     At(Instant),
-    /// Time limits do not say when it fits, and so much is missing after all known ends.
+    /// The time limits do not determine when the chunk fits. Holds the resources that are still
+    /// missing after all chunks with known end times have ended.
     Lacks(Resources),
 }
 

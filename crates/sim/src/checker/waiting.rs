@@ -1,7 +1,8 @@
-//! Checks that no chunk waits for a second while a worker has unreserved room for it, and that
-//! limits and pools hold.
+//! Checks that no chunk waits for a second while a worker has enough unreserved resources for it,
+//! and that quotas and pools are respected.
 //!
-//! Both are promised only while no fault is active, and the last one is a grace period ago.
+//! Both are guaranteed only if no fault is active and the last fault ended at least a grace period
+//! ago.
 
 use std::collections::BTreeMap;
 
@@ -19,12 +20,12 @@ use crate::shell::WorkerShell;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 const WAIT_MAX: Duration = Duration::from_secs(1);
-/// So many failures of an account allow its jobs to pause on a worker.
+/// After this many failures, an account's jobs may be paused on a worker.
 const FAILURES_MAX: usize = 5;
 
 #[derive(Debug, Default)]
 pub struct Waits {
-    /// Set it once the promises apply.
+    /// True once the guarantees apply.
     pub is_calm: bool,
     sample_at: Instant,
     since: BTreeMap<PossibleStart, Instant>,
@@ -91,7 +92,7 @@ impl Waits {
             let since = before.get(&start).copied().unwrap_or(now);
             assert!(
                 now.since(since) < WAIT_MAX,
-                "chunk {} of job {} waits, although {} has room for it: {:?}",
+                "chunk {} of job {} waits, although {} has free resources for it: {:?}",
                 start.chunk,
                 state.jobs[&start.job].number,
                 machines[start.worker.0].name,
@@ -103,7 +104,7 @@ impl Waits {
 }
 
 impl Sample<'_> {
-    /// The workers on which the first waiting chunk of the job could start.
+    /// Returns the workers on which the first waiting chunk of the job could start.
     fn possible_starts(&self, job: &AcceptedJob) -> Vec<PossibleStart> {
         let control = job.dispatch_control();
         if control.is_held || control.begin_at.is_some() {
@@ -146,7 +147,7 @@ impl Sample<'_> {
             .collect()
     }
 
-    /// True if the worker takes chunks, and the job could run there.
+    /// Returns true if the worker accepts chunks, and the job could run there.
     fn fits(&self, machine: &Machine, shell: &WorkerShell, job: &AcceptedJob) -> bool {
         let demand = JobDemand {
             shape: &job.shape(),
@@ -209,8 +210,8 @@ impl Sample<'_> {
             && streak.is_none_or(|streak| streak.failures.len() < FAILURES_MAX)
     }
 
-    /// True if the limits of the account and the pools of the cluster allow what runs. With `more`,
-    /// they must also allow that chunk, and those that wait on workers.
+    /// Returns true if the running chunks are within the account's quota and the cluster's pools.
+    /// With `more`, that chunk and the chunks queued on workers must fit too.
     fn allows(&self, account: AccountId, more: Option<(&Machine, &ChunkNeed, u64)>) -> bool {
         let mut own = Resources::default();
         let mut all = Resources::default();

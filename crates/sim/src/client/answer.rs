@@ -258,7 +258,7 @@ impl Client {
         self.switch_to(named.unwrap_or(self.leader + 1), now);
     }
 
-    /// Gives a request up, and records the error unless a valid request can cause it.
+    /// Abandons a request, and records the error unless a valid request can cause it.
     fn on_refused(&mut self, number: u64, code: Option<ErrorCode>, detail: &str, now: Instant) {
         let Some(pending) = self.open.remove(&number) else {
             return;
@@ -280,7 +280,7 @@ impl Client {
                 .jobs
                 .remove(job)
                 .is_some_and(|refused| refused.plan.spec.redundancy > Some(1)),
-            // Its dependency was forgotten.
+            // The job's dependency was deleted.
             ClientRequest::Submit { job } if code == Some(ErrorCode::UnknownJob) => {
                 let refused = self.jobs.remove(job).expect("it was submitted here");
                 !refused.plan.spec.start.after.is_empty()

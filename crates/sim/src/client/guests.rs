@@ -1,33 +1,33 @@
-//! Tests access control. A client invites one guest user at a time; each guest joins, uses the
-//! cluster, and has its key revoked.
+//! Tests access control. A client invites one user at a time; each user joins, uses the cluster,
+//! and has their key revoked.
 
 use wire::change::{AccessChange, NewInvitation};
 use wire::{ChangeAccess, ClientKey, FixedPart, NodeId, Record, Role};
 
 use crate::network::Host;
 
-/// The steps of the test for one guest, in order. Each step is one request.
+/// The steps of the test for one invited user, in order. Each step is one request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum GuestStep {
-    /// The client invites the guest.
+    /// The client invites the user.
     Invite,
-    /// The guest registers a key.
+    /// The invited user registers a key.
     Join,
     /// Another key tries to reuse the invitation.
     JoinAgain,
-    /// The guest invites a worker.
+    /// The invited user invites a worker.
     Use,
-    /// The client revokes the guest's key.
+    /// The client revokes the invited user's key.
     Revoke,
-    /// The guest tries to invite another worker.
+    /// The invited user tries to invite another worker.
     UseAgain,
 }
 
-/// The guests of one client.
+/// The invited users of one client.
 #[derive(Debug)]
 pub struct Guests {
     host: Host,
-    /// Number of the current guest.
+    /// Number of the current invited user.
     number: u32,
     step: GuestStep,
     pub is_waiting: bool,
@@ -43,7 +43,7 @@ impl Guests {
         }
     }
 
-    /// The key that a step of this guest registers.
+    /// Returns the key that a step of this invited user registers.
     fn key(&self, step: GuestStep) -> ClientKey {
         let mut key = [0xee; 32];
         (key[0], key[1]) = (self.host.0 as u8, step as u8);

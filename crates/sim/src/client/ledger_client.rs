@@ -26,7 +26,7 @@ const RUNS_PER_MILLE: u64 = 600;
 /// Name of the task and its program.
 const TASK: &str = "sim";
 
-/// The initial ledger of a simulated cluster. Every client is an operator.
+/// Returns the initial ledger of a simulated cluster. Every client is an operator.
 pub fn genesis(roles: &[Role]) -> Genesis {
     let clients = hosts(roles, Role::Client);
     Genesis::new(
@@ -77,18 +77,18 @@ pub struct LedgerClient {
     /// Commands that must run first.
     setup: VecDeque<(Kind, Value)>,
     is_researcher: bool,
-    /// The task's program still has to be uploaded.
+    /// True if the task's program still has to be uploaded.
     pub needs_program: bool,
-    /// The task exists.
+    /// True once the task exists.
     has_task: bool,
     /// For each run of the task, the number of chunks requested (`times`).
     runs: Vec<u64>,
-    /// A command is not answered yet.
+    /// True while a command is unanswered.
     pub is_waiting: bool,
 }
 
 impl LedgerClient {
-    /// `roles` is indexed by host.
+    /// Creates the ledger client of `host`. `roles` is indexed by host.
     pub fn new(host: Host, cluster: [u8; 16], roles: &[Role]) -> Self {
         let me = account("client", host);
         let is_researcher = hosts(roles, Role::Client).next() == Some(host);

@@ -30,7 +30,7 @@ impl JobPlan {
         }
     }
 
-    /// One chunk that takes this long, fails at its first attempt, and is retried once.
+    /// Plans one chunk that takes this long, fails at its first attempt, and is retried once.
     pub fn failing_once(duration: Duration) -> Self {
         let mut plan = Self::new(
             1,
@@ -43,7 +43,8 @@ impl JobPlan {
         plan
     }
 
-    /// A random job, as users might submit it. So many jobs in a hundred have long chunks.
+    /// Returns a random job, as users might submit it. `long_per_cent` is the percentage of jobs
+    /// with long chunks.
     pub fn random(files: &[StoredFile], long_per_cent: u64, random: &mut Random) -> Self {
         let size = random.between(0, 100);
         let (low, high) = match size {
@@ -84,7 +85,7 @@ impl JobPlan {
         plan
     }
 
-    /// Gives its chunks members that fit on any worker.
+    /// Gives the job's chunks members that fit on any worker.
     pub fn draw_members(&mut self, random: &mut Random) {
         self.spec.start.waits_for_workers = true;
         self.spec.limits.cpus_milli = *random.pick(&[250, 1_000]);
@@ -93,7 +94,7 @@ impl JobPlan {
         self.spec.requirements.is_preemptible = random.happens(150);
     }
 
-    /// Gives the job random needs.
+    /// Gives the job random resource requirements.
     pub fn draw_needs(&mut self, random: &mut Random) {
         let JobSpec {
             limits,

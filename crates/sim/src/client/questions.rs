@@ -1,4 +1,4 @@
-//! The client's part in questions about views. It answers late, twice, or not at all.
+//! The client's handling of file requests for workspaces. It uploads late, twice, or not at all.
 
 use std::collections::BTreeMap;
 
@@ -9,12 +9,12 @@ use wire::{AnswerView, Duration, FixedPart, Hash, Instant, JobId, PeerId, Record
 use super::{Client, JobPlan};
 use crate::context::TurnContext;
 
-/// The pauses between two looks at the questions. The longest outlasts the patience of workers.
+/// The pauses between two polls for file requests. The longest exceeds the workers' timeout.
 const PAUSES_MS: [u64; 4] = [20, 50, 100, 700];
 
 #[derive(Debug, Default)]
 pub(super) struct Answering {
-    /// `None` while no job with a view is unfinished.
+    /// Time of the next poll; `None` while there is no unfinished job with a workspace.
     pub next_at: Option<Instant>,
     /// The open queries: the job of an `AskView`, or `None` for a `ListAsking`.
     queries: BTreeMap<u64, Option<JobId>>,
@@ -27,7 +27,7 @@ impl Client {
         content::hash_bytes(&self.node.0)
     }
 
-    /// Gives a job a view from this client, if its programs ask.
+    /// Gives a job a workspace from this client, if its programs request files.
     pub(super) fn add_view(&self, plan: &mut JobPlan) {
         let origin = ViewOrigin {
             computer: self.computer(),
@@ -66,7 +66,8 @@ impl Client {
         }
     }
 
-    /// Handles the reply of master `from` to a query of this file. Other replies are ignored.
+    /// Handles the reply of master `from` to a query sent by this module. Other replies are
+    /// ignored.
     pub(super) fn on_questions(
         &mut self,
         from: PeerId,
@@ -97,7 +98,8 @@ impl Client {
         }
     }
 
-    /// Any stored file stands for a layer. A message that is lost is made up for by the next look.
+    /// Responds to file requests. Any stored file can serve as a layer. If a message is lost, the
+    /// next poll sends it again.
     fn answer_questions(
         &mut self,
         master: PeerId,

@@ -1,4 +1,4 @@
-//! The accounts that a client submits jobs for, and their limits.
+//! The accounts that a client submits jobs for, and their quotas.
 
 use wire::change::{AccessChange, NewInvitation, NewToken};
 use wire::owner::NamedUser;
@@ -8,17 +8,17 @@ use wire::{AccountId, ClientKey, Role, Scope};
 use crate::hardware::CLUSTER_POOL;
 use crate::random::Random;
 
-/// The accounts of a random run.
+/// Returns the accounts of a random run.
 pub fn accounts() -> [AccountId; 2] {
     ["ann", "bob"].map(|name| name.parse().expect("it is a valid name"))
 }
 
-/// The key of the account's access token. That of the operators is all zeros.
+/// Returns the key of the account's access token. The operators' key is all zeros.
 pub fn key_of(account: AccountId) -> ClientKey {
     ClientKey(account.padded())
 }
 
-/// The requests that create an account and its token.
+/// Returns the requests that create an account and its token.
 pub fn creation(account: AccountId) -> [AccessChange; 2] {
     let mut invitation_key = key_of(account);
     invitation_key.0[31] = 0xff;
@@ -40,7 +40,7 @@ pub fn creation(account: AccountId) -> [AccessChange; 2] {
     ]
 }
 
-/// The request that lets the first account work on the machines' paths.
+/// Returns the request that lets the first account work on the machines' paths.
 pub fn first_user() -> AccessChange {
     let user = NamedUser {
         id: 1001,
@@ -62,8 +62,8 @@ pub fn limit(account: AccountId, kind: LimitKind, amount: u64) -> QuotaChange {
     }
 }
 
-/// The requests that set up a random run. Every chunk that `JobPlan::draw_needs` draws is within
-/// the limits.
+/// Returns the requests that set up a random run. Every chunk that `JobPlan::draw_needs` draws is
+/// within the quotas.
 pub fn random_setup(random: &mut Random) -> Vec<AccessChange> {
     let [ann, bob] = accounts();
     let mut changes = vec![

@@ -84,7 +84,7 @@ impl Watcher {
                     );
                     self.is_done = true;
                 }
-                // Other events are about attempts and holders.
+                // Other events are about attempts and lease holders.
                 _ => {}
             }
         }

@@ -12,7 +12,7 @@ use crate::random::Random;
 const COMMAND_EVERY: u64 = 2;
 /// Submissions per thousand that are graphs.
 const GRAPHS_PER_MILLE: u64 = 60;
-/// Small jobs per thousand that run redundantly, so that the outputs of their copies are compared.
+/// Small jobs per thousand that have redundant runs, whose outputs are compared.
 const COMPARED_PER_MILLE: u64 = 80;
 /// Small jobs per thousand whose chunks have members.
 const GANGS_PER_MILLE: u64 = 120;
@@ -23,7 +23,7 @@ const FOLLOWS_PER_MILLE: u64 = 200;
 /// Jobs per thousand that work on the machine's paths, and that may not be repeated.
 const SHARED_PATHS_PER_MILLE: u64 = 200;
 const UNREPEATABLE_PER_MILLE: u64 = 50;
-/// Jobs per thousand whose chunks ask about their view.
+/// Jobs per thousand whose chunks request files of their workspace.
 const ASKING_PER_MILLE: u64 = 150;
 
 impl Client {
@@ -97,7 +97,7 @@ impl Client {
         }
     }
 
-    /// One of the latest jobs, which are the most likely to be still live.
+    /// Returns one of the latest jobs, which are the most likely to be still live.
     fn recent_job(&self, random: &mut Random) -> Option<JobId> {
         let live: Vec<JobId> = self
             .jobs
@@ -191,7 +191,7 @@ impl Client {
         plan
     }
 
-    /// A random dependency on a submitted job.
+    /// Returns a random dependency on a submitted job.
     pub(super) fn dependency(
         &self,
         job: JobId,

@@ -66,7 +66,7 @@ pub struct MasterDisk {
     pub compacted: u64,
     /// The build that runs while there is no snapshot.
     pub first_build: Option<BuildName>,
-    /// The indexes of the switches whose backups it has.
+    /// The log indexes of the build switches for which the disk has a backup.
     pub switches: BTreeSet<u64>,
 }
 
@@ -90,12 +90,12 @@ impl MasterDisk {
         self.busy_until
     }
 
-    /// True if the log ends with an interrupted write that `recover` has not dropped yet.
+    /// Returns true if the log ends with an interrupted write that `recover` has not dropped yet.
     pub fn is_torn(&self) -> bool {
         !self.torn.is_empty()
     }
 
-    /// The entry with which an interrupted write ends. It may be garbled.
+    /// Returns the entry with which an interrupted write ends. It may be garbled.
     pub fn torn_entry(&self) -> Option<&Entry> {
         match self.torn.last()? {
             LogRecord::Entry(entry) => Some(entry),
@@ -103,20 +103,20 @@ impl MasterDisk {
         }
     }
 
-    /// True while a log write is pending.
+    /// Returns true while a log write is pending.
     pub fn is_writing(&self) -> bool {
         self.pending
             .iter()
             .any(|write| matches!(write, Write::Persist(_)))
     }
 
-    /// True if the oldest pending write is a log write. Only such a write reports `DiskFull` to the
-    /// core.
+    /// Returns true if the oldest pending write is a log write. Only such a write reports
+    /// `DiskFull` to the core.
     pub fn is_persist_next(&self) -> bool {
         matches!(self.pending.front(), Some(Write::Persist(_)))
     }
 
-    /// True if the oldest pending write is a snapshot.
+    /// Returns true if the oldest pending write is a snapshot.
     pub fn is_snapshot_next(&self) -> bool {
         matches!(self.pending.front(), Some(Write::Snapshot { .. }))
     }

@@ -48,7 +48,7 @@ impl StorageDisk {
         self.files.keys().copied()
     }
 
-    /// Files that are not damaged.
+    /// Lists the files that are not damaged.
     pub fn list_intact(&self) -> impl Iterator<Item = FileId> {
         self.list().filter(|file| !self.damaged.contains(file))
     }

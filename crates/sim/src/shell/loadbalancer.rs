@@ -17,7 +17,7 @@ impl LoadBalancerShell {
     pub fn start(identity: &SimSettings, context: &TurnContext<'_>) -> Self {
         let mut timings = Timings::default();
         if identity.is_random {
-            // A job that is left to a broken worker must end within the run.
+            // A job that only a broken worker can run must still end within the simulation.
             timings.pause_max = Duration::from_millis(100);
         }
         let config = CoreConfig {

@@ -30,7 +30,7 @@ pub struct MasterShell {
     storing: Option<Storing>,
     identity: SimSettings,
     transfers: u64,
-    /// The results of the checks of other builds that have not ended, by ticket.
+    /// The results of pending checks of other builds, by ticket.
     checks: BTreeMap<u64, Option<String>>,
     pub disk: MasterDisk,
     /// Decisions for the trace.
@@ -96,7 +96,8 @@ impl MasterShell {
             timings: Timings {
                 snapshot_entries,
                 half_life_ms: identity.half_life,
-                // In a random run, shorter than the longest faults. Each master has its own.
+                // In a random run, this is shorter than the longest faults. Each master has its own
+                // value.
                 give_up_ms: if identity.is_random {
                     Duration::from_millis(context.random.between(5_000, 9_000))
                 } else {
@@ -162,7 +163,8 @@ impl MasterShell {
             return self.continue_upload(context);
         }
 
-        // Guests send their key in a second frame. All others are nodes and operators.
+        // Invited users send their key in a second frame. All other senders are nodes and
+        // operators.
         let key = frames
             .get(1)
             .and_then(|key| key.as_slice().try_into().ok())
@@ -178,7 +180,7 @@ impl MasterShell {
         );
     }
 
-    /// `number` is the ticket of a check, or 0 for the disk.
+    /// Handles an expired timer. `number` is the ticket of a check, or 0 for the disk.
     pub fn due(&mut self, number: u64, context: &mut TurnContext<'_>) {
         if let Some(refusal) = self.checks.remove(&number) {
             return self.step(

@@ -12,15 +12,15 @@ use crate::disk::{StorageDisk, StorageWork};
 use crate::network::{self, Host};
 use crate::transfer::SimUpload;
 
-/// The timer that continues copying. All other timers have the number of a disk order, and those
-/// start at 1.
+/// The timer that continues replication. All other timers have the number of a disk order, and
+/// those start at 1.
 const COPIES_DUE: u64 = 0;
 
 /// How long a storage node keeps a file that is not in the log. Long enough for all files stored
 /// during the faults to be recorded.
 pub const LEASE: Duration = Duration::from_secs(45);
 
-/// Files that are being copied to another node, one at a time.
+/// Files that are being replicated to another node, one at a time.
 #[derive(Debug)]
 struct Copying {
     ticket: DiskTicket,
@@ -136,7 +136,7 @@ impl StorageShell {
         self.core.next_deadline().into_iter().chain(uploads).min()
     }
 
-    /// Continues to copy files to other nodes, and reports completed orders to the core.
+    /// Continues to replicate files to other nodes, and reports completed orders to the core.
     fn continue_copies(&mut self, context: &mut TurnContext<'_>) {
         let mut completed: Vec<(DiskTicket, bool)> = Vec::new();
         for copying in &mut self.copying {
@@ -196,7 +196,8 @@ impl StorageShell {
         }
     }
 
-    /// `content` is the payload of a message, or the data that was read.
+    /// Passes an event to the core. `content` is the payload of a message, or the data that was
+    /// read.
     fn step(&mut self, event: Event<'_>, content: &[Vec<u8>], context: &mut TurnContext<'_>) {
         let mut actions = Vec::new();
         self.core.step(event, context.now, &mut actions);

@@ -54,7 +54,7 @@ enum Delayed {
     Staged {
         job: JobId,
     },
-    /// A run that waits for an answer asks again.
+    /// A run that is waiting for an upload repeats its file request.
     Ask {
         run: u64,
     },
@@ -77,19 +77,19 @@ struct SimProgram {
     chunk: u32,
     behaviour: Behaviour,
     started_at: Instant,
-    /// How it ends as soon as it is thawed.
+    /// How the run ends as soon as it is thawed.
     frozen_end: Option<RunEnd>,
-    /// Set while it waits for an answer: how it will end, and how long it then takes.
+    /// Set while the run waits for an upload: how it will end, and how long it will then take.
     blocked: Option<(RunEnd, Duration)>,
 }
 
-/// What a run takes, according to its job and the action that started it.
+/// The resources that a run uses, according to its job and the action that started it.
 #[derive(Debug)]
 pub struct SimUse {
     pub is_preemptible: bool,
     pub account: AccountId,
     pub resources: Resources,
-    /// The positions of its GPUs.
+    /// The positions of the run's GPUs.
     pub devices: Vec<u32>,
 }
 
@@ -107,7 +107,7 @@ pub struct WorkerShell {
     identity: SimSettings,
     jobs: BTreeMap<JobId, JobDetails>,
     programs: BTreeMap<u64, SimProgram>,
-    /// By run, from its start until its program has ended.
+    /// The resources that each run uses, from its start until its program has ended.
     pub uses: BTreeMap<u64, SimUse>,
     /// The runs whose last start has failed.
     unstarted: BTreeMap<u64, SimStart>,
@@ -121,11 +121,11 @@ pub struct WorkerShell {
     upload_queue: VecDeque<(JobId, u64)>,
     upload: Option<(SimUpload, Vec<(u64, Bundle)>)>,
     transfers: u64,
-    /// The answers about the view of each job.
+    /// The uploads for the workspace of each job.
     answers: BTreeMap<JobId, Vec<FileId>>,
-    /// For each open query about a view: its job, and the number of answers that were known.
+    /// For each open query about a workspace: its job, and the number of uploads that were known.
     queries: BTreeMap<u64, (JobId, usize)>,
-    /// The load balancers to which it is connected.
+    /// The load balancers to which the worker is connected.
     load_balancers: Vec<Host>,
     /// Starts and ends of programs, for the trace.
     pub notes: Vec<String>,
@@ -191,7 +191,7 @@ impl WorkerShell {
         }
     }
 
-    /// Number of chunks that are queued, running, or have unconfirmed results.
+    /// Returns the number of chunks that are queued, running, or have unconfirmed results.
     pub fn held_count(&self) -> u64 {
         self.core.queued_count()
             + self.core.running_count() as u64
@@ -247,7 +247,7 @@ impl WorkerShell {
             context,
         );
         if self.core.is_over() {
-            // Another process takes its place, as in the next allocation of a batch system.
+            // Another process replaces this one, as in the next allocation of a batch system.
             self.stop(context);
             context.crashes_machine = true;
         }
@@ -437,7 +437,7 @@ impl WorkerShell {
             Action::Release { run } => {
                 self.kept.remove(&run);
             }
-            // No simulated client opens one.
+            // No simulated client opens a stream.
             Action::OpenStream(_) => {}
             // Simulated programs write only when they end.
             Action::SendOutput { to, answer, .. } => {

@@ -99,7 +99,7 @@ impl World {
         self.plan(now + pause, FaultStep::Resume { host: leader });
     }
 
-    /// Damages a file that has another copy.
+    /// Damages a file that has another replica.
     fn damage(&mut self, host: Host) {
         let intact = |host: &Host| match &self.machines[host.0].process {
             Some(Process::Storage(shell)) => shell.disk.list_intact().collect(),
@@ -169,7 +169,7 @@ impl World {
         let mut context = machine.context(self.now, &mut self.random, &mut self.journal);
         machine.disk = process.crash(&mut context);
 
-        // A server may or may not notice that a caller is gone.
+        // A server may or may not notice that a caller has disconnected.
         let peer = network::caller(host, machine.boots.into());
         for server in self
             .masters()
@@ -253,7 +253,8 @@ impl World {
 
         let machine = self.machine(host);
         let mut masters = self.masters();
-        // After a restore, clients are told where the masters are. Nodes keep their settings.
+        // After a restore, clients are given the new addresses of the masters. Nodes keep their
+        // settings.
         if machine.role == Role::Client {
             masters.retain(|master| !self.machine(*master).is_former);
         }

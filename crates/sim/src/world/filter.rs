@@ -5,7 +5,7 @@ use crate::network::Envelope;
 
 pub(super) struct Filter {
     pub(super) which: Box<dyn Fn(&Envelope) -> bool>,
-    /// The messages held back, in order; `None` = they are dropped.
+    /// The messages held back, in order; `None` if the filter drops messages.
     pub(super) held: Option<Vec<Envelope>>,
     pub(super) is_on: bool,
 }
@@ -40,7 +40,7 @@ impl World {
         FilterId(self.filters.len() - 1)
     }
 
-    /// The messages that a filter holds back.
+    /// Returns the messages that a filter holds back.
     pub fn held(&self, filter: FilterId) -> &[Envelope] {
         self.filters[filter.0].held.as_deref().unwrap_or_default()
     }

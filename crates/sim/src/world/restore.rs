@@ -22,7 +22,8 @@ pub struct SimBackup {
 }
 
 impl World {
-    /// A backup of the leader. `None` unless it has applied all entries that any master has.
+    /// Returns a backup of the leader. Returns `None` unless it has applied all entries that any
+    /// master has.
     pub fn backup(&self) -> Option<SimBackup> {
         let Some(Process::Master(shell)) = &self.machine(self.leader()?).process else {
             return None;

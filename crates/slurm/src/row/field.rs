@@ -109,7 +109,7 @@ impl Row {
             .is_none_or(|request| request.crash_limit.is_none_or(|limit| limit.0 > 1))
     }
 
-    /// A variable that `sbatch` has set.
+    /// An environment variable that `sbatch` has set.
     fn variable(&self, name: &str) -> Option<String> {
         let variables = &self.request.as_ref()?.env;
         Some(
@@ -276,7 +276,7 @@ impl Row {
         })
     }
 
-    /// The fields that say whether and where a job runs, and how it has ended.
+    /// The fields that describe whether and where a job runs, and how it ended.
     fn state_field(&self, name: &str, style: Style, now: WallTime) -> Option<String> {
         let job = &self.job;
         let chunk = self.chunk.as_ref();

@@ -194,7 +194,7 @@ impl DraftBuilder<'_> {
         Ok(mounts)
     }
 
-    /// Replaces `last`, and the results that exist by stored files. Moves the local inputs to
+    /// Resolves `last`, and replaces existing results with stored files. Moves the local inputs to
     /// `options`.
     pub(super) fn replace_inputs(
         &mut self,
@@ -258,7 +258,7 @@ impl DraftBuilder<'_> {
         Ok(())
     }
 
-    /// The paths in the working directory that stored inputs and results take.
+    /// The paths in the working directory that stored inputs and results occupy.
     fn stored_paths(&mut self, request: &JobRequest) -> Result<Vec<PathBuf>, Failure> {
         self.connection.look_up(
             &JobRequest {
@@ -276,8 +276,9 @@ impl DraftBuilder<'_> {
             .collect())
     }
 
-    /// Adds results of another job to `placed`. Existing results become stored files. The others
-    /// stay as they are, and so do those that each chunk reads from its counterpart.
+    /// Adds results of another job to `placed`. Existing results become stored files. Results that
+    /// do not exist yet stay as they are, and so do results that each chunk reads from its
+    /// counterpart.
     fn add_results(
         &mut self,
         mut word: Text,
@@ -326,7 +327,8 @@ impl DraftBuilder<'_> {
     }
 }
 
-/// The distinct words that an input becomes. Unless it varies, only the first row is read.
+/// The distinct values that an input expands to. Unless it varies by row, only the first row is
+/// read.
 fn words_of_rows(word: &Text, rows: &LocalRows, is_varying: bool) -> Result<Vec<Text>, Failure> {
     let mut words = BTreeSet::new();
     rows.for_each(if is_varying { u64::MAX } else { 1 }, |values| {

@@ -22,7 +22,7 @@ use crate::results::PlacedInput;
 /// A tree or a layer whose files have been hashed.
 pub(super) struct ReadTree {
     pub tree: LocalTree,
-    /// Its name in the line that says what was sent; `None` = it has only names.
+    /// The tree's name in the upload summary, or `None` if the tree contains only file names.
     title: Option<String>,
 }
 
@@ -183,7 +183,7 @@ impl DraftBuilder<'_> {
         Ok(())
     }
 
-    /// Names the files that keep a job from workers that cannot mount.
+    /// Adds to the error the files that prevent a job from running on workers that cannot mount.
     fn with_left(&self, error: ClientError) -> Failure {
         let mut failure = Failure::from(error);
         if let Some(left) = &self.left {

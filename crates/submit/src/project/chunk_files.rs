@@ -1,4 +1,5 @@
-//! The files that belong to single chunks: those of `--each-file`, and paths with a column in them.
+//! The files that belong to individual chunks: the matches of `--each-file`, and paths that contain
+//! a column.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path, PathBuf};
@@ -17,8 +18,8 @@ use crate::table::LocalRows;
 use crate::transfer::split_target;
 use crate::view::places::lift;
 
-/// Maximum number of directories outside the folder that are mounted. If there are more, their
-/// parents are.
+/// Maximum number of directories outside the project directory that are mounted. If there are more,
+/// their parents are mounted instead.
 const DIRECTORIES_MAX: usize = 64;
 
 #[derive(Default)]
@@ -26,13 +27,13 @@ pub(crate) struct ChunkFiles {
     pub inputs: Vec<ChunkInput>,
     /// The absolute paths of the files and directories of all chunks.
     pub sources: BTreeSet<PathBuf>,
-    /// Those that chunks find at their own paths.
+    /// The sources that chunks find at their original paths.
     pub at_own_paths: BTreeSet<PathBuf>,
     /// The other paths, in the working directory, at which chunks find files and objects.
     pub targets: BTreeSet<PathBuf>,
-    /// The URLs of all chunks. Those that must be a single object have `true`.
+    /// The URLs of all chunks. The value is `true` if the URL must be a single object.
     pub urls: BTreeMap<String, bool>,
-    /// True if a path works only if the current directory appears at its own.
+    /// True if a path works only if the current directory appears at its original path.
     pub needs_own_path: bool,
 }
 
@@ -160,7 +161,7 @@ fn inputs_of(
             to: None,
         };
 
-        // An object that was given a path is only there.
+        // An object that was given a destination path appears only at that path.
         let has_path =
             |it: &ChunkInput| it.path == input.path && it.to.as_deref() != Some(STDIN_PATH);
         let is_placed = rows.url_columns.contains(column) && inputs.iter().any(has_path);
@@ -172,7 +173,7 @@ fn inputs_of(
     Ok(inputs)
 }
 
-/// The directories in which chunks find these files outside the folder.
+/// The directories outside the project directory in which chunks find these files.
 pub(crate) fn chunk_directories(
     outside: &[PathBuf],
     can_mount: bool,
@@ -206,7 +207,8 @@ pub(super) fn unreachable_files() -> Failure {
         .hint("Run zg in a directory that contains the files, and use relative paths")
 }
 
-/// A row as its program gets it: a URL that is one of these `inputs` is the path of its objects.
+/// Returns a row as its program sees it: a URL that is one of these `inputs` is replaced with the
+/// path of its objects.
 pub fn row_with_paths(inputs: &[Text], values: &ChunkValues<'_>) -> TableRow {
     let urls = inputs.iter().filter_map(|word| parse(word).url_of(values));
 

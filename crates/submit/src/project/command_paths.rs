@@ -1,7 +1,7 @@
 //! Finds the program of a command, and the local paths that its words name.
 //!
-//! Any word of any argument may be a name, because an argument may be the script of a shell. A word
-//! that merely happens to be one costs some bytes, and a missed one costs a question.
+//! Any word of any argument may be a path, because an argument may be a shell script. A false match
+//! only uploads some extra bytes, and a missed path only costs a file request.
 
 use std::collections::BTreeSet;
 use std::io::Read;
@@ -18,7 +18,7 @@ use crate::table::LocalRows;
 
 /// Number of chunks whose arguments are examined.
 const CHUNKS_EXAMINED_MAX: u64 = 200_000;
-/// Every machine has its programs here, though not the same ones.
+/// Every machine has programs in these directories, though not the same ones.
 const SYSTEM_PROGRAMS: [&str; 6] = [
     "/bin",
     "/sbin",
@@ -35,9 +35,9 @@ pub(crate) struct CommandPaths {
     pub programs: BTreeSet<PathBuf>,
     /// The files and directories that the arguments name.
     pub named: BTreeSet<PathBuf>,
-    /// Those that are named for every chunk.
+    /// The paths that are named for every chunk.
     pub common: BTreeSet<PathBuf>,
-    /// Those that cannot mean a worker's own, because they are relative or temporary.
+    /// The paths that cannot refer to a worker's own files, because they are relative or temporary.
     pub local: BTreeSet<PathBuf>,
     /// The program, if it was typed as a relative path.
     pub local_program: Option<PathBuf>,
@@ -163,7 +163,7 @@ impl CommandPaths {
             .iter()
             .find_map(|(short, long)| Some(long.join(word.strip_prefix(short).ok()?)));
 
-        // Of a pattern or a new file, the directory counts.
+        // For a pattern or a file that does not exist yet, use its directory.
         let path = here.absolute(expanded.as_deref().unwrap_or(word));
         let is_local = word.starts_with("..") || path.starts_with("/tmp");
         if is_local && word.iter().count() > 1 {
@@ -176,8 +176,8 @@ impl CommandPaths {
     }
 }
 
-/// The parts of an argument that may be paths: all of it, what follows `=` or an option such as
-/// `-I`, quoted texts, and the words of a shell.
+/// The parts of an argument that may be paths: the whole argument, the text after `=` or after an
+/// option such as `-I`, quoted strings, and shell words.
 pub(crate) fn words(argument: &[u8]) -> BTreeSet<Vec<u8>> {
     const ESCAPED_SPACE: &[u8] = b"\0";
     let joined = replace(argument, br"\ ", ESCAPED_SPACE);

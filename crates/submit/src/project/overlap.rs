@@ -1,8 +1,8 @@
-//! Refuses a chunk whose inputs would hide each other, so that its program would read one in the
-//! place of another.
+//! Refuses a chunk whose inputs would hide each other, so that its program would read one in place
+//! of another.
 //!
-//! An input may replace a file of the folder, and a path that the user has typed may lie inside
-//! another input. Both are on purpose.
+//! Two overlaps are intentional, and therefore allowed: an input may replace a file in the project
+//! directory, and a path that the user typed may lie inside another input.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -14,14 +14,14 @@ use wire::job::{ChunkValues, RowUrl, as_path};
 use super::command_paths::words;
 use super::{Here, LocalOptions};
 
-/// How an input has got its path.
+/// How the path of an input was chosen.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Placing {
-    /// A local file is where it is here.
+    /// A local file keeps its local path.
     Own,
-    /// The user has typed it, as in `SRC:DST`.
+    /// The user typed the path, as in `SRC:DST`.
     Typed,
-    /// It comes from the name of its source.
+    /// The path is derived from the name of the source.
     Derived,
 }
 
@@ -79,7 +79,7 @@ impl SharedInputs {
                 placing: Placing::Derived,
             });
         }
-        // A stored folder is no input of its own.
+        // A stored project directory does not count as a separate input.
         inputs.retain(|input| input.to != here.path);
 
         for input in &options.inputs {

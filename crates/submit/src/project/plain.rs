@@ -1,8 +1,9 @@
-//! The local inputs of a job that do not keep their paths: all those of a job without a view, and
-//! those that name another path.
+//! The local inputs of a job that do not keep their paths: all inputs of a job without a workspace,
+//! and inputs that specify another destination.
 //!
-//! They are copies, in which links that lead elsewhere are followed, and nobody can be asked later.
-//! So what is hidden is left out, and what needs consent refuses the job.
+//! These inputs are copied up front, following symlinks that point elsewhere, and the user cannot
+//! be prompted later. Hidden files are therefore omitted, and a file that needs consent causes the
+//! job to be refused.
 
 use std::cell::RefCell;
 use std::path::{Path, PathBuf};
@@ -21,7 +22,7 @@ use crate::view::judge::{Grants, Judge};
 use crate::view::scan::{LocalEntry, Scan};
 use crate::view::{Rule, places};
 
-/// Plans a job without a view.
+/// Plans a job without a workspace.
 pub(super) fn plan(request: &JobRequest, files: &JobFiles<'_>) -> Result<ProjectPlan, Failure> {
     let here = files.here;
     let mut inputs = files.options.inputs.clone();
@@ -124,8 +125,8 @@ fn chunk_set(scan: &mut Scan<'_>, files: &JobFiles<'_>) -> Result<FileSet, Failu
     Ok(set)
 }
 
-/// Puts inputs at their paths in the working directory. If that is the `directory` of a view, the
-/// result is a layer.
+/// Puts inputs at their paths in the working directory. If that is the `directory` of a workspace,
+/// the result is a layer.
 pub(crate) fn placed_inputs(
     scan: &mut Scan<'_>,
     inputs: &[&LocalInput],
@@ -194,7 +195,7 @@ fn check_places(inputs: &[&LocalInput], files: &JobFiles<'_>) -> Result<(), Fail
     Ok(())
 }
 
-/// Adds what the rules allow of a file or directory.
+/// Adds the parts of a file or directory that the upload policy allows.
 fn add(set: &mut FileSet, scan: &mut Scan<'_>, to: &Path, source: &Path) -> Result<(), Failure> {
     let real = source
         .canonicalize()
@@ -226,7 +227,8 @@ fn add(set: &mut FileSet, scan: &mut Scan<'_>, to: &Path, source: &Path) -> Resu
     refused.into_inner().map_or(Ok(()), Err)
 }
 
-/// Says why the input `name` cannot be sent. It is, contains or lies in `entry`.
+/// Explains why the input `name` cannot be sent. The input is `entry`, contains it, or lies inside
+/// it.
 pub(crate) fn refusal(name: &str, entry: &LocalEntry) -> Failure {
     let path = entry.path.display();
     if entry.verdict.is_ours || entry.is_own_secret() {
@@ -247,7 +249,8 @@ pub(crate) fn refusal(name: &str, entry: &LocalEntry) -> Failure {
     ))
 }
 
-/// The path that a question about this file would name, since it may be one of a thousand rows.
+/// The path that a consent prompt for this file would name, since the file may be one of a thousand
+/// rows.
 fn path_to_allow(entry: &LocalEntry) -> PathBuf {
     let home = crate::view::places::home().filter(|home| entry.path.starts_with(home));
     let directory = entry.path.parent().filter(|it| can_be_covered(it));

@@ -1,5 +1,5 @@
-//! The variables of this shell that a job gets: all, except those of this session or machine, and
-//! those that look secret.
+//! The environment variables that a job inherits from this shell: all of them, except for those
+//! that are specific to this session or machine, and those that look like secrets.
 
 use std::env;
 use std::ffi::OsStr;
@@ -12,8 +12,8 @@ use wire::job::{TemplateNames, replace};
 
 use crate::view::git;
 
-/// Names that describe this session or machine. `*` stands for any text, at one end. No line names
-/// them when they are left out, so none may be a name that people give to a parameter.
+/// Names that describe this session or machine. `*` at either end matches any text. These are
+/// omitted without a note, so none of them may be a name that people give to a parameter.
 #[rustfmt::skip]
 const OF_MACHINE: &[&str] = &[
     // The login and its terminal.
@@ -30,19 +30,19 @@ const OF_MACHINE: &[&str] = &[
     // Schedulers, and this cluster.
     "SLURM*", "PBS_*", "LSB_*", "LSF_*", "SGE_*", "OMPI_COMM_*", "PMI_*", "PMIX_*", "KUBERNETES_*",
     "ZG_*",
-    // Devices, and the sizes of pools.
+    // Devices, and thread counts.
     "*_VISIBLE_DEVICES", "GPU_DEVICE_ORDINAL", "*_NUM_THREADS", "*_MAX_THREADS",
     "OMP_THREAD_LIMIT", "VECLIB_MAXIMUM_THREADS", "GOMAXPROCS", "*_CPU_COUNT", "MC_CORES",
     "R_PARALLELLY_*",
 ];
-/// These describe the machine in upper and in lower case.
+/// These describe the machine, whether they are in upper or lower case.
 #[rustfmt::skip]
 const PROXIES: [&str; 6] = [
     "*HTTP_PROXY", "*HTTPS_PROXY", "FTP_PROXY", "SOCKS_PROXY", "ALL_PROXY", "*NO_PROXY",
 ];
 /// These describe the machine only if they are absolute paths. `TEMP` may also be a temperature.
 const PLACES: [&str; 4] = ["TMP", "TEMP", "TEMPDIR", "MAIL"];
-/// Names that are true of a job only if it has a view.
+/// Names whose values are valid for a job only if it has a workspace.
 const OF_USER: [&str; 4] = ["HOME", "USER", "LOGNAME", "XDG_*"];
 /// A name looks secret if one of its words ends in one of these, or is one of `SECRET_WORDS`.
 #[rustfmt::skip]
@@ -51,16 +51,16 @@ const SECRET_ENDINGS: [&str; 9] = [
     "WEBHOOK",
 ];
 const SECRET_WORDS: [&str; 8] = ["KEY", "PASS", "PW", "PWD", "AUTH", "PAT", "COOKIE", "DSN"];
-/// The beginnings of well-known kinds of tokens and keys.
+/// The prefixes of well-known kinds of tokens and keys.
 #[rustfmt::skip]
 const SECRET_VALUES: [&str; 10] = [
     "ghp_", "gho_", "github_pat_", "glpat-", "hf_", "sk-", "xoxb-", "AKIA", "eyJ", "-----BEGIN",
 ];
-/// A shorter value is no token of those kinds.
+/// A shorter value cannot be one of those tokens.
 const TOKEN_LENGTH_MIN: usize = 20;
 
-/// True for a variable that describes this shell or the job that this process runs in, and that no
-/// job inherits.
+/// True for an environment variable that describes this shell or the job that this process runs in.
+/// No job inherits it.
 pub fn is_own_variable(name: &str) -> bool {
     // These two select the cluster and the account.
     let is_of_job = name.starts_with("ZG_") && !["ZG_CLUSTER", "ZG_ACCOUNT"].contains(&name);
@@ -69,8 +69,8 @@ pub fn is_own_variable(name: &str) -> bool {
         || ["_", "OLDPWD", "PWD", "SHLVL", "TMPDIR"].contains(&name)
 }
 
-/// Gives all variables of a request their values. One whose typed value has a column then differs
-/// for each chunk.
+/// Resolves the values of all environment variables of a request. A value that was typed with a
+/// column then differs for each chunk.
 pub fn settle_variables(
     request: &mut JobRequest,
     names: &TemplateNames<'_>,
@@ -117,7 +117,7 @@ pub fn settle_variables(
     Ok(())
 }
 
-/// Gives a variable without a value the one that it has in this process.
+/// Fills in an environment variable that has no value from the environment of this process.
 fn fill(variable: &mut Variable) -> Result<(), Failure> {
     if variable.value.is_none() && !variable.name.0.is_empty() {
         let value = env::var_os(variable.name.as_os_str()).ok_or_else(|| {
@@ -132,8 +132,8 @@ fn fill(variable: &mut Variable) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Adds the variables that are sent by default, and returns a note on those that look secret. If
-/// the program is unknown here, the worker's own `PATH` has to find it.
+/// Adds the environment variables that are sent by default, and returns a note about those that
+/// look like secrets. If the program is not found locally, the worker's own `PATH` has to find it.
 pub(super) fn add_defaults(
     request: &mut JobRequest,
     has_view: bool,
@@ -157,7 +157,8 @@ pub(super) fn add_defaults(
         }
     }
 
-    // What an unset variable means here, so that the worker's own settings do not apply.
+    // Set the value that an unset `LANG` implies here, so that the worker's own settings do not
+    // apply.
     add(request, "LANG", "C");
     let zone = Path::new("/etc/localtime").read_link().unwrap_or_default();
     if let Some((_, zone)) = zone.to_string_lossy().split_once("zoneinfo/") {
@@ -194,7 +195,7 @@ fn looks_secret(name: &str, value: &str) -> bool {
     let is_secret_word = |word: &str| {
         SECRET_WORDS.contains(&word) || SECRET_ENDINGS.iter().any(|end| word.ends_with(end))
     };
-    // A password may be a number, but a switch or a count is no secret.
+    // A password may be a number, but a flag or a small count is not a secret.
     let is_number = value.len() < 8 && value.parse::<f64>().is_ok() && !name.contains("PASS");
     let is_switch = ["", "true", "false", "yes", "no"].contains(&&*value.to_lowercase());
     let is_setting = is_number || is_switch || name.starts_with("GIT_CONFIG_KEY_");
@@ -216,7 +217,7 @@ fn has_password(value: &str) -> bool {
     has_in_url || value.contains("password=") || value.contains("authorization:")
 }
 
-/// Lets git trust its index, and keeps it from writing that anew.
+/// Makes git trust its index, and keeps it from rewriting the index.
 fn add_git_settings(request: &mut JobRequest) {
     const COUNT: &str = "GIT_CONFIG_COUNT";
     let own = request.env.iter().rfind(|it| it.name.0 == COUNT.as_bytes());
@@ -243,14 +244,14 @@ fn add_git_settings(request: &mut JobRequest) {
     add(request, "GIT_OPTIONAL_LOCKS", "0");
 }
 
-/// True if the request sets this variable, or has a secret of this name.
+/// True if the request sets this environment variable, or has a secret of this name.
 fn has(request: &JobRequest, name: &Text) -> bool {
     let mut variables = request.env.iter().chain(&request.chunk_env);
     variables.any(|variable| variable.name == *name)
         || request.secret.iter().any(|it| it.as_bytes() == name.0)
 }
 
-/// Sets a variable, unless the request has it.
+/// Sets an environment variable, unless the request already sets it.
 fn add(request: &mut JobRequest, name: impl Into<Text>, value: impl Into<Text>) {
     let name = name.into();
     if !has(request, &name) {

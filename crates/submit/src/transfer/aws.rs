@@ -1,6 +1,6 @@
-//! Finds the endpoint and the keys that the AWS tools would use on this machine.
+//! Finds the endpoint and credentials that the AWS tools would use on this machine.
 //!
-//! Their files have settings that are nested by indentation, which no parser of INI files reads.
+//! The AWS configuration files nest settings by indentation, which INI parsers do not support.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -19,16 +19,17 @@ const TEMPORARY: [&str; 4] = [
     "credential_process",
 ];
 
-/// The settings of a profile, and those that it refers to.
+/// The settings of a profile, and the settings that it refers to.
 pub struct AwsProfile {
     name: String,
-    /// True if a profile was asked for, so that the keys in variables do not count.
+    /// True if a profile was requested explicitly, so that credentials in environment variables are
+    /// ignored.
     is_chosen: bool,
     values: BTreeMap<String, String>,
 }
 
 impl AwsProfile {
-    /// Without a name, that of `$AWS_PROFILE`, or else the default.
+    /// Reads the named profile. The default is `$AWS_PROFILE`, or else the default profile.
     pub fn read(name: Option<&str>) -> Result<Self, Failure> {
         let config = read_file("AWS_CONFIG_FILE", "config")?;
         let credentials = read_file("AWS_SHARED_CREDENTIALS_FILE", "credentials")?;
@@ -57,7 +58,7 @@ impl AwsProfile {
         })
     }
 
-    /// `None` = Amazon's.
+    /// Returns `None` for Amazon's default endpoint.
     pub fn endpoint(&self) -> Option<String> {
         let of_file = || {
             self.value("s3.endpoint_url")
@@ -108,7 +109,8 @@ fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-/// Reads the file that a variable names, or else the one in `~/.aws`. A missing one is empty.
+/// Reads the file that an environment variable names, or else the file in `~/.aws`. A missing file
+/// is treated as empty.
 fn read_file(variable_name: &str, name: &str) -> Result<Sections, Failure> {
     let standard = || Some(std::env::home_dir()?.join(".aws").join(name));
     let path = variable(variable_name).map(PathBuf::from).or_else(standard);

@@ -25,16 +25,16 @@ pub struct Import {
     /// The value of `input` with which another job gets the objects.
     pub input: Text,
     pub imported: ImportedUrl,
-    /// The URL and its size, for people.
+    /// The URL and its size, for display.
     pub summary: String,
 }
 
 /// Where the job that asked for an import finds its objects.
 #[derive(Clone)]
 pub struct ImportedUrl {
-    /// Without its wildcards.
+    /// The URL without its wildcards.
     pub url: String,
-    /// In the working directory.
+    /// The path in the working directory.
     pub to: PathBuf,
 }
 

@@ -38,8 +38,8 @@ pub fn check_destination(url: &Text) -> Result<&str, Failure> {
     checked(url, "--get", &WRITABLE)
 }
 
-/// Splits `URL[:DST]`. A colon before the path belongs to the port. One in a query or between
-/// digits, as in a time, belongs to the URL unless `./` follows.
+/// Splits `URL[:DST]`. A colon before the path belongs to the port. A colon in a query, or between
+/// digits as in a time, belongs to the URL unless it is followed by `./`.
 pub(crate) fn split_target(word: &str) -> (&str, Option<&str>) {
     let host = word.find("://").map_or(0, |at| at + 3);
     let path = host

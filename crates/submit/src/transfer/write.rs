@@ -10,9 +10,10 @@ use super::Transfers;
 
 /// Where the results of one job are written.
 pub struct ResultUrl {
-    /// Without a slash at its end.
+    /// The fixed part of the URL, without a trailing slash.
     pub prefix: String,
-    /// The rest of the URL from its first name with a column on, or empty.
+    /// The rest of the URL, starting at the first path component that contains a column. May be
+    /// empty.
     pub template: String,
     pub is_merged: bool,
 }
@@ -34,7 +35,7 @@ impl ResultUrl {
         })
     }
 
-    /// Runs a job that writes and deletes an object there.
+    /// Runs a job that writes and deletes a test object at the URL.
     pub fn check(
         &self,
         connection: &mut Connection,
@@ -118,7 +119,7 @@ fn submit(
     job: &JobDraft,
 ) -> Result<Submitted, Failure> {
     let mut draft = connection.draft(request, &mut Referents::default())?;
-    // It goes before the job's other chunks, so that results do not pile up on storage.
+    // The transfer runs before the job's other chunks, so that results do not pile up on storage.
     draft.spec.start.priority = job.spec.start.priority.saturating_add(1);
     Ok(connection.submit(&draft)?)
 }

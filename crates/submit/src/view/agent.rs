@@ -1,7 +1,8 @@
-//! The process that answers for one user and cluster, while jobs from this computer are unfinished.
+//! The process that serves file requests for one user and cluster, as long as jobs from this
+//! computer are unfinished.
 //!
-//! Its socket has a name without a file, which the kernel frees when the process ends. So the name
-//! is both its lock and the way to wake it.
+//! It listens on an abstract socket, whose name the kernel frees when the process exits. The name
+//! therefore serves both as a lock and as the way to wake the process.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -20,24 +21,26 @@ use wire::{Hash, Instant, JobId};
 use super::answer::AnsweredJob;
 use super::records::{Wait, WaitCause, computer_id};
 
-/// The masters are asked after a twentieth of the time since anything happened, within these limits.
+/// The masters are polled after a twentieth of the time since the last activity, within these
+/// limits.
 const POLL_MIN: Duration = Duration::from_millis(10);
 const POLL_MAX: Duration = Duration::from_secs(1);
-/// Interval at which a question that waits for the user is looked at again.
+/// Interval at which a file request that is waiting for the user's consent is checked again.
 const WAIT_INTERVAL: Duration = Duration::from_millis(200);
-/// Time for which the process stays without jobs, since the next command would start it again.
+/// How long the process stays alive without jobs, since the next command would start it again.
 const LINGER: Duration = Duration::from_secs(5);
-/// Time for which it stays without a cluster. By then its jobs have failed.
+/// How long the process stays alive while the cluster is unreachable. By then its jobs have failed.
 const OUTAGE_MAX: Duration = Duration::from_secs(3 * 86_400);
 const UPLOAD_REPORT_INTERVAL: Duration = Duration::from_secs(5);
-/// A job's layers are dropped from memory if it has asked nothing for this long.
+/// A job's layers are dropped from memory if it has requested no files for this long.
 const JOB_IDLE_MAX: Duration = Duration::from_secs(600);
 
 fn address_of(computer: Hash) -> io::Result<SocketAddr> {
     SocketAddr::from_abstract_name(format!("ziggurat-answers-{computer}"))
 }
 
-/// Returns false if the process has to be started. `has_news` lets it ask the masters at once.
+/// Wakes the process. Returns false if it has to be started. With `has_news`, it polls the masters
+/// immediately.
 pub fn wake(cluster: &Cluster, has_news: bool) -> bool {
     let sent = UnixDatagram::unbound().and_then(|socket| {
         socket.set_nonblocking(true)?;
@@ -49,14 +52,15 @@ pub fn wake(cluster: &Cluster, has_news: bool) -> bool {
 struct Agent {
     connection: Connection,
     computer: Hash,
-    /// The jobs that have asked, each with the time of its last question.
+    /// The jobs that have requested files, each with the time of its last request.
     jobs: BTreeMap<JobId, (AnsweredJob, Instant)>,
     waits: Option<Vec<Wait>>,
-    /// The time of the last new job or answer.
+    /// The time of the last new job or upload.
     active_at: Instant,
 }
 
-/// Answers until no job from this computer is unfinished. Returns at once if another process does.
+/// Serves file requests until no job from this computer is unfinished. Returns immediately if
+/// another process is already serving them.
 pub fn serve(connection: Connection) -> Result<(), Failure> {
     let mut agent = Agent::new(connection);
     while let Ok(socket) = address_of(agent.computer).and_then(|it| UnixDatagram::bind_addr(&it)) {
@@ -82,7 +86,8 @@ impl Agent {
         }
     }
 
-    /// A connection that also knows the masters which later commands have recorded, if there are any.
+    /// Opens a connection that also knows the masters which later commands have recorded, if there
+    /// are any.
     fn reconnect(&self) -> Option<Connection> {
         let mut cluster = self.connection.cluster().clone();
         let recorded = Cluster::load(&cluster.dir).ok()?.masters;
@@ -106,7 +111,7 @@ impl Agent {
         Duration::from_millis(passed.as_millis() as u64)
     }
 
-    /// Returns false if it ends because the cluster is gone.
+    /// Returns false if it stopped because the cluster is unreachable.
     fn serve(&mut self, socket: &UnixDatagram) -> bool {
         let mut clock = self.connection.clock();
         let mut seen_at = clock.now();
@@ -156,7 +161,7 @@ impl Agent {
         self.jobs
             .retain(|_, (_, asked_at)| has_jobs && now.since(*asked_at) < idle_max);
 
-        // Questions come before the rest of an environment.
+        // File requests take priority over uploading the rest of a software environment.
         let mut jobs = asking.to_vec();
         let unfinished = self
             .jobs
@@ -213,13 +218,13 @@ impl Agent {
     }
 }
 
-/// Tells the masters that an answer is on its way, until `done` is closed.
+/// Reports to the masters that an upload is in progress, until `done` is closed.
 fn report_upload(cluster: &Cluster, computer: Hash, done: &mpsc::Receiver<()>) {
     let mut connection = None;
     while done.recv_timeout(UPLOAD_REPORT_INTERVAL) == Err(RecvTimeoutError::Timeout) {
         connection = connection.or_else(|| Connection::open(cluster.clone()).ok());
         if let Some(connection) = &mut connection {
-            // If this fails, runs are returned, and start again once the answer is there.
+            // If this fails, the runs are returned, and start again once the upload is complete.
             let _ = connection.ask(&ListAsking {
                 computer,
                 is_uploading: true,

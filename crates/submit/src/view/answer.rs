@@ -1,7 +1,8 @@
-//! Answers the questions of one job.
+//! Serves the file requests of one job.
 //!
-//! A worker may be dishonest, and so may the cluster. So a question only selects: what is listed or
-//! sent follows from the user's rules and this computer's record of the job.
+//! A worker may be malicious, and so may the cluster. A request therefore only selects a path.
+//! Whether that path is listed or uploaded is decided by the user's rules and this computer's
+//! record of the job.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::os::unix::fs::MetadataExt;
@@ -23,16 +24,18 @@ use super::rules::{Rule, UserRules};
 use super::scan::{EntryId, Scan};
 use super::software::is_apart_from_environment;
 
-/// Beyond so many bytes of answers, a job needs consent for what is otherwise sent by default.
+/// Once a job has received this many bytes of uploads, it needs consent even for files that are
+/// sent by default.
 pub const ANSWERED_SIZE_MAX: u64 = 5 << 30;
-/// The surroundings of the first answer. They double with each further one.
+/// How much of the surrounding files the first upload includes. The amount doubles with each
+/// further upload.
 const ROOM_MIN: Room = Room {
     bytes: 1 << 20,
     entries: 1_000,
 };
 const DOUBLINGS_MAX: u32 = 6;
 
-/// What an answer may still bring.
+/// The bytes and entries that an upload may still include.
 #[derive(Clone, Copy)]
 struct Room {
     bytes: u64,
@@ -43,17 +46,17 @@ pub(super) struct AnsweredJob {
     job: JobId,
     number: u64,
     spec: JobView,
-    /// `None` if it is lost.
+    /// `None` if the record is lost.
     record: Option<ViewRecord>,
     view: View,
-    /// Number of the answers in `view`, and their bytes.
+    /// The number of uploads in `view`, and their total size in bytes.
     answers: u32,
     answered_bytes: u64,
-    /// The environments that the job uses, and whose rest has not been sent.
+    /// The software environments that the job uses, and that have not been uploaded completely.
     environments: BTreeSet<PathBuf>,
 }
 
-/// One answer that is being put together.
+/// An upload that is being assembled.
 struct Answer<'a> {
     job: &'a AnsweredJob,
     record: &'a ViewRecord,
@@ -62,14 +65,14 @@ struct Answer<'a> {
     room: Room,
     bytes: u64,
     settled: Vec<Vec<u8>>,
-    /// The entries that the job cannot have, each with true for a directory.
+    /// The entries that are refused to the job. The flag is true for a directory.
     refused: Vec<(PathBuf, bool, EntryState)>,
     waits: Vec<Wait>,
     hints: Hints,
 }
 
 impl AnsweredJob {
-    /// `None` if the job has no view.
+    /// Returns `None` if the job has no workspace.
     pub(super) fn load(connection: &mut Connection, job: JobId) -> Result<Option<Self>, Failure> {
         let found = connection.job_by_id(job)?;
         let draft = connection.definition(&found)?;
@@ -93,8 +96,8 @@ impl AnsweredJob {
         !self.environments.is_empty()
     }
 
-    /// Answers the open questions, or else sends more of an environment. Returns the questions that
-    /// wait for the user.
+    /// Serves the pending file requests, or else uploads more of a software environment. Returns
+    /// the requests that are waiting for the user's consent.
     pub(super) fn answer(&mut self, connection: &mut Connection) -> Result<Vec<Wait>, Failure> {
         let news = connection.view_news(self.job, self.answers)?;
         for file in news.layers {
@@ -135,7 +138,7 @@ impl AnsweredJob {
         self.environments.extend(used);
 
         if has_news || !settled.is_empty() {
-            // The job may end, and the next one begin, as soon as the answer is there.
+            // The job may end, and the next one begin, as soon as the upload is recorded.
             hints.add_to(&record.hints);
             let layer = has_news.then(|| self.store(connection, set)).transpose()?;
             let paths = settled;
@@ -261,8 +264,8 @@ impl<'a> Answer<'a> {
         }
     }
 
-    /// True if an entry is not what the job was to see: a file differs from its listing, or a part of
-    /// the project that had none has changed since the submit.
+    /// True if an entry differs from what the job should see: a file differs from its listing, or
+    /// an unlisted part of the project has changed since the submission.
     fn has_changed(&self, id: EntryId) -> bool {
         let entry = &self.scan[id];
         let local = &entry.metadata;
@@ -283,7 +286,7 @@ impl<'a> Answer<'a> {
             && changed_us > i128::from(self.job.spec.origin.listed_at.0)
     }
 
-    /// What the view has of an entry so far.
+    /// The content of an entry that the workspace has so far.
     fn content(&self, id: EntryId) -> NodeContent {
         let node = self.job.view.find(&self.scan[id].path).node();
         node.map_or(NodeContent::Pending, |node| self.job.view.content(&node))
@@ -324,7 +327,8 @@ impl<'a> Answer<'a> {
         true
     }
 
-    /// Adds what lies near an entry, nearest first. A listing brings only further listings.
+    /// Adds the entries near an entry, nearest first. A request for a listing adds only further
+    /// listings.
     fn add_surroundings(&mut self, id: EntryId, with_files: bool) {
         let mut done = None;
         let mut at = id;
@@ -337,7 +341,7 @@ impl<'a> Answer<'a> {
                 return self.hints.environments.extend(used);
             }
 
-            // The other directories of a project have other subjects.
+            // The other top-level directories of a project are probably unrelated.
             let parent = &self.scan[self.scan[at].parent];
             let is_project = self.record.grants.project == Some((&parent.path).into());
             if is_project
@@ -352,7 +356,7 @@ impl<'a> Answer<'a> {
         }
     }
 
-    /// Adds a directory and all below it except `done`, as far as there is room.
+    /// Adds a directory and everything below it except `done`, within the size limit of the upload.
     fn fill(&mut self, top: EntryId, done: Option<EntryId>, with_files: bool) {
         let mut open = VecDeque::from([top]);
         while self.room.entries > 0
@@ -381,7 +385,7 @@ impl<'a> Answer<'a> {
         }
     }
 
-    /// True for a file that the job sees, and may have, but has not got.
+    /// True for a file that the job can see and is allowed to read, but that has not been uploaded.
     fn is_missing(&self, file: EntryId) -> bool {
         let entry = &self.scan[file];
         let is_listed = self.scan[entry.parent].is_present;
@@ -393,7 +397,7 @@ impl<'a> Answer<'a> {
             && !self.has_changed(file)
     }
 
-    /// Adds all that `zg submit` would have stored.
+    /// Adds all files that `zg submit` would have stored.
     fn add_all_files(&mut self) {
         let room = std::mem::replace(&mut self.room, Room::ENDLESS);
         for path in &self.record.copied {
@@ -404,7 +408,7 @@ impl<'a> Answer<'a> {
         self.room = room;
     }
 
-    /// Adds the next slice of an environment. Returns false if nothing of it is left to send.
+    /// Adds the next slice of a software environment. Returns false if all of it has been sent.
     fn add_rest_of(&mut self, environment: &Path) -> bool {
         let top = self.scan.find(environment);
         let Some(top) = top.filter(|_| self.job.answered_bytes < ANSWERED_SIZE_MAX / 2) else {
@@ -426,7 +430,7 @@ impl<'a> Answer<'a> {
         self.bytes > 0
     }
 
-    /// Also returns false if the layer says nothing.
+    /// Builds the layer. The flag is false if the layer adds no information.
     fn to_layer(&self) -> Result<(FileSet, bool), Failure> {
         let mut set = self.scan.to_layers(1, &|_| false)?.remove(0);
         for (path, is_directory, state) in &self.refused {

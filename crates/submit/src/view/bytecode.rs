@@ -1,7 +1,8 @@
-//! Compiles the Python modules of an environment that have no bytecode, before it is stored.
+//! Compiles the Python modules of an environment that have no bytecode, before the environment is
+//! stored.
 //!
-//! uv writes none when it installs. Locally, the first import makes up for that. On a cluster every
-//! chunk would compile again, because what it writes into an environment is not kept.
+//! uv writes no bytecode when it installs packages. Locally, the first import makes up for that. On
+//! a cluster, every chunk would compile again, because its changes to an environment are not kept.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -18,7 +19,7 @@ use rustix::fs::{Access, access};
 
 use super::software::libraries;
 
-/// A process is started for so many modules, up to one for each CPU.
+/// One process is started per this many modules, up to one for each CPU.
 const MODULES_PER_PROCESS: usize = 50;
 
 /// `shown` names the environment in notes. No interpreter below `untrusted` is started.
@@ -77,7 +78,8 @@ fn state_of(library: &Path) -> Vec<u8> {
     format!("{:?}", state.ok()).into_bytes()
 }
 
-/// The real path of the interpreter. Started by that, it reads no settings of the environment.
+/// The real path of the interpreter. When started by that path, it reads no settings from the
+/// environment.
 fn python_of(environment: &Path, library: &Path) -> Option<PathBuf> {
     let name = library.file_name()?;
     let real = environment.join("bin").join(name).canonicalize().ok()?;
@@ -85,14 +87,14 @@ fn python_of(environment: &Path, library: &Path) -> Option<PathBuf> {
     is_python.then_some(real)
 }
 
-/// How CPython's names of bytecode end for a library such as `lib/python3.12`.
+/// The suffix of CPython's bytecode file names for a library such as `lib/python3.12`.
 fn ending_of(library: &Path) -> Option<String> {
     let version = library.file_name()?.to_str()?.strip_prefix("python")?;
     let digits: String = version.chars().filter(char::is_ascii_digit).collect();
     Some(format!(".cpython-{digits}.pyc"))
 }
 
-/// Adds the modules below a directory that have no bytecode. It follows no link.
+/// Adds the modules below a directory that have no bytecode. Symlinks are not followed.
 fn find_modules(directory: &Path, ending: &str, modules: &mut Vec<PathBuf>) {
     let cache = directory.join("__pycache__");
     for entry in directory.read_dir().into_iter().flatten().flatten() {

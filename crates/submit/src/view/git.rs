@@ -1,4 +1,5 @@
-//! What a view has to know about git: the tracked files, and the credentials in its configuration.
+//! Git support for workspaces: finds the tracked files, and removes credentials from git's
+//! configuration.
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
@@ -73,7 +74,7 @@ fn is_secret_setting(line: &[u8]) -> bool {
     SECRET_WORDS.iter().any(|word| name.contains(word)) || value.contains("password=")
 }
 
-/// Removes `USER:PASSWORD@` from the web addresses in a line. A token may take the user's place.
+/// Removes `USER:PASSWORD@` from the URLs in a line. A token may appear in place of the user.
 fn without_users(line: &[u8]) -> Vec<u8> {
     let mut kept = Vec::new();
     let mut rest = line;

@@ -1,9 +1,16 @@
-//! Finds the rule of a real path.
+//! The upload policy: finds the rule that applies to a real path.
 //!
-//! The first of these decides: our own keys; a rule of the user or an `--input` for this very path;
-//! a hidden directory above; `.zgignore` and the shipped credentials; a name that looks private; a
-//! rule of the user for a directory above; the defaults. So a project's files can only narrow what
-//! is sent.
+//! The first of these that applies decides:
+//!
+//! 1. Ziggurat's own keys
+//! 2. a user's rule or an `--input` for exactly this path
+//! 3. a hidden ancestor directory
+//! 4. `.zgignore` and the built-in list of credentials
+//! 5. a name that looks private
+//! 6. a user's rule for an ancestor directory
+//! 7. the defaults
+//!
+//! Files in a project can therefore only restrict what is uploaded.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, HashSet};
@@ -39,23 +46,27 @@ const SECRET_BEGINNINGS: [&[u8]; 2] = [
 /// These are never files of the user.
 const KERNEL_DIRECTORIES: [&str; 3] = ["/proc", "/sys", "/dev"];
 
-/// What the command line of one job allows, besides the user's rules. All paths are real.
+/// The paths that the command line of one job allows, in addition to the user's rules. All paths
+/// are real.
 ///
-/// It stays on this computer. Answers depend on it, and never on what the cluster says about a job.
+/// This stays on this computer. Uploads depend on it, and never on what the cluster reports about a
+/// job.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Grants {
     pub home: Option<Text>,
     pub project: Option<Text>,
-    /// The directories of `PATH` and similar variables.
+    /// The directories of `PATH` and similar environment variables.
     pub searched: Vec<Text>,
     /// Installations that are treated like environments.
     pub software: Vec<Text>,
-    /// The paths that `--input` spells out.
+    /// The paths that `--input` names explicitly.
     pub inputs: Vec<Text>,
-    /// The targets of the links that it spells out. A link reveals no hidden or private file.
+    /// The targets of the symlinks that `--input` names explicitly. A symlink never reveals a
+    /// hidden or private file.
     #[serde(default)]
     pub linked: Vec<Text>,
-    /// What the command, the table and the patterns of `--input` name. It is stored with the job.
+    /// The paths that the command, the table and the patterns of `--input` name. These files are
+    /// stored with the job.
     #[serde(skip)]
     pub named: Vec<PathBuf>,
 }
@@ -65,26 +76,27 @@ pub(crate) struct Verdict {
     pub rule: Rule,
     /// True if the user has chosen the rule, for this path or for a directory above it.
     pub is_chosen: bool,
-    /// True for our own keys and what lies beside them.
+    /// True for Ziggurat's own keys and the files next to them.
     pub is_ours: bool,
     pub is_software: bool,
-    /// True for software that is an environment, and not only on the shipped list.
+    /// True for software that is part of an environment, as opposed to only being on the built-in
+    /// list.
     pub is_in_environment: bool,
-    /// True if git ignores it. That only decides what is stored first.
+    /// True if git ignores the path. This only affects which files are stored first.
     pub is_ignored: bool,
 }
 
-/// What the entries of a directory inherit.
+/// The policy that the entries of a directory inherit.
 #[derive(Clone, Debug)]
 pub(super) struct Scope {
     pub verdict: Verdict,
-    /// For a venv: what the entries inherit that are no part of it.
+    /// For a venv, the verdict inherited by entries that are not part of the venv.
     beside_venv: Option<Verdict>,
     hidden: IgnoreFiles,
     ignored: IgnoreFiles,
 }
 
-/// What is said about one path.
+/// The rules that apply to one specific path.
 #[derive(Clone, Copy, Default)]
 struct PathRules {
     is_ours: bool,
@@ -180,7 +192,8 @@ impl Judge {
         self.paths.entry(path.to_vec()).or_default()
     }
 
-    /// True for a directory that contains the home or the project, and so more than software.
+    /// True for a directory that contains the home or project directory, and therefore more than
+    /// just software.
     fn is_above_user(&self, path: &Path) -> bool {
         let mut own = self.home.iter().chain(&self.project);
         own.any(|own| own.starts_with(path))
@@ -196,7 +209,7 @@ impl Judge {
         is_environment(path) && !self.is_above_user(path)
     }
 
-    /// `metadata` is that of the entry itself, and `above` the scope of its directory.
+    /// `metadata` describes the entry itself, and `above` is the scope of its directory.
     pub(super) fn judge(&self, above: &Scope, path: &Path, metadata: &Metadata) -> Verdict {
         let is_beside_venv = |_: &Verdict| !path.file_name().is_some_and(is_part_of_venv);
         let inherited = above
@@ -229,7 +242,7 @@ impl Judge {
         };
         let is_hidden = own.default == Some(Rule::Hide)
             || above.hidden.decide(path, is_directory) == Some(true);
-        // Software has certificates and the keys of its tests.
+        // Software includes certificates and test keys, which are not private.
         let is_dot_file = path
             .file_name()
             .is_some_and(|it| it.as_bytes().starts_with(b"."));
@@ -317,7 +330,8 @@ fn has_own_name(path: &Path) -> bool {
     path.ends_with(b"/.zg") || KEY_ENDINGS.iter().any(|ending| path.ends_with(ending))
 }
 
-/// True for an invitation or a backup. It is asked before a file is stored, because it has to read.
+/// True for an invitation or a backup. This has to read the file, so it is checked only just before
+/// the file is stored.
 pub(super) fn is_own_secret(path: &Path) -> bool {
     let mut head = Vec::new();
     let _ = File::open(path).and_then(|file| file.take(32).read_to_end(&mut head));

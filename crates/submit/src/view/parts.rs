@@ -10,21 +10,21 @@ use super::git;
 use super::rules::Rule;
 use super::scan::{EntryId, Scan};
 
-/// Larger files are not small, in bytes.
+/// Maximum size of a small file, in bytes.
 pub(super) const SMALL_SIZE_MAX: u64 = 1 << 20;
-/// An entry counts as at least so many bytes.
+/// Minimum size that is counted for an entry, in bytes.
 const ENTRY_SIZE_MIN: u64 = 256;
-/// A part with more entries is not read to its end.
+/// A part with more entries than this is not scanned completely.
 const ENTRIES_MAX: usize = 200_000;
 
 #[derive(Default)]
 pub(super) struct Part {
-    /// Its first entry, which names it.
+    /// The part's first entry, after which it is named.
     pub top: Option<EntryId>,
     pub files: Vec<EntryId>,
     pub directories: Vec<EntryId>,
     pub bytes: u64,
-    /// True if it has more than these.
+    /// True if the scan was cut short, so that the part has more entries than these.
     pub is_cut: bool,
 }
 
@@ -44,7 +44,7 @@ pub(super) struct ProjectParts {
 struct Division<'a, 'b> {
     scan: &'a mut Scan<'b>,
     parts: ProjectParts,
-    /// A part with more bytes is not read to its end.
+    /// A part with more bytes than this is not scanned completely.
     bytes_max: u64,
     /// The topmost of the ignored entries and of git's objects that were found so far.
     ignored: Vec<EntryId>,
@@ -143,7 +143,8 @@ impl Division<'_, '_> {
         (git, others)
     }
 
-    /// Makes a part of each entry, but one of all small files of a directory. The smallest is first.
+    /// Makes a part for each entry, except that all small files of a directory share one part. The
+    /// smallest part is first.
     fn parts_of(&mut self, tops: Vec<EntryId>) -> Vec<Part> {
         let mut groups: BTreeMap<(EntryId, bool), Vec<EntryId>> = BTreeMap::new();
         for id in tops {

@@ -1,4 +1,4 @@
-//! Finds the places of a view: the home, the project, and the other roots.
+//! Finds the roots of a workspace: the home directory, the project directory, and any others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -7,18 +7,21 @@ use std::path::{Path, PathBuf};
 
 use wire::job::{can_be_covered, without_dots};
 
-/// Each root costs a mount for every chunk. If there are more, their parents take their places.
+/// Each root costs a mount for every chunk. If there are more, they are replaced by their parents.
 const ROOTS_MAX: usize = 128;
-/// Number of a project's siblings that are shown if their directory cannot be, like `/tmp`.
+/// Number of a project's siblings that are shown if their parent directory cannot be shown, as with
+/// `/tmp`.
 const SIBLINGS_MAX: usize = 16;
 
-/// The real path of the user's home, unless that is missing or a directory of every machine.
+/// The real path of the user's home directory, unless it is missing or is a directory that every
+/// machine has.
 pub(crate) fn home() -> Option<PathBuf> {
     let home = std::env::home_dir()?.canonicalize().ok()?;
     (home.is_dir() && can_be_covered(&home)).then_some(home)
 }
 
-/// The enclosing repository, or else the directory itself, unless that is more than a project.
+/// The enclosing repository, or else the directory itself, unless that is too broad to be a
+/// project.
 pub(super) fn project_of<'a>(directory: &'a Path, home: Option<&Path>) -> Option<&'a Path> {
     let can_be_project = |path: &&Path| {
         let is_below_usr = path.starts_with("/usr") && path.iter().count() > 3;
@@ -31,13 +34,14 @@ pub(super) fn project_of<'a>(directory: &'a Path, home: Option<&Path>) -> Option
     repository.or(Some(directory).filter(can_be_project))
 }
 
-/// The directories beside a project: their parent, or else the newest of the user's own.
+/// The directories next to a project: their common parent, or else the newest ones that the user
+/// owns.
 pub(super) fn siblings_of(project: &Path) -> Vec<PathBuf> {
     let parent = project.parent().unwrap_or(project);
     if can_be_covered(parent) {
         return vec![parent.to_owned()];
     }
-    // The other directories at the top of a machine are those of its system.
+    // The other top-level directories of a machine belong to its system.
     if parent == Path::new("/") {
         return Vec::new();
     }
@@ -57,18 +61,19 @@ pub(super) fn siblings_of(project: &Path) -> Vec<PathBuf> {
     newest.map(|(_, path)| path).collect()
 }
 
-/// The paths at which programs see the view.
+/// The paths at which programs see the workspace.
 #[derive(Debug, Default)]
 pub(super) struct Roots {
-    /// The project or the current directory. It is in the view even if it cannot keep its path.
+    /// The project or the current directory. It is in the workspace even if it cannot keep its
+    /// path.
     pub folder: Option<PathBuf>,
     real: BTreeSet<PathBuf>,
-    /// The real path of each root that is reached through a link.
+    /// The real path of each root that is reached through a symlink.
     aliases: BTreeMap<PathBuf, PathBuf>,
 }
 
 impl Roots {
-    /// Adds an absolute path, unless it belongs to the system. A file brings its directory.
+    /// Adds an absolute path, unless it belongs to the system. For a file, its directory is added.
     pub(super) fn add(&mut self, typed: &Path) {
         let mut path = without_dots(typed);
         if path.is_file() && path.parent().is_some_and(can_be_covered) {
@@ -92,12 +97,12 @@ impl Roots {
         path.ancestors().any(|above| self.real.contains(above))
     }
 
-    /// True if a real path is in the view.
+    /// True if a real path is in the workspace.
     pub(super) fn contains(&self, path: &Path) -> bool {
         self.folder.iter().any(|it| path.starts_with(it)) || self.has_real(path)
     }
 
-    /// Each path to mount, with its real path. A link inside a root needs no mount.
+    /// Each path to mount, with its real path. A symlink inside a root needs no mount.
     pub(super) fn to_mounts(&self) -> Vec<(PathBuf, PathBuf)> {
         let mut mounts = Vec::new();
         for real in &self.real {
@@ -116,7 +121,8 @@ impl Roots {
     }
 }
 
-/// Replaces the deepest paths by their parents, until at most `count_max` are left or none can be.
+/// Replaces the deepest paths by their parents, until at most `count_max` are left or no path can
+/// be replaced.
 pub(crate) fn lift(paths: &mut BTreeSet<PathBuf>, count_max: usize) {
     let parent = |path: &PathBuf| Some(path.parent().filter(|it| can_be_covered(it))?.to_owned());
     let depth = |path: &PathBuf| path.components().count();

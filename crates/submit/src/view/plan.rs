@@ -1,4 +1,5 @@
-//! Plans the view of a job: its roots, and the layers that are stored before it is acknowledged.
+//! Plans the workspace of a job: its roots, and the layers that are stored before the job is
+//! acknowledged.
 
 mod copying;
 mod stored;
@@ -22,7 +23,8 @@ use super::wanted::WantedPaths;
 use crate::local::LocalInput;
 use crate::project::{JobFiles, PlannedTree, ProjectPlan, placed_inputs};
 
-/// Bytes of a project that are stored with a job whose user waits for it, and with any other.
+/// Bytes of a project that are stored with a job: first if its user waits for it, and then for any
+/// other job.
 const ATTENDED_BUDGET: u64 = 32 << 20;
 const BUDGET: u64 = 256 << 20;
 
@@ -43,11 +45,12 @@ struct ViewPlanner<'a> {
     /// The real path of the project, or else of the current directory.
     folder: &'a Path,
     layers: Vec<PlannedLayer>,
-    /// Bytes that may still be stored without a reason.
+    /// Bytes that may still be stored speculatively.
     budget: u64,
-    /// What a worker that cannot mount has to copy, besides the folder.
+    /// The paths that a worker that cannot mount has to copy, in addition to the project directory.
     copied: BTreeSet<PathBuf>,
-    /// The parts of the project that it would lack, and those of git that it can do without.
+    /// The parts of the project that such a worker would be missing, and the git objects that it
+    /// can do without.
     left: Vec<EntryId>,
     left_objects: Vec<EntryId>,
     /// True if `zg submit` would store more.
@@ -160,7 +163,7 @@ impl<'a> ViewPlanner<'a> {
         }
     }
 
-    /// False if programs see only the folder.
+    /// False if programs see only the project directory.
     fn has_roots(&self) -> bool {
         self.request.image.is_none()
     }
@@ -190,7 +193,7 @@ impl<'a> ViewPlanner<'a> {
         self.layers.len() - 1
     }
 
-    /// Follows a path, and returns its entry if that is in the view.
+    /// Follows a path, and returns its entry if that is in the workspace.
     fn follow(&mut self, path: &Path) -> Option<EntryId> {
         let real = path.canonicalize().ok()?;
         let found = self
@@ -200,7 +203,7 @@ impl<'a> ViewPlanner<'a> {
         found.filter(|id| !self.scan[*id].is_hidden && self.scan[*id].verdict.rule != Rule::Shared)
     }
 
-    /// Lists a directory, or else the one in which it is missing.
+    /// Lists a directory, or its nearest existing ancestor.
     fn list(&mut self, directory: &Path) {
         let existing = directory.ancestors().find(|above| above.is_dir());
         if let Some(id) = existing.and_then(|path| self.follow(path)) {
@@ -208,7 +211,8 @@ impl<'a> ViewPlanner<'a> {
         }
     }
 
-    /// Returns the inputs that keep their paths, and those that get one in the working directory.
+    /// Returns the inputs that keep their paths, and the inputs that get a new path in the working
+    /// directory.
     fn sort_inputs(&self) -> (Vec<&'a LocalInput>, Vec<&'a LocalInput>) {
         let has_sandbox = self.has_roots() && !self.request.no_sandbox;
         self.files.options.inputs.iter().partition(|input| {
@@ -257,7 +261,7 @@ impl<'a> ViewPlanner<'a> {
         }
     }
 
-    /// Lists the directories in which programs look for things, and those that get other inputs.
+    /// Lists the directories that programs search, and the directories that receive other inputs.
     fn list_surroundings(&mut self, placed: &[&LocalInput]) {
         let files = self.files;
         self.list(&files.here.path);
@@ -283,7 +287,7 @@ impl<'a> ViewPlanner<'a> {
         self.settle();
     }
 
-    /// Lists the directories above all that is shown, and adds the targets of links as roots.
+    /// Lists the ancestors of all shown entries, and adds the targets of symlinks as roots.
     fn settle(&mut self) {
         let mut followed = BTreeSet::new();
         loop {

@@ -1,7 +1,8 @@
-//! What this computer keeps about its jobs, in the user's cache directory: what each may have, what
-//! jobs have asked for, and the questions for the user with her decisions.
+//! This computer's records about its jobs, in the user's cache directory: which files each job may
+//! read, which files jobs have requested, and the pending consent prompts with the user's
+//! decisions.
 //!
-//! If a record is lost, less is sent, never more.
+//! If a record is lost, fewer files are uploaded, never more.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -24,7 +25,7 @@ use super::judge::Grants;
 
 /// Number of a project's other commands whose hints count.
 const OTHER_HINTS_MAX: usize = 8;
-/// Hints that are so much older than a project's newest are not recent.
+/// Hints that are this much older than a project's newest hints are not considered recent.
 const HINTS_AGE_MAX: Duration = Duration::from_secs(30 * 86_400);
 
 /// Identifies this user on this computer, with this key for a cluster.
@@ -58,13 +59,14 @@ fn save(name: &str, record: &impl Serialize) -> Result<(), Failure> {
     client::replace_cached(&file, &bytes).map_err(|error| Failure::unwritable(&file, &error))
 }
 
-/// What the questions of a job are answered from. All paths are real.
+/// The record from which a job's file requests are served. All paths are real.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct ViewRecord {
     pub grants: Grants,
     /// Nothing outside these is listed or sent.
     pub roots: Vec<Text>,
-    /// What a worker that cannot mount gets, and the parts of that which are too large.
+    /// The paths that a worker that cannot mount receives, and the parts of them that are too
+    /// large.
     pub copied: Vec<Text>,
     pub not_copied: Vec<Text>,
     /// The name of the job's hints.
@@ -84,8 +86,8 @@ impl ViewRecord {
     }
 }
 
-/// A file to which the layers are appended that answer the questions about one view. It exists while
-/// an executor watches that view, and is deleted when this is dropped.
+/// A file to which the layers uploaded for one workspace are appended. It exists while an executor
+/// watches that workspace, and is deleted when this value is dropped.
 pub(super) struct AnswerLog {
     path: PathBuf,
     file: File,
@@ -115,7 +117,8 @@ impl AnswerLog {
         })
     }
 
-    /// Appends a layer if the view is watched. This must come before a worker gets the layer.
+    /// Appends a layer if the workspace is being watched. This must happen before a worker receives
+    /// the layer.
     pub(super) fn append(origin: &ViewOrigin, layer: &[u8]) -> Result<(), Failure> {
         let Some(path) = Self::path_of(origin).filter(|path| path.exists()) else {
             return Ok(());
@@ -150,7 +153,8 @@ impl Drop for AnswerLog {
     }
 }
 
-/// What the jobs with one command have asked for. It only decides what is stored early.
+/// The files that jobs with the same command have requested. This only affects which files are
+/// stored early.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Hints {
     pub listed: BTreeSet<Text>,
@@ -201,7 +205,7 @@ impl Hints {
         self.environments.extend(other.environments);
     }
 
-    /// Adds these to the saved hints. A failure costs only questions later.
+    /// Adds these to the saved hints. A failure only causes extra file requests later.
     pub(super) fn add_to(self, name: &str) {
         let mut all = Self::load(name);
         all.extend(self);
@@ -209,7 +213,7 @@ impl Hints {
     }
 }
 
-/// A job that waits for its user.
+/// A job that is waiting for its user.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Wait {
     /// The ID of the job.
@@ -224,10 +228,10 @@ pub enum WaitCause {
     Consent {
         file: Text,
         subject: Text,
-        /// True if the file would be sent, had the job not got so much already.
+        /// True if the file needs consent only because the job has exceeded its upload limit.
         is_over_limit: bool,
     },
-    /// Why an answer cannot be stored.
+    /// Why an upload cannot be stored.
     Failure(String),
 }
 
@@ -241,7 +245,7 @@ impl Wait {
     }
 }
 
-/// What the user has decided for one job only, by real path.
+/// The user's decisions that apply to one job only, by real path.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Decisions {
     pub sent: Vec<Text>,

@@ -13,13 +13,13 @@ use client::known_clusters::KnownClusters;
 use client::report::Failure;
 use wire::job::as_path;
 
-/// What happens to a file of a view when a program uses it.
+/// How a workspace file is handled when a program uses it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Rule {
     Send,
     Ask,
     Hide,
-    /// The path is the worker's own.
+    /// The worker uses its own file system at this path.
     Shared,
 }
 
@@ -42,7 +42,7 @@ impl fmt::Display for Rule {
     }
 }
 
-/// The default rules, with paths relative to the home.
+/// The default rules, with paths relative to the home directory.
 pub fn shipped_rules() -> Vec<(Rule, &'static Path)> {
     parse(include_bytes!("shipped.txt")).expect("a test reads the list")
 }
@@ -66,15 +66,15 @@ fn parse(text: &[u8]) -> Result<Vec<(Rule, &Path)>, usize> {
 
 #[derive(Clone, Debug, Default)]
 pub struct UserRules {
-    /// By real path.
+    /// The rules, keyed by real path.
     pub paths: BTreeMap<PathBuf, Rule>,
     /// `None` if the user has no home.
     file: Option<PathBuf>,
 }
 
 impl UserRules {
-    /// The rules belong to this computer's key for the cluster, because a cluster's name and
-    /// directory can come to stand for another one.
+    /// The rules are tied to this computer's key for the cluster, because a cluster's name and
+    /// directory can be reused for another cluster.
     pub fn of_cluster(directory: &Path) -> Result<Self, Failure> {
         let key = wire::hex(&Cluster::load(directory)?.certificate.public.0[..16]);
         let Some(known) = KnownClusters::of_user() else {
@@ -84,7 +84,7 @@ impl UserRules {
 
         let text = match fs::read(&file) {
             Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
-            // A home that this user cannot enter has no rules of hers.
+            // If the user cannot access the home directory, there are no rules.
             Err(_) if !file.exists() => Vec::new(),
             text => text.map_err(|error| Failure::io(&file, &error))?,
         };

@@ -1,8 +1,8 @@
-//! Reads local directories as far as they are needed, gives each entry its rule, and turns the
-//! chosen entries into layers.
+//! Reads local directories on demand, assigns each entry its rule, and turns the chosen entries
+//! into layers.
 //!
-//! It never follows a link. So an entry is always judged at its real path, and `Scan::store` is the
-//! only place at which the content of a file is chosen to leave this computer.
+//! The scan never follows a symlink, so the upload policy is always applied to an entry's real
+//! path. `Scan::store` is the only place that selects the content of a file for upload.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -20,7 +20,7 @@ use super::judge::{Judge, Scope, Verdict, is_own_secret};
 use super::rules::Rule;
 use super::software::is_apart_from_environment;
 
-/// Maximum number of links that are followed in one path, as in Linux.
+/// Maximum number of symlinks that are followed in one path, as in Linux.
 const LINKS_MAX: usize = 40;
 const ROOT: EntryId = EntryId(0);
 
@@ -32,15 +32,15 @@ pub(crate) struct LocalEntry {
     pub metadata: Metadata,
     pub verdict: Verdict,
     pub parent: EntryId,
-    /// Programs are told that it does not exist.
+    /// True if the entry appears not to exist to programs.
     pub is_hidden: bool,
-    /// It gets into a layer.
+    /// True if the entry is included in a layer.
     pub is_shown: bool,
-    /// A file is stored, and a directory is listed.
+    /// True if the file is stored, or the directory is listed.
     pub is_present: bool,
-    /// A file is no longer what the job was to see.
+    /// True if the file differs from what the job should see.
     has_changed: bool,
-    /// The layer of this entry and of those below it, unless an earlier one has them.
+    /// The layer of this entry and its descendants, unless an earlier layer includes them.
     layer: Option<usize>,
     scope: Option<Rc<Scope>>,
     children: BTreeMap<OsString, EntryId>,
@@ -49,7 +49,7 @@ pub(crate) struct LocalEntry {
 
 pub(crate) struct Scan<'a> {
     pub judge: &'a Judge,
-    /// Each comes after its directory.
+    /// Each entry comes after its parent directory.
     entries: Vec<LocalEntry>,
     /// Why a `.zgignore` could not be read. Nothing below it is sent.
     pub error: Option<ClientError>,
@@ -64,12 +64,12 @@ impl Index<EntryId> for Scan<'_> {
 }
 
 impl LocalEntry {
-    /// True for a directory whose entries can be in a view.
+    /// True for a directory whose entries can be in a workspace.
     pub(super) fn can_be_listed(&self) -> bool {
         self.metadata.is_dir() && !self.is_hidden && self.verdict.rule != Rule::Shared
     }
 
-    /// True for a file that may be stored without a question.
+    /// True for a file that may be stored without asking the user.
     pub(super) fn can_be_sent(&self) -> bool {
         self.metadata.is_file() && !self.is_hidden && self.verdict.rule == Rule::Send
     }
@@ -185,7 +185,8 @@ impl<'a> Scan<'a> {
                     Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {
                         return None;
                     }
-                    // It was deleted meanwhile, or is a mount that has lost its server.
+                    // The entry was deleted in the meantime, or is a mount that has lost its
+                    // server.
                     Err(_) => continue,
                     Ok(metadata) => metadata,
                 };
@@ -197,7 +198,7 @@ impl<'a> Scan<'a> {
         Some(self[directory].children.values().copied().collect())
     }
 
-    /// Finds a real path. `None` also below a hidden or a shared directory.
+    /// Finds a real path. Also returns `None` for a path below a hidden or shared directory.
     pub(crate) fn find(&mut self, path: &Path) -> Option<EntryId> {
         let mut names = path.components().skip(1);
         names.try_fold(ROOT, |directory, name| match name {
@@ -213,8 +214,8 @@ impl<'a> Scan<'a> {
             .unwrap_or(ROOT)
     }
 
-    /// Follows an absolute path as a program would, and shows all that it passes. If the path does
-    /// not exist, the error is the last entry that does.
+    /// Follows an absolute path as a program would, and shows every entry along the way. If the
+    /// path does not exist, the error is the last entry that does.
     pub(super) fn follow(&mut self, path: &Path) -> Result<EntryId, EntryId> {
         let mut at = ROOT;
         let mut rest: Vec<OsString> = path.iter().rev().map(Into::into).collect();
@@ -239,7 +240,7 @@ impl<'a> Scan<'a> {
         Ok(at)
     }
 
-    /// Lets an entry and the directories above it get into a layer.
+    /// Includes an entry and its ancestors in a layer.
     pub(super) fn show(&mut self, mut id: EntryId) {
         while !self[id].is_shown {
             self.entries[id.0].is_shown = true;
@@ -279,7 +280,7 @@ impl<'a> Scan<'a> {
         true
     }
 
-    /// Stores a file, or all that may be sent of a directory.
+    /// Stores a file, or all files of a directory that may be uploaded.
     pub(super) fn store_all(&mut self, top: EntryId, layer: usize) {
         self.entries[top.0].layer.get_or_insert(layer);
 
@@ -295,7 +296,7 @@ impl<'a> Scan<'a> {
         }
     }
 
-    /// True if nothing in or below this entry is left to a question.
+    /// True if nothing in or below this entry would need a file request.
     pub(super) fn is_complete(&self, id: EntryId) -> bool {
         let entry = &self[id];
         if entry.can_be_listed() {
@@ -306,8 +307,8 @@ impl<'a> Scan<'a> {
         }
     }
 
-    /// Builds `count` layers. The last has the entries that no other has. `is_outside` is true for a
-    /// directory that only leads to the view.
+    /// Builds `count` layers. The last one has the entries that are in no other layer. `is_outside`
+    /// is true for a directory that is only an ancestor of the workspace.
     pub(super) fn to_layers(
         &self,
         count: usize,
@@ -315,7 +316,7 @@ impl<'a> Scan<'a> {
     ) -> Result<Vec<FileSet>, Failure> {
         let mut sets: Vec<FileSet> = (0..count).map(|_| FileSet::layer()).collect();
 
-        // The names in a directory end with the first layer that lists it.
+        // The first layer that lists a directory determines the names in it.
         let mut layers = Vec::with_capacity(self.entries.len());
         for entry in &self.entries {
             let above = layers.get(entry.parent.0).copied().unwrap_or(count - 1);
@@ -338,7 +339,7 @@ impl<'a> Scan<'a> {
 impl LocalEntry {
     /// True for an invitation or a backup under any name.
     pub(crate) fn is_own_secret(&self) -> bool {
-        // We write them for their owner alone.
+        // Ziggurat creates these files readable by their owner only.
         let is_private = std::os::unix::fs::MetadataExt::mode(&self.metadata) & 0o177 == 0;
         self.metadata.is_file() && is_private && is_own_secret(&self.path)
     }

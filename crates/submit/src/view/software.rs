@@ -1,6 +1,6 @@
-//! Finds the environments of a job, and what they need from outside themselves.
+//! Finds the software environments of a job, and their dependencies outside the environment.
 //!
-//! This only decides what is stored early. A program that needs more asks for it.
+//! This only affects which files are stored early. A program that needs more files requests them.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -13,7 +13,7 @@ const NOT_OF_BASE: [&str; 2] = ["pkgs", "envs"];
 
 /// The Python from which a venv was made.
 pub(super) enum Interpreter {
-    /// The workers must have it.
+    /// A system Python, which the workers must have.
     OfSystem(SystemPython),
     /// The paths of its installation: the typed one and the real one.
     Installed(BTreeSet<PathBuf>),
@@ -24,7 +24,7 @@ pub(super) fn is_environment(path: &Path) -> bool {
     path.join("pyvenv.cfg").is_file() || path.join("conda-meta").is_dir()
 }
 
-/// True for a directory in an environment that is no part of it.
+/// True for a directory that is inside an environment, but is not part of it.
 pub(super) fn is_apart_from_environment(path: &Path) -> bool {
     NOT_OF_BASE.iter().any(|name| path.ends_with(name))
         && path.with_file_name("conda-meta").is_dir()
@@ -60,7 +60,8 @@ pub(super) fn interpreter_of(venv: &Path) -> Option<Interpreter> {
     let library = libraries(venv).next()?;
     let version = library.file_name()?.to_str()?.strip_prefix("python")?;
 
-    // The first file outside the venv that its links lead to. A venv may also have a copy.
+    // The first file outside the venv that its symlinks lead to. A venv may also have a copy
+    // instead.
     let links = std::iter::successors(Some(venv.join("bin/python")), |link| {
         Some(link.parent()?.join(link.read_link().ok()?))
     });
@@ -80,7 +81,8 @@ pub(super) fn interpreter_of(venv: &Path) -> Option<Interpreter> {
         }));
     }
 
-    // A project's file names these, so they count only if they are what it says.
+    // These paths come from a file in the project, so they count only if they really are Python
+    // installations.
     let prefixes = [real.ancestors().nth(2), home.parent()]
         .into_iter()
         .flatten();
@@ -89,7 +91,7 @@ pub(super) fn interpreter_of(venv: &Path) -> Option<Interpreter> {
 }
 
 /// True for the prefix of a Python, such as one that pyenv or uv has installed. `~/.local` may be
-/// one, but has much else.
+/// such a prefix, but contains much more.
 pub(super) fn is_python(prefix: &Path) -> bool {
     !prefix.ends_with(".local") && libraries(prefix).any(|library| library.join("os.py").is_file())
 }

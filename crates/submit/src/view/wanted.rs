@@ -1,6 +1,7 @@
-//! What a job's command line says about its view: the paths that it names, and its software.
+//! Derives hints for a job's workspace from its command line: the paths that it names, and its
+//! software.
 //!
-//! All of it is a guess that saves questions. None of it decides what a program sees in a root.
+//! These are only guesses that save file requests. They never change what a program sees in a root.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -18,8 +19,8 @@ use super::software::{
 };
 use crate::project::CommandPaths;
 
-/// Variables with directories of programs and libraries. A worker has its own in many of them, so
-/// they add nothing to the view.
+/// Environment variables that list directories of programs and libraries. A worker has its own
+/// version of many of these directories, so they add nothing to the workspace.
 const SEARCH_VARIABLES: [&str; 5] = [
     "PATH",
     "LD_LIBRARY_PATH",
@@ -27,7 +28,7 @@ const SEARCH_VARIABLES: [&str; 5] = [
     "CPATH",
     "PKG_CONFIG_PATH",
 ];
-/// Variables with the directories of an interpreter and its modules.
+/// Environment variables that list the directories of an interpreter and its modules.
 #[rustfmt::skip]
 const MODULE_VARIABLES: [&str; 15] = [
     "PYTHONPATH", "PYTHONHOME", "R_HOME", "R_LIBS", "R_LIBS_USER", "R_LIBS_SITE", "PERL5LIB",
@@ -35,7 +36,7 @@ const MODULE_VARIABLES: [&str; 15] = [
     "GEM_PATH", "GOROOT",
 ];
 
-/// All paths are absolute, and as they were typed unless they are called real.
+/// All paths are absolute. They are as typed, unless they are described as real.
 #[derive(Default)]
 pub(super) struct WantedPaths {
     /// Real paths.
@@ -50,7 +51,7 @@ pub(super) struct WantedPaths {
     pub interpreters: Vec<SystemPython>,
     /// The directories of `SEARCH_VARIABLES`.
     pub searched: BTreeSet<PathBuf>,
-    /// Those of `MODULE_VARIABLES`, and of editable packages.
+    /// The directories of `MODULE_VARIABLES`, and of editable packages.
     pub modules: BTreeSet<PathBuf>,
     /// The editable packages that only a file of the project names.
     unvouched: BTreeSet<PathBuf>,
@@ -73,7 +74,7 @@ impl WantedPaths {
         wanted.modules = directories_of(request, &MODULE_VARIABLES, directory);
         wanted.programs.clone_from(&command.programs);
 
-        // Rows may have a million files in one directory, of which one tells as much as all.
+        // Rows may have a million files in one directory, and one of them is as informative as all.
         let mut parents = BTreeSet::new();
         let named = command.named.iter().filter(|path| {
             let is_plain = path.symlink_metadata().is_ok_and(|it| it.is_file());
@@ -81,7 +82,7 @@ impl WantedPaths {
         });
 
         for path in command.programs.iter().chain(named) {
-            // A tool of pipx is a link into its venv.
+            // A pipx tool is a symlink into its venv.
             let real = path.canonicalize().unwrap_or_default();
             let environment = wanted.environment_of(path).or(wanted.environment_of(&real));
             let python =
@@ -155,7 +156,8 @@ impl WantedPaths {
         }
     }
 
-    /// The real path of a file, unless a link of the project has chosen it.
+    /// The real path of a file, unless a symlink in the project redirects it to outside the
+    /// project.
     pub(super) fn vouched(&self, path: &Path) -> Option<PathBuf> {
         let real = path.canonicalize().ok()?;
         let is_own_link = |above: &Path| {
@@ -167,7 +169,7 @@ impl WantedPaths {
         (!is_led_out).then_some(real)
     }
 
-    /// What the project, the variables and the software allow.
+    /// The paths that the project, the environment variables and the software allow.
     pub(super) fn to_grants(&self) -> Grants {
         let modules = self.modules.difference(&self.unvouched);
         let searched = self.searched.iter().chain(modules);
@@ -187,7 +189,7 @@ impl WantedPaths {
     }
 }
 
-/// The paths in some of the job's variables, outside the system.
+/// The paths in these environment variables of the job, excluding system paths.
 fn directories_of(request: &JobRequest, names: &[&str], directory: &Path) -> BTreeSet<PathBuf> {
     let mut paths = BTreeSet::new();
     for name in names {

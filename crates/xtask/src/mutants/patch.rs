@@ -1,7 +1,7 @@
 //! Adds the known bugs to source code in memory.
 //!
-//! An edit finds its code in any file of a folder and with any white space, so it survives moves
-//! and formatting.
+//! An edit matches its code in any file of a directory and ignores white space, so it survives
+//! moves and reformatting.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

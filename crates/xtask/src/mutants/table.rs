@@ -11,7 +11,8 @@ pub(super) struct Mutant {
 
 pub(super) struct Edit {
     pub(super) folder: &'static str,
-    /// Occurs once below `folder`. Keep it short, so that unrelated changes rarely break it.
+    /// The code to replace, which must occur exactly once below `folder`. Keep it short, so that
+    /// unrelated changes rarely break it.
     pub(super) code: &'static str,
     /// `CODE` stands for the replaced code, and `BUG` is true while this bug is active.
     pub(super) replacement: &'static str,
@@ -321,7 +322,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }],
     },
     Mutant {
-        bug: "a load balancer sends chunks into reserved room that end too late",
+        bug: "a load balancer backfills reserved resources with chunks that end too late",
         scenario: "scheduling::a_chunk_that_would_end_too_late_stays_out_of_kept_room",
         symptom: "whose room changes",
         edits: &[Edit {
@@ -331,7 +332,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }],
     },
     Mutant {
-        bug: "a load balancer does not notice that a pool of the cluster has room again",
+        bug: "a load balancer does not notice that a cluster-wide pool has capacity again",
         scenario: "scheduling::room_in_a_pool_starts_a_chunk_on_another_worker",
         symptom: "has room for it",
         edits: &[Edit {
@@ -451,7 +452,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }],
     },
     Mutant {
-        bug: "the success of a leased run counts after it was given up",
+        bug: "the success of a leased run counts after it was abandoned",
         scenario: "leases::the_late_success_of_a_run_that_was_given_up_does_not_count",
         symptom: "has used its files since",
         edits: &[Edit {

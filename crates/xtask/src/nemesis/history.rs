@@ -40,7 +40,7 @@ pub(super) struct LoadAnswer<'a> {
 }
 
 impl LoadAnswer<'_> {
-    /// True if `term` and `index` are those of an entry in the log.
+    /// True if `term` and `index` refer to an entry in the log.
     fn has_entry(&self) -> bool {
         ["submit", "cancel"].contains(&self.verb)
     }
@@ -118,8 +118,7 @@ pub(super) struct LoadHistory<'a> {
     pub(super) files: BTreeSet<&'a str>,
     /// Each read of a file: the file's id, and either `right` or the error.
     pub(super) reads: Vec<(&'a str, &'a str)>,
-    /// The outcome of each guest: the word `right`, or an error. A guest is a temporary user that
-    /// runs one job.
+    /// The outcome for each temporary user, who runs one job: the word `right`, or an error.
     pub(super) guests: Vec<&'a str>,
 }
 

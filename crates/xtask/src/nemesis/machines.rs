@@ -122,7 +122,7 @@ impl Machines {
         )?)
     }
 
-    /// Ends processes for good.
+    /// Stops processes permanently.
     pub(super) fn remove(&mut self, names: &[&str]) -> Result {
         self.processes
             .extract_if(.., |process| names.contains(&process.name))
@@ -201,7 +201,7 @@ fn installed(name: &str) -> PathBuf {
     dir().join(format!("{name}.zg"))
 }
 
-/// Makes `program` the one that a process starts from now on.
+/// Makes a process use `program` from its next start on.
 pub(super) fn install(name: &str, program: &Path) -> Result {
     crate::shell(
         r#"ln -sfn "$1" "$2""#,

@@ -106,7 +106,7 @@ fn load_figures(history: &LoadHistory) -> Vec<(&'static str, String)> {
             format!("{}, {}", history.files.len(), history.reads.len()),
         ),
         (
-            "guests who joined and had their key revoked",
+            "temporary users who joined and had their key revoked",
             history.guests.len().to_string(),
         ),
         ("payments", history.payments.len().to_string()),

@@ -1,4 +1,5 @@
-//! What `--from` adds: switches between an earlier build and this one, and a restore at the end.
+//! The additional steps of `--from`: switches between an earlier build and this one, and a restore
+//! at the end.
 
 use super::CURRENT;
 use super::machines::{self, LOAD_BALANCERS, MASTERS, Machines, STORAGES, WORKERS};
@@ -105,7 +106,7 @@ fn build_of(program: &Path) -> Result<String> {
     )
 }
 
-/// A backup, and what the cluster had acknowledged before it.
+/// A backup, and the jobs that the cluster had acknowledged before it was taken.
 pub(super) struct Acknowledged {
     jobs: BTreeMap<u64, Value>,
     chunks: BTreeMap<u64, Value>,

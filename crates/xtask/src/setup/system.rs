@@ -1,4 +1,5 @@
-//! Software of the operating system. Root gets it installed where there is apt.
+//! Operating system packages. They are installed automatically if the user is root and apt is
+//! available.
 
 use std::fmt;
 
@@ -12,7 +13,7 @@ pub(crate) struct Software {
     debian_package: &'static str,
 }
 
-/// A program in `PATH`, or among those for administrators.
+/// A program in `PATH`, or in the administrators' directories.
 pub(crate) const fn program(name: &'static str, debian_package: &'static str) -> Software {
     Software {
         name,

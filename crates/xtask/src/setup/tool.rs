@@ -3,7 +3,8 @@
 use super::system::{Software, require, shown_by};
 use crate::{Result, command, execute, output, read, target, write};
 
-/// The machines of the tests hide all homes, so a Python that is installed in one would not run.
+/// The simulated machines of the tests hide all home directories, so a Python that is installed in
+/// one would not run.
 pub(crate) const PYTHON: Software = shown_by(
     "/usr/bin/python3 (3.10 or later) with venv",
     "/usr/bin/python3 -c 'import ensurepip, sys; assert sys.version_info >= (3, 10)'",

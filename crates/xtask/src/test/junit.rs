@@ -7,9 +7,9 @@ use crate::Result;
 /// The Rust tests that start a cluster. All cases of pytest do.
 pub(super) const END_TO_END_BINARY: &str = "zg::cluster";
 
-/// Begins the line that a Rust test prints if it skips itself.
+/// Prefix of the line that a Rust test prints if it skips itself.
 const SKIPPED: &str = "SKIPPED: ";
-/// Begins the message of a test that has waited too long, and has seen nothing wrong.
+/// Prefix of the message of a test that timed out without seeing a wrong result.
 const TIMED_OUT: &str = "TIMED OUT: ";
 
 /// One run of one test.
@@ -42,7 +42,7 @@ pub(super) enum Outcome {
         message: String,
     },
     Failed,
-    /// It has timed out, and then passed.
+    /// The test timed out, and then passed on a retry.
     Flaky {
         first_failure: String,
     },

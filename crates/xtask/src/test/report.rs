@@ -1,7 +1,7 @@
 //! Collects the cases of a run, decides which are retried, and summarizes them.
 //!
-//! A busy machine can make a real cluster time out, so such a case gets one more attempt. Nothing
-//! else does: a wrong result that does not repeat is still a fault.
+//! A busy machine can make a real cluster time out, so such a case gets one more attempt. No other
+//! failure is retried: a wrong result is a bug even if it does not repeat.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -131,7 +131,7 @@ pub(super) fn homes(workspace: &str, members: &[String]) -> BTreeMap<String, Str
     homes
 }
 
-/// Checks all dependencies of a crate, including those of its tests.
+/// Checks all dependencies of a crate, including its test dependencies.
 pub(super) fn check_manifest(
     member: &str,
     path: &str,

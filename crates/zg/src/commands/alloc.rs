@@ -1,4 +1,4 @@
-//! `zg alloc`: starts guest workers in another system while jobs wait for them.
+//! `zg alloc`: starts ephemeral workers in another scheduler while jobs are waiting for them.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -18,23 +18,25 @@ use worker::command_line::{IdleLimit, WorkerOptions, parse_label, parse_pool};
 use worker::guest::working_time;
 
 const MIB: u64 = 1 << 20;
-/// Most time that a worker is expected to need until it gets its first chunk.
+/// The longest time that a worker is expected to take until it receives its first chunk.
 const START_TIME_MAX: Duration = Duration::from_secs(30);
 
 const EXAMPLES: &str = "Examples:
   zg alloc slurm --cpus 32 --mem 120G --time 4h --max 20 -- -p short
   zg alloc kubernetes --image ziggurat:0.3.0-dev --cpus 8 --mem 16G --time 2h -- --namespace batch";
 
-/// Get workers from Slurm or Kubernetes whenever jobs wait
+/// Start workers on Slurm or Kubernetes when jobs are waiting
 ///
-/// Runs until Ctrl-C, with your rights in both systems. It submits allocations that each run one
-/// guest worker, and cancels pending ones that are no longer needed. It never ends a running one: a
-/// worker leaves by itself when it is idle. If this command is killed, start it again with the same
-/// options, and it goes on with its allocations.
+/// This command runs until Ctrl-C, with your permissions in both systems. It submits allocations
+/// that each run one ephemeral worker, and cancels pending allocations that are no longer needed.
+/// It never cancels a running allocation: an idle worker exits by itself.
+///
+/// If this command is killed, start it again with the same options to take over its existing
+/// allocations.
 #[derive(Args)]
 #[command(after_help = EXAMPLES)]
 pub struct AllocCommand {
-    /// slurm, kubernetes, or the file of another back end
+    /// slurm, kubernetes, or a file that defines another back end
     backend: String,
     /// CPUs of each allocation
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=4096))]
@@ -51,31 +53,31 @@ pub struct AllocCommand {
     /// Maximum number of pending and running allocations
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=1000))]
     max: u32,
-    /// Time without chunks after which a worker leaves
+    /// Idle time after which a worker exits
     #[arg(long, value_name = "TIME", value_parser = parse_duration_ms, default_value = "5m")]
     idle: u64,
-    /// Give the workers a label, which jobs can ask for with --require
+    /// Give the workers a label, which jobs can select with --require
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_label)]
     labels: Vec<(String, String)>,
-    /// Give each worker a pool, from which jobs take with --resource
+    /// Give each worker a resource pool, which jobs can use with --resource
     #[arg(long = "resource", value_name = "NAME=N", value_parser = parse_pool)]
     resources: Vec<(String, u64)>,
-    /// Run the jobs of all accounts, as your user; for operators
+    /// Run the jobs of all accounts as your Unix user (operators only)
     #[arg(long)]
     trust_all_accounts: bool,
-    /// Container image that has zg; Kubernetes needs it
+    /// Container image that contains zg; required for Kubernetes
     #[arg(long)]
     image: Option<String>,
-    /// Path of zg in an allocation [default: that of this zg, or the one in the image]
+    /// Path of zg in an allocation [default: the path of this zg, or the zg in the image]
     #[arg(long, value_name = "PATH")]
     program: Option<String>,
     /// Directory for the logs of allocations [default: ~/.local/state/ziggurat/allocations]
     #[arg(long, value_name = "DIR")]
     log_dir: Option<PathBuf>,
-    /// Time between two looks at the queues
+    /// Interval at which the queues are polled
     #[arg(long, value_name = "TIME", value_parser = parse_duration_ms, default_value = "5s")]
     interval: u64,
-    /// Arguments for the back end, such as options of sbatch
+    /// Extra arguments for the back end, such as sbatch options
     #[arg(last = true)]
     arguments: Vec<String>,
 }
@@ -131,7 +133,7 @@ impl AllocCommand {
     }
 
     fn plan(&self, connection: &Connection) -> Result<AllocatorPlan, Failure> {
-        // The same options give the same name, so that a new process finds the allocations of an
+        // The same options yield the same name, so that a new process finds the allocations of an
         // earlier one.
         let shape = (
             self.cpus,

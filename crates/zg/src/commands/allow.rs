@@ -1,4 +1,4 @@
-//! `zg allow`: the rules for what leaves this computer.
+//! `zg allow`: the upload policy, which controls which files leave this computer.
 
 use std::path::{Path, PathBuf};
 
@@ -20,30 +20,34 @@ Examples:
   zg allow --shared /scratch
   zg allow --remove ~/data";
 
-/// Allow jobs to read a path of this computer, or list the rules
+/// Allow jobs to read a local path, or list the upload rules
 ///
-/// A chunk sees your project and your home. The project and software are sent when it reads them.
-/// For the rest you are asked, and known credentials are hidden. A rule changes that for one file or
-/// directory, on this cluster. Files that look private, such as .env, need a rule of their own.
+/// A chunk sees your project and home directories. Project files and software are uploaded when the
+/// chunk reads them. You are asked before any other file is uploaded, and known credentials are
+/// hidden.
+///
+/// A rule changes this for one file or directory, on this cluster only. Files that look private,
+/// such as .env, need a rule of their own.
 #[derive(Args)]
 #[command(after_help = EXAMPLES)]
 pub struct AllowCommand {
-    /// Files or directories; without any, list the rules
+    /// Files or directories; omit them to list the rules
     paths: Vec<PathBuf>,
-    /// Ask before anything in them is sent
+    /// Ask before uploading any file in these paths
     #[arg(long, group = "rule", requires = "paths")]
     ask: bool,
-    /// Tell programs that they do not exist
+    /// Hide these paths, so that programs cannot see that they exist
     #[arg(long, group = "rule", requires = "paths")]
     hide: bool,
-    /// Let chunks read and write the workers' own, on a shared file system; as with --cwd, the
-    /// workers must allow that
+    /// Use these paths directly on the workers' shared file system
+    ///
+    /// Chunks can then read and write them. As with --cwd, the workers must allow this.
     #[arg(long, group = "rule", requires = "paths")]
     shared: bool,
-    /// Remove their rules
+    /// Remove the rules for these paths
     #[arg(long, group = "rule", requires = "paths")]
     remove: bool,
-    /// List the default rules too
+    /// Also list the default rules
     #[arg(long, conflicts_with = "paths")]
     all: bool,
 }
@@ -62,7 +66,7 @@ impl AllowCommand {
         }
         rules.save()?;
 
-        // Jobs may be waiting for this.
+        // Jobs may be waiting for files that the new rules allow.
         questions::start_answering(connection.cluster(), &context.output);
         print_rules(&context.output, &rules, false);
         Ok(0)

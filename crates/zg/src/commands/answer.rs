@@ -1,4 +1,4 @@
-//! `zg answer`: starts the process that sends the files which workers ask for.
+//! `zg answer`: starts the process that uploads the files that workers request.
 
 use clap::Args;
 use submit::view::agent;
@@ -6,12 +6,12 @@ use terminal::context::{CommandResult, Context};
 
 use crate::ui::questions;
 
-/// Answer the questions of your unfinished jobs from this computer, in the background
+/// Upload files from this computer when your unfinished jobs request them
 ///
-/// `zg run`, `submit` and `wait` do this themselves.
+/// This starts a background process. `zg run`, `submit` and `wait` start it automatically.
 #[derive(Args)]
 pub struct AnswerCommand {
-    /// Answer in this process, until those jobs have ended
+    /// Stay in the foreground until those jobs have ended
     #[arg(long)]
     foreground: bool,
 }

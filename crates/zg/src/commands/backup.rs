@@ -19,11 +19,11 @@ use serde_json::json;
 use terminal::context::{CommandResult, Context};
 use wire::{ErrorCode, FileId};
 
-/// Write a backup of the cluster, while it runs
+/// Back up a running cluster
 ///
-/// It has all jobs, results, accounts and secrets, and the ledger. It also has the keys of the
-/// cluster, so whoever can read it controls the cluster. For daily backups, set backup_dir in the
-/// settings of a master.
+/// The backup contains all jobs, results, accounts and secrets, and the ledger. It also contains
+/// the cluster's keys, so anyone who can read it controls the cluster. For daily backups, set
+/// backup_dir in the settings of a master.
 #[derive(Args)]
 pub struct BackupCommand {
     /// File to write; only you can read it
@@ -111,7 +111,8 @@ impl BackupCommand {
     }
 }
 
-/// Reads the beginning of a backup. Also returns its state, and the header of that state.
+/// Reads the beginning of a backup. Also returns the state that it contains, and that state's
+/// header.
 pub fn read(from: impl Read, path: &Path) -> Result<(Backup, State, SnapshotHeader), Failure> {
     let backup = Backup::read(from).map_err(|error| Failure::unreadable(path, &error))?;
     let (state, header) = state_of(&backup, path)?;
@@ -127,8 +128,8 @@ fn state_of(backup: &Backup, path: &Path) -> Result<(State, SnapshotHeader), Fai
     })
 }
 
-/// Appends the files of a state. Returns their number, and the reason for each that still exists
-/// but cannot be read.
+/// Appends the stored files that a state lists. Returns their number, and an error for each file
+/// that still exists but cannot be read.
 fn copy_files(
     from: &mut Connection,
     state: &State,

@@ -8,7 +8,7 @@ use terminal::output::print;
 #[derive(Args)]
 #[command(after_help = "Example, for ~/.bashrc:\n  source <(zg completions bash)")]
 pub struct CompletionsCommand {
-    /// The shell that reads the script
+    /// Shell to generate the script for
     shell: clap_complete::Shell,
 }
 

@@ -83,7 +83,7 @@ const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout of the query for the jobs that stopping would affect.
 const LOSS_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long to wait for the surveys of the workers.
+/// How long to wait for the workers' capability reports.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl DevCommand {
@@ -176,7 +176,7 @@ fn check_libzmq() -> Result<(), Failure> {
     })
 }
 
-/// Starts all processes and keeps them running until a signal asks to stop.
+/// Starts all processes and keeps them running until a stop signal arrives.
 fn run(
     layout: &Layout,
     processes: &mut Processes,
@@ -193,14 +193,14 @@ fn run(
     }
 
     announce(&mut connection, layout, users)?;
-    // The workers log the same, so an error loses nothing.
+    // Ignore errors: the workers also log this information.
     let _ = print_lacks(&mut connection, layout);
     drop(connection);
 
     supervise(layout, processes, signals, is_temporary)
 }
 
-/// Returns false if a signal asks to stop first.
+/// Returns false if a stop signal arrives first.
 fn wait_until_ready(
     connection: &mut Connection,
     layout: &Layout,
@@ -243,7 +243,7 @@ fn announce(
     layout: &Layout,
     users: &[AccountId],
 ) -> Result<(), Failure> {
-    // The note lets other commands find this cluster by default. Without it, --cluster and
+    // The marker file lets other commands find this cluster by default. Without it, --cluster and
     // ZG_CLUSTER still work.
     if let Err(error) =
         cluster::note_running(&cluster::notes_dir(), std::process::id(), &layout.dir)
@@ -271,14 +271,14 @@ fn announce(
     Ok(())
 }
 
-/// Prints what the workers lack, because their own warnings go to files.
+/// Prints the workers' missing capabilities, because their own warnings go to log files.
 fn print_lacks(connection: &mut Connection, layout: &Layout) -> Result<(), ClientError> {
     let is_own = |node: NodeId| layout.nodes.iter().any(|own| own.node == node);
     connection.timeout = SURVEY_TIMEOUT;
     let mut workers = connection.nodes()?;
     workers.retain(|node| node.role == Role::Worker && is_own(node.node) && !node.has_left);
 
-    // A worker sends its survey just after it has registered.
+    // A worker sends its capability report right after it has registered.
     let deadline = connection.clock().now() + SURVEY_TIMEOUT;
     let mut surveys = Vec::new();
     while surveys.len() < workers.len() && connection.clock().now() < deadline {
@@ -291,7 +291,8 @@ fn print_lacks(connection: &mut Connection, layout: &Layout) -> Result<(), Clien
     for worker in &workers {
         let survey = surveys.iter().find(|found| found.node == worker.node);
         for lack in survey.iter().flat_map(|it| &it.survey.abilities.lacks) {
-            // On one's own machine, weaker limits are not worth a warning at each start.
+            // On the user's own machine, weaker resource limits are not worth a warning at each
+            // start.
             if lack.ability != Ability::ControlGroups {
                 found.add_lack(worker, lack);
             }
@@ -301,7 +302,7 @@ fn print_lacks(connection: &mut Connection, layout: &Layout) -> Result<(), Clien
     Ok(())
 }
 
-/// Restarts processes and watches the disk, until a signal asks to stop.
+/// Restarts processes and monitors the disk until a stop signal arrives.
 fn supervise(
     layout: &Layout,
     processes: &mut Processes,
@@ -325,7 +326,7 @@ fn supervise(
                 return Ok(());
             };
             eprint(&format!("\nwarning: {loss}\n"));
-            // Only a person can answer.
+            // Ask for confirmation only after Ctrl-C at a terminal.
             if !signals.was_interrupt.get() || !std::io::stderr().is_terminal() {
                 return Ok(());
             }
@@ -348,8 +349,8 @@ fn supervise(
     }
 }
 
-/// Switches the masters of a cluster from another build to this one, as soon as all have it.
-/// Returns false until then.
+/// If the cluster's masters run another build, switches them to this build once it is installed on
+/// all of them. Returns false until then.
 fn runs_own_build(connection: &mut Connection) -> Result<bool, Failure> {
     let (Ok(status), Ok(nodes)) = (connection.status(), connection.nodes()) else {
         return Ok(false);
@@ -368,7 +369,7 @@ fn runs_own_build(connection: &mut Connection) -> Result<bool, Failure> {
     Ok(status.build.as_ref() == Some(own))
 }
 
-/// What stopping the cluster now would cost; `None` = nothing.
+/// Describes what would be lost by stopping the cluster now. Returns `None` if nothing would be.
 fn loss(layout: &Layout, is_temporary: bool) -> Option<String> {
     let mut connection = Connection::open(Cluster::load(&layout.dir).ok()?).ok()?;
     connection.timeout = LOSS_TIMEOUT;

@@ -16,14 +16,15 @@ use super::up::host::{self, Host, Program, RunAs};
 use super::up::record::UpRecord;
 use super::up::{cluster_dir, failure_line, lock, remove_cluster_dir};
 
-/// Stop the cluster that `zg up` has started
+/// Stop the cluster that `zg up` started
 ///
-/// Its jobs and files are kept, and `zg up` starts it again. Running chunks then run again.
+/// Its jobs and files are kept, and `zg up` starts it again. Chunks that were running are then
+/// restarted.
 #[derive(Args)]
 pub struct DownCommand {
-    /// Also delete the cluster with all its jobs and files, and everything else that zg up has made
+    /// Also delete the cluster with all its jobs and files, and everything else that zg up created
     ///
-    /// It asks first. In a script: echo yes | zg down --purge
+    /// You are asked to confirm first. In a script, use: echo yes | zg down --purge
     #[arg(long)]
     purge: bool,
 }
@@ -47,12 +48,12 @@ impl DownCommand {
             .map(|it| Host::new(it, &record.cluster, record.dir.clone()))
             .collect();
         stop(&mut hosts)?;
-        // An interrupted `zg up` may have listed a name that leads nowhere.
+        // An interrupted `zg up` may have recorded a host name that is not reachable.
         hosts.retain(|host| host.is_installed || !host.listed.is_untried);
         if self.purge {
             host::each(&mut hosts, purge);
         }
-        // Nothing uses the connections any more.
+        // The ssh connections are no longer needed.
         for session in hosts
             .iter()
             .filter_map(|host| host.session().ok().flatten())

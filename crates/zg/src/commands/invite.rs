@@ -16,24 +16,27 @@ use wire::{AccountId, Duration, ErrorCode, Role};
 
 /// Invite machines to the cluster
 ///
-/// Writes ROLE.invitation. On each new machine, run: zg join ROLE.invitation. Only operators can
-/// invite nodes that serve all users. A worker invited by another user runs only that user's jobs.
+/// This writes the file ROLE.invitation. On each new machine, run: zg join ROLE.invitation
+///
+/// Only operators can invite nodes that serve all users. A worker that any other user invites runs
+/// only that user's jobs.
 #[derive(Args)]
 pub struct InviteCommand {
-    /// What to invite. A server runs a master, a load balancer, a storage node and a gateway
+    /// Role to invite. A server runs a master, a load balancer, a storage node and a gateway
     #[arg(value_parser = ["worker", "server", "master", "loadbalancer", "storage", "gateway"])]
     role: String,
-    /// Number of times that the file can be used; each start of a guest worker uses it once
+    /// Number of times the invitation can be used; each start of an ephemeral worker counts as one
+    /// use
     #[arg(long, default_value_t = 1)]
     uses: u32,
     /// How long the invitation is valid
     #[arg(long = "for", value_name = "TIME", value_parser = parse_duration_ms, default_value = "7d")]
     valid: u64,
-    /// For operators: the account that owns the invited workers [default: the cluster, whose
-    /// workers serve everybody]
+    /// Account that owns the invited workers (operators only) [default: the cluster, whose workers
+    /// serve everybody]
     #[arg(long, value_name = "ACCOUNT", value_parser = AccountId::from_display)]
     owner: Option<AccountId>,
-    /// File to write; - = standard output [default: ROLE.invitation]
+    /// File to write, or - for standard output [default: ROLE.invitation]
     #[arg(short, long)]
     output: Option<PathBuf>,
 }
@@ -63,7 +66,8 @@ impl InviteCommand {
             check_exists(&mut connection, owner)?;
         }
 
-        // The nodes that an operator invites belong to the cluster, and outlive her account.
+        // The nodes that an operator invites belong to the cluster, and outlive the operator's
+        // account.
         let account = if own.is_operator() {
             AccountId::First
         } else {
@@ -118,7 +122,7 @@ pub fn check_new(path: &Path) -> Result<(), Failure> {
         .hint("Delete it, or run this command in another directory"))
 }
 
-/// Refuses an unknown account, which an invitation would create.
+/// Refuses an unknown account, because an invitation would create it.
 fn check_exists(connection: &mut Connection, owner: AccountId) -> Result<(), Failure> {
     let accounts = connection.accounts()?;
     if accounts.iter().any(|known| known.account == owner) {

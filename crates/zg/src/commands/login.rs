@@ -17,8 +17,8 @@ use super::ledger::contracts::signing_account::register_person;
 
 /// Accept an invitation, and use this cluster from now on
 ///
-/// Registers a new key and writes it below ~/.config/ziggurat, or to the directory in --cluster. To
-/// switch between clusters: zg cluster use
+/// This registers a new key and saves it under ~/.config/ziggurat, or in the directory given with
+/// --cluster. To switch between clusters, run: zg cluster use
 #[derive(Args)]
 pub struct LoginCommand {
     /// Invitation file written by `zg user add`; - reads standard input
@@ -26,9 +26,9 @@ pub struct LoginCommand {
     /// Name for this cluster in `zg cluster list` [default: the host of one of its masters]
     #[arg(long, value_parser = parse_cluster_name)]
     name: Option<String>,
-    /// Reach the cluster through this host, with ssh
+    /// Connect to the cluster through this ssh host
     ///
-    /// All commands then share one ssh connection, which starts again when it is needed.
+    /// All commands then share one ssh connection, which is reopened when needed.
     #[arg(long, value_name = "HOST", value_parser = node::ssh::parse_destination)]
     via: Option<String>,
 }
@@ -54,8 +54,7 @@ fn parse_cluster_name(text: &str) -> Result<String, String> {
     }
 }
 
-/// Accepts an invitation, and uses its cluster from now on. `name` is that of the cluster on this
-/// machine.
+/// Accepts an invitation, and selects its cluster. `name` is the cluster's name on this machine.
 pub fn log_in(
     context: &Context,
     invitation: &node::Invitation,

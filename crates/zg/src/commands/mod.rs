@@ -1,4 +1,4 @@
-//! The commands, each in a file with the name that is typed: `zg job list` is `job/list.rs`.
+//! The commands. Each is in a file named after it: `zg job list` is in `job/list.rs`.
 
 mod alloc;
 mod allow;
@@ -65,7 +65,7 @@ pub enum TopLevelCommand {
     /// Serve a Python executor, which starts this command
     #[command(hide = true)]
     Executor,
-    /// Manage jobs: the daily commands, and info, hold, resubmit, ...
+    /// Manage jobs: inspect, hold, change, resubmit and more
     #[command(subcommand)]
     Job(job::JobCommand),
     /// Show the chunks of a job
@@ -87,28 +87,28 @@ pub enum TopLevelCommand {
     /// Manage access tokens for a shared gateway
     #[command(subcommand)]
     Token(token::TokenCommand),
-    /// Manage passwords and keys that jobs get as variables
+    /// Manage secrets, which jobs receive as environment variables
     #[command(subcommand)]
     Secret(secret::SecretCommand),
-    /// Manage the endpoints and keys of your buckets in S3
+    /// Manage the endpoints and credentials of your S3 buckets
     #[command(subcommand)]
     Store(store::StoreCommand),
     Usage(usage::UsageCommand),
-    /// Limit what accounts and projects may use in a month
+    /// Set usage budgets for accounts and projects
     #[command(subcommand)]
     Budget(budget::BudgetCommand),
     /// Manage projects: their members, funds and workers
     #[command(subcommand)]
     Project(project::ProjectCommand),
-    /// Run a container with an open port for a long time
+    /// Run a long-lived container with an open port
     #[command(subcommand)]
     Service(service::ServiceCommand),
     Up(up::UpCommand),
     Down(down::DownCommand),
-    /// Act for `zg up` on this machine, which starts it through ssh
+    /// Carry out the steps of `zg up` on this machine (started through ssh)
     #[command(hide = true)]
     UpAgent,
-    /// Found a cluster on this machine, or run its server again
+    /// Create a cluster on this machine, or restart its server
     #[command(subcommand)]
     Server(server::ServerCommand),
     Invite(invite::InviteCommand),
@@ -118,12 +118,12 @@ pub enum TopLevelCommand {
     Restore(restore::RestoreCommand),
     /// List administrative changes and refused requests
     Events,
-    /// Print the account of this client
+    /// Show which account you are logged in as
     Whoami,
     /// Register container images as tasks, and run them
     #[command(subcommand)]
     Task(task::TaskCommand),
-    /// Choose among your clusters, and set the pools of one
+    /// Switch between clusters, and manage cluster-wide settings
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
     /// Manage and audit money, funds, the market and reservations
@@ -133,11 +133,11 @@ pub enum TopLevelCommand {
     Slurm(slurm::SlurmCommand),
     /// Show the state of the cluster
     Status,
-    /// Find problems of the cluster and this machine, and suggest fixes
+    /// Diagnose the cluster and this machine, and suggest fixes
     ///
-    /// It asks each master directly, so it works without a leader. It runs a small test job on
-    /// each worker, also on a busy one. It exits with 1 if it finds a problem, and with 0 if it has
-    /// only advice.
+    /// This queries each master directly, so it works even without a leader. It also runs a small
+    /// test job on every worker, including busy ones. The exit code is 1 if a problem is found, and
+    /// 0 if there is only advice.
     Doctor,
     /// Watch the workers and unfinished jobs until Ctrl-C
     Top,

@@ -1,4 +1,4 @@
-//! `zg shell`: a shell on a worker, with the user's files and variables.
+//! `zg shell`: a shell on a worker, with the user's files and environment variables.
 
 use std::io::{self, IsTerminal};
 
@@ -13,15 +13,15 @@ Examples:
   zg shell --gpus 1 --time-limit 2h
   zg shell --get .";
 
-/// The variables are set already, and startup files would need the user's consent. The history
-/// would be a result.
+/// Skips startup files, because the environment variables are already set and the files would need
+/// the user's consent. Disables the history, which would become a result file.
 const START_SHELL: &str = "command -v bash > /dev/null && HISTFILE= PS1='\\u@\\h:\\w (zg)\\$ ' \
                            exec bash --norc; exec sh";
 
 /// Open a shell on a worker, with your files
 ///
-/// It is `zg run --pty` with a shell as the command, and takes the same options. The job ends with
-/// this command.
+/// This is `zg run --pty` with a shell as the command, and it accepts the same options. The job
+/// ends when this command exits.
 #[derive(Args)]
 #[command(about = "Open a shell on a worker, with your files", after_help = EXAMPLES)]
 #[command(mut_arg("pty", |pty| pty.hide(true)))]
@@ -30,7 +30,7 @@ pub struct ShellCommand {
     run: RunCommand,
 }
 
-/// The command that starts the best shell of a worker.
+/// The command that starts the best shell available on a worker.
 pub fn shell_command() -> [&'static str; 3] {
     ["sh", "-c", START_SHELL]
 }

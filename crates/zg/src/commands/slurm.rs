@@ -1,4 +1,4 @@
-//! `zg slurm`: installs Slurm's commands as links to `zg`.
+//! `zg slurm`: installs Slurm's commands as symlinks to `zg`.
 
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
@@ -11,11 +11,12 @@ use wire::ErrorCode;
 
 /// Install Slurm-compatible commands, such as sbatch and squeue
 ///
-/// The others are scancel, sacct, sstat, sinfo, srun, scontrol and sacctmgr.
-/// Creates links to zg in a directory and prints its path. To use them: PATH=$(zg slurm):$PATH
+/// This creates symlinks to zg in a directory, and prints the directory's path. The other commands
+/// are scancel, sacct, sstat, sinfo, srun, scontrol and sacctmgr. To use them, run: PATH=$(zg
+/// slurm):$PATH
 #[derive(Args)]
 pub struct SlurmCommand {
-    /// Directory of the links [default: ~/.local/share/ziggurat/slurm]
+    /// Directory for the symlinks [default: ~/.local/share/ziggurat/slurm]
     directory: Option<PathBuf>,
 }
 
@@ -39,7 +40,7 @@ impl SlurmCommand {
 
         for name in command_names() {
             let link = directory.join(name);
-            // An existing link may point to another version of `zg`.
+            // An existing symlink may point to another version of `zg`.
             if link.is_symlink() {
                 std::fs::remove_file(&link).map_err(|error| Failure::unwritable(&link, &error))?;
             }

@@ -100,7 +100,7 @@ fn files_text(status: &StatusRecord) -> String {
     files
 }
 
-/// One line for each kind of trouble, with the nodes that have it.
+/// One line for each kind of problem, with the affected nodes.
 fn troubled_nodes(status: &StatusRecord, nodes: &[NodeRecord]) -> [(&'static str, String); 9] {
     let lost = nodes
         .iter()

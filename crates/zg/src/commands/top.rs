@@ -95,7 +95,7 @@ pub fn execute(context: &Context) -> CommandResult {
 
 /// Reads single keys from the terminal, until it is dropped.
 struct Keyboard {
-    /// The settings of the terminal before; `None` if standard input is not one.
+    /// The original terminal settings, or `None` if standard input is not a terminal.
     before: Option<Termios>,
 }
 

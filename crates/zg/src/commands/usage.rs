@@ -1,4 +1,4 @@
-//! `zg usage`: what was used, and what it has cost.
+//! `zg usage`: resource usage and its cost.
 
 use clap::Args;
 use client::escape::printable;
@@ -16,20 +16,20 @@ use super::budget::list::budget_table;
 use super::ledger::statement::{amounts, items, read_statement};
 use crate::ui::words::{one_of, paragraphs};
 
-/// Show what jobs have held and used, and what it has cost
+/// Show the resource usage and cost of jobs
 ///
-/// A run holds its CPUs, memory and GPUs from its start to its end, whatever its outcome. Operators
-/// see everything. Others see their own jobs, the projects that they own, and the work on their own
-/// nodes.
+/// A run reserves its CPUs, memory and GPUs from start to end, regardless of its outcome. Operators
+/// see all usage. Other users see their own jobs, the projects that they own, and the work done on
+/// their own nodes.
 #[derive(Args)]
 pub struct UsageCommand {
-    /// Only the jobs of this account or project
+    /// Show only the jobs of this account or project
     #[arg(value_parser = parse_holder)]
     name: Option<AccountId>,
-    /// What the rows stand for
+    /// How to group the rows
     #[arg(long, default_value = "user", value_parser = one_of(UsageGroup::ALL, UsageGroup::word))]
     by: UsageGroup,
-    /// Number of days up to today, which begin at midnight UTC, e.g. 7d [default: 30d]
+    /// Number of days to include, up to today, e.g. 7d; days begin at midnight UTC [default: 30d]
     #[arg(long, value_name = "DAYS", value_parser = parse_days)]
     since: Option<u32>,
 }

@@ -8,7 +8,7 @@ use wire::query::GetOwnAccount;
 
 use crate::ui::accounts::{uses_json, uses_text};
 
-/// Prints the account of this client, its cluster, and what it uses of its limits.
+/// Prints the account of this client, its cluster, and its usage of its quotas.
 pub fn execute(context: &Context) -> CommandResult {
     let dir = Cluster::find(context.cluster.as_deref())?;
     let masters: Vec<String> = Cluster::load(&dir)?

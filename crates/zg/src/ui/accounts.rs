@@ -1,4 +1,4 @@
-//! The limits of accounts.
+//! Formats the quotas of accounts.
 
 use client::quantity::size_text;
 use client::shape;

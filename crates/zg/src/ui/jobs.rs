@@ -40,7 +40,7 @@ pub const LIST_HEADERS: &[&str] = &[
     "COMMAND",
 ];
 
-/// The columns that a narrow terminal lacks, the least important first.
+/// The columns that are dropped on a narrow terminal, the least important first.
 pub const LIST_EXPENDABLE: &[&str] = &[
     "SUBMITTED",
     "RUNNING",
@@ -91,7 +91,7 @@ pub fn row_json(row: &TableRow) -> Value {
         .into()
 }
 
-/// The CPUs in use beside those that were asked for, in thousandths.
+/// Formats the CPUs in use next to the CPUs requested, which are given in thousandths.
 pub fn used_cpus(load: Option<RunLoad>, asked_milli: u64) -> String {
     let used = load.map_or("-".into(), |load| {
         format!("{:.1}", shape::whole(load.cpus_milli))
@@ -99,7 +99,7 @@ pub fn used_cpus(load: Option<RunLoad>, asked_milli: u64) -> String {
     format!("{used}/{}", thousandths_text(asked_milli))
 }
 
-/// The memory in use beside the bytes that were asked for.
+/// Formats the memory in use next to the bytes requested.
 pub fn used_memory(load: Option<RunLoad>, asked: Option<u64>) -> String {
     let text = |bytes: Option<u64>| bytes.map_or("-".into(), size_text);
     format!(

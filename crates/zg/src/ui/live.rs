@@ -1,7 +1,7 @@
 //! Prints the output of a job's only chunk as it is written.
 //!
-//! A thread does that, so that the caller can watch the job meanwhile, and handles Ctrl-C even if the
-//! reader of the output has paused.
+//! A separate thread prints it, so that the caller can watch the job, and can handle Ctrl-C even if
+//! the reader of the output has paused.
 
 use std::io::{self, Write};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};

@@ -1,4 +1,4 @@
-//! What several commands share for printing.
+//! Output helpers that several commands share.
 
 pub mod accounts;
 pub mod advice;

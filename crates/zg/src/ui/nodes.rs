@@ -1,4 +1,4 @@
-//! Finds a node by the word that a person has typed, and describes it.
+//! Finds a node by the name or ID that the user typed, and describes it.
 
 use client::report::Failure;
 use client::usage::name_in_ledger;
@@ -19,7 +19,7 @@ pub fn select_node(connection: &mut Connection, word: &str) -> Result<NodeRecord
     })
 }
 
-/// True if `word` stands for the worker of an offer or admission in the ledger when `user` uses it.
+/// True if `word`, as typed by `user`, refers to the worker of an offer or admission in the ledger.
 pub fn names_offer(word: &str, user: AccountId, row: &Value) -> bool {
     // The row may have only a hash of the owner's name, so it is compared with each account that
     // the word can refer to.

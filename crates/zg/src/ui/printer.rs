@@ -33,7 +33,7 @@ const CHUNKS_PER_REQUEST: u32 = 1_000;
 const STATE_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval that replaces `STATE_INTERVAL` after events were missed.
 const STATE_INTERVAL_AFTER_GAP: Duration = Duration::from_secs(1);
-/// The same while the program reacts to Ctrl-C.
+/// The interval that replaces `STATE_INTERVAL` while the program handles Ctrl-C.
 const STATE_INTERVAL_WHILE_ENDING: Duration = Duration::from_millis(200);
 
 const BAR_INTERVAL: Duration = Duration::from_millis(200);
@@ -41,7 +41,7 @@ const CANCEL_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Args, Clone, Copy, Default)]
 pub struct PrintOptions {
-    /// Print the row or the number of the chunk before each line of its output
+    /// Prefix each line of output with the row or number of its chunk
     #[arg(long)]
     pub label: bool,
     /// Print output in the order of the chunks
@@ -62,7 +62,7 @@ pub struct Printer<'a> {
     output: &'a Output,
     table: LoadedTable,
     options: PrintOptions,
-    /// The chunks that have ended, but wait for those before them.
+    /// The chunks that have ended, but are held back until earlier chunks are printed.
     held: ChunkSet,
     bar: Option<JobBar>,
     has_shown_failure: bool,
@@ -74,11 +74,11 @@ pub struct Printer<'a> {
     has_unsent_program: bool,
     /// True if the job should have a sandbox.
     expects_sandbox: bool,
-    /// True if it should see the user's home.
+    /// True if the job should see the user's home directory.
     expects_home: bool,
     /// True if the job's project directory is at another path on a worker without a sandbox.
     is_movable: bool,
-    /// The workers whose lack of either was looked for.
+    /// The workers that were already checked for a missing sandbox or home directory.
     noted_workers: BTreeSet<NodeId>,
     /// Why the first unsuccessful chunk did not finish.
     pub reason: Option<String>,
@@ -200,7 +200,7 @@ impl<'a> Printer<'a> {
         self.unprinted.is_empty()
     }
 
-    /// Prints what no event has shown: a hold, and chunks whose end events were missed.
+    /// Prints changes that no event has reported: a hold, and chunks whose end events were missed.
     fn print_missed(&mut self) -> Result<(), ReadError> {
         if self.unprinted.is_empty() {
             return Ok(());
@@ -318,7 +318,7 @@ impl<'a> Printer<'a> {
                 .map(|why| format!("was aborted: {}", why.text))
                 .or(reason);
         }
-        // A worker on this machine has the file, but may not let the job's user reach it.
+        // A worker on this machine has the file, but the job's user may not have access to it.
         let is_missing =
             is_not_found(chunk) || self.has_unsent_program && could_not_start(chunk, 126);
         let reason = reason.or_else(|| self.not_found.take_if(|_| is_missing));
@@ -378,7 +378,7 @@ impl<'a> Printer<'a> {
     }
 }
 
-/// True if another program reads the output. What that prints would run into a progress bar.
+/// True if standard output is a pipe. The output of its reader would run into a progress bar.
 fn is_stdout_piped() -> bool {
     fstat(io::stdout()).is_ok_and(|status| FileType::from_raw_mode(status.st_mode).is_fifo())
 }

@@ -103,7 +103,7 @@ fn status_text(counts: &ChunkCounts, rate: f64, width: usize) -> String {
     text
 }
 
-/// A chunk for people: its number, and its row if it has one.
+/// Names a chunk for display: its number, and its row if it has one.
 pub fn chunk_name(table: &LoadedTable, number: u64) -> String {
     table.name(number).map_or(number.to_string(), |name| {
         format!("{number} ({})", printable(&name))

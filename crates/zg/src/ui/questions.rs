@@ -1,5 +1,5 @@
-//! The questions of workers about this computer's files: starts the process that answers them, and
-//! asks the user for her consent while she waits for a job.
+//! File requests from workers. Starts the process that uploads the files, and asks the user for
+//! consent while waiting for a job.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -26,17 +26,17 @@ use wire::JobId;
 use super::screen::TerminalMode;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// After so many polls, the answering process is started again if it has ended.
+/// Number of polls between checks that the upload process is still running.
 const POLLS_PER_CHECK: u32 = 20;
 
-/// What happens to a question that needs consent if there is no terminal.
+/// How to handle a file request that needs consent if there is no terminal.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum WithoutTerminal {
     Deny,
     Wait,
 }
 
-/// Starts the answering process if one of these jobs has a view, and returns true if so.
+/// Starts the upload process if one of these jobs has a workspace, and returns true if so.
 pub fn start_for(cluster: &Cluster, output: &Output, drafts: &[JobDraft]) -> bool {
     let has_view = drafts.iter().any(|draft| draft.spec.project.view.is_some());
     if has_view {
@@ -55,7 +55,7 @@ pub fn start_answering(cluster: &Cluster, output: &Output) {
     }
 }
 
-/// Starts the answering process again if it has ended.
+/// Restarts the upload process if it has exited.
 pub fn keep_answering(cluster: &Cluster) {
     if !agent::wake(cluster, true) {
         // The next call tries again.
@@ -71,7 +71,7 @@ fn spawn_agent(cluster: &Cluster) -> io::Result<()> {
     command.stdin(Stdio::null());
     command.stdout(Stdio::null()).stderr(Stdio::null());
 
-    // It outlives the terminal, and must not keep the caller's pipes and locks.
+    // The process outlives the terminal, and must not keep the caller's pipes and locks open.
     let detach = || {
         // SAFETY: these system calls take no pointers.
         unsafe {
@@ -93,7 +93,8 @@ fn spawn_agent(cluster: &Cluster) -> io::Result<()> {
     Ok(())
 }
 
-/// Handles the questions of these jobs that need the user, for the rest of this process.
+/// Prompts the user for those file requests of these jobs that need consent, until this process
+/// exits.
 pub fn attend(cluster: &Cluster, jobs: Vec<JobId>, otherwise: WithoutTerminal) {
     let cluster = cluster.clone();
     let computer = computer_id(&cluster);
@@ -181,7 +182,7 @@ enum Consent {
     No,
 }
 
-/// `None` unless a person sees this process's messages, and can reply.
+/// Returns `None` unless a user can see this process's messages and reply to them.
 fn open_terminal() -> Option<File> {
     let terminal = File::options()
         .read(true)
@@ -192,7 +193,7 @@ fn open_terminal() -> Option<File> {
     (is_foreground && io::stderr().is_terminal()).then_some(terminal)
 }
 
-/// Takes the terminal from a remote program, if that has it.
+/// Prompts the user, temporarily taking the terminal back from a remote program if necessary.
 fn ask(terminal: File, question: &str) -> Consent {
     let mut mode = TerminalMode::lock();
     let was_raw = mode.is_raw();
@@ -204,7 +205,7 @@ fn ask(terminal: File, question: &str) -> Consent {
 }
 
 fn read_consent(mut terminal: File, question: &str) -> Consent {
-    // What was typed before the question is no reply to it.
+    // Discard input that was typed before the prompt, since it is not a reply.
     let _ = rustix::termios::tcflush(&terminal, rustix::termios::QueueSelector::IFlush);
 
     loop {
@@ -221,7 +222,7 @@ fn read_consent(mut terminal: File, question: &str) -> Consent {
     }
 }
 
-/// A path with `~` for the home.
+/// Formats a path, abbreviating the home directory as `~`.
 fn shown(path: &Text) -> String {
     let home = std::env::home_dir().and_then(|home| home.canonicalize().ok());
     let inner = home.and_then(|home| path.as_path().strip_prefix(home).ok());

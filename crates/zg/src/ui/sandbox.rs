@@ -1,4 +1,4 @@
-//! The lines that tell a user that a job ran on a worker without a sandbox, or without her home.
+//! Warnings that a job ran on a worker without a sandbox, or without the user's home directory.
 
 use std::collections::BTreeSet;
 
@@ -51,7 +51,7 @@ pub fn worker_with(chunk: &ChunkRecord) -> Option<NodeId> {
     chunk.node.filter(|_| result.sandbox != SandboxLevel::None)
 }
 
-/// `None` if the worker mounts views. The text is not escaped.
+/// Returns `None` if the worker mounts workspaces. The text is not escaped.
 pub fn line_of_copies(nodes: &[NodeRecord], worker: NodeId) -> Option<String> {
     let node = nodes.iter().find(|node| node.node == worker)?;
     let name = node.full_name();

@@ -10,7 +10,7 @@ use wire::stream::TerminalSize;
 
 const RESTORE_TRIES: u32 = 200;
 
-/// Locked by whoever reads from the terminal.
+/// Locked by the thread that reads from the terminal.
 static MODE: Mutex<TerminalMode> = Mutex::new(TerminalMode { cooked: None });
 
 /// Whether the terminal is in raw mode, in which all keys go to a remote program.
@@ -48,8 +48,8 @@ impl TerminalMode {
         MODE.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Leaves raw mode. It does not wait for the reply to a question, during which the terminal is
-    /// not raw anyway.
+    /// Leaves raw mode. Does not wait for the reply to a prompt, because the terminal is not raw
+    /// during a prompt anyway.
     pub fn restore() {
         for _ in 0..RESTORE_TRIES {
             if let Ok(mut mode) = MODE.try_lock() {
@@ -63,7 +63,7 @@ impl TerminalMode {
         self.cooked.is_some()
     }
 
-    /// Does nothing if the terminal is gone.
+    /// Does nothing if the terminal was closed.
     pub fn set_raw(&mut self, is_raw: bool) {
         let settings = match (is_raw, self.cooked.take()) {
             (true, cooked) => {

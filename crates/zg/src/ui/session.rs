@@ -14,7 +14,7 @@ use super::screen::{TerminalMode, terminal_size};
 const SIZE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Sends all of `input`. If it cannot be read, the stream is closed, so that the command does not
-/// take that for the end.
+/// mistake the error for the end of its input.
 pub fn send_input(mut input: impl Read, socket: &RecordSocket) {
     let mut buffer = vec![0; PAYLOAD_SIZE_MAX];
     loop {
@@ -61,9 +61,9 @@ pub fn send_keys(socket: &RecordSocket) -> bool {
     }
 }
 
-/// The keys that have been typed. `None` if the terminal is gone, or no longer raw.
+/// The keys that have been typed. Returns `None` if the terminal was closed, or is no longer raw.
 fn read_keys() -> Option<Vec<u8>> {
-    // A question for the user may have taken the keys meanwhile.
+    // A prompt may have consumed the keys in the meantime.
     let mode = TerminalMode::lock();
     let stdin = io::stdin();
     let mut polled = [PollFd::new(&stdin, PollFlags::IN)];

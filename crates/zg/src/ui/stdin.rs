@@ -45,12 +45,12 @@ pub struct OwnInput {
     start: Option<u64>,
     /// Number of bytes that were read from `file`.
     consumed: u64,
-    /// These bytes, unless they can be read again or are too many.
+    /// The consumed bytes, unless they can be read again or there are too many.
     kept: Vec<u8>,
 }
 
 /// Makes the chunks of these jobs fail if they read their standard input, because this process has
-/// some that they do not get.
+/// input that is not forwarded to them.
 pub fn withhold(graph: &mut GraphDraft) {
     if OwnInput::find().is_none() {
         return;
@@ -70,7 +70,7 @@ pub fn pass_terminal(streams: Streams, job: JobId) {
             if is_used {
                 return Err(InputError::TerminalUsed);
             }
-            // Until then, Ctrl-C cancels the job.
+            // Until the terminal is raw, Ctrl-C cancels the job.
             TerminalMode::lock().set_raw(true);
             let _restore = RestoreTerminal;
             is_used = send_keys(socket);
@@ -186,7 +186,8 @@ impl OwnInput {
         retry_on_intr(|| poll(&mut polled, None)).is_ok() && polled[1].revents().is_empty()
     }
 
-    /// The next bytes, which stay in the input. `None` for a device, which cannot do that.
+    /// Returns the next bytes without consuming them. Returns `None` for a device, which does not
+    /// support that.
     fn peek(&self) -> io::Result<Option<Vec<u8>>> {
         let kind = self.metadata.file_type();
         let mut bytes = vec![0; OFFER_SIZE_MAX];

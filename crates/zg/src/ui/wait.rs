@@ -28,7 +28,7 @@ pub struct HoldNotice {
 impl HoldNotice {
     pub fn update(&mut self, connection: &mut Connection, output: &Output, job: &JobRecord) {
         let is_held = job.is_held_by_budget && job.counts.running == 0;
-        // The wait itself reports lasting trouble.
+        // Ignore errors: the wait itself reports persistent ones.
         self.is_shown = is_held && (self.is_shown || explain(connection, output, job.job).is_ok());
     }
 }
@@ -49,7 +49,7 @@ fn wait_job(
     let mut show = |connection: &mut Connection, record: &JobRecord| {
         hold.update(connection, output, record);
         if record.counts.failed > 0 && std::mem::take(&mut may_show_failure) {
-            // The wait itself continues, and reports lasting trouble.
+            // Ignore errors: the wait continues, and reports persistent ones.
             let _ = show_first_failure(connection, output, record);
         }
         if let Some(bar) = &mut bar {
@@ -235,8 +235,8 @@ pub fn restart_output(cursor: &mut OutputCursor, chunk: u64, rerun: Option<u32>)
     cursor.restart();
 }
 
-/// Waits for transfers, and fails with the reason if one of their chunks does. A chunk of a put is
-/// aborted if it has no result to write, which its own job reports.
+/// Waits for transfers, and fails with the reason if one of their chunks fails. A chunk of a put is
+/// aborted if it has no result to write; the job that should have produced the result reports that.
 pub fn wait_for_transfers(
     connection: &mut Connection,
     output: &Output,
@@ -256,7 +256,7 @@ pub fn wait_for_transfers(
     Ok(are_complete)
 }
 
-/// Prints the warnings of a transfer's first chunk. Only that of a manifest has any.
+/// Prints the warnings of a transfer's first chunk. Only a transfer that writes a manifest has any.
 fn print_warnings(
     connection: &mut Connection,
     output: &Output,
@@ -292,8 +292,7 @@ fn failure_of(connection: &mut Connection, job: &JobRecord) -> Result<Failure, F
     Ok(Failure::new(ErrorCode::ChunksFailed, format!("{name} has failed: {why}")).hint(hint))
 }
 
-/// Prints a note if chunks were reused: their programs have not run, which no user should have to
-/// guess.
+/// Prints a note if chunks were reused, so that the user knows that their programs did not run.
 pub fn note_reuse(output: &Output, job: &JobRecord) {
     if let Some(reused) = job.reused.filter(|count| *count > 0) {
         let total = job.counts.total();

@@ -56,7 +56,7 @@ impl Core {
         }
 
         if submit.spec.redundancy.is_some() && submit.spec.shares_paths() {
-            let detail = "the copies of --redundancy would write to the same paths at once: leave \
+            let detail = "the runs of --redundancy would write to the same paths at once: leave \
                           out --cwd, --stdout and --stderr";
             return refuse(ErrorCode::InvalidRequest, detail);
         }
@@ -100,7 +100,8 @@ impl Core {
         if !demand.shape.requirements.is_preemptible {
             self.check_gpu_and_cpu_limits(demand)?;
         }
-        // Other workers may come, or be admitted.
+        // Skip the check if the job waits for other workers to join, or if more workers may be
+        // admitted for it.
         if !submit.spec.start.waits_for_workers && payer.is_none() {
             self.check_billed_cpus(demand, turn)?;
         }
@@ -117,8 +118,7 @@ impl Core {
         }
     }
 
-    /// Refuses a job of which a single chunk exceeds what its account may hold. It would wait
-    /// forever.
+    /// Refuses a job if a single chunk exceeds its account's quota. Such a job would wait forever.
     fn check_gpu_and_cpu_limits(&self, demand: JobDemand<'_>) -> Result<(), ErrorReply> {
         let owner = demand.owner;
         let mut need = wire::resources::Resources::default();
@@ -138,7 +138,7 @@ impl Core {
                 let need = kind.text(need);
                 let remedy = "ask for less, or ask an operator (zg user limit)";
                 let detail = format!(
-                    "the limit '{kind}' of {owner} is {limit}, but a chunk needs {need}: {remedy}"
+                    "the quota '{kind}' of {owner} is {limit}, but a chunk needs {need}: {remedy}"
                 );
                 return Err(ErrorReply::new(ErrorCode::NotAllowed, detail));
             }
@@ -146,8 +146,8 @@ impl Core {
         Ok(())
     }
 
-    /// Refuses a job whose chunk counts as more CPUs than its account may hold, on every worker
-    /// that it fits.
+    /// Refuses a job if, on every worker that it fits, a chunk is billed for more CPUs than its
+    /// account's quota allows.
     fn check_billed_cpus(&self, demand: JobDemand<'_>, turn: &Turn<'_>) -> Result<(), ErrorReply> {
         let JobDemand { owner, shape, .. } = demand;
         let limit = self.state.quotas.limit(owner, LimitKind::Cpus);
@@ -174,7 +174,7 @@ impl Core {
             return Ok(());
         };
         let detail = format!(
-            "the limit 'cpus' of {owner} is {}, but a chunk counts as {}: use less --mem or no \
+            "the quota 'cpus' of {owner} is {}, but a chunk counts as {}: use less --mem or no \
              --exclusive, or ask an operator",
             LimitKind::Cpus.text(limit),
             LimitKind::Cpus.text(least)
@@ -189,7 +189,7 @@ impl Core {
                 .is_alive(node, turn.now, self.config.timings.grace_ms)
         };
         self.refusal_among(is_alive, demand, turn)?;
-        // The worker that fits may be the last to find a new leader.
+        // A worker that fits may not have contacted the new leader yet.
         self.refusal_among(
             |node| is_alive(node) || self.awaits_contact(node, turn.now),
             demand,
@@ -197,8 +197,8 @@ impl Core {
         )
     }
 
-    /// Looks at one worker of each kind, and at those that the job names. Others are needed only if
-    /// that one is excluded or ends too early.
+    /// Checks one worker of each kind, and the workers that the job names. Further workers of a
+    /// kind are checked only if the first is excluded or ends too early.
     fn refusal_among(
         &self,
         counts: impl Fn(NodeId) -> bool,
@@ -274,7 +274,7 @@ impl Core {
                     self.check_billed_cpus(demand, turn)?;
                 }
 
-                // A job that waits for a worker anyway may be changed.
+                // A job that already fits no worker may still be changed.
                 let fits_now = || {
                     self.refusal(
                         JobDemand {

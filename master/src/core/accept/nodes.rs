@@ -47,7 +47,7 @@ impl Core {
     pub(super) fn check_registration(&self, record: &NodeRecord) -> Check {
         let record = &self.state.as_known(record.clone());
         match self.state.nodes.get(&record.node) {
-            // If a newer boot is registered, the reply reports it.
+            // If a newer boot is registered, the reply reports that boot.
             Some(known) if known.boot > record.boot || known == record => UNCHANGED,
             None if self.state.nodes.len() >= self.config.limits.nodes_max => refuse(
                 ErrorCode::Busy,
@@ -126,7 +126,8 @@ impl Core {
         PROPOSE
     }
 
-    /// Sets `replacement` to the request with this leader's wait.
+    /// Checks a lease request. Sets `replacement` to the request with this leader's lease timeout
+    /// filled in.
     pub(super) fn check_lease(
         &mut self,
         list: &LeaseList<'_>,
@@ -149,8 +150,8 @@ impl Core {
         PROPOSE
     }
 
-    /// Sets `replacement` to the request without the runs that are not given up yet. The load
-    /// balancer repeats it for those.
+    /// Checks a report of a lost worker. Sets `replacement` to the request without the runs that
+    /// have not timed out yet. The load balancer reports those runs again later.
     pub(super) fn check_lost(
         &self,
         lost: &Lost,
@@ -205,8 +206,8 @@ impl Core {
         PROPOSE
     }
 
-    /// Checks that the worker is silent towards this master too. Otherwise a load balancer that is
-    /// cut off from the workers would make all running jobs fail.
+    /// Checks that this master has not received heartbeats from the worker either. Otherwise a load
+    /// balancer that is cut off from the workers would make all running jobs fail.
     fn check_silence(&self, lost: &Lost, now: Instant) -> Result<(), ErrorReply> {
         let worker = lost.worker_uuid;
         let leading_since = self.leading_since.expect("only a leader checks requests");

@@ -1,4 +1,4 @@
-//! The rules that a `change_access` must meet whatever the state is.
+//! The rules that a `change_access` must satisfy regardless of the state.
 
 use wire::change::{AccessChange, NewInvitation};
 use wire::limit::NAME_SIZE_MAX;
@@ -10,7 +10,7 @@ use wire::{AccountId, ClientKey, Role};
 const USES_MAX: u32 = 1_000_000_000;
 /// Maximum size of an access token's note, in bytes.
 const NOTE_SIZE_MAX: usize = 100;
-/// Unix users with smaller ids belong to the system.
+/// Minimum id of an ordinary Unix user. Smaller ids belong to the system.
 const USER_ID_MIN: u32 = 1_000;
 
 /// Returns the rule that the change breaks, if any.
@@ -39,7 +39,7 @@ pub(super) fn check_access_change(change: &AccessChange) -> Result<(), String> {
         | AccessChange::ResumeDeletion
         | AccessChange::SetOperator { .. }
         | AccessChange::NoteBackup => return Ok(()),
-        // The starter may be any user whom the machine has, also one of the system.
+        // The user who started the cluster may be any user of the machine, including a system user.
         AccessChange::MapStarter(starter) => return check_user_name_size(&starter.name),
         AccessChange::Join { key, .. }
         | AccessChange::Revoke { key, .. }

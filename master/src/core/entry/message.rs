@@ -20,7 +20,8 @@ use super::request::{
     RecordedFile, RequestError, ResultBatch, Submit, SubmittedGraph,
 };
 
-/// A server has three processes besides its master, and may have the key of an operator.
+/// Maximum number of keys of a server. A server has three processes besides its master, and may
+/// have the key of an operator.
 const SERVER_KEYS_MAX: usize = 4;
 
 impl<'a> LogRequest<'a> {
@@ -337,7 +338,7 @@ pub(in crate::core) fn submit_of(frame: &[u8]) -> Result<Submit<'_>, RequestErro
 }
 
 impl ResultBatch {
-    /// False if the batch has the saved output of programs that still run.
+    /// False if the batch contains the saved output of programs that are still running.
     pub fn has_ended(&self) -> bool {
         self.state != StatusState::WritingBack
     }

@@ -33,15 +33,15 @@ pub enum LogRequest<'a> {
     /// A stored file with the next part of the ledger's journal.
     ArchiveJournal(StoredFile),
     ChangeMaster(MasterChange),
-    /// All later entries belong to this build.
+    /// Switches to the given build, to which all later entries belong.
     SwitchBuild(wire::BuildName),
-    /// Copies that a storage node wants to delete, or has lost.
+    /// Replicas that a storage node wants to delete, or has lost.
     DropFiles(DropFiles, &'a [FileId]),
     Pin(FileId, PinStep),
     Forget(JobId),
     Expire(Expiry),
-    /// Runs of this worker that go on, although it was declared lost or another worker has started
-    /// the same chunks; one chunk in each item.
+    /// Runs of this worker that continue, although the worker was declared lost or another worker
+    /// has started the same chunks. Each item is one chunk.
     Survived(NodeId, &'a [ChunkItem]),
     Lease(LeaseList<'a>),
     GiveUp(GiveUp),
@@ -51,7 +51,7 @@ pub enum LogRequest<'a> {
     ChangeJob(JobChange),
     AddQuestions(NewQuestions),
     AnswerView(JobId, ViewAnswer),
-    /// Ends the wait of this job's chunks for answers.
+    /// Times out the file requests that this job's chunks are waiting for.
     GiveUpQuestions(JobId),
     Adopt(Adoption),
     StoreSecret(Box<EncryptedSecret>),
@@ -66,7 +66,7 @@ pub enum LogRequest<'a> {
     FoundLedger(Box<ledger::Genesis>),
     /// Adds a block to the ledger.
     TickLedger {
-        /// Those of the nodes that the ledger watches that are up.
+        /// The nodes that the ledger watches and that are up.
         alive: Vec<NodeId>,
         /// The jobs of running reserved containers.
         running: BTreeSet<JobId>,
@@ -79,7 +79,7 @@ pub struct Submit<'a> {
     pub job: JobId,
     pub chunk_count: u32,
     pub body: JobBody<'a>,
-    /// With the values that `additions` override.
+    /// The job's spec, with the overrides from `additions` applied.
     pub spec: JobSpec,
     pub additions: JobAdditions,
     /// The whole `submit_job` message.
@@ -116,10 +116,11 @@ pub struct RunningRange {
     pub attempt: u32,
     #[bilrost(3)]
     pub worker: NodeId,
-    /// `None` if unknown.
+    /// Start time of the runs; `None` if unknown.
     #[bilrost(4)]
     pub started_at: Option<WallTime>,
-    /// Silence after which the canceled run is given up. `None` = nothing waits for its end.
+    /// How long the worker may be silent before the canceled run is abandoned. `None` = nothing
+    /// waits for the run to end.
     #[bilrost(5)]
     pub wait_ms: Option<u64>,
 }
@@ -129,22 +130,24 @@ pub struct RunningRange {
 pub struct LeaseList<'a> {
     pub worker: NodeId,
     pub boot: BootNonce,
-    /// Rises with each request of the boot.
+    /// The number of the request. It increases with each request of the boot.
     pub number: u64,
     pub items: &'a [ChunkItem],
     pub members: Vec<MemberReport>,
-    /// Silence after which the runs that it starts are given up. The leader fills this in.
+    /// How long the worker may be silent before the runs that this request starts are abandoned.
+    /// The leader fills this in.
     pub wait_ms: u64,
 }
 
-/// Gives up the runs of a boot of a worker whose wait is at most `silence_ms`.
+/// Abandons the runs of a worker's boot whose timeout is at most `silence_ms`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct GiveUp {
     #[bilrost(1)]
     pub worker: NodeId,
     #[bilrost(2)]
     pub boot: BootNonce,
-    /// `u64::MAX` if a newer boot has registered.
+    /// The length of the worker's silence in milliseconds; `u64::MAX` if a newer boot has
+    /// registered.
     #[bilrost(3)]
     pub silence_ms: u64,
 }
@@ -162,7 +165,7 @@ pub struct ResultBatch {
     /// Epoch of the load balancer that assigned the chunks.
     pub epoch: u64,
     pub attempt: u32,
-    /// Proof that the chunks were assigned to the worker. Only the leader checks them.
+    /// Proof that the chunks were assigned to the worker. Only the leader checks the seals.
     pub seals: Vec<Seal>,
     pub files: Vec<StoredFile>,
     /// Files of earlier jobs, which hold the reused results.
@@ -170,15 +173,15 @@ pub struct ResultBatch {
     pub runs: Vec<Run>,
 }
 
-/// What the leader has learned from heartbeats since its last report.
+/// Usage and other data that the leader has collected from heartbeats since its last report.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct MeterReport {
     #[bilrost(1)]
     pub runs: Vec<RunProgress>,
-    /// Sold workers that have become suspect for a buyer.
+    /// Workers of sellers that have become suspect for a buyer.
     #[bilrost(3)]
     pub suspicions: Vec<Suspicion>,
-    /// The leader's half-life of recent use, if the state has another.
+    /// The leader's half-life of recent use, if it differs from the value in the state.
     #[bilrost(4)]
     pub half_life_ms: Option<u64>,
     #[bilrost(5)]
@@ -192,7 +195,7 @@ pub struct JobCover {
     pub job: JobId,
     #[bilrost(2)]
     pub covered: Option<u32>,
-    /// True if a budget stops its running chunks, so that it has to be held.
+    /// True if a budget stops the job's running chunks, so that the job has to be held.
     #[bilrost(3)]
     pub is_stopped: bool,
 }
@@ -208,13 +211,13 @@ pub struct RunProgress {
     pub attempt: u32,
     #[bilrost(4)]
     pub worker: NodeId,
-    /// Time since its start.
+    /// Time since the start of the run, in microseconds.
     #[bilrost(5)]
     pub age_us: u64,
-    /// CPU time since its start.
+    /// CPU time since the start of the run, in microseconds.
     #[bilrost(6)]
     pub cpu_us: u64,
-    /// Bytes that it uses now.
+    /// The memory that the run currently uses, in bytes.
     #[bilrost(7)]
     pub memory: u64,
 }
@@ -287,7 +290,7 @@ pub struct JobChange {
     pub step: JobStep,
 }
 
-/// Paths of a job's view that a worker waits for.
+/// File requests: the paths in a job's workspace that a worker is waiting for.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct NewQuestions {
     #[bilrost(1)]
@@ -300,11 +303,11 @@ pub struct NewQuestions {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Adoption {
     pub job: JobId,
-    /// Records of the earlier job. Those of finished chunks are adopted.
+    /// Records of the earlier job. Only the records of finished chunks are adopted.
     pub earlier: wire::segment::Segment,
 }
 
-/// A secret of the sender's account, as the log has it.
+/// A secret of the sender's account, as stored in the log.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct EncryptedSecret {
     #[bilrost(1)]
@@ -314,12 +317,12 @@ pub struct EncryptedSecret {
     /// See `NewSecret::nodes`.
     #[bilrost(tag(3), encoding(packed))]
     pub nodes: Vec<NodeId>,
-    /// The key that has encrypted it.
+    /// The key with which the secret was encrypted.
     #[bilrost(4)]
     pub key: KeyShares,
 }
 
-/// The key of secrets, for the masters that do not have it yet.
+/// The key that encrypts secrets, for the masters that do not have it yet.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct KeyShares {
     #[bilrost(1)]
@@ -328,7 +331,7 @@ pub struct KeyShares {
     pub shares: BTreeMap<NodeId, KeyShare>,
 }
 
-/// The key of secrets, encrypted by one master for another, or for itself.
+/// The key that encrypts secrets, itself encrypted by one master for another master or for itself.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct KeyShare {
     #[bilrost(1)]
@@ -339,23 +342,23 @@ pub struct KeyShare {
     pub ciphertext: Vec<u8>,
 }
 
-/// A file that was uploaded or copied.
+/// A file that was uploaded or replicated.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RecordedFile<'a> {
     pub file: StoredFile,
-    /// The files that it contains, if it is a tree.
+    /// The files that the file contains, if it is a tree.
     pub parts: &'a [FileId],
     /// The sender of the request.
     pub by: NodeId,
 }
 
-/// Deletes old jobs, their remains (outputs of failed and canceled attempts), and unused files.
+/// Deletes old jobs, their partial outputs (from failed and canceled attempts), and unused files.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct Expiry {
     /// Deletes jobs that ended before this time.
     #[bilrost(1)]
     pub jobs_before: WallTime,
-    /// Deletes the remains of jobs that ended before this time.
+    /// Deletes the partial outputs of jobs that ended before this time.
     #[bilrost(2)]
     pub remains_before: WallTime,
     /// Deletes files that have been unused since before this time.

@@ -17,7 +17,7 @@ impl Core {
         let first = u32::try_from(paging.start.unwrap_or(0)).unwrap_or(u32::MAX);
         let rest = ChunkRange::new(first, job.settings.chunk_count.saturating_sub(first));
         let mut records = Vec::new();
-        // One chunk more than the page holds shows where the next page starts.
+        // Fetch one chunk more than the page holds, to find where the next page starts.
         let mut wanted = limit_of(paging) + 1;
         for gap in job.segments.gaps(rest) {
             let range = ChunkRange::new(gap.first, gap.count.min(wanted));
@@ -116,8 +116,8 @@ impl Core {
     }
 }
 
-/// Lists a job's remains. The key holds the chunk in its upper 32 bits and the attempt in its lower
-/// 32 bits.
+/// Lists a job's partial outputs. The key holds the chunk in its upper 32 bits and the attempt in
+/// its lower 32 bits.
 pub(super) fn remains(job: &AcceptedJob, list: &ListRemains) -> Page<ChunkRecord> {
     let key_of = |chunk: u32, attempt: u32| u64::from(chunk) << 32 | u64::from(attempt);
     let start = list

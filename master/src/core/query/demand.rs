@@ -1,10 +1,10 @@
-//! How many more workers the waiting jobs need from an allocator, and which room they need from an
-//! executor.
+//! Computes how many more workers the waiting jobs need from an allocator, and which resources they
+//! need an executor to free.
 //!
-//! Only chunks that could start on a new worker count: not those that are held, wait for other
-//! jobs, or exceed a limit. A worker is not worth an allocation for less than a minute of work, so
-//! short chunks count as fractions, and those that the running workers will start within that
-//! minute do not count.
+//! Only chunks that could start on a new worker count, so chunks that are held, wait for other
+//! jobs, or exceed a quota are excluded. An allocation is not worthwhile for less than a minute of
+//! work. So short chunks count as fractions, and chunks that the running workers will start within
+//! that minute do not count.
 
 use std::collections::BTreeMap;
 
@@ -21,9 +21,9 @@ use super::super::state::AcceptedJob;
 use super::Asker;
 use super::page::by_position;
 
-/// The least work for which a worker is started, in microseconds.
+/// Minimum amount of work for which a worker is started, in microseconds.
 const WORK_MIN_US: u64 = 60_000_000;
-/// Number of chunks whose results estimate the duration of a job's chunks.
+/// Number of chunks whose results are sampled to estimate the duration of a job's chunks.
 const SAMPLE_SIZE: u32 = 256;
 /// A whole worker, in the unit of the sum of all jobs' needs.
 const WORKER: u64 = 1_000_000;
@@ -110,7 +110,7 @@ impl Core {
                 chunks = chunks.next_multiple_of(width * per_worker);
             }
 
-            // An idle worker is about to get these chunks, unless its end is too near.
+            // An idle worker is about to get these chunks, unless the worker is about to end.
             while chunks >= per_worker
                 && let Some(at) = idle
                     .iter()
@@ -137,7 +137,8 @@ impl Core {
         })
     }
 
-    /// The places among those of `find` that the waiting chunks of other accounts could use.
+    /// The entries of `find.workers` whose resources the waiting chunks of other accounts could
+    /// use.
     pub(super) fn wanted_workers(&self, asker: Asker, find: &FindWanted) -> WantedWorkers {
         let held = self.held_by_accounts();
         let mut waiting = Vec::new();
@@ -166,7 +167,7 @@ impl Core {
                 continue;
             };
 
-            // A chunk with several CPUs may need the room of all processes on a worker.
+            // A chunk with several CPUs may need the resources of all processes on a worker.
             workers.push(node.node);
             if shape.cpus_milli <= 1_000 && !shape.requirements.is_exclusive {
                 *chunks -= 1;
@@ -226,7 +227,8 @@ impl Core {
             .chunk_time_us(job, asker)
             .map_or(1, |time_us| (WORK_MIN_US / time_us.max(1)).max(1));
 
-        // A worker that is near its end must not cost a queued allocation its place.
+        // Do not count on a worker that is about to end, or a queued allocation could be canceled
+        // and lose its place in the queue.
         let ends_soon = |worker| {
             let end = self
                 .state
@@ -253,7 +255,7 @@ impl Core {
             .fold(left.div_ceil(rounds), u64::min)
     }
 
-    /// Estimates the duration of a job's chunks. `None` until one has ended.
+    /// Estimates the duration of a job's chunks. Returns `None` until a chunk has ended.
     fn chunk_time_us(&self, job: &AcceptedJob, asker: Asker) -> Option<u64> {
         let first = job.results.next(0)?;
         let sample = job.results.read(ChunkRange::new(
@@ -275,7 +277,7 @@ impl Core {
         )
     }
 
-    /// Number of further chunks with this need that the account's limits and the cluster's pools
+    /// Number of further chunks with this need that the account's quotas and the cluster's pools
     /// allow.
     fn count_within_quotas(
         &self,

@@ -1,7 +1,8 @@
 //! Chooses the jobs whose results a new cached job may reuse.
 //!
-//! The newest jobs are most likely to fit, but small runs must not hide a large one. So those that
-//! have computed the most come next. Each worker reads the keys of all, which limits their size.
+//! The newest jobs are the most likely to match, but small runs must not hide a large one. So the
+//! jobs that have computed the most results come next. Each worker reads the cache keys of all
+//! chosen jobs, which limits their total size.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -14,18 +15,19 @@ use crate::core::state::AcceptedJob;
 /// Number of jobs that are chosen for being the newest.
 const NEWEST_COUNT: usize = 3;
 
-/// The chosen jobs have at most this many results, plus `LARGEST_FACTOR` times those of the largest.
+/// Maximum number of results of the chosen jobs, in addition to `LARGEST_FACTOR` times the number
+/// of results of the largest job.
 const RESULTS_MAX: u64 = 200_000;
 const LARGEST_FACTOR: u64 = 4;
 
-/// A cached job with the name or the command of the new one.
+/// A cached job with the same name or the same command as the new job.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CachedJob {
     job: JobId,
-    /// Whether it has the name, and whether it has the command.
+    /// Whether the name matches, and whether the command matches.
     likeness: (bool, bool),
     finished: u64,
-    /// The finished chunks that were not reused.
+    /// Number of finished chunks that were not reused.
     computed: u64,
     is_refresh: bool,
     has_finished_all: bool,
@@ -46,10 +48,12 @@ impl CachedJob {
     }
 }
 
-/// Both the jobs and the choice are sorted newest first.
+/// Chooses the jobs whose results may be reused. Both `jobs` and the result are sorted newest
+/// first.
 pub(super) fn choose(jobs: &[CachedJob]) -> Vec<JobId> {
-    // A refresh has declared the older results of its rows stale. Those that it has not finished
-    // have no keys, so nobody can tell which they are.
+    // A refresh marks the older results of its rows as stale. Rows that it has not finished have no
+    // cache keys, so their stale results cannot be identified. Therefore all jobs before an
+    // unfinished refresh are ignored.
     let is_unfinished = |job: &CachedJob| job.is_refresh && !job.has_finished_all;
     let end = jobs.iter().position(is_unfinished);
     let jobs = &jobs[..end.map_or(jobs.len(), |at| at + 1)];
@@ -66,7 +70,7 @@ pub(super) fn choose(jobs: &[CachedJob]) -> Vec<JobId> {
 
     let mut chosen = BTreeSet::new();
     for at in order {
-        // Without the refreshes since, the results that they have replaced would come back.
+        // Include the newer refreshes. Otherwise the results that they replaced would be reused.
         let mut more = chosen.clone();
         more.insert(at);
         more.extend(refreshes.iter().filter(|newer| **newer < at));

@@ -207,7 +207,7 @@ impl Core {
                 return self.presence.runs_of(job, job.range()).len() as u64;
             }
             // Heartbeats may be slightly stale. If a reported chunk has ended, assume that the next
-            // one runs, unless that one waits for another job.
+            // chunk is running, unless that chunk waits for another job.
             self.presence.running_count(job)
         };
 

@@ -28,7 +28,7 @@ impl Core {
         by_position(records, paging)
     }
 
-    /// Adds the token that admits `reader` to the bulk socket, if the record is that of a storage
+    /// Adds the token that admits `reader` to the bulk socket, if the record belongs to a storage
     /// node.
     pub(in crate::core) fn with_bulk_token(
         &self,
@@ -91,7 +91,7 @@ impl Core {
         let entries_behind = match record.role {
             Role::Master => self.raft.lag(raft_id(record.node)),
             Role::LoadBalancer => {
-                // Entries without events, such as those of the ledger, do not count.
+                // Entries without events, such as ledger entries, do not count.
                 let view = self.presence.balancer(record.node, record.boot);
                 self.watchers
                     .last()

@@ -6,7 +6,7 @@ use wire::Record;
 use wire::limit::BLOCK_SIZE;
 use wire::query::{PAGE_ITEMS_MAX, Page, Paging};
 
-/// The number of a field and the length of its value take at most this many bytes.
+/// Maximum size in bytes of a field's number and the length of its value.
 const ITEM_OVERHEAD: usize = 4;
 
 /// Maximum number of items in the page.
@@ -17,8 +17,8 @@ pub(super) fn limit_of(paging: Paging) -> u32 {
         .clamp(1, PAGE_ITEMS_MAX)
 }
 
-/// Takes items until the page is full; the first always fits. Each item is paired with the key that
-/// requests a page starting at that item.
+/// Adds items until the page is full; the first item always fits. Each item is paired with the key
+/// that requests a page starting at that item.
 pub(super) fn page_of<T: for<'a> Record<'a>>(
     items: impl Iterator<Item = (u64, T)>,
     paging: Paging,
@@ -40,8 +40,8 @@ pub(super) fn page_of<T: for<'a> Record<'a>>(
     page
 }
 
-/// A page whose keys are positions. If the list changes between two pages, an item may be missing
-/// or repeated.
+/// Builds a page whose keys are positions. If the list changes between two pages, an item may be
+/// missing or repeated.
 pub(super) fn by_position<T: for<'a> Record<'a>>(
     items: impl Iterator<Item = T>,
     paging: Paging,
@@ -61,8 +61,8 @@ pub(super) fn after_previous<T>(
     })
 }
 
-/// The items with numbers above the page's key. With `is_newest_first`, those below it, in
-/// descending order.
+/// Returns the items with numbers above the page's key. With `is_newest_first`, returns the items
+/// below the key, in descending order.
 pub(super) fn numbered<T>(
     by_number: &BTreeMap<u64, T>,
     is_newest_first: bool,

@@ -1,7 +1,7 @@
 //! Finds the job or graph that a query names.
 //!
-//! This is the only place that reads a word such as `36`, `last` or `train` as a job, for every
-//! verb and every client.
+//! This is the only place that resolves an argument such as `36`, `last` or `train` to a job, for
+//! every command and every client.
 
 use wire::query::{FindJob, ListCachedJobs, Page};
 use wire::record::JobRecord;
@@ -13,12 +13,12 @@ use super::super::state::access::{may_see, owns};
 use super::super::state::{AcceptedJob, Caller, JobGraph, JobSettings};
 use super::earlier_jobs::{self, CachedJob};
 
-/// Shortest prefix of a uuid that selects a job.
+/// Minimum length of a uuid prefix that selects a job.
 const PREFIX_DIGITS_MIN: usize = 4;
-/// The same for a prefix that looks like a number. A mistyped number must not match a uuid by
-/// chance.
+/// Minimum length of a uuid prefix that selects a job if the prefix looks like a number. A mistyped
+/// number must not match a uuid by chance.
 const NUMERIC_PREFIX_DIGITS_MIN: usize = 8;
-/// Number of jobs that an error lists.
+/// Maximum number of jobs that an error lists.
 const LISTED_MAX: usize = 10;
 
 #[derive(Clone, Copy)]
@@ -73,7 +73,8 @@ impl Core {
         } else if word == "last" {
             self.last(by)
         } else if !word.starts_with('0') && word.bytes().all(|byte| byte.is_ascii_digit()) {
-            // A number is never a name, or its meaning would change when its job is forgotten.
+            // A number is never treated as a name, or its meaning would change when its job is
+            // deleted.
             match self.identified(by, word) {
                 None if word.len() >= NUMERIC_PREFIX_DIGITS_MIN => self.prefixed(by, word)?,
                 found => found,
@@ -93,7 +94,7 @@ impl Core {
         })
     }
 
-    /// Reads a word as a number or a whole uuid.
+    /// Looks up a job or graph by an argument that is its number or its full uuid.
     fn identified(&self, by: Caller, word: &str) -> Option<JobOrGraph<'_>> {
         let id = match word.parse::<u64>() {
             Ok(number) => *self.state.jobs_by_number.get(&number)?,
@@ -120,8 +121,8 @@ impl Core {
             })
     }
 
-    /// The caller's last submission. If that was a graph, the whole graph. Transfers only serve
-    /// other jobs.
+    /// Returns the caller's last submission: the whole graph if it was a graph. Transfers are
+    /// skipped, because they only serve other jobs.
     fn last(&self, by: Caller) -> Option<JobOrGraph<'_>> {
         let is_transfer = |found: &JobOrGraph<'_>| matches!(found, JobOrGraph::Job(job) if job.settings.is_transfer());
         let newest = self.submitted(by).find(|found| !is_transfer(found))?;
@@ -213,7 +214,7 @@ impl Core {
         Err(ErrorReply::new(ErrorCode::InvalidRequest, detail))
     }
 
-    /// The only job or graph whose uuid begins with this word.
+    /// Returns the only job or graph whose uuid begins with `word`.
     fn prefixed(&self, by: Caller, word: &str) -> Result<Option<JobOrGraph<'_>>, ErrorReply> {
         let prefix = word.to_ascii_lowercase().replace('-', "");
         let Some(first) = format!("{prefix:0<32}")
@@ -224,7 +225,7 @@ impl Core {
             return Ok(None);
         };
 
-        // Uuids sort like their digits, so those with the same prefix are adjacent.
+        // Uuids sort like their digits, so uuids with the same prefix are adjacent.
         let has_prefix = |id: &&JobId| id.simple().starts_with(&prefix);
         let jobs = self
             .state

@@ -1,5 +1,5 @@
-//! What running chunks hold and use, according to the heartbeats of their workers, and what the
-//! meter has counted.
+//! The resources that running chunks hold and use according to their workers' heartbeats, and the
+//! usage that the meter has recorded.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use super::super::presence::ReportedRun;
 use super::super::state::{Caller, UsageKey};
 use super::page::by_position;
 
-/// The sum of what these runs use. `None` if none is measured.
+/// Returns the total resource usage of `runs`, or `None` if no run has a measurement.
 pub(super) fn load_of<'a>(runs: impl Iterator<Item = &'a ReportedRun>) -> Option<RunLoad> {
     runs.filter_map(|run| run.load).reduce(RunLoad::plus)
 }
@@ -58,7 +58,7 @@ impl Core {
         by_position(self.state.usage.budgets().filter(may_see).copied(), paging)
     }
 
-    /// What the running chunks of each account hold, with the CPUs that they count as.
+    /// The resources that each account's running chunks hold, with CPUs as they are billed.
     pub(super) fn held_by_accounts(&self) -> BTreeMap<AccountId, Resources> {
         let mut held = BTreeMap::<AccountId, Resources>::new();
         let mut kinds = BTreeMap::new();
@@ -77,7 +77,7 @@ impl Core {
                     resources.cpus_milli = shape.billed_cpus_on(kind);
                 }
                 if shape.requirements.is_preemptible {
-                    // It counts towards pools, but not towards limits.
+                    // A preemptible chunk counts towards pools, but not towards quotas.
                     resources.cpus_milli = 0;
                     resources.gpus_milli = 0;
                 }
@@ -87,7 +87,7 @@ impl Core {
         held
     }
 
-    /// Adds an account's limits, and what it uses of them.
+    /// Adds an account's quotas and its usage of each quota.
     pub(super) fn with_uses(
         &self,
         record: AccountRecord,
@@ -122,7 +122,7 @@ impl Core {
         }
     }
 
-    /// The pools of the cluster: their sizes, and what running chunks hold of them.
+    /// The pools of the cluster: the size of each, and the amount that running chunks hold.
     pub(super) fn pools(&self) -> BTreeMap<String, (u64, u64)> {
         let pools = &self.state.quotas.pools;
         let held = if pools.is_empty() {

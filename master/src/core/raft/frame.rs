@@ -28,7 +28,8 @@ const KINDS: [EntryType; 3] = [
     EntryType::EntryConfChangeV2,
 ];
 const LEARNER: u8 = 1;
-/// Entries per frame. An entry takes at least 5 bytes, so a higher count is invalid.
+/// Maximum number of entries per frame. An entry takes at least 5 bytes, so a higher count is
+/// invalid.
 const ENTRIES_MAX: usize = wire::limit::FRAME_SIZE_MAX / 5;
 
 /// Describes a snapshot in a message. The receiver fetches the snapshot from the sender.
@@ -75,7 +76,7 @@ pub(in crate::core) struct Sender {
     pub boot: BootNonce,
     /// See `State::group`.
     pub group: u64,
-    /// Its clock.
+    /// The time on the sender's clock.
     pub wall: WallTime,
 }
 

@@ -119,7 +119,8 @@ impl Log {
         first
     }
 
-    /// The term of an entry. `None` if it was deleted, unless it was the last deleted one.
+    /// Returns the term of an entry. Returns `None` if the entry was deleted, unless it is the last
+    /// deleted entry.
     pub fn term_of(&self, index: u64) -> Option<u64> {
         if index == self.compacted.0 {
             return Some(self.compacted.1);
@@ -145,7 +146,7 @@ impl Log {
         self.entries.extend(entries.iter().cloned());
     }
 
-    /// The snapshot that must replace the log on disk, if any. Later calls return `None`.
+    /// Takes the snapshot that must replace the log on disk, if any. Later calls return `None`.
     pub(super) fn take_disk_restart(&mut self) -> Option<(u64, u64)> {
         std::mem::take(&mut self.is_disk_behind).then_some(self.compacted)
     }

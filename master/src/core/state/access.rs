@@ -1,4 +1,4 @@
-//! Who may do what. Every message passes `admit`.
+//! Access control. Every message passes `admit`.
 //!
 //! Requests that change the log also pass `check`: when the leader receives them, and again when
 //! they are applied, against the accounts and owners at that moment. A job or file that an account
@@ -22,10 +22,10 @@ use super::{AcceptedJob, Caller, RequestOutcome, State, gateway_account};
 #[derive(Clone, Copy, Debug)]
 pub struct MessageSender {
     pub by: Caller,
-    /// The role of its key. `None` = it uses a local socket, which only those who can read the keys
-    /// can open.
+    /// The role of the sender's key. `None` = the sender uses a local socket, which only users who
+    /// can read the keys can open.
     pub role: Option<Role>,
-    /// The limit of its access token.
+    /// The scope of the sender's access token.
     pub scope: Scope,
 }
 
@@ -36,7 +36,7 @@ impl MessageSender {
     }
 }
 
-/// Refuses a message that its sender may not send. Those that change the log must also pass
+/// Refuses a message that its sender may not send. Messages that change the log must also pass
 /// `check`.
 pub fn admit(state: &State, sender: MessageSender, message: &ToMaster<'_>) -> Result<(), String> {
     let MessageSender { by, role, .. } = sender;
@@ -140,7 +140,7 @@ pub fn admit(state: &State, sender: MessageSender, message: &ToMaster<'_>) -> Re
         | ToMaster::AdoptResults(..)
         | ToMaster::LedgerCommand(..)
         | ToMaster::Lost(..) => Ok(()),
-        // These have no effect.
+        // These messages have no effect.
         ToMaster::Error(..) | ToMaster::FileRequest(..) => Ok(()),
     }
 }
@@ -179,7 +179,8 @@ fn admit_to_chunk(
     }
 }
 
-/// Refuses a query of this kind. Each answer then contains only what the caller may see.
+/// Refuses a query if the sender may not send queries of its kind. Answers to admitted queries
+/// contain only the data that the caller may see.
 fn admit_query(sender: MessageSender, question: &AnyQuestion) -> Result<(), String> {
     let MessageSender { by, role, scope } = sender;
     let is_operator = by.is_operator();
@@ -251,8 +252,8 @@ fn admit_query(sender: MessageSender, question: &AnyQuestion) -> Result<(), Stri
     }
 }
 
-/// Refuses a request that the caller may not make, or that exceeds a limit of its account. Returns
-/// that account, which owns what the request creates.
+/// Refuses a request that the caller may not make, or that exceeds a quota of its account. Returns
+/// that account, which owns the jobs and files that the request creates.
 pub fn check(
     state: &State,
     by: Caller,
@@ -260,7 +261,8 @@ pub fn check(
     request: &LogRequest<'_>,
 ) -> Result<AccountId, RequestOutcome> {
     check_scope(scope, request)?;
-    // Its key would stay in the account of a person who gets this name later.
+    // Otherwise the registered key would remain in the account of a person who gets this name
+    // later.
     if matches!(request, LogRequest::Command(command) if takes_name(command, by.account()))
         && scope < Scope::Admin
     {
@@ -326,7 +328,7 @@ fn check_account(
             .is_some_and(|job| job.settings.port.is_some())
     {
         return Err(RequestOutcome::not_allowed(
-            "to stop a reserved container, delete its reservation: zg ledger reservation sign-delete",
+            "to stop a reserved container, delete its reservation: zg ledger reservation sign-delete RESERVATION",
         ));
     }
 
@@ -405,7 +407,8 @@ fn check_account(
     }
 }
 
-/// An ordinary account may change only its own keys, allocators, secrets and projects.
+/// Refuses a change of access that an ordinary account may not make. It may change only its own
+/// keys, allocators, secrets and projects.
 fn check_access_change(
     state: &State,
     account: AccountId,
@@ -420,7 +423,7 @@ fn check_access_change(
             return Err(needs_operator(account, "start workers for all accounts"));
         }
         AccessChange::SetQuotas { .. } => {
-            return Err(needs_operator(account, "set limits or pools"));
+            return Err(needs_operator(account, "set quotas or pools"));
         }
         AccessChange::ResumeDeletion => return Err(needs_operator(account, "resume deletion")),
         AccessChange::SetBudget { .. } => return Err(needs_operator(account, "set budgets")),
@@ -505,7 +508,8 @@ fn check_scope(scope: Scope, request: &LogRequest<'_>) -> Result<(), RequestOutc
     }
 }
 
-/// A worker may register, leave, and report results of the jobs that it serves.
+/// Refuses a request that a worker may not make. A worker may register, leave, and report results
+/// of the jobs that it serves.
 fn check_worker(
     state: &State,
     audience: Audience,
@@ -621,7 +625,8 @@ fn check_submits(
     })
 }
 
-/// Only an account with a Unix user can have files on the machines of workers.
+/// Refuses host options unless the account has a Unix user. Only such an account can have files on
+/// the machines of workers.
 fn check_host_options(
     state: &State,
     account: AccountId,
@@ -642,7 +647,7 @@ fn check_host_options(
     }
 }
 
-/// Refuses a job that names a payer or a job that is closed to its owner.
+/// Refuses a job that names a payer or another job that its owner may not use.
 fn check_references(
     state: &State,
     account: AccountId,

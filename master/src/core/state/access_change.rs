@@ -105,7 +105,7 @@ impl State {
     }
 
     /// Changes the Unix user of an account for new jobs. A live job keeps its user, because another
-    /// one could not go on with its files.
+    /// user could not continue with its files.
     fn change_unix_user(
         &mut self,
         account: AccountId,
@@ -126,8 +126,8 @@ impl State {
         Ok(changed)
     }
 
-    /// Gives a new job the allocated id of its account. The first account owns some jobs only in
-    /// place of the cluster, and their programs must not get its Unix user.
+    /// Gives a new job the user id that was allocated to its account. The first account owns some
+    /// jobs only on behalf of the cluster, and their programs must not run as its Unix user.
     pub(super) fn keep_unmapped(&mut self, job: JobId) {
         let owner = self.owner_of(&self.jobs[&job]);
         if owner.user_name.is_some() {
@@ -145,7 +145,7 @@ impl State {
         let mut masters = self.members.keys().filter_map(|node| self.nodes.get(node));
         if let Some(master) = masters.find(|master| master.public_key == key) {
             let detail = format!(
-                "this is the key of {}: use zg node remove-master",
+                "this is the key of {0}: use zg node remove-master {0}",
                 master.name
             );
             return Err(RequestOutcome::not_allowed(detail));
@@ -186,7 +186,7 @@ impl State {
             self.files.give(account, heir);
         }
 
-        // The funds of the account have ended, so nothing would pay for their jobs.
+        // The account's funds were closed, so nothing would pay for the jobs that they funded.
         let is_ended = |job: &&AcceptedJob| {
             job.owner == account
                 || job

@@ -18,17 +18,17 @@ use wire::usage::{HOUR_US, ProjectStep};
 use super::super::entry::LogRequest;
 use super::State;
 
-/// Number of events of each account that are kept whatever their age.
+/// Number of events per account that are kept regardless of their age.
 const EVENTS_KEPT: usize = 1_000;
-/// No event is dropped before it has this age.
+/// Minimum age in days at which an event may be dropped.
 pub const EVENT_DAYS: u64 = 30;
-/// An account with so many recent events can only revoke keys.
+/// Maximum number of recent events per account. At this limit, the account can only revoke keys.
 pub const RECENT_EVENTS_MAX: usize = 10_000;
 
-/// Guest workers come and go all day. These events are recorded at most once in
+/// Ephemeral workers join and leave all day. These events are recorded at most once in
 /// `ROUTINE_INTERVAL_US`, so that they never reach `RECENT_EVENTS_MAX`.
-const GUESTS_INVITED: &str = "invite guest workers for allocations";
-const GUESTS_JOINED: &str = "register keys for guest workers";
+const GUESTS_INVITED: &str = "invite ephemeral workers for allocations";
+const GUESTS_JOINED: &str = "register keys for ephemeral workers";
 const GUESTS_UNINVITED: &str = "revoke unused invitations of allocations";
 const ROUTINE_INTERVAL_US: u64 = 3_600_000_000;
 
@@ -41,8 +41,8 @@ fn is_recent(event: &EventRecord, now: WallTime) -> bool {
 }
 
 impl AdminEvents {
-    /// Adds an event. One that cannot be prevented, such as a refusal, is left out if its account
-    /// is far beyond the limit.
+    /// Adds an event. An event that cannot be prevented, such as a refusal, is dropped if its
+    /// account is far beyond the limit.
     pub fn push(&mut self, at: WallTime, account: AccountId, text: String) {
         let events = self.0.entry(account).or_default();
         let surplus = (events.len() + 1).saturating_sub(EVENTS_KEPT);
@@ -56,7 +56,8 @@ impl AdminEvents {
         }
     }
 
-    /// True for an event of guest workers that was recorded a short time ago.
+    /// True if this is a routine event for ephemeral workers that was already recorded a short time
+    /// ago.
     pub fn is_routine(&self, account: AccountId, text: &str, now: WallTime) -> bool {
         let newest_first = self.0.get(&account).into_iter().flatten().rev();
         let mut recent =
@@ -94,7 +95,7 @@ fn quota_text(change: &QuotaChange) -> String {
                     .map_or("none".into(), |amount| kind.text(amount))
             };
             format!(
-                "set the limit '{kind}' of {of} to {}",
+                "set the quota '{kind}' of {of} to {}",
                 setting.map_or("the default".into(), value)
             )
         }
@@ -171,7 +172,7 @@ fn node_name(state: &State, node: NodeId) -> String {
         .map_or_else(|| node.to_string(), wire::record::NodeRecord::full_name)
 }
 
-/// Describes an act on a job, if the job belongs to another account.
+/// Describes an action on a job, if the job belongs to another account.
 fn foreign_job_text(state: &State, account: AccountId, verb: &str, job: JobId) -> Option<String> {
     let known = state
         .jobs

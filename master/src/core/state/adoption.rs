@@ -2,9 +2,9 @@
 //! run.
 //!
 //! The client supplies the records, because the older ones are on storage, where a master cannot
-//! read them while it applies an entry. It gives them the indexes that their rows have in the new
-//! job. It gains nothing by lying: both jobs are its own, the files must belong to the earlier job,
-//! and adopted results are not paid for.
+//! read them while it applies an entry. The client renumbers the records to the indexes that their
+//! rows have in the new job. It gains nothing by forging them: both jobs are its own, the files
+//! must belong to the earlier job, and adopted results are not paid for.
 
 use std::collections::BTreeSet;
 
@@ -52,7 +52,7 @@ impl State {
         Ok(self.finish_changes(adoption.job, changes, applied))
     }
 
-    /// Returns the files that hold the results.
+    /// Checks an adoption, and returns the files that hold the results.
     fn check_adoption(&self, adoption: &Adoption) -> Changed<BTreeSet<FileId>> {
         let find = |job| {
             self.jobs

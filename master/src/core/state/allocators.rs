@@ -9,7 +9,7 @@ use super::outcome::{Changed, RequestOutcome};
 
 const ALLOCATORS_PER_ACCOUNT_MAX: usize = 32;
 
-/// The allocators of each account. Expired ones are dropped when any plan is recorded.
+/// The allocators of each account. Expired allocators are dropped when any plan is recorded.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct Allocators(#[bilrost(1)] BTreeMap<AccountId, Vec<AllocatorRecord>>);
 

@@ -20,8 +20,8 @@ use super::tries::Tries;
 use super::{Changed, RequestOutcome, State};
 
 impl AcceptedJob {
-    /// The segment of these chunks, which must all have ended and not be archived. Otherwise `Err`
-    /// contains the reason.
+    /// Builds the segment of the chunks in `range`, which must all have ended and not be archived.
+    /// Otherwise `Err` contains the reason.
     pub fn segment(&self, range: ChunkRange) -> Result<Segment, String> {
         let number = self.number;
         if range.count == 0
@@ -135,7 +135,7 @@ impl AcceptedJob {
 
     /// Approximate memory of the records in bytes. This counts only memory that archiving can free;
     /// anything else could block new results forever. So it excludes attempt counters, which open
-    /// chunks have too, and copies that have not been compared yet.
+    /// chunks have too, and redundant runs that have not been compared yet.
     pub fn record_bytes(&self) -> u64 {
         if self.is_hidden {
             0
@@ -155,8 +155,8 @@ impl AcceptedJob {
     }
 }
 
-/// The result of a chunk that failed because its workers were lost. It is made up here, because no
-/// attempt reported a result.
+/// The result of a chunk that failed because its workers were lost. It is synthesized here, because
+/// no attempt reported a result.
 const WORKER_LOST: ChunkResult = ChunkResult {
     started_at: None,
     duration_us: 0,

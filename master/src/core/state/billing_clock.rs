@@ -6,13 +6,14 @@ use wire::WallTime;
 #[derive(Clone, Copy, Debug)]
 pub struct BillingClock {
     pub stamp: WallTime,
-    /// See `State::stalled_at`. Jobs that were submitted by then are older than their stamps say.
+    /// See `State::stalled_at`. Jobs that were submitted by then are older than their stamps
+    /// indicate.
     pub stalled_at: WallTime,
 }
 
 impl BillingClock {
-    /// An entry whose stamp is older than an earlier one by so much shows that the clocks were set
-    /// back, in microseconds.
+    /// Minimum amount by which an entry's stamp must precede an earlier stamp for the clocks to
+    /// count as set back, in microseconds.
     pub const STALL_MIN_US: u64 = 1_000_000;
 
     /// The longest time that may have passed since `stamp`, in microseconds.

@@ -32,7 +32,7 @@ struct PackedCanceledRun {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CanceledRun {
     pub worker: NodeId,
-    /// `None` if unknown.
+    /// Start time of the run; `None` if unknown.
     pub started_at: Option<WallTime>,
     pub canceled_at: WallTime,
 }
@@ -67,7 +67,7 @@ impl CanceledRuns {
         self.runs.next(from)
     }
 
-    /// Approximate memory in bytes.
+    /// Returns the approximate memory usage in bytes.
     pub fn bytes(&self) -> u64 {
         (self.runs.len() * RUN_COST) as u64
     }

@@ -18,7 +18,7 @@ use super::{AppliedEntry, JobPlacement, State};
 const TIME_LIMIT_MS: u64 = 20_000;
 
 impl State {
-    /// Starts the jobs of new checks, reports their results, and deletes those of ended checks.
+    /// Starts the jobs of new checks, reports their results, and deletes the jobs of ended checks.
     pub(super) fn serve_checks(&mut self, applied: &mut AppliedEntry<'_>) {
         let Some(ledger) = &self.ledger else { return };
         let mut needed = BTreeSet::new();
@@ -58,7 +58,7 @@ impl State {
             self.cancel_whole(job, applied);
             self.change(job, |job| job.is_hidden = false)
                 .expect("a check is hidden until now");
-            // This fails only if another job of an operator uses it.
+            // Deleting the job fails only if another job of an operator uses its results.
             let _ = self.forget(job);
         }
     }
@@ -113,7 +113,8 @@ impl State {
         }
         .frame(NodeId::NIL, &body);
 
-        // A command that is no valid job has no result on any node, so it decides nothing.
+        // A command that is not a valid job produces no result on any node, so the check has no
+        // effect.
         let Ok(submit) = submit_of(&frame) else {
             return;
         };

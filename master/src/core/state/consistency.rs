@@ -2,7 +2,7 @@
 
 use wire::DecodeError;
 
-/// Fails with `what` unless a snapshot is consistent in some respect.
+/// Fails with the message `what` unless `is_consistent` is true.
 pub(super) fn require(is_consistent: bool, what: &'static str) -> Result<(), DecodeError> {
     if is_consistent {
         Ok(())

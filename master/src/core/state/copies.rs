@@ -1,10 +1,11 @@
-//! Copies of a job: different nodes run the same chunks, and their outputs are compared.
+//! Redundant runs of a job: different nodes run the same chunks, and their outputs are compared.
 //!
-//! A job has copies if it requests `redundancy`, or while it runs on nodes bought through a market
-//! agreement. The original job then runs nothing itself. A chunk is decided when more than half of
-//! the requested copies have produced the same output, and its other runs are canceled. Without a
-//! majority it runs once more on a worker of a further owner, or else it fails. The outputs of
-//! copies are hidden until the job has ended, so that a worker cannot plagiarize another.
+//! A job has redundant runs if it requests `redundancy`, or while it runs on nodes rented through a
+//! market agreement. Each redundant run is a job of its own, and the original job then runs nothing
+//! itself. A chunk is decided when more than half of the requested runs have produced the same
+//! output, and it is then canceled in the other runs. Without a majority, the chunk runs once more
+//! on a worker of another owner, or else it fails. The outputs of redundant runs are hidden until
+//! the job has ended, so that a worker cannot plagiarize another.
 //!
 //! Comparing never changes pay. Under an agreement, a wrong output costs its seller reputation.
 
@@ -26,14 +27,14 @@ use super::job::{JobChanges, JobPlacement};
 use super::paid::protocol_of;
 use super::{AcceptedJob, AppliedEntry, RequestOutcome, State};
 
-/// Maximum number of requested copies of a job, and of those that are added for chunks without a
-/// majority.
+/// Maximum number of redundant runs that a job may request. The same limit applies to the runs that
+/// are added for chunks without a majority.
 const REDUNDANCY_MAX: u32 = 100;
-/// Maximum number of chunks in a job with copies. Their results stay in memory until they are
-/// compared.
+/// Maximum number of chunks in a job with redundant runs. Their results stay in memory until they
+/// are compared.
 pub(super) const COMPARED_MAX: u64 = 1_000_000;
 
-/// The owner of workers. Owners may not see each other's copies.
+/// The owner of workers. Owners may not see each other's redundant runs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum NodeOwner {
     /// A node that belongs to no account.
@@ -42,7 +43,7 @@ enum NodeOwner {
 }
 
 impl AcceptedJob {
-    /// The `submit_job` message of the next copy.
+    /// The `submit_job` message of the next redundant run.
     fn frame_of_copy(&self, copy: JobId, seller: Option<Name>) -> Vec<u8> {
         let is_open = |after: &&Dependency| self.dependencies.jobs().any(|open| open == after.job);
         let added = JobCopy {
@@ -68,7 +69,7 @@ impl AcceptedJob {
         )
     }
 
-    /// The seller who runs this copy under an agreement.
+    /// The seller who runs this redundant run under an agreement.
     fn seller(&self) -> Option<Name> {
         self.settings.copy.as_ref()?.seller.map(Name::of)
     }
@@ -89,7 +90,7 @@ impl AcceptedJob {
 }
 
 impl State {
-    /// The original job of a copy, as long as their outputs are being compared.
+    /// The original job of a redundant run, as long as their outputs are being compared.
     fn original(&self, copy: JobId) -> Option<&AcceptedJob> {
         let original = self
             .jobs
@@ -97,7 +98,7 @@ impl State {
         original.copies.contains(&copy).then_some(original)
     }
 
-    /// The copy of a job that a seller runs, as long as it is being compared.
+    /// The redundant run of a job that a seller runs, as long as it is being compared.
     fn copy_for(&self, job: JobId, seller: Name) -> Option<JobId> {
         self.jobs[&job]
             .copies
@@ -106,7 +107,8 @@ impl State {
             .find(|copy| self.jobs[copy].seller() == Some(seller))
     }
 
-    /// The job number that the job's programs see. For a copy, this is the number of the original.
+    /// The job number that the job's programs see. For a redundant run, this is the number of the
+    /// original.
     pub fn number_for_programs(&self, job: &AcceptedJob) -> u64 {
         job.settings
             .copy
@@ -114,8 +116,8 @@ impl State {
             .map_or(job.number, |copy| copy.original_number)
     }
 
-    /// Refuses a job that has too many chunks to compare, or needs more copies than there are
-    /// owners of workers.
+    /// Refuses a job that has too many chunks to compare, or needs more redundant runs than there
+    /// are owners of workers.
     pub(super) fn check_redundancy(
         &self,
         spec: &JobSpec,
@@ -169,10 +171,10 @@ impl State {
             .map_or(NodeOwner::Itself(node), NodeOwner::Account)
     }
 
-    /// Creates the copies of a new job that requests redundancy.
+    /// Creates the redundant runs of a new job.
     pub(super) fn add_redundant_copies(&mut self, job: JobId, applied: &mut AppliedEntry<'_>) {
         let known = self.jobs.get_mut(&job).expect("the job exists");
-        // Its dependencies may have failed already.
+        // The job's dependencies may have failed already.
         let Some(count) = known.settings.redundancy.filter(|_| known.is_live()) else {
             return;
         };
@@ -185,9 +187,9 @@ impl State {
         self.report_control(job, applied);
     }
 
-    /// Divides the allowed workers among the copies of a redundant job, so that no two run on
-    /// workers of the same owner. An owner stays with its copy. Copies that were added later get no
-    /// new workers.
+    /// Divides the allowed workers among the redundant runs of a job, so that no two runs use
+    /// workers of the same owner. An owner stays assigned to the same run. Runs that were added
+    /// later get no new workers.
     pub(super) fn place_copies(&mut self, id: JobId, applied: &mut AppliedEntry<'_>) {
         let job = &self.jobs[&id];
         let admitted = self.admitted_hosts(job);
@@ -239,7 +241,7 @@ impl State {
         }
     }
 
-    /// Runs the checks of agreements, and then their jobs on the nodes that they have bought.
+    /// Runs the checks of agreements, and then their jobs on the nodes that they have rented.
     pub(super) fn serve_agreements(&mut self, applied: &mut AppliedEntry<'_>) {
         self.serve_checks(applied);
         let Some(ledger) = &self.ledger else { return };
@@ -294,7 +296,7 @@ impl State {
         }
     }
 
-    /// Adds a copy. It runs the chunks of `only`, or else all that are open.
+    /// Adds a redundant run for the chunks in `only`, or else for all open chunks.
     fn add_copy(
         &mut self,
         job: JobId,
@@ -304,8 +306,8 @@ impl State {
         applied: &mut AppliedEntry<'_>,
     ) {
         let holder = seller.map_or(self.jobs[&job].copies.len() as u64 + 1, |seller| seller.0);
-        // The first choice can be taken: anybody can predict it, and an earlier copy may have been
-        // kept.
+        // The first choice of uuid may be taken: anybody can predict it, and an earlier redundant
+        // run may have been kept.
         let mut copy = JobId(ledger::copy_id(job.0, holder));
         while self.jobs.contains_key(&copy)
             || self.graphs.contains_key(&copy)
@@ -377,7 +379,8 @@ impl State {
         });
     }
 
-    /// Cancels the copies of a job that continues without them. Its open chunks return to waiting.
+    /// Cancels the redundant runs of a job that continues without them. Its open chunks return to
+    /// waiting.
     fn end_copies(&mut self, job: JobId, applied: &mut AppliedEntry<'_>) {
         let copies = std::mem::take(&mut self.jobs.get_mut(&job).expect("the job exists").copies);
         for copy in &copies {
@@ -387,8 +390,8 @@ impl State {
         self.report_control(job, applied);
     }
 
-    /// Deletes the copies of an ended job. Copies that disagreed with the majority are kept for
-    /// inspection.
+    /// Deletes the redundant runs of an ended job. Redundant runs that disagreed with the majority
+    /// are kept for inspection.
     pub(super) fn forget_copies(
         &mut self,
         job: JobId,
@@ -399,9 +402,9 @@ impl State {
 
         for copy in copies {
             self.change(*copy, |copy| copy.is_hidden = false)
-                .expect("the copy exists");
+                .expect("the redundant run exists");
             if !self.jobs[copy].has_differed {
-                // This fails, and the copy stays, if another job uses its results.
+                // This fails, and the redundant run is kept, if another job uses its results.
                 let _ = self.forget(*copy);
             }
 
@@ -416,7 +419,8 @@ impl State {
         }
     }
 
-    /// Reports to the ledger the sellers whose copies had wrong outputs. The comparison is over.
+    /// Reports to the ledger the sellers whose redundant runs had wrong outputs. Called after the
+    /// comparison has ended.
     fn report_wrong_sellers(
         &mut self,
         job: JobId,
@@ -429,7 +433,7 @@ impl State {
         let original = &self.jobs[&job];
         let copies = copies.iter().map(|copy| &self.jobs[copy]);
 
-        // A program that is not deterministic outvotes each copy sooner or later.
+        // With a nondeterministic program, every redundant run is outvoted sooner or later.
         let agreeing = copies.clone().filter(|copy| !copy.has_differed).count();
         if agreeing * 2 <= original.requested_copies as usize {
             return;
@@ -451,9 +455,9 @@ impl State {
         }
     }
 
-    /// Propagates ended chunks between a job and its copies. If the job is a copy, compares its
-    /// ended chunks with the other copies. If it is an original, cancels its ended chunks in all
-    /// copies. Returns the other jobs that changed.
+    /// Propagates ended chunks between a job and its redundant runs. For a redundant run, compares
+    /// its ended chunks with the other runs. For an original job, cancels its ended chunks in all
+    /// its redundant runs. Returns the other jobs that changed.
     pub(super) fn follow_copies(
         &mut self,
         job: JobId,

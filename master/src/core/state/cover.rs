@@ -1,4 +1,4 @@
-//! The funds and budgets that must cover the chunks of a job, and what a chunk takes from them.
+//! The funds and budgets that must cover the chunks of a job, and the cost of a chunk for each.
 //!
 //! The leader divides them among the jobs (`core/cover.rs`), and the log records the outcome.
 
@@ -14,10 +14,11 @@ use super::{AcceptedJob, AppliedEntry, State};
 /// The time for which each running chunk must be covered. That is enough for the time until the
 /// next report, and for a paid chunk to stop.
 pub(crate) const COVERED_MS: u64 = 60_000;
-/// The chunks on a worker count as at most so many times its CPUs: by CPUs, memory and slots.
+/// Maximum ratio of the CPUs billed for a worker's chunks to the worker's CPUs. They can be billed
+/// once each for CPUs, memory and slots.
 const BILLED_FACTOR_MAX: u64 = 3;
 
-/// An amount of time that running chunks use up.
+/// A fund or a budget: an amount of time that running chunks use up.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Source {
     Fund(ProtocolKey),
@@ -41,8 +42,8 @@ impl State {
             .chain(job.protocol().map(Source::Fund))
     }
 
-    /// What is left of a source, in microseconds of its unit. `None` if that covers whatever the
-    /// workers can run, so that it need not be divided.
+    /// The remaining balance of a source, in microseconds of its unit. `None` if the balance covers
+    /// everything that the workers can run, so that it need not be divided.
     pub(crate) fn scarce_left_us(&self, source: Source) -> Option<u64> {
         let left_us = match source {
             Source::Fund(ProtocolKey { owner, researcher }) => {
@@ -55,12 +56,13 @@ impl State {
             BudgetUnit::Gpu => total.gpus_milli,
         });
 
-        // The first worker to come may have any size.
+        // There are no workers yet, and the first one to join may have any size.
         let is_scarce = capacity_milli == 0 || left_us < capacity_milli.saturating_mul(COVERED_MS);
         is_scarce.then_some(left_us)
     }
 
-    /// The most thousandths of the unit that a chunk counts as, on any worker that may run it.
+    /// The maximum amount that a chunk is billed for on any worker that may run it, in thousandths
+    /// of the unit.
     pub(crate) fn billed_milli(&self, job: &AcceptedJob, unit: BudgetUnit) -> u64 {
         let mut shape = job.shape();
         if unit == BudgetUnit::Gpu {
@@ -84,7 +86,7 @@ impl State {
             Some(shape.billed_cpus_on(&kind).min(*cpus_milli))
         });
 
-        // A checkup holds no CPUs.
+        // A self-test holds no CPUs.
         serving
             .chain(admitted)
             .fold(shape.cpus_milli.max(1), u64::max)
@@ -116,7 +118,7 @@ impl State {
         }
 
         if cover.is_stopped {
-            // The owner releases the original, and with it all copies.
+            // Releasing the original job also releases all its redundant runs.
             for id in [original, cover.job] {
                 let hold = JobChange {
                     job: id,

@@ -9,11 +9,11 @@ use wire::{JobId, WallTime};
 
 use super::job::AcceptedJob;
 
-/// Maximum size of a definition in one reply, in bytes. Larger ones move to files as soon as their
-/// jobs have ended.
+/// Maximum size of a definition in one reply, in bytes. Larger definitions move to files as soon as
+/// their jobs have ended.
 const SIZE_MAX: usize = 256 << 10;
-/// Maximum total size of definitions, in bytes. Beyond it, the oldest are dropped even if they are
-/// not archived.
+/// Maximum total size of definitions, in bytes. Beyond this size, the oldest definitions are
+/// dropped even if they are not archived.
 const BYTES_MAX: usize = 256 << 20;
 
 /// The ended jobs with a definition in memory, ordered by end time.

@@ -17,9 +17,9 @@ use wire::{AccountId, Audience, ClientKey, KeyKind, NodeId, Role, Scope, WallTim
 use super::allocators::Allocators;
 use super::outcome::{Changed, RequestOutcome};
 
-/// The first account has an id too.
+/// Maximum number of accounts. One user id is reserved for the first account.
 const ACCOUNTS_MAX: u32 = USER_ID_COUNT - 1;
-/// Number of a key's origins that its record lists.
+/// Maximum number of a key's origins that its record lists.
 const ORIGINS_MAX: usize = 16;
 /// Maximum number of keys. Load balancers and storage nodes receive all of them in one message.
 const KEYS_MAX: usize = 18_000;
@@ -28,8 +28,8 @@ const _: () = assert!(
         <= wire::limit::FRAME_SIZE_MAX - 1024
 );
 
-/// The ledger's accounts of the operators, the gateways and the contracts, and the words for all
-/// accounts.
+/// Reserved names: the ledger accounts of the operators, gateways and contracts, and the names that
+/// mean "all accounts".
 const RESERVED: [&str; 7] = [
     ledger::OPERATOR_ACCOUNT,
     ledger::GATEWAY_ACCOUNT,
@@ -48,7 +48,7 @@ pub enum Caller {
     Operator(AccountId),
     /// The key of any other account.
     Account(AccountId),
-    /// A worker, and those whom its invitation lets it serve.
+    /// A worker, and the accounts that its invitation lets it serve.
     Worker(Audience),
     /// The holder of this invitation.
     Invited(ClientKey),
@@ -77,7 +77,7 @@ impl Caller {
 /// The purpose of a key.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Oneof, bilrost::Message)]
 enum KeyUse {
-    /// The key belongs to this node, or to a person if its role is `Client`.
+    /// The key belongs to the given node, or to a person if its role is `Client`.
     #[bilrost(tag(1), message)]
     Holder {
         node: NodeId,
@@ -113,19 +113,21 @@ struct ListedKey {
     /// The invitation with which the key was registered.
     #[bilrost(4)]
     invitation: Option<ClientKey>,
-    /// The key that made this token or invitation, or the invitation that this key used. If that
-    /// one is no longer listed, its maker.
+    /// The key that created this token or invitation, or the invitation that this key used. If that
+    /// key is no longer listed, its own creator takes its place.
     #[bilrost(5)]
     made_by: Option<ClientKey>,
     #[bilrost(6)]
     added_at: WallTime,
-    /// True for the key of a guest worker, and for an invitation that admits only guests.
+    /// True for the key of an ephemeral worker, and for an invitation that admits only ephemeral
+    /// workers.
     #[bilrost(7)]
     is_guest: bool,
     /// The name of the allocation that an invitation is for.
     #[bilrost(8)]
     allocation: Option<String>,
-    /// Whom a worker may serve, if that differs from what `audience` derives from its account.
+    /// The accounts that a worker may serve, if they differ from the default that `audience`
+    /// derives from its account.
     #[bilrost(9)]
     serves: Option<Audience>,
     /// The operator who has invited a worker of the cluster.
@@ -152,13 +154,14 @@ struct DirectoryAccount {
 struct FirstUser {
     #[bilrost(1)]
     user: Option<NamedUser>,
-    /// True if it is the user who has started the cluster, and no operator has changed it since.
+    /// True if this is the user who started the cluster, and no operator has changed the mapping
+    /// since.
     #[bilrost(2)]
     is_starter: bool,
 }
 
 /// The account of the gateways. Outside the ledger, its only extra rights are to look up the owner
-/// of a token and to end sessions of the web page.
+/// of a token and to end dashboard sessions.
 pub fn gateway_account() -> AccountId {
     ledger::GATEWAY_ACCOUNT.parse().expect("it is a valid name")
 }
@@ -166,7 +169,7 @@ pub fn gateway_account() -> AccountId {
 /// All accounts and keys. Names of accounts are never used again.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct AccountDirectory {
-    /// Incremented with each change.
+    /// The version of the directory, incremented with each change.
     #[bilrost(1)]
     pub version: u64,
     #[bilrost(2)]
@@ -175,10 +178,10 @@ pub struct AccountDirectory {
     removed: BTreeSet<AccountId>,
     #[bilrost(4)]
     keys: BTreeMap<ClientKey, ListedKey>,
-    /// Not counted in `version`.
+    /// The running allocators. Their changes do not increment `version`.
     #[bilrost(6)]
     pub allocators: Allocators,
-    /// `None` = it has never been set.
+    /// The Unix user of the first account; `None` if it has never been set.
     #[bilrost(7)]
     first_user: Option<FirstUser>,
 }
@@ -211,7 +214,7 @@ impl AccountDirectory {
         }
     }
 
-    /// A person who is logged in as this account.
+    /// Returns the caller for a person who is logged in as `account`.
     pub fn caller_of(&self, account: AccountId) -> Caller {
         if self.is_operator(account) {
             Caller::Operator(account)
@@ -224,7 +227,7 @@ impl AccountDirectory {
         account.is_first() || self.accounts.get(&account).is_some_and(|it| it.is_operator)
     }
 
-    /// Those whom the worker with this key may serve.
+    /// The accounts that the worker with this key may serve.
     pub fn audience(&self, key: ClientKey) -> Audience {
         self.keys
             .get(&key)
@@ -249,7 +252,7 @@ impl AccountDirectory {
         }
     }
 
-    /// The scope of a key. The rights of its account still apply.
+    /// Returns the scope of a key. The key is also limited by the rights of its account.
     pub fn scope(&self, key: ClientKey) -> Scope {
         match self.keys.get(&key) {
             Some(ListedKey {
@@ -342,7 +345,7 @@ impl AccountDirectory {
         (self.accounts.len() + self.removed.len()) as u32 + 1
     }
 
-    /// The guest workers that have keys. Some may not have registered yet.
+    /// The ephemeral workers that have keys. Some may not have registered yet.
     pub fn guests(&self) -> impl Iterator<Item = NodeId> {
         self.keys
             .values()
@@ -360,8 +363,8 @@ impl AccountDirectory {
             .is_some_and(|key| key.allocation.is_some())
     }
 
-    /// Drops the key of a guest, and the invitation of its allocation. Returns false if the node is
-    /// not a guest.
+    /// Drops the key of an ephemeral worker, and the invitation of its allocation. Returns false if
+    /// the node is not an ephemeral worker.
     pub(super) fn drop_guest(&mut self, node: NodeId) -> bool {
         let is_own = |key: &ListedKey| key.is_guest && key.usage == KeyUse::Holder { node };
         let Some(invitation) = self
@@ -380,7 +383,7 @@ impl AccountDirectory {
         true
     }
 
-    /// Removes an account and revokes its keys, and those of its workers.
+    /// Removes an account, and revokes its keys and the keys of its workers.
     pub(super) fn remove(&mut self, account: AccountId) -> Changed {
         if self.is_operator(account) {
             self.set_operator(account, false)?;
@@ -397,8 +400,8 @@ impl AccountDirectory {
         Ok(self.changed(1))
     }
 
-    /// Removes the matching keys from the list. The keys that they made then count as made by their
-    /// makers.
+    /// Removes the matching keys from the list. A key that was created by a removed key is then
+    /// attributed to the removed key's creator.
     fn drop_keys(&mut self, is_dropped: impl Fn(&ClientKey, &ListedKey) -> bool) {
         let dropped: BTreeMap<ClientKey, ListedKey> = self
             .keys
@@ -428,8 +431,8 @@ impl AccountDirectory {
     }
 
     /// Revokes a key, with the tokens and invitations that it has made. `with_joined` also revokes
-    /// the keys that joined through them, and so on, except those of masters. The last operator key
-    /// is never revoked.
+    /// the keys that joined through them, and so on, except the keys of masters. The last operator
+    /// key is never revoked.
     pub(super) fn revoke(&mut self, key: ClientKey, with_joined: bool) -> Changed {
         if !self.keys.contains_key(&key) {
             return refuse("unknown key: see zg key list and zg token list");
@@ -466,8 +469,8 @@ impl AccountDirectory {
         Ok(self.changed(count as u64))
     }
 
-    /// Grants or withdraws the rights of an operator. The tokens and invitations that the account
-    /// has made for others end with these rights.
+    /// Grants or withdraws the rights of an operator. Withdrawing them also revokes the tokens and
+    /// invitations that the account has created for others.
     pub(super) fn set_operator(&mut self, account: AccountId, is_operator: bool) -> Changed {
         if account.is_first() && !is_operator {
             return refuse(format!(
@@ -645,7 +648,7 @@ impl AccountDirectory {
         })
     }
 
-    /// The sessions of the web page that were begun with a token, and have ended.
+    /// The dashboard sessions that were started with a token and have ended.
     pub fn ended_sessions(&self, key: ClientKey) -> EndedSessions {
         if let Some(KeyUse::Token { ended_sessions, .. }) =
             self.keys.get(&key).map(|key| &key.usage)
@@ -656,7 +659,7 @@ impl AccountDirectory {
         }
     }
 
-    /// Ends a session of the web page. Those of a token that is gone have ended with it.
+    /// Ends a dashboard session. If the token was deleted, its sessions have already ended.
     pub(super) fn end_session(&mut self, key: ClientKey, session: u64) -> u64 {
         if let Some(KeyUse::Token { ended_sessions, .. }) =
             self.keys.get_mut(&key).map(|key| &mut key.usage)
@@ -667,7 +670,7 @@ impl AccountDirectory {
         }
     }
 
-    /// The records of all accounts. That of the first account comes first.
+    /// The records of all accounts, starting with the first account.
     pub fn records(&self) -> impl Iterator<Item = AccountRecord> + '_ {
         std::iter::once(&AccountId::First)
             .chain(self.accounts.keys())
@@ -705,7 +708,7 @@ impl ListedKey {
         }
     }
 
-    /// Those whom a worker with this key may serve.
+    /// The accounts that a worker with this key may serve.
     fn audience(&self) -> Audience {
         self.serves.unwrap_or(match self.account {
             AccountId::First => Audience::Everybody,
@@ -718,7 +721,7 @@ impl ListedKey {
         self.serves = Some(audience).filter(|audience| *audience != self.audience());
     }
 
-    /// True if the key is, or was, that of a person or a node.
+    /// True if the key belongs, or belonged, to a person or a node.
     fn has_holder(&self) -> bool {
         matches!(self.usage, KeyUse::Holder { .. } | KeyUse::Revoked)
     }
@@ -730,7 +733,7 @@ impl ListedKey {
         )
     }
 
-    /// `None` if the key is no longer usable.
+    /// Returns the record of a key, or `None` if the key is no longer usable.
     fn record(&self, key: ClientKey, origins: Vec<ClientKey>) -> Option<KeyRecord> {
         let common = KeyRecord {
             key,

@@ -7,7 +7,7 @@ use super::super::entry::RecordedFile;
 use super::{Changed, RequestOutcome, State};
 
 impl State {
-    /// Makes these files readable to the accounts with which the job is shared.
+    /// Makes `files` readable to the accounts with which the job is shared.
     pub(super) fn show_files(&mut self, id: JobId, files: impl IntoIterator<Item = FileId>) {
         if self.jobs[&id].shared_with.is_empty() {
             return;
@@ -59,7 +59,7 @@ impl State {
         account: AccountId,
     ) -> Changed<bool> {
         let RecordedFile { file, parts, by } = recorded;
-        // Storage nodes only report copies. Only clients and workers renew a file's time of last
+        // Storage nodes only report replicas. Only clients and workers renew a file's time of last
         // use.
         if self
             .nodes

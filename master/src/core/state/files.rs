@@ -1,10 +1,10 @@
-//! Stored files: their copies, references to them, and their deletion.
+//! Stored files: their replicas, references to them, and their deletion.
 //!
 //! A file is kept while something references it: a job that has not ended (its inputs), a job that
 //! has not been deleted (its outputs), a tree (its parts), or the ledger (archived rows). Without
 //! references it is kept until its pin ends and for some time after its last use. Then it is
-//! *condemned*: it cannot be used any more, and storage nodes delete their copies. Uploading it
-//! again before the last copy is gone restores it.
+//! *condemned*: it cannot be used any more, and storage nodes delete their replicas. Uploading it
+//! again before the last replica is gone restores it.
 //!
 //! References are counted while entries are applied, and time comes from the entries' stamps, so
 //! all masters agree.
@@ -22,16 +22,17 @@ use super::outcome::{Changed, RequestOutcome};
 /// request.
 const CONDEMNED_AT_ONCE_MAX: usize = 1_000;
 
-/// Approximate memory of a file's record with one holder and its name, in bytes.
+/// Approximate memory of a file's record with one holding account and its name for the file, in
+/// bytes.
 const FILE_COST: u64 = 512;
 
-/// The bytes in the masters that each holder of a file is charged with.
+/// The masters' memory that is charged to each account that holds a file, in bytes.
 pub(super) fn state_bytes_of_file(num_parts: usize) -> u64 {
     FILE_COST + (num_parts * size_of::<FileId>()) as u64
 }
 
-/// What the files of an account take, in bytes. Each holder of a file counts all of it, and copies
-/// do not count.
+/// The space that an account's files use, in bytes. Each account that holds a file is charged its
+/// full size, regardless of the number of replicas.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct FileTally {
     pub stored: u64,
@@ -50,7 +51,7 @@ pub struct TrackedFile {
     pub length: u64,
     #[bilrost(4)]
     pub class: FileClass,
-    /// Storage nodes that have a durable copy, sorted.
+    /// Storage nodes that have a durable replica, sorted.
     #[bilrost(tag(5), encoding(packed))]
     pub copies: Vec<NodeId>,
     #[bilrost(6)]
@@ -81,7 +82,7 @@ pub struct TrackedFile {
 struct FileHold {
     #[bilrost(1)]
     account: AccountId,
-    /// Name under which the account stored it; may be empty.
+    /// The name under which the account stored the file; may be empty.
     #[bilrost(tag(2), encoding(plainbytes))]
     name: Vec<u8>,
     #[bilrost(3)]
@@ -93,7 +94,7 @@ impl TrackedFile {
         self.holders.iter().find(|hold| hold.account == account)
     }
 
-    /// The account's hold, which is added if it has none.
+    /// Returns the account's hold on the file, and adds one if the account has none.
     fn hold_for(&mut self, account: AccountId) -> &mut FileHold {
         let position = self.holders.partition_point(|hold| hold.account < account);
         if self.hold_of(account).is_none() {
@@ -108,7 +109,7 @@ impl TrackedFile {
         &mut self.holders[position]
     }
 
-    /// The end of the last pin.
+    /// Returns the time at which the file's last pin expires.
     fn pinned_until(&self) -> Option<WallTime> {
         self.holders
             .iter()
@@ -121,7 +122,7 @@ impl TrackedFile {
         (self.hash, self.length) == (file.hash, file.length)
     }
 
-    /// Returns false if all these nodes have copies already.
+    /// Records replicas on `nodes`. Returns false if all of the nodes already have a replica.
     fn add_copies(&mut self, nodes: impl IntoIterator<Item = NodeId>) -> bool {
         let before = self.copies.len();
         self.copies.extend(nodes);
@@ -130,15 +131,15 @@ impl TrackedFile {
         self.copies.len() > before
     }
 
-    /// Time since which the file is neither referenced nor pinned. `None` if it is referenced or
-    /// being deleted.
+    /// Returns the time since which the file has been neither referenced nor pinned, or `None` if
+    /// it is referenced or being deleted.
     pub fn idle_since(&self) -> Option<WallTime> {
         (self.needed_by == 0 && !self.is_condemned)
             .then(|| self.wanted_at.max(self.pinned_until().unwrap_or_default()))
     }
 
-    /// True if the file has too few copies, not counting those on drained nodes. False if it is
-    /// condemned, or has no copy left to copy from.
+    /// True if the file is under-replicated, not counting replicas on drained nodes. False if it is
+    /// condemned, or has no replica left to replicate from.
     fn is_short(&self, leaving: &BTreeSet<NodeId>, copies_wanted: usize) -> bool {
         let staying = self
             .copies
@@ -155,28 +156,29 @@ impl TrackedFile {
 pub struct FileTable {
     #[bilrost(1)]
     by_id: BTreeMap<FileId, TrackedFile>,
-    /// In the order in which they were recorded.
+    /// The files, in the order in which they were recorded.
     #[bilrost(ignore)]
     pub by_number: BTreeMap<u64, FileId>,
     /// Number of the newest file, which may have been deleted since.
     #[bilrost(2)]
     pub last_number: u64,
-    /// Drained storage nodes, whose copies do not count.
+    /// Drained storage nodes, whose replicas do not count.
     #[bilrost(ignore)]
     pub leaving: BTreeSet<NodeId>,
     /// Removed storage nodes. Receipts that they issued are ignored, until they register again.
     #[bilrost(tag(3), encoding(packed))]
     pub gone: BTreeSet<NodeId>,
-    /// Required copies of each file. This is a setting, not part of the log.
+    /// Required number of replicas of each file. This is a setting, not part of the log.
     #[bilrost(ignore)]
     copies_wanted: usize,
-    /// Files with fewer than `copies_wanted` copies.
+    /// Files with fewer than `copies_wanted` replicas.
     #[bilrost(ignore)]
     pub short: BTreeSet<FileId>,
-    /// Files without any copy. They stay until they are stored again or are no longer referenced.
+    /// Files without any replica. They stay until they are stored again or are no longer
+    /// referenced.
     #[bilrost(ignore)]
     pub lost: BTreeSet<FileId>,
-    /// Files that users have deleted. They stay until every storage node has dropped its copy.
+    /// Files that users have deleted. They stay until every storage node has dropped its replica.
     #[bilrost(ignore)]
     pub removed: BTreeSet<FileId>,
     /// Unreferenced files, by the time at which they became idle.
@@ -194,7 +196,7 @@ pub struct IdleFile {
 }
 
 impl FileTable {
-    /// A file that can be used, that is, one that is not being deleted.
+    /// Returns a file if it can be used, that is, if it is not being deleted.
     pub fn get(&self, id: FileId) -> Option<&TrackedFile> {
         self.by_id.get(&id).filter(|file| !file.is_condemned)
     }
@@ -213,7 +215,7 @@ impl FileTable {
             .map(|(id, file)| (*id, file))
     }
 
-    /// Sets the required copies of each file.
+    /// Sets the required number of replicas of each file.
     pub fn set_copies(&mut self, copies: usize) {
         if self.copies_wanted != copies {
             self.copies_wanted = copies;
@@ -251,7 +253,7 @@ impl FileTable {
             .count()
     }
 
-    /// Removes a storage node with all its copies.
+    /// Removes a storage node with all its replicas.
     pub fn forget_node(&mut self, node: NodeId) {
         let held = self
             .by_id
@@ -259,7 +261,7 @@ impl FileTable {
             .filter(|(_, file)| file.copies.contains(&node));
         let held: Vec<FileId> = held.map(|(id, _)| *id).collect();
         self.drop_copies(node, &held, true)
-            .expect("lost copies can always be removed");
+            .expect("lost replicas can always be removed");
         self.set_leaving(node, false);
         self.gone.insert(node);
     }
@@ -275,7 +277,8 @@ impl FileTable {
             .collect()
     }
 
-    /// The file with the contents of the results in this one, unless that was dropped.
+    /// Returns the file with the contents of the results in file `id`, unless the contents were
+    /// dropped.
     pub fn contents_of(&self, id: FileId) -> Option<FileId> {
         let file = self
             .get(id)
@@ -283,13 +286,13 @@ impl FileTable {
         file.parts.first().copied()
     }
 
-    /// These files, and their `contents_of`.
+    /// Returns `files` together with the `contents_of` each file.
     pub fn with_contents(&self, files: impl IntoIterator<Item = FileId>) -> Vec<FileId> {
         let both = |file| [Some(file), self.contents_of(file)];
         files.into_iter().flat_map(both).flatten().collect()
     }
 
-    /// Deletes the `contents_of` a file, which has some, and returns their id.
+    /// Deletes the `contents_of` a file, which must exist, and returns its id.
     pub fn drop_contents(&mut self, id: FileId, stamp: WallTime) -> FileId {
         let contents = self.change(id, |file| file.parts.remove(0));
         let contents = contents.expect("the file exists");
@@ -305,8 +308,8 @@ impl FileTable {
             .is_some_and(|tree| tree.parts.binary_search(&part).is_ok())
     }
 
-    /// The record that an account sees, with its own name and pin. Operators see those of others if
-    /// they have none.
+    /// The record that an account sees, with its own name and pin for the file. An operator who
+    /// does not hold the file sees another account's name and pin.
     pub fn record(&self, id: FileId, account: AccountId) -> Option<FileRecord> {
         let file = self.get(id)?;
         let seen = || {
@@ -418,7 +421,7 @@ impl FileTable {
         })
     }
 
-    /// Records additional copies of an existing file. Returns false if there are none.
+    /// Records additional replicas of an existing file. Returns false if no replica is new.
     pub fn add_copies(&mut self, file: &StoredFile) -> bool {
         if !self
             .by_id
@@ -474,10 +477,10 @@ impl FileTable {
         self.forget_if_gone(id);
     }
 
-    /// Removes a node's copies of these files. Unless the copies are lost, the node may drop only
-    /// condemned or unknown files. If any file is still in use, nothing is removed. Instead, the
-    /// node is recorded as having a copy of each file in use, because the log may have lacked these
-    /// copies.
+    /// Removes a node's replicas of these files. Unless the replicas are lost, the node may drop
+    /// only condemned or unknown files. If any file is still in use, nothing is removed. Instead,
+    /// the node is recorded as having a replica of each file in use, because these replicas may
+    /// have been missing from the log.
     pub fn drop_copies(&mut self, node: NodeId, files: &[FileId], are_lost: bool) -> Changed {
         let kept = files
             .iter()
@@ -529,7 +532,7 @@ impl FileTable {
         Ok(())
     }
 
-    /// Makes the pins that last beyond `from` longer by the time from then until `to`.
+    /// Extends the pins that last beyond `from` by the time between `from` and `to`.
     pub fn extend_pins(&mut self, from: WallTime, to: WallTime) {
         let pinned = self
             .by_id
@@ -742,7 +745,7 @@ impl FileTable {
                 file.is_condemned && (file.copies.is_empty() || !file.parts.is_empty());
             require(
                 is_in_order && !is_half_deleted,
-                "the copies or parts of a file are inconsistent",
+                "the replicas or parts of a file are inconsistent",
             )?;
             let is_new = self.by_number.insert(file.number, id).is_none();
             require(
@@ -797,7 +800,7 @@ impl FileTable {
             );
             assert!(
                 !file.is_condemned || (file.parts.is_empty() && !file.copies.is_empty()),
-                "condemned file {id} has copies and no parts"
+                "condemned file {id} has replicas and no parts"
             );
             again.note(*id, file, true);
         }

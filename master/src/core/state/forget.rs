@@ -1,9 +1,9 @@
 //! Deletion of ended jobs.
 //!
 //! The uuids of deleted jobs are remembered, so that a delayed request does not start a job again.
-//! Job uuids contain their time of creation. If there are too many to remember, the oldest of the
-//! account with the most are replaced by a horizon: that account's jobs created before it count as
-//! deleted. Clients choose the uuids, so each account has its own horizon.
+//! Job uuids contain their time of creation. If there are too many to remember, the oldest uuids of
+//! the account that has the most are replaced by a horizon: that account's jobs created before it
+//! count as deleted. Clients choose the uuids, so each account has its own horizon.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,15 +17,15 @@ use super::{AcceptedJob, RequestOutcome, State, TrackedFile};
 
 /// Maximum number of uuids that are remembered. They take about 3 MB in a snapshot.
 const FORGOTTEN_MAX: usize = 200_000;
-/// Limits on the jobs that one `Expire` request deletes, and on their files. The rest follow with
-/// the next request.
+/// Maximum numbers of jobs that one `Expire` request deletes, and of their files. The rest follow
+/// with the next request.
 const EXPIRED_AT_ONCE_MAX: usize = 1_000;
 const RELEASED_AT_ONCE_MAX: usize = 50_000;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 #[bilrost(default_per_field)]
 pub struct DeletedJobs {
-    /// The uuids of all accounts.
+    /// The uuids of the deleted jobs of all accounts.
     #[bilrost(ignore)]
     all: BTreeSet<JobId>,
     #[bilrost(1)]
@@ -37,7 +37,7 @@ struct DeletedOfAccount {
     /// Uuids that start with their time of creation, so they sort by age.
     #[bilrost(tag(1), encoding(packed))]
     timed: BTreeSet<JobId>,
-    /// Unknown jobs with a uuid up to this one count as deleted.
+    /// The highest uuid up to which unknown jobs count as deleted.
     #[bilrost(2)]
     horizon: JobId,
     /// Uuids without a time. If there are too many, some are dropped and can then be used again.
@@ -94,7 +94,7 @@ impl DeletedJobs {
         }
     }
 
-    /// Checks the uuids that were read from a snapshot, and collects those of all accounts.
+    /// Checks the uuids that were read from a snapshot, and collects the uuids of all accounts.
     pub(super) fn restore(&mut self) -> Result<(), DecodeError> {
         for own in self.by_account.values() {
             for job in own.timed.iter().chain(&own.others) {
@@ -121,7 +121,7 @@ impl State {
         }
         if job.is_hidden {
             let detail = format!(
-                "job {} is a copy that is still being compared: wait for its original",
+                "job {} is a redundant run that is still being compared: wait for the original job",
                 job.number
             );
             return Err(RequestOutcome::refused(detail));
@@ -151,7 +151,7 @@ impl State {
             self.files.release(*file, self.stamp);
         }
 
-        // No client submits a copy, so its uuid need not be remembered.
+        // No client submits a redundant run, so its uuid need not be remembered.
         if job.settings.copy.is_none() {
             self.forgotten.insert(id, job.owner);
         }
@@ -170,7 +170,7 @@ impl State {
         Ok(changed)
     }
 
-    /// Deletes those of the given files that are unreferenced job outputs.
+    /// Deletes the given files if they are unreferenced job outputs.
     fn delete_unused(&mut self, files: impl IntoIterator<Item = FileId>) {
         for file in self.files.with_contents(files) {
             let is_unused = |known: &TrackedFile| {
@@ -226,7 +226,7 @@ impl State {
             + self.files.condemn_idle(expiry.files_before, self.stamp))
     }
 
-    /// Jobs that ended before this time and still have remains.
+    /// Jobs that ended before this time and still have partial outputs.
     pub fn jobs_with_remains(&self, before: WallTime) -> impl Iterator<Item = JobId> + '_ {
         self.with_remains
             .iter()
@@ -234,7 +234,7 @@ impl State {
             .map(|ended| ended.job)
     }
 
-    /// Updates `with_remains` after a job has ended, or its remains have changed.
+    /// Updates `with_remains` after a job has ended, or its partial outputs have changed.
     pub(super) fn note_remains(&mut self, id: JobId) {
         let job = &self.jobs[&id];
         let Some(key) = job.finished_at.map(|ended_at| TimedJob::new(ended_at, id)) else {
@@ -247,7 +247,7 @@ impl State {
         };
     }
 
-    /// Deletes the remains of jobs that ended before this time.
+    /// Deletes the partial outputs of jobs that ended before this time.
     fn drop_remains(&mut self, before: WallTime) -> u64 {
         let jobs: Vec<JobId> = self
             .jobs_with_remains(before)
@@ -302,7 +302,7 @@ mod tests {
         (10..=FORGOTTEN_MAX as u64 + 12).for_each(|at| forgotten.insert(a_job(7, at), ann()));
         assert!(forgotten.is_too_old(a_job(7, 12), ann()) && !forgotten.names(a_job(7, 12)));
         assert!(forgotten.names(a_job(7, 13)) && !forgotten.is_too_old(a_job(7, 13), ann()));
-        // Another account is not affected, and its uuids displace those of the first.
+        // Another account is not affected, and its uuids displace the first account's uuids.
         assert!(!forgotten.is_too_old(a_job(7, 5), AccountId::First));
         forgotten.insert(a_job(7, 5), AccountId::First);
         assert!(forgotten.names(a_job(7, 5)) && !forgotten.names(a_job(7, 13)));

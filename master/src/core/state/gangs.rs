@@ -16,7 +16,7 @@ impl State {
         reports.any(|report| self.joins(sender, report) || self.ends_gang(sender, report))
     }
 
-    /// Applies the reports in a `lease_request`. Returns the number of those that had an effect.
+    /// Applies the reports in a `lease_request`. Returns the number of reports that had an effect.
     pub(super) fn change_gangs(
         &mut self,
         list: &LeaseList<'_>,
@@ -39,7 +39,7 @@ impl State {
     }
 
     /// True if the report adds a candidate. As for other leases, the log also records a repeated
-    /// request, so that an earlier one cannot release it.
+    /// request, so that an earlier request cannot release the candidate.
     fn joins(&self, sender: WorkerBoot, report: &MemberReport) -> bool {
         let has_address = report.address.as_ref().is_some_and(|it| it.is_valid());
         let Some(job) = self.jobs.get(&report.job).filter(|_| has_address) else {
@@ -135,8 +135,8 @@ impl State {
         }
     }
 
-    /// Notes the members that have to learn of the release that follows: all if it ends their gang,
-    /// and otherwise the last one that is left.
+    /// Records which members must be notified of the upcoming release: all members if it ends their
+    /// gang, and otherwise the last remaining member.
     pub(super) fn announce_release(&self, id: JobId, chunk: u32, applied: &mut AppliedEntry<'_>) {
         if let Some(gang) = self.jobs[&id].started_gang(chunk)
             && (gang.phase == GangPhase::Running || gang.holders().count() == 2)

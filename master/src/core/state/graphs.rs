@@ -27,7 +27,7 @@ pub struct JobGraph {
     pub name: Vec<u8>,
     #[bilrost(6)]
     pub submitted_at: WallTime,
-    /// Index of the entry that accepted it.
+    /// Index of the entry that accepted the graph.
     #[bilrost(7)]
     index: u64,
     /// Hash of the request, to recognize repetitions.
@@ -181,8 +181,8 @@ impl State {
         self.forgotten.insert(id, job.owner);
     }
 
-    /// The number of a graph's chunks in each state. The second value excludes unneeded jobs: those
-    /// that wait for a failure that did not happen, or for another unneeded job.
+    /// Counts a graph's chunks in each state. The second value excludes unneeded jobs, which wait
+    /// for a failure that did not happen or for another unneeded job.
     pub fn graph_counts(
         &self,
         graph: &JobGraph,

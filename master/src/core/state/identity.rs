@@ -1,4 +1,4 @@
-//! One identity: the ledger's keys and accounts follow the logins and accounts of the cluster.
+//! Keeps the ledger's keys and accounts in sync with the logins and accounts of the cluster.
 //!
 //! A login authorizes a signing key by sending that key's self-registration. See
 //! `doc/decisions/0025-one-identity.md`.
@@ -16,7 +16,7 @@ fn operator_name() -> Name {
 }
 
 impl State {
-    /// The account and key that the sender of this command authorizes with it, if any.
+    /// Returns the account and key that this command authorizes on behalf of its sender, if any.
     pub fn authorized_key(&self, command: &[u8], sender: ClientKey) -> Option<(Name, PublicKey)> {
         let ledger = self.ledger.as_ref()?;
         let (name, key) = ledger.offered_key(command)?;
@@ -42,13 +42,14 @@ impl State {
             }
         };
 
-        // A token that may submit jobs must not get the money of a person who has had a key.
+        // A token that may only submit jobs must not gain access to the money of an account that
+        // has had a key before.
         (name == own && (self.directory.scope(sender) == Scope::Admin || is_first_key))
             .then_some((name, key))
     }
 
-    /// Revokes the signing keys of logins that were revoked, have expired, or are no longer those
-    /// of operators.
+    /// Revokes the signing keys of logins that were revoked, have expired, or no longer belong to
+    /// operators.
     pub(super) fn end_logins(&mut self, journal: &mut Vec<u8>) {
         let Some(ledger) = &mut self.ledger else {
             return;
@@ -94,9 +95,9 @@ impl State {
             .then_some(AccountId::First))
     }
 
-    /// Refuses an order with anything but the name of a secret where a password could be. The
-    /// leader checks this, so that a password never enters the log. The error does not repeat the
-    /// value.
+    /// Refuses an order in which a field that could hold a password contains anything but the name
+    /// of a secret. The leader checks this, so that a password never enters the log. The error does
+    /// not repeat the value.
     pub fn check_secrets_of_order(&self, command: &[u8]) -> Result<(), RequestOutcome> {
         let Some((customer, fields)) = self
             .ledger
@@ -112,7 +113,7 @@ impl State {
             .find(|(_, name)| owner.is_none_or(|owner| self.secrets.find(owner, name).is_none()))
         {
             Some((field, _)) => Err(RequestOutcome::refused(format!(
-                "orders are public, so {field} must name a secret of the customer. See: zg secret set"
+                "orders are public, so {field} must name a secret of the customer. To create one: zg secret set NAME"
             ))),
             None => Ok(()),
         }

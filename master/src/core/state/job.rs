@@ -47,10 +47,10 @@ pub struct AcceptedJob {
     pub number: u64,
     #[bilrost(3)]
     pub owner: AccountId,
-    /// Those who may read its command, logs and files.
+    /// The accounts that may read the job's command, logs and files.
     #[bilrost(4)]
     pub shared_with: BTreeSet<Audience>,
-    /// Index of the entry that accepted it.
+    /// Index of the entry that accepted the job.
     #[bilrost(5)]
     pub index: u64,
     #[bilrost(6)]
@@ -108,7 +108,8 @@ pub struct AcceptedJob {
     /// job is unpaid.
     #[bilrost(21)]
     pub payer: Option<AccountId>,
-    /// Number of chunks that may run because its fund and budgets cover them. `None` = all.
+    /// Maximum number of chunks that may run, as covered by the job's fund and budgets; `None` =
+    /// all.
     #[bilrost(22)]
     pub covered: Option<u32>,
     #[bilrost(23)]
@@ -121,16 +122,17 @@ pub struct AcceptedJob {
     pub files: BTreeSet<FileId>,
     #[bilrost(26)]
     pub remains: Remains,
-    /// Copies that run in place of this job, and whose outputs are compared. See `copies.rs`.
+    /// Redundant runs that run in place of this job, and whose outputs are compared. See
+    /// `copies.rs`.
     #[bilrost(tag(27), encoding(packed))]
     pub copies: BTreeSet<JobId>,
-    /// If this job is a copy: the output digests that await comparison.
+    /// If this job is a redundant run: the output digests that await comparison.
     #[bilrost(28)]
     pub(super) digests: RangeMap<Hash>,
-    /// True for a copy whose outputs are hidden until the original job has ended.
+    /// True for a redundant run whose outputs are hidden until the original job has ended.
     #[bilrost(29)]
     pub is_hidden: bool,
-    /// True for a copy whose outputs differed from the majority.
+    /// True for a redundant run whose outputs differed from the majority.
     #[bilrost(30)]
     pub has_differed: bool,
     /// The nodes that may run the job; `None` = any worker that serves its owner.
@@ -139,43 +141,44 @@ pub struct AcceptedJob {
     /// Number of finished chunks that have taken the result of an earlier job.
     #[bilrost(32)]
     pub reused: u64,
-    /// The project that it is charged to.
+    /// The project that the job is charged to.
     #[bilrost(33)]
     pub project: Option<AccountId>,
-    /// What its runs, and those of its copies, have held and used.
+    /// The resources that the job's runs, including its redundant runs, have held and used.
     #[bilrost(34)]
     pub used: MeteredUse,
-    /// True while a budget of its owner or its project is used up.
+    /// True while a budget of the job's owner or project is used up.
     #[bilrost(35)]
     pub is_over_budget: bool,
-    /// The number of copies that were requested, or bought. More than half of them decide a chunk.
+    /// The number of redundant runs that were requested or bought. More than half of them must
+    /// agree to decide a chunk.
     #[bilrost(36)]
     pub(super) requested_copies: u32,
-    /// Numbers of the copies that were kept after its end.
+    /// Numbers of the redundant runs that were kept after the job ended.
     #[bilrost(tag(37), encoding(packed))]
     pub kept_copies: Vec<u64>,
     /// The latest failed run of a reserved container.
     #[bilrost(38)]
     pub(super) last_failure: Option<FailedRun>,
-    /// Its Unix user, if that is not, or no longer, the one of its account.
+    /// The job's Unix user, if it differs from the current Unix user of its account.
     #[bilrost(39)]
     pub(super) pinned_owner: Option<Box<JobOwner>>,
-    /// If this job is a copy: the first chunk that succeeded here and in the majority, but with
-    /// different outputs.
+    /// If this job is a redundant run: the first chunk that succeeded here and in the majority, but
+    /// with different outputs.
     #[bilrost(40)]
     pub wrong_chunk: Option<u32>,
-    /// By chunk, the leased and the canceled runs that are not known to be gone.
+    /// The leased and canceled runs that may still be running, by chunk.
     #[bilrost(41)]
     pub holders: BTreeMap<u32, Holder>,
     #[bilrost(42)]
     pub questions: ViewQuestions,
-    /// True if it is held because a budget has stopped its chunks.
+    /// True if the job is held because a budget has stopped its chunks.
     #[bilrost(43)]
     pub is_held_by_budget: bool,
-    /// Takes the place of `holders` if its chunks have members.
+    /// The current gang of each chunk. Used instead of `holders` if the job's chunks have members.
     #[bilrost(44)]
     pub gangs: BTreeMap<u32, Gang>,
-    /// The last gang of some chunks.
+    /// The workers of the last gang of a chunk, for a limited number of chunks.
     #[bilrost(45)]
     past_gangs: BTreeMap<u32, GangWorkers>,
 }
@@ -193,7 +196,7 @@ pub(super) struct FailedRun {
 pub struct JobPlacement {
     #[bilrost(tag(1), encoding(packed))]
     pub nodes: BTreeSet<NodeId>,
-    /// True if these nodes start no other job while this one is live.
+    /// True if `nodes` start no other job while this job is live.
     #[bilrost(2)]
     pub is_exclusive: bool,
     /// See `JobShape::admitted`.
@@ -215,7 +218,7 @@ impl JobPlacement {
 }
 
 impl AcceptedJob {
-    /// A job whose chunks are all waiting.
+    /// Creates a job whose chunks are all waiting.
     pub fn new(
         submit: &Submit<'_>,
         number: u64,
@@ -281,9 +284,10 @@ impl AcceptedJob {
             || self.shared_with.contains(&Audience::Everybody)
     }
 
-    /// True if only workers of the cluster and of its owner can have run the job so far. Others get
-    /// it through a fund, through the copies of an agreement, or by being named in its placement.
-    /// Each of these leaves a mark that outlasts the worker.
+    /// True if only workers of the cluster and of the job's owner can have run the job so far.
+    /// Other workers get a job through a fund, through the redundant runs of an agreement, or by
+    /// being named in its placement. Each of these leaves a trace in the job even after the worker
+    /// has left.
     pub fn ran_on_own_workers(&self) -> bool {
         self.payer.is_none() && self.requested_copies == 0 && self.placement.is_none()
     }
@@ -296,25 +300,25 @@ impl AcceptedJob {
         })
     }
 
-    /// The end of a job that has ended.
+    /// Returns the end time of a job that has ended.
     pub fn ended_at(&self) -> WallTime {
         self.finished_at.expect("the job has ended")
     }
 
-    /// The files that its programs may read: its inputs, and the answers about its view.
+    /// The files that the job's programs may read: its inputs, and the uploads for its workspace.
     pub fn readable_files(&self) -> impl Iterator<Item = FileId> {
         let inputs = self.input_files().iter();
         inputs.chain(&self.questions.answers).copied()
     }
 
-    /// The files that the job references: `readable_files` until it ends, and its outputs, remains
-    /// and segments.
+    /// The files that the job references: `readable_files` until it ends, and its outputs, partial
+    /// outputs and segments.
     pub fn references(&self) -> Vec<FileId> {
         let inputs = self.is_live().then(|| self.readable_files());
         inputs.into_iter().flatten().chain(self.made()).collect()
     }
 
-    /// Those of `references` that sharing the job gives: all but its view.
+    /// The `references` that sharing the job gives access to: all except its workspace.
     pub fn shared_references(&self) -> Vec<FileId> {
         let inputs = self.is_live().then(|| self.described_inputs());
         let shared = inputs.into_iter().flatten();
@@ -327,7 +331,7 @@ impl AcceptedJob {
     }
 
     /// The settings for load balancers: the job's own, limited by budgets and by the fund that pays
-    /// for it. A job with copies starts no chunks itself.
+    /// for it. A job with redundant runs starts no chunks itself.
     pub fn dispatch_control(&self) -> JobControl {
         if !self.copies.is_empty() || self.is_over_budget {
             return JobControl {
@@ -351,7 +355,7 @@ impl AcceptedJob {
         }
     }
 
-    /// Number of chunks that its fund and budgets cover.
+    /// Returns the number of chunks that the job's fund and budgets cover.
     pub fn covered_count(&self) -> u64 {
         self.covered.map_or(self.counts().waiting, u64::from)
     }
@@ -366,7 +370,7 @@ impl AcceptedJob {
         ready.min(self.control.running_max.map_or(u64::MAX, u64::from))
     }
 
-    /// What each chunk needs from a worker now.
+    /// The resources that each chunk currently needs from a worker.
     pub fn shape(&self) -> JobShape {
         let placement = self
             .placement
@@ -428,7 +432,7 @@ impl AcceptedJob {
         }
     }
 
-    /// The chunks that wait for other jobs, or for an answer about the view.
+    /// The chunks that wait for other jobs, or for the upload of a workspace file.
     pub fn blocked(&self) -> ChunkSet {
         let mut blocked = self.dependencies.blocked();
         blocked.union_with(&self.questions.held);
@@ -440,7 +444,7 @@ impl AcceptedJob {
         self.count_open(&self.blocked())
     }
 
-    /// Number of these chunks that have not ended.
+    /// Returns the number of chunks in `chunks` that have not ended.
     pub fn count_open(&self, chunks: &ChunkSet) -> u64 {
         chunks.ranges().map(|range| self.open.count_in(range)).sum()
     }

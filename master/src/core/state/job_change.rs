@@ -68,9 +68,9 @@ impl State {
         Ok(self.finish_changes(cancel.job, changes, applied))
     }
 
-    /// Cancels what is left of a job, if it exists.
+    /// Cancels the remaining chunks of a job, if it exists.
     pub(super) fn cancel_whole(&mut self, job: JobId, applied: &mut AppliedEntry<'_>) {
-        // A job that ends deletes its copies.
+        // A job that ends deletes its redundant runs.
         if let Some(range) = self.jobs.get(&job).map(AcceptedJob::range) {
             self.cancel(
                 &Cancel {

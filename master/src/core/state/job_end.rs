@@ -1,5 +1,5 @@
-//! The consequences of ended chunks: for their job, for its copies, and for the jobs that wait
-//! for it.
+//! The consequences of ended chunks: for their job, for its redundant runs, and for the jobs that
+//! wait for it.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -68,7 +68,7 @@ impl State {
         self.totals.aborted += aborted;
     }
 
-    /// If the job has ended, releases the resources that only live jobs need.
+    /// Releases the resources that only live jobs need, if the job has ended.
     fn end_job(&mut self, job: JobId) {
         let known = &self.jobs[&job];
         if known.is_live() || !self.jobs_live.remove(&job) {

@@ -10,14 +10,15 @@ use wire::{ArraySpec, Cause, JobId};
 
 use super::tries::Tries;
 
-/// Bytes of the command that job lists show.
+/// Maximum size in bytes of the command that job lists show.
 const COMMAND_SIZE_MAX: usize = 200;
 /// Maximum delay before a chunk is retried.
 const RETRY_WAIT_MS_MAX: u64 = 3_600_000;
 /// Maximum delay before a reserved container is restarted.
 const SERVICE_WAIT_MS_MAX: u64 = 10_000;
 
-/// A chunk fails when so many workers have reached their end while it ran.
+/// Number of workers that must reach the end of their lifetime while running a chunk for the chunk
+/// to fail.
 const WORKER_ENDS_MAX: u32 = 3;
 
 /// The parts of a job's spec that the masters need often, decoded once from its `submit_job`.
@@ -29,35 +30,35 @@ pub struct JobSettings {
     /// The command and its arguments, shortened.
     pub command: Vec<u8>,
     pub array: ArraySpec,
-    /// As submitted. `AcceptedJob::control` has later changes.
+    /// The limits as submitted. Later changes are in `AcceptedJob::control`.
     pub limits: ChunkLimits,
-    /// As submitted.
+    /// The job's shape as submitted.
     pub(super) shape: JobShape,
     pub(super) retry: RetryPolicy,
     pub payment: Option<JobPayment>,
     /// Jobs whose results are inputs, or may be reused.
     pub uses: Vec<JobId>,
     pub cache: Option<Box<JobCache>>,
-    /// The variables that get secrets, each with the name of its secret.
+    /// The environment variables that are set from secrets, each with the name of its secret.
     pub secrets: Vec<(String, String)>,
     /// See `JobSpec::host_option`.
     pub has_host_options: bool,
     /// See `JobSpec::is_leased`.
     pub is_leased: bool,
-    /// True if it is leased because of `JobSpec::forbids_overlap`.
+    /// True if the job is leased because of `JobSpec::forbids_overlap`.
     pub forbids_overlap: bool,
     /// See `JobSpec::has_chunk_ids`.
     pub has_chunk_ids: bool,
     /// See `JobSpec::needs_own_workers`.
     pub needs_own_workers: Option<&'static str>,
     pub after: Vec<Dependency>,
-    /// Number of copies to compare.
+    /// Number of redundant runs to compare.
     pub redundancy: Option<u32>,
-    /// Set if this job is a copy.
+    /// Set if this job is a redundant run.
     pub copy: Option<Box<JobCopy>>,
     /// Set if this job is a reserved container.
     pub port: Option<u32>,
-    /// Set if this job has a view.
+    /// Set if this job has a workspace.
     pub view: Option<Box<ViewOrigin>>,
 }
 
@@ -76,14 +77,14 @@ impl JobSettings {
             .min(wait_max)
     }
 
-    /// The value of `command` for these arguments.
+    /// Builds the value of `command` from the given arguments.
     pub fn command_of(arguments: &[Vec<u8>]) -> Vec<u8> {
         let mut command = arguments.join(&b' ');
         command.truncate(COMMAND_SIZE_MAX);
         command
     }
 
-    /// True if only `--retries` starts a chunk again that has run.
+    /// True if a chunk that has already run is restarted only by `--retries`.
     pub fn runs_once(&self) -> bool {
         self.retry.crash_limit == 0
     }
@@ -92,7 +93,7 @@ impl JobSettings {
         self.transfer_verb().is_some()
     }
 
-    /// `None` unless the job is a transfer.
+    /// Returns the verb of a transfer, or `None` if the job is not a transfer.
     pub(super) fn transfer_verb(&self) -> Option<&[u8]> {
         let mut words = self.command.split(|byte| *byte == b' ');
         (words.next() == Some(TRANSFER_NAME)).then(|| words.next().unwrap_or_default())

@@ -1,4 +1,4 @@
-//! The ledger's journal: stored files, followed by the records that are not in one yet.
+//! The ledger's journal: stored files, followed by the records that are not in a file yet.
 
 use wire::limit::BLOCK_SIZE;
 use wire::query::JournalPart;
@@ -9,7 +9,7 @@ use super::{Changed, RequestOutcome, State};
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct StoredJournal {
-    /// In order. They are never deleted.
+    /// The stored files, in order. They are never deleted.
     #[bilrost(1)]
     files: Vec<JournalFile>,
     /// The bytes after the last file.
@@ -21,7 +21,7 @@ pub struct StoredJournal {
 pub(super) struct JournalFile {
     #[bilrost(0)]
     pub file: FileId,
-    /// The position of its end in the journal, in bytes.
+    /// The position of the file's end in the journal, in bytes.
     #[bilrost(1)]
     pub end: u64,
 }
@@ -38,7 +38,7 @@ impl StoredJournal {
             .map_or(0, |before| self.files[before].end)
     }
 
-    /// The part of the journal that begins at this byte.
+    /// Reads the part of the journal that begins at byte `position`.
     pub fn read(&self, position: u64) -> JournalPart {
         let index = self.files.partition_point(|part| part.end <= position);
         let start = self.start_of(index);

@@ -6,11 +6,11 @@
 
 use wire::WallTime;
 
-/// In microseconds.
+/// Maximum amount by which a gap between two entries advances the clock, in microseconds.
 const GAP_MAX_US: u64 = 86_400_000_000;
 const LEAPS_MAX: usize = 64;
 
-/// A period that does not count.
+/// A period that does not count towards the age of jobs and files.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
 pub(super) struct Leap {
     #[bilrost(0)]
@@ -36,26 +36,27 @@ impl Leaps {
         }
         self.0.push(leap);
         if self.0.len() > LEAPS_MAX {
-            // The time between the two oldest no longer counts, which can only delay a deletion.
+            // Merge the two oldest leaps. The time between them no longer counts, which can only
+            // delay a deletion.
             self.0[0].to = self.0.remove(1).to;
         }
         Some(leap)
     }
 
-    /// The time on this clock, in microseconds, of a stamp in the log.
+    /// Converts a stamp in the log to the time on this clock, in microseconds.
     pub fn counted(&self, stamp: WallTime) -> u64 {
         self.0.iter().fold(stamp.0, |time, Leap { from, to }| {
             time.saturating_sub(to.0.min(stamp.0).saturating_sub(from.0))
         })
     }
 
-    /// The time on this clock of an entry with the stamp `next`, if it follows one with the stamp
-    /// `last`.
+    /// Returns the time on this clock of an entry with the stamp `next`, if it follows an entry
+    /// with the stamp `last`.
     pub fn counted_next(&self, last: WallTime, next: WallTime) -> u64 {
         self.counted(next.min(WallTime(last.0.saturating_add(GAP_MAX_US))))
     }
 
-    /// The earliest stamp with this time on the clock.
+    /// Returns the earliest stamp whose time on this clock is `counted`.
     pub fn stamp(&self, counted: u64) -> WallTime {
         let mut time = counted;
         for Leap { from, to } in &self.0 {

@@ -11,7 +11,7 @@ use super::super::entry::{Cancel, GiveUp, LeaseList, ResultBatch};
 use super::job::Release;
 use super::{AcceptedJob, AppliedEntry, Holder, State};
 
-/// One run of a worker's process.
+/// One boot of a worker, that is, one run of its process.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, bilrost::Message)]
 pub struct WorkerBoot {
     #[bilrost(1)]
@@ -82,7 +82,7 @@ impl State {
         for grant in &grants {
             let job = &self.jobs[&grant.job];
             let known = job.holders.get(&grant.chunk);
-            // A lease with the earlier wait may be in force.
+            // A lease with the earlier timeout may still be in force.
             let holder = Holder {
                 of: list.sender(),
                 attempt: grant.attempt,
@@ -129,9 +129,9 @@ impl State {
                 continue;
             };
 
-            // The reply lists whatever the sender holds, and it then starts the chunk. So the log
-            // must record this request even if the chunk has ended, or an earlier one could
-            // release it.
+            // The reply lists all chunks that the sender holds, and the sender then starts the
+            // chunk. So the log must record this request even if the chunk has ended, or an earlier
+            // request could release the chunk.
             let holder = job.holders.get(&grant.chunk);
             let is_own = holder.is_some_and(|it| it.of == sender && it.attempt == grant.attempt);
             let is_served = record.is_some_and(|record| job.is_served_by(record));
@@ -155,7 +155,8 @@ impl State {
         let mut omitted = Vec::new();
         for (job, chunk, holder) in self.held_by(list.sender()) {
             let is_listed = listed.get(&job.job).is_some_and(|set| set.contains(chunk));
-            // A seller could otherwise keep a job from ever ending. It has none of the buyer's paths.
+            // Otherwise a seller could keep a job from ever ending. This is safe because a seller's
+            // worker cannot access the buyer's paths.
             let may_keep = record.is_none_or(|record| {
                 record.serves(job.owner) || job.is_served_by(record) && job.open.contains(chunk)
             });
@@ -166,7 +167,7 @@ impl State {
         omitted
     }
 
-    /// Gives up the runs whose wait has passed. Returns their number.
+    /// Abandons the runs that have timed out. Returns the number of abandoned runs.
     pub(super) fn give_up(&mut self, give_up: GiveUp, applied: &mut AppliedEntry<'_>) -> u64 {
         let of = WorkerBoot {
             worker: give_up.worker,
@@ -205,8 +206,8 @@ impl State {
         reported.into_iter().collect()
     }
 
-    /// Makes the runs that a cancel ends the holders of their chunks. Call it before the cancel is
-    /// applied.
+    /// Makes the runs that are being canceled the holders of their chunks. Call this before the
+    /// cancel is applied.
     pub(super) fn hold_canceled(&mut self, cancel: &Cancel) {
         for run in &cancel.running {
             let job = self.jobs.get(&cancel.job);
@@ -215,7 +216,8 @@ impl State {
                 continue;
             };
 
-            // The masters end copies and reserved containers themselves, and delete them at once.
+            // The masters end redundant runs and reserved containers themselves, and delete them at
+            // once.
             let is_plain = job.settings.copy.is_none() && job.settings.port.is_none();
             let chunk = run.range.first;
             let is_canceled = cancel.range.contains(chunk)

@@ -95,7 +95,7 @@ impl State {
         outcome
     }
 
-    /// Ties a key to a login. The first one of an account registers it too.
+    /// Binds a key to a login. An account's first key also registers the account in the ledger.
     fn authorize(
         &mut self,
         command: &[u8],
@@ -148,9 +148,9 @@ impl State {
         let number = job.number;
         let why = match job {
             _ if job.open.is_empty() => "has ended",
-            _ if job.settings.copy.is_some() => "is a copy of another job",
+            _ if job.settings.copy.is_some() => "is a redundant run of another job",
             _ if !job.control.is_held => "is not held: submit it with --hold",
-            _ if !job.copies.is_empty() => "has copies already",
+            _ if !job.copies.is_empty() => "already has redundant runs",
             _ if job.open.len() > COMPARED_MAX => {
                 "has too many chunks to be compared: submit several jobs"
             }
@@ -167,7 +167,7 @@ impl State {
         Err(RequestOutcome::refused(format!("job {number} {why}")))
     }
 
-    /// Finds the worker that a seller offers, by its name or uuid. An empty word stands for the
+    /// Finds the worker that a seller offers, by its name or uuid. An empty name selects the
     /// seller's only worker.
     fn machine_of(&self, seller: Name, word: &str) -> Result<OwnedWorker, String> {
         let cluster = self.ledger.as_ref().map(Ledger::cluster_account);
@@ -215,7 +215,7 @@ impl State {
 
         if self.owner_of_node(node.node).is_some() && !node.can_be_sold() {
             return Err(format!(
-                "{} cannot be sold: the jobs of others need a sandbox, user ids and control groups of their own. Start it as root, and see its log",
+                "{} cannot be sold: other accounts' jobs need a sandbox, and their own user ids and cgroups. Start it as root, and see its log",
                 node.name
             ));
         }
@@ -375,7 +375,7 @@ impl State {
             let LogEvent::JobEnded { job, .. } = event else {
                 continue;
             };
-            // A copy may have been deleted as soon as it ended.
+            // A redundant run may have been deleted as soon as it ended.
             let Some(job) = self.jobs.get(job) else {
                 continue;
             };

@@ -1,8 +1,8 @@
-//! The limits of accounts that the masters enforce: jobs, time, stored bytes and state. Load
-//! balancers enforce the others. Storage nodes also check the stored bytes, before an upload.
+//! The account quotas that the masters enforce: jobs, time, stored bytes and state. Load balancers
+//! enforce the other quotas. Storage nodes also check the stored bytes before an upload.
 //!
-//! Only new work is refused. Results of running chunks are always accepted, so an account can be
-//! above a limit.
+//! Only new work is refused. Results of running chunks are always accepted, so an account can
+//! exceed a quota.
 
 use std::collections::BTreeMap;
 
@@ -19,10 +19,10 @@ use super::{AcceptedJob, AppliedEntry, Caller, Changed, RequestOutcome, State};
 /// Approximate memory of a job without its `submit_job` message, in bytes.
 const JOB_COST: u64 = 2_048;
 
-/// What the jobs of an account take.
+/// The quota usage of an account's jobs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 struct JobTally {
-    /// Number of jobs that have not ended, without copies.
+    /// Number of jobs that have not ended, excluding redundant runs.
     live: u64,
     bytes: u64,
 }
@@ -63,7 +63,7 @@ impl JobTallies {
 }
 
 impl State {
-    /// What an account uses of a limit. `None` if the log does not say.
+    /// Returns an account's usage of a quota, or `None` if the log does not record that usage.
     pub(crate) fn used(&self, account: AccountId, kind: LimitKind) -> Option<u64> {
         let jobs = self.tallies.0.get(&account).copied().unwrap_or_default();
         let files = self.files.tally(account);
@@ -84,7 +84,7 @@ impl State {
         submit.spec.limits.time_limit_ms.or(of_account)
     }
 
-    /// Refuses a request that would exceed a limit. A repetition of an accepted request is never
+    /// Refuses a request that would exceed a quota. A repetition of an accepted request is never
     /// refused. The request counts against `account`.
     pub(super) fn check_limits(
         &self,
@@ -146,7 +146,7 @@ impl State {
         let max = LimitKind::Time.text(max);
         let remedy = "use a shorter time limit, or ask an operator (zg user limit)";
         Err(RequestOutcome::not_allowed(format!(
-            "the limit 'time' of {account} is {max}: {remedy}"
+            "the quota 'time' of {account} is {max}: {remedy}"
         )))
     }
 
@@ -165,7 +165,8 @@ impl State {
         )))
     }
 
-    /// What an account may store, and which of `files` it has recorded. `None` if it has no limit.
+    /// Returns an account's storage quota, and which of `files` it has recorded. Returns `None` if
+    /// the account has no storage quota.
     pub(crate) fn room_of(&self, account: AccountId, files: &[FileId]) -> Option<AccountRoom> {
         let limit = self.quotas.limit(account, LimitKind::Stored)?;
         let recorded = files
@@ -179,7 +180,7 @@ impl State {
         })
     }
 
-    /// Changes limits and pools, all or none.
+    /// Changes quotas and pools atomically.
     pub(super) fn set_quotas(
         &mut self,
         changes: Vec<QuotaChange>,

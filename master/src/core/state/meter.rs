@@ -1,8 +1,8 @@
-//! The meter: adds what each run has held and used to the table of usage, exactly once.
+//! The meter: adds the resources that each run has held and used to the usage table, exactly once.
 //!
-//! A run is counted when its result arrives, whatever its outcome. A long run is also counted while
-//! it runs, from the heartbeats of its worker. Both report totals since the start of the run, so a
-//! report that is repeated adds nothing. The same figures are shown, count against budgets, and are
+//! A run is counted when its result arrives, regardless of its outcome. A long run is also counted
+//! while it runs, from the heartbeats of its worker. Both report totals since the start of the run,
+//! so a repeated report adds nothing. The same figures are displayed, counted against budgets, and
 //! paid for. See `doc/decisions/0026-one-meter.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,30 +22,30 @@ use super::{AcceptedJob, AppliedEntry, State};
 /// The time after the end of a job during which the results of its runs are still counted, in
 /// microseconds.
 const LATE_MAX_US: u64 = 15 * 60 * 1_000_000;
-/// The time within which a stopped run has ended and is reported, in microseconds.
+/// Maximum time until a stopped run has ended and is reported, in microseconds.
 const STOPPING_US: u64 = 60_000_000;
-/// Number of results after which a job forgets on which workers the counted runs were.
+/// Number of results after which a job no longer tracks the workers of its counted runs.
 const RECENT_MAX: u32 = 65_536;
 /// Maximum number of runs of one job that are counted before they end.
 const MARKS_MAX: usize = 1 << 20;
 /// Maximum size of `JobMeter::lowered`.
 const LOWERED_MAX: usize = 16;
 
-/// What was counted of each job's runs.
+/// The metering state of each job.
 #[derive(Clone, PartialEq, Debug, Default, bilrost::Message)]
 pub struct Meter {
-    /// Live jobs, and those that ended less than `LATE_MAX_US` ago. These may have been deleted: a
-    /// buyer must not be able to cancel and delete a job before its runs are reported.
+    /// Live jobs, and jobs that ended less than `LATE_MAX_US` ago. The ended jobs may have been
+    /// deleted: a buyer must not be able to cancel and delete a job before its runs are reported.
     #[bilrost(1)]
     jobs: BTreeMap<JobId, JobMeter>,
     #[bilrost(2)]
     ended: BTreeSet<TimedJob>,
 }
 
-/// Who is charged for the runs of a job, and which of them were counted.
+/// The metering state of one job: who is charged for its runs, and which runs were counted.
 #[derive(Clone, PartialEq, Debug, bilrost::Message)]
 struct JobMeter {
-    /// The job that shows the usage. For a copy, this is its original.
+    /// The job that shows the usage. For a redundant run, this is its original.
     #[bilrost(1)]
     original: JobId,
     #[bilrost(2)]
@@ -63,7 +63,7 @@ struct JobMeter {
     cpus_milli: u64,
     #[bilrost(8)]
     gpus_milli: u64,
-    /// Bytes; `None` = the worker's default.
+    /// The memory that each run holds, in bytes; `None` = the worker's default.
     #[bilrost(9)]
     memory: Option<u64>,
     #[bilrost(10)]
@@ -73,14 +73,14 @@ struct JobMeter {
     recent: BTreeMap<WorkerAttempt, ChunkSet>,
     #[bilrost(12)]
     recent_count: u32,
-    /// Those counted earlier, by attempt. They take little room, because the chunks of all workers
-    /// join.
+    /// The chunks that were counted earlier, by attempt. This takes little memory, because the
+    /// ranges of all workers merge.
     #[bilrost(13)]
     earlier: BTreeMap<u32, ChunkSet>,
-    /// What was counted of the runs that have not ended.
+    /// The times that were already counted for runs that have not ended.
     #[bilrost(14)]
     marks: BTreeMap<RunKey, RunTimes>,
-    /// True if it has ended while chunks may have been running.
+    /// True if the job ended while chunks may have been running.
     #[bilrost(15)]
     was_stopped: bool,
     /// For each time at which `memory` was lowered, the bytes that older runs still hold.
@@ -159,7 +159,7 @@ pub(super) struct RunTimes {
 struct RunSums {
     wall_us: u64,
     cpu_us: u64,
-    /// Bytes multiplied by microseconds.
+    /// Memory use, in bytes multiplied by microseconds.
     memory: u128,
     finished: u64,
     /// See `JobMeter::earlier_memory`.
@@ -207,7 +207,7 @@ impl JobMeter {
         chunks
     }
 
-    /// Counts the results that are new. No run has taken longer than `wall_max_us`.
+    /// Counts the results that are new. `wall_max_us` is the upper bound of a run's wall time.
     fn count_results(
         &mut self,
         worker: NodeId,
@@ -314,7 +314,7 @@ impl Meter {
         self.jobs.insert(job.job, meter);
     }
 
-    /// Notes that new runs of a job get less than the `memory` bytes that its running ones hold.
+    /// Records that new runs of a job get less than the `memory` bytes that its running runs hold.
     pub(super) fn lower_memory(&mut self, job: JobId, mut memory: u64, now: WallTime) {
         let Some(meter) = self.jobs.get_mut(&job) else {
             return;
@@ -337,7 +337,7 @@ impl Meter {
         self.ended.insert(TimedJob::new(job.ended_at(), job.job));
     }
 
-    /// Forgets the jobs that ended long before `now`.
+    /// Drops the metering state of jobs that ended long before `now`.
     pub(super) fn expire(&mut self, now: WallTime) {
         while let Some(&TimedJob { at, job }) = self.ended.first()
             && at.0.saturating_add(LATE_MAX_US) < now.0
@@ -367,7 +367,7 @@ impl Meter {
             .map_or(0, |mark| mark.wall_us)
     }
 
-    /// The number of a job of this protocol whose runs may still be stopping.
+    /// Returns the job number of a job of this protocol whose runs may still be stopping.
     pub(super) fn stopping_job(&self, protocol: ProtocolKey, now: WallTime) -> Option<u64> {
         let lately = self
             .ended
@@ -382,7 +382,7 @@ impl Meter {
 }
 
 impl State {
-    /// Counts the runs of a batch. `finished` of its chunks have finished by it.
+    /// Counts the runs of a batch. `finished` is the number of chunks that the batch has finished.
     pub(super) fn meter_results(
         &mut self,
         results: &ResultBatch,
@@ -506,7 +506,7 @@ impl State {
 
         if let Some(protocol) = protocol.map(StoredProtocol::key) {
             let since = self.busy_since(protocol, submitted_at);
-            // A worker that the masters no longer know may have been anybody's.
+            // A worker that the masters no longer know may have belonged to any account.
             let is_of_cluster = node_owner.is_none() && self.nodes.contains_key(&worker);
             let work = MeteredWork {
                 job: number,
@@ -550,9 +550,10 @@ impl State {
         live.map_or(submitted_at, |oldest| oldest.submitted_at.min(submitted_at))
     }
 
-    /// The name under which the table of usage lists a worker. Empty if it is not listed by name.
+    /// Returns the name under which the usage table lists a worker, or an empty string if the
+    /// worker is not listed by name.
     fn name_in_usage(&self, worker: NodeId) -> String {
-        // The workers of allocations come and go, and each has a new name.
+        // Workers of allocations are short-lived, and each has a new name.
         let name = self
             .nodes
             .get(&worker)
@@ -561,8 +562,8 @@ impl State {
         name.unwrap_or_default()
     }
 
-    /// Credits the owner of the node, and sets the cost in `used`. Of what a foreign node claims
-    /// beyond its admission, nothing is counted either.
+    /// Credits the owner of the node, and sets the cost in `used`. Time that another account's node
+    /// claims beyond its admission is neither paid nor counted.
     fn pay_for(
         &mut self,
         work: &MeteredWork,

@@ -14,7 +14,7 @@ pub struct NodeIndex {
     /// The nodes that `node_welcome` lists.
     listed: BTreeSet<NodeId>,
     kinds: BTreeMap<WorkerKind, BTreeSet<NodeId>>,
-    /// Several workers may have the same name.
+    /// The workers, indexed by name. Several workers may have the same name.
     worker_names: BTreeSet<(String, NodeId)>,
 }
 
@@ -84,7 +84,7 @@ impl State {
             .map(|(kind, workers)| (kind, workers.iter().map(|node| &self.nodes[node])))
     }
 
-    /// What all workers have together, of the amount that `of` selects.
+    /// The total over all workers of the resource that `of` selects.
     pub(super) fn capacity(&self, of: impl Fn(&Resources) -> u64) -> u64 {
         let kinds = self.node_index.kinds.iter();
         kinds
@@ -92,7 +92,8 @@ impl State {
             .fold(0, u64::saturating_add)
     }
 
-    /// The workers of all owners that have the name in `NAME` or `OWNER/NAME`, each with its kind.
+    /// Returns the workers of all owners whose name matches `NAME` or `OWNER/NAME`, each with its
+    /// kind.
     pub(crate) fn workers_named(
         &self,
         word: &str,

@@ -13,8 +13,8 @@ use super::node_index::is_listed;
 use super::outcome::{AppliedEntry, Changed};
 
 impl State {
-    /// The version of what `node_welcome` tells this node. A new key must not make every worker
-    /// register again.
+    /// The version of the `node_welcome` contents for this node. A new key must not make every
+    /// worker register again.
     pub(crate) fn welcome_version(&self, node: NodeId) -> u64 {
         let is_worker = self
             .nodes
@@ -53,7 +53,7 @@ impl State {
     }
 
     /// The record that a node sent, plus the fields that the masters control: a drained node stays
-    /// drained after a restart, and a worker serves at most those whom its invitation names.
+    /// drained after a restart, and a worker serves at most the accounts that its invitation names.
     pub(crate) fn as_known(&self, record: NodeRecord) -> NodeRecord {
         let state = self
             .nodes
@@ -104,9 +104,9 @@ impl State {
         }
     }
 
-    /// Sets the number of copies that each file should have, limited by the number of storage nodes
-    /// that are not drained. The number comes from the configuration, so set it again after loading
-    /// a snapshot.
+    /// Sets the number of replicas that each file should have, limited by the number of storage
+    /// nodes that are not drained. The number comes from the configuration, so set it again after
+    /// loading a snapshot.
     pub fn set_copies(&mut self, copies: u32) {
         self.copies = copies;
         self.count_storage();
@@ -188,7 +188,7 @@ impl State {
         Ok(1)
     }
 
-    /// Removes a node for good, with its key and its copies of files.
+    /// Removes a node permanently, with its key and its replicas.
     fn forget_node(&mut self, record: NodeRecord, applied: &mut AppliedEntry<'_>) {
         let node = record.node;
         self.directory.revoke_node(node);
@@ -222,7 +222,7 @@ impl State {
                 match self.files.count_only_at(node) {
                     0 => Ok(()),
                     files => rule(format!(
-                        "{} has {files} files that no other node has: restart it, or give them up with --force",
+                        "{} has {files} files that no other node has: restart it, or accept their loss with --force",
                         record.name
                     )),
                 }
@@ -234,7 +234,7 @@ impl State {
                 if self.directory.guests().any(|guest| guest == node) =>
             {
                 rule(format!(
-                    "{} is a guest, whose key ends with its process: drain it, and it leaves",
+                    "{} is an ephemeral worker, whose key is revoked when it exits: drain it instead",
                     record.name
                 ))
             }

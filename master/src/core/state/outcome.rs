@@ -19,7 +19,7 @@ pub enum Membership {
 /// A period during which one load balancer is primary, like a term in Raft.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct Epoch {
-    /// 0 if no epoch was granted yet.
+    /// The number of the epoch; 0 if no epoch was granted yet.
     #[bilrost(1)]
     pub number: u64,
     /// The only boot of the load balancer that is primary in this epoch. Nil before the first
@@ -51,7 +51,7 @@ impl Epoch {
 /// The outcome of one request in an entry, which the leader turns into a reply.
 ///
 /// Outcomes are part of the hash chain, except for their texts: masters of different versions may
-/// word them differently.
+/// phrase them differently.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RequestOutcome {
     /// The job is in the log, because of this request or an earlier one.
@@ -64,7 +64,7 @@ pub enum RequestOutcome {
     UnknownJob { job: JobId },
     /// The file does not exist, or is being deleted.
     UnknownFile { file: FileId },
-    /// The file is referenced, so its copies must be kept.
+    /// The file is referenced, so its replicas must be kept.
     NeededFile { file: FileId },
     /// The request is from an epoch that is not the current one.
     StaleEpoch { current: u64 },
@@ -112,12 +112,12 @@ pub struct AppliedEntry<'a> {
 }
 
 impl RequestOutcome {
-    /// The request breaks a rule.
+    /// Creates the outcome of a request that breaks a rule.
     pub(in crate::core) fn refused(detail: impl Into<String>) -> Self {
         Self::Refused(RequestError::Rule(detail.into()))
     }
 
-    /// The sender may not make the request.
+    /// Creates the outcome of a request that its sender may not make.
     pub(in crate::core) fn not_allowed(detail: impl Into<String>) -> Self {
         Self::Refused(RequestError::NotAllowed(detail.into()))
     }

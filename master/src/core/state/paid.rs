@@ -46,14 +46,14 @@ impl State {
         let project = payment.researcher;
         let mut owner = payment.protocol.map(Name::of);
         if owner.is_none() && self.projects.get(project).is_some() {
-            let missing = || format!("project {project} has no fund. See: zg project fund");
+            let missing = || format!("project {project} has no fund. Give it one: zg project fund {project} AMOUNT --pay RATE");
             owner = Some(self.fund_owner(project).ok_or_else(missing)?);
         }
 
         let researcher = Name::of(payment.researcher);
         let (owner, _) = ledger
             .protocol_for(owner, researcher)
-            .map_err(|why| format!("{}. See: zg ledger protocol add", why.message))?;
+            .map_err(|why| format!("{}. See: zg ledger protocol add --help", why.message))?;
         Ok(ProtocolKey { owner, researcher })
     }
 
@@ -78,8 +78,8 @@ impl State {
         }
     }
 
-    /// The nodes of accounts that the protocol of a job has admitted, with their thousandths of
-    /// CPUs.
+    /// Returns the nodes of accounts that a job's protocol has admitted, each with its admitted
+    /// CPUs in thousandths.
     pub(super) fn admitted_for(&self, protocol: Option<ProtocolKey>) -> BTreeMap<NodeId, u64> {
         let Some((ProtocolKey { owner, researcher }, ledger)) = protocol.zip(self.ledger.as_ref())
         else {
@@ -133,8 +133,8 @@ impl State {
         }
     }
 
-    /// Lets a paid job run on the workers that serve its owner, and on those that its protocol has
-    /// admitted.
+    /// Lets a paid job run on the workers that serve its owner, and on the workers that its
+    /// protocol has admitted.
     pub(super) fn place_paid_job(&mut self, id: JobId, applied: &mut AppliedEntry<'_>) {
         let job = &self.jobs[&id];
         let admitted = self.admitted_hosts(job);
@@ -154,7 +154,7 @@ impl State {
         }
     }
 
-    /// Changes the nodes of a job. `admitted` may list others too.
+    /// Changes the nodes on which a job may run. `admitted` may list other nodes too.
     pub(super) fn place(
         &mut self,
         id: JobId,

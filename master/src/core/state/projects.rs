@@ -1,10 +1,10 @@
 //! Projects: names to which their members charge jobs.
 //!
-//! A project has an account without a key in the ledger. A protocol of its owner for that account
-//! is its fund.
+//! A project has a keyless account in the ledger. The project's fund is a protocol that its owner
+//! has added for that account.
 //!
-//! A name is never released, so only operators give out plain ones. Any other account creates
-//! projects as `OWNER/NAME`.
+//! A name is never released, so only operators can assign unprefixed names. Any other account
+//! creates projects as `OWNER/NAME`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,7 +45,7 @@ impl Projects {
             .find(|name| Name::of(*name) == id)
     }
 
-    /// Refuses a name for a new account or project that a project has, or had.
+    /// Refuses a name for a new account or project if a project has or had that name.
     pub(super) fn check_free(&self, name: AccountId) -> Changed<()> {
         match self
             .by_name
@@ -60,7 +60,7 @@ impl Projects {
         }
     }
 
-    /// Takes a removed account out of all projects. Its heir gets those that it owned.
+    /// Removes a deleted account from all projects. Its heir gets the projects that it owned.
     pub(super) fn remove_account(&mut self, account: AccountId, heir: Option<AccountId>) {
         for project in self.by_name.values_mut() {
             project.members.remove(&account);
@@ -72,7 +72,7 @@ impl Projects {
 }
 
 impl State {
-    /// Changes a project. The caller may do that: see `access.rs`.
+    /// Changes a project. `access.rs` has already checked that the caller may do so.
     pub(super) fn change_project(
         &mut self,
         name: AccountId,
@@ -90,7 +90,7 @@ impl State {
         let Some(project) = self.projects.by_name.get_mut(&name) else {
             return match step {
                 ProjectStep::Create(owner) => self.create_project(name, owner, applied),
-                // This may be a repetition of the request that removed it.
+                // This may be a repetition of the request that removed the project.
                 ProjectStep::Remove if was_removed => Ok(0),
                 ProjectStep::Remove | ProjectStep::AddMember(_) | ProjectStep::RemoveMember(_) => {
                     Err(unknown(name))
@@ -211,8 +211,8 @@ impl State {
         ledger.protocol(owner, Name::of(project)).map(|_| owner)
     }
 
-    /// The project that a job is charged to: the one that it names, or else the one that pays for
-    /// it.
+    /// Returns the project that a job is charged to: the project that the job names, or else the
+    /// project that pays for it.
     pub(super) fn project_of(&self, spec: &JobSpec) -> Option<AccountId> {
         let researcher = spec.payment.map(|payment| payment.researcher);
         spec.charge
@@ -241,7 +241,7 @@ impl State {
                 payment.researcher
             ))),
             None if self.fund_owner(name).is_some() => Err(RequestOutcome::refused(format!(
-                "project {name} has a fund now: submit the job anew, so that it pays"
+                "project {name} has a fund now: submit the job again, so that the fund pays"
             ))),
             Some(_) | None => Ok(()),
         }

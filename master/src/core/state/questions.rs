@@ -1,8 +1,9 @@
-//! The questions that workers have about the view of a job, and their answers.
+//! The file requests that workers make for a job's workspace, and the uploads that satisfy them.
 //!
-//! The answers are a list that only grows, so all chunks and attempts see the same files. A chunk
-//! whose run has stopped waiting is held until a question that was open then is settled. The log does
-//! not say which chunk has asked what, so it grows with the data and not with the chunks.
+//! The list of uploads is append-only, so all chunks and attempts see the same files. A chunk whose
+//! run has stopped waiting is held until a request that was open at that time is settled. The log
+//! does not record which chunk requested which file, so it grows with the data and not with the
+//! number of chunks.
 
 use std::collections::BTreeMap;
 
@@ -14,22 +15,23 @@ use super::super::entry::NewQuestions;
 use super::job::event_ranges;
 use super::{AcceptedJob, AppliedEntry, Changed, RequestOutcome, State};
 
-/// The questions and answers of one job.
+/// The file requests and uploads of one job.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct ViewQuestions {
-    /// By path.
+    /// The open file requests, by path.
     #[bilrost(tag(1), encoding(map<plainbytes, general>))]
     pub open: BTreeMap<Vec<u8>, AskedQuestion>,
-    /// Stored layers, in the order in which they count.
+    /// The uploaded layers, in the order in which they apply.
     #[bilrost(tag(2), encoding(packed))]
     pub answers: Vec<FileId>,
-    /// True if `ALL_FILES` was answered.
+    /// True if `ALL_FILES` was uploaded.
     #[bilrost(3)]
     pub has_all: bool,
-    /// The chunks that wait for an answer. Some may have ended since.
+    /// The chunks that wait for an upload. Some may have ended since.
     #[bilrost(4)]
     pub held: ChunkSet,
-    /// True from the end of the longest wait until the next answer. No chunk is held meanwhile.
+    /// True from the timeout of the file requests until the next upload. No chunk is held in that
+    /// time.
     #[bilrost(5)]
     pub is_given_up: bool,
 }
@@ -38,25 +40,26 @@ pub struct ViewQuestions {
 pub struct AskedQuestion {
     #[bilrost(1)]
     pub asked_at: WallTime,
-    /// True if a held chunk may be waiting for it.
+    /// True if a held chunk may be waiting for this request.
     #[bilrost(2)]
     pub holds_chunks: bool,
 }
 
 impl ViewQuestions {
-    /// True if this path would become a new question.
+    /// True if this path would become a new file request.
     pub fn is_new(&self, path: &[u8]) -> bool {
         let is_answered = path == ALL_FILES && self.has_all;
         self.open.len() < QUESTIONS_MAX && !self.open.contains_key(path) && !is_answered
     }
 
-    /// The time of the oldest question for which chunks are held.
+    /// The time of the oldest file request for which chunks are held.
     pub fn held_since(&self) -> Option<WallTime> {
         let holding = self.open.values().filter(|question| question.holds_chunks);
         holding.map(|question| question.asked_at).min()
     }
 
-    /// Holds chunks whose runs got no answer. Returns false if it has arrived meanwhile.
+    /// Holds chunks whose runs did not get a requested file. Returns false if all requests have
+    /// been settled in the meantime.
     pub(super) fn hold(&mut self, range: ChunkRange) -> bool {
         if self.open.is_empty() {
             return false;
@@ -69,7 +72,8 @@ impl ViewQuestions {
         true
     }
 
-    /// Returns true if held chunks may have waited for one of these questions.
+    /// Settles the requests for these paths. Returns true if held chunks may have been waiting for
+    /// one of them.
     fn settle(&mut self, paths: &[Vec<u8>]) -> bool {
         let mut frees_chunks = false;
         for path in paths {
@@ -80,7 +84,7 @@ impl ViewQuestions {
         frees_chunks
     }
 
-    /// Drops what only a live job needs.
+    /// Drops the data that only a live job needs.
     pub(super) fn close(&mut self) {
         self.open.clear();
         self.held = ChunkSet::new();
@@ -88,7 +92,7 @@ impl ViewQuestions {
 }
 
 impl AcceptedJob {
-    /// Lets all held chunks start again. Those that still lack an answer will be held again.
+    /// Lets all held chunks start again. Chunks whose files are still missing will be held again.
     fn release_held(&mut self, applied: &mut AppliedEntry<'_>) {
         for question in self.questions.open.values_mut() {
             question.holds_chunks = false;
@@ -106,14 +110,14 @@ impl AcceptedJob {
 }
 
 impl State {
-    /// Returns `None` for a job that has ended.
+    /// Looks up a job with a workspace. Returns `None` if the job has ended.
     fn job_with_view(&mut self, id: JobId) -> Changed<Option<&mut AcceptedJob>> {
         let job = self
             .jobs
             .get_mut(&id)
             .ok_or(RequestOutcome::UnknownJob { job: id })?;
         if job.is_live() && job.settings.view.is_none() {
-            let detail = format!("job {} has no view", job.number);
+            let detail = format!("job {} has no workspace", job.number);
             return Err(RequestOutcome::refused(detail));
         }
         Ok(Some(job).filter(|job| job.is_live()))
@@ -159,7 +163,7 @@ impl State {
         if layer.is_some() && answers.len() == ANSWERS_MAX {
             let number = job.number;
             return Err(RequestOutcome::refused(format!(
-                "job {number} has {ANSWERS_MAX} answers, which is the limit: use --input"
+                "job {number} has {ANSWERS_MAX} uploads, which is the limit: use --input"
             )));
         }
         answers.extend(layer);
@@ -175,7 +179,8 @@ impl State {
         Ok(true)
     }
 
-    /// Ends the wait of held chunks. They run again, so that each fails with the name of its file.
+    /// Times out the wait of held chunks. They run again, so that each fails with the name of its
+    /// missing file.
     pub(super) fn give_up_questions(
         &mut self,
         id: JobId,

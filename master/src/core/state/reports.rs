@@ -1,4 +1,4 @@
-//! Applies what workers and load balancers report: results, lost workers, and runs that have
+//! Applies the reports of workers and load balancers: results, lost workers, and runs that have
 //! survived a loss.
 
 use wire::record::ChunkItem;
@@ -44,7 +44,7 @@ impl State {
         } else {
             0
         };
-        // Only member 0 of a gang can succeed for its chunk, or leave remains.
+        // Only member 0 of a gang can succeed for its chunk, or leave partial outputs.
         let sender = results.sender();
         let has_members = job.has_members();
         let of_head = has_members.then(|| job.runs_of_head(sender, attempt, runs));
@@ -86,8 +86,8 @@ impl State {
             attempt_max: attempt,
         });
 
-        // Only results that changed nothing or led to a retry can become remains (see
-        // `job/remains.rs`), but any result can replace existing remains.
+        // Only results that changed nothing or led to a retry can become partial outputs (see
+        // `job/remains.rs`), but any result can replace existing partial outputs.
         let all: u64 = runs.iter().map(|run| u64::from(run.range().count)).sum();
         let may_remain = !is_success || changes.changed < all;
         let job = self
@@ -113,7 +113,8 @@ impl State {
         Ok(changed + remains)
     }
 
-    /// Records the files of a batch, and keeps those that hold accepted results or remains.
+    /// Records the files of a batch, and keeps the files that hold accepted results or partial
+    /// outputs.
     fn keep_result_files(&mut self, results: &ResultBatch, has_changed: bool, has_remains: bool) {
         let id = results.job;
         let mut contents = None;
@@ -213,10 +214,12 @@ impl State {
                 continue;
             };
 
-            // A started member is never lost this way, so nothing of a gang has crashed.
+            // A gang member that has started is never lost this way, so this is never a crash for a
+            // gang.
             let is_crash = !lost.was_stopped && !job.has_members();
 
-            // A load balancer takes a removed worker for stopped, so it cannot release a holder.
+            // A load balancer treats a removed worker as stopped, so its report must not release a
+            // holder.
             for range in job.losable(WorkerBoot::of_lost(lost), item.range()) {
                 self.drop_candidates(item.job(), range, item.attempt, applied);
                 let change = |job: &mut AcceptedJob| job.lose(range, item.attempt, is_crash, stamp);
@@ -230,7 +233,8 @@ impl State {
         Ok(changed)
     }
 
-    /// Makes these runs of a worker the survivors of their chunks. Returns their number.
+    /// Makes the given runs of a worker the survivors of their chunks. Returns the number of
+    /// survivors recorded.
     pub(super) fn record_survivors(&mut self, worker: NodeId, items: &[ChunkItem]) -> u64 {
         let mut count = 0;
         for item in items {

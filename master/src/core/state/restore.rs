@@ -1,22 +1,24 @@
-//! Turns the state of a backup into that of a new generation. See `doc/decisions/0027-backups.md`.
+//! Turns the state of a backup into the state of a new generation. See
+//! `doc/decisions/0027-backups.md`.
 
 use wire::record::{AdmittedKey, NodeRecord, RestoreRecord};
 use wire::{AccountId, BootNonce, NodeId, WallTime};
 
 use super::{Epoch, Membership, State};
 
-/// Backups and restores.
+/// The history of backups and restores.
 #[derive(Clone, PartialEq, Debug, Default, bilrost::Message)]
 pub struct RecoveryHistory {
-    /// Oldest first.
+    /// The restores so far, oldest first.
     #[bilrost(1)]
     pub restores: Vec<RestoreRecord>,
     #[bilrost(2)]
     pub is_deletion_paused: bool,
-    /// The masters before the last restore. They may still run, and are then told to stop.
+    /// The masters before the last restore. If they are still running, they are sent a notice to
+    /// stop.
     #[bilrost(3)]
     pub former_masters: Vec<NodeRecord>,
-    /// When an operator last wrote a backup.
+    /// The time at which an operator last wrote a backup.
     #[bilrost(4)]
     pub backed_up_at: Option<WallTime>,
 }
@@ -33,7 +35,7 @@ pub struct UsedNumbers {
 }
 
 impl UsedNumbers {
-    /// Those of a state whose last entry has this term.
+    /// The numbers used by a state whose last entry has this term.
     pub fn of(state: &State, term: u64) -> Self {
         let generation = state.generation();
         Self {
@@ -56,7 +58,7 @@ impl State {
             .map_or(0, |restore| restore.generation)
     }
 
-    /// Prepares a state from another build for the rules of this one. Call it after
+    /// Prepares a state from another build for the rules of this build. Call it after
     /// `begin_generation`.
     pub fn change_rules(&mut self) {
         self.journal.tail.extend(
@@ -69,9 +71,10 @@ impl State {
     /// Makes `master` the only member, and admits the key of a new operator. Returns the term to
     /// continue with.
     ///
-    /// Nobody knows which numbers the lost time has used. So each steps ahead of `used`, the
-    /// numbers of this state, by a constant and by a rate for that time. The rate also puts two
-    /// restores of one backup in order. `seen` are numbers that are known to have been used later.
+    /// It is unknown which numbers were used between the backup and the restore. So each counter
+    /// skips ahead of its value in `used` by a constant, plus an amount proportional to the elapsed
+    /// time. The proportional part also orders two restores of the same backup. `seen` holds
+    /// numbers that are known to have been used after the backup.
     pub fn begin_generation(
         &mut self,
         master: NodeId,
@@ -117,7 +120,7 @@ impl State {
             self.take_node(node);
         }
 
-        // Its directory may be new, and count its boots from 1.
+        // The master's data directory may be new, in which case it counts its boots from 1.
         if let Some(own) = self.nodes.get(&master).cloned() {
             self.put_node(NodeRecord {
                 boot: BootNonce::NONE,

@@ -13,8 +13,8 @@ use wire::{ChunkRange, DecodeError, FileId, NodeId, Reader, WallTime, Writer};
 
 use super::consistency::require;
 
-/// A run of adjacent results is extended up to this size. Longer runs would make it slow to read a
-/// single chunk.
+/// Maximum size in bytes to which a run of adjacent results is extended. Longer runs would make it
+/// slow to read a single chunk.
 const RUN_BYTES_MAX: usize = 4096;
 /// Approximate memory of a run, without its columns.
 pub(super) const RUN_COST: usize = 64;
@@ -25,7 +25,7 @@ const FILE_COST: usize = 40;
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 #[bilrost(default_per_field)]
 pub struct ResultRuns {
-    /// By first chunk. Runs do not overlap, because a chunk has one result.
+    /// The runs, keyed by their first chunk. Runs do not overlap, because a chunk has one result.
     #[bilrost(1)]
     runs: BTreeMap<u32, PackedRun>,
     /// The workers that ran the chunks. Runs refer to them by position.
@@ -60,7 +60,7 @@ struct PackedRun {
 pub(super) struct BundleFile {
     #[bilrost(0)]
     pub file: FileId,
-    /// Number of results that refer to it.
+    /// Number of results that refer to the file.
     #[bilrost(1)]
     pub bundles: u32,
 }
@@ -75,7 +75,7 @@ pub struct AcceptedResult {
 }
 
 impl ResultRuns {
-    /// Adds results of the chunks from `first` on. None of them may have a result yet.
+    /// Adds the results of the chunks from `first` on. None of these chunks may have a result yet.
     pub fn keep(&mut self, worker: NodeId, attempt: u32, first: u32, results: &[Alike]) {
         if results.is_empty() {
             return;
@@ -261,7 +261,7 @@ impl ResultRuns {
         self.files.values().rev().any(|known| known.file == file)
     }
 
-    /// Approximate memory in bytes.
+    /// Returns the approximate memory usage in bytes.
     pub fn bytes(&self) -> u64 {
         self.column_bytes + (self.runs.len() * RUN_COST + self.files.len() * FILE_COST) as u64
     }
@@ -315,8 +315,8 @@ impl ResultRuns {
     }
 }
 
-/// The position of `value` in `list`, which is appended if missing. Searches from the end, where
-/// recent values are.
+/// Returns the position of `value` in `list`, appending the value if it is missing. Searches from
+/// the end, where recent values are.
 pub(super) fn position<T: PartialEq>(list: &mut Vec<T>, value: T) -> u32 {
     let found = list
         .iter()

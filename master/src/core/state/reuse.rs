@@ -31,8 +31,8 @@ impl State {
         Ok(())
     }
 
-    /// Refuses a batch whose results refer to files that it does not bring, unless they are of an
-    /// earlier job.
+    /// Refuses a batch whose results refer to files that it does not include, unless the files
+    /// belong to an earlier job.
     pub fn check_reused(&self, job: &AcceptedJob, results: &ResultBatch) -> Changed<()> {
         let is_of = |id: &JobId, bundle: &Bundle| {
             let has_it = |it: &AcceptedJob| {
@@ -49,7 +49,7 @@ impl State {
                         || results.files.iter().any(|file| file.file == bundle.file)
                 }
                 (true, _) if results.state != StatusState::Succeeded => false,
-                // Nothing of it is kept, and the earlier jobs may be gone.
+                // Nothing from this batch is kept, and the earlier jobs may have been deleted.
                 (true, _) if !job.is_live() => true,
                 (true, bundle) => job.settings.cache.as_ref().is_some_and(|cache| {
                     bundle.is_none_or(|bundle| {

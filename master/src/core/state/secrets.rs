@@ -1,8 +1,8 @@
 //! The encrypted secrets of accounts, and the key that encrypts them, itself encrypted for each
 //! master.
 //!
-//! Nothing here can be decrypted without the secret key of a master (`core/secrets.rs`), so neither
-//! can a log or a snapshot.
+//! Decrypting any of this needs the secret key of a master (`core/secrets.rs`), so a log or a
+//! snapshot alone reveals no secret.
 
 use std::collections::BTreeMap;
 
@@ -57,12 +57,12 @@ impl SecretTable {
         })
     }
 
-    /// Records shares of the key. The first key in the log stays: two leaders may each have made
-    /// one.
+    /// Records shares of the key. Two leaders may each have created a key; the first key in the log
+    /// wins.
     pub(super) fn share_key(&mut self, key: KeyShares) -> Changed {
         if *self.key_hash.get_or_insert(key.key_hash) != key.key_hash {
             return Err(RequestOutcome::refused(
-                "another master has made the key of secrets meanwhile: try again",
+                "another master has just created the encryption key for secrets: try again",
             ));
         }
         let count = key.shares.len() as u64;

@@ -2,7 +2,7 @@
 //! fails.
 //!
 //! The status messages in this file are stored in the ledger, so they are part of the replicated
-//! state. Masters that word them differently cannot run in one group.
+//! state. Masters that phrase them differently cannot run in one group.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -26,16 +26,16 @@ const PORT_FIRST: u32 = 31_000;
 const SERVICE_WAIT_MS: u64 = 1_000;
 /// Time until a running container is certain to appear in its worker's heartbeats, in microseconds.
 const REPORTED_AFTER_US: u64 = 3_000_000;
-/// A container that has failed twice counts as failing for this long after its last failure, in
-/// microseconds. That is longer than the pause before its next start.
+/// Time after its last failure for which a container that has failed twice counts as failing, in
+/// microseconds. It is longer than the pause before the container's next start.
 const FAILING_US: u64 = 15_000_000;
 const GIB: u64 = 1 << 30;
 
-/// What the leader knows from heartbeats at the start of a block.
+/// The liveness information that the leader has from heartbeats at the start of a block.
 pub(super) struct Liveness<'a> {
-    /// The leased nodes that are up.
+    /// The rented nodes that are up.
     pub nodes: &'a [NodeId],
-    /// The jobs of the containers that run.
+    /// The jobs of the running containers.
     pub jobs: &'a BTreeSet<JobId>,
 }
 

@@ -1,14 +1,15 @@
-//! What a worker may learn: the jobs that it serves while they are live, and the files that these
-//! jobs need.
+//! The data that a worker may access: the jobs that it serves while they are live, and the files
+//! that these jobs need.
 //!
-//! `audience` is whom the worker's invitation lets it serve.
+//! `audience` is the set of accounts that the worker's invitation lets it serve.
 
 use wire::{Audience, FileClass, FileId, JobId, NodeId};
 
 use super::{AcceptedJob, State};
 
 impl State {
-    /// True if such workers may run the job: they serve its owner, or it was placed on one of them.
+    /// True if workers with this audience may run the job: they serve its owner, or it was placed
+    /// on one of them.
     pub fn serves(&self, audience: Audience, job: &AcceptedJob) -> bool {
         let is_own = |node: &NodeId| {
             self.nodes
@@ -30,8 +31,8 @@ impl State {
             .filter(move |job| self.serves(audience, job))
     }
 
-    /// True if such workers serve this live job, or one that uses its results. The end of
-    /// a reserved container matters to them too, because they then delete its volumes.
+    /// True if workers with this audience serve this live job, or a job that uses its results. They
+    /// also need to learn of the end of a reserved container, because they then delete its volumes.
     pub fn is_job_needed(&self, audience: Audience, job: &AcceptedJob) -> bool {
         (job.is_live() || job.settings.port.is_some()) && self.serves(audience, job)
             || self
@@ -39,8 +40,8 @@ impl State {
                 .any(|served| served.settings.uses.contains(&job.job))
     }
 
-    /// True if a live job that such workers serve needs this file: as an input, as a part
-    /// of one, as a result that it uses, or as the remains of an earlier attempt.
+    /// True if a live job that workers with this audience serve needs this file: as an input, as a
+    /// part of one, as a result that it uses, or as the partial outputs of an earlier attempt.
     pub fn is_file_needed(&self, audience: Audience, file: FileId) -> bool {
         let is_contents = self
             .files

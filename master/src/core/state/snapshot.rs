@@ -18,8 +18,8 @@ use super::timed_job::TimedJob;
 const COUNT_MAX: u64 = u64::MAX / 2;
 
 impl State {
-    /// The bytes of the state: its record, then the ledger in its own encoding. Equal states have
-    /// equal bytes.
+    /// Encodes the state: its record, then the ledger in its own encoding. Equal states have equal
+    /// encodings.
     pub fn encode(&self) -> Vec<u8> {
         // The record is a string. Its length is inserted in place, because a copy would double the
         // memory that a snapshot needs.
@@ -155,7 +155,7 @@ impl State {
             .chain(&self.checks);
         require(
             copies.all(|copy| self.jobs.contains_key(copy)),
-            "a copy of a job is missing",
+            "a redundant run of a job is missing",
         )
     }
 

@@ -15,7 +15,8 @@ use super::timed_job::TimedJob;
 use super::{AcceptedJob, AppliedEntry, Caller, Changed, RequestOutcome, State};
 
 impl State {
-    /// The account that gets the jobs of one request: that of the caller, unless they are reruns.
+    /// The account that owns the jobs of one request: the caller's account, unless the jobs are
+    /// reruns.
     pub fn owner_of_new(&self, by: Caller, submits: &[Submit<'_>]) -> Changed<AccountId> {
         let mut owners = BTreeSet::new();
         for submit in submits {
@@ -109,7 +110,7 @@ impl State {
         self.payer(&submit.spec)?;
         if submit.additions != JobAdditions::default() {
             return Err(RequestOutcome::refused(
-                "only masters may create job copies and reserved containers",
+                "only masters may create redundant runs and reserved containers",
             ));
         }
         self.check_redundancy(&submit.spec, owner)?;
@@ -217,7 +218,7 @@ impl State {
         self.jobs_by_number.insert(number, submit.job);
         self.jobs_live.insert(submit.job);
 
-        // The table names the results, so it stays as long as they do.
+        // The table names the results, so it is kept as long as the results are.
         for (file, input) in submit.body.inputs.iter().zip(&submit.spec.inputs.files) {
             if input.path.starts_with(wire::job::TABLE_PATH) {
                 self.keep_for(submit.job, *file);
@@ -226,10 +227,10 @@ impl State {
         number
     }
 
-    /// Records the dependencies of a new job. It may be released or aborted at once.
+    /// Records the dependencies of a new job. The job may be released or aborted at once.
     pub(super) fn wait_for_others(&mut self, job: JobId, applied: &mut AppliedEntry<'_>) {
-        // It must not start before its fund and its budgets cover it, or without the time limit of
-        // its account.
+        // The job must not start before its fund and budgets cover it, or without its account's
+        // time limit.
         let needs_cover = self
             .sources_of(&self.jobs[&job])
             .any(|source| self.scarce_left_us(source).is_some());

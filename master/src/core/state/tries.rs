@@ -6,7 +6,7 @@
 use wire::range_map::RangeMap;
 use wire::{ChunkRange, NodeId};
 
-/// How often a chunk has been tried.
+/// The attempt counters of a chunk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct Tries {
     /// Number of the current attempt, from 1.
@@ -15,28 +15,29 @@ pub struct Tries {
     /// Number of attempts that were lost with their worker.
     #[bilrost(2)]
     pub crashes: u32,
-    /// Number of attempts that ended through no fault of theirs: their worker was stopped, the
+    /// Number of attempts that ended through no fault of their own: their worker was stopped, the
     /// engine could not serve them, or they were requeued.
     #[bilrost(3)]
     pub stops: u32,
     /// The latest attempt that counts among the crashes, unless it was forgiven.
     #[bilrost(4)]
     pub last_crash: Option<u32>,
-    /// Number of the stops at which the worker had reached its end.
+    /// Number of the `stops` that were caused by a worker reaching the end of its lifetime.
     #[bilrost(5)]
     pub worker_ends: u32,
     #[bilrost(6)]
     pub survivor: Option<Survivor>,
 }
 
-/// A run that goes on although its chunk was started again, or is about to be.
+/// A run that continues although its chunk was started again, or is about to be.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct Survivor {
     #[bilrost(1)]
     pub worker: NodeId,
     #[bilrost(2)]
     pub attempt: u32,
-    /// The chunk's attempt when the run was recorded. Its failure elsewhere uses no retry.
+    /// The chunk's current attempt when the survivor was recorded. If that attempt fails on another
+    /// worker, no retry is used up.
     #[bilrost(3)]
     pub met: u32,
 }
@@ -63,7 +64,8 @@ impl Tries {
         attempt == self.attempt || self.is_survivor(worker, attempt)
     }
 
-    /// The counters after the current attempt has ended, if it had met the survivor.
+    /// The counters after the current attempt has ended, if that attempt overlapped with the
+    /// survivor.
     pub fn after_meeting(self) -> Option<Self> {
         self.survivor
             .filter(|survivor| survivor.met == self.attempt)?;

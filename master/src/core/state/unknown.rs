@@ -1,4 +1,4 @@
-//! Names the record that this build cannot read in the state of another one.
+//! Identifies the record that this build cannot read in a state written by another build.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ const TABLES: [(u64, &str); 9] = [
     (12, "the accounts and keys"),
     (13, "the audit log"),
     (14, "the stored files"),
-    (22, "the limits and pools"),
+    (22, "the quotas and pools"),
     (24, "the secrets"),
     (25, "the meter"),
     (26, "the usage and budgets"),

@@ -14,22 +14,23 @@ use wire::{AccountId, WallTime};
 
 use super::{AcceptedJob, AppliedEntry, Changed, RequestOutcome, State};
 
-/// A month is folded when all its days are older than this.
+/// Number of days that are kept individually. A month is folded when all its days are older than
+/// this.
 const DAYS_KEPT: u32 = 62;
-/// With this many rows, the cluster's nodes are no longer counted by name.
+/// Number of rows at which the cluster's nodes are no longer counted by name.
 const NAMED_ROWS_MAX: usize = 100_000;
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, bilrost::Message)]
 pub struct UsageKey {
-    /// Days since 1970. Before `UsageTable::folded_until`, the first day of a month stands for all
-    /// of it.
+    /// The day, counted from 1970. Before `UsageTable::folded_until`, the first day of a month
+    /// stands for the whole month.
     #[bilrost(1)]
     pub day: u32,
     #[bilrost(2)]
     pub account: AccountId,
     #[bilrost(3)]
     pub project: Option<AccountId>,
-    /// `None` = the cluster.
+    /// The account that owns the node; `None` = the cluster.
     #[bilrost(4)]
     pub node_owner: Option<AccountId>,
     /// The node's name; empty = several nodes.
@@ -54,7 +55,7 @@ pub struct UsageTable {
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, bilrost::Message)]
 pub(super) struct BudgetKey {
-    /// An account or a project.
+    /// The account or project that the budget belongs to.
     #[bilrost(0)]
     pub holder: AccountId,
     #[bilrost(1)]
@@ -94,7 +95,7 @@ impl UsageKey {
         self.account == holder || self.project == Some(holder)
     }
 
-    /// The key without the name of a node, unless that is somebody else's.
+    /// The key without the node's name, unless the node belongs to another account.
     fn unnamed(self) -> Self {
         let is_foreign = self.node_owner.is_some_and(|owner| owner != self.account);
         if is_foreign {
@@ -153,7 +154,7 @@ impl UsageTable {
         self.budgets = self.recounted();
     }
 
-    /// The budgets, with what the rows say that they have used.
+    /// The budgets, with their usage recomputed from the rows.
     fn recounted(&self) -> BTreeMap<BudgetKey, BudgetRecord> {
         let mut budgets = self.budgets.clone();
         for record in budgets.values_mut() {
@@ -191,7 +192,7 @@ impl UsageTable {
         self.budgets.get(&BudgetKey::new(holder, unit)).copied()
     }
 
-    /// A budget of the job that is used up.
+    /// Returns a budget of the job that is used up, if any.
     pub fn obstacle(&self, job: &AcceptedJob) -> Option<BudgetRecord> {
         self.budgets_of(job).find(BudgetRecord::is_used_up)
     }
@@ -268,7 +269,7 @@ impl UsageTable {
 }
 
 impl State {
-    /// Follows the stamp of the log into a new day.
+    /// Begins a new day when the log's stamp has reached it.
     pub(super) fn follow_calendar(&mut self, applied: &mut AppliedEntry<'_>) {
         self.meter.expire(self.stamp);
         if day_of(self.stamp) > self.usage.day {
@@ -308,7 +309,7 @@ impl State {
         Ok(u64::from(before.map(|record| record.budget) != budget))
     }
 
-    /// Holds the live jobs of which a budget is used up, and releases the others.
+    /// Holds the live jobs that have an exhausted budget, and releases the others.
     pub(super) fn hold_over_budget(&mut self, applied: &mut AppliedEntry<'_>) {
         let is_outdated =
             |job: &&AcceptedJob| job.is_over_budget != self.usage.obstacle(job).is_some();

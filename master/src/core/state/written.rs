@@ -1,7 +1,8 @@
 //! Drops the contents of results that a transfer has written to a store, while storage is full.
 //!
-//! Such contents are a stored file of their own, and a part of the file with their chunk's logs
-//! (`wire::result::ContentsFile`). They stay until every job that has that file has written them.
+//! Such contents are stored as a separate file, which is listed as a part of the file with the
+//! chunk's logs (`wire::result::ContentsFile`). They are kept until every job that references that
+//! file has written them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,7 +50,8 @@ impl State {
         droppable.into_values().take(DROPPED_AT_ONCE_MAX).collect()
     }
 
-    /// Returns the number of dropped files.
+    /// Drops the contents of results that were written to a store. Returns the number of dropped
+    /// files.
     pub(super) fn drop_written(&mut self) -> u64 {
         let files = self.written_results();
         for file in &files {
@@ -74,7 +76,8 @@ impl State {
     }
 }
 
-/// The files of those results that one of `puts` has written, and that none still has to write.
+/// Returns the files of the results that at least one job in `puts` has written, and that no job in
+/// `puts` still has to write.
 fn written_files(job: &AcceptedJob, puts: &[&AcceptedJob]) -> BTreeSet<FileId> {
     let is_written = |has_written: &dyn Fn(&AcceptedJob) -> bool| {
         let mut live = puts.iter().filter(|put| put.is_live());

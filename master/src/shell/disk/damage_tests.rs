@@ -17,7 +17,7 @@ use crate::shell::programs::own_build;
 
 const NODE: NodeId = NodeId([1; 16]);
 
-/// Small files, so that there are several of each kind.
+/// Returns a configuration with small files, so that there are several of each kind.
 fn small() -> raft_engine::Config {
     let (purge_threshold, target_file_size) = (ReadableSize::kb(12), ReadableSize::kb(4));
     raft_engine::Config {

@@ -1,5 +1,5 @@
-//! Fetches what programs will probably read: the neighbours of what they read, and what they have
-//! read of an environment on other workers.
+//! Prefetches data that programs will probably read: the neighbours of the files that they read,
+//! and the parts of an environment that they have read on other workers.
 
 use wire::FileId;
 use wire::view::LayerReads;
@@ -10,11 +10,12 @@ use crate::mount::input::InputTree;
 use crate::mount::kernel::Kernel;
 use crate::mount::neighbours::{WINDOW_MAX, blocks_of};
 
-/// Guesses take at most this part of the room for fetching ahead, because each tree has its own.
+/// Speculative fetches for one tree use at most the prefetch budget divided by this number, because
+/// each tree prefetches independently.
 const GUESS_DIVISOR: u64 = 8;
 
 impl<K: Kernel> FileServer<K> {
-    /// Notes that a program reads `length` bytes of a file from `offset` on.
+    /// Records that a program reads `length` bytes of a file, starting at `offset`.
     pub(super) fn note_read(&self, inode: u64, offset: u64, length: u64, is_miss: bool) {
         let Some((input, position)) = self.inodes().origin(inode) else {
             return;

@@ -1,7 +1,8 @@
-//! Makes programs wait for the entries of a view that are not stored, and asks for them.
+//! Sends file requests for workspace entries that are not stored yet, and blocks programs until
+//! they are uploaded.
 //!
-//! A view has one thread while programs wait. It asks the masters again and again, so that neither
-//! a lost message nor a new leader needs any care.
+//! A workspace has one thread while programs are waiting. The thread polls the masters, so lost
+//! messages and leader changes need no special handling.
 
 use std::collections::BTreeSet;
 use std::os::unix::ffi::OsStrExt;
@@ -21,7 +22,8 @@ use crate::mount::kernel::Kernel;
 use crate::mount::view::{Continuation, FetchedNews, MountedView, WaitingUse};
 use crate::supply::InputError;
 
-/// The pause between two queries is this part of the shortest wait so far, within these bounds.
+/// The pause between two queries is the shortest wait so far divided by `PAUSE_DIVISOR`, within the
+/// bounds below.
 const PAUSE_DIVISOR: u32 = 8;
 const PAUSE_MIN: Duration = Duration::from_millis(3);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
@@ -93,9 +95,9 @@ impl<K: Kernel> FileServer<K> {
         }
     }
 
-    /// Returns the uses that go on waiting.
+    /// Queries the masters once, and returns the accesses that must keep waiting.
     fn ask_once(&self, view: &MountedView, mut uses: Vec<WaitingUse>) -> Vec<WaitingUse> {
-        // The last answer may have settled those that have come since.
+        // The last response may already cover accesses that arrived after it was requested.
         uses = uses
             .into_iter()
             .filter_map(|it| self.settle(it, None))
@@ -108,7 +110,7 @@ impl<K: Kernel> FileServer<K> {
 
         let known = self.inodes().answer_count(view);
         let asked = known
-            .ok_or_else(|| InputError::temporary("the view is no longer mounted"))
+            .ok_or_else(|| InputError::temporary("the workspace is no longer mounted"))
             .and_then(|known| view.source.ask(paths, known));
         let fetched = match asked {
             Ok(fetched) => fetched,
@@ -131,7 +133,7 @@ impl<K: Kernel> FileServer<K> {
         uses.into_iter().filter_map(settle).collect()
     }
 
-    /// Continues or fails a request, or returns it if it has to go on waiting.
+    /// Continues or fails a request, or returns it if it must keep waiting.
     fn settle(&self, waiting_use: WaitingUse, fetched: Option<&FetchedNews>) -> Option<WaitingUse> {
         let missing = self.inodes().missing(waiting_use.inode);
         let Some(MissingEntry {
@@ -165,7 +167,7 @@ impl<K: Kernel> FileServer<K> {
         };
 
         if error.kind != Disturbance::InputMissing {
-            tracing::info!(job = %view.job, %error, "a run gets no answer");
+            tracing::info!(job = %view.job, %error, "a file request has failed");
         }
         let affected = match origin_of(waiting_use.reader) {
             Ancestry::Child(child) => Some(Missed::Process(child)),

@@ -1,5 +1,6 @@
-//! Answers the kernel's lookups. Those of stored files by id, and of results that are not listed
-//! yet, wait for storage. Those in a directory of a view that is not listed wait for an answer.
+//! Answers the kernel's lookups. Lookups of stored files by id, and of results that are not listed
+//! yet, wait for storage. Lookups in a workspace directory that is not listed yet wait for an
+//! upload.
 
 use std::sync::Arc;
 use std::thread;

@@ -17,14 +17,14 @@ thread_local! {
     static BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
-/// What the kernel asks for.
+/// A read request from the kernel.
 #[derive(Clone, Copy)]
 pub(in crate::mount) struct ReadRequest {
     pub(in crate::mount) inode: u64,
     /// The process id that the kernel has reported.
     pub(in crate::mount) reader: u32,
     pub(in crate::mount) offset: u64,
-    /// Bytes.
+    /// The number of bytes to read.
     pub(in crate::mount) size: u32,
 }
 
@@ -33,8 +33,8 @@ struct StoredRead {
     content: Content,
     offset: u64,
     size: usize,
-    /// Set if the file is not open. Then only this read keeps it in the cache, and checks whether it
-    /// has changed.
+    /// Set if the file is not open. Then only this read keeps the file in the cache, and checks
+    /// whether it has changed.
     pin: Option<Pin>,
 }
 
@@ -76,7 +76,7 @@ impl<K: Kernel> FileServer<K> {
         request: ReadRequest,
         reply: K::ReadReply,
     ) {
-        // No run has an environment that is not shown.
+        // No run uses an environment that is not visible in the mount.
         let Some(content) = self.inodes().content(request.inode) else {
             return K::fail_read(reply, libc::ESTALE);
         };

@@ -10,7 +10,7 @@ use crate::mount::kernel::{Kernel, Validity};
 use crate::mount::trace::{is_alias, is_listing};
 
 impl<K: Kernel> FileServer<K> {
-    /// The inode for which a number of the kernel stands.
+    /// Translates an inode number from the kernel, which may be an alias, to the real inode.
     pub(in crate::mount) fn inode_of(&self, number: u64) -> u64 {
         if is_alias(number) {
             lock(&self.traces).inode_of(number)

@@ -1,9 +1,9 @@
-//! The inodes of the quiet mount, which shows each environment by itself.
+//! The inodes of the quiet mount, which shows each environment on its own.
 //!
-//! The directories of a view are new for each job, so the kernel would look up every module again.
-//! In the quiet mount an environment keeps its inodes, and with them all that the kernel knows. The
-//! overlay of a run has it as a further lower layer, below a *hollow* copy of the job's inputs, in
-//! which the directories of the environment are empty:
+//! The directories of a workspace are new for each job, so the kernel would look up every module
+//! again. In the quiet mount an environment keeps its inodes, and with them everything that the
+//! kernel has cached. The overlay of a run has the environment as an additional lower layer, below
+//! a *hollow* copy of the job's inputs, in which the directories of the environment are empty:
 //!
 //! ```text
 //! <mount>/job/<job uuid>/.hollow/view/home/ann/.venv/
@@ -22,10 +22,10 @@ use crate::shell::directory::VIEW_PLACE;
 
 /// The name of the hollow copy of `zg` in the directory of a job.
 pub const HOLLOW_NAME: &str = ".hollow";
-/// An overlay has a limit of lower layers, and each makes it slower.
+/// An overlay supports a limited number of lower layers, and each one makes it slower.
 const ENVIRONMENTS_MAX: usize = 16;
 
-/// The layers that the quiet mount shows, for a view at this path among the inputs.
+/// The layers that the quiet mount shows for a workspace at this path among the inputs.
 pub(super) fn of_view(layers: &[Arc<InputTree>], path: &[u8]) -> Vec<Arc<InputTree>> {
     let mut environments: Vec<Arc<InputTree>> = Vec::new();
     for layer in layers.iter().filter(|layer| layer.is_environment()) {
@@ -63,11 +63,12 @@ impl InodeTable {
         numbers.map(|number| number.to_string()).collect()
     }
 
-    /// Numbers the directories of a job's environments, and adds the hollow copy to its own.
+    /// Assigns inode numbers to the directories of a job's environments, and adds the hollow copy
+    /// to the job's directory.
     pub(super) fn add_environments(&mut self, job: &JobInodes) {
         let mut names = VIEW_PLACE.split(|byte| *byte == b'/');
         let (Some(slot), Some(view)) = (names.next(), names.next()) else {
-            unreachable!("the view is in the directory of the slot")
+            unreachable!("the workspace is in the directory of the slot")
         };
 
         for layer in &job.environments {

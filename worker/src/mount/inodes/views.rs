@@ -1,8 +1,8 @@
-//! The inodes of views.
+//! The inodes of workspaces.
 //!
-//! Each layer has two ranges of numbers. A file that its first layer has stored is the same in every
-//! job, so it has its number as an entry of that tree. Directories, and files that another layer
-//! stores, are numbered for the job.
+//! Each layer has two ranges of inode numbers. A file that is stored by the first layer that lists
+//! it is the same in every job, so it uses its number as an entry of that tree. Directories, and
+//! files that are stored by another layer, get per-job numbers.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ pub(super) struct ViewInodes {
     mounted: Arc<MountedView>,
     view: View<TreeBytes>,
     layers: Vec<LayerInodes>,
-    /// Number of the last layers that are answers.
+    /// Number of layers, at the end of the list, that were uploaded on request.
     answer_count: u32,
     /// The directories that are empty in the hollow copy.
     hollow: Vec<LayerEntry>,
@@ -30,12 +30,12 @@ pub(super) struct ViewInodes {
 #[derive(Debug)]
 struct LayerInodes {
     tree: Arc<InputTree>,
-    /// The first numbers of its two ranges.
+    /// The first inode numbers of the layer's two ranges.
     shared: u64,
     own: u64,
 }
 
-/// An entry of a view whose bytes or names are not known.
+/// A workspace entry whose content or directory listing has not been uploaded yet.
 pub struct MissingEntry {
     pub view: Arc<MountedView>,
     pub path: PathBuf,
@@ -43,7 +43,7 @@ pub struct MissingEntry {
 }
 
 impl InodeTable {
-    /// Adds the view of a job, and returns the inode of its directory at `path`.
+    /// Adds the workspace of a job, and returns the inode of its directory at `path`.
     pub(super) fn add_view(
         &mut self,
         job: &mut JobInodes,
@@ -92,13 +92,13 @@ impl InodeTable {
         }
     }
 
-    /// Number of the answers that a view has. `None` if it is no longer mounted.
+    /// Number of uploads that a workspace has. `None` if it is no longer mounted.
     pub fn answer_count(&self, view: &MountedView) -> Option<u32> {
         let inodes = self.views.get(&view.job)?;
         std::ptr::eq(&*inodes.mounted, view).then_some(inodes.answer_count)
     }
 
-    /// Appends the next answers to a view, unless it is no longer mounted.
+    /// Appends new uploads to a workspace, unless it is no longer mounted.
     pub fn add_answers(&mut self, view: &MountedView, layers: &[Arc<InputTree>]) {
         if self.answer_count(view).is_none() {
             return;
@@ -113,12 +113,12 @@ impl InodeTable {
         self.views.insert(view.job, inodes);
     }
 
-    /// The view of a job, with the answers so far.
+    /// The workspace of a job, including the uploads so far.
     pub fn view_of(&self, job: JobId) -> Option<View<TreeBytes>> {
         Some(self.views.get(&job)?.view.clone())
     }
 
-    /// True for a directory of a view, or one that leads to other inputs.
+    /// True for a workspace directory, or an ancestor directory of other inputs.
     pub fn is_view_directory(&self, inode: u64) -> bool {
         match self.find(split(inode).1) {
             Some(Target::Directory { .. }) => true,
@@ -135,7 +135,8 @@ impl InodeTable {
         matches!(self.find(inode), Some(Target::Viewed(view, at)) if view.is_hollow(bits, at))
     }
 
-    /// `None` unless the inode is an entry of a view that cannot be opened or listed now.
+    /// Returns the workspace entry of an inode if it cannot be opened or listed yet, and otherwise
+    /// `None`.
     pub fn missing(&self, inode: u64) -> Option<MissingEntry> {
         let Target::Viewed(inodes, at) = self.find(split(inode).1)? else {
             return None;
@@ -159,12 +160,13 @@ impl ViewInodes {
         Some((path, node))
     }
 
-    /// `bits` are the upper bits of the directory's number.
+    /// True for a directory that is empty in the hollow copy. `bits` are the upper bits of the
+    /// directory's number.
     pub(super) fn is_hollow(&self, bits: u64, directory: LayerEntry) -> bool {
         bits & HOLLOW_BIT != 0 && self.hollow.contains(&directory)
     }
 
-    /// False for the directories that only lead to the roots.
+    /// False for directories that are only ancestors of the workspace's roots.
     fn may_ask(&self, path: &Path) -> bool {
         self.mounted.spec.root_of(path).is_some()
     }
@@ -178,7 +180,7 @@ impl ViewInodes {
         base + node.first.position as u64
     }
 
-    /// Returns the inode of a name in a directory, or else the answer for the kernel.
+    /// Returns the inode of a name in a directory, or else the lookup result for the kernel.
     pub(super) fn lookup(&self, directory: LayerEntry, name: &[u8]) -> Result<u64, Lookup> {
         let (path, directory) = self.node(directory).ok_or(Lookup::Missing)?;
         match self.view.child(&directory, name) {

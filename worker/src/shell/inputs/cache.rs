@@ -23,11 +23,11 @@ use crate::supply::{CachePin, FileCache};
 
 /// Bytes to evict at once when the disk is full.
 const EVICT_SIZE_MIN: u64 = 64 * MIB as u64;
-/// Number of times that opening a file is tried if the file keeps changing.
+/// Maximum number of attempts to open a file that keeps changing.
 const OPEN_TRIES_MAX: u32 = 4;
 
-/// Number of recently fetched blocks that are never dropped. It covers what is fetched ahead of a
-/// few readers.
+/// Number of recently fetched blocks that are never dropped. It covers the readahead of a few
+/// readers.
 const BLOCKS_KEPT_MIN: usize = 48;
 
 /// How much space the cache may use.
@@ -37,7 +37,7 @@ pub(crate) struct CacheLimits {
     pub(crate) size_max: u64,
     /// A directory on the cache's disk.
     pub(crate) disk: PathBuf,
-    /// The cache gives way if fewer bytes are free on that disk.
+    /// The cache shrinks if fewer bytes are free on that disk.
     pub(crate) free_bytes_min: u64,
 }
 
@@ -147,7 +147,7 @@ impl Cache {
         self.state().quota.used()
     }
 
-    /// Like `used`, but `None` instead of waiting while files are being evicted.
+    /// Like `used`, but returns `None` instead of waiting while files are being evicted.
     pub(crate) fn used_now(&self) -> Option<u64> {
         self.state.try_lock().ok().map(|state| state.quota.used())
     }
@@ -157,7 +157,7 @@ impl Cache {
         self.state().quota.files().collect()
     }
 
-    /// Removes those of these files that are not pinned. Returns their number.
+    /// Removes the given files unless they are pinned. Returns the number removed.
     pub(crate) fn remove_unused(&self, files: &[FileId]) -> usize {
         let mut count = 0;
         for &file in files {
@@ -171,8 +171,8 @@ impl Cache {
         count
     }
 
-    /// Copies a file that this worker has uploaded, unless it can be read in place or there is no
-    /// room for it. Like a fetched file, it is verified and not synced.
+    /// Copies a file that this worker has uploaded, unless it can be read in place or there is not
+    /// enough disk space. Like a fetched file, it is verified and not synced.
     pub(crate) fn keep_upload(
         &self,
         file: FileId,
@@ -197,8 +197,8 @@ impl Cache {
         copied
     }
 
-    /// Evicts files so that an upload fits on the disk. Returns false if it does not, or would
-    /// displace too much.
+    /// Evicts files so that an upload fits on the disk. Returns false if the upload does not fit,
+    /// or would displace too much.
     fn make_room_for_upload(&self, length: u64) -> bool {
         let lacking = || {
             self.limits
@@ -235,7 +235,7 @@ impl Cache {
             cached.fill(block, &bytes).map_err(io::Error::other)?;
         }
 
-        // It was not fetched, so opening it is not a miss.
+        // The file was not fetched, so opening it is not a miss.
         cached.take_filled();
         self.store.seal(&cached).map(drop).map_err(io::Error::other)
     }
@@ -254,7 +254,7 @@ impl Cache {
         }
     }
 
-    /// Calls `use_it`, and meanwhile keeps every block of the file that is or gets into the cache.
+    /// Calls `use_it`, and meanwhile prevents any cached block of the file from being dropped.
     pub(crate) fn with_all_blocks<T>(&self, file: FileId, use_it: impl FnOnce() -> T) -> T {
         self.pin(file);
         self.state().awaited.push(file);
@@ -502,7 +502,7 @@ mod tests {
             .expect("linked")
     }
 
-    /// Writes through a link and restores permissions and modification time.
+    /// Modifies a file through a hard link, and restores its permissions and modification time.
     fn forge(path: &Path, content: &[u8]) {
         // Older kernels update change times only every 10 ms.
         let other = path.with_extension("other");

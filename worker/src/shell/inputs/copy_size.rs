@@ -34,7 +34,7 @@ impl Stager {
         Ok(total)
     }
 
-    /// The length of a file, or those of the entries of a tree.
+    /// The length of a file, or the lengths of the entries of a tree.
     fn lengths_in(&self, input: &InputFile) -> Result<Vec<u64>, InputError> {
         if input.is_tree {
             let (tree, _) = self.whole_tree(input)?;
@@ -50,7 +50,7 @@ impl Stager {
         Ok(vec![length])
     }
 
-    /// Fails for good if not even one copy of this size fits the disk.
+    /// Fails permanently if not even one copy of this size fits on the disk.
     pub(super) fn check_room_for_copy(&self, size: u64) -> Result<(), InputError> {
         if size == 0 {
             return Ok(());

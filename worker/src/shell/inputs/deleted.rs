@@ -1,7 +1,7 @@
-//! Removes the files that were deleted from the cluster from the cache.
+//! Removes cached files that have been deleted from the cluster.
 //!
-//! Nothing records which worker has cached which file, so each worker asks the masters: at its
-//! start, and then at an interval.
+//! Nothing records which worker has cached which file, so each worker queries the masters at
+//! startup and then periodically.
 
 use std::io;
 use std::sync::Arc;
@@ -12,11 +12,11 @@ use super::cache::Cache;
 use super::masters::MasterQueries;
 use crate::mount::Mount;
 
-/// Time from listing the cached files to asking about them. A result that was just uploaded is
-/// recorded meanwhile.
+/// Delay between listing the cached files and querying the masters about them. It gives the masters
+/// time to record results that were just uploaded.
 const RECORD_TIME: Duration = Duration::from_secs(30);
 
-/// Starts the thread that does this.
+/// Starts the thread that removes deleted files from the cache.
 pub(super) fn sweep(
     cache: Arc<Cache>,
     mount: Option<Arc<Mount>>,

@@ -1,4 +1,4 @@
-//! Fetches the inputs that are copied as one list, ahead of the copying.
+//! Prefetches the inputs that will be copied, as one list, ahead of the copying.
 
 use std::collections::VecDeque;
 
@@ -9,21 +9,21 @@ use wire::tree::Tree;
 use super::stage::{InputFile, Stager};
 use crate::supply::{FileCache, InputError};
 
-/// Maximum number of files that are listed and not reached.
+/// Maximum number of files that have been requested but not yet reached by the copying.
 const FILES_MAX: usize = 4_096;
 
 /// The stored files of some inputs, in the order in which they are copied.
 pub(super) struct FetchAhead<'a> {
     stager: &'a Stager,
-    /// Those that the supplier has got, and that were not reached yet.
+    /// The files that were passed to the fetcher, and that the copying has not reached yet.
     listed: VecDeque<WantedRange>,
     unlisted: VecDeque<WantedRange>,
-    /// Bytes that may still be listed.
+    /// Bytes that may still be requested.
     room: u64,
 }
 
 impl Stager {
-    /// Starts to fetch the stored files of these inputs, as far as they fit the cache.
+    /// Starts to fetch the stored files of the given inputs, as far as they fit the cache.
     pub(super) fn fetch_ahead<'a>(
         &self,
         inputs: impl Iterator<Item = &'a InputFile>,
@@ -36,7 +36,7 @@ impl Stager {
             }
 
             let bytes = self.read_tree(input);
-            // The listing of an array's results is no tree, and is resolved when it is read.
+            // The listing of an array's results is not a tree, and is resolved when it is read.
             let Ok(tree) = Tree::decode(bytes.map_err(|error| error.about(input.address))?) else {
                 continue;
             };
@@ -58,7 +58,8 @@ impl Stager {
 }
 
 impl FetchAhead<'_> {
-    /// Notes that the copying has come to this file, so that those before it need no room.
+    /// Records that the copying has reached this file, so that earlier files no longer need cache
+    /// space.
     pub(super) fn reach(&mut self, file: FileId) {
         let position = self.listed.iter().position(|it| it.wanted.file == file);
         for passed in self.listed.drain(..position.unwrap_or(0)) {
@@ -85,7 +86,7 @@ impl FetchAhead<'_> {
     }
 }
 
-/// `None` if its length is not known.
+/// The whole range of an input. `None` if its length is not known.
 pub(super) fn range_of(input: &InputFile) -> Option<WantedRange> {
     let whole = input.file_length.map(|length| (0, length));
     let (offset, length) = input.address.piece.or(whole)?;

@@ -1,9 +1,9 @@
 //! The keys of `--cache`: a hash of everything that a chunk's program gets from its job, except for
-//! its view. Of that, only what it reads counts (`reads.rs`).
+//! its workspace. Only the workspace files that the program reads count (`reads.rs`).
 //!
-//! A key has contents, never times or the ids of trees and stored files, so equal work has the same
-//! key in any job and on any kind of worker. Each part has a name and a length, so that different
-//! parts never give the same bytes.
+//! A key covers contents, never times or the ids of trees and stored files, so equal work has the
+//! same key in any job and on any kind of worker. Each part has a name and a length, so that
+//! different parts never give the same bytes.
 
 use std::collections::BTreeMap;
 
@@ -39,7 +39,7 @@ impl KeyHasher {
         self.0.finish()
     }
 
-    /// Of a mode, only "executable" counts.
+    /// Adds an entry to the key. Only the executable bit of the mode is included.
     pub(super) fn add_entry(&mut self, path: &[u8], kind: EntryKind, mode: u32, content: &[u8]) {
         let is_executable = kind == EntryKind::File && mode & 0o100 != 0;
         self.add(
@@ -48,7 +48,7 @@ impl KeyHasher {
         );
     }
 
-    /// Adds what a tree has below `path`, depth first.
+    /// Adds the entries of a tree below `path`, depth first.
     fn add_tree(&mut self, path: &[u8], tree: &Tree<impl AsRef<[u8]>>) {
         let entries = tree.entries();
         let mut open: Vec<(Vec<u8>, usize)> = tree
@@ -104,7 +104,7 @@ impl Stager {
             key.add("variable", &[name, value]);
         }
 
-        // The files of single chunks count by themselves, and so do those of the view.
+        // The files of individual chunks and of the workspace are accounted for separately.
         let mut mounts = project.mounts.clone();
         mounts.retain(|mount| match mount.kind {
             MountKind::ChunkFiles => false,
@@ -128,7 +128,8 @@ impl Stager {
         );
 
         key.add("program", &[&job.program]);
-        // A run that has read such input has no key. One with empty input may have read it.
+        // A run that has read the client's stdin has no key. A run with empty input may have read
+        // its input, so the two cases need different keys.
         if inputs.client_stdin != ClientStdin::Unused {
             key.add("unread standard input", &[]);
         }
@@ -147,7 +148,7 @@ impl Stager {
         Ok(key.finish())
     }
 
-    /// The key of a run that has its row. `files` are the inputs that only its chunk gets, and
+    /// The key of a run whose row is known. `files` are the inputs that only its chunk gets, and
     /// `secrets` is `JobSecrets::digest`.
     pub(super) fn chunk_key(
         &self,
@@ -244,7 +245,8 @@ impl Stager {
         })
     }
 
-    /// Visits an input that is a tree. The listing of an array's results comes as several.
+    /// Visits an input that is a tree. The listing of an array's results is visited as several
+    /// trees.
     pub(super) fn for_each_page(
         &self,
         input: &InputFile,

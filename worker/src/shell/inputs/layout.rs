@@ -24,7 +24,7 @@ use crate::supply::InputError;
 
 /// Inputs with their paths relative to `ChunkRun::job_files`.
 pub(super) struct InputLayout {
-    /// The job's view, if it is mounted.
+    /// The job's workspace, if it is mounted.
     pub(super) view: Option<PublishedInput>,
     pub(super) files: Vec<InputFile>,
     /// Directories that must exist, because something is mounted there or from there.
@@ -75,7 +75,7 @@ impl InputLayout {
         layout
     }
 
-    /// The inputs in the working directory, each with its path in there.
+    /// The inputs in the working directory, each with its path relative to that directory.
     pub(super) fn in_work(&self) -> impl Iterator<Item = (&[u8], &InputFile)> {
         self.files.iter().filter_map(|input| {
             let inner = as_path(&input.path)
@@ -85,8 +85,8 @@ impl InputLayout {
         })
     }
 
-    /// The inputs that a slot copies if it has no overlay. Those of the working directory come with
-    /// their paths in there, and those of the rest of the view with absolute ones.
+    /// The inputs that a slot copies if it has no overlay. Inputs in the working directory have
+    /// relative paths, and inputs in the rest of the workspace have absolute paths.
     pub(super) fn in_slot(&self) -> impl Iterator<Item = (&[u8], &InputFile)> {
         let in_view = self.files.iter().filter_map(|input| {
             let path = input.path.strip_prefix(VIEW_PLACE)?;
@@ -174,8 +174,8 @@ impl Stager {
         tree.map_err(|error| error.about(input.address))
     }
 
-    /// The inputs that only this run's chunk has, at the places that they have without a view. They
-    /// are the same on all kinds of workers.
+    /// The inputs that only this run's chunk has, at the paths that they would have without a
+    /// workspace. They are the same on all kinds of workers.
     pub(super) fn chunk_inputs(&self, run: &ChunkRun) -> Result<Vec<InputFile>, InputError> {
         if let Some(order) = run.job.spec.write_order() {
             return self.put_inputs(run, order);
@@ -212,7 +212,7 @@ impl Stager {
         Ok(layout)
     }
 
-    /// The row of a run's chunk. A stored table is read only where the row is.
+    /// The row of a run's chunk. Only the part of a stored table that contains the row is read.
     pub(super) fn row(&self, run: &ChunkRun) -> Result<TableRow, InputError> {
         let spec = &run.job.spec;
         if let Some(row) = run.staged.row(&spec.table, run.chunk_number()) {
@@ -225,7 +225,8 @@ impl Stager {
         })
     }
 
-    /// Reads the stored factors that have only one block. An error shows again when a row is read.
+    /// Reads the stored factors that have only one block. Errors are ignored here, and recur when a
+    /// row is read.
     pub(super) fn small_factors(&self, job: &JobDetails) -> BTreeMap<usize, Vec<u8>> {
         let mut factors = BTreeMap::new();
         for position in 0..job.spec.table.factors.len() {
@@ -275,13 +276,14 @@ impl Stager {
     }
 }
 
-/// `None` unless the factor at this position of the job's table is stored.
+/// Returns the input for the factor at `position` of the job's table, or `None` if that factor is
+/// not stored.
 fn factor_input(job: &JobDetails, position: usize) -> Option<InputFile> {
     let at = job.spec.input_at(&TableFactor::input_path(position))?;
     Some(stored_input(job, at))
 }
 
-/// The files of a run's row, in a job without a view.
+/// The files of a run's row, in a job without a workspace.
 fn row_inputs(run: &ChunkRun) -> Result<Vec<InputFile>, InputError> {
     let spec = &run.job.spec;
 
@@ -291,7 +293,7 @@ fn row_inputs(run: &ChunkRun) -> Result<Vec<InputFile>, InputError> {
             .staged
             .chunk_files
             .as_ref()
-            .ok_or("the files of single chunks are not staged")?;
+            .ok_or("the files of individual chunks are not staged")?;
         let path = run.values().argument(&wanted.path);
         let submit_dir = as_path(spec.command.submit_dir.as_deref().unwrap_or(b"/"));
         let place = spec.project.locate(submit_dir, as_path(&path));
@@ -318,7 +320,7 @@ fn row_inputs(run: &ChunkRun) -> Result<Vec<InputFile>, InputError> {
     Ok(files)
 }
 
-/// The stored inputs of a job, without its program, its image and its view.
+/// The stored inputs of a job, except for its program, its image and its workspace.
 fn stored_inputs(job: &JobDetails) -> impl Iterator<Item = InputFile> {
     let spec = &job.spec;
     let is_other = |(position, _): &(usize, &FileId)| {
@@ -367,7 +369,7 @@ pub(super) fn stored_input(job: &JobDetails, position: usize) -> InputFile {
     }
 }
 
-/// Makes an input of the file or directory at a position of a tree. `None` for a link.
+/// Makes an input from the file or directory at a position of a tree. `None` for a symlink.
 pub(super) fn part_of(
     tree: &Tree<impl AsRef<[u8]>>,
     at: usize,
@@ -405,7 +407,7 @@ pub(super) fn part_of(
     })
 }
 
-/// A time that is later by a millisecond, which `make` can tell apart.
+/// A time one millisecond later, which is enough for `make` to see a difference.
 fn just_after(time: EntryTime) -> EntryTime {
     let ns = time.ns + 1_000_000;
     EntryTime {

@@ -12,20 +12,20 @@ pub(crate) enum Unfit {
     Architecture { needed: String, own: &'static str },
     #[error(
         "this worker does not have your {}, and cannot mount it without a sandbox. Move it into \
-         your folder, or install the same file on the worker",
+         your project directory, or install the same file on the worker",
         .0.display()
     )]
     OtherFile(PathBuf),
     #[error(
         "its file {} names {}, but this worker has no sandbox, so that is at another path. \
-         Use paths relative to the folder or to $HOME, or list that file in .zgignore",
+         Use paths relative to the project directory or to $HOME, or list that file in .zgignore",
         file.display(),
         folder.display()
     )]
     NamesFolder { file: PathBuf, folder: PathBuf },
     #[error(
         "its command names a path in {}, but this worker has no sandbox, so your home is at another \
-         path. Use paths relative to the folder",
+         path. Use paths relative to the project directory",
         .0.display()
     )]
     NamesHome(PathBuf),
@@ -40,7 +40,7 @@ pub(crate) enum Unfit {
     NotCopyable,
 }
 
-/// Returns why the job cannot run here.
+/// Checks that this machine can run the job. The error gives the reason if it cannot.
 pub(super) fn check(spec: &JobSpec) -> Result<(), Unfit> {
     let project = &spec.project;
     let own = std::env::consts::ARCH;
@@ -65,7 +65,7 @@ fn check_python(python: &SystemPython) -> Result<(), Unfit> {
         Ok(real) if is_system_software(&real) => {
             format!("{} is {} on this worker", path.display(), real.display())
         }
-        // A link may lead to files that the job must not learn of.
+        // A symlink may point to files that must not be revealed to the job.
         Ok(_) | Err(_) => format!("this worker has no {} of that version", path.display()),
     };
     Err(Unfit::Python {
@@ -74,7 +74,8 @@ fn check_python(python: &SystemPython) -> Result<(), Unfit> {
     })
 }
 
-/// True if the name of an interpreter has this version or, if it has none, the name of its library.
+/// True if the interpreter's name contains this version or, if the name has no version, its
+/// library's name does.
 fn has_version(real: &Path, version: &str) -> bool {
     let name = real.file_name().unwrap_or_default().to_string_lossy();
     let versioned = format!("python{version}");

@@ -19,14 +19,15 @@ use wire::{DecodeError, ErrorCode, FileId, JobId};
 use crate::core::Refusal;
 use crate::supply::InputError;
 
-/// Number of attempts in one query. Those of later chunks fill the page, so it is small.
+/// Number of attempts to request in one query. It is small, because attempts of later chunks fill
+/// the rest of the page.
 const ATTEMPTS_PER_QUERY: u32 = 100;
-/// Number of files in one query: 512 KiB.
+/// Maximum number of files in one query, which makes the query 512 KiB.
 const FILES_PER_QUERY: usize = 32_768;
 
 type AnswerSender = mpsc::Sender<Result<Vec<u8>, Refusal>>;
 
-/// Why a query has no answer.
+/// Why a query failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum QueryError {
     #[error("the worker is stopping")]
@@ -140,7 +141,7 @@ impl MasterQueries {
         }
     }
 
-    /// Fails unless the trees among the job's inputs may show all these files.
+    /// Fails unless the trees among the job's inputs may show all of `files`.
     pub(crate) fn check_shown(&self, job: JobId, files: &[FileId]) -> Result<(), InputError> {
         for files in files.chunks(FILES_PER_QUERY) {
             let FileVerdicts { are_allowed } = self.ask(CheckShown {
@@ -160,7 +161,7 @@ impl MasterQueries {
         Ok(())
     }
 
-    /// Returns those of these files that the cluster no longer has.
+    /// Returns the given files that the cluster no longer has.
     pub(crate) fn deleted(&self, files: &[FileId]) -> Result<Vec<FileId>, QueryError> {
         let mut deleted = Vec::new();
         for files in files.chunks(FILES_PER_QUERY) {

@@ -105,7 +105,7 @@ impl Shell {
                         by: error.kind,
                     });
 
-                    // Its program may swallow the error, and go on to wait for file after file.
+                    // The program may swallow the error, and then wait for one file after another.
                     if current.isolation.view.is_some() && error.kind != Disturbance::Temporary {
                         missed.push(Event::Abandoned { run });
                     }

@@ -1,7 +1,7 @@
-//! Fetches the objects of a run's row into the cache, from where they are inputs like any other.
+//! Fetches the objects of a run's row into the cache, where they become ordinary inputs.
 //!
-//! A process with the rights of the job's user talks to the store, and sends the bytes through a
-//! pipe. It reaches nothing that her program could not, and writes no file.
+//! A process with the permissions of the job's user connects to the store, and sends the bytes
+//! through a pipe. It can access nothing that the user's program could not, and writes no files.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -31,10 +31,10 @@ use crate::shell::runs::chunk_run::ChunkRun;
 use crate::supply::{FileCache, InputError};
 use crate::{lock, subprocess};
 
-/// Number of objects that a worker remembers.
+/// Maximum number of fetched objects that a worker remembers.
 const FETCHED_MAX: usize = 100_000;
 
-/// Interval at which a download looks whether its run has ended.
+/// Interval at which a download checks whether its run has ended.
 const LOOK_INTERVAL: Timespec = Timespec {
     tv_sec: 0,
     tv_nsec: 250_000_000,
@@ -57,7 +57,7 @@ type ObjectName = (AccountId, String, String);
 struct Fetched {
     hash: Hash,
     length: u64,
-    /// The job for which it was fetched.
+    /// The job for which the object was fetched.
     job: JobId,
 }
 
@@ -83,8 +83,8 @@ pub(super) fn objects_of(run: &ChunkRun) -> Result<Vec<PlacedObject>, InputError
     Ok(objects)
 }
 
-/// Takes the settings of stores from the secrets of a run, so that its program does not get them.
-/// Returns them as the value of `STORES_VARIABLE`.
+/// Removes the store settings from a run's secrets, so that its program does not get them. Returns
+/// them as the value of `STORES_VARIABLE`.
 pub(super) fn take_stores(run: &mut ChunkRun) -> SecretValue {
     let mut lines = Vec::new();
     for prefix in &run.job.spec.command.stores {
@@ -99,7 +99,7 @@ pub(super) fn take_stores(run: &mut ChunkRun) -> SecretValue {
 }
 
 impl Stager {
-    /// Empty if the job has no objects.
+    /// Returns the job's list of objects, which is empty if the job has none.
     pub(super) fn object_list(&self, job: &JobDetails) -> Result<ObjectList, InputError> {
         let Some(position) = job.spec.input_at(OBJECTS_PATH) else {
             return Ok(ObjectList::default());
@@ -231,7 +231,8 @@ impl Stager {
     }
 }
 
-/// The bytes that a process fetches. They end only if it has succeeded. Dropping it kills it.
+/// Reads the bytes that a transfer process fetches. End of file is reported only if the process
+/// succeeded. Dropping this kills the process.
 struct Download {
     child: Child,
     stdout: ChildStdout,
@@ -291,13 +292,14 @@ impl Read for Download {
 
 impl Drop for Download {
     fn drop(&mut self) {
-        // An error means that it has ended already.
+        // An error means that the process has exited already.
         let _ = self.child.kill().and_then(|()| self.child.wait());
     }
 }
 
 impl InputFile {
-    /// A whole file that only the cache has, and serves only to those who know its hash.
+    /// A whole file that exists only in the cache, which serves it only to callers that know its
+    /// hash.
     pub(super) fn of_cached(hash: Hash, length: u64, path: Vec<u8>) -> Self {
         let file = FileId::of(hash);
         Self {

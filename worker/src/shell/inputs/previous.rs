@@ -1,11 +1,12 @@
 //! Restores the files that earlier attempts of a chunk have left, for `/zg/prev`.
 //!
-//! Their names come from other workers, so they are written beneath a directory handle, and no link
-//! is followed.
+//! Their names come from other workers, so they are written beneath a directory handle, without
+//! following symlinks.
 //!
-//! An attempt may be stopped while it copies its checkpoint back. So one that has left only the
-//! beginning of any file that it was given is skipped as a whole. That is safe even if the program
-//! has shortened the file on purpose: the next attempt starts as after the loss of a worker.
+//! An attempt may be stopped while it copies its checkpoint back. So an attempt is skipped entirely
+//! if it has left a truncated version of any file that it was given. That is safe even if the
+//! program truncated the file on purpose: the next attempt starts as it would after the loss of a
+//! worker.
 
 mod checkpoint;
 
@@ -25,8 +26,8 @@ use crate::shell::runs::user::give;
 use crate::supply::InputError;
 use checkpoint::{Checkpoint, Remains};
 
-/// A shortened file with more bytes of holes counts as cut off without a comparison, because holes
-/// cost its program nothing.
+/// A shortened file with more than this many bytes of holes counts as truncated without a
+/// comparison, because a program can create holes at no cost.
 const COMPARED_HOLES_MAX: u64 = 1 << 30;
 
 impl Stager {
@@ -69,8 +70,8 @@ impl Stager {
         Ok(())
     }
 
-    /// The name of a file that is only the beginning of the one that its member was given. All members
-    /// skip such an attempt, so that they go on from the same one.
+    /// Returns the name of a file that is a truncated version of the file that its member was
+    /// given. All members skip such an attempt, so that they continue from the same one.
     fn find_cut_off(
         &self,
         attempt: &[Remains],
@@ -133,7 +134,7 @@ impl Stager {
 
     fn write_outputs(&self, outputs: &[&Placed], root: &DirectoryHandle) -> Result<(), InputError> {
         for (name, entry, place) in outputs {
-            // A newer attempt may have a file or link where an older one has a directory.
+            // A newer attempt may have a file or symlink where an older one has a directory.
             let to = match root.entry(name) {
                 Err(error) if error.kind() == io::ErrorKind::NotADirectory => continue,
                 to => to?,

@@ -1,5 +1,6 @@
 //! The inputs of a transfer that writes results to a store: the files, and a list with the name and
-//! the hash of each object. So it can skip what is there already without reading it.
+//! the hash of each object. The list lets the transfer skip objects that already exist without
+//! reading their files.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +18,7 @@ use crate::supply::InputError;
 /// The input with the files.
 const RESULTS_PATH: &str = "results";
 
-/// Links to directories are followed, so this also ends a cycle.
+/// Maximum directory depth. Symlinks to directories are followed, so this also breaks cycles.
 const DEPTH_MAX: usize = 16;
 
 /// The outputs of a chunk, by name.
@@ -127,8 +128,8 @@ fn add_lines(
     Ok(())
 }
 
-/// Adds the files that an output stands for under `name`. Stores have no links, so a link stands for
-/// its target.
+/// Adds the files that an output stands for under `name`. Stores have no symlinks, so a symlink is
+/// replaced by its target.
 fn find_files<'a>(
     name: Vec<u8>,
     entry: &'a OutputEntry,
@@ -141,7 +142,7 @@ fn find_files<'a>(
         EntryKind::Directory => {}
         EntryKind::Symlink => {
             let wrong = || {
-                let why = "it is a link to something that is not among the results, or to its own directory";
+                let why = "it is a symlink to something that is not among the results, or to its own directory";
                 refused(&entry.name, why)
             };
             let target = entry.follow(|name| outputs.get(name).copied());

@@ -1,6 +1,7 @@
-//! Fetches at once what other workers have read of an environment, and tells what was read here.
+//! Prefetches the parts of an environment that other workers have read, and reports the parts that
+//! were read here.
 //!
-//! One thread asks the masters, so that no job waits for a hint.
+//! A separate thread queries the masters, so that no job waits for a hint.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,9 +18,9 @@ use super::masters::MasterQueries;
 use crate::core::{JOBS_MAX, JobDetails};
 use crate::mount::{InputTree, Mount};
 
-/// Interval at which new reads are told, while a job uses an environment.
+/// Interval at which new reads are reported while a job uses an environment.
 const SHARE_INTERVAL: Duration = Duration::from_millis(200);
-/// Number of a command's first words that name what it runs, as in `python train.py`.
+/// Number of leading arguments that identify a command, as in `python train.py`.
 const COMMAND_WORDS: usize = 2;
 
 #[derive(Clone)]
@@ -31,18 +32,18 @@ struct EnvironmentUse {
     /// The Unix user who owns the job's inputs.
     owner: u32,
     file: FileId,
-    /// It lives as long as the job is staged.
+    /// The environment's layer, which stays alive as long as the job is staged.
     layer: Weak<InputTree>,
 }
 
-/// What the thread knows about an environment of one user.
+/// The thread's state for one environment of one user.
 #[derive(Default)]
 struct SharedEnvironment {
-    /// That of the latest job, while that is staged.
+    /// The latest job's use of the environment, while that job is staged.
     current: Option<EnvironmentUse>,
     /// The command whose hint was fetched last, and the number of evictions before that.
     fetched: Option<(Hash, u64)>,
-    /// Number of the blocks that the masters were told.
+    /// Number of blocks that were reported to the masters.
     told_count: usize,
 }
 
@@ -56,12 +57,12 @@ impl ReadHints {
         Ok(Self(Arc::new(orders)))
     }
 
-    /// Notes that a job uses the environment in this layer.
+    /// Records that a job uses the environment in this layer.
     pub(super) fn note_use(&self, job: &JobDetails, owner: u32, layer: &Arc<InputTree>) {
         let words = job.spec.command.arguments.iter().take(COMMAND_WORDS);
         let words: Vec<&[u8]> = words.map(Vec::as_slice).collect();
 
-        // If the queue is full, the job goes without a hint.
+        // If the queue is full, the job runs without a hint.
         let _ = self.0.try_send(EnvironmentUse {
             job: job.id,
             command: content::hash_bytes(&words.join(&0)),
@@ -127,7 +128,7 @@ impl SharedEnvironment {
 }
 
 impl EnvironmentUse {
-    /// Returns the hint of the masters, or an empty one if they do not answer.
+    /// Returns the hint from the masters, or an empty one if they do not respond.
     fn share(&self, read: LayerReads, masters: &MasterQueries) -> LayerReads {
         let question = ShareReads {
             job: self.job,

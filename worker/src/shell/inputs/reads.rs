@@ -1,7 +1,7 @@
-//! Says what a view has at the paths that a cached run has used (`wire::reads`).
+//! Computes what a workspace contains at the paths that a cached run has accessed (`wire::reads`).
 //!
-//! One function serves both the run that records its reads and the later one that compares them, so
-//! they cannot disagree. Whatever is not known makes a chunk run again.
+//! The run that records its reads and the later run that compares them use the same function, so
+//! they cannot disagree. Any unknown content makes a chunk run again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Seek};
@@ -26,34 +26,35 @@ use crate::lock;
 use crate::mount::{TreeBytes, UsedPaths};
 use crate::shell::runs::chunk_run::ChunkRun;
 
-/// Bytes of a read in a record at most, besides its path.
+/// Maximum encoded size of a read in a record, without its path, in bytes.
 const READ_SIZE: usize = 64;
 
-/// What the runs of a job have found out about its view.
+/// Information about a job's workspace that is cached across its runs.
 #[derive(Debug, Default)]
 pub(super) struct ReadMemory {
     directories: Mutex<BTreeMap<(Access, Vec<u8>), Hash>>,
-    /// The variables that each file mentions.
+    /// The environment variables that each file mentions.
     mentions: Mutex<BTreeMap<(PathBuf, Hash), BTreeSet<Access>>>,
 }
 
-/// The paths that a run has used, and its view at its end.
+/// The paths that a run has accessed, and its workspace when it ended.
 #[derive(Debug)]
 pub(crate) struct ViewTrace {
     pub(crate) used: UsedPaths,
     pub(crate) view: View<TreeBytes>,
 }
 
-/// The view of one run.
+/// The workspace of one run.
 pub(super) struct RunReads<'a> {
     run: &'a ChunkRun,
     cached: &'a CachedJob,
-    /// The view as it was staged, and with the answers since. `None` if the job has none.
+    /// The workspace as it was staged, and the same workspace with all later uploads. `None` if the
+    /// job has no workspace.
     views: Option<(&'a StagedView, View<TreeBytes>)>,
 }
 
 /// The record to store with the result of a run. `None` if the run has no key. `trace` is `None`
-/// unless its view was mounted.
+/// unless the run's workspace was mounted.
 pub(crate) fn record_of(
     run: &ChunkRun,
     trace: Option<&ViewTrace>,
@@ -82,7 +83,7 @@ pub(crate) fn record_of(
     })
 }
 
-/// Reads that no later run equals.
+/// Reads that never match a later run.
 fn unknown_reads(access: Access) -> Vec<Read> {
     vec![Read {
         access,
@@ -92,7 +93,8 @@ fn unknown_reads(access: Access) -> Vec<Read> {
 }
 
 impl<'a> RunReads<'a> {
-    /// `answered` is the view of the mount, if it has one.
+    /// Creates the state for comparing or recording one run's reads. `answered` is the mounted
+    /// workspace including its uploads, if there is one.
     pub(super) fn new(
         run: &'a ChunkRun,
         cached: &'a CachedJob,
@@ -106,7 +108,7 @@ impl<'a> RunReads<'a> {
         }
     }
 
-    /// What a run that has ended has read, sorted.
+    /// The sorted reads of a finished run.
     fn all_reads(
         &self,
         miss: &CacheMiss,
@@ -151,8 +153,8 @@ impl<'a> RunReads<'a> {
         reads
     }
 
-    /// The first of an earlier run's reads that would find something else now. `named` are the paths
-    /// of the machine that this run's command names.
+    /// The first of an earlier run's reads that would now have a different result. `named` are the
+    /// host paths that this run's command mentions.
     pub(super) fn first_change(
         &self,
         earlier: &[Read],
@@ -175,7 +177,7 @@ impl<'a> RunReads<'a> {
         named.iter().find(|it| !earlier.contains(it)).cloned()
     }
 
-    /// `None` if the use does not count.
+    /// Returns the read for an access to a path, or `None` if the access is irrelevant to the key.
     fn read(&self, mut access: Access, path: &Path) -> Option<Read> {
         let (_, view) = self.views.as_ref()?;
 
@@ -200,7 +202,7 @@ impl<'a> RunReads<'a> {
         })
     }
 
-    /// A hash of what this use of a path finds. `None` if that is not known.
+    /// A hash of the result of this access to a path. `None` if the result is unknown.
     fn found(&self, access: Access, path: &Path) -> Option<Hash> {
         let mut key = KeyHasher::default();
         match access {
@@ -213,7 +215,7 @@ impl<'a> RunReads<'a> {
         Some(key.finish())
     }
 
-    /// What a path leads to. The outer `None` means that this is not known.
+    /// Returns the node that a path resolves to. The outer `None` means that the node is unknown.
     fn node_at(&self, path: &Path) -> Option<Option<ViewNode>> {
         let (staged, view) = self.views.as_ref()?;
         let may_ask = path
@@ -236,7 +238,7 @@ impl<'a> RunReads<'a> {
         let content = match entry.kind() {
             EntryKind::Directory => Vec::new(),
             EntryKind::Symlink => view.tree(node.first).target(entry).to_vec(),
-            // Without its hash, only the time tells that a file has changed.
+            // If the hash is unknown, only the timestamp can show that a file has changed.
             EntryKind::File if access == Access::Attributes => {
                 let time = entry.modified();
                 format!("{} {}.{}", entry.length(), time.s, time.ns).into()
@@ -283,7 +285,7 @@ impl<'a> RunReads<'a> {
         Some(())
     }
 
-    /// An entry that is not stored counts by its name: a run that uses it fails.
+    /// An entry that is not stored is hashed by name only, because a run that uses it fails.
     fn add_tree(&self, key: &mut KeyHasher, top: &Path) -> Option<()> {
         let (staged, _) = self.views.as_ref()?;
         let view = &staged.view;
@@ -301,7 +303,8 @@ impl<'a> RunReads<'a> {
         Some(())
     }
 
-    /// The stored files that a run with these reads may have read, except for those of environments.
+    /// The stored files that a run with these reads may have read, except for files of
+    /// environments.
     fn files_among(&self, reads: &[Read]) -> Vec<(PathBuf, LayerEntry)> {
         let Some((staged, view)) = &self.views else {
             return Vec::new();
@@ -346,7 +349,8 @@ impl<'a> RunReads<'a> {
         Some((entry.hash(), content))
     }
 
-    /// The variables with the number and the count of chunks, if `files` mention them.
+    /// The reads of the environment variables for the chunk number and the chunk count, if `files`
+    /// mention them.
     fn variable_reads(
         &self,
         reads: &[Read],
@@ -384,7 +388,7 @@ impl<'a> RunReads<'a> {
             }
         }
 
-        // Software that divides work by the number of its chunk also needs their count.
+        // Software that divides work by its chunk number also needs the chunk count.
         if let Some(path) = unsearched.filter(|_| spec.keys_chunk_numbers()) {
             let count = mentioned.entry(Access::ChunkCount);
             count.or_insert_with(|| path.to_owned());
@@ -398,7 +402,7 @@ impl<'a> RunReads<'a> {
         reads.collect()
     }
 
-    /// The variables that a stored file mentions. `path` is its place in the view.
+    /// The environment variables that a stored file mentions. `path` is its path in the workspace.
     fn mentions(&self, path: &Path, at: LayerEntry, stored: &StoredReader<'_>) -> BTreeSet<Access> {
         let Some((staged, view)) = &self.views else {
             return BTreeSet::new();
@@ -444,7 +448,7 @@ fn sorted_children<'a>(
     children.map(|(_, name, node)| (name, node)).collect()
 }
 
-/// Visits all that the job's own layers have at and below `top`, except for the bytecode of
+/// Visits all entries of the job's own layers at and below `top`, except for the bytecode of
 /// environments.
 fn walk(staged: &StagedView, top: &Path, visit: &mut dyn FnMut(&Path, &ViewNode)) {
     let view = &staged.view;

@@ -135,7 +135,7 @@ impl Stager {
         Ok((record.state, outputs.concat()))
     }
 
-    /// Makes an input of one output file. A file with holes is rebuilt in the cache.
+    /// Makes an input from one output file. A file with holes is rebuilt in the cache.
     fn file_of(
         &self,
         entry: &OutputEntry,
@@ -168,7 +168,8 @@ impl Stager {
         self.unchecked_tree_of(outputs, to)
     }
 
-    /// If contents were dropped, only reading them fails.
+    /// Builds a tree without checking whether the contents were dropped. If they were, reading them
+    /// fails.
     pub(super) fn unchecked_tree_of(
         &self,
         outputs: &[Placed],
@@ -246,15 +247,15 @@ impl Stager {
         Ok(merged.into_values().collect())
     }
 
-    /// Calls `visit` with the record of each chunk of a job, in any order. One that is just being
-    /// archived comes twice.
+    /// Calls `visit` with the record of each chunk of a job, in any order. A record that is being
+    /// archived may be visited twice.
     pub(super) fn for_each_record(
         &self,
         job: JobId,
         mut visit: impl FnMut(ChunkRecord),
     ) -> Result<(), InputError> {
         let masters = self.masters()?;
-        // Records move from the masters to segments, so none is missed in this order.
+        // Records move from the masters to segments, so reading the masters first cannot miss any.
         let mut start = Some(0);
         while let Some(first) = start {
             let page = masters.ask(ListChunks {

@@ -1,5 +1,5 @@
-//! Finds the earlier result that a run of a cached job can take: one with the same key, whose reads
-//! would find the same now.
+//! Finds an earlier result that a run of a cached job can reuse: one with the same key, whose
+//! recorded reads would return the same data now.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -20,10 +20,10 @@ use crate::shell::runs::chunk_run::ChunkRun;
 use crate::shell::runs::isolation::Isolation;
 use crate::supply::InputError;
 
-/// Number of results with the same key that are compared.
+/// Maximum number of results with the same key that are compared.
 const CANDIDATES_MAX: usize = 8;
 
-/// What a worker finds out once for all chunks of a cached job.
+/// State that a worker computes once for all chunks of a cached job.
 #[derive(Debug)]
 pub(crate) struct CachedJob {
     /// Hash of the parts of the key that all chunks share.
@@ -32,20 +32,20 @@ pub(crate) struct CachedJob {
     earlier: BTreeMap<Hash, Vec<Bundle>>,
     pub(super) memory: ReadMemory,
     machine: MachineMemory,
-    /// The paths of the machine that its program and its shared inputs name.
+    /// The host paths that the job's program and shared inputs mention.
     named: OnceLock<Vec<Read>>,
     pub(super) mentions: JobMentions,
 }
 
-/// What a run that is not reused knows before its program starts.
+/// Information about a run that is not reused, collected before its program starts.
 #[derive(Clone, Debug)]
 pub(crate) struct CacheMiss {
     pub(super) access: MachineAccess,
-    /// The paths of the machine that its command and its inputs outside the view name.
+    /// The host paths mentioned by the run's command and by its inputs outside the workspace.
     pub(super) named: Vec<Read>,
     /// See `ReadRecord::miss`.
     pub(super) changed: Option<Read>,
-    /// What its files outside the view mention.
+    /// The environment variables mentioned by the run's files outside the workspace.
     pub(super) mentions: Mentions,
 }
 
@@ -64,7 +64,8 @@ impl CachedJob {
 }
 
 impl Stager {
-    /// `files` are the inputs that all chunks share.
+    /// Computes the state that all chunks of a cached job share. `files` are the inputs that all
+    /// chunks get.
     pub(super) fn cached_job(
         &self,
         job: &JobDetails,
@@ -85,8 +86,9 @@ impl Stager {
     fn earlier_results(&self, cache: &JobCache) -> Result<BTreeMap<Hash, Vec<Bundle>>, InputError> {
         let mut earlier = BTreeMap::<Hash, Vec<Bundle>>::new();
         for id in &cache.earlier {
-            // The answer does not say which files are lost, and a result in one of them would never
-            // be made again. Older jobs may have results that this one has refreshed.
+            // The response does not identify the lost files, and a reused result in one of them
+            // would never be recomputed. Older jobs are skipped too, because they may have results
+            // that this job has refreshed.
             if self.masters()?.job(*id)?.files_lost > 0 {
                 break;
             }
@@ -108,7 +110,7 @@ impl Stager {
         Ok(earlier)
     }
 
-    /// Gives a run its key, and an earlier result if one fits.
+    /// Computes a run's key, and assigns it an earlier result if one matches.
     pub(super) fn look_for_result(
         &self,
         run: &mut ChunkRun,
@@ -167,7 +169,7 @@ impl Stager {
         Ok(())
     }
 
-    /// Completes what a run that is not reused knows. `files` now include its objects.
+    /// Completes the `CacheMiss` of a run that is not reused. `files` now include its objects.
     pub(super) fn search_inputs(&self, run: &mut ChunkRun, files: &[InputFile]) {
         let Some((miss, cached)) = run.miss.take().zip(run.staged.cached.as_ref()) else {
             return;
@@ -195,7 +197,8 @@ impl Stager {
         run.miss = Some(Arc::new(miss));
     }
 
-    /// `None` if it cannot be read, which only costs a run.
+    /// Reads the stored record of an earlier run. Returns `None` if the record cannot be read. The
+    /// chunk then simply runs again.
     fn stored_record(&self, bundle: &Bundle, key: Hash) -> Option<ReadRecord> {
         let reader = self.reader();
         let record = ReadRecord::load(bundle, |address| {

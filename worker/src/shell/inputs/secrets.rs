@@ -13,8 +13,8 @@ use crate::lock;
 use crate::shell::runs::chunk_run::ChunkRun;
 use crate::supply::InputError;
 
-/// Time for which the values of a job serve further chunks. A changed or removed secret takes
-/// effect after it.
+/// How long a job's secrets are cached for further chunks. Changing or removing a secret takes
+/// effect after this time.
 const KEPT_MAX: Duration = Duration::from_secs(10);
 
 /// The secrets of one job.

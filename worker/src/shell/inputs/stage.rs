@@ -53,11 +53,12 @@ use crate::shell::runs::user::UserRules;
 use crate::shell::storage::StorageList;
 use crate::supply::{CachePin, InputError, Supplier};
 
-/// Threads that stage jobs. One slow input must not delay all other jobs.
+/// Number of threads that stage jobs. One slow input must not delay all other jobs.
 pub(crate) const JOB_STAGERS: usize = 2;
-/// Threads that prepare the files of individual runs. Each run occupies its slot while it waits.
+/// Number of threads that prepare the files of individual runs. Each run occupies its slot while it
+/// waits.
 pub(crate) const RUN_STAGERS: usize = 4;
-/// Jobs that may wait for a stager. The core keeps no more jobs than that.
+/// Maximum number of jobs that wait for a stager. The core keeps no more jobs than that.
 const ORDERS_MAX: usize = crate::core::JOBS_MAX;
 /// Maximum total size of the inputs that are fetched before the job's first chunk starts, in bytes.
 /// The rest is fetched while the job runs.
@@ -89,24 +90,25 @@ pub(crate) struct StagingResult {
 #[derive(Debug)]
 pub(crate) enum StagedFiles {
     Job(Arc<StagedJob>),
-    /// The run, with what was found out about it.
+    /// The run, with the information gathered during staging.
     Run(Box<ChunkRun>),
 }
 
-/// What the runs of a job need to know about its files.
+/// Information about a job's files that its runs need.
 #[derive(Debug, Default)]
 pub(crate) struct StagedJob {
-    /// Bytes that a copy of the inputs in the working directory takes, if its runs have copies.
+    /// Size of a copy of the inputs in the working directory in bytes, if the job's runs use
+    /// copies.
     pub(crate) copy_size: u64,
-    /// True if its inputs are written to the disk instead of mounted.
+    /// True if the job's inputs are written to the disk instead of mounted.
     pub(crate) is_written: bool,
     /// Set if programs could change the inputs that all chunks share.
     pub(crate) shared_inputs: Option<SharedInputs>,
     /// See `Mount::publish`.
     pub(crate) environments: Vec<String>,
-    /// The stored factors of its table that are small, by their positions.
+    /// The small stored factors of the job's table, by their positions.
     pub(super) factors: BTreeMap<usize, Vec<u8>>,
-    /// The files of single chunks.
+    /// The files of individual chunks.
     pub(super) chunk_files: Option<Tree<Vec<u8>>>,
     pub(super) view: Option<StagedView>,
     /// The modification time of inputs that have none of their own.
@@ -115,7 +117,7 @@ pub(crate) struct StagedJob {
     pub(super) cached: Option<CachedJob>,
     /// Empty unless the job is cached, or writes results.
     pub(super) repeats: RowRepeats,
-    /// What the URLs of its rows name.
+    /// The objects that the URLs in the job's rows refer to.
     pub(super) objects: ObjectList,
     /// Why this machine cannot run the job's software.
     pub(crate) unfit: Option<Unfit>,
@@ -141,12 +143,12 @@ impl StagedJob {
         table.row(number, read).ok()
     }
 
-    /// True if chunks lack the files of other rows.
+    /// True if chunks do not get the files of other rows.
     pub(crate) fn withholds_rows(&self) -> bool {
         self.copied_view().is_some_and(|it| !it.watched.is_empty())
     }
 
-    /// Follows the links of the job's view in an absolute path.
+    /// Resolves the workspace's symlinks in an absolute path.
     pub(crate) fn real_path(&self, path: &Path) -> Option<PathBuf> {
         Some(self.view.as_ref()?.resolve(path))
     }
@@ -176,18 +178,18 @@ pub(crate) struct StagingContext {
     pub(crate) secrets: Arc<RecentSecrets>,
     pub(crate) objects: Arc<FetchedObjects>,
     pub(crate) supplier: Supplier,
-    /// `None` if inputs are copied to the job's directory instead.
+    /// The input mount; `None` if inputs are copied to the job's directory instead.
     pub(crate) mount: Option<Arc<Mount>>,
     pub(crate) storage: StorageList,
-    /// `None` if the settings name no masters.
+    /// The handle for querying the masters; `None` if the settings name no masters.
     pub(crate) masters: Option<MasterQueries>,
-    /// `None` without masters or a mount.
+    /// The handle for prefetch hints; `None` without masters or a mount.
     pub(super) read_hints: Option<ReadHints>,
     /// False if no master will ever report storage nodes.
     pub(crate) may_learn_storage: bool,
     pub(crate) user_rules: UserRules,
     pub(crate) timeout: Duration,
-    /// With less free space, the disk counts as full.
+    /// Minimum free disk space, in bytes. Below it, the disk counts as full.
     pub(crate) free_bytes_min: u64,
     /// True if a copy of a file in the scratch directory takes no space.
     pub(crate) has_reflinks: bool,
@@ -218,7 +220,7 @@ impl StagingContext {
         Ok(orders)
     }
 
-    /// Returns false if the worker is stopping.
+    /// Executes a staging order. Returns false if the worker is stopping.
     fn take_on(&self, order: StageOrder, done: &Outbox<StagingResult>) -> bool {
         let mut stager = Stager {
             context: self.clone(),
@@ -265,7 +267,7 @@ pub(crate) struct InputFile {
     pub(crate) path: Vec<u8>,
     /// Permission bits of a file.
     pub(crate) mode: u32,
-    /// `None` = `StagedJob::modified`.
+    /// The file's modification time; `None` = `StagedJob::modified`.
     pub(crate) modified: Option<EntryTime>,
     pub(crate) is_tree: bool,
     /// The encoded tree, if it exists only in memory.
@@ -277,7 +279,7 @@ pub(crate) struct InputFile {
 }
 
 impl InputFile {
-    /// All of its stored file.
+    /// A request for the input's whole stored file.
     pub(super) fn wanted(&self) -> Wanted {
         Wanted {
             file: self.address.file,
@@ -316,7 +318,7 @@ impl Stager {
         staged
     }
 
-    /// Stages a job. The error says what could not be fetched.
+    /// Stages a job. The error describes what could not be fetched.
     fn run(&mut self, job: &JobDetails, isolation: Isolation) -> Result<StagedJob, InputError> {
         self.job = job.id;
         let directory = self.context.directory.job(job.id);
@@ -352,7 +354,8 @@ impl Stager {
             return Ok(StagedJob::unfit(why));
         }
 
-        // The mount of a user is in a namespace which only sandboxes enter, and it has no sparse files.
+        // A non-root worker's mount is in a namespace that only sandboxes enter, and it has no
+        // sparse files.
         let can_enter = isolation.is_confined() || geteuid().is_root();
         staged.is_written = self.context.mount.is_none() || !can_enter || staged.withholds_rows();
         staged.copy_size = self.copy_size(&layout, &staged, isolation)?;
@@ -421,7 +424,7 @@ impl Stager {
                 return Err(error.about("the files of earlier attempts"));
             }
             Err(error) => {
-                tracing::warn!(run = run.id, %error, "the files of earlier attempts are gone: the program starts without them");
+                tracing::warn!(run = run.id, %error, "the files of earlier attempts are unavailable: the program starts without them");
             }
         }
 
@@ -429,7 +432,7 @@ impl Stager {
         Ok(run)
     }
 
-    /// Gives a run's program the paths of its objects in the place of their URLs.
+    /// Replaces the URLs that a run's program gets with the paths of the fetched objects.
     fn replace_urls(&self, run: &mut ChunkRun, isolation: Isolation) {
         let inputs = if isolation.is_confined() {
             Path::new(SLOT).join("in")
@@ -444,7 +447,7 @@ impl Stager {
         run.row.replace_urls(&urls, is_elsewhere.then_some(inputs));
     }
 
-    /// Has the mount record which paths of the view a cached run uses.
+    /// Makes the mount record which workspace paths a cached run accesses.
     fn trace(&self, run: &ChunkRun, isolation: Isolation) -> Result<(), InputError> {
         let view = run.staged.view.as_ref().filter(|_| run.miss.is_some());
         let place = view.and_then(|view| view.place_in_mount(isolation));
@@ -457,7 +460,7 @@ impl Stager {
         }
     }
 
-    /// Makes inputs available under the id `self.job`, on top of those of `base`.
+    /// Makes inputs available under the id `self.job`, on top of the inputs of `base`.
     fn show(
         &self,
         job: &JobDetails,
@@ -466,7 +469,7 @@ impl Stager {
         isolation: Isolation,
         base: Option<JobId>,
     ) -> Result<ShownInputs, InputError> {
-        // An input replaces what those above it have at its path.
+        // An input replaces whatever the inputs of its ancestor directories have at its path.
         layout
             .files
             .sort_by_key(|input| input.path.iter().filter(|byte| **byte == b'/').count());
@@ -577,12 +580,12 @@ impl Stager {
             let is_whole =
                 is_stored && (input.file_length.is_some() || input.address.piece.is_none());
             if is_whole && length <= AWAITED_SIZE_MAX && spend(&mut budget, length) {
-                // Request all of them first, so that they are fetched in parallel.
+                // Request all files first, so that they are fetched in parallel.
                 self.context.supplier.want(input.wanted(), Fetching::Whole);
             }
         }
 
-        // The other inputs lie on top of the view.
+        // The other inputs are layered on top of the workspace.
         let mut inputs: Vec<PublishedInput> = view.into_iter().collect();
         for (input, pin) in files.into_iter().zip(&pins) {
             let kind = self
@@ -661,8 +664,8 @@ impl Stager {
         })
     }
 
-    /// Fails for good if this worker could not provide so many bytes even with nothing else to do,
-    /// and for now if the space is taken by other runs.
+    /// Checks that `needed` bytes of disk space are available. The error is permanent if even an
+    /// idle worker could not provide them, and temporary if other runs are using the space.
     pub(crate) fn check_room(&self, what: &str, needed: u64) -> Result<(), InputError> {
         let StagingContext {
             directory,
@@ -685,7 +688,7 @@ impl Stager {
         if needed > room {
             let [needed, room] = [needed, room].map(mebibytes);
             return Err(format!(
-                "{what} {needed} on the disk of this worker, which has room for {room}"
+                "{what} {needed} on the disk of this worker, which has only {room} available"
             )
             .into());
         }
@@ -695,7 +698,7 @@ impl Stager {
             Ok(())
         } else {
             Err(InputError::temporary(
-                "other runs use the disk of this worker",
+                "other runs are using the disk space of this worker",
             ))
         }
     }
@@ -712,8 +715,8 @@ impl Stager {
         Ok(bytes)
     }
 
-    /// Fetches the whole file into the cache unless it is there, and opens it. It stays readable if
-    /// it is evicted.
+    /// Fetches the whole file into the cache unless it is already there, and opens it. The open
+    /// file stays readable if it is evicted.
     pub(super) fn open_whole(&self, file: FileId, hash: Option<Hash>) -> Result<File, InputError> {
         self.open_wanted(Wanted {
             file,
@@ -722,7 +725,7 @@ impl Stager {
         })
     }
 
-    /// Like `open_whole`. It saves a round trip if the length is known.
+    /// Like `open_whole`, but saves a round trip if the length is known.
     pub(super) fn open_wanted(&self, wanted: Wanted) -> Result<File, InputError> {
         let Wanted { file, hash, .. } = wanted;
         let cache = &self.context.cache;
@@ -851,7 +854,7 @@ fn program_time() -> EntryTime {
     (SEALED_AT.as_secs() as i64).into()
 }
 
-/// Takes `bytes` from the budget if it has so many.
+/// Subtracts `bytes` from the budget if enough is left.
 fn spend(budget: &mut u64, bytes: u64) -> bool {
     let is_covered = bytes <= *budget;
     if is_covered {

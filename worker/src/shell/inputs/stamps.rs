@@ -1,6 +1,6 @@
-//! What the paths of the worker's machine have, as far as cached runs can compare it.
+//! Fingerprints the paths of the worker's machine, so that cached runs can detect changes.
 //!
-//! These files do not pass through the mount, so their sizes and times stand for their contents.
+//! These files do not pass through the mount, so their sizes and times stand in for their contents.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -15,7 +15,8 @@ use wire::{Hash, WallTime};
 use super::keys::KeyHasher;
 use crate::lock;
 
-/// A directory with more entries is not compared, so its runs are not reused.
+/// Maximum number of entries in a directory that is compared. Runs that name a larger directory are
+/// not reused.
 const ENTRIES_MAX: usize = 100_000;
 /// A file up to this size, in bytes, is searched even if the run may never have read it.
 pub(super) const SMALL_FILE_SIZE_MAX: u64 = 64 << 10;
@@ -23,37 +24,37 @@ pub(super) const SMALL_FILE_SIZE_MAX: u64 = 64 << 10;
 /// The files in these directories have no lasting content.
 pub(super) const VOLATILE: [&str; 5] = ["/proc", "/sys", "/dev", "/run", "/zg"];
 
-/// The last name of a path that stands for the names in a directory, without their files.
+/// A final path component that refers to the names in a directory, without their contents.
 const LISTING: &str = "*";
 
 /// The entries of a directory.
 type Names = Arc<BTreeSet<Vec<u8>>>;
 
-/// Stands for the content of a file, or of all files below a directory.
+/// A fingerprint of a file, or of all files below a directory.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Stamp {
     pub(super) hash: Hash,
-    /// The latest `ctime` among them.
+    /// The latest `ctime` among the fingerprinted files.
     pub(super) changed_at: WallTime,
     /// True for a small file, which may name further paths.
     pub(super) is_searched: bool,
 }
 
-/// Looks at each path once for a job. The caller must have the rights of the job's user.
+/// Stamps each path once per job. The caller must have the permissions of the job's user.
 #[derive(Debug, Default)]
 pub(super) struct Stamps {
-    /// `None` = too large to compare.
+    /// The stamp of each path; `None` = too large to compare.
     stamps: Mutex<BTreeMap<PathBuf, Option<Stamp>>>,
     listings: Mutex<BTreeMap<PathBuf, Names>>,
 }
 
 impl Stamps {
-    /// The stamp that `take` has given before. It needs no rights.
+    /// The stamp that `take` returned earlier. This needs no permissions.
     pub(super) fn known(&self, path: &Path) -> Option<Stamp> {
         *lock(&self.stamps).get(path)?
     }
 
-    /// `None` if the path has too many files to compare.
+    /// Stamps a path. Returns `None` if the path has too many files to compare.
     pub(super) fn take(&self, path: &Path) -> Option<Stamp> {
         if let Some(known) = lock(&self.stamps).get(path) {
             return *known;
@@ -68,8 +69,8 @@ impl Stamps {
         stamp
     }
 
-    /// The files with the name of a path, or of its target, and another extension. Programs find an
-    /// index such as `genome.fa.fai`, `genome.dict` or `genome.1.bt2` in that way.
+    /// The files that have the same name as a path or its target, but another extension. Programs
+    /// find an index such as `genome.fa.fai`, `genome.dict` or `genome.1.bt2` in that way.
     pub(super) fn companions_of(&self, path: &Path) -> BTreeSet<PathBuf> {
         let target = path.is_symlink().then(|| path.canonicalize().ok());
         let target = target.flatten().filter(|it| !is_of_system(it));
@@ -103,7 +104,8 @@ impl Stamps {
             .collect()
     }
 
-    /// The names are listed before the job's first run starts, so no later change is among them.
+    /// The names are listed before the job's first run starts, so they cannot include later
+    /// changes.
     fn stamp_of_listing(&self, directory: &Path) -> Stamp {
         let mut key = KeyHasher::default();
         for name in self.names_in(directory).iter() {
@@ -141,8 +143,9 @@ pub(super) fn is_executable(file: &fs::Metadata) -> bool {
     file.mode() & 0o111 != 0
 }
 
-/// Hashes the real path, size, time and executable bit of a file, or of all files below a directory. Of
-/// its `companions` only the names count, so that a new one is a change.
+/// Hashes the real path, size, time and executable bit of a file, or of all files below a
+/// directory. Only the names of its `companions` are hashed, so that a new companion counts as a
+/// change.
 fn stamp_of(top: &Path, companions: &BTreeSet<PathBuf>) -> Option<Stamp> {
     let mut key = KeyHasher::default();
     for companion in companions {

@@ -1,4 +1,4 @@
-//! Stages the view of a job, and finds the places of its other inputs in it.
+//! Stages a job's workspace, and finds the locations of the job's other inputs in it.
 
 use std::collections::BTreeMap;
 use std::os::unix::ffi::OsStrExt;
@@ -28,28 +28,29 @@ use crate::shell::runs::chunk_run::ChunkRun;
 use crate::shell::runs::isolation::{Isolation, ViewMode, place_in_view};
 use crate::supply::InputError;
 
-/// A stager waits so often for this long for `ALL_FILES`. Then other jobs get their turn.
+/// A stager waits for `ALL_FILES` up to `WAITS_MAX` times, for `WAIT` each. Then other jobs get
+/// their turn.
 const WAITS_MAX: u32 = 40;
 const WAIT: Duration = Duration::from_millis(25);
 
 #[derive(Debug)]
 pub(super) struct StagedView {
     pub(super) spec: JobView,
-    /// The job's own layers and, for a copy, the answers.
+    /// The job's own layers and, if the workspace is copied, the uploads.
     layers: Vec<Arc<InputTree>>,
     pub(super) view: View<TreeBytes>,
     /// The position of the layer at `ROWS_LAYER_PATH`.
     pub(super) rows_layer: Option<usize>,
-    /// `None` if it is copied.
+    /// The mounted workspace; `None` if the workspace is copied.
     pub(super) mounted: Option<Arc<MountedView>>,
     pub(super) copied: Option<CopiedView>,
     /// See `watched_directories`. Empty unless the job has members.
     pub(super) watched: Vec<String>,
 }
 
-/// Asks for one job, on any thread.
+/// Sends the file requests of one job, from any thread.
 struct JobSource {
-    /// Without its mount, which holds this source.
+    /// The staging context without its mount, because the mount owns this source.
     context: StagingContext,
     job: JobDetails,
 }
@@ -118,7 +119,7 @@ impl Stager {
         Ok(staged)
     }
 
-    /// Fetches all layers at once, and asks the masters about all their files at once.
+    /// Fetches all layers in parallel, and checks all their files with one query to the masters.
     fn read_layers(
         &self,
         job: &JobDetails,
@@ -174,7 +175,7 @@ impl Stager {
         Ok(FetchedNews { news, layers })
     }
 
-    /// Returns the answers once they have all that `zg submit` would have stored.
+    /// Returns the uploads once they include everything that `zg submit` would have stored.
     fn ask_for_all(
         &self,
         job: &JobDetails,
@@ -200,12 +201,12 @@ impl Stager {
 }
 
 impl StagedView {
-    /// Refuses a view that lacks the directories which are to be shown.
+    /// Rejects a workspace that is missing any of the directories to be mounted.
     fn check(&self) -> Result<(), InputError> {
         let root = Path::new("/");
         for path in [root].into_iter().chain(self.spec.folder()) {
             if self.kind_at(path) != Some(EntryKind::Directory) {
-                return Err(format!("the view has no directory {}", path.display()).into());
+                return Err(format!("the workspace has no directory {}", path.display()).into());
             }
         }
         Ok(())
@@ -228,7 +229,7 @@ impl StagedView {
         layer.is_some_and(|layer| layer.is_environment())
     }
 
-    /// Where the mount shows the view. `None` if it is copied.
+    /// Returns where the mount shows the workspace, or `None` if the workspace is copied.
     pub(super) fn place_in_mount(&self, isolation: Isolation) -> Option<ViewPlace> {
         let (place, path) = match isolation.view? {
             ViewMode::Whole => (VIEW_PLACE, Path::new("/")),
@@ -241,7 +242,7 @@ impl StagedView {
         })
     }
 
-    /// The input that shows the view. `None` if it is copied.
+    /// Returns the input that shows the workspace, or `None` if the workspace is copied.
     pub(super) fn published(&self, isolation: Isolation) -> Option<PublishedInput> {
         let ViewPlace { place, path } = self.place_in_mount(isolation)?;
         Some(PublishedInput {
@@ -254,7 +255,8 @@ impl StagedView {
         })
     }
 
-    /// Moves inputs from their places in a job without a view to those in this one.
+    /// Moves inputs from the paths that they would have without a workspace to their paths in this
+    /// workspace.
     pub(super) fn place_all(
         &self,
         job: &JobDetails,
@@ -284,7 +286,7 @@ impl StagedView {
         Ok(())
     }
 
-    /// The place of an input that is to replace what the view has at this path.
+    /// The location of an input that replaces the workspace's entry at this path.
     fn place(
         &self,
         job: &JobDetails,
@@ -334,7 +336,7 @@ impl StagedView {
         stored.fold(0, |sum, entry| sum.saturating_add(entry.length()))
     }
 
-    /// Finds what a path leads to, and the entry that has its content.
+    /// Resolves a path, and finds the entry that has its content.
     pub(super) fn find_stored(&self, path: &Path) -> Result<(ViewNode, LayerEntry), InputError> {
         let node = self.view.find(&self.resolve(path)).node();
         let node = node.ok_or_else(|| unsent(path))?;
@@ -344,7 +346,7 @@ impl StagedView {
         }
     }
 
-    /// Makes an input of the file or directory that a path leads to. All of it must be stored.
+    /// Makes an input from the file or directory that a path resolves to. All of it must be stored.
     pub(super) fn input_at(&self, path: &Path, place: Vec<u8>) -> Result<InputFile, InputError> {
         let (node, at) = self.find_stored(path)?;
         if self.view.entry(at).kind() != EntryKind::Directory {
@@ -361,7 +363,7 @@ impl StagedView {
         missing.map_or(Ok(InputFile::of_tree(tree, place)), Err)
     }
 
-    /// The files of a run's row that get other paths than their own.
+    /// The files of a run's row that are placed at a different path than their original one.
     pub(super) fn moved_row_inputs(&self, run: &ChunkRun) -> Result<Vec<InputFile>, InputError> {
         let mut inputs = Vec::new();
         for (path, wanted) in row_paths(run) {
@@ -374,8 +376,8 @@ impl StagedView {
         Ok(inputs)
     }
 
-    /// Adds the files of a run's row that a copy of the view lacks to its other `inputs`, and moves
-    /// all to their places.
+    /// Adds the files of a run's row that a copied workspace omits to its other `inputs`, and moves
+    /// all of them to their final paths.
     pub(super) fn add_row_inputs(
         &self,
         run: &ChunkRun,
@@ -401,8 +403,8 @@ impl StagedView {
         Ok(())
     }
 
-    /// The paths outside the folder at which a program without a sandbox expects a file of its row:
-    /// the real one and the typed one. See `unconfined.rs`.
+    /// The paths outside the project directory at which a program without a sandbox expects a file
+    /// of its row: the real one and the typed one. See `unconfined.rs`.
     fn machine_places(&self, run: &ChunkRun, typed: &Path) -> Vec<Vec<u8>> {
         let real = self.resolve(typed);
 

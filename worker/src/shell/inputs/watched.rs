@@ -1,4 +1,4 @@
-//! Chooses the directories of a view that the agent of a member watches from its start.
+//! Chooses the workspace directories that a member's agent watches from the start.
 
 use std::collections::VecDeque;
 
@@ -10,13 +10,15 @@ use wire::view::JobView;
 use super::copied_view::place_of_copy;
 use crate::mount::TreeBytes;
 
-/// Bytes of all names. They reach the agent in a variable, which Linux limits to 128 KiB.
+/// Maximum total size of the names, in bytes. They are passed to the agent in an environment
+/// variable, which Linux limits to 128 KiB.
 const NAMES_SIZE_MAX: usize = 48 << 10;
 /// The entries by which a venv and a conda environment are recognized.
 const SOFTWARE_MARKS: [&[u8]; 2] = [b"pyvenv.cfg", b"conda-meta"];
 
-/// The directories that are known without a question, except those of software: first in the folder
-/// and then elsewhere, and the upper ones first. See `gang::MemberFiles::listed`.
+/// The directories that can be listed without a file request, except for software directories.
+/// Those in the project directory come first, and parents come before their children. See
+/// `gang::MemberFiles::listed`.
 pub(super) fn watched_directories(view: &View<TreeBytes>, spec: &JobView) -> Vec<String> {
     let is_software = |node: &ViewNode| {
         let mut marks = SOFTWARE_MARKS.iter();

@@ -1,7 +1,8 @@
 //! Writes inputs to the worker's disk. Used when they are not mounted.
 //!
-//! What many chunks or jobs share is written once, and then linked: the inputs of a job into the
-//! directory of each chunk that has inputs of its own, and software into the directory of each job.
+//! Files that many chunks or jobs share are written once and then hard-linked: the inputs of a job
+//! into the directory of each chunk that has inputs of its own, and software into the directory of
+//! each job.
 
 use std::collections::VecDeque;
 use std::fs::{self, File, FileTimes, Permissions};
@@ -29,11 +30,11 @@ use crate::shell::directory::{VIEW_PLACE, WORK_PLACE};
 use crate::shell::runs::user::give;
 use crate::supply::{CachePin, InputError};
 
-/// Number of software trees that are kept for later jobs.
+/// Maximum number of software trees that are kept for later jobs.
 const SOFTWARE_KEPT_MAX: usize = 16;
 
-/// The directories of the software that was written, the least recently used first. Jobs have links
-/// to their files, so they can be deleted at any time.
+/// The directories of the software that was written, the least recently used first. Jobs have hard
+/// links to their files, so they can be deleted at any time.
 #[derive(Debug, Default)]
 pub(crate) struct WrittenSoftware(Mutex<VecDeque<PathBuf>>);
 
@@ -53,7 +54,7 @@ impl WrittenSoftware {
 }
 
 impl Stager {
-    /// Writes inputs to the directory of `self.job`, on top of links to those of `base`.
+    /// Writes inputs to the directory of `self.job`, on top of hard links to the inputs of `base`.
     pub(super) fn write_out(
         &self,
         job: &JobDetails,
@@ -172,7 +173,7 @@ impl Stager {
                     });
             written.map_err(|error| error.about(input.address))?;
 
-            // The tree is new, and has no link on the way to these.
+            // The tree was just written, so the paths of these files contain no symlinks.
             for file in &input.sparse_files {
                 let path = staged.join(as_path(&input.path)).join(&file.path);
                 let empty = File::options().write(true).open(path)?;
@@ -243,7 +244,8 @@ impl Stager {
             self.copy_range(wanted, offset, length, &mut file)?;
             return Ok(finish_file(&file, mode, modified)?);
         }
-        // Fetch it first: no slot process can start while an executable file is being written.
+        // Fetch the file first: no slot process can start while an executable file is being
+        // written.
         self.context.cache.with_all_blocks(wanted.file, || {
             self.copy_range(wanted, offset, length, &mut io::sink())?;
             let write = |to: &mut File| {
@@ -276,7 +278,7 @@ fn finish_file(file: &File, mode: u32, modified: EntryTime) -> io::Result<()> {
     file.set_times(FileTimes::new().set_modified(content::entry_time(modified)))
 }
 
-/// Creates the directories of a relative path, in place of any link or file. No program can reach
+/// Creates the directories of a relative path, replacing any symlink or file. No program can reach
 /// `root` yet.
 fn make_directories(root: &Path, path: &Path) -> io::Result<()> {
     let mut at = root.to_owned();
@@ -336,7 +338,7 @@ fn protect_standard_input(job: &JobDetails, staged: &Path) -> io::Result<()> {
         return Ok(());
     }
 
-    // A crafted job can put a link of one of its trees at this path.
+    // A crafted job can put a symlink from one of its trees at this path.
     let file = File::from(openat2(
         File::open(staged)?,
         as_path(&input.path),

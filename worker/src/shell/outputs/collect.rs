@@ -26,12 +26,12 @@ use crate::shell::{Pending, Shell};
 /// Memory limit for small unconfirmed outputs, in bytes. Further outputs stay on disk.
 const OUTBOX_MEMORY_MAX: usize = 64 << 20;
 
-/// What limits the outputs of runs.
+/// The limits on the outputs of runs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct OutputLimits {
     /// Limit for the outputs of a chunk whose job sets none, in bytes.
     pub(crate) size_max: u64,
-    /// No pack grows while its disk has fewer free bytes.
+    /// Minimum free disk space, in bytes. Below it, no pack grows.
     pub(crate) free_bytes_min: u64,
 }
 
@@ -144,7 +144,7 @@ impl Shell {
         }
 
         match self.outputs.outbox.get(&number) {
-            // A save replaces the one before it, so half of one is worse than none.
+            // A save replaces the previous one, so an incomplete save is worse than none.
             Some(_) if is_interrupted => {
                 tracing::warn!(
                     slot = index,
@@ -225,7 +225,7 @@ pub(crate) fn scope_of(
         Take::Everything => PackScope::Results,
     };
 
-    // Without permission to look, there may be one.
+    // If permission to check is denied, assume that there is an error file.
     let has_error_file = || !is_untouched && !matches!(metadata(&slot.join("zg/error")), Ok(None));
     let has_files = || {
         let directories = if current.foreign_directory.is_some() {
@@ -241,8 +241,8 @@ pub(crate) fn scope_of(
     (needs_packer || has_error_file()).then_some(scope)
 }
 
-/// True if all that the packer would read is in the slot, which the slot process sees as `/zg`. The
-/// files of other accounts are always left to a process without privileges.
+/// True if everything that the packer would read is in the slot, which the slot process sees as
+/// `/zg`. The files of other accounts are always left to a process without privileges.
 fn may_pack_in_slot(current: &CurrentRun) -> bool {
     let isolation = current.isolation;
     isolation.has_sandbox()
@@ -252,7 +252,7 @@ fn may_pack_in_slot(current: &CurrentRun) -> bool {
         && !current.run.job.is_foreign
 }
 
-/// True unless this directory in `/zg` is empty or gone.
+/// True unless this directory in `/zg` is empty or missing.
 fn has_something(slot: &Path, name: &str) -> bool {
     !matches!(
         directory_state(&slot.join("zg").join(name)),
@@ -260,7 +260,7 @@ fn has_something(slot: &Path, name: &str) -> bool {
     )
 }
 
-/// The command that packs the files of a run, under the run's number or that of a save.
+/// The command that packs the files of a run, under the number of the run or of a save.
 pub(crate) fn pack_order(
     slot: &Path,
     current: &CurrentRun,
@@ -316,7 +316,7 @@ pub(crate) fn pack_order(
     })
 }
 
-/// Takes the streams of a run that has ended. Those up to `read_size_max` bytes are read into
+/// Takes the streams of a run that has ended. Streams of up to `read_size_max` bytes are read into
 /// memory.
 pub(crate) fn collect_streams(
     slot: &Path,

@@ -31,7 +31,7 @@ use crate::shell::runs::isolation::{Isolation, WorkLayer};
 #[derive(Debug)]
 pub(crate) struct RunRecord(File);
 
-/// What the file says about the run.
+/// The content of a `RunRecord`.
 #[derive(Debug, bilrost::Message)]
 struct WrittenRun {
     #[bilrost(1)]

@@ -1,8 +1,8 @@
-//! The names of the files of several members in one result.
+//! Assigns names to the files of several members in one result.
 //!
-//! Of different files with one name, that of the lowest rank keeps it. The others go below the
-//! directories of their ranks. So do all files of an attempt that has not succeeded, because the next
-//! one has to know who has written them.
+//! If different files have the same name, the file of the lowest rank keeps it. The others are
+//! moved below the directories of their ranks. So are all files of an unsuccessful attempt, because
+//! the next attempt has to know which member wrote them.
 
 use std::collections::BTreeMap;
 
@@ -11,14 +11,14 @@ use wire::gang::rank_directory;
 use wire::result::OutputEntry;
 use wire::tree::EntryKind;
 
-/// What becomes of an output.
+/// Where an output is placed in the merged result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Place {
     Own,
-    /// A lower rank has an equal one.
+    /// A lower rank has an identical file.
     Shared,
     BelowRank,
-    /// Another file has even the name below its rank.
+    /// Even the name below its rank's directory is taken by another file.
     Taken,
 }
 

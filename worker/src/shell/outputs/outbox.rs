@@ -19,13 +19,13 @@ use wire::{FileId, Hash};
 use crate::shell::inputs::reads::ViewTrace;
 use crate::shell::runs::chunk_run::ChunkRun;
 
-/// Bytes of standard output and error that are kept if storage has no room for more.
+/// Bytes of standard output and error that are kept if storage has no disk space for more.
 const HEADS_SIZE_MAX: u64 = 32 * 1024;
 
 /// Standard output and error up to this size are kept in memory until they are confirmed, in bytes.
 pub(crate) const READ_SIZE_MAX: u64 = 16 * 1024;
 
-/// Smaller outputs are not worth a `ContentsFile`, in bytes.
+/// Minimum size of outputs that get their own `ContentsFile`, in bytes.
 const CONTENTS_SIZE_MIN: u64 = 32 * 1024;
 
 /// The content of a stream.
@@ -89,7 +89,7 @@ impl Pack {
         }
     }
 
-    /// The range must be one of the manifest.
+    /// Returns a range of the pack. The range must come from the manifest.
     fn range(&self, offset: u64, length: u64) -> SourcePart {
         match self {
             Self::Bytes(bytes) => {
@@ -118,16 +118,16 @@ pub(crate) struct RunOutputs {
     pub(crate) failure: Option<String>,
     /// True if the program is still running. Its streams are then read from its slot.
     pub(crate) is_live: bool,
-    /// True if its program has succeeded.
+    /// True if the run's program has succeeded.
     pub(crate) is_result: bool,
-    /// What a cached run has used of its view, if that was mounted.
+    /// The workspace paths that a cached run has accessed, if its workspace was mounted.
     pub(crate) trace: Option<ViewTrace>,
 }
 
 /// The parts of a bundle, with their lengths.
 pub(crate) struct PackedOutputs {
     pub(crate) parts: Vec<SourcePart>,
-    /// The uploader sets its file and offset.
+    /// The bundle. The uploader sets its file and offset.
     pub(crate) bundle: Bundle,
     /// True if something that should have been kept is missing. The chunk then fails.
     pub(crate) is_refused: bool,
@@ -164,12 +164,13 @@ impl RunOutputs {
         !has_streams && self.pack.is_none() && self.failure.is_none() && !self.is_reusable()
     }
 
-    /// True if a record of its reads is stored with the bundle.
+    /// True if a record of the run's reads is stored with the bundle.
     pub(crate) fn is_reusable(&self) -> bool {
         self.is_result && self.run.miss.is_some()
     }
 
-    /// The parts of its `ContentsFile`. `None` if the bytes of its files belong into the bundle.
+    /// Returns the parts of the run's `ContentsFile`, or `None` if the contents of the run's files
+    /// go into the bundle.
     pub(crate) fn contents(&self, output_size_max: u64) -> Option<Vec<SourcePart>> {
         let run = &self.run;
         let is_written = self.is_result && run.job.spec.outputs.destination.is_some();
@@ -181,7 +182,8 @@ impl RunOutputs {
             return None;
         }
 
-        // Equal results of other runs must not share the file, since each is written by itself.
+        // Identical results of other runs must not share the file, because each is written out
+        // separately.
         let name = format!("{} {} {}", run.job.id, run.chunk, run.attempt);
         let mut parts = self.bytes_of(&files);
         parts.push(SourcePart::Bytes(name.into()));

@@ -11,7 +11,7 @@ use wire::{FixedPart, NodeId, OutputRead, PeerId};
 
 use crate::core::SlotIndex;
 
-/// Requests that may be queued. Further requests are dropped; the client repeats them.
+/// Maximum number of queued requests. Further requests are dropped; the client repeats them.
 const REQUESTS_MAX: usize = 64;
 
 /// A request to read the output of a run.
@@ -21,7 +21,7 @@ pub(crate) struct ReadRequest {
     pub(crate) run: u64,
     pub(crate) path: PathBuf,
     pub(crate) offset: u64,
-    /// In bytes.
+    /// Maximum number of bytes to read.
     pub(crate) length: u32,
     /// Header of the response.
     pub(crate) answer: OutputRead,

@@ -35,7 +35,7 @@ use crate::shell::inputs::reads::record_of;
 use crate::shell::storage::{Connections, StorageList};
 use crate::supply::Supplier;
 
-/// Runs that may be queued for the uploader. The shell keeps the rest.
+/// Maximum number of runs that are queued for the uploader. The shell keeps the rest.
 const ORDERS_MAX: usize = 1024;
 /// No more chunks are added to a file once it has this size, in bytes. The chunks of a file end
 /// together, so with larger files the next stage of a pipeline would get bursts of chunks whose
@@ -43,25 +43,27 @@ const ORDERS_MAX: usize = 1024;
 const FILE_SIZE_MIN: u64 = 4 << 20;
 /// Longest time from one upload of a job's small outputs to the next, while more of them arrive.
 const GATHER_TIME_MAX: Duration = Duration::from_millis(50);
-/// That time is also at most this fraction of the time since the first upload, so that a job with
-/// few chunks hardly waits.
+/// The gather time is also at most the time since the first upload divided by this number, so that
+/// a job with few chunks hardly waits.
 const GATHER_SHARE: u32 = 4;
 /// Time without progress after which an upload is restarted, if there is only one storage node.
 const PUT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Like `PUT_TIMEOUT`, if there are other storage nodes to try.
 const TURN_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a storage node is a last resort after an upload to it has failed.
+/// How long a storage node is used only as a last resort after an upload to it has failed.
 const REST: Duration = Duration::from_secs(10);
 /// Maximum number of retries if content changes after it was hashed.
 const CHANGES_MAX: u32 = 3;
 /// Pause after all storage nodes have been tried.
 const ROUND_PAUSE: Duration = Duration::from_millis(500);
-/// Pause before retrying outputs that storage had no room for.
+/// Pause before retrying outputs that storage had no disk space for.
 const FULL_PAUSE: Duration = Duration::from_secs(2);
-/// Number of attempts before such outputs are dropped, if `OutboxDisk::may_occupy_space` is true.
-/// In the meantime, other outputs are confirmed and deleted, which frees space.
+/// Maximum number of attempts to upload outputs that storage has no disk space for, if
+/// `OutboxDisk::may_occupy_space` is true. After that, the outputs are dropped. In the meantime,
+/// other outputs are confirmed and deleted, which frees space.
 const FULL_TRIES_MAX: u32 = 4;
-/// The same for contents, for which storage makes room as others are written to a store.
+/// Like `FULL_TRIES_MAX`, for contents files. Storage frees space for them as other contents are
+/// written to an external store.
 const CONTENTS_TRIES_MAX: u32 = 150;
 
 /// The main loop has closed its channels, so the uploader ends.
@@ -100,7 +102,7 @@ pub(crate) struct Uploader {
     clock: Clock,
     /// Storage nodes that made no progress, by endpoint, with the time of the failure.
     slow: BTreeMap<String, Instant>,
-    /// Outputs that storage has no room for, with the number of attempts.
+    /// Outputs that storage has no disk space for, with the number of attempts.
     postponed: Vec<(Arc<RunOutputs>, u32)>,
     retry_at: Instant,
     /// True if storage has refused contents since the last retry began.
@@ -118,7 +120,7 @@ pub(crate) struct OutboxDisk {
 
 impl OutboxDisk {
     /// Returns true if waiting outputs cannot be kept for long: this disk is almost full, or is
-    /// shared with one of these storage nodes.
+    /// shared with one of the storage `nodes`.
     fn may_occupy_space(&self, nodes: &[HolderAddress]) -> bool {
         let device = |path: &str| fs::metadata(path).map(|metadata| metadata.dev()).ok();
         let own = fs::metadata(&self.root).map(|metadata| metadata.dev()).ok();
@@ -225,7 +227,7 @@ impl Uploader {
         gathered
     }
 
-    /// Retries outputs that storage had no room for.
+    /// Retries outputs that storage had no disk space for.
     fn retry(&mut self) -> Result<(), WorkerStopping> {
         if self.postponed.is_empty() || self.clock.now() < self.retry_at {
             return Ok(());
@@ -356,7 +358,7 @@ impl Uploader {
                     return Ok(());
                 }
                 tracing::error!(run, %error, "storage is full and so is this worker: outputs are dropped");
-                let why = "storage has no room for the outputs of this run, and its worker cannot keep them either";
+                let why = "storage has no disk space for the outputs of this run, and its worker cannot keep them either";
                 self.upload_rest(run, outputs.bundle_heads(why.to_owned()))
             }
             Err(error) => {
@@ -368,7 +370,7 @@ impl Uploader {
         self.done.send(uploaded).map_err(|_| WorkerStopping)
     }
 
-    /// Uploads a file with only the bundle of these outputs. Their `contents` go first.
+    /// Uploads a file with only the bundle of these outputs. Their `contents` are uploaded first.
     fn upload_alone(
         &mut self,
         outputs: &RunOutputs,
@@ -427,7 +429,7 @@ impl Uploader {
             });
         }
 
-        // Jobs do not read the streams of others, and the next save replaces this one.
+        // Jobs do not read the streams of other jobs, and the next save replaces this one.
         let has_files = parcels
             .iter()
             .filter_map(|parcel| parcel.bundle)
@@ -567,9 +569,10 @@ struct ResultFile {
     parts: Vec<SourcePart>,
     parcels: Vec<Parcel>,
     length: u64,
-    /// True if it has the outputs of a program that is still running.
+    /// True if the file has the outputs of a program that is still running.
     is_save: bool,
-    /// The reads of its first record, with the offset and length of that. The others share them.
+    /// The reads of the file's first record, with that record's offset and length. Other records
+    /// share these reads.
     first_reads: Option<(Vec<Read>, (u64, u64))>,
 }
 

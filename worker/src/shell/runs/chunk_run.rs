@@ -38,24 +38,25 @@ pub(crate) struct ChunkRun {
     pub(crate) attempt: u32,
     /// Memory limit in bytes.
     pub(crate) memory: Option<u64>,
-    /// Thousandths of a CPU.
+    /// The run's CPU share, in thousandths of a CPU.
     pub(crate) cpus_milli: u32,
-    /// The positions of its GPUs among those of the worker.
+    /// The indexes of the run's GPUs in the worker's list of GPUs.
     pub(crate) gpus: Vec<u32>,
-    /// Their indexes on the machine.
+    /// The indexes of the run's GPUs on the machine.
     pub(crate) gpu_indexes: Vec<usize>,
     /// The id under which the run's inputs are published. This is the job's id, unless each chunk
     /// has its own inputs.
     pub(crate) inputs: JobId,
     /// True if `Directory::previous` has files of earlier attempts.
     pub(crate) has_previous: bool,
-    /// Why these lack the files of the last attempt, for its standard error.
+    /// A note for the run's standard error that explains why the files of the last attempt were not
+    /// used.
     pub(crate) previous_note: Option<String>,
-    /// `None` = the user of the worker.
+    /// The user that the program runs as; `None` = the user of the worker.
     pub(crate) user: Option<UnixUser>,
     /// Name of this worker.
     pub(crate) node: Arc<str>,
-    /// Set if it is a member of a gang.
+    /// The gang's roster, if the run is a member of a gang.
     pub(crate) roster: Option<Arc<Roster>>,
     /// See `PlaceholderValues::hosts`.
     pub(crate) hosts: Vec<ChunkHost>,
@@ -63,21 +64,21 @@ pub(crate) struct ChunkRun {
     pub(crate) staged: Arc<StagedJob>,
     /// The inputs that only this chunk has, in the form of `CopyOrder::renewed`.
     pub(crate) own_paths: Vec<Vec<u8>>,
-    /// Replaces `StagedJob::environments` if it has such inputs.
+    /// Replaces `StagedJob::environments` if the chunk has its own inputs.
     pub(crate) own_environments: Option<Vec<String>>,
-    /// Bytes that a copy of those inputs takes, if the run has copies.
+    /// Size of a copy of the chunk's own inputs in bytes, if the run uses copies.
     pub(crate) own_copy_size: u64,
-    /// The directories of its inputs that programs could change.
+    /// The input directories that programs could change.
     pub(crate) shared_inputs: Vec<SharedInputs>,
-    /// Set if its job is cached.
+    /// The run's cache key, if its job is cached.
     pub(crate) keyed: Option<KeyedRun>,
-    /// Set if its job is cached, and no earlier result fits.
+    /// Set if the job is cached, and no earlier result matches.
     pub(crate) miss: Option<Arc<CacheMiss>>,
-    /// Set if it ends while its files are being prepared.
+    /// Set if the run ends while its files are being prepared.
     pub(crate) has_ended: Arc<AtomicBool>,
-    /// Set if its job has secrets.
+    /// The proof of the chunk's assignment, if the job has secrets.
     pub(crate) proof: Option<AssignmentProof>,
-    /// Empty once its program has started.
+    /// The job's secrets. Empty once the program has started.
     pub(crate) secrets: SecretValues,
 }
 
@@ -121,12 +122,13 @@ impl ChunkRun {
         self.job.spec.array.number(self.chunk)
     }
 
-    /// 0 unless it is another member of a gang.
+    /// The run's rank in its gang, or 0 if it has no gang.
     pub(crate) fn rank(&self) -> usize {
         self.roster.as_ref().map_or(0, |roster| roster.rank)
     }
 
-    /// Only member 0 gets the input of the client. Another one that reads it must not succeed with none.
+    /// Only member 0 gets the client's stdin. Any other member that reads stdin must fail instead
+    /// of succeeding with empty input.
     pub(crate) fn client_stdin(&self) -> ClientStdin {
         match self.job.spec.inputs.client_stdin {
             of_job if of_job.is_streamed() && 0 < self.rank() => ClientStdin::Withheld,
@@ -167,7 +169,7 @@ impl ChunkRun {
         self.files(self.job.id, directory)
     }
 
-    /// The same with the inputs that only this chunk has.
+    /// Like `job_files`, including the inputs that only this chunk has.
     pub(crate) fn own_files(&self, directory: &Directory) -> PathBuf {
         self.files(self.inputs, directory)
     }
@@ -196,7 +198,8 @@ impl ChunkRun {
         }
     }
 
-    /// Set if the folder has moved. `zg` is the slot's directory as the program sees it.
+    /// Returns the relocation if the project directory has a different path on this worker. `zg` is
+    /// the slot's directory as the program sees it.
     pub(crate) fn relocation(&self, zg: &Path) -> Option<Relocation> {
         let project = &self.job.spec.project;
         let checked = |path: &Path| c_path(path).expect("the path was checked");
@@ -229,7 +232,8 @@ impl ChunkRun {
     }
 
     /// Returns the path at which the program finds a file of the user's machine. Without a sandbox,
-    /// the folder has moved. `zg` is the slot's directory as the program sees it.
+    /// the project directory has a different path. `zg` is the slot's directory as the program sees
+    /// it.
     pub(super) fn relocated(&self, path: &[u8], zg: &Path) -> Vec<u8> {
         match self.job.spec.project.in_folder(as_path(path)) {
             Some(inner) if zg != Path::new(SLOT) => {
@@ -241,7 +245,7 @@ impl ChunkRun {
         }
     }
 
-    /// The folder, if it appears at the path that it has on the user's machine. `zg` is
+    /// The project directory, if it appears at the path that it has on the user's machine. `zg` is
     /// the slot's directory as the program sees it.
     pub(crate) fn folder(&self, zg: &Path, image: Option<&UnpackedImage>) -> Option<&Path> {
         self.job
@@ -253,7 +257,7 @@ impl ChunkRun {
             .map(as_path)
     }
 
-    /// Where programs find the job's folder as it was submitted.
+    /// Where programs find the project directory as it was submitted.
     pub(super) fn original_folder(&self, zg: &Path, directory: &Directory) -> PathBuf {
         if zg == Path::new(SLOT) || !self.has_inputs() {
             zg.join("in")
@@ -267,14 +271,13 @@ impl ChunkRun {
         self.in_subdirectory(&zg.join("work"))
     }
 
-    /// The working directory, given a path at which its folder appears.
+    /// The working directory, given the path of the project directory.
     pub(super) fn in_subdirectory(&self, folder: &Path) -> PathBuf {
         let inner = self.job.spec.project.subdirectory();
         folder.iter().chain(inner).collect()
     }
 
-    /// The line for the file of `--stderr` that says why the run is stopped. It has the form of
-    /// Slurm's.
+    /// The line for the `--stderr` file that explains why the run is stopped, in Slurm's format.
     pub(crate) fn stop_notice(&self, reason: &str, at: wire::WallTime) -> String {
         let mut job = self.job.number.to_string();
         if self.job.spec.array != wire::ArraySpec::plain(1) {
@@ -311,13 +314,13 @@ impl ChunkRun {
         }
     }
 
-    /// The inputs of its row that are files of the user, and no URLs.
+    /// Returns the inputs of the run's row that are the user's files rather than URLs.
     pub(crate) fn local_inputs(&self) -> impl Iterator<Item = &ChunkInput> {
         let inputs = self.job.spec.project.chunk_inputs.iter();
         inputs.filter(|input| input.url_of(&self.values()).is_none())
     }
 
-    /// The patterns of `--output`. A value in them matches only itself.
+    /// The patterns of `--output`. Values substituted into them match literally.
     pub(crate) fn output_patterns(&self) -> Vec<Vec<u8>> {
         let escape = |value: &[u8], _: &[u8]| {
             let parts = value
@@ -338,7 +341,7 @@ impl ChunkRun {
             .collect()
     }
 
-    /// Replaces the columns and placeholders in a path or variable of the job.
+    /// Replaces the columns and placeholders in a path or environment variable of the job.
     pub(super) fn expand(&self, pattern: &[u8]) -> Result<Vec<u8>, ProgramError> {
         Ok(self.values().with_placeholders(pattern)?)
     }

@@ -31,15 +31,15 @@ use crate::shell::sweep::Sweeper;
 
 /// Directory of a slot that holds the container of its run.
 pub(crate) const CONTAINER: &str = "container";
-/// Files in that directory: the runtime's settings and its log. A Docker Engine uses the same
-/// names.
+/// Files in the container's directory: the runtime's settings and its log. A Docker Engine uses the
+/// same names.
 const SETTINGS: &str = engine::REQUEST;
 const LOG: &str = engine::LOG;
 /// Directories of a slot that belong to the user of its container.
 const OWN: [&str; 4] = ["zg", "zg/out", "zg/work", "zg/tmp"];
 
-/// Arguments for crun, which runs in the container's directory. Its control group support is
-/// disabled, because the slot already has a group.
+/// Arguments for crun, which runs in the container's directory. Its cgroup support is disabled,
+/// because the slot already has a cgroup.
 const RUNTIME_ARGUMENTS: [&CStr; 7] = [
     c"crun",
     c"--cgroup-manager=disabled",
@@ -77,7 +77,7 @@ impl UnpackedImage {
         let working_directory = c_text(&start.directory)?;
 
         // The container runs as the user of the job's account. Only operators' containers run as
-        // the image says.
+        // the user that the image specifies.
         let ids = start.user.clone().unwrap_or_else(|| credentials_of(image));
         let user = User {
             uid: ids.user,
@@ -88,7 +88,7 @@ impl UnpackedImage {
         if let Some(known) = &run.user {
             mounts.extend(write_user_files(image, &ids, &known.name, slot)?);
         }
-        // A Docker Engine shows its own control group.
+        // A Docker Engine mounts its own cgroup.
         if matches!(runtime, ContainerRuntime::Crun(_)) {
             mounts.push(BindMount {
                 source: text(slot.join(CONTAINER).join(sandbox::CONTAINER_GROUPS))?,
@@ -145,7 +145,8 @@ impl UnpackedImage {
             None if start.inputs.is_none() || start.copy.is_some() => slot.join("zg"),
             None => slot.join(CONTAINER).join("zg"),
         };
-        // An engine that does not see the view would take its empty mount point, but it fails here.
+        // An engine that cannot see the overlay would silently use its empty mount point. This path
+        // is missing there, so the engine fails instead.
         let tmp = view.map_or_else(|| slot.join("zg/tmp"), |view| view.join("tmp"));
 
         let mut mounts = vec![
@@ -412,7 +413,7 @@ fn arguments_in(image: &Image, start: &StartProgram) -> Result<Vec<String>, Prog
     Ok(arguments)
 }
 
-/// The user that an image asks for.
+/// The user that an image specifies.
 fn credentials_of(image: &Image) -> Credentials {
     Credentials {
         user: image.user.uid,
@@ -594,7 +595,7 @@ pub(crate) fn program_end(
     })
 }
 
-/// Deletes the settings of the slot's container, which contain its variables.
+/// Deletes the settings of the slot's container, which contain its environment variables.
 pub(crate) fn remove_settings(slot: &Path) {
     let files = fs::read_dir(slot.join(CONTAINER))
         .into_iter()

@@ -1,7 +1,8 @@
-//! The copies of inputs in slots, where no overlay can be mounted.
+//! The copies of inputs in slots, for machines where no overlay can be mounted.
 //!
-//! A slot keeps its copy for the next chunk of the job, and its process puts back what was changed
-//! (`crates/sandbox/src/copier.rs`). The core starts only as many chunks as copies fit the disk.
+//! A slot keeps its copy for the next chunk of the job, and its process restores any changed files
+//! (`crates/sandbox/src/copier.rs`). The core starts only as many chunks as there is disk space for
+//! their copies.
 
 use std::sync::Arc;
 
@@ -19,11 +20,12 @@ use crate::shell::inputs::stage::StagedJob;
 #[derive(Debug)]
 pub(crate) struct SlotCopy {
     pub(crate) job: JobId,
-    /// A job that is staged again may have other inputs.
+    /// The staged job that the copy was made from. A job that is staged again may have other
+    /// inputs.
     staged: Arc<StagedJob>,
     /// See `ChunkRun::own_paths`.
     own_paths: Vec<Vec<u8>>,
-    /// Bytes on the disk.
+    /// The copy's disk usage, in bytes.
     pub(crate) size: u64,
 }
 
@@ -37,12 +39,13 @@ impl SlotCopy {
         }
     }
 
-    /// True if this run can reuse it.
+    /// True if this run can reuse the copy.
     pub(super) fn serves(&self, run: &ChunkRun) -> bool {
         Arc::ptr_eq(&self.staged, &run.staged)
     }
 
-    /// The command that turns an earlier copy of the job, if there is one, into this one.
+    /// Returns the command that turns an earlier copy of the job's inputs, if there is one, into
+    /// this copy.
     pub(super) fn order(
         &self,
         earlier: Option<&Self>,
@@ -59,7 +62,7 @@ impl SlotCopy {
 }
 
 impl Shell {
-    /// Bytes that the copies of all slots may take together. A part is left for outputs.
+    /// Disk space available for the copies of all slots, in bytes. Some space is left for outputs.
     pub(crate) fn room_for_copies(&self) -> u64 {
         let cache = self.inputs.counts().cache_bytes;
         let free = free_bytes(self.directory.root());
@@ -87,7 +90,7 @@ impl Shell {
                 return false;
             }
             if !self.inputs.give_way() {
-                // With nothing to wait for, the copier finds out whether it fits.
+                // If no other run will free space, let the copier find out whether the copy fits.
                 return !self.runs.slots.has_other_run_with_copy(index);
             }
         }

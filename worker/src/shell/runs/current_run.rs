@@ -1,4 +1,4 @@
-//! The run in a slot, and how far it has got.
+//! The run in a slot, and its progress.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,13 +17,13 @@ use crate::core::Take;
 #[derive(Debug)]
 pub(crate) struct CurrentRun {
     pub(crate) run: ChunkRun,
-    /// The user that its program was started as; `None` = the worker's user.
+    /// The user that the program was started as; `None` = the worker's user.
     pub(crate) ids: Option<Credentials>,
-    /// Set once its program has ended, while its outputs are collected.
+    /// Which outputs are collected. Set once the program has ended.
     pub(crate) take: Option<Take>,
-    /// True once it was sent SIGTERM or SIGKILL.
+    /// True once the run was sent SIGTERM or SIGKILL.
     pub(crate) is_ending: bool,
-    /// The container image that it runs in.
+    /// The container image that the program runs in.
     pub(crate) image: Option<Arc<UnpackedImage>>,
     /// Working directory of the program, unless it is the slot's own; for a container, the path
     /// inside it.
@@ -34,22 +34,23 @@ pub(crate) struct CurrentRun {
     pub(crate) not_started: Option<String>,
     /// A message to append to the program's standard error.
     pub(crate) note: Option<String>,
-    /// True while a stager prepares its files.
+    /// True while a stager prepares the run's files.
     pub(crate) is_staging: bool,
     /// The reason for killing the run, if it filled the disk.
     pub(crate) overfull: Option<String>,
-    /// True once its program has started: from then on the spool files contain its output.
+    /// True once the program has started: from then on the spool files contain its output.
     pub(crate) has_started: bool,
-    /// `None` until it is first measured.
+    /// The run's accumulated resource usage; `None` until it is first measured.
     pub(crate) totals: Option<RunTotals>,
-    /// Which mount has its inputs; see `Mount::current`.
+    /// The number of the mount that has the run's inputs; see `Mount::current`.
     pub(crate) mount: Option<u64>,
     pub(crate) isolation: Isolation,
-    /// Set if its job has a view.
+    /// The locations of the workspace's files in the slot, if the job has a workspace.
     pub(crate) view_areas: Option<ViewAreas>,
-    /// Bytes that its copier has to write, until its program has started.
+    /// Number of bytes that the run's copier has to write. Applies only until the program has
+    /// started.
     pub(crate) bytes_being_copied: u64,
-    /// The CPUs that it may use.
+    /// The CPUs that the run may use.
     pub(crate) cpus: Vec<u32>,
     /// See `StartProgram::lease_end`.
     pub(crate) lease_end: Option<u64>,
@@ -65,7 +66,7 @@ impl CurrentRun {
     pub(crate) fn new(run: ChunkRun, isolation: Isolation) -> Self {
         let view_areas = run.view_areas(isolation);
         Self {
-            view_areas: view_areas.expect("the paths of a view were checked"),
+            view_areas: view_areas.expect("the paths of a workspace were checked"),
             run,
             ids: None,
             take: None,
@@ -90,7 +91,8 @@ impl CurrentRun {
         }
     }
 
-    /// Names the hidden files that its job has looked for, since they may be why it has failed.
+    /// Adds a note that lists the hidden files that the job has looked for, because they may
+    /// explain its failure.
     pub(super) fn note_hidden_paths(&mut self) {
         let view = self.run.staged.mounted_view();
         let hidden = view.map(|view| view.hidden_paths()).unwrap_or_default();
@@ -105,7 +107,7 @@ impl CurrentRun {
         ));
     }
 
-    /// Names the file that its program has used, but this worker has not copied.
+    /// Adds a note about the file that the program has used but this worker has not copied.
     pub(super) fn note_missed(&mut self, used: &UsedPlaceholder) {
         let view = self.run.job.spec.project.view.as_ref();
         let copied = self.run.staged.copied_view().zip(view);
@@ -116,7 +118,7 @@ impl CurrentRun {
         }
     }
 
-    /// Set if its folder is at another path, in the slot at `slot`.
+    /// Returns the relocation if the project directory has a different path, in the slot at `slot`.
     pub(crate) fn relocation(&self, slot: &Path) -> Option<Relocation> {
         self.run.relocation(&self.isolation.zg_directory(slot))
     }

@@ -20,14 +20,14 @@ use super::images::UnpackedImage;
 use super::isolation::Isolation;
 use crate::shell::directory::Directory;
 
-/// Variables that programs inherit from the worker, each with a default in case the worker's
-/// environment lacks it.
+/// Environment variables that programs inherit from the worker, each with a default in case the
+/// worker does not have it.
 const INHERITED: &[(&str, &str)] = &[("PATH", SEARCH_PATH), ("HOME", "/"), ("LANG", "C.UTF-8")];
 const SEARCH_PATH: &str = "/usr/local/bin:/usr/bin:/bin";
 
 const RESTARTS: &[u8] = b"%{RESTARTS}";
 
-/// Variables with the name of the user.
+/// Environment variables that hold the user's name.
 const USER_VARIABLES: [&[u8]; 2] = [b"USER", b"LOGNAME"];
 
 /// The part of the environment that all programs on this worker share.
@@ -35,7 +35,7 @@ const USER_VARIABLES: [&[u8]; 2] = [b"USER", b"LOGNAME"];
 pub(crate) struct BaseEnvironment {
     node: String,
     pub(crate) name: Arc<str>,
-    /// The address at which other machines reach this one.
+    /// The address at which other machines reach this machine.
     pub(crate) ip: IpAddr,
     inherited: Vec<(Vec<u8>, Vec<u8>)>,
     pub(crate) gpus: Arc<Gpus>,
@@ -93,7 +93,7 @@ impl BaseEnvironment {
             variables.search_first(&run.relocated(&[&prefix.path[..], b"/bin"].concat(), zg));
         }
 
-        // These come after the job's variables, so that it cannot override them.
+        // These come after the job's environment variables, so that the job cannot override them.
         for (name, value) in self.run_variables(run, zg, directory, image)? {
             variables.set(name.as_bytes(), &value);
         }
@@ -111,14 +111,15 @@ impl BaseEnvironment {
         }
 
         for (name, pattern) in &spec.command.chunk_environment {
-            // Scripts for Slurm ask whether `SLURM_RESTART_COUNT` is set.
+            // Slurm scripts test whether `SLURM_RESTART_COUNT` is set.
             if run.attempt > 1 || !pattern.windows(RESTARTS.len()).any(|part| part == RESTARTS) {
                 variables.set(name, &run.expand(pattern)?);
             }
         }
         if let Some(visible) = self.gpus.visible_to(&run.gpus, isolation.is_confined()) {
             if image.is_some() {
-                // CUDA's images ask for all GPUs, and a Docker Engine with NVIDIA's runtime adds them.
+                // CUDA images request all GPUs, and a Docker Engine with NVIDIA's runtime would add
+                // them.
                 variables.set(b"NVIDIA_VISIBLE_DEVICES", b"void");
             }
             variables.set(VISIBLE_DEVICES.as_bytes(), visible.as_bytes());
@@ -144,10 +145,10 @@ impl BaseEnvironment {
             .collect()
     }
 
-    /// The variables that a job can override.
+    /// The environment variables that a job can override.
     fn defaults(&self, run: &ChunkRun, zg: &Path, image: Option<&UnpackedImage>) -> Environment {
         let mut variables = Environment::default();
-        // Containers do not inherit variables of this machine.
+        // Containers do not inherit this machine's environment variables.
         let inherited = image.map_or(&self.inherited, |image| &image.variables);
         for (name, value) in inherited {
             variables.set(name, value);
@@ -166,7 +167,8 @@ impl BaseEnvironment {
             }
         }
 
-        // `srun` and `sbatch` pass all variables on, and could not tell these from the user's own.
+        // `srun` and `sbatch` forward all environment variables, and could not distinguish these
+        // from the user's own.
         if !run.job.spec.is_of_slurm() {
             let cpus = (run.cpus_milli / 1000).max(1).to_string();
             for name in POOL_VARIABLES {
@@ -178,11 +180,11 @@ impl BaseEnvironment {
             variables.set(name.as_bytes(), value.as_bytes());
         }
 
-        // Otherwise Python holds its output back, and loses it if the chunk is canceled.
+        // Otherwise Python buffers its output, and loses it if the chunk is canceled.
         variables.set(b"PYTHONUNBUFFERED", b"1");
 
-        // The neighbours of a project in `/tmp` belong to its view, so they are no place for
-        // temporary files.
+        // If the project is in `/tmp`, its sibling directories belong to its workspace, so `/tmp`
+        // is not suitable for temporary files.
         let view = run.job.spec.project.view.as_ref();
         let parent = view.and_then(|view| view.folder()?.parent());
         let tmp = if zg == Path::new(SLOT) && parent != Some(Path::new("/tmp")) {
@@ -194,7 +196,7 @@ impl BaseEnvironment {
         variables
     }
 
-    /// The variables that describe a run and its directories.
+    /// The environment variables that describe a run and its directories.
     fn run_variables(
         &self,
         run: &ChunkRun,
@@ -255,7 +257,7 @@ impl Environment {
         }
     }
 
-    /// Makes a directory the first of `PATH`.
+    /// Prepends a directory to `PATH`.
     fn search_first(&mut self, directory: &[u8]) {
         let Some((_, search)) = self.0.iter_mut().find(|(name, _)| name == b"PATH") else {
             return;

@@ -22,14 +22,14 @@ pub(crate) enum ProgramError {
     #[error("the command is empty")]
     EmptyCommand,
     #[error(
-        "its command names {}, but this worker has no sandbox, so the folder is at another path. \
-         Use paths relative to the folder",
+        "its command names {}, but this worker has no sandbox, so the project directory is at \
+         another path. Use paths relative to the project directory",
         .0.display()
     )]
     NamesFolder(PathBuf),
     #[error(
-        "its command has '..', but this worker has no sandbox, so the folder is at another path. \
-         Name the files in {} by their absolute paths",
+        "its command has '..', but this worker has no sandbox, so the project directory is at \
+         another path. Name the files in {} by their absolute paths",
         .0.display()
     )]
     LeavesFolder(PathBuf),

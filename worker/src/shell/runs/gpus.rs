@@ -1,9 +1,10 @@
-//! The GPUs of this worker: finds them, and says which files and variables a run gets.
+//! The GPUs of this worker: detects them, and decides which device files and environment variables
+//! a run gets.
 //!
 //! A GPU has an index in `nvidia-smi`, a minor number in the name of its device file, and a UUID.
 //! The three orders may differ, and indexes change with the set of devices that a program can open.
-//! Many programs accept only indexes. A run that can open only its own GPUs gets those, counted from
-//! 0. Any other run gets UUIDs, because its index 0 could be the GPU of another run.
+//! Many programs accept only indexes. A run that can open only its own GPUs gets their indexes,
+//! starting at zero. Any other run gets UUIDs, because its index 0 could be the GPU of another run.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -51,7 +52,7 @@ impl fmt::Display for UndescribedGpu {
 struct Gpu {
     uuid: String,
     minor: u32,
-    /// Such as `NVIDIA A100-SXM4-40GB`; may be empty.
+    /// The GPU's model, such as `NVIDIA A100-SXM4-40GB`; may be empty.
     model: String,
 }
 
@@ -59,10 +60,9 @@ struct Gpu {
 pub(crate) struct Gpus {
     /// All GPUs of the machine, in the order of their indexes.
     all: Vec<Gpu>,
-    /// The indexes of those that the worker offers.
+    /// The indexes of the GPUs that the worker offers.
     offered: Vec<usize>,
-    /// The minor numbers of all device files, also of GPUs that the settings or the driver leave
-    /// out.
+    /// The minor numbers of all device files, including GPUs that the settings or the driver omit.
     minors: BTreeSet<u32>,
     /// The directory of the device files.
     directory: PathBuf,
@@ -71,7 +71,7 @@ pub(crate) struct Gpus {
 }
 
 impl Gpus {
-    /// Takes the GPUs from the settings, or else from `nvidia-smi`. The worker offers those that
+    /// Reads the GPUs from the settings, or else from `nvidia-smi`. The worker offers the GPUs that
     /// its own `CUDA_VISIBLE_DEVICES` lists.
     pub(crate) fn find(config: &Config) -> Result<Self, String> {
         let all = match &config.gpus {
@@ -151,8 +151,8 @@ impl Gpus {
         self.directory.join(format!("nvidia{minor}"))
     }
 
-    /// The value of `CUDA_VISIBLE_DEVICES` for a run with these GPUs. `None` if the machine has
-    /// none. `is_confined` is true in a sandbox or a container.
+    /// Returns the value of `CUDA_VISIBLE_DEVICES` for a run with the GPUs at `positions`, or
+    /// `None` if the machine has no GPUs. `is_confined` is true in a sandbox or a container.
     pub(crate) fn visible_to(&self, positions: &[u32], is_confined: bool) -> Option<String> {
         let names: Vec<String> = if is_confined && self.has_file_for_each() {
             (0..positions.len())
@@ -189,8 +189,8 @@ impl Gpus {
             .chain(control.map(|name| self.directory.join(name)))
     }
 
-    /// What a container needs to use these GPUs. The CDI files are read each time, because a new
-    /// driver changes them.
+    /// The edits that a container needs to use these GPUs. The CDI files are read each time,
+    /// because a new driver changes them.
     pub(crate) fn edits_for(&self, positions: &[u32]) -> Result<ContainerEdits, UndescribedGpu> {
         if positions.is_empty() {
             return Ok(ContainerEdits::default());
@@ -257,8 +257,8 @@ fn parse_report(text: &str) -> Result<Vec<Gpu>, String> {
 /// beginning of the UUID.
 fn select(all: &[Gpu], visible: &str) -> Result<Vec<usize>, String> {
     let mut selected = Vec::new();
-    // CUDA takes the devices before the first invalid entry. These two are the usual ways to hide
-    // all.
+    // CUDA uses the devices before the first invalid entry. These two values are the usual ways to
+    // hide all devices.
     for word in visible
         .split(',')
         .map(str::trim)

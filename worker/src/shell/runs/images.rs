@@ -216,7 +216,7 @@ impl UnpackedImage {
                 .environment
                 .iter()
                 .filter_map(|variable| variable.split_once('='));
-            // The image's own variables come last and override the defaults.
+            // The image's own environment variables come last and override the defaults.
             let default = [("PATH", PATH_DEFAULT), ("HOME", &image.user.home)].into_iter();
             variables.extend(
                 default
@@ -232,7 +232,7 @@ impl UnpackedImage {
         }
     }
 
-    /// True if a Docker Engine runs its containers.
+    /// True if a Docker Engine runs the image's containers.
     pub(crate) fn has_engine(&self) -> bool {
         matches!(self.runtime, Ok(ContainerRuntime::Docker(_)))
     }

@@ -1,4 +1,4 @@
-//! How the runs of a job are separated from the machine and from each other.
+//! How the runs of a job are isolated from the machine and from each other.
 
 use std::path::{Path, PathBuf};
 
@@ -9,7 +9,7 @@ use wire::view::JobView;
 
 use super::chunk_run::ChunkRun;
 
-/// What gives a run with inputs a working directory of its own.
+/// The mechanism that gives a run with inputs its own working directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) enum WorkLayer {
     /// An overlay in the namespace of its sandbox or of its container.
@@ -22,25 +22,25 @@ pub(crate) enum WorkLayer {
     Copies,
 }
 
-/// How programs get the view of their job.
+/// How programs access their job's workspace.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ViewMode {
-    /// All of it is mounted, below `/zg/view`.
+    /// The whole workspace is mounted below `/zg/view`.
     Whole,
-    /// Its folder is mounted as `/zg/work`. For an image.
+    /// Only the project directory is mounted, as `/zg/work`. Used for jobs with an image.
     Folder,
-    /// What is stored becomes plain inputs, and nothing is asked for later.
+    /// The stored files become plain inputs, and no file requests are made later.
     Copied,
 }
 
-/// How the runs of a job are separated.
+/// How the runs of a job are isolated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Isolation {
-    /// The sandbox of their slot processes.
+    /// The sandbox level of the runs' slot processes.
     pub(crate) level: SandboxLevel,
     pub(crate) has_image: bool,
     pub(crate) layer: WorkLayer,
-    /// `None` = the job has no view.
+    /// How programs access the workspace; `None` if the job has no workspace.
     pub(crate) view: Option<ViewMode>,
 }
 
@@ -66,14 +66,14 @@ impl Isolation {
     pub(crate) fn has_inputs_for_each(self, run: &ChunkRun) -> bool {
         let project = &run.job.spec.project;
         let withholds_rows = run.staged.withholds_rows();
-        // Without a sandbox, the machine must have the rows that lie outside the folder.
+        // Without a sandbox, row files outside the project directory must exist on the machine.
         let mut mounts = project.mounts.iter();
         let checks_rows = !self.is_confined() && mounts.any(|it| it.kind == MountKind::ChunkFiles);
         let has_all_rows = self.view.is_some() && !withholds_rows && !checks_rows;
 
         let mut results = run.job.spec.inputs.results.iter();
         let mut inputs = project.chunk_inputs.iter();
-        // Only a directory of its own in the mount tells what a run reads.
+        // The mount can only trace a run's reads if the run has its own directory there.
         let is_mounted = matches!(self.view, Some(ViewMode::Whole | ViewMode::Folder));
         is_mounted && run.job.spec.cache.is_some()
             || run.job.spec.has_objects()
@@ -82,7 +82,7 @@ impl Isolation {
             || inputs.any(|it| it.to.is_some() || !has_all_rows)
     }
 
-    /// The directory of the job's folder, relative to `/zg`.
+    /// The project directory, relative to `/zg`.
     pub(crate) fn folder_place(self, project: &Project) -> PathBuf {
         let view = project.view.as_ref();
         match view.and_then(JobView::folder) {
@@ -107,7 +107,7 @@ impl Isolation {
     }
 }
 
-/// The software inside a job's folder, by its paths in there.
+/// The software environments inside the project directory, as paths relative to it.
 pub(crate) fn environments_in(project: &Project) -> impl Iterator<Item = &Path> {
     let mounts = project.mounts.iter();
     mounts
@@ -115,7 +115,7 @@ pub(crate) fn environments_in(project: &Project) -> impl Iterator<Item = &Path> 
         .filter_map(|mount| project.inner_path(mount))
 }
 
-/// The place of a path of the user's machine, relative to `/zg`.
+/// The location of a path from the user's machine, relative to `/zg`.
 pub(crate) fn place_in_view(path: &Path) -> PathBuf {
     Path::new(VIEW).iter().chain(path.iter().skip(1)).collect()
 }

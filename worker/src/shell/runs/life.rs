@@ -30,7 +30,7 @@ const MEASURE_INTERVAL: Duration = Duration::from_millis(500);
 /// The reason given for a run that was stopped before its start.
 const NOT_STARTED: &str = "the program was not started";
 /// The reason why the job of another account is refused.
-const NOT_FOR_SALE: &str = "cannot run the program: this worker has no sandbox, user ids or control groups \
+const NOT_FOR_SALE: &str = "cannot run the program: this worker has no sandbox, user ids or cgroups \
                             for the jobs of other accounts. Its owner must start it as root";
 
 impl Shell {
@@ -47,7 +47,7 @@ impl Shell {
         run.name_hosts(isolation.has_sandbox());
 
         let slot = self.runs.slots.open(index, &self.directory);
-        // It may have been sold before a restart with other settings.
+        // The worker may have been rented out before it was restarted with different settings.
         if run.job.is_foreign && !self.runs.isolates {
             slot.current = Some(CurrentRun::new(run, isolation));
             return self.give_up(index, NOT_FOR_SALE.to_owned());
@@ -196,8 +196,8 @@ impl Shell {
         current.not_started = None;
         let needs = needs_of(current);
 
-        // The memory of a run with a limit is taken from the others first. They may have grown
-        // since they were measured.
+        // Reserve the memory of a run with a limit by first lowering the limit of the shared slots.
+        // This can fail, because they may have grown since they were measured.
         if let Err(error) = self.runs.slots.limit_shared(self.runs.memory)
             && !needs.is_shared
         {
@@ -245,7 +245,7 @@ impl Shell {
 
         let has_copies = self.runs.slots.current(index).isolation.layer == WorkLayer::Copies;
         if has_copies && !self.make_room_for_copy(index) {
-            let why = "the program was not started: the disk had no room for a copy of its inputs";
+            let why = "the program was not started: not enough disk space for a copy of its inputs";
             return self.start_failed(index, StartTrouble::SlotNotReady, why.to_owned());
         }
         self.send_start(index);
@@ -526,7 +526,7 @@ impl Shell {
     fn on_idle_process_ended(&mut self, index: SlotIndex) -> Result<(), ShellError> {
         let slot = self.runs.slots.at(index);
         if slot.has_process() {
-            // An earlier event has started its successor already.
+            // An earlier event has already started a new slot process.
             return Ok(());
         }
 
@@ -610,7 +610,7 @@ impl Shell {
         self.runs.slots.current(slot).bytes_being_copied = 0;
 
         let trouble = match errno {
-            // The copier was killed, or another run has taken its room.
+            // The copier was killed, or another run has taken its disk space.
             libc::EINTR | libc::ENOSPC | libc::EDQUOT if was_copying => StartTrouble::NoResources,
             libc::EAGAIN | libc::ENOMEM | libc::EMFILE | libc::ENFILE | libc::EBUSY => {
                 StartTrouble::NoResources
@@ -674,7 +674,7 @@ impl Shell {
         if let Some(overlay) = current.isolation.machine_overlay(&slot.path) {
             remove_overlay(&overlay);
         }
-        // What an interrupted run has left among the copies may be large.
+        // An interrupted run may have left large files among the copies.
         if slot.copy.is_some() && (current.is_ending || !slot.has_process()) {
             slot.forget_copy();
         }
@@ -689,14 +689,14 @@ impl Shell {
             self.discard(&self.directory.job(run.inputs));
         }
         if run.memory.is_some() {
-            // This can fail only while another run waits for its memory, and that one tries again.
+            // This can fail only while another run waits for its memory, and that run tries again.
             let _ = self.runs.slots.limit_shared(self.runs.memory);
         }
 
         self.clean(index, run.id, is_kept);
     }
 
-    /// Reports what the running programs use, if that is due.
+    /// Reports the resource usage of the running programs, if a measurement is due.
     pub(crate) fn measure_runs(&mut self) -> Result<(), ShellError> {
         if self.now < self.runs.measure_at {
             return Ok(());

@@ -1,4 +1,4 @@
-//! Where the files of a job appear for its programs, and where the packer finds what they have
+//! Where a job's files appear to its programs, and where the packer finds the files that they have
 //! written there.
 
 use std::ffi::CString;
@@ -15,16 +15,16 @@ use super::isolation::{Isolation, ViewMode, place_in_view};
 use crate::shell::directory::Directory;
 use crate::shell::inputs::copied_view::place_of_copy;
 
-/// Nothing that programs write to this directory of the home is kept.
+/// Files that programs write to this subdirectory of the home directory are not kept.
 pub(crate) const CACHE: &str = ".cache";
 
-/// The home of the worker's own user, by the user database.
+/// The home directory of the worker's own user, according to the user database.
 static OWN_HOME: LazyLock<Option<Vec<u8>>> = LazyLock::new(|| {
     let user = users::by_name(&users::own_name()?).ok()??;
     Some(user.home.into_bytes())
 });
 
-/// Shows a path of the sandbox at another.
+/// Mounts a sandbox path at a second path.
 fn again(source: &Path, at: &Path) -> Result<ShownDirectory, NulByte> {
     Ok(ShownDirectory {
         files: None,
@@ -49,7 +49,7 @@ impl ChunkRun {
         self.job.spec.project.view.as_ref()
     }
 
-    /// The directories to mount in a sandbox, each after those that it lies in.
+    /// The directories to mount in a sandbox, with parents before their children.
     pub(super) fn shown_directories(
         &self,
         directory: &Directory,
@@ -80,21 +80,22 @@ impl ChunkRun {
             }
         }
 
-        // The paths of the folder get what is mounted in `WORK_DIRECTORY` by then.
+        // The other paths of the project directory include whatever is mounted in `WORK_DIRECTORY`
+        // by then.
         let is_outer = |shown: &ShownDirectory| !as_path(shown.at.to_bytes()).starts_with(SLOT);
         shown.sort_by_key(|shown| (is_outer(shown), shown.at.count_bytes()));
         Ok(shown)
     }
 
-    /// The paths at which programs see the view, each with its real path.
+    /// The paths at which programs see the workspace, each with its real path.
     fn roots<'a>(&'a self, view: &'a JobView) -> Vec<(&'a Path, &'a Path)> {
         let roots = view.roots.iter();
         let mut roots: Vec<_> = roots
             .map(|root| (as_path(&root.path), as_path(&root.real)))
             .collect();
 
-        // Java asks the user database instead of `$HOME`. The sandbox writes that entry itself for a
-        // user that exists only in the cluster.
+        // Java reads the user database instead of `$HOME`. The sandbox writes that entry itself for
+        // a user that exists only in the cluster.
         let listed = match &self.user {
             Some(user) => Some(&user.home).filter(|_| !user.ids.is_of_cluster),
             None => OWN_HOME.as_ref(),
@@ -120,8 +121,8 @@ impl ChunkRun {
         Ok(shown)
     }
 
-    /// A copied view is in parts: the folder, each software, and the rest. A root shows the part that
-    /// it lies in, and the parts that lie in it.
+    /// A copied workspace consists of parts: the project directory, each software environment, and
+    /// the rest. Each root shows the part that contains it, and the parts that it contains.
     fn shown_of_copy(
         &self,
         view: &JobView,
@@ -159,7 +160,7 @@ impl ChunkRun {
         Ok(shown)
     }
 
-    /// The mounts of a job without a view.
+    /// The mounts of a job without a workspace.
     fn shown_inputs(&self, directory: &Directory) -> Result<Vec<ShownDirectory>, NulByte> {
         let project = &self.job.spec.project;
 
@@ -189,7 +190,8 @@ impl ChunkRun {
         )
     }
 
-    /// The copy of a path of the view, for a program without a sandbox. `zg` is the slot's directory.
+    /// The path of the copy of a workspace path, for a program without a sandbox. `zg` is the
+    /// slot's directory.
     pub(super) fn moved(&self, path: &Path, isolation: Isolation, zg: &Path) -> Option<PathBuf> {
         let has_moved = !isolation.is_confined() && !self.job.spec.host.no_sandbox;
         let view = self.view().filter(|_| has_moved && path.is_absolute())?;
@@ -199,7 +201,8 @@ impl ChunkRun {
         Some(zg.join(place_of_copy(view, &real)))
     }
 
-    /// A path in a variable, as the program has to get it. Software stays at its own path.
+    /// Translates a path in an environment variable to the path that the program needs. Software
+    /// stays at its own path.
     pub(super) fn in_variable(&self, path: &[u8], isolation: Isolation, zg: &Path) -> Vec<u8> {
         let project = &self.job.spec.project;
         let mut mounts = project.mounts.iter();
@@ -214,7 +217,7 @@ impl ChunkRun {
         }
     }
 
-    /// The directory below `/zg` whose new files are those of the working directory.
+    /// The directory below `/zg` that receives the new files of the working directory.
     pub(super) fn work_place(&self, isolation: Isolation) -> PathBuf {
         match self.view().and_then(JobView::directory) {
             Some(_) => self.in_subdirectory(&isolation.folder_place(&self.job.spec.project)),
@@ -222,7 +225,8 @@ impl ChunkRun {
         }
     }
 
-    /// `None` if the job has no view.
+    /// Returns the locations of the workspace's files in the slot, or `None` if the job has no
+    /// workspace.
     pub(super) fn view_areas(&self, isolation: Isolation) -> Result<Option<ViewAreas>, NulByte> {
         let Some(view) = self.view() else {
             return Ok(None);

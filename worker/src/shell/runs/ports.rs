@@ -12,7 +12,8 @@ use super::RunState;
 use super::chunk_run::machine_name;
 use crate::core::JobDetails;
 
-/// By job and chunk. The program's port is closed first, so it is free once the agent has its own.
+/// The reserved ports, by job and chunk. The program's port is closed first, so it is free by the
+/// time the agent has bound its own port.
 pub(super) type MemberPorts = BTreeMap<(JobId, u32), [TcpListener; 2]>;
 
 impl RunState {

@@ -182,8 +182,9 @@ impl BaseEnvironment {
         })
     }
 
-    /// Returns the start command for a session (`zg job shell`), with the same files, variables and
-    /// rights as the run's program. `slot` is the slot's directory, and the run's isolation.
+    /// Returns the start command for a session (`zg job shell`), with the same files, environment
+    /// variables and permissions as the run's program. `slot` is the slot's directory, and the
+    /// run's isolation.
     pub(crate) fn join(
         &self,
         run: &ChunkRun,
@@ -231,8 +232,8 @@ impl BaseEnvironment {
     }
 }
 
-/// The directory of inputs that has the run's standard input, and the path in it. `None` if it has
-/// none.
+/// The input directory that contains the run's standard input, and the path within it. `None` if
+/// the run has no standard input.
 fn standard_input(run: &ChunkRun, directory: &Directory) -> Option<(PathBuf, Vec<u8>)> {
     let spec = &run.job.spec;
     let has_own_stdin = spec
@@ -287,8 +288,8 @@ fn host_file(run: &ChunkRun, pattern: Option<&[u8]>) -> Result<Option<CString>, 
     Ok(Some(c_path(&run.path_on_machine(pattern)?)?))
 }
 
-/// Refuses arguments with the absolute path of a folder that has moved. The program would miss its
-/// files, or share those of the machine with all other chunks.
+/// Rejects arguments that contain the absolute path of a relocated project directory. The program
+/// would not find its files, or would share the host's files with all other chunks.
 fn refuse_folder_paths(run: &ChunkRun, arguments: &[Vec<u8>]) -> Result<(), ProgramError> {
     for folder in run.job.spec.project.folder_paths() {
         let path = folder.as_os_str().as_bytes();
@@ -299,7 +300,7 @@ fn refuse_folder_paths(run: &ChunkRun, arguments: &[Vec<u8>]) -> Result<(), Prog
     Ok(())
 }
 
-/// Refuses arguments that lead from a folder that has moved to the files beside it.
+/// Rejects arguments that use `..` to reach files outside a relocated project directory.
 fn refuse_paths_upwards(run: &ChunkRun, arguments: &[Vec<u8>]) -> Result<(), ProgramError> {
     let project = &run.job.spec.project;
     let mut mounts = project.mounts.iter().map(JobMount::path);
@@ -309,7 +310,7 @@ fn refuse_paths_upwards(run: &ChunkRun, arguments: &[Vec<u8>]) -> Result<(), Pro
         .as_ref()
         .and_then(|view| view.folder()?.parent());
 
-    // From a subdirectory, `..` stays in the folder.
+    // From a subdirectory, `..` stays in the project directory.
     let up = vec![".."; project.subdirectory().iter().count() + 1].join("/");
     match outside.or(parent) {
         Some(path) if arguments.iter().any(|it| names_path(it, up.as_bytes())) => {
@@ -328,7 +329,7 @@ fn with_transfer(mut start: StartProgram, run: &ChunkRun) -> Result<StartProgram
 
     let mut words: Vec<&[u8]> = vec![WORKER_NAME.as_bytes(), b"transfer"];
     start.arguments.remove(0);
-    // The rest of its order is in its list of objects.
+    // The transfer's remaining parameters are in its list of objects.
     if let Some(order) = spec.write_order() {
         words.extend([&spec.command.arguments[1], order.prefix]);
         start.arguments.clear();
@@ -345,7 +346,7 @@ fn with_transfer(mut start: StartProgram, run: &ChunkRun) -> Result<StartProgram
     })
 }
 
-/// Puts the agent in front of the command of a member.
+/// Wraps the command of a member in the agent.
 fn with_agent(
     mut start: StartProgram,
     run: &ChunkRun,

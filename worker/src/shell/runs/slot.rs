@@ -38,26 +38,28 @@ pub(crate) struct PortError {
 /// One slot.
 #[derive(Debug)]
 pub(crate) struct Slot {
-    /// `None` if its process has been reaped or could not be started yet.
+    /// The link to the slot process; `None` if the process has been reaped or could not be started
+    /// yet.
     pub(super) link: Option<SlotLink>,
     pub(crate) path: PathBuf,
     /// The job for which `path` was chosen. See `rename_for`.
     pub(super) named_for: Option<JobId>,
     pub(crate) current: Option<CurrentRun>,
-    /// True if its directories are ready for the next program.
+    /// True if the slot's directories are ready for the next program.
     pub(crate) is_clean: bool,
     /// Snapshot of the directories that programs see, taken when they were last clean. `None` if a
     /// later change could go undetected.
     clean_state: Option<Snapshot>,
-    /// The owner of these directories. Valid while they match `clean_state`.
+    /// The owner of the slot's directories. Valid while they match `clean_state`.
     owner: Option<u32>,
     /// The user id of the account that has used the slot last. See `JobUser::id`.
     pub(super) account: Option<u32>,
-    /// True while its process is exiting because the next run needs a new one.
+    /// True while the slot process is exiting because the next run needs a new one.
     pub(crate) is_replaced: bool,
-    /// Consecutive deaths of its process before it was ready for a run.
+    /// Number of consecutive times that the slot process has died before it was ready for a run.
     pub(super) deaths: u32,
-    /// Which mount its process sees (see `Mount::current`). `None` if no run has needed one.
+    /// The number of the mount that the slot process sees (see `Mount::current`). `None` if no run
+    /// has needed one.
     pub(super) mount: Option<u64>,
     /// See `SlotNeeds::places`.
     pub(super) places: Option<Hash>,
@@ -66,7 +68,7 @@ pub(crate) struct Slot {
     /// See `SlotSettings::is_foreign`.
     pub(super) is_foreign: bool,
     pub(super) group: Option<Group>,
-    /// The CPU time of its group in microseconds, and when it was read.
+    /// The CPU time of the slot's cgroup in microseconds, and when it was read.
     pub(super) cpu_time_read: Option<(u64, Instant)>,
     /// Number of times that the worker has changed the directory that programs see as `/zg`.
     pub(crate) changes: u64,
@@ -74,7 +76,8 @@ pub(crate) struct Slot {
     /// writing here.
     pub(crate) leftover_container: Option<Arc<UnpackedImage>>,
     pub(crate) record: Option<RunRecord>,
-    /// Set while its working directory has copies of inputs, which cleaning then leaves there.
+    /// Set while the slot's working directory has copies of inputs, which cleaning then leaves
+    /// there.
     pub(crate) copy: Option<SlotCopy>,
     /// Set while `/zg/view` has only the overlay's copies of directories of these inputs, which
     /// cleaning then leaves there. See `ChunkRun::inputs`.
@@ -120,10 +123,11 @@ impl Slot {
         }
     }
 
-    /// Gives the slot, which has no process, a path that none has had before.
+    /// Moves the slot, which has no process, to a path that has never been used.
     ///
-    /// Programs without a sandbox see this path. They write it into their results, as CMake does, and
-    /// may outlive a killed worker. Neither may lead into the directory of a later job.
+    /// Programs without a sandbox see this path. They write it into their results, as CMake does,
+    /// and may outlive a killed worker. In neither case may the path refer to the directory of a
+    /// later job.
     pub(super) fn rename_for(&mut self, job: JobId, index: SlotIndex) -> io::Result<()> {
         let suffix = wire::hex(&NodeId::random().0[..6]);
         let path = self.path.with_file_name(format!("{index}-{suffix}"));
@@ -146,7 +150,7 @@ impl Slot {
             .current
             .as_mut()
             .filter(|current| current.has_started && !current.is_recorded)
-            // The files of one member are of no use without those of the others.
+            // One member's files are useless without the files of the other members.
             .filter(|current| current.run.roster.is_none())
         else {
             return;
@@ -176,7 +180,8 @@ impl Slot {
         self.is_clean = false;
     }
 
-    /// What the run takes of the disk, besides the copies of its inputs. Visits up to `entries_max` directory entries.
+    /// The disk usage of the run, not counting the copies of its inputs. Visits up to `entries_max`
+    /// directory entries.
     pub(super) fn held(&self, entries_max: u64) -> Held {
         let device = fs::symlink_metadata(&self.path)
             .ok()
@@ -273,7 +278,7 @@ impl Slot {
         }
     }
 
-    /// Notes that the slot's run is to end, and returns the link to tell its process.
+    /// Records that the slot's run is being stopped, and returns the link to its slot process.
     fn link_of_ending(&mut self) -> Option<&mut SlotLink> {
         self.current.as_mut()?.is_ending = true;
         self.link.as_mut()
@@ -308,7 +313,7 @@ impl Slot {
     /// True if the last program has changed nothing in the directories that it saw. Otherwise they
     /// must be cleaned.
     pub(crate) fn is_untouched(&mut self) -> bool {
-        // A change below what is kept need not show in the directories at the top.
+        // A change inside the kept directories may not be visible in the top-level directories.
         let snapshot = self.clean_state.take().filter(|_| !self.keeps_view());
         self.clean_state = snapshot.filter(Snapshot::is_current);
         self.clean_state.is_some()

@@ -29,32 +29,33 @@ use crate::mount::Mount;
 use crate::shell::directory::{Directory, HELD_ENTRIES_MAX, Held};
 use crate::shell::sweep::Sweeper;
 
-/// Number of times in a row that a slot process may die before it is ready. After that the worker
-/// exits, because this machine cannot run anything, and other workers get its chunks. Deaths during
-/// a run do not count: otherwise a single bad job would stop one worker after another.
+/// Maximum number of times in a row that a slot process may die before it is ready. After that the
+/// worker exits, because this machine cannot run anything, and other workers get its chunks. Deaths
+/// during a run do not count: otherwise a single bad job would stop one worker after another.
 const DEATHS_MAX: u32 = 5;
-/// Slots handled per `epoll_wait` call.
+/// Maximum number of slots handled per `epoll_wait` call.
 const READY_MAX: usize = 64;
 
-/// Memory of a slot process in the shared group, in bytes. It does not count against the programs.
+/// Memory of a slot process in the shared cgroup, in bytes. It does not count against the programs.
 const SLOT_MEMORY: u64 = 4 << 20;
 
-/// What the next run needs from its slot.
+/// The next run's requirements for its slot.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SlotNeeds {
     pub(crate) level: SandboxLevel,
-    /// The number of the mount with its inputs, if it has any. A slot process sees only those
+    /// The number of the mount with the run's inputs, if it has any. A slot process sees only those
     /// mounts that existed when it was started.
     pub(crate) mount: Option<u64>,
-    /// The user id of its account. Another account gets a new process and new directories, because
-    /// a program can leave things in both, and can keep a directory open from another slot.
+    /// The user id of the run's account. Another account gets a new process and new directories,
+    /// because a program can leave things in both, and can keep a directory open from another slot.
     pub(crate) account: Option<u32>,
-    /// Identifies the absolute paths at which it mounts directories, if there are any. The sandbox
-    /// makes room for them and never undoes that, so a run with other paths gets a new process.
+    /// Identifies the absolute paths at which the run mounts directories, if there are any. The
+    /// sandbox creates mount points for these paths and never removes them, so a run with other
+    /// paths gets a new process.
     pub(crate) places: Option<Hash>,
-    /// Its job, if it has no sandbox. See `Slot::rename_for`.
+    /// The run's job, if the run has no sandbox. See `Slot::rename_for`.
     pub(crate) exposed_job: Option<JobId>,
-    /// True if it has no memory limit, so that its slot must be in the shared control group.
+    /// True if the run has no memory limit, so that its slot must be in the shared cgroup.
     pub(crate) is_shared: bool,
     /// See `SlotSettings::is_foreign`.
     pub(crate) is_foreign: bool,
@@ -75,7 +76,7 @@ impl SlotNeeds {
     }
 }
 
-/// Why a slot process was not told to start a program.
+/// Why a start command could not be sent to a slot process.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CommandError {
     #[error("the command is too long")]
@@ -140,8 +141,8 @@ impl SlotPool {
         Ok(slot.link.take().map(|link| link.failure().to_owned()))
     }
 
-    /// Tries the sandbox for jobs of other accounts in the unused slot at `index`. Without user ids
-    /// and control groups of their own, they would act as the worker's owner, and could exhaust the
+    /// Tests the sandbox for jobs of other accounts in the unused slot at `index`. Without their
+    /// own user ids and cgroups, such jobs would act as the worker's owner, and could exhaust the
     /// machine.
     pub(crate) fn can_isolate(
         &mut self,
@@ -151,7 +152,7 @@ impl SlotPool {
     ) -> io::Result<bool> {
         let has_groups = self.groups.limits_memory() && self.groups.limits_cpus();
         if level != SandboxLevel::Full || !has_groups {
-            tracing::info!(%level, has_groups, "this worker cannot be sold: that needs the sandbox level full, and control groups for memory and CPUs");
+            tracing::info!(%level, has_groups, "this worker cannot be sold: that needs the sandbox level full, and cgroups for memory and CPUs");
             return Ok(false);
         }
 
@@ -225,7 +226,7 @@ impl SlotPool {
         self.slots.values_mut().find(is_its)?.current.as_mut()
     }
 
-    /// The runs that use the view of this job.
+    /// The runs that use this job's workspace.
     pub(crate) fn runs_of_view(&mut self, job: JobId) -> impl Iterator<Item = &mut CurrentRun> {
         let runs = self
             .slots
@@ -244,7 +245,7 @@ impl SlotPool {
             .map(|run| run.id)
     }
 
-    /// The process ids of the slot processes whose runs were told to end.
+    /// The process ids of the slot processes whose runs are being stopped.
     pub(crate) fn ending(&self) -> Vec<u32> {
         let is_ending = |slot: &&Slot| {
             slot.current
@@ -280,7 +281,7 @@ impl SlotPool {
         current.is_some_and(|current| current.run.id == run && current.has_started)
     }
 
-    /// Notes that the outputs of a save are stored.
+    /// Records that the outputs of a save are stored.
     pub(crate) fn on_saved(&mut self, save: u64) {
         for current in self
             .slots
@@ -303,8 +304,8 @@ impl SlotPool {
         self.slots.values().any(|slot| slot.current.is_some())
     }
 
-    /// Limits the shared slots to what the runs have not reserved of `total` bytes. Fails if they
-    /// use more.
+    /// Limits the shared slots to the part of `total` bytes that no run has reserved. Fails if
+    /// those slots already use more.
     pub(crate) fn limit_shared(&mut self, total: u64) -> io::Result<()> {
         let limits = self
             .slots
@@ -318,8 +319,8 @@ impl SlotPool {
         )
     }
 
-    /// What each running program uses, if its control group says so. A Docker Engine runs programs
-    /// in its own groups.
+    /// The resource usage of each running program, if its cgroup reports it. A Docker Engine runs
+    /// programs in its own cgroups.
     pub(crate) fn measure(&mut self, now: Instant) -> BTreeMap<u64, RunLoad> {
         let mut loads = BTreeMap::new();
         for slot in self.slots.values_mut() {
@@ -367,7 +368,7 @@ impl SlotPool {
         loads
     }
 
-    /// What each run takes of the disk, unless its program has ended.
+    /// The disk usage of each run whose program is still running.
     pub(crate) fn held_by_runs(&self) -> BTreeMap<u64, Held> {
         let mut held = BTreeMap::new();
         let mut large = Vec::new();
@@ -493,12 +494,13 @@ impl SlotPool {
         Ok(())
     }
 
-    /// Starts the packer of a slot. If the slot process has died with its sandbox, one without a
-    /// sandbox does that.
+    /// Starts the packer of a slot. If the slot process has died with its sandbox, a new slot
+    /// process without a sandbox runs the packer.
     pub(crate) fn pack(&mut self, index: SlotIndex, order: PackOrder) -> io::Result<()> {
         if self.at(index).link.is_none() {
             self.spawn(index, SandboxLevel::None)?;
-            // It does not know the spool files of this run, so it must not start the next one.
+            // The new process does not know the spool files of this run, so it must not start the
+            // next run.
             self.at(index).is_replaced = true;
         }
         self.at(index)

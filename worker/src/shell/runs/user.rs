@@ -1,7 +1,7 @@
 //! The Unix users of programs.
 //!
 //! A worker that runs as root with a sandbox starts each program as the user that the masters have
-//! stated, or refuses the job. Any other worker starts programs as itself, and so serves one
+//! specified, or refuses the job. Any other worker starts programs as itself, and so serves one
 //! account.
 
 use std::fs;
@@ -44,7 +44,7 @@ pub(crate) struct UnixUser {
     pub(crate) home: Vec<u8>,
 }
 
-/// What decides which users this worker can take.
+/// The settings that determine which users this worker can switch to.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct UserRules {
     pub(crate) is_root: bool,
@@ -58,14 +58,14 @@ impl UserRules {
         Self {
             is_root: geteuid().is_root(),
             has_sandbox,
-            // Without a sandbox, it serves only the account that has invited it.
+            // Without a sandbox, the worker serves only the account that has invited it.
             allows_root: config.allow_root || !has_sandbox,
             id_first,
         }
     }
 
-    /// The user that runs this job's programs. `None` = the worker's user, or the user that a
-    /// container image names if the worker's is root.
+    /// The user that runs this job's programs. `None` means the worker's own user or, if the worker
+    /// is root, the user that a container image specifies.
     pub(crate) fn user_of(&self, job: &JobDetails) -> Result<Option<UnixUser>, UserError> {
         let Some(id) = self.id_of(job)? else {
             return Ok(None);
@@ -83,7 +83,7 @@ impl UserRules {
         id.unwrap_or_else(|| geteuid().as_raw())
     }
 
-    /// The id that `user_of` has, as far as the user database has no say.
+    /// The id of the user that `user_of` returns, determined without reading the user database.
     fn id_of(&self, job: &JobDetails) -> Result<Option<u32>, UserError> {
         let has_image = job.spec.inputs.image.is_some();
         let is_confined = has_image || self.has_sandbox && !job.spec.host.no_sandbox;
@@ -166,7 +166,7 @@ fn refused(job: &JobDetails, refusal: UserRefusal) -> UserError {
 /// each file.
 pub(crate) fn give(path: &Path, user: u32) -> io::Result<()> {
     let metadata = fs::symlink_metadata(path)?;
-    // A file with several names is shared with other runs, and has its owner already.
+    // A file with several hard links is shared with other runs, and has its owner already.
     if metadata.uid() != user && (metadata.is_dir() || metadata.nlink() == 1) {
         lchown(path, Some(user), Some(user))?;
     }

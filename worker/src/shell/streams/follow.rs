@@ -1,7 +1,7 @@
 //! Sends the output of a run to a client as it is written.
 //!
-//! It is read from the spool files, so a slow client costs no memory and never delays the program.
-//! The stream ends with the program. The client reads the rest from storage.
+//! The output is read from the spool files, so a slow client costs no memory and never delays the
+//! program. The stream ends with the program. The client reads the rest from storage.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -24,9 +24,10 @@ use crate::lock;
 use crate::shell::directory::stream_of;
 use crate::shell::outputs::read_spool;
 
-/// Interval at which a follower checks whether its client is gone.
+/// Interval at which a follower checks whether its client has disconnected.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval at which it reads files that are not watched, because the kernel's limit is reached.
+/// Interval at which a follower polls files that cannot be watched because the kernel's inotify
+/// limit is reached.
 const UNWATCHED_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Wakes a follower.
@@ -34,7 +35,8 @@ type Waker = Arc<Orders<()>>;
 /// The followers of each watched directory.
 type Watches = Mutex<BTreeMap<i32, Vec<Waker>>>;
 
-/// Wakes followers when their files grow. All share one inotify instance, because a user has few.
+/// Wakes followers when their files grow. All followers share one inotify instance, because the
+/// number of instances per user is small.
 pub(super) struct SpoolWatcher {
     inotify: Option<Arc<OwnedFd>>,
     watches: Arc<Watches>,
@@ -102,7 +104,7 @@ impl Drop for Watch {
 
         if wakers.is_empty() {
             watches.remove(&self.number);
-            // The kernel has removed it if the directory is gone.
+            // The kernel has already removed the watch if the directory was deleted.
             let _ = inotify::remove_watch(&*self.inotify, self.number);
         }
     }
@@ -118,7 +120,7 @@ fn wake_followers(inotify: &OwnedFd, watches: &Watches) {
             Err(error) => return tracing::error!(%error, "cannot watch the output of runs"),
         };
         for waker in lock(watches).get(&number).into_iter().flatten() {
-            // A full channel wakes it already.
+            // If the channel is full, a wakeup is already pending.
             let _ = waker.try_send(());
         }
     }
@@ -178,7 +180,8 @@ impl Follower {
         }
     }
 
-    /// Returns true if there was any, and `None` if the run or the stream has ended.
+    /// Sends new output. Returns whether there was any, or `None` if the run or the stream has
+    /// ended.
     fn send_new_output(&self, offsets: &mut [(OutputStream, u64)]) -> Option<bool> {
         let mut has_sent = false;
         for (stream, offset) in offsets {
@@ -203,7 +206,8 @@ impl Follower {
         Some(has_sent)
     }
 
-    /// The client sends nothing after its request, so a readable socket has ended.
+    /// The client sends nothing after its request, so a readable socket means that it has
+    /// disconnected.
     fn is_abandoned(&self) -> bool {
         let mut polled = [PollFd::new(self.socket.socket(), PollFlags::IN)];
         poll(&mut polled, Some(&Timespec::default())) == Ok(1)

@@ -22,9 +22,10 @@ pub(super) enum RelayOrder {
     Abort(StreamId),
 }
 
-/// The thread runs as long as the process.
+/// A handle to the relay thread, which runs as long as the process.
 pub(super) struct RelayThread {
-    /// The number of streams is limited, and the leader limits the rate of requests.
+    /// The thread's queue. It needs no bound: the number of streams is limited, and the leader
+    /// limits the rate of requests.
     orders: Sender<RelayOrder>,
     bell: Bell,
 }

@@ -17,17 +17,17 @@ use wire::stream::{FromChunk, ToChunk};
 
 use super::{spawn, write_all};
 
-/// Interval at which the end of a command is checked while its output is open. Its background
-/// processes may keep that open.
+/// Interval at which a command is checked for having exited while its output is still open. Its
+/// background processes may keep the output open.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// Reads after the end of a command. They empty a pipe or a terminal, and stop if a background
-/// process keeps writing.
+/// Maximum number of reads after a command has exited. They are enough to drain a pipe or a
+/// terminal, and stop if a background process keeps writing.
 const LAST_READS_MAX: u32 = 32;
 const KILL_TIME_MAX: Duration = Duration::from_secs(10);
 const EXIT_CODE_NOT_STARTABLE: u8 = 126;
 
 pub(super) struct Session {
-    /// Until the command's streams are open.
+    /// The socket to the client. Set until the command's streams are open.
     socket: Option<RecordSocket>,
     exit: Option<Sender<u8>>,
 }
@@ -67,8 +67,8 @@ impl Session {
             let input = write_input(input, &socket);
             on_abandoned();
 
-            // The command must not take a lost client for the end of its input, so that stays open
-            // until the command is killed.
+            // The command must not mistake a lost client for the end of its input, so its input
+            // stays open until it is killed.
             if let Some(input) = input {
                 let timeout = Timespec::try_from(KILL_TIME_MAX).expect("it is short");
                 let _ = poll(
@@ -79,7 +79,8 @@ impl Session {
         })
     }
 
-    /// Tells the client why its command has not started. These few bytes fit into a new socket.
+    /// Sends the client the reason why its command did not start. These few bytes fit into a new
+    /// socket's buffer.
     pub(super) fn refuse(self, why: &str) {
         if let Some(socket) = &self.socket {
             let why = &why[..why.floor_char_boundary(1_000)];
@@ -99,7 +100,8 @@ impl Session {
     }
 }
 
-/// Returns when the stream has ended: with `input`, unless the client has ended that too.
+/// Writes the client's input until the stream ends. Returns `input` unless the client has closed it
+/// too.
 fn write_input(input: OwnedFd, socket: &RecordSocket) -> Option<OwnedFd> {
     let mut input = Some(input);
     while let Some(record) = socket.receive() {

@@ -1,11 +1,11 @@
 //! Connects the standard input of a run to its client.
 //!
-//! The program sees the end of its input only if the client has sent it. In all other cases the pipe
-//! stays open until the run has ended, and the run fails if it needs more.
+//! The program sees the end of its input only if the client has sent it. In all other cases the
+//! pipe stays open until the run has ended, and the run fails if it needs more.
 //!
-//! No event tells that a program waits for input. So the pipe starts with the smallest size and a few
-//! bytes, and becomes writable when they are read. If there is no input to offer, a NUL byte takes
-//! its place, and reading that fails the run.
+//! No event reports that a program is waiting for input. So the pipe starts with the smallest size
+//! and a few bytes, and becomes writable when they are read. If there is no input to offer, a NUL
+//! byte is written instead, and reading it fails the run.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -26,23 +26,23 @@ use crate::lock;
 
 /// The usual size of a pipe.
 const PIPE_SIZE: usize = 64 << 10;
-/// Interval at which a pipe is checked for having been read in part.
+/// Interval at which a pipe is checked for partial reads.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 const WITHHELD: &str = "the program reads its standard input, which only `zg run` passes to a job of one \
                         chunk. To give all of it to each chunk, add --stdin -. For empty input, add < /dev/null";
 const LOST: &str =
-    "the program needs its standard input, but the client that submitted the job is gone";
+    "the program needs its standard input, but the client that submitted the job has disconnected";
 const ENGINE: &str = "this worker runs images in a Docker Engine, which reads standard input even if the \
                       program does not. To pass it, add --stdin -. For empty input, add < /dev/null";
 
 pub(super) struct RunStdin {
     /// The socket for the client's stream, until one is opened.
     socket: Arc<Mutex<Option<OwnedFd>>>,
-    /// `None` for `ClientStdin::Socket`.
+    /// The state of the input; `None` for `ClientStdin::Socket`.
     state: Option<Arc<Mutex<InputState>>>,
     attached: Sender<()>,
-    /// Keeps the stream open until the run ends, which tells the client to wait for the next run.
+    /// Keeps the stream open until the run ends, which signals the client to wait for the next run.
     own: Option<RecordSocket>,
 }
 
@@ -78,8 +78,8 @@ impl InputState {
 }
 
 impl RunStdin {
-    /// `files` has the other end of the program's standard input. `on_failure` is called when
-    /// `failure` returns a reason.
+    /// Connects a run's standard input. `files` has the other end of the program's standard input.
+    /// `on_failure` is called when `failure` returns a reason.
     pub(super) fn start(
         mut files: Vec<OwnedFd>,
         kind: ClientStdin,
@@ -159,7 +159,7 @@ impl RunStdin {
             .is_none_or(|state| lock(state).is_used())
     }
 
-    /// Why the run has to fail, whatever its program does.
+    /// Returns the reason why the run has to fail, regardless of what its program does.
     pub(super) fn failure(&self) -> Option<String> {
         let mut state = lock(self.state.as_ref()?);
         state.failure.clone().filter(|_| state.is_used())
@@ -174,7 +174,7 @@ impl Drop for RunStdin {
     }
 }
 
-/// Waits for the client's stream, and closes the socket for it if none comes.
+/// Waits for the client's stream, and closes its socket if none arrives.
 fn close_unless_attached(socket: &Mutex<Option<OwnedFd>>, attached: &Receiver<()>) {
     if attached.recv_timeout(SILENCE_MAX).is_err() {
         lock(socket).take();
@@ -186,7 +186,8 @@ impl InputWriter {
         lock(&self.state)
     }
 
-    /// Writes the client's input. Returns why it is incomplete, unless the program takes no more.
+    /// Writes the client's input. Returns why the input is incomplete, unless the program has
+    /// stopped reading.
     fn copy_input(&self) -> Option<String> {
         while let Some(record) = self.socket.receive() {
             match record {
@@ -196,7 +197,7 @@ impl InputWriter {
                 ToChunk::Input(bytes) if !self.state().has_read => {
                     self.offer(bytes.get(..OFFER_SIZE_MAX).unwrap_or(&bytes));
                     self.wait_until_read()?;
-                    // A user who has many pipes keeps the small one, which is only slower.
+                    // This fails for a user who has many pipes. The small pipe is only slower.
                     let _ = fcntl_setpipe_size(&*self.file, PIPE_SIZE);
                     let _ = self.socket.send(&FromChunk::HasRead);
                 }
@@ -223,7 +224,8 @@ impl InputWriter {
         state.offered = rustix::io::write(&*self.file, bytes).unwrap_or(0) as u64;
     }
 
-    /// Waits until the program has read from the pipe. `None` if it has closed it instead.
+    /// Waits until the program has read from the pipe. Returns `None` if the program has closed the
+    /// pipe instead.
     fn wait_until_read(&self) -> Option<()> {
         let timeout = Timespec::try_from(CHECK_INTERVAL).expect("it is short");
         let mut flags = PollFlags::OUT;
@@ -233,7 +235,7 @@ impl InputWriter {
             if !self.has_reader() {
                 return self.state().is_used().then_some(());
             }
-            // If it is writable although nothing was read, the program has enlarged it.
+            // If the pipe is writable although nothing was read, the program has enlarged it.
             flags.remove(polled[0].revents());
         }
         Some(())

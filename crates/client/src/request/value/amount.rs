@@ -134,7 +134,7 @@ impl FromStr for MemoryLimit {
     }
 }
 
-/// In the largest unit that needs no fraction, e.g. `4GiB`.
+/// Uses the largest unit that needs no fraction, e.g. `4GiB`.
 impl Display for MemoryLimit {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let units = [(30, "GiB"), (20, "MiB"), (10, "KiB")];

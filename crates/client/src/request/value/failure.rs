@@ -1,4 +1,4 @@
-//! The values of the options for failures: what is retried, signaled and kept.
+//! The values of the options for failure handling: retries, signals and which outputs to keep.
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Display, Formatter};
@@ -150,7 +150,7 @@ impl Display for Signal {
     }
 }
 
-/// The outputs that are kept of a chunk that did not finish.
+/// The outputs to keep if a chunk does not finish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Kept(pub Keep);
 

@@ -151,8 +151,8 @@ impl<'de> Deserialize<'de> for Text {
 
 json_form!(@schema { "type": "string" }, Text);
 
-/// Variables in JSON: an object, in which null stands for a missing value. A list of `NAME=VALUE`
-/// is read too.
+/// Environment variables in JSON: an object, in which null stands for a missing value. A list of
+/// `NAME=VALUE` is also accepted.
 pub mod variables {
     use super::*;
 

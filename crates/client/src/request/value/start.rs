@@ -12,8 +12,8 @@ use crate::{ClientError, JobSelector};
 /// A condition for the start of a job.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum After {
-    /// `job` is a word that selects one job or graph. With `chunk`, only the chunk of that number
-    /// counts.
+    /// `job` selects one job or graph. If `chunk` is set, the condition applies only to the chunk
+    /// with that number.
     Job {
         kind: DependencyKind,
         job: String,
@@ -79,13 +79,13 @@ impl Display for After {
 pub enum Begin {
     After(Delay),
     At(WallTime),
-    /// The next time that the local clock shows this.
+    /// The next occurrence of this local time of day.
     LocalTime(NaiveTime),
     LocalDate(NaiveDateTime),
 }
 
 impl Begin {
-    /// Replaces a local time, by the clock and the zone of this machine.
+    /// Resolves a local time, using this machine's clock and time zone.
     pub fn without_local_time(self) -> Result<Self, ClientError> {
         let now = Local::now().naive_local();
         let at = match self {

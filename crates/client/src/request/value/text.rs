@@ -1,4 +1,4 @@
-//! Values that may contain any bytes: arguments, paths, variables and programs.
+//! Values that may contain arbitrary bytes: arguments, paths, environment variables and programs.
 
 use std::ffi::{OsStr, OsString};
 use std::fmt::{self, Display, Formatter};
@@ -11,8 +11,9 @@ use wire::job::Variables;
 
 use crate::ClientError;
 
-/// Any bytes, such as an argument or a path. In JSON, those that are not UTF-8 are a NUL followed
-/// by their base64: no argument, name or path can contain a NUL.
+/// Arbitrary bytes, such as an argument or a path. In JSON, a value that is not UTF-8 is written as
+/// a NUL followed by its base64 encoding. This is unambiguous, because no argument, name or path
+/// can contain a NUL.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Text(pub Vec<u8>);
 
@@ -44,7 +45,7 @@ impl Display for Text {
     }
 }
 
-/// `NAME=VALUE`, or `NAME` for a variable that `zg` copies from its environment.
+/// `NAME=VALUE`, or `NAME` for an environment variable that `zg` copies from its own environment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Variable {
     pub name: Text,
@@ -68,7 +69,7 @@ impl<T: Into<OsString>> From<T> for Variable {
 }
 
 impl Variable {
-    /// Of two variables with the same name, the later one counts.
+    /// If two environment variables have the same name, the later one wins.
     pub(crate) fn collect(field: &str, list: Vec<Self>) -> Result<Variables, ClientError> {
         let mut variables = Variables::new();
         for Self { name, value } in list {
@@ -98,8 +99,8 @@ impl Variable {
     }
 }
 
-/// The content of a program. One that is not UTF-8 is written as `base64:`, followed by its bytes
-/// in base64.
+/// The content of a program. Content that is not UTF-8 is written as `base64:`, followed by its
+/// base64 encoding.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProgramBytes(pub Vec<u8>);
 

@@ -27,7 +27,8 @@ impl WorkerShell {
         );
     }
 
-    /// How a program ends that would end with `end` if it were alone. `None` = it goes on.
+    /// Returns how a member's program ends, given that it would end with `end` if it ran alone.
+    /// Returns `None` if it keeps running.
     pub(super) fn end_in_gang(
         &mut self,
         run: u64,

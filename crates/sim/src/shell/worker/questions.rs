@@ -1,4 +1,4 @@
-//! The programs that wait for answers about the view of their job.
+//! Simulated programs that wait for uploads of their job's workspace files.
 
 use wire::query::{AskView, Question};
 use wire::{Duration, ToClient};
@@ -9,11 +9,12 @@ use crate::context::TurnContext;
 use crate::network;
 
 const ASK_INTERVAL: Duration = Duration::from_millis(30);
-/// Much shorter than that of a real worker, so that chunks are often held.
+/// Much shorter than a real worker's timeout, so that chunks are often held.
 const PATIENCE: Duration = Duration::from_millis(400);
 
 impl WorkerShell {
-    /// Lets a program go on if it has its answers. Otherwise it asks any master, or gives up.
+    /// Resumes a program if its uploads have arrived. Otherwise sends a file request to any master,
+    /// or times out.
     pub(super) fn ask(&mut self, run: u64, context: &mut TurnContext<'_>) {
         let Some(program) = self.programs.get_mut(&run) else {
             return;

@@ -1,4 +1,4 @@
-//! Chooses the files of a view that are stored before its job is acknowledged.
+//! Chooses the workspace files that are stored before the job is acknowledged.
 
 use std::path::{Path, PathBuf};
 
@@ -19,7 +19,8 @@ use crate::view::records::Hints;
 use crate::view::rules::{Rule, shipped_rules};
 use crate::view::scan::EntryId;
 
-/// While its user waits, a part that is not stored is listed only if it has no more entries.
+/// If the user waits for the job, a part that is not stored is listed only if it has at most this
+/// many entries.
 const ATTENDED_LISTED_MAX: usize = 2_000;
 
 impl ViewPlanner<'_> {
@@ -30,7 +31,8 @@ impl ViewPlanner<'_> {
             self.store_environment(path, true);
         }
 
-        // Members that wait for files miss the time in which their programs must find each other.
+        // Members that wait for files could miss the deadline by which their programs must connect
+        // to each other.
         let is_stored_now = !self.files.options.is_attended || self.request.nodes.is_some();
         for path in &self.wanted.active {
             self.store_environment(path, is_stored_now);
@@ -40,7 +42,7 @@ impl ViewPlanner<'_> {
         }
     }
 
-    /// Each environment has a layer of its own, which stays the same from job to job.
+    /// Each software environment has its own layer, which stays the same from job to job.
     fn store_environment(&mut self, path: &Path, is_stored_now: bool) {
         let Some(id) = self
             .follow(path)
@@ -59,7 +61,8 @@ impl ViewPlanner<'_> {
 
         let real = self.scan[id].path.clone();
         let shown = self.files.here.shown(&real);
-        // A project may bring any program. It runs here only if the user has activated it.
+        // A project may contain any program, so one is run here only if the user has activated its
+        // environment.
         let untrusted = (!self.wanted.active.contains(path)).then_some(self.folder);
         bytecode::compile(&real, &shown, untrusted, self.files.notes);
 
@@ -93,7 +96,8 @@ impl ViewPlanner<'_> {
         Ok(())
     }
 
-    /// Fails unless a path may be sent. `None` if it is the worker's own.
+    /// Fails unless a path may be uploaded. Returns `None` if the path is on the workers' shared
+    /// file system.
     fn follow_input(&mut self, path: &Path) -> Result<Option<EntryId>, Failure> {
         let (Ok(id) | Err(id)) = self.scan.follow(path);
         let entry = &self.scan[id];
@@ -246,8 +250,8 @@ impl ViewPlanner<'_> {
         }
     }
 
-    /// Stores a part if the budget allows. Returns false if that of `zg submit`, of which `room` is
-    /// left, would not.
+    /// Stores a part if the budget allows. Returns false if the part would not fit even in the
+    /// budget of `zg submit`, of which `room` is left.
     fn store_part(&mut self, part: &Part, layer: usize, room: &mut u64) -> bool {
         let is_attended = self.files.options.is_attended;
         let fits = !part.is_cut && part.bytes <= *room;

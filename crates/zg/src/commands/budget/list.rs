@@ -14,7 +14,7 @@ use wire::usage::BudgetRecord;
 
 use crate::ui::ids;
 
-/// List budgets, and what is left of them
+/// List budgets and their remaining amounts
 #[derive(Args)]
 pub struct ListCommand;
 

@@ -1,4 +1,4 @@
-//! `zg budget`: what accounts and projects may use.
+//! `zg budget`: usage budgets of accounts and projects.
 
 pub mod list;
 mod remove;

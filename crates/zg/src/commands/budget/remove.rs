@@ -14,7 +14,7 @@ pub struct RemoveCommand {
     /// An account or a project
     #[arg(value_parser = AccountId::from_project)]
     name: AccountId,
-    /// Only the budget in this unit
+    /// Remove only the budget in this unit
     #[arg(value_parser = one_of(BudgetUnit::ALL, BudgetUnit::word))]
     unit: Option<BudgetUnit>,
 }

@@ -8,7 +8,9 @@ use wire::usage::{Budget, BudgetPeriod, BudgetUnit, HOUR_US};
 use super::list::print_budgets;
 use crate::ui::words::one_of;
 
-/// Set a budget; when it is used up, new chunks wait and running ones are soon stopped
+/// Set the budget of an account or a project
+///
+/// When the budget is used up, new chunks wait, and running chunks are stopped soon afterwards.
 #[derive(Args)]
 #[command(after_help = "Example:\n  zg budget set ann 1000 cpu-hours --per month")]
 pub struct SetCommand {
@@ -18,10 +20,10 @@ pub struct SetCommand {
     /// Number of hours
     #[arg(value_parser = parse_hours)]
     amount: u64,
-    /// What is counted
+    /// Unit of the budget
     #[arg(default_value = "cpu-hours", value_parser = one_of(BudgetUnit::ALL, BudgetUnit::word))]
     unit: BudgetUnit,
-    /// The period of the calendar, in UTC, after which it starts again
+    /// Calendar period, in UTC, after which the budget resets
     #[arg(long, default_value = "month", value_parser = one_of(BudgetPeriod::ALL, BudgetPeriod::word))]
     per: BudgetPeriod,
 }

@@ -99,7 +99,7 @@ fn text(
     )
 }
 
-/// The cells that every row has. `names` are those of the nodes.
+/// The cells that every row has. `names` holds the names of the nodes.
 fn cells(job: &JobRecord, chunk: &ChunkRecord, names: &BTreeMap<NodeId, String>) -> Vec<String> {
     let workers: Vec<String> = chunk
         .workers()

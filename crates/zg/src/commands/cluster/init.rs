@@ -9,12 +9,14 @@ use serde_json::{Value, json};
 use terminal::context::{CommandResult, Context};
 use wire::Role;
 
-/// Create the files of a new cluster whose processes you start one by one
+/// Create the files for a new cluster whose processes you start individually
 ///
-/// `zg server init` is the shorter way. This command writes DIR/NAME for each process: copy that
-/// directory to its machine. DIR itself is the operator's cluster directory (ZG_CLUSTER=DIR). One
-/// master is enough to start: all other processes can join later with an invitation. See: zg invite
-/// --help
+/// For most setups, `zg server init` is simpler. This command writes a directory DIR/NAME for each
+/// process, which you copy to that process's machine. DIR itself is the operator's cluster
+/// directory (ZG_CLUSTER=DIR).
+///
+/// One master is enough to start: all other processes can join later with an invitation. See: zg
+/// invite --help
 #[derive(Args)]
 pub struct InitCommand {
     /// Directory to create

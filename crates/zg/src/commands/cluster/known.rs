@@ -1,4 +1,4 @@
-//! The list of this person's clusters, and the choice among them.
+//! The user's list of clusters, and the selection of one of them.
 
 use std::path::Path;
 
@@ -13,7 +13,7 @@ pub fn known_clusters() -> Result<KnownClusters, Failure> {
         .ok_or_else(|| Failure::usage("HOME is not set").hint("Name a directory with --cluster"))
 }
 
-/// Makes commands use the cluster in `dir`, or says how to.
+/// Selects the cluster in `dir` for later commands, or explains how to select it.
 pub fn use_new_cluster(context: &Context, name: &str, dir: &Path) {
     match known_clusters()
         .ok()
@@ -26,7 +26,7 @@ pub fn use_new_cluster(context: &Context, name: &str, dir: &Path) {
     }
 }
 
-/// Says so if a choice has no effect in this shell.
+/// Warns if the environment overrides the selection in this shell.
 pub fn warn_of_variable(context: &Context) {
     if std::env::var_os(CLUSTER_VARIABLE).is_some_and(|dir| !dir.is_empty()) {
         context.output.note(&format!(

@@ -1,5 +1,5 @@
-//! `zg cluster`: chooses among clusters, sets the pools of one, and creates the files for processes
-//! that are started one by one.
+//! `zg cluster`: selects a cluster, sets its resource pools, and creates the files for processes
+//! that are started individually.
 
 mod init;
 pub mod known;

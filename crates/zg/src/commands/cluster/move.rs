@@ -16,9 +16,9 @@ use wire::{ClientKey, ErrorCode, MasterAddress, Role};
 
 use super::known::known_clusters;
 
-/// Tell the nodes and clients of this machine the new address of a restored master
+/// Point the nodes and clients on this machine to the new address of a restored master
 ///
-/// `zg restore` prints this command. Nodes that run need no restart.
+/// `zg restore` prints the exact command to run. Running nodes do not need to be restarted.
 #[derive(Args)]
 pub struct MoveCommand {
     #[arg(value_name = "tcp://HOST:PORT", value_parser = parse_endpoint)]
@@ -26,8 +26,8 @@ pub struct MoveCommand {
     /// Public key of the master
     #[arg(value_parser = parse_master_key)]
     key: wire::ClientKey,
-    /// Directory of a node, a server or a client [default: those of this user in their usual
-    /// places]
+    /// Directory of a node, a server or a client [default: all of your directories in the default
+    /// locations]
     #[arg(long = "dir", value_name = "DIR")]
     dirs: Vec<PathBuf>,
 }
@@ -103,7 +103,7 @@ fn parse_endpoint(text: &str) -> Result<String, String> {
     }
 }
 
-/// The real paths of `dirs`, or of all directories of this user if there is none.
+/// The real paths of `dirs`, or of all of this user's directories if `dirs` is empty.
 fn directories(context: &Context, dirs: Vec<PathBuf>) -> BTreeSet<PathBuf> {
     let mut dirs = if dirs.is_empty() {
         let known = known_clusters()

@@ -7,9 +7,9 @@ use serde_json::json;
 use terminal::context::{CommandResult, Context};
 use wire::quota::QuotaChange;
 
-/// Show or set the pools that all workers share, such as licences
+/// Show or set cluster-wide resource pools, such as software licenses
 ///
-/// Jobs take from a pool with --resource NAME=N.
+/// Jobs use a pool with --resource NAME=N.
 #[derive(Args)]
 pub struct PoolCommand {
     /// Size of a pool, e.g. matlab=10; NAME=none removes it

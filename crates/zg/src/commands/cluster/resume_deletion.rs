@@ -3,7 +3,7 @@
 use clap::Args;
 use terminal::context::{CommandResult, Context};
 
-/// Let the cluster delete old jobs and unused files again after a restore
+/// Resume the deletion of old jobs and unused files after a restore
 ///
 /// Storage nodes then also delete the files that were stored after the backup.
 #[derive(Args)]

@@ -7,11 +7,13 @@ use serde_json::json;
 use terminal::context::{CommandResult, Context};
 use wire::{BuildName, ErrorCode, Role};
 
-/// Switch all masters to the build that is installed on them, whether it is newer or older
+/// Switch all masters to the newly installed build, whether it is newer or older
 ///
-/// First install zg on each master and restart it; it goes on with the build that it had.
-/// `zg status` shows when all are ready. If the installed build cannot load the cluster's state,
-/// nothing changes. Running chunks go on.
+/// First install zg on each master and restart it. The master continues to run its previous build
+/// until you run this command. `zg status` shows when all masters are ready.
+///
+/// If the installed build cannot load the cluster's state, nothing changes. Running chunks are not
+/// interrupted.
 #[derive(Args)]
 pub struct UpgradeCommand;
 

@@ -10,10 +10,10 @@ use wire::ErrorCode;
 
 use super::known::{known_clusters, warn_of_variable};
 
-/// Choose the cluster that commands use
+/// Select the cluster that commands use by default
 ///
-/// --cluster and ZG_CLUSTER override the choice, in this order, and take names too. Without any of
-/// them, commands use the running `zg dev`.
+/// --cluster and ZG_CLUSTER override the selection, in that order of precedence, and also accept
+/// cluster names. If none of these is set, commands use the running `zg dev`.
 #[derive(Args)]
 pub struct UseCommand {
     /// Name from `zg cluster list`, `dev` for the running zg dev, or a cluster directory to add to

@@ -1,6 +1,6 @@
-//! Runs a checkup on each of some workers, checks its results, and removes it.
+//! Runs a checkup job on each selected worker, checks its results, and removes it.
 //!
-//! `wire::job::JobSpec::checkup` explains why it also starts on a busy worker.
+//! `wire::job::JobSpec::checkup` explains why it starts even on a busy worker.
 
 use std::collections::BTreeMap;
 use std::thread;
@@ -14,7 +14,7 @@ use wire::{
     Duration, EntryKind, ErrorCode, FileId, Instant, JobId, JobState, NodeId, OutputStream,
 };
 
-/// Time that one checkup gets from its submission to its end.
+/// Time limit for one checkup, from its submission to its end.
 const CHECKUP_TIMEOUT: Duration = Duration::from_secs(20);
 /// No further checkup is submitted after this time.
 const TOTAL_TIMEOUT: Duration = Duration::from_secs(120);
@@ -40,15 +40,15 @@ struct Running<'a> {
 /// The checkups of one command.
 struct Checkups<'a> {
     connection: &'a mut Connection,
-    /// The line of the input. It is random, so that no worker has it in its cache.
+    /// The content of the input file. It is random, so that no worker has it in its cache.
     line: String,
     input: FileId,
     /// The jobs that have not been removed yet.
     jobs: Vec<JobId>,
 }
 
-/// Returns a verdict for each candidate. Fails if the cluster does not take the input or stops
-/// answering, and on Ctrl-C.
+/// Returns a verdict for each candidate. Fails if the cluster refuses the input or stops
+/// responding, and on Ctrl-C.
 pub fn run(
     connection: &mut Connection,
     candidates: &[&NodeRecord],
@@ -128,7 +128,7 @@ impl Checkups<'_> {
         })
     }
 
-    /// `None` while the job has time left.
+    /// Returns `None` if the job is still running and has not timed out.
     fn verdict_of(&mut self, checkup: &Running<'_>) -> Result<Option<Verdict>, ClientError> {
         let is_late = self.connection.clock().now() >= checkup.deadline;
         let job = self.connection.job_by_id(checkup.job)?;
@@ -209,7 +209,7 @@ impl Checkups<'_> {
                         self.connection.cancel(job, None)?;
                         self.jobs.push(job);
                     }
-                    // Its submission was refused.
+                    // The job's submission was refused.
                     Err(ClientError::Refused {
                         code: ErrorCode::UnknownJob | ErrorCode::NotFound,
                         ..

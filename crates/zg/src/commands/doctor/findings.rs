@@ -15,7 +15,7 @@ use super::survey::Survey;
 /// Smallest difference between two clocks that is reported, in microseconds.
 const CLOCK_ERROR_MIN_US: i64 = 2_000_000;
 const BACKUP_AGE_MAX_MS: u64 = 2 * 86_400_000;
-/// Number of nodes that one finding names.
+/// Maximum number of nodes that one finding names.
 const NAMES_MAX: usize = 5;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -225,7 +225,7 @@ fn dial_finding(whose: &str, address: &str, survey: &Survey) -> Option<Finding> 
     ))
 }
 
-/// Nodes that cannot be reached, although nothing says that they are dead.
+/// Reports nodes that are unreachable, although they are not known to be down.
 fn addresses(survey: &Survey) -> Vec<Finding> {
     let of_node = |node: &NodeRecord| {
         let is_alive = has_answered(survey, node.node)
@@ -279,7 +279,7 @@ fn disks(survey: &Survey) -> Vec<Finding> {
     all.into_values().filter_map(finding).collect()
 }
 
-/// Names the jobs that keep most on a storage node that is full.
+/// Names the jobs that use the most disk space on a full storage node.
 pub fn largest_jobs(mut jobs: Vec<JobRecord>) -> Option<Finding> {
     const NAMED_MAX: usize = 3;
 
@@ -310,7 +310,7 @@ fn clocks(survey: &Survey) -> Vec<Finding> {
     let all: Vec<(&str, i64)> = ahead.into_iter().chain([("this machine", 0)]).collect();
     let mut sorted: Vec<i64> = all.iter().map(|(_, ahead)| *ahead).collect();
 
-    // Of two clocks that disagree, neither is known to be right.
+    // If two clocks disagree, neither is known to be right.
     sorted.sort_by_key(|ahead| {
         if all.len() == 2 {
             ahead.saturating_abs()

@@ -1,5 +1,5 @@
-//! `zg doctor`: `survey` asks and measures, and `findings` decides what that means. `workers`
-//! examines the workers.
+//! `zg doctor`: `survey` collects the facts, `findings` interprets them, and `workers` examines the
+//! workers.
 
 mod checkup;
 mod findings;
@@ -91,7 +91,7 @@ fn text(findings: &[Finding]) -> String {
     findings.iter().map(lines).collect()
 }
 
-/// Adds the problems that the masters themselves show to a failure to reach their leader.
+/// Extends a failure to reach the leader with the problems that the individual masters report.
 pub fn explain(failure: Failure, cluster: &Cluster) -> Failure {
     let mut findings = findings::of(&Survey::take(cluster));
     findings.retain(|finding| finding.severity == Severity::Problem);

@@ -1,4 +1,5 @@
-//! Asks each master, and dials each address that a node has announced. Everything has a time limit.
+//! Queries each master, and connects to each address that a node has announced. Every step has a
+//! timeout.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
@@ -17,16 +18,16 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 
 pub struct MasterAnswer {
     pub health: MasterHealth,
-    /// By how many microseconds its clock is certainly ahead of this machine's; negative if it is
-    /// behind.
+    /// Lower bound on how far the master's clock is ahead of this machine's clock, in microseconds.
+    /// Negative if it is behind.
     pub ahead_us: i64,
 }
 
 pub struct Survey {
-    /// The addresses that were asked, each with its answer or error.
+    /// The addresses that were queried, each with its response or error.
     pub masters: Vec<(Server, Result<MasterAnswer, String>)>,
     pub addresses: BTreeMap<String, Dialed>,
-    /// What the leader knows, if there is one.
+    /// The cluster status and the list of nodes from the leader, if there is one.
     pub leader: Option<(StatusRecord, Vec<NodeRecord>)>,
     pub now: WallTime,
     /// The command that starts the cluster, if `zg up` or `zg dev` has made it.
@@ -102,7 +103,7 @@ impl Survey {
         survey
     }
 
-    /// The masters that have answered. One may have done so at several addresses.
+    /// The responses of the masters. One master may have responded at several addresses.
     pub fn answers(&self) -> impl Iterator<Item = &MasterAnswer> {
         self.masters
             .iter()
@@ -141,7 +142,7 @@ fn ask(cluster: &Cluster, master: &Server) -> Result<MasterAnswer, String> {
         client::ClientError::NoMaster { .. } => "the request timed out".into(),
         error => error.to_string(),
     })?;
-    // It has read its clock at some time during the query.
+    // The master read its clock at some point during the query.
     let nearest = health.wall.max(before).min(connection.clock().wall());
     Ok(MasterAnswer {
         ahead_us: health.wall.0.wrapping_sub(nearest.0) as i64,

@@ -1,4 +1,4 @@
-//! Examines workers: reads what each has found out by itself, and runs a checkup on it.
+//! Examines workers: reads each worker's capability report, and runs a checkup on it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -18,10 +18,10 @@ use crate::ui::nodes::state_word;
 /// Time limit of each request.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Stands for the names of the workers in the text of a finding. A name cannot contain it.
+/// Placeholder for the worker names in the text of a finding. A name cannot contain this text.
 const WORKERS: &str = "<workers>";
 
-/// What was found on workers. Those with the same finding share one line.
+/// The findings about workers. Workers with the same finding share one line.
 #[derive(Default)]
 pub struct WorkerFindings {
     workers: BTreeMap<Finding, Vec<NodeRecord>>,
@@ -52,7 +52,8 @@ impl WorkerFindings {
         let mut found = Self::default();
         let mut candidates = Vec::new();
         for node in workers {
-            // The worker of another account could otherwise tell this user which command to run.
+            // Ignore reports from other accounts' workers, which could otherwise suggest any
+            // command to this user.
             let survey = surveys.get(&node.node).filter(|_| node.serves(user));
             if let Some(survey) = survey {
                 found.add_survey(node, survey, nodes);
@@ -89,7 +90,7 @@ impl WorkerFindings {
         Ok(())
     }
 
-    /// Adds the lacks of a worker, and the addresses of live nodes that it cannot reach.
+    /// Adds a worker's missing capabilities, and the addresses of live nodes that it cannot reach.
     pub fn add_survey(&mut self, worker: &NodeRecord, survey: &Survey, nodes: &[NodeRecord]) {
         for lack in &survey.abilities.lacks {
             self.add_lack(worker, lack);
@@ -125,7 +126,8 @@ impl WorkerFindings {
             "worker {WORKERS} has no {}, so {} ({})",
             lack.ability.name(),
             lack.ability.consequence(),
-            // Workers with the same lack share a line, although its path may contain their ids.
+            // Workers with the same missing capability share a line, even if the reason has a path
+            // with their IDs.
             lack.why.replace(&worker.node.to_string(), "ID")
         );
         self.add(worker, Finding::advice(what, &lack.cure));
@@ -181,7 +183,7 @@ impl WorkerFindings {
             .collect()
     }
 
-    /// The findings for people, and the number of workers that have passed.
+    /// Formats the findings, and the number of workers that passed.
     pub fn text(&self) -> String {
         super::text(&self.findings()) + &self.passed_text()
     }

@@ -10,7 +10,7 @@ use wire::record::FileRecord;
 
 use super::record::{jobs_text, jobs_with, unknown};
 
-/// Verify the copies of stored files, and replace damaged ones
+/// Verify the replicas of stored files, and replace damaged ones
 #[derive(Args)]
 pub struct FsckCommand {
     /// UUIDs of the files [default: all files]
@@ -35,9 +35,9 @@ impl FsckCommand {
         };
         let check = connection.check_files(records)?;
 
-        // A copy is known to be missing only if every storage node has answered.
+        // A replica is known to be missing only if every storage node has responded.
         let is_complete = check.silent.is_empty();
-        // A file that was lost earlier has zero recorded copies, hence `max(1)`.
+        // A file that was lost earlier has zero recorded replicas, hence `max(1)`.
         let damaged: Vec<&Checked> = check
             .files
             .iter()
@@ -80,7 +80,8 @@ impl FsckCommand {
     }
 }
 
-/// `users` has the jobs that use each of the `damaged` files, of which `lost` have no copy.
+/// `users` lists the jobs that use each of the `damaged` files. `lost` of these files have no
+/// replica left.
 fn text(check: &FileCheck, damaged: &[&Checked], users: &[Vec<u64>], lost: usize) -> String {
     let count = check.files.len();
     if !check.silent.is_empty() {

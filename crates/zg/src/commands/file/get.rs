@@ -88,7 +88,7 @@ fn get_tree(
     let written = connection.get_tree(&tree, &fresh).map_err(Failure::from);
     let written = written.and_then(|()| std::fs::rename(&fresh, path).map_err(failed));
     if let Err(failure) = written {
-        // The first error is the one to report.
+        // Ignore errors from the cleanup, so that the original error is reported.
         let _ = std::fs::remove_dir_all(&fresh);
         return Err(failure);
     }
@@ -153,7 +153,7 @@ fn write_to(
             .map_err(failed)
     });
     if copied.is_err() && (!can_resume || address.piece.is_some()) {
-        // The first error is the one to report.
+        // Ignore errors from the cleanup, so that the original error is reported.
         let _ = std::fs::remove_file(&fresh);
     }
     copied

@@ -11,10 +11,10 @@ use crate::ui::ids;
 
 /// List stored files
 ///
-/// Lists the files that users have stored with `zg file put` or on the web page.
+/// By default, only files that were stored with `zg file put` or through the dashboard are listed.
 #[derive(Args)]
 pub struct ListCommand {
-    /// Include inputs and results of jobs, and files of the cluster itself
+    /// Also list job inputs, job results and the cluster's internal files
     #[arg(short, long)]
     all: bool,
 }

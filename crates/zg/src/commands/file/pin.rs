@@ -14,7 +14,7 @@ use super::record::unknown;
 pub struct PinCommand {
     /// UUID of the file
     file: FileId,
-    /// Keep the file this long from now on
+    /// How long to keep the file, starting now
     #[arg(long = "for", value_name = "TIME", value_parser = parse_duration_ms, default_value = "7d")]
     pin: u64,
 }

@@ -25,7 +25,7 @@ pub struct PutCommand {
     /// Name to show in `zg file list` [default: the file's name]
     #[arg(long)]
     name: Option<OsString>,
-    /// Leave out files of a directory, as in .gitignore, e.g. '*.o'; can be repeated
+    /// Exclude files that match a .gitignore-style pattern, e.g. '*.o'; can be repeated
     #[arg(long, value_name = "GLOB")]
     exclude: Vec<String>,
     /// Follow symlinks in a directory and store their targets

@@ -1,4 +1,4 @@
-//! What several commands say about a stored file.
+//! Descriptions of a stored file that several commands share.
 
 use client::Connection;
 use client::report::Failure;

@@ -9,7 +9,7 @@ use super::record::{jobs_text, jobs_with};
 
 /// Delete stored files that are not in use
 ///
-/// An input is in use until its job has ended, and an output until its job is forgotten.
+/// An input is in use until its job has ended. An output is in use until its job is removed.
 #[derive(Args)]
 pub struct RemoveCommand {
     /// UUIDs of the files

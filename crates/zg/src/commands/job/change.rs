@@ -1,4 +1,4 @@
-//! What the commands that change jobs share.
+//! Shared code of the commands that change jobs.
 
 use client::report::Failure;
 use client::{Connection, JobSelector, shape};
@@ -10,7 +10,8 @@ use wire::change::JobStep;
 
 use crate::ui::jobs::one_or_all;
 
-/// Replaces each word for one job by its UUID, by the stricter rules for commands that change a job.
+/// Resolves each selector of a single job to its UUID, using the stricter rules for commands that
+/// change a job.
 pub fn to_change(
     connection: &mut Connection,
     mut selector: JobSelector,

@@ -20,7 +20,7 @@ use wire::{EntryKind, FileId};
 use crate::ui::jobs::{Jobs, LIST_EXPENDABLE, LIST_HEADERS, list_row, one_or_all};
 use crate::ui::json_text;
 
-/// The other facts about a job must not wait long for storage.
+/// A short timeout, so that slow storage does not delay the rest of the job's details.
 const STORAGE_TIMEOUT: wire::Duration = wire::Duration::from_secs(1);
 
 /// Longer values of options are cut, so that each fits one line.
@@ -87,8 +87,8 @@ impl InfoCommand {
     }
 }
 
-/// The directories of a job's view from which files were stored, with their number and bytes. `None`
-/// if it has no view, or if its files cannot be read now.
+/// The workspace directories from which files were uploaded, with the number of files and bytes for
+/// each. Returns `None` if the job has no workspace, or if its files cannot be read now.
 fn sent_by_place(connection: &mut Connection, job: &JobRecord) -> Option<Vec<(PathBuf, u64, u64)>> {
     let timeout = std::mem::replace(&mut connection.timeout, STORAGE_TIMEOUT);
     let sent = connection.answered_files(job);

@@ -16,7 +16,7 @@ pub struct ListCommand {
     /// Include jobs that have ended
     #[arg(short, long)]
     all: bool,
-    /// List only jobs in these states, ended or not, e.g. failed,canceled
+    /// List only jobs in these states, e.g. failed,canceled; includes jobs that have ended
     #[arg(long, value_name = "STATES", value_delimiter = ',', value_parser = parse_state)]
     filter: Vec<JobState>,
     /// Include the jobs of other users

@@ -85,16 +85,16 @@ impl LogsCommand {
 
 #[derive(Args, Clone, Copy)]
 pub struct LogOptions {
-    /// Print only the standard output of the chunks [default: both streams, each on its own]
+    /// Print only the standard output of the chunks [default: both streams, kept separate]
     #[arg(long, conflicts_with = "stderr")]
     stdout: bool,
-    /// Print only the standard error of the chunks, on standard output
+    /// Print only the standard error of the chunks, and write it to standard output
     #[arg(long)]
     stderr: bool,
-    /// Continue until all chunks have ended
+    /// Keep printing new output until all chunks have ended
     #[arg(short, long)]
     follow: bool,
-    /// Print the row or the number of the chunk before each line
+    /// Prefix each line with the row or number of its chunk
     #[arg(long)]
     label: bool,
     /// Print the output of this attempt [default: the last one]

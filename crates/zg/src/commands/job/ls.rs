@@ -20,8 +20,8 @@ pub struct LsCommand {
     /// Results, e.g. 36, 36.1, 36.1-3, 36.1/log.txt or '36/*.bam'
     #[arg(value_parser = results_parser(), conflicts_with = "ListCommand")]
     results: Option<ResultSelector>,
-    /// Use the files of this attempt of a chunk [default: the chunk's result, or else its last
-    /// attempt]
+    /// Use the files of this attempt [default: the chunk's result, or its last attempt if it has no
+    /// result]
     #[arg(long, value_name = "N", requires = "results")]
     attempt: Option<u32>,
     #[command(flatten)]
@@ -88,8 +88,8 @@ pub fn list_results(
     exit.map_or_else(|| report_empty_graph(output, &found), Ok)
 }
 
-/// The word by which other commands select a result: `JOB.CHUNK/PATH`. They would take the
-/// directory of a chunk for a job.
+/// The selector by which other commands refer to a result: `JOB.CHUNK/PATH`. They would mistake the
+/// name of a chunk's directory for a job.
 fn id(job: &JobRecord, result: &ResultEntry) -> String {
     let chunk = job.array.number(result.chunk);
     format!("{}.{chunk}/{}", job.number, printable(&result.entry.name))

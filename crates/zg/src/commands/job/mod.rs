@@ -1,4 +1,4 @@
-//! `zg job`. The verbs of daily use are also commands of `zg` itself.
+//! `zg job`. The most common subcommands are also available directly under `zg`.
 
 pub mod cancel;
 mod cat;

@@ -13,14 +13,16 @@ use crate::commands::submit::attend::Attendance;
 /// Submit a job, or some of its chunks, again as a new job
 ///
 /// The new job has the same command, options and stored files, and its chunks have the same numbers
-/// and rows. It starts immediately, even if the old one was held or had dependencies. With
-/// 36.failed, it also has the results of the chunks that have finished. To run them with changed
-/// files, repeat the command with --resume. It has the same owner, also if an operator submits it.
+/// and rows. It keeps the same owner, even if an operator resubmits it. It starts immediately, even
+/// if the old job was held or had dependencies.
+///
+/// With 36.failed, the new job also takes over the results of the finished chunks. To rerun the
+/// failed chunks with changed files, repeat the original command with --resume instead.
 #[derive(Args)]
 pub struct ResubmitCommand {
     /// A job or some of its chunks, e.g. 36, 36.failed or 36.1-3
     chunks: ChunkSelector,
-    /// Also resubmit the jobs of its owner that were aborted because of this one
+    /// Also resubmit the owner's jobs that were aborted because of this job
     #[arg(long)]
     with_dependents: bool,
     #[command(flatten)]

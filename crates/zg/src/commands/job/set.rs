@@ -10,7 +10,7 @@ use wire::change::JobStep;
 use super::change::{change, to_change};
 use crate::ui::jobs::Jobs;
 
-/// Change jobs that have not ended
+/// Change the settings of jobs that have not ended
 #[derive(Args)]
 pub struct SetCommand {
     #[command(flatten)]
@@ -18,7 +18,7 @@ pub struct SetCommand {
     /// Priority among your own jobs; higher numbers run first
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     priority: Option<i32>,
-    /// Start before the jobs of all accounts; only for operators
+    /// Schedule the job before the jobs of all accounts (operators only)
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     urgent: Option<bool>,
     /// Run at most N chunks at once; 0 = no limit

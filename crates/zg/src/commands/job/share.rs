@@ -9,7 +9,7 @@ use super::change::to_change;
 
 /// Let other users read the command, output and files of a job
 ///
-/// They can use its files as inputs, but cannot change the job or see its environment.
+/// They can use its files as inputs, but cannot change the job or see its environment variables.
 #[derive(Args)]
 pub struct ShareCommand {
     /// Jobs, e.g. '5', '1,3,5-8', 'last', 'all', a name, or a UUID prefix

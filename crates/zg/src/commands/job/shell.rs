@@ -1,4 +1,4 @@
-//! `zg job shell`: a shell in a running chunk, or in the place of a chunk that has ended.
+//! `zg job shell`: opens a shell in a running chunk, or in a recreation of a chunk that has ended.
 
 use std::ffi::OsString;
 use std::io;
@@ -31,11 +31,11 @@ use crate::ui::session::{receive_output, send_input, send_keys};
 /// Interval at which signals are checked while a session runs.
 const SIGNAL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Open a shell in a running chunk, or in the place of a chunk that has ended
+/// Open a shell in a running chunk, or with the files of a chunk that has ended
 ///
-/// For a running chunk, the shell has the program's files, environment and permissions, whichever
-/// machine it runs on. Otherwise it is a new job on a worker, with the chunk's inputs and variables,
-/// and the files that the chunk has left.
+/// If the chunk is running, the shell has the program's files, environment and permissions, on
+/// whichever machine it runs. Otherwise the shell runs as a new job on a worker, with the chunk's
+/// inputs and environment variables, and the files that the chunk left behind.
 #[derive(Args)]
 pub struct ShellCommand {
     /// A chunk, e.g. 36.1
@@ -155,7 +155,8 @@ fn converse(connection: &Connection, socket: RecordSocket) -> Result<Option<u8>,
     }
 }
 
-/// Runs a command as a new job with the inputs and variables of a chunk, and the files of an attempt.
+/// Runs a command as a new job, with the inputs and environment variables of a chunk and the files
+/// of one of its attempts.
 fn in_place_of_chunk(
     mut connection: Connection,
     output: &Output,

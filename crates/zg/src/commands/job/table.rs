@@ -16,16 +16,16 @@ use terminal::output::{Output, eprint, print};
 /// Print a table of a job's results
 ///
 /// Each chunk is a row, with its parameters, state, time, memory and last line of output. If that
-/// line is a JSON object, such as {"loss": 0.17}, its fields are columns too. On a terminal the
-/// table is aligned; into a pipe or a file it is CSV.
+/// line is a JSON object, such as {"loss": 0.17}, its fields become columns too. The table is
+/// aligned on a terminal, and written as CSV to a pipe or a file.
 #[derive(Args)]
 pub struct TableCommand {
     /// A job or some of its chunks, e.g. 36, 36.failed or 36.1-3
     chunks: ChunkSelector,
-    /// Sort by a column, the smallest number first. Missing values and NaN come last
+    /// Sort by a column, in ascending order; missing values and NaN come last
     #[arg(long, value_name = "COLUMN")]
     sort: Option<String>,
-    /// Sort the largest number first
+    /// Sort in descending order
     #[arg(long, requires = "sort")]
     descending: bool,
 }
@@ -83,7 +83,7 @@ fn write_csv(table: &ResultTable) -> Result<(), csv::Error> {
     Ok(text.flush()?)
 }
 
-/// The table for people. Columns of numbers are aligned to the right.
+/// Formats the table for a terminal. Numeric columns are right-aligned.
 fn aligned(output: &Output, table: &ResultTable) -> String {
     let mut headers = Vec::new();
     let mut rows = vec![Vec::new(); table.rows.len()];

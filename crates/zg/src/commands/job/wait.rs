@@ -56,7 +56,7 @@ impl WaitCommand {
     }
 }
 
-/// Lets this computer answer the questions of the unfinished ones among these jobs.
+/// Makes this computer serve the file requests of the unfinished jobs among these.
 fn answer_for(
     connection: &mut Connection,
     output: &Output,

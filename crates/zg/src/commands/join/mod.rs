@@ -1,4 +1,4 @@
-//! `zg join`: adds this machine to a cluster, as whatever its invitation is for.
+//! `zg join`: adds this machine to a cluster, in the role that its invitation specifies.
 
 pub mod newcomer;
 
@@ -23,8 +23,8 @@ use newcomer::Newcomer;
 
 /// Add this machine to a cluster, and run its server or worker
 ///
-/// The first start registers keys and writes settings. Later starts with the same directory find
-/// them there.
+/// The first start registers keys and writes settings. Later starts with the same directory reuse
+/// them.
 #[derive(Args)]
 pub struct JoinCommand {
     /// Invitation file written by `zg invite`; - reads standard input [default: the text in
@@ -107,7 +107,7 @@ impl JoinCommand {
         Ok(0)
     }
 
-    /// Replaces this process by the program of the role. Returns only if that fails.
+    /// Replaces this process with the role's program. Returns only if that fails.
     fn become_role(&self, invitation: Invitation) -> Failure {
         let PlaceArguments { dir, address, name } = &self.place;
         let mut command = Command::new(node::program::installed_path());

@@ -1,7 +1,8 @@
 //! Waits until the node that `zg join` starts has registered, and examines a new worker.
 //!
-//! A worker's key may read the list of nodes and the worker's own survey, but may not submit jobs.
-//! So the checkup runs only if the person is logged in to the same cluster on this machine.
+//! A worker's key may read the list of nodes and the worker's own capability report, but may not
+//! submit jobs. The checkup therefore runs only if the user is logged in to the same cluster on
+//! this machine.
 
 use std::fs;
 use std::io::{self, IsTerminal};
@@ -25,7 +26,7 @@ use wire::{BootNonce, Duration, NodeId, NodeState, Role};
 
 use crate::commands::doctor::WorkerFindings;
 
-/// How long to wait until a worker has dialed the addresses of the cluster.
+/// How long to wait for a worker to test the addresses of the cluster.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout of a request to a cluster that has just answered.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -43,7 +44,8 @@ pub struct Newcomer {
 }
 
 impl Newcomer {
-    /// Prepares to watch the node in a complete directory. `masters` are those of its invitation.
+    /// Prepares to watch the node whose directory is fully set up. `masters` are the masters listed
+    /// in its invitation.
     pub fn new(
         dir: ProcessDir,
         role: Role,
@@ -118,10 +120,10 @@ impl Newcomer {
     }
 }
 
-/// Starts a child that examines the worker which this process is about to become. It does so only
-/// for a person at a terminal who is logged in; the worker logs its own findings in any case.
+/// Starts a child process that examines the worker which this process is about to become. This
+/// happens only for a logged-in user at a terminal; the worker logs its own findings in any case.
 ///
-/// No thread may have been started yet.
+/// Must be called before any thread is started.
 pub fn examine_later(context: &Context, dir: &ProcessDir) {
     let is_wanted = io::stderr().is_terminal() && context.output.shows_progress();
     if !is_wanted || Cluster::find(context.cluster.as_deref()).is_err() || is_alone_in_group() {
@@ -143,8 +145,8 @@ pub fn examine_later(context: &Context, dir: &ProcessDir) {
     std::process::exit(0);
 }
 
-/// True if this process has a control group of its own. A child in it would keep the worker from
-/// creating groups below it.
+/// True if this process has its own cgroup. A child process in that cgroup would prevent the worker
+/// from creating cgroups below it.
 fn is_alone_in_group() -> bool {
     let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let Some(group) = groups.lines().find_map(|line| line.strip_prefix("0::")) else {
@@ -166,7 +168,7 @@ fn examine_when_up(context: &Context, dir: &ProcessDir) -> Result<(), Failure> {
             continue;
         }
 
-        // The record of an earlier boot is up for a few seconds, but has no recent heartbeat.
+        // The record of an earlier boot stays up for a few seconds, but has no recent heartbeat.
         let node = dir
             .certificate(Role::Worker, "")?
             .node()
@@ -194,8 +196,8 @@ fn is_new_boot(record: &NodeRecord, earlier_boot: Option<BootNonce>) -> bool {
     record.state != NodeState::Lost && !record.has_left && Some(record.boot) != earlier_boot
 }
 
-/// Waits until a worker has dialed the addresses of the cluster, and can get work unless it has
-/// found one unreachable.
+/// Waits until a worker has tested the addresses of the cluster and, unless one of them was
+/// unreachable, is ready for work.
 pub fn wait_for_survey(
     connection: &mut Connection,
     node: NodeId,
@@ -214,7 +216,7 @@ pub fn wait_for_survey(
     }
 }
 
-/// The person's own connection, if it leads to the cluster of this node.
+/// The user's own connection, if it is to the same cluster as this node.
 fn login_to_cluster_of(context: &Context, node: NodeId) -> Option<Connection> {
     let mut login = context.connect().ok()?;
     login.on_waiting = None;

@@ -9,15 +9,15 @@ use wire::Duration;
 
 use crate::commands::user::add::invite_person;
 
-/// Invite another of your machines
+/// Create an invitation to log in from another of your machines
 ///
-/// Writes an invitation that can be used once. On the other machine, run: zg login FILE
+/// The invitation can be used once. On the other machine, run: zg login FILE
 #[derive(Args)]
 pub struct AddCommand {
     /// How long the invitation is valid
     #[arg(long = "for", value_name = "TIME", value_parser = parse_duration_ms, default_value = "7d")]
     valid: u64,
-    /// File to write; - = standard output [default: ACCOUNT.invitation]
+    /// File to write, or - for standard output [default: ACCOUNT.invitation]
     #[arg(short, long)]
     output: Option<PathBuf>,
 }

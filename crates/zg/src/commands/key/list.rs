@@ -9,7 +9,7 @@ use wire::{AccountId, KeyKind};
 
 use crate::ui::ids;
 
-/// List your keys; operators see those of all accounts
+/// List your keys; operators see the keys of all accounts
 #[derive(Args)]
 pub struct ListCommand;
 

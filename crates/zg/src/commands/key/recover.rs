@@ -10,9 +10,10 @@ use wire::{AccountId, Duration, Role};
 use crate::commands::login::log_in;
 use crate::commands::restore::master_dir::{endpoints_of, load_master, master_in, no_master};
 
-/// Get a new operator's key on the machine of a master, if yours is lost
+/// Create a new operator key if yours is lost
 ///
-/// Run it as root, or as the user who runs the master. Then revoke the lost key.
+/// Run this on a master's machine, as root or as the user who runs the master. Then revoke the lost
+/// key.
 #[derive(Args)]
 pub struct RecoverCommand {
     /// Directory of the master or server [default: as for zg server]

@@ -9,15 +9,16 @@ use terminal::output::Output;
 use wire::record::KeyRecord;
 use wire::{AccountId, ClientKey, KeyKind, Role};
 
-/// Revoke a key, for example that of a lost computer
+/// Revoke a key, for example the key of a lost computer
 ///
-/// Its tokens and invitations end with it. The nodes and keys that joined through them are listed.
+/// Tokens and invitations that were created with the key are revoked too. The nodes and keys that
+/// joined through those invitations are listed.
 #[derive(Args)]
 pub struct RemoveCommand {
     /// Key, as shown by `zg key list`
     #[arg(allow_hyphen_values = true, value_parser = parse_key)]
     key: ClientKey,
-    /// Also revoke the nodes and keys that joined through it, except masters
+    /// Also revoke the nodes and keys that joined through this key, except masters
     #[arg(long)]
     joined: bool,
 }
@@ -39,7 +40,7 @@ pub fn revoke(
     key: ClientKey,
     joined: bool,
 ) -> CommandResult {
-    // Ask first: the key may be the caller's own.
+    // Query the accounts before revoking, because the key may be the caller's own.
     let accounts = connection.accounts()?;
     let nodes = connection.nodes()?;
     let changed = connection.revoke_key(key, joined)?;

@@ -22,13 +22,13 @@ const VERIFIED_FILE: &str = "audited";
 
 /// Verify the ledger's history
 ///
-/// Replays the ledger's whole journal on this machine, and checks every signature, sum and hash.
-/// The last hash must match the masters' hash, and the history must contain the last record that
-/// this machine has verified before. If an upgrade has changed the rules, only the hashes of the
-/// records before it are checked.
+/// This replays the ledger's whole journal on this machine, and checks every signature, sum and
+/// hash. The last hash must match the masters' hash, and the history must contain the last record
+/// that this machine verified earlier. If an upgrade changed the ledger's rules, only the hashes
+/// are checked for the records before that upgrade.
 #[derive(Args)]
 pub struct AuditCommand {
-    /// Go on although a restore has dropped records
+    /// Continue even if a restore has dropped records
     #[arg(long)]
     accept_restore: bool,
     /// Number of the last record to verify
@@ -66,7 +66,7 @@ impl AuditCommand {
                     .hint("To accept this and continue: zg ledger audit --accept-restore"));
             }
             context.output.note(&loss);
-            // A restore explains nothing about the records that it has kept.
+            // A restore cannot explain changes to the records that it kept.
             if verified.number > restore.journal_record {
                 verified = VerifiedRecord::default();
             }
@@ -159,7 +159,8 @@ fn damaged(error: JournalError) -> Failure {
     )
 }
 
-/// Says which records a restore has dropped. `verified` is the last one that this machine has seen.
+/// Describes which records a restore has dropped. `verified` is the last record that this machine
+/// has seen.
 fn loss_text(restore: &RestoreRecord, verified: u64) -> String {
     let first = restore.journal_record + 1;
     let until = local_time(restore.kept_until);
@@ -173,8 +174,8 @@ fn loss_text(restore: &RestoreRecord, verified: u64) -> String {
     )
 }
 
-/// The newest record that an audit has verified. Masters that change an earlier one cannot get the
-/// same hash.
+/// The newest record that an audit has verified. If the masters change an earlier record, this
+/// record's hash changes too.
 #[derive(PartialEq, Eq, Default)]
 struct VerifiedRecord {
     /// 0 = there was no audit.

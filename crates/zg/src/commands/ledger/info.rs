@@ -7,7 +7,7 @@ use crate::ui::json_text;
 
 /// Show the height and the hash of the ledger
 ///
-/// The hash covers every record since the beginning.
+/// The hash covers every record in the ledger's history.
 #[derive(Args)]
 pub struct InfoCommand;
 

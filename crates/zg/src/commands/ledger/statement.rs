@@ -11,7 +11,7 @@ use wire::AccountId;
 use crate::ui::json_text::{self, plain};
 use crate::ui::words::paragraphs;
 
-/// Show what an account has, has locked, has earned and has spent
+/// Show an account's balance, locked money, earnings and spending
 #[derive(Args)]
 pub struct StatementCommand {
     /// Name of the account [default: your own]
@@ -60,8 +60,8 @@ pub fn read_statement(connection: &mut Connection, account: AccountId) -> Result
         .body)
 }
 
-/// Replaces the ids of projects in the list of locked money by their names, which the ledger does
-/// not have.
+/// Replaces project IDs in the list of locked money with project names, which the ledger does not
+/// store.
 fn name_projects(connection: &mut Connection, statement: &mut Value) -> Result<(), Failure> {
     let projects = connection.list(wire::query::ListProjects::default())?;
     for row in statement["locked"].as_array_mut().into_iter().flatten() {

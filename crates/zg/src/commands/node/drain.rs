@@ -18,9 +18,11 @@ const IDLE_POLLS: u32 = 5;
 
 /// Drain a node so that it can be stopped safely
 ///
-/// A worker finishes its running chunks and returns the waiting ones, a load balancer hands over to
-/// another one, and the files of a storage node are copied to others. The node stays drained across
-/// restarts, until `zg node undrain`. Masters can be stopped at any time.
+/// A worker finishes its running chunks and returns the waiting ones. A load balancer hands over to
+/// another load balancer. The files of a storage node are replicated to other storage nodes.
+/// Masters need no draining and can be stopped at any time.
+///
+/// The node stays drained across restarts, until you run `zg node undrain`.
 #[derive(Args)]
 pub struct DrainCommand {
     /// Name of the node, or the beginning of its ID

@@ -90,7 +90,7 @@ impl InfoCommand {
     }
 }
 
-/// What a worker offers, and what its chunks hold and use.
+/// The resources that a worker offers, and how much of them its chunks reserve and use.
 fn resource_rows(node: &NodeRecord) -> Vec<(&'static str, String)> {
     let offer = &node.offer;
     let NodeHealth { held, load, .. } = &node.health;
@@ -156,7 +156,8 @@ fn resource_rows(node: &NodeRecord) -> Vec<(&'static str, String)> {
     rows
 }
 
-/// What a worker cannot enforce, unless one of its lacks explains it.
+/// The restrictions that a worker cannot enforce, unless a missing capability already explains
+/// them.
 fn not_enforced_rows(node: &NodeRecord, survey: Option<&Survey>) -> Vec<(&'static str, String)> {
     let lacks = survey.map_or(&[][..], |survey| &survey.abilities.lacks);
     shape::gaps(node)
@@ -166,7 +167,7 @@ fn not_enforced_rows(node: &NodeRecord, survey: Option<&Survey>) -> Vec<(&'stati
         .collect()
 }
 
-/// What a worker has found out about its machine.
+/// The rows for a worker's capability report.
 fn survey_rows(survey: &Survey) -> Vec<(&'static str, String)> {
     let abilities = &survey.abilities;
     let mut rows = Vec::new();
@@ -192,7 +193,7 @@ fn survey_rows(survey: &Survey) -> Vec<(&'static str, String)> {
         rows.push(("mount", format!("on its machine, as its user: ls {jobs}")));
     }
 
-    // The worker has chosen these texts.
+    // These texts come from the worker, so they are untrusted.
     rows.into_iter()
         .filter(|(_, text)| !text.is_empty())
         .map(|(name, text)| (name, printable(text.as_bytes())))

@@ -19,8 +19,8 @@ const HEADERS: [&str; 11] = [
 
 /// List all servers and nodes
 ///
-/// A server is one line. For its processes: zg node info SERVER. With --json and --quiet, each
-/// process is listed.
+/// Each server is shown as one line. To see its processes, run: zg node info SERVER. With --json or
+/// --quiet, each process is listed separately.
 #[derive(Args)]
 pub struct ListCommand;
 
@@ -64,7 +64,7 @@ fn health_line(node: &NodeRecord) -> Option<String> {
     Some(printable(line.as_bytes()))
 }
 
-/// The row of its master, with the name, state and duties of the whole server.
+/// The row of a server's master, with the name, state and duties of the whole server.
 fn server_row(server: &ServerNodes<'_>) -> Vec<String> {
     let state = state_word(server.master);
     let state = match server.nodes().all(|node| state_word(node) == state) {

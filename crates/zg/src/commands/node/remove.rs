@@ -11,15 +11,15 @@ use wire::Role;
 use crate::commands::up::record::UpRecord;
 use crate::ui::nodes::select_node;
 
-/// Remove a machine or a node that will never come back
+/// Permanently remove a machine or a node
 ///
-/// A machine is removed with its server, its worker and all their keys. Those are refused from now
-/// on. Files that a storage node had are copied again from other nodes.
+/// Removing a machine removes its server and its worker, and revokes all their keys. The files of a
+/// removed storage node are replicated again from other nodes.
 #[derive(Args)]
 pub struct RemoveCommand {
     /// Name of the machine or of the node, or the beginning of the node's ID
     node: String,
-    /// Accept the loss of files that only this node had
+    /// Remove the node even if it has the only replica of some files, which are then lost
     #[arg(long)]
     force: bool,
 }

@@ -8,9 +8,9 @@ use wire::Role;
 
 use crate::ui::nodes::select_node;
 
-/// Remove a master from the group permanently
+/// Permanently remove a master from the Raft group
 ///
-/// The master exits and can never return. To replace it: zg invite master
+/// The master exits and can never rejoin. To replace it, run: zg invite master
 #[derive(Args)]
 pub struct RemoveMasterCommand {
     /// Name of the node, or the beginning of its ID

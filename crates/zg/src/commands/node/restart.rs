@@ -11,20 +11,21 @@ use wire::{Duration, ErrorCode, NodeState, Role};
 
 use crate::ui::nodes::select_node;
 
-/// Silence after which a worker that restarts is given up, in milliseconds.
+/// Time without a heartbeat after which the wait for a restarting worker is abandoned, in
+/// milliseconds.
 const SILENCE_MAX_MS: u64 = 75_000;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Let workers finish their running chunks, and then start the installed program
+/// Restart workers with the installed build once their running chunks have finished
 ///
-/// They take no new chunks meanwhile. `zg node undrain` cancels the restart.
+/// The workers accept no new chunks in the meantime. `zg node undrain` cancels the restart.
 #[derive(Args)]
 pub struct RestartCommand {
     /// Name of the worker, or the beginning of its ID
     #[arg(required_unless_present = "all")]
     node: Option<String>,
-    /// Restart all workers except guests
+    /// Restart all workers except ephemeral ones
     #[arg(long, conflicts_with = "node")]
     all: bool,
     /// Wait until they have restarted
@@ -104,8 +105,8 @@ impl RestartCommand {
     }
 }
 
-/// Waits until these workers have registered again. Fails with the names of those that do not run
-/// the installed program.
+/// Waits until these workers have registered again. Fails with the names of the workers that do not
+/// run the installed build.
 fn wait_for_boots(connection: &mut Connection, workers: &[NodeRecord]) -> Result<(), Failure> {
     let mut left = workers.to_vec();
     let mut failures = Vec::new();

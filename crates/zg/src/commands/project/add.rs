@@ -12,13 +12,14 @@ use super::info::print_project;
 /// Create a project; its members charge jobs to it with --project
 #[derive(Args)]
 pub struct AddCommand {
-    /// Its name; unless you are an operator, others know it as YOUR-ACCOUNT/NAME
+    /// Name of the project; unless you are an operator, other accounts refer to it as
+    /// YOUR-ACCOUNT/NAME
     #[arg(value_parser = AccountId::from_project)]
     name: AccountId,
-    /// Other accounts that may charge it
+    /// Other accounts that may charge jobs to the project
     #[arg(long = "member", value_name = "ACCOUNT", value_delimiter = ',')]
     members: Vec<AccountId>,
-    /// Its owner; only operators can name another account [default: your own]
+    /// Owner of the project; only operators can choose another account [default: your own]
     #[arg(long, value_name = "ACCOUNT")]
     owner: Option<AccountId>,
 }

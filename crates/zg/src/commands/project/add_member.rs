@@ -10,7 +10,7 @@ use super::info::print_project;
 /// Let an account charge jobs to a project
 #[derive(Args)]
 pub struct AddMemberCommand {
-    /// The project
+    /// Name of the project
     #[arg(value_parser = AccountId::from_project)]
     name: AccountId,
     /// Name of the account

@@ -12,12 +12,13 @@ use super::info::{find_project, offers_to, print_project};
 use crate::commands::ledger::contracts::signing_account::perform;
 use crate::ui::nodes::names_offer;
 
-/// Let a worker that is offered to a project run its jobs, and see their inputs
+/// Admit a worker that was offered to a project; it can then run the project's jobs and see their
+/// inputs
 #[derive(Args)]
 pub struct AdmitCommand {
     #[command(flatten)]
     worker: OfferedWorker,
-    /// Number of its CPUs that are used and paid for [default: all]
+    /// Number of the worker's CPUs to use and pay for [default: all]
     #[arg(long, value_name = "N")]
     cpus: Option<u32>,
 }
@@ -39,7 +40,7 @@ impl AdmitCommand {
 
 #[derive(Args)]
 pub struct OfferedWorker {
-    /// The project
+    /// Name of the project
     #[arg(value_parser = AccountId::from_project)]
     pub name: AccountId,
     /// OWNER/NAME or node_id of the worker
@@ -47,8 +48,8 @@ pub struct OfferedWorker {
 }
 
 impl OfferedWorker {
-    /// Finds the worker among the rows of a view, and returns the arguments that name it in the
-    /// jobs contract.
+    /// Finds the worker among the rows of a ledger view, and returns the arguments that identify it
+    /// in the jobs contract.
     pub fn arguments(
         &self,
         connection: &mut Connection,

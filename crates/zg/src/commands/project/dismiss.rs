@@ -8,7 +8,7 @@ use super::admit::OfferedWorker;
 use super::info::print_project;
 use crate::commands::ledger::contracts::signing_account::perform;
 
-/// Stop a worker from running the jobs of a project, at once
+/// Immediately stop a worker from running the jobs of a project
 #[derive(Args)]
 pub struct DismissCommand {
     #[command(flatten)]

@@ -12,14 +12,14 @@ use wire::AccountId;
 use super::info::{find_project, print_project};
 use crate::commands::ledger::contracts::signing_account::perform;
 
-/// Give a project a fund, or add money to it; from then on its jobs are paid
+/// Create or top up the fund of a project, which then pays for the project's jobs
 #[derive(Args)]
 #[command(after_help = "Example:\n  zg project fund primes '50 ZIG' --pay '1 ZIG/cpu-hour'")]
 pub struct FundCommand {
-    /// The project
+    /// Name of the project
     #[arg(value_parser = AccountId::from_project)]
     name: AccountId,
-    /// Money to lock, e.g. '50 ZIG'
+    /// Amount to lock in the fund, e.g. '50 ZIG'
     amount: String,
     #[command(flatten)]
     terms: FundTerms,
@@ -39,7 +39,7 @@ impl FundCommand {
 /// The settings of a new fund.
 #[derive(Args, Default, PartialEq)]
 pub struct FundTerms {
-    /// Pay for each hour that a CPU is held, e.g. '1 ZIG/cpu-hour'; required for a new fund
+    /// Payment for each hour that a CPU is reserved, e.g. '1 ZIG/cpu-hour'; required for a new fund
     #[arg(long, value_name = "RATE")]
     pay: Option<String>,
     /// Additional pay for the dispatcher, by default the cluster
@@ -48,7 +48,7 @@ pub struct FundTerms {
     /// Pay only when `zg ledger contract payout` is called, instead of every minute
     #[arg(long)]
     pay_by_hand: bool,
-    /// URL of the data, or id of a stored directory; its jobs find it at `datadir`
+    /// URL of the data, or UUID of a stored directory; the project's jobs find it at `datadir`
     #[arg(long, value_name = "URL")]
     datadir: Option<String>,
 }

@@ -12,10 +12,10 @@ use wire::usage::ProjectRecord;
 
 use crate::ui::json_text::{self, plain};
 
-/// Show a project, its fund, and the workers that are offered to it or admitted
+/// Show a project, its fund, and its offered and admitted workers
 #[derive(Args)]
 pub struct InfoCommand {
-    /// The project
+    /// Name of the project
     #[arg(value_parser = AccountId::from_project)]
     name: AccountId,
 }

@@ -1,5 +1,5 @@
-//! `zg project`: the names that jobs are charged to, their funds, and the workers of others that
-//! they pay.
+//! `zg project`: the projects to which jobs are charged, their funds, and the workers of other
+//! accounts that they pay.
 
 mod add;
 mod add_member;

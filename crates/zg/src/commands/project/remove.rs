@@ -5,10 +5,10 @@ use terminal::context::{CommandResult, Context};
 use wire::AccountId;
 use wire::usage::ProjectStep;
 
-/// Remove a project; its usage stays, and its name cannot be used again
+/// Remove a project; its usage records are kept, and its name cannot be reused
 #[derive(Args)]
 pub struct RemoveCommand {
-    /// The project
+    /// Name of the project
     #[arg(value_parser = AccountId::from_project)]
     name: AccountId,
 }

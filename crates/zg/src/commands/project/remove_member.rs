@@ -10,7 +10,7 @@ use super::info::print_project;
 /// Stop an account from charging new jobs to a project
 #[derive(Args)]
 pub struct RemoveMemberCommand {
-    /// The project
+    /// Name of the project
     #[arg(value_parser = AccountId::from_project)]
     name: AccountId,
     /// Name of the account

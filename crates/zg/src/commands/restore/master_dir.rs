@@ -43,7 +43,7 @@ pub fn load_master(settings: &Path) -> Result<(master::Config, Certificate, Node
     Ok((config, certificate, node))
 }
 
-/// The address of a master for this machine, and that for others.
+/// A master's address for this machine, and its address for other machines.
 pub fn endpoints_of(config: &master::Config) -> [String; 2] {
     let others = Announcer::new(config.address.as_deref(), [])
         .endpoint(config.endpoint.as_deref(), &config.bind);

@@ -1,4 +1,4 @@
-//! `zg restore`: founds a cluster again, with the files of a master.
+//! `zg restore`: restores a cluster from a backup or from the files of a master.
 
 pub mod master_dir;
 
@@ -40,26 +40,27 @@ const CARRIED_OVER: [&str; 6] = [
     "retention",
 ];
 
-/// Found the cluster again, from a backup or one surviving master
+/// Restore a cluster from a backup or a surviving master
 ///
-/// Stop all masters first. The cluster goes on with one master, and everything after the backup is
-/// lost. Nodes need no restart. Nothing is deleted until you run `zg cluster resume-deletion`.
+/// Stop all masters first. The cluster continues with a single master, and all changes made after
+/// the backup are lost. Other nodes do not need to be restarted. Nothing is deleted until you run
+/// `zg cluster resume-deletion`.
 #[derive(Args)]
 pub struct RestoreCommand {
-    /// A file from `zg backup`, or the directory of a master or server, which is restored in place
+    /// A file from `zg backup`, or the directory of a master or server to restore in place
     #[arg(value_name = "FILE|DATA_DIR")]
     source: PathBuf,
-    /// Drop this log entry and all later ones, because it crashes the masters
+    /// Drop this log entry and all later ones; use this if an entry crashes the masters
     #[arg(long, value_name = "INDEX")]
     before: Option<u64>,
-    /// The master or server that gets the backup; a new directory becomes a server [default: as for
-    /// zg server]
+    /// Directory of the master or server to restore into; a new directory becomes a server
+    /// [default: as for zg server]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
     /// Host name or IP address at which other machines reach this one
     #[arg(long, value_name = "HOST", value_parser = node::parse_host)]
     address: Option<String>,
-    /// Only store the files of the backup; do this when the restored cluster runs
+    /// Only upload the stored files in the backup; do this once the restored cluster is running
     #[arg(long, conflicts_with_all = ["before", "dir", "address"])]
     files: bool,
 }
@@ -91,7 +92,7 @@ struct Restored {
     settings: PathBuf,
     /// The cluster directory with the new key.
     operator: PathBuf,
-    /// The folder with the data that was replaced.
+    /// The directory with the data that was replaced.
     replaced: Option<PathBuf>,
 }
 
@@ -107,7 +108,7 @@ fn restore_failure(error: RestoreError) -> Failure {
     })
 }
 
-/// Makes the key of a new operator in this cluster directory.
+/// Creates the key of a new operator in this cluster directory.
 fn new_operator(dir: &Path) -> Result<AdmittedKey, Failure> {
     let own = ProcessDir(dir.to_owned()).certificate(Role::Client, "")?;
     let node = own.node().expect("the certificate names a node");
@@ -164,7 +165,7 @@ impl RestoreCommand {
         report(context, &restored)
     }
 
-    /// Gives an existing master the state of a backup, or its own.
+    /// Restores an existing master from a backup, or from its own state.
     fn in_place(&self, settings: &Path, backup: Option<SavedState>) -> Result<Restored, Failure> {
         let (config, certificate, node) = load_master(settings)?;
         let owner = fs::metadata(&config.dir)
@@ -180,7 +181,7 @@ impl RestoreCommand {
 
         let master = StoppedMaster::open(&config.dir).map_err(restore_failure)?;
         let (seen, saved) = match backup {
-            // Its own data may be what is broken.
+            // The master's own data may be the part that is broken.
             Some(saved) => (master.read(None).map_or(saved.used, |(_, own)| own), saved),
             None => master
                 .read(self.before)
@@ -232,7 +233,7 @@ impl RestoreCommand {
         })
     }
 
-    /// Creates a server whose master is that of the backup. Its other processes are new.
+    /// Creates a server whose master has the identity from the backup. Its other processes are new.
     fn as_new_server(
         &self,
         dir: &Path,
@@ -256,8 +257,8 @@ impl RestoreCommand {
                 .with("name", &backup.name),
         )?;
 
-        // The state is written before the settings: without it, the master would found an empty
-        // cluster.
+        // The state is written before the settings: without the state, the master would create an
+        // empty cluster.
         let seen = saved.used;
         let (state, term) = saved.revive(backup.node, new_operator(&dir)?, seen);
         let master = StoppedMaster::open(&own.0).map_err(restore_failure)?;
@@ -310,7 +311,7 @@ fn free_name(state: &State, role: Role) -> String {
         .expect("there are enough numbers")
 }
 
-/// The account, the kind, the holder and the text of each key that is valid.
+/// The account, kind, owner and text of each valid key.
 fn key_rows(state: &State) -> Vec<Vec<String>> {
     let mut keys = Vec::new();
     for account in state.directory.records() {
@@ -417,7 +418,7 @@ fn report(context: &Context, restored: &Restored) -> CommandResult {
     Ok(0)
 }
 
-/// `zg restore --files`: stores the files of a backup in a cluster that runs.
+/// `zg restore --files`: uploads the files of a backup to a running cluster.
 pub fn store_files(context: &Context, path: &Path) -> CommandResult {
     let failed = |error: io::Error| Failure::unreadable(path, &error);
     let mut from = BufReader::new(File::open(path).map_err(failed)?);

@@ -18,7 +18,7 @@ use crate::ui::printer::Printer;
 use crate::ui::screen::{terminal_size, terminal_type};
 use crate::ui::stdin::{self, OwnInput};
 
-/// Time for the result of a program that was killed.
+/// How long to wait for the result of a program that was killed.
 const KILL_TIME: Duration = Duration::from_secs(60);
 
 #[derive(Args, Default)]
@@ -26,20 +26,20 @@ const KILL_TIME: Duration = Duration::from_secs(60);
 pub struct AttachOptions {
     /// Run the program in a terminal, e.g. for a debugger or an editor
     ///
-    /// The job must have one chunk, and ends with this command.
+    /// The job must have a single chunk, and it ends when this command exits.
     #[arg(long)]
     pub pty: bool,
-    /// Bring a TCP port of the chunk to localhost, e.g. for Jupyter; can be repeated
+    /// Forward a TCP port of the chunk to localhost, e.g. for Jupyter; can be repeated
     ///
-    /// The job must have one chunk. Only your own processes can connect.
+    /// The job must have a single chunk. Only your own processes can connect to the port.
     #[arg(long, value_name = "[LOCAL:]PORT")]
     pub(super) forward: Vec<ForwardedPort>,
-    /// Leave standard input alone.
+    /// Do not read or forward standard input.
     #[arg(skip)]
     pub ignores_stdin: bool,
 }
 
-/// What this process passes to its job.
+/// The input, terminal and ports that this process connects to its job.
 #[derive(Default)]
 pub struct Attachment {
     has_terminal: bool,
@@ -47,7 +47,7 @@ pub struct Attachment {
     ports: Vec<PortListener>,
 }
 
-/// How the only chunk of a job gets Ctrl-C.
+/// Forwards Ctrl-C to the only chunk of a job.
 #[derive(Clone, Copy)]
 pub struct Interruption {
     grace: Duration,
@@ -132,8 +132,9 @@ impl Interruption {
         })
     }
 
-    /// Sends SIGINT to a running program, and prints its output until it has ended. After its grace
-    /// it is killed. Fails with `Interrupted` if the job should be canceled instead.
+    /// Sends SIGINT to a running program, and prints its output until it has ended. The program is
+    /// killed after its grace period. Fails with `Interrupted` if the job should be canceled
+    /// instead.
     pub fn pass_on(self, printer: &mut Printer<'_>) -> Result<(), ReadError> {
         let job = printer.submitted.job;
         let chunk = printer.connection.chunk_at(job, 0)?;

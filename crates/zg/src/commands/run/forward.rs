@@ -1,7 +1,7 @@
-//! `--forward`: brings a TCP port of a chunk to the loopback address of this computer.
+//! `--forward`: forwards a TCP port of a chunk to the loopback address of this computer.
 //!
-//! Each connection is a stream of its own. Only processes of this Unix user are served, because a
-//! server such as TensorBoard asks for no password.
+//! Each connection is a separate stream. Only processes of this Unix user are served, because a
+//! server such as TensorBoard does not ask for a password.
 
 use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
 use std::str::FromStr;
@@ -106,7 +106,7 @@ fn is_own(client: &TcpStream) -> bool {
 }
 
 fn serve(client: &TcpStream, streams: &Streams, job: JobId, port: u16) {
-    // Closing it now resets it, so that a connection that is cut off does not look complete.
+    // Closing the socket now sends a reset, so that a truncated connection does not look complete.
     let _ = set_socket_linger(client, Some(Duration::ZERO));
 
     let Ok(Some(stream)) = streams.open_when_running(job, 0, &StreamPurpose::Port(port)) else {

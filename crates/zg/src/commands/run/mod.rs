@@ -1,4 +1,4 @@
-//! `zg run`: submits a job or a graph, prints its output, and exits as it does.
+//! `zg run`: submits a job or a graph, prints its output, and exits with its exit code.
 
 pub mod attachment;
 mod forward;
@@ -43,8 +43,9 @@ Examples:
 /// The output of a single chunk is printed as it is written. If there are several chunks, the
 /// output of each is printed when it ends; --label shows which chunk wrote a line.
 ///
-/// A single chunk gets piped or redirected input, and Ctrl-C as SIGINT. A second Ctrl-C cancels the
-/// job. With several chunks, the first one does.
+/// If the job has a single chunk, piped or redirected input is forwarded to it. Ctrl-C sends it
+/// SIGINT, and a second Ctrl-C cancels the job. If there are several chunks, the first Ctrl-C
+/// cancels the job.
 #[derive(Args)]
 #[command(after_help = EXAMPLES, mut_args = help::shorten)]
 #[command(mut_arg("wait", |wait| wait.hide(true)), mut_arg("follow", |follow| follow.hide(true)))]
@@ -99,7 +100,7 @@ impl RunCommand {
     }
 }
 
-/// What `zg run` does with jobs whose files are stored.
+/// The part of `zg run` that follows once the jobs' files are stored.
 #[derive(Default)]
 pub struct PreparedRun {
     attendance: Attendance,
@@ -200,7 +201,7 @@ impl PreparedRun {
                 let fetched = self.attendance.get.as_deref();
                 summary.print(&mut connection, output, &ended, fetched);
             }
-            // A graph also succeeds without the jobs that would only have run after a failure.
+            // A graph succeeds even if the jobs that depend on a failure never ran.
             is_success = is_graph && ended.state == JobState::Finished;
         }
 
@@ -230,7 +231,7 @@ impl PreparedRun {
     }
 }
 
-/// Runs a job like `zg run`, with only the files and variables that the request names.
+/// Runs a job like `zg run`, with only the files and environment variables that the request names.
 pub fn run_request(context: &Context, mut request: JobRequest, input: TaskInput) -> CommandResult {
     let attach = AttachOptions {
         pty: input == TaskInput::Terminal,
@@ -256,7 +257,7 @@ pub fn run_request(context: &Context, mut request: JobRequest, input: TaskInput)
     .run(context, Defaults::Nothing)
 }
 
-/// What the printed chunks of all jobs have come to.
+/// The combined outcome of the printed chunks of all jobs.
 #[derive(Default)]
 struct Printed {
     chunk_count: u64,

@@ -1,4 +1,4 @@
-//! `zg secret`: values that jobs get as variables, and that no listing shows.
+//! `zg secret`: values that jobs receive as environment variables, and that no listing shows.
 
 mod list;
 mod remove;

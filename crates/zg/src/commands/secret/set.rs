@@ -12,18 +12,20 @@ use wire::secret::{NewSecret, SecretValue, VALUE_SIZE_MAX, check_secret_name};
 
 use crate::ui::nodes::select_node;
 
-/// Set a secret to the text on standard input, without its last newline
+/// Set a secret to the text on standard input, without its trailing newline
 ///
-/// Jobs get it with --secret NAME. The secret registry:HOST has USER:PASSWORD for the images of
-/// your tasks. Root on a master or on a worker that runs the job can read it, and so can operators.
+/// Jobs receive it with --secret NAME. A secret named registry:HOST holds the USER:PASSWORD for
+/// pulling the images of your tasks.
+///
+/// A secret can be read by operators, and by root on a master or on a worker that runs the job.
 #[derive(Args)]
 #[command(
     after_help = "Example:\n  printenv AWS_SECRET_ACCESS_KEY | zg secret set AWS_SECRET_ACCESS_KEY"
 )]
 pub struct SetCommand {
-    /// Name of the secret, and of its variable
+    /// Name of the secret, and of its environment variable
     name: String,
-    /// Worker of another account that may get the value, as OWNER/NAME; can be repeated
+    /// Allow another account's worker, given as OWNER/NAME, to receive the secret; can be repeated
     #[arg(long, value_name = "NODE")]
     allow_node: Vec<String>,
 }
@@ -51,7 +53,7 @@ impl SetCommand {
     }
 }
 
-/// Reads standard input to its end, or one line from a terminal, which does not show it.
+/// Reads standard input to its end. On a terminal, reads one line without echoing it.
 fn read_value(name: &str) -> Result<SecretValue, Failure> {
     let stdin = io::stdin();
     let mut value = Vec::new();
@@ -70,7 +72,7 @@ fn read_value(name: &str) -> Result<SecretValue, Failure> {
                     eprint(&format!("value of {name}: "));
                     io::BufRead::read_until(&mut stdin.lock(), b'\n', &mut value)
                 });
-            // If this fails, the terminal is gone.
+            // This fails only if the terminal was closed.
             let _ = tcsetattr(&stdin, OptionalActions::Now, &before);
             read
         }

@@ -12,11 +12,13 @@ use terminal::context::{CommandResult, Context};
 use super::run::prepare_server;
 use crate::commands::cluster::known::use_new_cluster;
 
-/// Found a cluster, and run its first server
+/// Create a cluster, and run its first server
 ///
 /// A server runs a master, a load balancer, a storage node and a gateway. You become the operator,
-/// and `zg` uses this cluster from now on. Add machines with `zg invite`; with three servers, any
-/// one may fail. If the directory has a server already, this runs it again.
+/// and `zg` uses this cluster from now on. Add machines with `zg invite`; with three servers, the
+/// cluster survives the failure of any one.
+///
+/// If the directory already contains a server, this command starts that server again.
 #[derive(Args)]
 pub struct InitCommand {
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! `zg server`: founds a cluster, or runs its server again.
+//! `zg server`: creates a cluster, or restarts its server.
 
 pub mod init;
 pub mod run;

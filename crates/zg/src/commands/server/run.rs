@@ -12,7 +12,7 @@ use crate::role;
 /// Run the server that `zg server init` or `zg join` has created on this machine
 #[derive(Args)]
 pub struct RunCommand {
-    /// Its directory [default: below /var/lib/ziggurat, or ~/.local/state/ziggurat]
+    /// Directory of the server [default: under /var/lib/ziggurat, or ~/.local/state/ziggurat]
     #[arg(long)]
     dir: Option<PathBuf>,
 }

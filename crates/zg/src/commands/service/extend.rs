@@ -9,10 +9,10 @@ use super::list::print_service;
 use super::run::parse_seconds;
 use crate::commands::ledger::contracts::signing_account::perform;
 
-/// Move the end of a service
+/// Extend the lifetime of a service
 #[derive(Args)]
 pub struct ExtendCommand {
-    /// Its number
+    /// Number of the service
     service: u32,
     /// Time to add, e.g. 7d
     #[arg(value_parser = parse_seconds)]

@@ -46,7 +46,7 @@ pub fn print_service(connection: &mut Connection, output: &Output, id: u32) -> C
     Ok(0)
 }
 
-/// What a customer wants to know of a reservation.
+/// The fields of a reservation that are relevant to its customer.
 pub fn summary(reservation: &Value) -> Value {
     let mut results = reservation["results"].as_array().into_iter().flatten();
     let result = results

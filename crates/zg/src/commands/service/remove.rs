@@ -10,10 +10,10 @@ use terminal::context::{CommandResult, Context};
 use super::list::print_service;
 use crate::commands::ledger::contracts::signing_account::perform;
 
-/// End a service, delete its volume, and get back the money for the remaining time
+/// Stop a service, delete its volume, and refund the remaining time
 #[derive(Args)]
 pub struct RemoveCommand {
-    /// Its number
+    /// Number of the service
     service: u32,
 }
 

@@ -33,40 +33,40 @@ const GIB: u64 = 1 << 30;
 
 /// Reserve a node for a container, start it, and print its address
 ///
-/// The container is started again whenever it fails. The node is paid at the price of its offer,
-/// for the time that it is up. The order is public; only the values of secrets are not.
+/// The container is restarted whenever it fails. You pay the node's offered price for the time that
+/// it is up. Everything in the order is public, except for the values of secrets.
 #[derive(Args)]
 #[command(after_help = "Example:\n  zg service run --image nginx.tar --port 80 --for 30d")]
 pub struct RunCommand {
     /// An image archive, or the repository of a registered task
     #[arg(long)]
     image: String,
-    /// The port on which the container listens [default: it listens on $PORT]
+    /// Port on which the container listens [default: it listens on $PORT]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
     port: Option<u16>,
-    /// How long it runs, e.g. 30d
+    /// How long the service runs, e.g. 30d
     #[arg(long = "for", value_name = "TIME", value_parser = parse_seconds)]
     seconds: u64,
     /// Number of CPUs
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     cpus: u64,
-    /// Memory
+    /// Memory for the container
     #[arg(long, value_name = "SIZE", default_value = "512MiB", value_parser = parse_size)]
     mem: u64,
-    /// A directory that outlives the container's restarts, e.g. 10GiB:/data
+    /// Directory that persists across restarts of the container, e.g. 10GiB:/data
     #[arg(long, value_name = "SIZE:PATH", value_parser = parse_volume)]
     volume: Option<(u64, String)>,
-    /// Set a variable; everybody can read it
+    /// Set an environment variable; its value is public
     #[arg(long, value_name = "NAME=VALUE", value_parser = parse_variable)]
     env: Vec<(String, String)>,
-    /// Give the container a secret of yours as a variable; the owner of the node can read it
+    /// Pass one of your secrets as an environment variable; the owner of the node can read it
     #[arg(long, value_name = "NAME")]
     secret: Vec<String>,
-    /// Name or node_id of an offered node; OWNER/NAME for that of another account [default: the
-    /// cheapest that is yours or the cluster's]
+    /// Name or node_id of an offered node; use OWNER/NAME for another account's node [default: the
+    /// cheapest node that belongs to you or the cluster]
     #[arg(long)]
     node: Option<String>,
-    /// The command [default: the image's own]
+    /// Command to run [default: the image's command]
     #[arg(last = true)]
     command: Vec<String>,
 }
@@ -141,9 +141,9 @@ impl RunCommand {
         }
     }
 
-    /// The offer of `--node`, or else the cheapest of the cluster and of this account that has
-    /// room. Only a node that the customer names may belong to somebody else, because it gets the
-    /// image and the secrets.
+    /// Returns the offer of `--node`, or else the cheapest offer of the cluster or this account
+    /// that has enough capacity. Another account's node is used only if the customer names it,
+    /// because the node receives the image and the secrets.
     fn choose_offer(&self, connection: &mut Connection, output: &Output) -> Result<Value, Failure> {
         let account = connection.own_account()?;
         let own = name_in_ledger(account).to_string();
@@ -183,7 +183,7 @@ impl RunCommand {
         self.offer_own_worker(connection, output, account, &workers)
     }
 
-    /// Offers one of the account's own `workers` to itself, and returns the offer.
+    /// Offers one of the account's own `workers` to the account itself, and returns the offer.
     fn offer_own_worker(
         &self,
         connection: &mut Connection,
@@ -234,7 +234,7 @@ impl RunCommand {
         })
     }
 
-    /// GiB.
+    /// The size of the volume in GiB.
     fn disk(&self) -> u64 {
         self.volume.as_ref().map_or(0, |(size, _)| *size)
     }

@@ -8,15 +8,16 @@ use terminal::context::{CommandResult, Context};
 use wire::secret::{NewSecret, SecretValue};
 use wire::store::{check_prefix, secret_name};
 
-/// Give the cluster the endpoint and the keys for a bucket of S3, or replace them
+/// Add or replace the endpoint and credentials for an S3 bucket
 ///
-/// They are taken from ~/.aws and the AWS_ variables, as the AWS tools take them. Only the transfers
-/// of URLs below PREFIX get them: no program does, and no worker of another account.
+/// They are read from ~/.aws and the AWS_ environment variables, in the same way as the AWS tools
+/// read them. They are used only for transfers of URLs under PREFIX, and are never given to your
+/// programs or to another account's workers.
 #[derive(Args)]
 pub struct AddCommand {
     /// s3://BUCKET or s3://BUCKET/PATH
     prefix: String,
-    /// Profile in ~/.aws [default: $AWS_PROFILE, or else default]
+    /// Profile in ~/.aws [default: $AWS_PROFILE, or the default profile]
     #[arg(long, value_name = "NAME")]
     profile: Option<String>,
 }

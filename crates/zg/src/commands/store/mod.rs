@@ -1,4 +1,4 @@
-//! `zg store`: the endpoint and the keys that belong to a prefix of URLs.
+//! `zg store`: the endpoint and credentials for a URL prefix.
 
 use clap::Subcommand;
 use terminal::context::{CommandResult, Context};

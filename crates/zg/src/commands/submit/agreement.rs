@@ -58,8 +58,8 @@ pub struct OpenAgreement {
 }
 
 impl OpenAgreement {
-    /// Holds a job until it is attached, and returns its defaults. Sellers can read what it takes
-    /// along, so that is only what it names.
+    /// Holds a job until it is attached, and returns its defaults. Sellers can read everything that
+    /// is sent with the job, so it gets only the files and environment variables that it names.
     pub fn adapt(job: &mut JobCommandLine) -> Defaults {
         job.request.hold = true;
         Defaults::Nothing

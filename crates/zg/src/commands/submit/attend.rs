@@ -1,4 +1,4 @@
-//! `--wait`, `--follow` and `--get`: what a verb does after it has made a job or a graph.
+//! `--wait`, `--follow` and `--get`: the steps that follow the submission of a job or a graph.
 
 use std::path::PathBuf;
 
@@ -36,11 +36,12 @@ pub struct Attendance {
     pub printing: PrintOptions,
     /// Wait, then copy the result files to DIR, or a URL
     ///
-    /// Each chunk of an array gets a directory, such as lr=0.1/seed=3. For other names, end DIR in
-    /// columns: 'out/{sample}'.
+    /// Each chunk of an array gets its own directory, such as lr=0.1/seed=3. To choose other names,
+    /// end DIR with columns, as in 'out/{sample}'.
     ///
-    /// A URL is s3://BUCKET/PREFIX or hdfs://HOST:PORT/PATH. It is tested first, and zg submit does
-    /// not wait. The files of each chunk are written once it has finished, and _zg_manifest last.
+    /// A URL is s3://BUCKET/PREFIX or hdfs://HOST:PORT/PATH. Access to it is tested before the job
+    /// is submitted, and zg submit does not wait for the job. The files of each chunk are written
+    /// as soon as the chunk has finished, and _zg_manifest is written last.
     #[arg(long, value_name = "DIR", help_heading = COMMON)]
     pub get: Option<PathBuf>,
     #[command(flatten)]
@@ -104,7 +105,7 @@ impl Attendance {
         })
     }
 
-    /// Lets the jobs of a request know where their results go.
+    /// Sets the destination of the results in a request.
     pub fn add_target(&self, request: &mut JobRequest) {
         if let Some(ResultTarget { to, is_merged }) = self.target() {
             request.get = Some(to);
@@ -112,7 +113,7 @@ impl Attendance {
         }
     }
 
-    /// Submits a job or a graph whose files are stored, and attends it.
+    /// Submits a job or a graph whose files are stored, and then calls `attend`.
     pub fn submit(
         &self,
         connection: &mut Connection,
@@ -218,7 +219,7 @@ impl Attendance {
         Ok(wait::report_ended(output, &[ended], false)?.max(missing))
     }
 
-    /// Where the results of these jobs go. Fails if they cannot.
+    /// Returns the destinations of these jobs' results. Fails if a destination is unusable.
     pub fn deliveries(
         &self,
         connection: &mut Connection,

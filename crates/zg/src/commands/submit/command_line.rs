@@ -16,15 +16,15 @@ use wire::job::{ChunkValues, replace as replace_all, shell_word};
 
 #[derive(Args)]
 pub struct JobCommandLine {
-    /// Command to run; it does on a worker what it does here
+    /// Command to run; it behaves as it would locally
     ///
-    /// The program sees private copies of your project and your home, at their own paths. Your
-    /// project and your software are sent as it reads them; for other files you are asked. Programs
-    /// of the system must be installed on the workers.
+    /// The program sees private copies of your project and home directories, at their usual paths.
+    /// Project files and software are uploaded when the program reads them; you are asked before
+    /// any other file is uploaded. System programs must be installed on the workers.
     ///
-    /// Arguments reach the program as typed, except for the {columns} of the job's table. $ZG_CHUNK
-    /// is the number of the chunk. New and changed files are kept, and /tmp is private. For pipes
-    /// and variables, use --shell '...'.
+    /// Arguments are passed as typed, except that the {columns} of the job's table are replaced.
+    /// $ZG_CHUNK is the number of the chunk. New and changed files are kept as results, and /tmp is
+    /// private. For pipes and shell variables, use --shell '...'.
     #[arg(trailing_var_arg = true, value_name = "COMMAND")]
     pub command: Vec<Text>,
     #[command(flatten)]
@@ -39,14 +39,15 @@ pub struct JobCommandLine {
         help_heading = "Command and environment"
     )]
     pub file: Option<PathBuf>,
-    /// Run only what an earlier job has not finished
+    /// Rerun only the unfinished chunks of an earlier job
     ///
-    /// Its finished chunks are kept, and the others run with today's files.
-    /// Rows are found by their values [default: your newest job from this folder with this command].
+    /// The results of its finished chunks are kept, and the other chunks run with your current
+    /// files. Rows are matched by their values. JOB defaults to your newest job with the same
+    /// command and project directory.
     #[arg(long, value_name = "JOB", num_args = 0..=1, require_equals = true, default_missing_value = "")]
     #[arg(conflicts_with = "file", help_heading = COMMON)]
     pub resume: Option<String>,
-    /// Print the command of each chunk, and submit nothing
+    /// Print the command of each chunk without submitting the job
     #[arg(long, conflicts_with_all = ["file", "resume"], help_heading = "Command and environment")]
     pub dry_run: bool,
 }
@@ -160,7 +161,7 @@ impl JobCommandLine {
     }
 }
 
-/// Quotes a word for a shell, unless only an `=` in it would need that.
+/// Quotes a word for a shell, unless its only special character is `=`.
 fn quote(word: &[u8]) -> Vec<u8> {
     let is_plain = shell_word(&replace_all(word, b"=", b""), false).first() != Some(&b'\'');
     if is_plain {

@@ -15,13 +15,14 @@ use crate::commands::job::get::url::submit_writes;
 use crate::commands::job::get::{GetOptions, GetReport, get_all};
 
 pub struct Deliveries {
-    /// Each with its job; `None` = the whole submission.
+    /// Each target with its job, or `None` for the whole submission.
     targets: Vec<(Option<JobId>, ResultTarget)>,
     is_forced: bool,
 }
 
 impl Deliveries {
-    /// `given` is the target of the command line, which replaces those of the jobs.
+    /// `given` is the target from the command line, which overrides the targets of the individual
+    /// jobs.
     pub fn check(
         connection: &mut Connection,
         output: &Output,
@@ -88,7 +89,8 @@ impl Deliveries {
         Ok(transfers)
     }
 
-    /// Fills the directories, unless no chunk has left anything to get. Returns the exit code.
+    /// Downloads the results into the directories, unless no chunk has produced any. Returns the
+    /// exit code.
     pub fn get(
         &self,
         connection: &mut Connection,

@@ -31,7 +31,8 @@ pub struct SubmitCommand {
     pub job: JobCommandLine,
     #[command(flatten)]
     agreement: AgreementOption,
-    /// Store the job's files and print its definition, for --file or the REST API; submit nothing
+    /// Store the job's files and print its definition for --file or the REST API, without
+    /// submitting it
     #[arg(long, conflicts_with_all = ["agreement", "resume", "dry_run", "wait", "follow", "get"])]
     #[arg(help_heading = attend::HEADING)]
     store_only: bool,

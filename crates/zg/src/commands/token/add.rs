@@ -7,15 +7,15 @@ use wire::{AccountId, Duration, Scope};
 
 /// Create an access token; it is shown only once
 ///
-/// Programs send it to the REST API, and people sign in with it on the web page. Keep it secret:
-/// anyone who has it can act as you.
+/// Use the token to call the REST API, or to sign in to the dashboard. Keep it secret: anyone who
+/// has it can act as you.
 #[derive(Args)]
 pub struct AddCommand {
     /// Permissions: read (list and download), write (also submit and change your jobs) or admin
     /// (operator rights)
     #[arg(value_parser = parse_scope, default_value = "write")]
     scope: Scope,
-    /// Time until the token expires, or: never
+    /// Time until the token expires, or `never`
     #[arg(long = "for", value_name = "TIME", value_parser = parse_lifetime, default_value = "90d")]
     valid: Lifetime,
     /// Purpose of the token; shown in `zg token list`
@@ -48,7 +48,7 @@ impl AddCommand {
     }
 }
 
-/// `None` = for ever.
+/// `None` means that the token never expires.
 #[derive(Clone)]
 pub struct Lifetime(Option<Duration>);
 

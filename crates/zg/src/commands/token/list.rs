@@ -11,7 +11,7 @@ use wire::{AccountId, KeyKind};
 
 use crate::ui::ids;
 
-/// List your access tokens; operators see those of all accounts
+/// List your access tokens; operators see the tokens of all accounts
 #[derive(Args)]
 pub struct ListCommand;
 

@@ -5,14 +5,14 @@ mod serve;
 use clap::Args;
 use terminal::context::{CommandResult, Context};
 
-/// Open the web page, and serve it with the REST API until Ctrl-C
+/// Open the dashboard, and serve the REST API until Ctrl-C
 ///
-/// It listens on this machine's loopback address only, and acts with your key. The address that it
-/// prints contains a random token, which ends with this command. For the REST API, send that token
-/// in the header `Authorization: Bearer TOKEN`, or keep it in the path.
+/// The server listens only on this machine's loopback address, and acts with your key. The printed
+/// address contains a random token, which is valid until this command exits. For the REST API, send
+/// that token in the header `Authorization: Bearer TOKEN`, or keep it in the path.
 #[derive(Args)]
 pub struct UiCommand {
-    /// The job to show first
+    /// Job to show first
     job: Option<String>,
     /// Serve on a private Unix socket until standard input ends, for the Python package
     #[arg(long, hide = true, conflicts_with = "job")]

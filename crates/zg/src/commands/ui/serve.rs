@@ -41,7 +41,7 @@ pub fn on_loopback(context: &Context, job: Option<&str>) -> CommandResult {
             .value("url", page.clone().into(), || page.clone());
         open_browser(&context.output, launcher.path(), &page);
     };
-    // A job that is submitted again may ask for files of this computer.
+    // A resubmitted job may request files from this computer.
     let on_submitted =
         move || questions::start_answering(&cluster, &Output::new(false, false, true));
 
@@ -81,7 +81,8 @@ pub fn on_socket(context: &Context) -> CommandResult {
     Ok(0)
 }
 
-/// Opens the page through a private file, because other users can read the browser's command line.
+/// Opens the dashboard through a private file, because other users can read the browser's command
+/// line.
 fn open_browser(output: &Output, dir: &Path, page: &str) {
     let Some(browser) = browser() else {
         let address = page.split('/').nth(2).unwrap_or_default();
@@ -97,7 +98,7 @@ fn open_browser(output: &Output, dir: &Path, page: &str) {
         "<!doctype html>\n<meta http-equiv=\"refresh\" content=\"0; url={page}\">\n<a href=\"{page}\">Ziggurat</a>\n"
     );
     let mut command = Command::new(&browser);
-    // In its own group, the browser survives the Ctrl-C that ends this command.
+    // In its own process group, the browser survives the Ctrl-C that ends this command.
     command
         .arg(&file)
         .stdin(Stdio::null())
@@ -115,7 +116,7 @@ fn open_browser(output: &Output, dir: &Path, page: &str) {
     }
 }
 
-/// `None` if there is no screen.
+/// Returns `None` if there is no graphical display.
 fn browser() -> Option<OsString> {
     let variable = |name| env::var_os(name).filter(|value| !value.is_empty());
     let screen = variable("DISPLAY").or(variable("WAYLAND_DISPLAY"));

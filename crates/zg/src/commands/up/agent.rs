@@ -1,17 +1,17 @@
 //! `zg up-agent`: the part of `zg up` and `zg down` that runs on each machine.
 //!
-//! It reads one order from standard input, carries it out, and prints what the machine has then.
-//! All its files are in the directory of its own program, except a server that `--dir` has put
-//! elsewhere:
+//! It reads one order from standard input, carries it out, and prints the machine's resulting
+//! inventory. All its files are in the same directory as its binary, except for a server that
+//! `--dir` has placed elsewhere:
 //!
 //! ```text
 //! zg         the copy of the program
 //! CLUSTER    the id of the cluster
-//! HOST       the host name, by which another name of this machine is recognized
-//! ROOT       present if the worker is root's, in root's directory of the same name
-//! server/    with server.log beside it, unless it is a unit
+//! HOST       the host name, used to recognize this machine under another name
+//! ROOT       present if the worker runs as root, in root's directory of the same name
+//! server/    with server.log beside it, unless it is a systemd unit
 //! worker/    likewise
-//! data       with --dir: a link to the directory that has server/, and CLUSTER again
+//! data       with --dir: a symlink to the directory that has server/, and CLUSTER again
 //! ```
 
 use std::collections::BTreeMap;
@@ -34,7 +34,7 @@ use terminal::context::CommandResult;
 use terminal::output::print;
 use wire::{AccountId, Duration, NodeId, Role};
 
-/// Begins the line with the answer. A login script may print other lines.
+/// Prefix of the line that contains the response. A login script may print other lines.
 pub const ANSWER_MARK: &str = "zg-up-answer ";
 /// Time for which the invitations of one run are valid.
 pub const INVITATION_LIFETIME: Duration = Duration::from_secs(3_600);
@@ -42,7 +42,7 @@ pub const INVITATION_LIFETIME: Duration = Duration::from_secs(3_600);
 const CLUSTER: &str = "CLUSTER";
 const HOST: &str = "HOST";
 const ROOT: &str = "ROOT";
-/// The file with the highest directory that was created for `--dir`.
+/// The file that records the topmost directory that was created for `--dir`.
 const CREATED: &str = "CREATED";
 const DATA_PREFIX: &str = "ziggurat-";
 const LOG_LINES: usize = 4;
@@ -65,32 +65,33 @@ pub enum Part {
 #[derive(Serialize, Deserialize, Clone)]
 pub enum Step {
     Inspect,
-    /// Founds the cluster, and starts its first server.
+    /// Creates the cluster, and starts its first server.
     Found {
         is_on_loopback: bool,
     },
-    /// Answers with an invitation for an operator. Only the founder has a key for that.
+    /// Returns an invitation for an operator. Only the initial master's machine has the key to
+    /// create one.
     InviteOperator,
-    /// Completes a server or a worker with the text of an invitation, and starts it. The directories
-    /// of a server's `stale` roles are set aside first.
+    /// Sets up a server or a worker from the text of an invitation, and starts it. The directories
+    /// of a server's `stale` roles are moved aside first.
     Join {
         invitation: String,
         stale: Vec<String>,
     },
-    /// Restarts a server that was on loopback, on all addresses.
+    /// Restarts a server that listened only on loopback, so that it listens on all addresses.
     LeaveLoopback,
     Start(Part),
     Stop(Part),
-    /// Answers with the end of a log.
+    /// Returns the end of a log.
     ReadLog(Part),
     /// Deletes the worker, so that another one can replace it.
     RemoveWorker,
-    /// Remembers that the worker is root's, for a `zg up` from another computer.
+    /// Records that the worker runs as root, for a later `zg up` from another computer.
     NoteRootWorker,
     Purge,
 }
 
-/// What a machine has.
+/// The cluster components that are installed on a machine.
 #[derive(Serialize, Deserialize, Clone, Debug, Default)]
 pub struct Inventory {
     /// Equal for two names of the same machine.
@@ -105,13 +106,15 @@ pub struct Inventory {
     pub is_founder: bool,
     pub is_on_loopback: bool,
     pub running: Vec<Part>,
-    /// The other servers of this user that it can see: the key of each master, and its directory.
+    /// The other servers of this user that the agent can see: the key of each master, and its
+    /// directory.
     pub other_servers: BTreeMap<String, PathBuf>,
-    /// The clusters of the other machines of `zg up` in this home, by the names of the machines.
+    /// For each other `zg up` machine that shares this home directory, its cluster, keyed by
+    /// machine name.
     pub neighbours: BTreeMap<String, String>,
-    /// One of those that is this machine.
+    /// The name among `neighbours` that refers to this same machine, if any.
     pub other_name: Option<String>,
-    /// The answer to the step, if it has one.
+    /// The result of the step, if it has one.
     pub text: String,
 }
 
@@ -146,7 +149,7 @@ struct Site {
     /// The name of the machine.
     name: String,
     base: PathBuf,
-    /// The directory that contains that of the server.
+    /// The parent of the server's directory.
     data: PathBuf,
 }
 
@@ -203,7 +206,7 @@ impl Site {
             .map_err(|failure| failure.hint(hint))
     }
 
-    /// Returns the answer to the step.
+    /// Returns the result of the step.
     fn carry_out(&self, order: &Order) -> Result<String, Failure> {
         self.check_formats()?;
 
@@ -271,7 +274,7 @@ impl Site {
         self.background(Part::Server).stop()?;
         self.prepare_data(cluster)?;
 
-        // A storage node may have the last copies of files, so nothing is deleted.
+        // A storage node may have the last replicas of some files, so nothing is deleted.
         for role in stale.iter().filter_map(|word| Role::from_word(word)) {
             let dir = self.server().of(role).0;
             let aside = self
@@ -323,7 +326,8 @@ impl Site {
         self.mark(cluster)
     }
 
-    /// Tells the agents of other names, which may share this home, what is here.
+    /// Records the cluster and host name, for the agents of other machines that share this home
+    /// directory.
     fn mark(&self, cluster: &str) -> Result<(), Failure> {
         let base = ProcessDir(self.base.clone());
         base.write(HOST, &host_name())?;
@@ -349,7 +353,7 @@ impl Site {
             remove_empty_parents(&self.data, Path::new(&highest));
         }
 
-        // NFS cannot delete the directory of a running program, so the caller removes what is left.
+        // NFS cannot delete the directory of a running program, so the caller removes the rest.
         for entry in fs::read_dir(&self.base).into_iter().flatten().flatten() {
             if entry.file_name() != "zg" {
                 remove(&entry.path())?;
@@ -392,7 +396,7 @@ impl Site {
         }
     }
 
-    /// The text of a file in the directories of the other machines, by their names.
+    /// Reads this file in the directory of each other machine. The result is keyed by machine name.
     fn read_beside(&self, file: &str) -> BTreeMap<String, String> {
         let read = |dir: PathBuf| {
             let name = dir.file_name()?.to_string_lossy().into_owned();
@@ -401,7 +405,8 @@ impl Site {
         siblings(&self.base).filter_map(read).collect()
     }
 
-    /// The servers beside this one, and the one that `zg server init` has made by default.
+    /// The servers in sibling directories, and the server in the default directory of `zg server
+    /// init`.
     fn other_servers(&self) -> BTreeMap<String, PathBuf> {
         let mut dirs = vec![default_dir("server")];
         let beside = siblings(&self.base).chain(siblings(&self.data));
@@ -425,7 +430,8 @@ fn siblings(path: &Path) -> impl Iterator<Item = PathBuf> {
     paths.filter(move |other| other != path)
 }
 
-/// The boot of the kernel, and the network namespace: containers of one computer are machines too.
+/// Combines the kernel's boot ID and the network namespace, because containers on one computer
+/// count as separate machines.
 fn machine_identity() -> String {
     let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id");
     let boot = boot.unwrap_or_else(|_| NodeId::random().to_string());

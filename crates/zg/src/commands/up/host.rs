@@ -1,7 +1,7 @@
-//! One machine of `zg up`: reaches it, copies the program to it, and gives its agent orders.
+//! One machine of `zg up`: connects to it, copies the program to it, and sends orders to its agent.
 //!
 //! Scripts are one line without single quotes, backslashes or exclamation marks, so that any login
-//! shell passes them on to `sh`. Everything else travels on standard input.
+//! shell passes them on to `sh`. Everything else is sent on standard input.
 
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
@@ -17,7 +17,7 @@ use super::record::ListedMachine;
 /// Number of machines that are worked on at the same time.
 const HOSTS_AT_ONCE: usize = 16;
 
-/// Removes the directory of the agent, and those above it that `mkdir -p` may have made, if they are
+/// Removes the agent's directory, and the ancestors that `mkdir -p` may have created, if they are
 /// empty.
 const REMOVE_DIRS: &str =
     r#"rmdir "$b" "${b%/*}" "${b%/*/*}" "$HOME/.local/state" "$HOME/.local" 2>/dev/null"#;
@@ -48,15 +48,15 @@ pub struct Host {
     pub listed: ListedMachine,
     cluster: String,
     dir: Option<PathBuf>,
-    /// What the user has there, as of the last order.
+    /// The user's inventory on the machine, as of the last order.
     pub own: Inventory,
-    /// The same for root, if its worker is root's.
+    /// Root's inventory, if the worker runs as root.
     pub of_root: Option<Inventory>,
-    /// True once the program is there.
+    /// True once the program has been copied to the machine.
     pub is_installed: bool,
     /// True if the program has replaced another one.
     pub is_updated: bool,
-    /// Why it is left out from here on.
+    /// The error for which the machine is skipped from now on.
     pub failure: Option<String>,
 }
 
@@ -100,7 +100,7 @@ impl Host {
         }
     }
 
-    /// What the user of its worker has.
+    /// The inventory of the user who runs the worker.
     pub fn of_worker(&self) -> &Inventory {
         self.of_root.as_ref().unwrap_or(&self.own)
     }
@@ -112,7 +112,7 @@ impl Host {
         }
     }
 
-    /// Copies the program unless it is there, and finds out what the machine has.
+    /// Copies the program unless it is already installed, and reads the machine's inventory.
     pub fn prepare(&mut self, program: &Program, user: RunAs) -> Result<(), String> {
         let found = self.run(
             r#"uname -sm; [ -x "$b/zg" ] && echo "zg $(cat "$b/zg.hash")"; true"#,
@@ -129,7 +129,7 @@ impl Host {
         self.order(user, Step::Inspect).map(drop)
     }
 
-    /// Does the same for root, if the machine's worker is root's or shall be.
+    /// Like `prepare`, but for root, if the machine's worker runs or will run as root.
     pub fn prepare_root(&mut self, program: &Program) -> Result<(), String> {
         if self.own.is_root || !(self.listed.has_root_worker || self.own.has_root_worker) {
             return Ok(());
@@ -164,13 +164,13 @@ impl Host {
             .and_then(|_| self.run_agent("zg.new", user, Step::Inspect))
             .and_then(|_| self.run(&keep, user, &[]));
         if copied.is_err() {
-            // The first error is the one to report.
+            // Ignore errors from the cleanup, so that the original error is reported.
             let _ = self.run(&format!(r#"rm -f "$b/zg.new"; {REMOVE_DIRS}"#), user, &[]);
         }
         copied.map(drop)
     }
 
-    /// Gives the agent an order, and returns its answer.
+    /// Sends an order to the agent, and returns its response.
     pub fn order(&mut self, user: RunAs, step: Step) -> Result<String, String> {
         let inventory = self.run_agent("zg", user, step)?;
 
@@ -251,11 +251,11 @@ impl Host {
     }
 }
 
-/// Connects to all machines, copies the program to them, and finds out what they have.
+/// Connects to all machines, copies the program to them, and reads their inventories.
 pub fn prepare_all(hosts: &mut [Host], program: &Program) {
     each(hosts, |host| host.connect(Prompts::Never));
 
-    // Questions of ssh must come one at a time.
+    // Prompts from ssh must appear one at a time.
     let can_answer = io::stdin().is_terminal() || std::env::var_os("SSH_ASKPASS").is_some();
     for host in hosts.iter_mut().filter(|_| can_answer) {
         let needs_answer =
@@ -314,7 +314,7 @@ fn run_with_input(command: &mut Command, input: &[u8]) -> io::Result<std::proces
     thread::scope(|scope| {
         scope.spawn(move || {
             node::signal::block_broken_pipe();
-            // If the command ends early, its own error says why.
+            // If the command exits early, its own error explains why.
             let _ = stdin.write_all(input);
         });
         child.wait_with_output()

@@ -1,4 +1,4 @@
-//! Founds or finds the cluster, starts its servers, and logs this computer in.
+//! Creates or finds the cluster, starts its servers, and logs this computer in.
 
 use client::cluster::up_command;
 use client::report::Failure;
@@ -55,7 +55,7 @@ impl Run<'_> {
         Ok(connection)
     }
 
-    /// Takes over the cluster that a machine has, if this computer knows none yet.
+    /// Adopts the cluster that exists on one of the machines, if this computer has none yet.
     fn adopt_cluster(&mut self) -> Result<(), Failure> {
         let usable = || self.hosts.iter().filter(|host| host.is_usable());
         let with_server = usable().find(|host| host.own.has_server());
@@ -79,7 +79,7 @@ impl Run<'_> {
         self.save()
     }
 
-    /// Founds the cluster on the first machine that can.
+    /// Creates the cluster on the first machine where that succeeds.
     fn found(&mut self) -> Result<(), Failure> {
         self.check_no_other_cluster()?;
         let is_on_loopback = self
@@ -103,7 +103,7 @@ impl Run<'_> {
                 return Ok(());
             }
 
-            // It may have founded the cluster although its answer was lost.
+            // The machine may have created the cluster even though its response was lost.
             if host.order(RunAs::User, Step::Inspect).is_err() || host.own.is_founder {
                 break;
             }
@@ -207,7 +207,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Chooses the way to the masters, and waits until they have a leader and a load balancer.
+    /// Chooses the route to the masters, and waits until they have a leader and a load balancer.
     fn wait_for_leader(&mut self) -> Result<Connection, Failure> {
         let clock = node::Clock::new();
         let deadline = clock.now() + READY_TIMEOUT;
@@ -228,7 +228,8 @@ impl Run<'_> {
         }
     }
 
-    /// True if a master leads, and lists the new addresses of a server that has left loopback.
+    /// True if there is a leader, and it lists the new addresses of a server that has left
+    /// loopback.
     fn can_lead(&self, connection: &mut Connection) -> Result<bool, Failure> {
         if !can_run(connection, &[])? {
             return Ok(false);
@@ -280,7 +281,7 @@ impl Run<'_> {
         ))
     }
 
-    /// Chooses the way to all servers, and keeps it for later commands.
+    /// Chooses the route to all servers, and saves it for later commands.
     pub(super) fn reconnect(
         &mut self,
         mut connection: Connection,
@@ -305,7 +306,8 @@ impl Run<'_> {
         Connection::open(Cluster::load(&self.dir)?)
     }
 
-    /// Through the machines of the servers, unless `is_direct`. Those that have failed come last.
+    /// Routes through the servers' machines, unless `is_direct`. Machines that have failed come
+    /// last.
     fn route(&self, is_direct: bool) -> Via {
         let mut hosts: Vec<&Host> = self.hosts.iter().filter(|_| !is_direct).collect();
         hosts.retain(|host| host.own.has_server() && !host.is_foreign());

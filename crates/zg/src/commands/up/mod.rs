@@ -1,8 +1,9 @@
-//! `zg up`: makes a cluster of the machines that ssh reaches, or starts what has stopped.
+//! `zg up`: creates a cluster from machines that are reachable with ssh, or restarts its stopped
+//! processes.
 //!
-//! Each run compares what the machines have with what the cluster lists, and adds the difference.
-//! So it can be interrupted and repeated at any point. `login` founds or finds the cluster,
-//! `servers` and `workers` complete it, and `agent` acts on each machine.
+//! Each run compares what is installed on the machines with the cluster's list of nodes, and adds
+//! whatever is missing. It can therefore be interrupted and repeated at any point. `login` creates
+//! or finds the cluster, `servers` and `workers` add its nodes, and `agent` acts on each machine.
 
 pub mod agent;
 pub mod host;
@@ -31,14 +32,18 @@ use super::doctor::WorkerFindings;
 use host::{Host, Program, RunAs};
 use record::{ListedMachine, UpRecord};
 
-/// Start a lasting cluster on this machine or on others, and use it
+/// Start a persistent cluster on this machine or over ssh
 ///
-/// It copies this program to each host with ssh, and starts a worker there. The first host also runs
-/// a server, or the first three if there are three or more. Nothing needs root. Run it again to add
-/// machines, and to start what has stopped. To stop everything: zg down
+/// This copies zg to each host with ssh, and starts a worker there. The first host also runs a
+/// server; with three or more hosts, the first three do. Root access is not required, and later
+/// commands use the new cluster.
+///
+/// Run it again to add machines, or to restart processes that have stopped. To stop everything,
+/// run: zg down
 #[derive(Args)]
 pub struct UpCommand {
-    /// Machines to add, as ssh takes them [default: those of the last time, or else this one]
+    /// Machines to add, as ssh destinations [default: the same machines as last time, or this
+    /// machine]
     #[arg(value_name = "HOST", value_parser = node::ssh::parse_destination)]
     hosts: Vec<String>,
     /// Run the workers as root, so that they serve all accounts
@@ -46,7 +51,7 @@ pub struct UpCommand {
     /// On other machines, sudo must not ask for a password. Servers still run as you.
     #[arg(long)]
     sudo: bool,
-    /// Directory below which new servers keep their data [default: ~/.local/state/ziggurat/up]
+    /// Directory under which new servers keep their data [default: ~/.local/state/ziggurat/up]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
 }
@@ -96,7 +101,7 @@ impl UpCommand {
         run.report(findings)
     }
 
-    /// The machines of the record, and then the new ones.
+    /// The machines in the record, followed by the new ones.
     fn machines(&self, dir: &Path, record: &UpRecord) -> Result<Vec<ListedMachine>, Failure> {
         let mut machines = record.machines.clone();
         let mut named: Vec<ListedMachine> =
@@ -119,7 +124,7 @@ impl UpCommand {
     }
 }
 
-/// Another user on a machine would not find what `zg up` has made there.
+/// A different user on a machine would not find the files that `zg up` created there.
 fn check_same_login(
     dir: &Path,
     listed: &ListedMachine,
@@ -135,7 +140,8 @@ fn check_same_login(
     }
 }
 
-/// The record in a cluster directory, or that of a new cluster if there is no such directory.
+/// Loads the record from a cluster directory, or starts a new record if the directory does not
+/// exist.
 fn load_or_begin(dir: &Path) -> Result<UpRecord, Failure> {
     match UpRecord::load(dir)? {
         Some(record) if record.is_purged => {
@@ -159,7 +165,7 @@ fn load_or_begin(dir: &Path) -> Result<UpRecord, Failure> {
 }
 
 impl Run<'_> {
-    /// Copies the program to all machines, and finds out what they have.
+    /// Copies the program to all machines, and reads their inventories.
     fn prepare(&mut self) -> Result<(), Failure> {
         let program = Program::running()?;
         if self
@@ -177,7 +183,7 @@ impl Run<'_> {
         self.save()
     }
 
-    /// Leaves out a machine that is in the list under another name already.
+    /// Skips a machine that is already listed under another name.
     fn refuse_second_names(&mut self) {
         for position in 0..self.hosts.len() {
             let (earlier, rest) = self.hosts.split_at_mut(position);
@@ -226,7 +232,7 @@ impl Run<'_> {
         self.record.save(&self.dir)
     }
 
-    /// Brings the cluster up. Returns its nodes, and what the doctor has found on the workers.
+    /// Brings the cluster up. Returns its nodes, and the doctor's findings about the workers.
     fn complete(
         &mut self,
         context: &Context,
@@ -249,8 +255,8 @@ impl Run<'_> {
         Ok((nodes, findings))
     }
 
-    /// After a run that has neither founded nor found a cluster, takes the program back from the
-    /// machines that have nothing else. The next run would otherwise add them.
+    /// If a run has neither created nor found a cluster, removes the program from the machines that
+    /// have nothing else installed. The next run would otherwise add those machines.
     fn withdraw_unless_logged_in(&mut self) -> Result<(), Failure> {
         if self.record.founder.is_some() || self.dir.join("cluster.toml").exists() {
             return Ok(());
@@ -281,7 +287,7 @@ impl Run<'_> {
                             .map_or(String::new(), |why| failure_line(host.name(), why)),
                     );
                 }
-                // Nothing was made, so nothing has to be remembered.
+                // Nothing was created, so nothing has to be recorded.
                 if self.record.machines.is_empty() && !self.dir.join("cluster.toml").exists() {
                     remove_cluster_dir(&self.dir)?;
                 }
@@ -363,8 +369,8 @@ pub fn failure_line(name: &str, why: &str) -> String {
     format!("{name}: failed: {}\n", lines.join("\n  "))
 }
 
-/// The directory in which this computer keeps the cluster of `zg up`. It is never one of the
-/// user's, because a purge deletes it.
+/// The directory in which this computer keeps the cluster of `zg up`. It is never a directory that
+/// the user created, because a purge deletes it.
 pub fn cluster_dir(context: &Context) -> Result<PathBuf, Failure> {
     let given = context.cluster.as_deref().unwrap_or(Path::new(UP_NAME));
     let name = given
@@ -383,7 +389,7 @@ pub fn cluster_dir(context: &Context) -> Result<PathBuf, Failure> {
     }
 }
 
-/// Keeps a second `zg up` or `zg down` out, until the file is closed.
+/// Locks out any other `zg up` or `zg down` until the file is closed.
 pub fn lock(dir: &Path) -> Result<File, Failure> {
     launch::layout::lock(dir).map_err(|_| {
         Failure::new(ErrorCode::InUse, format!("cannot lock {}", quoted(dir)))

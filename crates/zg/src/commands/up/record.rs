@@ -1,7 +1,7 @@
-//! What this computer remembers of the cluster that `zg up` has made.
+//! This computer's record of the cluster that `zg up` created.
 //!
-//! The record is in the cluster directory. It only says where to look: what a machine has is read
-//! from the machine at each run.
+//! The record is in the cluster directory. It only lists where to look: each machine's inventory is
+//! read from the machine on every run.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -15,9 +15,9 @@ use wire::{ClientKey, ErrorCode, NodeId};
 
 #[derive(Serialize, Deserialize, Debug)]
 pub struct UpRecord {
-    /// A random text, by which the machines of this cluster are recognized.
+    /// A random string that identifies the machines of this cluster.
     pub cluster: String,
-    /// The machine on which founding has begun. No other one may found the cluster.
+    /// The machine on which creation of the cluster has begun. No other machine may create it.
     pub founder: Option<String>,
     /// The last `--dir`.
     pub dir: Option<PathBuf>,
@@ -28,9 +28,9 @@ pub struct UpRecord {
 
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct ListedMachine {
-    /// Names its nodes and its directory.
+    /// The name of the machine's nodes and of its directory.
     pub name: String,
-    /// The host as ssh takes it. `None` for this computer.
+    /// The ssh destination, or `None` for this computer.
     pub destination: Option<String>,
     /// True if its worker runs as root, through sudo.
     pub has_root_worker: bool,
@@ -72,7 +72,7 @@ impl UpRecord {
         Ok(ProcessDir(dir.to_owned()).write(UP_FILE, &text)?)
     }
 
-    /// The names of the machines, for people.
+    /// The names of the machines, for display.
     pub fn names(&self) -> String {
         Vec::from_iter(self.machines.iter().map(|it| &*it.name)).join(", ")
     }
@@ -117,7 +117,7 @@ impl ListedMachine {
     }
 }
 
-/// The host in a destination of ssh, as a word that is safe in a path and in a shell.
+/// Extracts the host from an ssh destination, as a word that is safe in a path and in a shell.
 fn name_of(destination: &str) -> String {
     let host = destination.trim_start_matches("ssh://");
     let host = host.rsplit('@').next().unwrap_or(host);

@@ -16,17 +16,18 @@ use super::Run;
 use super::agent::{INVITATION_LIFETIME, Part, Step};
 use super::host::{self, Host, RunAs};
 
-/// With so many servers, any one may fail.
+/// With this many servers, any one may fail.
 const SERVERS: usize = 3;
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Number of polls of the masters for each question to a machine whether its process still runs.
+/// Number of polls of the masters between two checks that the process is still running on its
+/// machine.
 const POLLS_PER_INSPECTION: u32 = 10;
-/// The masters count a node that has stopped as running for some seconds.
+/// The masters still list a stopped node as running for a few seconds.
 const FORGET_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl Run<'_> {
     pub(super) fn complete_servers(&mut self, connection: &mut Connection) -> Result<(), Failure> {
-        // Those that are complete come first, because each change of the masters needs a majority.
+        // Complete servers come first, because each change to the set of masters needs a majority.
         let nodes = connection.nodes()?;
         let mut incomplete = Vec::new();
         for (position, host) in self.hosts.iter_mut().enumerate() {
@@ -119,7 +120,8 @@ fn is_named_after(node: &NodeRecord, host: &Host, role: Role) -> bool {
     node.role == role && node.name == format!("{}-{role}", host.name())
 }
 
-/// The roles of a server for which a machine has no directory, or one that the cluster has removed.
+/// The roles of a server whose directory is missing on the machine, or belongs to a node that the
+/// cluster has removed.
 fn roles_to_join(connection: &mut Connection, host: &Host) -> Result<Vec<Role>, ClientError> {
     let keys = connection.connection_keys()?;
     let nodes = connection.nodes()?;
@@ -135,7 +137,7 @@ fn roles_to_join(connection: &mut Connection, host: &Host) -> Result<Vec<Role>, 
         .collect())
 }
 
-/// Removes what the cluster lists of a machine's lost processes, and lets new ones join.
+/// Removes a machine's lost processes from the cluster, and lets new ones join.
 fn join_server(connection: &mut Connection, host: &mut Host) -> Result<(), Failure> {
     let failed = |why: String| Failure::new(ErrorCode::RoleFailed, why);
     let roles = roles_to_join(connection, host)?;

@@ -1,4 +1,4 @@
-//! Completes the workers: each machine gets one.
+//! Ensures that each machine has a worker.
 
 use client::Connection;
 use client::machine::Machine;
@@ -53,7 +53,8 @@ impl Run<'_> {
         self.wait_for_surveys(connection)
     }
 
-    /// The doctor reports which addresses a worker cannot reach, once it has dialed them.
+    /// The doctor can report which addresses a worker cannot reach only after the worker has tested
+    /// them.
     fn wait_for_surveys(&self, connection: &mut Connection) -> Result<(), Failure> {
         let is_ours = |key: ClientKey| {
             let mut usable = self.hosts.iter().filter(|host| host.is_usable());
@@ -75,8 +76,8 @@ impl Run<'_> {
     }
 }
 
-/// Removes the earlier worker of a machine, from the machine and from the cluster. It has lost its
-/// data, was removed from the cluster, or gives way to one of root.
+/// Removes a machine's previous worker from the machine and from the cluster. That worker has lost
+/// its data, was removed from the cluster, or is being replaced by one that runs as root.
 fn remove_predecessor(connection: &mut Connection, host: &mut Host) -> Result<(), String> {
     let mut earlier = Machine::default();
     earlier.keys.extend(host.listed.worker_key());

@@ -15,9 +15,11 @@ use crate::commands::invite::{self, check_new};
 
 /// Invite a person to use the cluster
 ///
-/// Writes NAME.invitation, which the person uses once: zg login NAME.invitation. Send it over a
-/// private channel. Other users cannot see or change this person's jobs. If the account exists, the
-/// invitation is for another machine of the same person.
+/// This writes the file NAME.invitation. Send it over a private channel; the recipient uses it
+/// once, with: zg login NAME.invitation
+///
+/// Other users cannot see or change this person's jobs. If the account already exists, the
+/// invitation lets the same person log in from another machine.
 #[derive(Args)]
 pub struct AddCommand {
     /// Name of the account: a user name of up to 32 characters, e.g. j.smith-2

@@ -15,35 +15,37 @@ type LimitOwner = Option<AccountId>;
 /// `None` = the account has no setting of its own.
 type LimitChoice = Option<LimitSetting>;
 
-/// Show or set the limits of an account
+/// Show or set the quotas of an account
 ///
-/// A value of none means no limit, and default removes the account's own value. Over --cpus or
-/// --gpus, chunks wait. Over the other limits, new jobs and files are refused. Running chunks go
-/// on, and their results are kept.
+/// Use the value none for no limit, or default to remove the account's own value.
+///
+/// When an account reaches its --cpus or --gpus quota, its chunks wait. When it reaches any other
+/// quota, new jobs and files are refused. Running chunks continue, and their results are kept.
 #[derive(Args)]
 pub struct LimitCommand {
-    /// Name of an account, operator, or default for all accounts that have no value of their own
+    /// Name of an account, operator, or default (for all accounts without a value of their own)
     #[arg(value_name = "NAME", value_parser = parse_owner)]
     owner: LimitOwner,
-    /// CPUs that its running chunks may hold
+    /// Maximum CPUs that the account's running chunks may reserve
     #[arg(long, value_name = "N", value_parser = parser(LimitKind::Cpus))]
     cpus: Option<LimitChoice>,
-    /// GPUs that its running chunks may hold
+    /// Maximum GPUs that the account's running chunks may reserve
     #[arg(long, value_name = "N", value_parser = parser(LimitKind::Gpus))]
     gpus: Option<LimitChoice>,
-    /// Its weight: an account with 2 gets twice the share of one with 1 [default: 1]
+    /// Fair-share weight: an account with weight 2 gets twice the share of one with weight 1
+    /// [default: 1]
     #[arg(long, value_name = "N", value_parser = parser(LimitKind::Weight))]
     weight: Option<LimitChoice>,
-    /// Size of its files and results on storage, e.g. 2TiB
+    /// Maximum total size of the account's stored files and results, e.g. 2TiB
     #[arg(long, value_name = "SIZE", value_parser = parser(LimitKind::Stored))]
     stored: Option<LimitChoice>,
-    /// Number of its jobs that have not ended
+    /// Maximum number of jobs that have not ended
     #[arg(long, value_name = "N", value_parser = parser(LimitKind::Jobs))]
     jobs: Option<LimitChoice>,
-    /// Longest time limit, e.g. 2d; new jobs without a time limit get this one
+    /// Maximum time limit, e.g. 2d; also the default for new jobs without a time limit
     #[arg(short, long, value_name = "TIME", value_parser = parser(LimitKind::Time))]
     time_limit: Option<LimitChoice>,
-    /// Size of its jobs and file records in the memory of the masters [default: 1GiB]
+    /// Maximum memory for its job and file records on the masters [default: 1GiB]
     #[arg(long, value_name = "SIZE", value_parser = parser(LimitKind::State))]
     state: Option<LimitChoice>,
 }

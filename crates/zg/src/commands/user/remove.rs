@@ -6,11 +6,11 @@ use wire::AccountId;
 
 /// Remove an account, revoke its keys and cancel its jobs
 ///
-/// Its results and files stay until they expire. The name cannot be used again.
+/// Its results and files are kept until they expire. The name cannot be reused.
 #[derive(Args)]
 pub struct RemoveCommand {
     name: AccountId,
-    /// Give the files, results and money to this account
+    /// Transfer the files, results and money to this account
     #[arg(long, value_name = "ACCOUNT")]
     to: Option<AccountId>,
 }

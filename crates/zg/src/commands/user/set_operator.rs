@@ -4,16 +4,16 @@ use clap::{ArgAction, Args};
 use terminal::context::{CommandResult, Context};
 use wire::AccountId;
 
-/// Grant or withdraw the rights of an operator
+/// Grant or revoke operator rights
 ///
-/// An operator manages nodes, accounts and limits, and may see, cancel and rerun all jobs. The
-/// account keeps its own jobs, secrets, limits and Unix user.
+/// An operator manages nodes, accounts and quotas, and may see, cancel and rerun all jobs. The
+/// account keeps its own jobs, secrets, quotas and Unix user.
 #[derive(Args)]
 pub struct SetOperatorCommand {
     /// Name of the account
     #[arg(value_parser = AccountId::from_display)]
     name: AccountId,
-    /// false withdraws the rights
+    /// Use false to revoke the rights
     #[arg(value_name = "true|false", default_value_t = true, action = ArgAction::Set)]
     #[arg(hide_possible_values = true)]
     is_operator: bool,

@@ -9,8 +9,10 @@ use wire::owner::NamedUser;
 ///
 /// The account can then use --cwd, --stdout and --stderr with this user's files. The user must
 /// exist on the workers with the same name and ID. By default, each account runs under its own user
-/// ID. Jobs that were submitted before keep their user. With root:0, they run only on workers with
-/// the setting allow_root.
+/// ID.
+///
+/// Jobs that were already submitted keep their previous user. With root:0, jobs run only on workers
+/// that have the setting allow_root.
 #[derive(Args)]
 pub struct SetUnixUserCommand {
     /// Name of the account

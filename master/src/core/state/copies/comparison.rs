@@ -1,4 +1,4 @@
-//! Compares the outputs of a job's copies, and decides its chunks.
+//! Compares the outputs of a job's redundant runs, and decides its chunks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use super::super::job::{JobChanges, JobPlacement};
 use super::super::{AcceptedJob, AcceptedResult, AppliedEntry, State};
 use super::{NodeOwner, REDUNDANCY_MAX};
 
-/// The outcome of a chunk in one copy.
+/// The outcome of a chunk in one redundant run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct CopyOutput {
     exit_code: Option<u8>,
@@ -19,7 +19,7 @@ struct CopyOutput {
     digest: Hash,
 }
 
-/// The result of a chunk in one copy.
+/// The result of a chunk in one redundant run.
 #[derive(Clone, Copy, Debug)]
 struct Vote {
     copy: JobId,
@@ -34,20 +34,20 @@ enum Verdict {
     Lost(u32),
     /// No output has a majority.
     Disputed(AcceptedResult),
-    /// Every copy was canceled.
+    /// Every redundant run was canceled.
     Canceled(u32),
 }
 
-/// The outcome of comparing some chunks across the copies of a job.
+/// The outcome of comparing some chunks across the redundant runs of a job.
 #[derive(Default)]
 struct Tally {
     /// The chunks that have a majority.
     verdicts: Vec<Verdict>,
-    /// The copies that were outvoted.
+    /// The redundant runs that were outvoted.
     differing: BTreeSet<JobId>,
-    /// For each of those that claimed a success with a wrong output, the first such chunk.
+    /// For each outvoted run that reported success with a wrong output, the first such chunk.
     wrong: BTreeMap<JobId, u32>,
-    /// The chunks that have ended in all copies without a majority, with their votes.
+    /// The chunks that have ended in all redundant runs without a majority, with their votes.
     disputed: Vec<(u32, Vec<Vote>)>,
 }
 
@@ -76,7 +76,7 @@ impl Tally {
 }
 
 impl AcceptedJob {
-    /// True if this copy of it was added for chunks without a majority.
+    /// True if this redundant run of the job was added for chunks without a majority.
     fn has_added(&self, copy: &AcceptedJob) -> bool {
         copy.settings
             .copy
@@ -151,8 +151,8 @@ impl AcceptedJob {
 }
 
 impl State {
-    /// Decides the chunks in `ended` that have a majority, and deals with those that can no longer
-    /// get one.
+    /// Decides the chunks in `ended` that have a majority, and handles the chunks that can no
+    /// longer get one.
     pub(super) fn compare(
         &mut self,
         original: JobId,
@@ -162,7 +162,8 @@ impl State {
         let job = &self.jobs[&original];
         let copies: Vec<&AcceptedJob> = job.copies.iter().map(|copy| &self.jobs[copy]).collect();
         let requested = job.requested_copies as usize;
-        // While an added copy runs, other chunks without a majority wait for the next one.
+        // While an added redundant run is live, other chunks without a majority wait for the next
+        // added run.
         let is_adding = copies
             .iter()
             .any(|copy| copy.is_live() && job.has_added(copy));
@@ -221,7 +222,7 @@ impl State {
         }
 
         for (copy, chunk) in wrong {
-            let copy = self.jobs.get_mut(&copy).expect("the copy exists");
+            let copy = self.jobs.get_mut(&copy).expect("the redundant run exists");
             copy.wrong_chunk.get_or_insert(chunk);
         }
 
@@ -241,7 +242,7 @@ impl State {
         changes
     }
 
-    /// The nodes of those owners who have cast none of these votes.
+    /// The nodes of the owners who have not cast any of these votes.
     fn nodes_without_vote(
         &self,
         owners: &BTreeMap<NodeOwner, BTreeSet<NodeId>>,
@@ -257,7 +258,7 @@ impl State {
             .collect()
     }
 
-    /// Ends chunks of a job. The `differing` copies are kept for inspection.
+    /// Ends chunks of a job. The `differing` redundant runs are kept for inspection.
     fn decide(
         &mut self,
         original: JobId,
@@ -284,13 +285,13 @@ impl State {
         let AcceptedJob { number, copies, .. } = &self.jobs[&original];
         let number = *number;
         for id in copies.clone() {
-            let copy = self.jobs.get_mut(&id).expect("the copy exists");
+            let copy = self.jobs.get_mut(&id).expect("the redundant run exists");
             for range in changes.ended().iter().flatten() {
                 copy.digests.remove(*range);
             }
             if differing.contains(&id) && !std::mem::replace(&mut copy.has_differed, true) {
                 let detail = format!(
-                    "outputs of job {} differ from those of other copies of job {number}",
+                    "outputs of job {} differ from other redundant runs of job {number}",
                     copy.number
                 );
                 self.admin_events.push(stamp, copy.owner, detail);
@@ -300,7 +301,7 @@ impl State {
     }
 }
 
-/// Each chunk of `range`, with its results in the copies that have one.
+/// Each chunk of `range`, with its results in the redundant runs that have one.
 fn votes_in<'a>(
     copies: &'a [&AcceptedJob],
     range: ChunkRange,

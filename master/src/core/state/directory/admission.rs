@@ -13,7 +13,8 @@ use super::{
 };
 
 const KEYS_PER_ACCOUNT_MAX: usize = 100;
-/// The keys of guest workers and the invitations of allocations have a limit of their own.
+/// Maximum number of keys of ephemeral workers and invitations of allocations per account. They are
+/// counted separately from other keys.
 const GUEST_KEYS_PER_ACCOUNT_MAX: usize = 2_000;
 
 impl AccountDirectory {
@@ -230,7 +231,7 @@ impl AccountDirectory {
         let (max, what, remedy) = if is_guest {
             (
                 GUEST_KEYS_PER_ACCOUNT_MAX,
-                "guest workers and queued allocations",
+                "ephemeral workers and queued allocations",
                 "wait until some have ended",
             )
         } else {
@@ -281,10 +282,10 @@ impl AccountDirectory {
             return refuse("the uuid of the invited node is missing, or belongs to another node");
         }
         if is_guest && known.role != Role::Worker {
-            return refuse("only workers can be guests");
+            return refuse("only workers can be ephemeral");
         }
         if known.is_guest && !is_guest {
-            return refuse("this invitation is for a guest worker: add --guest");
+            return refuse("this invitation is for an ephemeral worker: add --guest");
         }
 
         let audience = self.audience_of_invitation(&known, stamp)?;
@@ -313,8 +314,8 @@ impl AccountDirectory {
         Ok(self.changed(1))
     }
 
-    /// Those whom a worker may serve that joins now. The invitation of an allocation serves those
-    /// whom its allocator does, and is valid only while that allocator runs.
+    /// The accounts that a worker may serve if it joins now. The invitation of an allocation serves
+    /// the same accounts as its allocator, and is valid only while that allocator runs.
     fn audience_of_invitation(&self, invitation: &ListedKey, stamp: WallTime) -> Changed<Audience> {
         let Some(allocation) = &invitation.allocation else {
             return Ok(invitation.audience());
@@ -325,7 +326,7 @@ impl AccountDirectory {
             Some(plan) if plan.serves_all && self.is_operator(account) => Ok(Audience::Everybody),
             Some(_) => Ok(Audience::Account(account)),
             None => refuse(format!(
-                "the allocator of {allocation} has stopped, and its invitations with it: start zg \
+                "the allocator of {allocation} has stopped, so its invitations are invalid: start zg \
                  alloc again"
             )),
         }

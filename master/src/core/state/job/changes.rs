@@ -3,7 +3,7 @@
 use wire::job::JobControl;
 use wire::{BootNonce, ChunkRange, ChunkState, JobId, JobState, NodeId, WallTime, event::LogEvent};
 
-/// Ranges per event, so that an event fits into a frame.
+/// Maximum number of ranges per event, so that an event fits into a frame.
 const EVENT_RANGES_MAX: usize = 65_536;
 
 /// The terminal states of chunks, in the order of `AcceptedJob::ended`.
@@ -27,17 +27,17 @@ pub struct ChunkHolder {
 pub struct JobChanges {
     /// The worker that reported the failures or was lost. `None` for other requests.
     pub holder: Option<ChunkHolder>,
-    /// Chunks that this worker no longer holds. Some of them may not have ended.
+    /// Chunks that `holder` no longer holds. Some of them may not have ended.
     pub freed: Vec<ChunkRange>,
     /// Chunks that wait for a retry.
     pub(super) waiting: Vec<Retry>,
-    /// Those of them that wait for an answer about the view first.
+    /// The chunks in `waiting` that first wait for the upload of a workspace file.
     pub(super) blocked: Vec<ChunkRange>,
     /// The new settings, if they changed.
     pub(super) control: Option<JobControl>,
     /// Ended chunks, by `TERMINAL` state.
     pub(super) ended: [Vec<ChunkRange>; 4],
-    /// A chunk that had ended before, and whose run is now known to be gone.
+    /// A chunk that had ended before, and whose run is now known to have stopped.
     pub(super) stopped: Option<u32>,
     /// Final state and time, if the last chunk ended.
     pub(super) job_ended: Option<JobEnd>,
@@ -45,7 +45,7 @@ pub struct JobChanges {
     pub changed: u64,
 }
 
-/// Chunks that start this attempt after a delay.
+/// Chunks that start the given attempt after a delay.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(super) struct Retry {
     pub range: ChunkRange,

@@ -15,8 +15,8 @@ use super::changes::{JobChanges, JobEnd, Retry, TERMINAL};
 use super::dependencies::{EndedChunks, Settled};
 use super::{AcceptedJob, FailedRun};
 
-/// Delay before a chunk that the engine could not serve runs again, so that lasting trouble causes
-/// no busy loop.
+/// Delay before a chunk that the engine could not serve runs again, so that a persistent problem
+/// does not cause a busy loop.
 const INTERRUPTED_WAIT_MS: u64 = 1_000;
 
 impl AcceptedJob {
@@ -177,7 +177,7 @@ impl AcceptedJob {
         }
     }
 
-    /// Holds those of these waiting chunks whose run got no answer about the view.
+    /// Holds the waiting chunks in `range` whose run had a file request that got no upload.
     fn hold_unanswered(&mut self, range: ChunkRange, run: &Run, changes: &mut JobChanges) {
         for (part, result) in run.within(range) {
             if result.cause == Cause::Unanswered && self.questions.hold(part) {
@@ -241,7 +241,8 @@ impl AcceptedJob {
         changes
     }
 
-    /// True if the chunk's last crash was counted although this attempt ran then and still runs.
+    /// True if a crash was counted for the chunk, although this attempt was running at the time and
+    /// is still running.
     pub fn has_survived(&self, chunk: u32, attempt: u32) -> bool {
         let last_crash = self.tries.of(chunk).last_crash;
         last_crash.is_some_and(|last| (1..=last).contains(&attempt))
@@ -351,7 +352,8 @@ impl AcceptedJob {
         self.open.ranges_in(range).collect()
     }
 
-    /// The open chunks in `range` whose `Tries` are selected, split into ranges with equal `Tries`.
+    /// Returns the open chunks in `range` whose `Tries` match the predicate, split into ranges with
+    /// equal `Tries`.
     fn open_where(
         &self,
         range: ChunkRange,
@@ -364,8 +366,8 @@ impl AcceptedJob {
         pieces.filter(|(_, tries)| is_selected(*tries)).collect()
     }
 
-    /// The open chunks in `range` for which the result of this run counts. Its own holder was
-    /// released before, so any holder is another run.
+    /// The open chunks in `range` for which the result of this run counts. This run has already
+    /// been released as a holder, so any remaining holder is another run.
     fn decided_by(
         &self,
         worker: NodeId,

@@ -25,9 +25,9 @@ struct OpenDependency {
 #[derive(Default, Debug)]
 pub struct EndedChunks {
     finished: Vec<ChunkRange>,
-    /// Failed, canceled or aborted.
+    /// The chunks that failed, or were canceled or aborted.
     others: Vec<ChunkRange>,
-    /// Those of `others` that were canceled.
+    /// The chunks in `others` that were canceled.
     canceled: Vec<ChunkRange>,
     job: Option<JobState>,
     array: ArraySpec,
@@ -86,8 +86,8 @@ impl EndedChunks {
         }
     }
 
-    /// How the subject of a dependency has ended. A single chunk ends as a job of that one chunk
-    /// would.
+    /// Returns the final state of the job or chunk that a dependency refers to. A single chunk is
+    /// treated like a job with only that chunk.
     fn end_of(&self, on: &Dependency) -> Option<JobState> {
         let Some(number) = on.chunk else {
             return self.job;
@@ -132,7 +132,7 @@ impl Dependencies {
         self.0.iter().map(|open| open.on.job)
     }
 
-    /// The chunks that wait.
+    /// Returns the chunks that still wait for a dependency.
     pub fn blocked(&self) -> ChunkSet {
         let mut blocked = ChunkSet::new();
         for open in &self.0 {

@@ -11,17 +11,18 @@ use wire::{Cause, ChunkRange, FileId, NodeId, WallTime};
 use super::super::leases::WorkerBoot;
 use super::{AcceptedJob, ChunkHolder, Holder, JobChanges, Release};
 
-/// Number of chunks of a job whose workers stay known after their gangs have ended.
+/// Maximum number of a job's chunks whose workers are remembered after their gangs have ended.
 const PAST_GANGS_MAX: usize = 1_024;
 
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct Gang {
-    /// `None` while its members are only candidates.
+    /// Start time of the gang; `None` while its members are only candidates.
     #[bilrost(1)]
     pub started_at: Option<WallTime>,
     #[bilrost(2)]
     pub phase: GangPhase,
-    /// By rank, from the start on. Invariant: at least one is not released.
+    /// The members, ordered by rank once the gang has started. Invariant: at least one is not
+    /// released.
     #[bilrost(3)]
     pub members: Vec<Member>,
 }
@@ -32,7 +33,7 @@ pub struct Member {
     pub holder: Holder,
     #[bilrost(2)]
     pub address: MemberAddress,
-    /// `None` while it holds the chunk.
+    /// The reason for the member's release; `None` while the member holds the chunk.
     #[bilrost(3)]
     pub release: Option<Release>,
     #[bilrost(4)]
@@ -58,7 +59,7 @@ impl Gang {
         members.position(|it| it.holder.of == of && it.release.is_none())
     }
 
-    /// The rank of a member that has started, and is not released.
+    /// Returns the rank of a member that has started and is not released.
     pub fn rank_of(&self, of: WorkerBoot) -> Option<usize> {
         self.started_at.and(self.position_of(of))
     }
@@ -67,7 +68,8 @@ impl Gang {
         self.members.iter().map(|it| it.holder.of.worker).collect()
     }
 
-    /// True if all members have reported, and member 0 claims no success that another one denies.
+    /// True if all members have reported, and member 0 does not report success while another member
+    /// reports failure.
     fn has_verdict(&self) -> bool {
         let causes = self.members.iter().map(|it| Some(it.result?.cause));
         let Some(causes) = causes.collect::<Option<Vec<Cause>>>() else {
@@ -97,7 +99,8 @@ impl AcceptedJob {
         !self.has_members() || gang.is_some_and(|it| it.members[0].holder.of.worker == worker)
     }
 
-    /// The workers of the chunk's current gang, or of the one that has ended it, by rank.
+    /// Returns the workers of the chunk's current gang, or of the gang that ended the chunk,
+    /// ordered by rank.
     pub fn workers_of(&self, chunk: u32) -> Vec<NodeId> {
         if let Some(gang) = self.started_gang(chunk) {
             return gang.workers();
@@ -123,7 +126,8 @@ impl AcceptedJob {
             && gang.is_none_or(|it| it.started_at.is_none() && !it.workers().contains(&worker))
     }
 
-    /// Adds a candidate, or records its newer request. Returns true if that starts the gang.
+    /// Adds a candidate, or records the candidate's newer request. Returns true if this starts the
+    /// gang.
     pub fn join(
         &mut self,
         chunk: u32,

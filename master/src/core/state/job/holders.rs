@@ -1,4 +1,4 @@
-//! The holders of a job's chunks: the runs that are not known to be gone.
+//! The holders of a job's chunks: the runs that may still be running.
 //!
 //! A leased chunk has a holder from before its start, and any other chunk from its cancellation. No
 //! other worker can start or end a chunk that has a holder. A chunk that has ended with a holder is
@@ -11,7 +11,8 @@ use wire::{ChunkRange, WallTime};
 use super::super::WorkerBoot;
 use super::{AcceptedJob, ChunkHolder, JobChanges};
 
-/// A run that may overlap with its next attempt is given up after this part of its age.
+/// A run that may overlap with its next attempt is abandoned after a silence of its age divided by
+/// this number.
 pub const AGE_DIVISOR: u32 = 10;
 
 /// The run that holds a chunk.
@@ -21,25 +22,26 @@ pub struct Holder {
     pub of: WorkerBoot,
     #[bilrost(2)]
     pub attempt: u32,
-    /// Silence after which the run is given up.
+    /// How long the worker may be silent before the run is abandoned.
     #[bilrost(3)]
     pub wait_ms: u64,
-    /// Number of the last request that asked to start it. Only a later one can release it.
+    /// Number of the last request that asked to start the run. Only a later request can release the
+    /// run.
     #[bilrost(4)]
     pub request: u64,
-    /// Time at which it became the holder.
+    /// Time at which the run became the holder.
     #[bilrost(5)]
     pub since: WallTime,
 }
 
-/// Why a run no longer holds its chunk.
+/// The reason why a run no longer holds its chunk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Enumeration)]
 pub enum Release {
-    /// Its result has arrived, and is applied next.
+    /// The run's result has arrived, and is applied next.
     Reported = 0,
-    /// Its worker no longer lists it.
+    /// The run's worker no longer lists the run.
     Returned = 1,
-    /// Its worker was silent for too long, or has restarted.
+    /// The run was abandoned, because its worker was silent for too long or has restarted.
     GivenUp = 2,
 }
 
@@ -57,13 +59,14 @@ impl AcceptedJob {
         self.holders.keys().chain(self.gangs.keys()).copied()
     }
 
-    /// The chunks that have ended while their runs may go on.
+    /// The chunks that have ended while their runs may still continue.
     pub fn stopping(&self) -> impl Iterator<Item = u32> {
         let held = self.held_chunks();
         held.filter(|chunk| !self.open.contains(*chunk))
     }
 
-    /// In the order of the chunks. A chunk with a gang may have several.
+    /// Returns the holders of the chunks in `range`, in chunk order. A chunk with a gang may have
+    /// several holders.
     pub fn holders_in(&self, range: ChunkRange) -> impl Iterator<Item = (u32, &Holder)> {
         let plain = self.holders.range(range.first..);
         let members = self
@@ -82,7 +85,7 @@ impl AcceptedJob {
         holders.map(|(_, holder)| holder)
     }
 
-    /// Those of `holders_in` that may run: all but the candidates of gangs.
+    /// The `holders_in` that may be running: all except the candidates of gangs.
     pub fn started_holders(&self, range: ChunkRange) -> impl Iterator<Item = (u32, &Holder)> {
         self.holders_in(range)
             .filter(|(chunk, _)| !self.has_members() || self.started_gang(*chunk).is_some())
@@ -95,7 +98,7 @@ impl AcceptedJob {
         complement(range, held.into_iter().map(ChunkRange::one))
     }
 
-    /// The parts of `range` that the `lost` of a load balancer takes from this boot.
+    /// The parts of `range` that a load balancer's `lost` request can take from this boot.
     pub fn losable(&self, of: WorkerBoot, range: ChunkRange) -> Vec<ChunkRange> {
         let kept = self
             .started_holders(range)
@@ -103,8 +106,8 @@ impl AcceptedJob {
         complement(range, kept.map(|(chunk, _)| ChunkRange::one(chunk)))
     }
 
-    /// True if a silence of this length, which ends at `now`, gives the holder up. It has lasted
-    /// for the grace period.
+    /// True if the holder is abandoned after a silence of `silence_ms` that ends at `now`. The
+    /// silence has already lasted for the grace period.
     pub fn is_overdue(&self, chunk: u32, holder: &Holder, silence_ms: u64, now: WallTime) -> bool {
         let wait_ms = match self.gangs.get(&chunk).map(|gang| gang.started_at) {
             Some(None) => 0,
@@ -129,7 +132,7 @@ impl AcceptedJob {
     }
 
     /// Removes the holder of a chunk. Without a result, an open chunk gets a new attempt, so that
-    /// no two runs ever hold the same one.
+    /// no two runs ever hold the same attempt.
     pub fn release(
         &mut self,
         chunk: u32,

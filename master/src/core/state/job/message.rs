@@ -1,5 +1,5 @@
-//! The `submit_job` message of a job. The masters keep it as it came, until the job has ended and
-//! shrinks to a summary.
+//! The `submit_job` message of a job. The masters keep it unchanged until the job has ended, and
+//! later shrink it to a summary.
 
 use wire::job::{Input, JobAdditions, JobBody, JobCache, JobSpec};
 use wire::{DecodeError, FileId, FixedPart, JobId, Record, SubmitJob, ToMaster};
@@ -9,7 +9,7 @@ use super::super::consistency::require;
 use super::super::job_settings::JobSettings;
 use super::{AcceptedJob, Dependencies};
 
-/// Inputs of an ended job that are kept for display.
+/// Maximum number of an ended job's inputs that are kept for display.
 const INPUTS_KEPT_MAX: usize = 100;
 
 const DECODED: &str = "the message was decoded when the job was accepted";
@@ -129,8 +129,8 @@ impl AcceptedJob {
         fixed.frame(fixed.header.sender(), &kept)
     }
 
-    /// The `submit_job` message of a job that the masters derive from this one. It has the same
-    /// spec, byte for byte.
+    /// Builds the `submit_job` message of a job that the masters derive from this job. The derived
+    /// job has the same spec, byte for byte.
     pub fn frame_with(&self, job: JobId, additions: &JobAdditions) -> Vec<u8> {
         let (fixed, body) = self.message();
         let body = JobBody {

@@ -1,9 +1,9 @@
-//! Remains: outputs that are not the result of their chunk. They come from earlier attempts, from
-//! canceled runs, and from runs that have not ended.
+//! Partial outputs: outputs that are not the result of their chunk. They come from earlier
+//! attempts, from canceled runs, and from runs that have not ended.
 //!
-//! Remains never change the state of a chunk. They may arrive after the chunk or its job has ended,
-//! and after its record has moved to a segment. They are deleted some time after the end of the
-//! job.
+//! Partial outputs never change the state of a chunk. They may arrive after the chunk or its job
+//! has ended, and after its record has moved to a segment. They are deleted some time after the end
+//! of the job.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,16 +14,18 @@ use wire::{Cause, ChunkRange, ChunkState, DecodeError, FileId, NodeId};
 use super::super::results::{AcceptedResult, ResultRuns};
 use super::AcceptedJob;
 
-/// Maximum memory for the remains of one job, in bytes. Further remains are dropped.
+/// Maximum memory for the partial outputs of one job, in bytes. Further partial outputs are
+/// dropped.
 const BYTES_MAX: u64 = 16 << 20;
 
-/// The remains of one job.
+/// The partial outputs of one job.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct Remains {
     /// The records, by attempt. Each attempt of a chunk has at most one record.
     #[bilrost(1)]
     by_attempt: BTreeMap<u32, ResultRuns>,
-    /// The files that contain their outputs, or those that members have reported to their gangs.
+    /// The files that contain the partial outputs, or the outputs that members have reported to
+    /// their gangs.
     #[bilrost(tag(2), encoding(packed))]
     pub files: BTreeSet<FileId>,
 }
@@ -47,7 +49,7 @@ impl Remains {
         )
     }
 
-    /// Removes the remains of one attempt. Returns false if there were none.
+    /// Removes the partial outputs of one attempt. Returns false if there were none.
     fn drop(&mut self, chunk: u32, attempt: u32) -> bool {
         let Some(runs) = self
             .by_attempt
@@ -63,7 +65,7 @@ impl Remains {
         true
     }
 
-    /// The remains of the chunks in `range`, by chunk and attempt.
+    /// The partial outputs of the chunks in `range`, by chunk and attempt.
     pub fn read(&self, range: ChunkRange) -> Vec<AcceptedResult> {
         let mut read: Vec<AcceptedResult> = self
             .by_attempt
@@ -74,7 +76,7 @@ impl Remains {
         read
     }
 
-    /// Checks remains that were read from a snapshot.
+    /// Checks partial outputs that were read from a snapshot.
     pub fn restore(&mut self) -> Result<(), DecodeError> {
         self.by_attempt
             .values_mut()
@@ -91,7 +93,8 @@ fn replaces(new: &ChunkResult, known: &ChunkResult) -> bool {
 }
 
 impl AcceptedJob {
-    /// Removes and returns the files that contain neither remains nor the outputs of a member.
+    /// Removes and returns the files that contain neither partial outputs nor the outputs of a
+    /// member.
     pub fn drop_unused_files(&mut self) -> Vec<FileId> {
         let attempts = self.remains.by_attempt.values();
         let used: BTreeSet<FileId> = attempts
@@ -138,9 +141,9 @@ impl AcceptedJob {
             })
     }
 
-    /// Keeps the remains of these runs, and drops the partial outputs that were saved while they
-    /// ran. Call this after applying their results. Returns the number of changed chunks, and the
-    /// files that are no longer used.
+    /// Keeps the partial outputs of these runs, and drops the periodic saves that were made while
+    /// they ran. Call this after applying their results. Returns the number of changed chunks, and
+    /// the files that are no longer used.
     pub fn keep_remains(
         &mut self,
         worker: NodeId,

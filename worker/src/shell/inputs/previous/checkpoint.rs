@@ -1,8 +1,9 @@
-//! Which files of earlier attempts each member of a chunk gets. This file performs no I/O.
+//! Decides which files of earlier attempts each member of a chunk gets. This module performs no
+//! I/O.
 //!
-//! Of each name, a member gets the newest file that it has written itself, and otherwise the newest
-//! of the others. So one rank may save for all, or each for itself. A chunk without `--nodes` has one
-//! member.
+//! For each name, a member gets the newest file that it wrote itself, or else the newest file that
+//! another member wrote. So one rank may save a checkpoint for all, or each rank may save its own.
+//! A chunk without `--nodes` has one member.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -13,11 +14,11 @@ use wire::view::{DELETED_PREVIOUS, is_outside_result};
 
 use crate::listing::Placed;
 
-/// What one member has left in one attempt.
+/// The partial outputs of one member in one attempt.
 #[derive(Default)]
 pub(super) struct Remains {
     pub files: Vec<Placed>,
-    /// The earlier files and directories of which it has deleted its copy.
+    /// The files and directories of earlier attempts whose copies the member has deleted.
     deleted: Vec<Vec<u8>>,
 }
 
@@ -56,7 +57,7 @@ pub(super) struct Checkpoint {
 #[derive(Default)]
 struct Member {
     written: BTreeMap<Vec<u8>, Version>,
-    /// The last attempt in which it has deleted each name.
+    /// For each name, the last attempt in which the member deleted it.
     deleted: BTreeMap<Vec<u8>, usize>,
 }
 
@@ -74,9 +75,10 @@ impl Checkpoint {
         }
     }
 
-    /// Adds the next attempt, by rank.
+    /// Adds the next attempt. `attempt` is indexed by rank.
     pub fn add(&mut self, mut attempt: Vec<Remains>) {
-        // A copy of another member's file would hide the newer versions of that.
+        // Drop unchanged copies of another member's files, because they would hide that member's
+        // newer versions.
         for (rank, remains) in attempt.iter_mut().enumerate() {
             let given = self.versions_for(rank);
             remains.files.retain(|(name, entry, _)| {
@@ -91,7 +93,8 @@ impl Checkpoint {
         self.attempt_count += 1;
     }
 
-    /// The files for a member. If one lies below the name of another, the earlier in the list wins.
+    /// The files for a member. If one file's path is below another's, the earlier one in the list
+    /// wins.
     pub fn files_for(&self, rank: usize) -> Vec<&Placed> {
         let mut versions: Vec<&Version> = self.versions_for(rank).into_values().collect();
         versions.sort_by_key(|version| version.precedence(rank));
@@ -154,13 +157,13 @@ impl Member {
 }
 
 impl Version {
-    /// The least comes first.
+    /// A sort key. The version with the smallest key is preferred.
     fn precedence(&self, reader: usize) -> impl Ord + use<> {
         (self.rank != reader, Reverse(self.attempt), self.rank)
     }
 }
 
-/// The beginnings of a name that end before one of these bytes.
+/// Returns the prefixes of a name that end before one of the `separators`.
 fn stems<'a>(name: &'a [u8], separators: &'a [u8]) -> impl Iterator<Item = &'a [u8]> {
     let ends = (0..name.len()).filter(|at| separators.contains(&name[*at]));
     ends.map(|end| &name[..end])

@@ -1,4 +1,5 @@
-//! Finds what differs between the copies of a job: wrong outputs, and chunks without a majority.
+//! Finds the differences between the redundant runs of a job: wrong outputs, and chunks without a
+//! majority.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,13 +9,13 @@ use client::report::Failure;
 use wire::record::{ChunkRecord, JobRecord};
 use wire::{Cause, FileAddress, OutputStream};
 
-/// Number of a job's first chunks among which an example is looked for, at a time.
+/// Number of chunks that are read at a time while searching for an example.
 const PAGE_CHUNKS: u32 = 1_000;
 
-/// Describes how the kept copies of a job differ, in one line for each finding. `None` if it has
-/// no kept copies.
+/// Describes how the kept redundant runs of a job differ, with one line for each finding. Returns
+/// `None` if no redundant runs were kept.
 pub fn of_job(connection: &mut Connection, job: &JobRecord) -> Result<Option<String>, Failure> {
-    // Its owner may have deleted a copy.
+    // The owner may have deleted a redundant run.
     let numbers = job.kept_copies.iter();
     let copies: Vec<JobRecord> = numbers
         .filter_map(|number| connection.job(&number.to_string()).ok())
@@ -41,7 +42,7 @@ pub fn of_job(connection: &mut Connection, job: &JobRecord) -> Result<Option<Str
     Ok(Some(lines.join("\n")))
 }
 
-/// Describes a chunk of a copy whose output the other copies have outvoted.
+/// Describes a chunk of a redundant run whose output was outvoted by the other runs.
 fn describe_wrong(
     connection: &mut Connection,
     job: &JobRecord,
@@ -155,7 +156,7 @@ fn first_disputed(connection: &mut Connection, job: &JobRecord) -> Result<Option
     Ok(None)
 }
 
-/// What is compared of a run, by name. Each value stands for the content.
+/// The compared parts of a run, by name. Each value identifies the content of its part.
 fn parts_of(
     connection: &mut Connection,
     run: &ChunkRecord,

@@ -46,7 +46,7 @@ impl ExplainCommand {
     }
 }
 
-/// Returns the explanation as JSON, and for people.
+/// Returns the explanation as JSON and as text.
 fn explain(connection: &mut Connection, job: &JobRecord) -> Result<(Value, String), Failure> {
     let reason = connection.wait_reason(job)?;
     let failures = connection.failures(job)?;

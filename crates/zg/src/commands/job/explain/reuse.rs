@@ -1,7 +1,7 @@
-//! Says how many chunks of a cached job were reused, and why the others ran.
+//! Reports how many chunks of a cached job were reused, and why the others ran.
 //!
-//! A result names the read that had changed. A key does not say what it was made of, so the other
-//! reasons come from comparing the definitions of two jobs.
+//! A result records which read had changed. A cache key does not reveal its components, so the
+//! other reasons are found by comparing the definitions of two jobs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,17 +19,18 @@ use wire::result::ChunkResult;
 use wire::stream::ClientStdin;
 use wire::view::ViewRoot;
 
-/// Number of chunks whose records are read. The others count like the last of them.
+/// Maximum number of chunks whose records are read. The remaining chunks are assumed to have the
+/// same reason as the last one read.
 const RECORDS_MAX: usize = 200;
 
 /// Why a chunk ran.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum RunReason {
-    /// Each chunk may have another file or part that has changed.
+    /// A file or other part has changed, possibly a different one for each chunk.
     Changed,
     New,
     Gone,
-    /// What had to be compared was not sent, or is too large.
+    /// The data needed for the comparison was not uploaded, or is too large.
     Unknown,
     Other(String),
 }
@@ -145,10 +146,10 @@ impl Reuse {
     }
 }
 
-/// A reason, and what it is about.
+/// A reason, and the name of the file or option that it concerns.
 type NamedReason = (RunReason, Option<String>);
 
-/// Finds out from the records of results which read had changed.
+/// Determines from the result records which read had changed.
 #[derive(Default)]
 struct MissReader {
     count: usize,
@@ -157,7 +158,7 @@ struct MissReader {
 }
 
 impl MissReader {
-    /// `None` if no earlier result had the key of this one.
+    /// Returns `None` if no earlier result had the same cache key.
     fn reason(
         &mut self,
         connection: &mut Connection,
@@ -193,11 +194,11 @@ struct JobComparison {
     /// The index and state of each chunk of the earlier job, by its row, or by its number if it has
     /// no table.
     counterparts: BTreeMap<Vec<u8>, (u32, ChunkState)>,
-    /// The files of the jobs, earlier and now.
+    /// The files of the earlier job and of this job.
     files: Option<(SentFiles, SentFiles)>,
 }
 
-/// What two chunks with the same work share, besides their inputs.
+/// The identity that two chunks with the same work share, apart from their inputs.
 fn identity(row: &TableRow, number: u64) -> Vec<u8> {
     if row.0.is_empty() {
         number.to_string().into()
@@ -304,7 +305,7 @@ impl JobComparison {
         (reason, Some(name))
     }
 
-    /// Why a chunk that the earlier job had too has another key, by its index.
+    /// Returns why the chunk with this index has a different cache key than in the earlier job.
     fn reason(&self, chunk: u32) -> Result<NamedReason, Failure> {
         let number = self.draft.spec.array.number(chunk);
         let row = self.table.row(number)?;

@@ -1,4 +1,5 @@
-//! Finds out before any work whether the results of jobs can go where `--get` says.
+//! Checks, before any work starts, that the results of jobs can be written to the `--get`
+//! destination.
 
 use client::report::Failure;
 use client::{Connection, JobDraft, ResultDirectoryNames};
@@ -8,7 +9,7 @@ use terminal::output::Output;
 use wire::ResultNaming;
 use wire::job::{as_path, is_url};
 
-/// `jobs` are one job, or all of a graph. Their tables are stored.
+/// `jobs` is a single job, or all jobs of a graph. Their tables must be stored.
 pub fn check_target(
     connection: &mut Connection,
     output: &Output,

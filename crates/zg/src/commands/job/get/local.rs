@@ -1,8 +1,9 @@
 //! The local directory that results are written to.
 //!
-//! A directory that a get has made takes any result. In one of the user's own, a result stays within
-//! the project, keeps out of `.git`, and is no link to another place. The last two always hold for
-//! results from the workers of other accounts.
+//! Any result may be written to a directory that `zg job get` created. In the user's own
+//! directories, a result must stay within the project, must not be inside `.git`, and must not be a
+//! symlink to another location. The last two rules always apply to results from other accounts'
+//! workers.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -30,24 +31,25 @@ use wire::{EntryKind, JobId};
 
 use super::{GetOptions, GetReport};
 
-/// Its directory is created with the first result.
+/// The directory is created when the first result is written.
 pub(super) struct LocalResults {
     path: PathBuf,
     /// The number of the job or graph.
     number: u64,
-    /// False if the name comes from the job, so that it must not lead through a link.
+    /// False if the directory name comes from the job. The path must then not follow a symlink.
     is_chosen: bool,
     is_forced: bool,
-    /// True if the job is the user's. Only then are its paths those of this computer.
+    /// True if the job belongs to the user. Only then do its paths refer to this computer.
     is_own: bool,
-    /// True once a job has had results from the worker of another account.
+    /// True once a job has results from another account's worker.
     is_foreign: bool,
-    /// The permission bits that no result gets.
+    /// The permission bits that are cleared on every result.
     masked: u32,
-    /// The job whose results are being written, and what it saw, if that is needed and still there.
+    /// The job whose results are being written, and the files that it saw, if they are needed and
+    /// still stored.
     sent: Option<(JobId, Option<Arc<SentFiles>>)>,
     known: Option<Destination>,
-    /// The same for the top of the project, if the directory lies below that.
+    /// The destination state for the project root, if the directory is below the root.
     known_above: Option<Destination>,
     made: ResultDirectories,
     pub fetched: Fetched,
@@ -58,18 +60,18 @@ pub(super) struct LocalResults {
     refused: BTreeSet<PathBuf>,
     /// The directories to which replaced files may have been moved.
     replaced: BTreeSet<PathBuf>,
-    /// The files that were in the directory before, and are no results so far.
+    /// The files that were already in the directory, and have not matched any result so far.
     leftovers: BTreeSet<PathBuf>,
 }
 
-/// A page of results, by where they go.
+/// A page of results, grouped by destination.
 #[derive(Default)]
 struct SortedResults {
-    /// To a directory that a get makes or has made.
+    /// Results for a directory that `zg job get` creates or has created.
     refreshed: Vec<ResultEntry>,
-    /// To the user's own directory.
+    /// Results for the user's own directory.
     own: Vec<ResultEntry>,
-    /// To other parts of the project, with paths relative to that.
+    /// Results for other parts of the project, with paths relative to the project root.
     above: Vec<ResultEntry>,
 }
 
@@ -85,7 +87,7 @@ impl LocalResults {
             is_chosen: directory.is_some(),
             path: match directory {
                 Some(directory) => directory,
-                // Another account must not decide which directory of this person is written to.
+                // Another account must not decide which of the user's directories is written to.
                 None if !is_own => format!("job-{}", found.number).into(),
                 None => OsStr::from_bytes(&directory_of(found)).into(),
             },
@@ -93,7 +95,7 @@ impl LocalResults {
             is_forced: options.force,
             is_own,
             is_foreign: false,
-            // Another account must not decide who may use this person's files either.
+            // Another account must not decide who may access the user's files either.
             masked: if is_own { 0 } else { umask() },
             sent: None,
             known: None,
@@ -108,7 +110,7 @@ impl LocalResults {
         })
     }
 
-    /// True if a directory does not exist yet, or a get has made it.
+    /// True if a directory does not exist yet, or `zg job get` created it.
     fn is_made(&self, path: &Path) -> bool {
         let found = path
             .canonicalize()
@@ -116,7 +118,8 @@ impl LocalResults {
         found.map_or(true, |(found, real)| self.made.contains(&real, &found))
     }
 
-    /// The directories at and just below this one that earlier gets may have made for chunks.
+    /// The directories at and just below this one that an earlier `zg job get` may have created for
+    /// chunks.
     fn earlier_directories(&self) -> Vec<PathBuf> {
         if self.is_made(&self.path) {
             return vec![PathBuf::new()];
@@ -133,7 +136,8 @@ impl LocalResults {
         names.map(PathBuf::from).collect()
     }
 
-    /// Remembers the files that earlier gets have left, to name those that are no results.
+    /// Records the files left by an earlier `zg job get`, in order to report those that are not
+    /// results of this job.
     pub(super) fn look_for_leftovers(&mut self) {
         let mut open = self.earlier_directories();
         while let Some(directory) = open.pop() {
@@ -204,7 +208,7 @@ impl LocalResults {
             .as_ref()
             .is_none_or(|(known, _)| *known != job.job)
         {
-            // If its files are gone, all local ones count as the user's own.
+            // If the job's files have been deleted, all local files count as the user's own.
             let sent = (!is_new).then(|| connection.answered_files(job));
             let sent = sent.transpose()?.flatten();
             self.sent = Some((job.job, sent.map(Arc::new)));
@@ -254,7 +258,7 @@ impl LocalResults {
         Ok(())
     }
 
-    /// Opens the directory, which it creates if that is needed. Also returns its real path.
+    /// Opens the directory, creating it if necessary. Also returns its real path.
     fn open(&self) -> std::io::Result<(DirectoryHandle, PathBuf)> {
         let root = if self.is_chosen {
             std::fs::create_dir_all(&self.path)?;
@@ -441,7 +445,7 @@ impl Drop for LocalResults {
     }
 }
 
-/// The name of the directory that a result has for its chunk, or for its job in a graph.
+/// The name of the directory of a result's chunk, or of its job in a graph.
 fn own_directory(result: &ResultEntry) -> Option<&OsStr> {
     let top = as_path(&result.path).iter().next();
     top.filter(|_| result.path != result.entry.name)
@@ -449,7 +453,7 @@ fn own_directory(result: &ResultEntry) -> Option<&OsStr> {
 
 /// True if a result may be written to the path `inner` of the project.
 fn is_harmless(result: &ResultEntry, inner: &Path, project: &Path) -> bool {
-    // These decide what runs here, and what leaves this computer.
+    // These files control which code runs on this computer, and which files are uploaded from it.
     let is_kept = |name: &OsStr| {
         [".git", ZG_IGNORE]
             .iter()
@@ -462,7 +466,7 @@ fn is_harmless(result: &ResultEntry, inner: &Path, project: &Path) -> bool {
         return true;
     }
 
-    // After a name, which may be a link, `..` could lead anywhere.
+    // After a path component that may be a symlink, `..` could lead anywhere.
     let target = as_path(&result.entry.target);
     let components = target.components();
     let mut after_name = components.skip_while(|it| !matches!(it, Component::Normal(_)));

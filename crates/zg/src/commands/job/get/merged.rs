@@ -1,4 +1,4 @@
-//! `--merge`: the results of all chunks, by their names within their chunks.
+//! `--merge`: combines the results of all chunks, using their paths within each chunk.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -10,7 +10,7 @@ use wire::{EntryKind, JobId};
 #[derive(Default)]
 pub(super) struct MergedResults {
     results: BTreeMap<Vec<u8>, (JobId, ResultEntry)>,
-    /// The names of which chunks have different files, each with the reason.
+    /// The names for which chunks have different files, each with the reason.
     conflicts: BTreeMap<Vec<u8>, String>,
 }
 
@@ -28,8 +28,8 @@ impl MergedResults {
         }
     }
 
-    /// Returns the results of each job, with their names as their paths. Adds the others to
-    /// `conflicts`.
+    /// Returns the results of each job, with their names as their paths. Conflicting results are
+    /// added to `conflicts` instead.
     pub(super) fn finish(
         mut self,
         conflicts: &mut Vec<(Vec<u8>, String)>,

@@ -30,14 +30,20 @@ use merged::MergedResults;
 
 /// Copy the result files of a job to this machine, or to a URL
 ///
-/// For an array, each chunk has a directory, which is named after its row or its number. A local file is replaced only if it equals what the job
-/// saw, or if an earlier get wrote it to a directory of its own. Any other is kept, and the exit code
-/// is 1. A new directory also gets what chunks wrote outside their working directory, in .zg/root.
+/// For an array, each chunk gets its own directory, named after its row or its number.
+///
+/// A local file is replaced only if it is the same as the file that the job saw, or if an earlier
+/// `zg get` wrote it into a directory that `zg get` created. Any other file is kept, and the exit
+/// code is 1.
+///
+/// If the destination is a new directory, files that chunks wrote outside their working directory
+/// are copied to .zg/root inside it.
 #[derive(Args)]
 pub struct GetCommand {
     #[command(flatten)]
     selection: Selection,
-    /// Directory or URL, which may end in columns such as out/{sample} [default: the name of the job, or job-NUMBER]
+    /// Destination directory or URL; it may end in columns, as in out/{sample} [default: the name
+    /// of the job, or job-NUMBER]
     directory: Option<PathBuf>,
     #[command(flatten)]
     options: GetOptions,
@@ -60,9 +66,9 @@ impl GetCommand {
 
 #[derive(Args, Clone, Copy, Default)]
 pub struct GetOptions {
-    /// Put the files of all chunks into the directory itself, instead of one directory for each
+    /// Put the files of all chunks into one directory, instead of one directory per chunk
     ///
-    /// If two chunks have different files of the same name, that file is not written.
+    /// If two chunks have different files with the same name, that file is not written.
     #[arg(long)]
     pub merge: bool,
     /// Replace local files with results, even if you have changed them

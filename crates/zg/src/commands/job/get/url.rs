@@ -1,4 +1,5 @@
-//! A get whose destination is a URL: transfers write the results, without this machine.
+//! `zg job get` with a URL as its destination. Transfer jobs write the results, without involving
+//! this machine.
 
 use client::report::Failure;
 use client::selected::parts_of;

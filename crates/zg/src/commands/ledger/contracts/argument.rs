@@ -13,7 +13,7 @@ use super::table::{CommandSpec, Operation};
 /// The contract of the market's token.
 const TOKEN_CONTRACT: &str = "zgtoken";
 
-/// The arguments of lists and views that name an account.
+/// The arguments of ledger lists and views that name an account.
 const ACCOUNT_FILTERS: [&str; 9] = [
     "to",
     "account",

@@ -48,7 +48,7 @@ fn workers(agreement: &Value) -> &[Value] {
     agreement["workers"].as_array().map_or(&[], Vec::as_slice)
 }
 
-/// The letters that ask all workers of an agreement for their endpoints.
+/// The letters that request the endpoints of all workers of an agreement.
 pub fn endpoint_requests(
     connection: &mut Connection,
     account: &SigningAccount,

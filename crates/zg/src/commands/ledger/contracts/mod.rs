@@ -1,6 +1,7 @@
-//! The ledger commands: `zg task`, those below `zg ledger`, and the offers of `zg node`.
+//! The ledger commands: `zg task`, the subcommands of `zg ledger`, and the offer commands of `zg
+//! node`.
 //!
-//! Each command is a line in `table.rs`; its arguments are those of its action in `ledger::action`.
+//! Each command is a line in `table.rs`, and has the arguments of its action in `ledger::action`.
 
 mod argument;
 mod letter;
@@ -27,14 +28,14 @@ use table::{CommandGroup, CommandSpec, GROUPS, List, OF_NODES, OF_TASKS, Operati
 /// The environment variable that names the account that signs.
 const ACCOUNT_VARIABLE: &str = "ZG_ACCOUNT";
 
-/// A ledger command as given on the command line. `P` is where it stands.
+/// A ledger command as given on the command line. `P` is its position in the command tree.
 pub struct LedgerSubcommand<P> {
     spec: &'static CommandSpec,
     matches: ArgMatches,
     place: PhantomData<P>,
 }
 
-/// A place in the tree of commands, with the ledger commands that it has.
+/// A position in the command tree, with the ledger commands that appear there.
 pub trait CommandPlace {
     const GROUPS: &[CommandGroup] = &[];
     const COMMANDS: &[CommandSpec] = &[];
@@ -236,7 +237,7 @@ fn act(context: &Context, kind: Kind, name: Name, arguments: Map<String, Value>)
         "ok": true, "height": height, "epoch": epoch, "seq": seq, "replayed": is_replayed, "result": result,
     });
     context.output.object(value, || match kind {
-        // The offer is made, even if it cannot be read back.
+        // The offer has been made, even if it cannot be read back.
         Kind::OfferNode | Kind::RegisterMarketWorker => {
             describe_offer(&mut connection, name, &result["index"]).unwrap_or_else(|| "done".into())
         }
@@ -257,7 +258,7 @@ fn act(context: &Context, kind: Kind, name: Name, arguments: Map<String, Value>)
     Ok(is_refused.into())
 }
 
-/// Says whom the seller's offer with this index serves, and at which price.
+/// Describes the seller's offer with this index: which accounts it serves, and at what price.
 fn describe_offer(connection: &mut Connection, seller: Name, index: &Value) -> Option<String> {
     let path = format!("market/workers?account={seller}");
     let offers = connection.view_all(&path).ok()?;
@@ -384,7 +385,7 @@ mod tests {
         TestCli::try_parse_from(std::iter::once("zg").chain(words)).map(|cli| cli.command)
     }
 
-    /// The arguments of a line that alice signs.
+    /// Returns the arguments of a command line that is signed by alice.
     fn arguments_of(line: &str) -> Value {
         let LedgerSubcommand { spec, matches, .. } =
             parse(line).unwrap_or_else(|error| panic!("{line}: {error}"));

@@ -22,8 +22,8 @@ pub struct SigningAccount {
 }
 
 impl SigningAccount {
-    /// Loads the key of an account. If it is the account of this login, or that of the operators
-    /// for one of them, a missing key is made and authorized first.
+    /// Loads the key of an account. A missing key is created and authorized first if the account
+    /// belongs to this login, or if it is the operators' account and the user is an operator.
     pub fn open(connection: &mut Connection, name: Name) -> Result<Self, Failure> {
         let dir = connection.cluster().dir.clone();
         let own = connection.ask(&GetOwnAccount)?;
@@ -112,8 +112,8 @@ impl SigningAccount {
     }
 }
 
-/// Gives amounts such as `50 ZIG` all decimals of their token. The ledger reports whatever else is
-/// wrong with them.
+/// Pads amounts such as `50 ZIG` to the number of decimals of their token. The ledger reports any
+/// other problems with them.
 fn add_decimals(connection: &mut Connection, kind: Kind, arguments: &mut Map<String, Value>) {
     let contract = ["contract", "tokencontract"]
         .iter()
@@ -188,7 +188,8 @@ pub fn encode(kind: Kind, arguments: &Map<String, Value>) -> Result<Vec<u8>, Fai
     action::encode(kind, arguments).map_err(|rejection| Failure::from(rejection).exit(2))
 }
 
-/// Replaces the names of files by their contents. An `order` stands for the file with its JSON.
+/// Replaces file names with the files' contents. An `order` is the name of a file with the order's
+/// JSON.
 fn read_files(arguments: &mut Map<String, Value>) -> Result<(), Failure> {
     if let Some(content) = arguments.get_mut("content") {
         *content = base64(&read(&plain(content))?).into();
@@ -217,8 +218,9 @@ fn read(path: &str) -> Result<Vec<u8>, Failure> {
     Ok(bytes)
 }
 
-/// Creates a key, and registers an account for it or adds it to the account of this login. The key
-/// is kept on disk, so a lost answer does not matter: repeating the call finds the same account.
+/// Creates a key, and either registers an account for it or adds it to this login's account. The
+/// key is kept on disk, so a lost response does not matter: repeating the call finds the same
+/// account.
 pub fn register(
     connection: &mut Connection,
     name: Name,

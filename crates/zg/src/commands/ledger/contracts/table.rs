@@ -1,5 +1,5 @@
-//! The table of all ledger commands: `zg task`, those below `zg ledger`, and the offers of
-//! `zg node`.
+//! The table of all ledger commands: `zg task`, the subcommands of `zg ledger`, and the offer
+//! commands of `zg node`.
 //!
 //! A new ledger action needs a line here, and its arguments in `ledger::action`.
 
@@ -114,21 +114,21 @@ pub const OF_TASKS: [CommandSpec; 7] = [
     act("run", Kind::RunTask, "task_id command", "Run a task as a new job"),
     act("refresh", Kind::RefreshTask, "task_id repository",
             "Import the image of a task again, or replace it; on failure, the old image is kept"),
-    act("remove", Kind::RemoveTask, "task_id", "Remove a task; the results of its runs stay"),
+    act("remove", Kind::RemoveTask, "task_id", "Remove a task; the results of its runs are kept"),
     act("set-status", Kind::SetTaskStatus, "task_id status", "Set a task's status (run by gateways)"),
 ];
 
 #[rustfmt::skip]
 pub const OF_NODES: [CommandSpec; 2] = [
-    act("offer", Kind::OfferNode, "node", "Offer a worker of yours to other accounts, or replace its offer"),
-    act("withdraw", Kind::UnregisterMarketWorker, "node", "Withdraw the offer of a worker; its leases go on"),
+    act("offer", Kind::OfferNode, "node", "Offer one of your workers to other accounts, or replace its offer"),
+    act("withdraw", Kind::UnregisterMarketWorker, "node", "Withdraw the offer of a worker; existing rentals continue"),
 ];
 
 #[rustfmt::skip]
 pub const GROUPS: [CommandGroup; 5] = [
     CommandGroup { name: "account", about: "Manage accounts, their permissions and their balances", commands: &[
         CommandSpec { name: "add", operation: Operation::OpenAccount, positional: "account",
-            about: "Create a key and register an account for it; repeating it changes nothing" },
+            about: "Create a key and register an account for it; safe to repeat" },
         act("register", Kind::RegisterAccount, "account pubkey", "Register an account for an existing public key"),
         act("roles", Kind::SetRoles, "account roles", "Set the roles of an account; without ROLES, show them"),
         act("grant", Kind::GrantCode, "code", "Allow a contract to spend from an account"),
@@ -162,7 +162,7 @@ pub const GROUPS: [CommandGroup; 5] = [
             "Connect the registry contract, which pays for recorded work; `x` disconnects it"),
         view("registry", Show("contracts/jobs/reg"), "Show the connected registry contract"),
         act("add-worker", Kind::RegisterWorker, "worker researcher", "Add a researcher's worker, and admit its node"),
-        act("remove-worker", Kind::DeleteWorker, "worker researcher", "Dismiss the nodes of a worker, or else remove it"),
+        act("remove-worker", Kind::DeleteWorker, "worker researcher", "Dismiss a worker's nodes, or remove the worker if it has none"),
         act("add-dispatcher", Kind::RegisterDispatcher, "dispatcher researcher", "Set the dispatcher that a protocol pays"),
         act("remove-dispatcher", Kind::DeleteDispatcher, "dispatcher researcher", "Remove a protocol's dispatcher"),
         act("add-job", Kind::NewJob, "researcher worker time", "Record a job of a worker"),
@@ -178,7 +178,7 @@ pub const GROUPS: [CommandGroup; 5] = [
         act("push-cold", Kind::PushCold, "shard file digest", "Move the records of a shard to a stored file"),
         act("load-cold", Kind::LoadCold, "shard file content", "Load the records of a shard from a stored file"),
     ] },
-    CommandGroup { name: "market", about: "Offer and buy the time of workers", commands: &[
+    CommandGroup { name: "market", about: "Sell and buy time on workers", commands: &[
         act("register", Kind::RegisterMarketWorker, "name", "Offer a worker at a price per block; an existing offer keeps its buyers"),
         act("price", Kind::ChangePrice, "price", "Change the price of an offer"),
         act("leave", Kind::UnregisterMarketWorker, "", "Withdraw an offer"),
@@ -186,10 +186,10 @@ pub const GROUPS: [CommandGroup; 5] = [
             "account node >cpus >memory >disk >cpu_price >price to busy >uptime >reputation/score node_id"), "List all offers"),
         view("worker", Show("market/workers/{account}"), "Show an offer and the worker's reputation"),
         CommandSpec { name: "quote", operation: Operation::Quote, positional: "length",
-            about: "Show what workers and their testers would cost" },
-        act("buy", Kind::BuyContract, "length value", "Buy the time of workers"),
-        act("extend", Kind::ExtendAgreement, "agreement length", "Add blocks to an agreement"),
-        act("end", Kind::EndAgreement, "agreement", "End an agreement that you have bought, or your own part in one"),
+            about: "Show the price of workers and their testers" },
+        act("buy", Kind::BuyContract, "length value", "Buy time on workers"),
+        act("extend", Kind::ExtendAgreement, "agreement length", "Extend an agreement by a number of blocks"),
+        act("end", Kind::EndAgreement, "agreement", "End an agreement that you bought, or leave one"),
         view("agreements", List("market/agreements", "client worker tester state",
             "address client state >redundancy >price >start >end >escrow"), "List all agreements"),
         view("agreement", Show("market/agreements/{agreement}"), "Show an agreement"),
@@ -200,7 +200,7 @@ pub const GROUPS: [CommandGroup; 5] = [
             "Accept an agreement (run by its workers)"),
         act("ports", Kind::SetPorts, "agreement dtport port", "Change a worker's ports in an agreement"),
         view("check", Show("market/check"), "Show the command that workers and testers run as a check"),
-        act("set-check", Kind::SetCheck, "command", "Set that command; its input is $CHECK_SEED (run by operators)"),
+        act("set-check", Kind::SetCheck, "command", "Set the check command; its input is $CHECK_SEED (run by operators)"),
     ] },
     CommandGroup { name: "reservation", about: "Reserve capacity of nodes for workloads", commands: &[
         act("add", Kind::RegisterReservation, "json", "Create and sign a reservation from a JSON file"),
@@ -211,7 +211,7 @@ pub const GROUPS: [CommandGroup; 5] = [
         act("sign-provision", Kind::SignProvision, "reservation_id", "Approve the provisioning of a reservation"),
         act("sign-farmer", Kind::SignFarmer, "reservation_id", "Accept an order (run by the nodes' owner)"),
         act("sign-delete", Kind::SignDelete, "reservation_id", "Withdraw an unsigned order, or approve ending a reservation early"),
-        act("extend", Kind::ExtendReservation, "reservation_id seconds", "Move the end of a reservation"),
+        act("extend", Kind::ExtendReservation, "reservation_id seconds", "Extend a reservation"),
         view("workloads", List("reservations/workloads", "node_id epoch",
             "workload_id type user >created >duration to_delete"),
             "List the workloads that nodes have to deploy or delete"),
