@@ -1,4 +1,4 @@
-# What the services of all three folders have in common.
+# Settings shared by the services of all three directories.
 
 services:
   process:
@@ -13,7 +13,7 @@ services:
     environment:
       ZG_CLUSTER: /srv/zg
 
-  # Makes a cluster of this machine alone, unless the files of one are here already.
+  # Creates a single-machine cluster, unless cluster files already exist.
   cluster:
     extends:
       service: process

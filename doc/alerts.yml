@@ -38,7 +38,7 @@ groups:
         expr: max(ziggurat_master_files_short) > 0
         for: 1h
         annotations:
-          summary: "{{ $value }} files have too few copies. See `zg status` and `zg node list`."
+          summary: "{{ $value }} files have too few replicas. See `zg status` and `zg node list`."
       - alert: ZigguratDiskAlmostFull
         expr: ziggurat_disk_free_bytes < 0.05 * ziggurat_disk_size_bytes
         for: 5m

@@ -13,7 +13,7 @@ pytest.register_assert_rewrite("lab")
 from lab import KINDS, Cluster, Host, TimedOut, capabilities  # noqa: E402
 from lab.software import copy_file, copy_programs  # noqa: E402
 
-# The report of a failed test shows so many lines of each log.
+# The report of a failed test shows this many lines of each log.
 LOG_LINES = 20
 
 
@@ -120,7 +120,7 @@ def cluster(request, kind, start_cluster):
 
 @pytest.fixture
 def ann(cluster):
-    """An ordinary user of `cluster`, in an empty project folder of a new home."""
+    """An ordinary user of `cluster`, in an empty project directory of a new home."""
     with cluster.login("ann").session(cluster.operator) as ann:
         yield ann
     shutil.rmtree(ann.home)

@@ -1,4 +1,4 @@
-"""From bucket to bucket, on a real server of S3, as a user who has only `~/.aws`."""
+"""From bucket to bucket, on a real S3 server, as a user who has only `~/.aws`."""
 
 import hashlib
 import json
@@ -114,7 +114,7 @@ def test_a_growing_set_leaves_one_result_for_each_object(ann, store):
     objects = store.read("out")
     assert objects.pop("_zg_manifest") and objects == expected
 
-    ann.notes(line.replace("*", "1[1-9]"), "no results of this job: days/10.csv/10.res")
+    ann.notes(line.replace("*", "1[1-9]"), "not results of this job: days/10.csv/10.res")
     ann.fails("zg run --input s3://lab/days -- true", "cannot list")
 
 
@@ -195,7 +195,7 @@ def test_keys_reach_only_transfers_and_a_refusal_comes_before_the_work(ann, stor
 
 
 def test_a_job_that_waits_for_room_says_so(ann, store):
-    """This leaves little room, so it comes last."""
+    """This leaves little disk space, so it comes last."""
     ann.ok("zg job remove $(zg -q list --all | paste -sd,)")
     script = "head -c 8M /dev/urandom > random"
     number = ann.ok(f"zg -q submit --array 1-{ROOM_MIB // 3} --shell '{script}'").strip()

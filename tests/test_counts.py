@@ -204,5 +204,5 @@ def test_an_idle_worker_sends_only_heartbeats(cluster):
         time.sleep(5)
 
     # It has two connections to storage for files, and one for streams. Each has a ping and its
-    # answer every 15 s.
+    # reply every 15 s.
     assert traffic.pings <= 6 * (1 + traffic.seconds // 15)

@@ -13,7 +13,7 @@ import pytest
 from lab import REPOSITORY, Cluster, CommandFailed, Machine, TimedOut, until
 
 MB = 1_000_000
-# Runs a job on a cluster, prints the processes and folders of its machines, and waits.
+# Runs a job on a cluster, prints the processes and directories of its machines, and waits.
 OWNER = """
 import pathlib, sys, lab
 with lab.Cluster(pathlib.Path(sys.argv[1]), workers=1, delay=0) as cluster:

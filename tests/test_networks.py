@@ -1,4 +1,4 @@
-"""Servers with several networks, or only IPv6: peers use the address that answers."""
+"""Servers with several networks, or only IPv6: peers use the address that responds."""
 
 import subprocess
 from contextlib import ExitStack

@@ -42,7 +42,7 @@ def run(ann, script, options=""):
 
 
 def submit(ann, script, options, ready):
-    """Returns the job when its output has the word `ready` so many times."""
+    """Returns the job when its output has the word `ready` this many times."""
     ann.write({"job.sh": f"#!/bin/bash\n{script}\n"})
     job = ann.ok(f"zg -q submit --nodes 2 {options} ./job.sh").strip()
     until("it is ready", lambda: ann.run(f"zg logs {job}").output.count("ready") == ready)

@@ -1,4 +1,4 @@
-"""Preemption, backfill and kept GPUs, as ordinary users on another machine see them."""
+"""Preemption, backfill and reserved GPUs, as ordinary users on another machine see them."""
 
 import pytest
 

@@ -46,7 +46,7 @@ def start(cluster, ann):
 
 def finish(ann, job):
     until("the workers are back", lambda: len(ann.nodes("worker")) == 2)
-    # Time for a frozen run to get the leader's answer.
+    # Time for a frozen run to get the leader's reply.
     time.sleep(2)
 
     ann.ok(f"touch go; zg wait {job}")

@@ -18,7 +18,7 @@ connection.request("GET", url.path, headers=dict(it.split(":") for it in sys.arg
 response = connection.getresponse()
 print(response.status, response.read().decode())
 """
-# Answers nothing, and prints what it receives.
+# Never responds, and prints what it receives.
 LISTEN = """#!/usr/bin/python3
 import socket
 listener = socket.create_server(("127.0.0.1", 8123))

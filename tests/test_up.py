@@ -38,7 +38,7 @@ def forget_cluster(ann):
 
 
 def lines_of(output):
-    """What `zg up` or `zg down` says about each machine."""
+    """The output of `zg up` or `zg down` for each machine."""
     return dict(re.findall(r"^(\S+): (.*)", output, re.M))
 
 
@@ -100,7 +100,7 @@ def test_a_second_run_adds_machines_and_mends_what_is_lost(start_site):
         lambda: not ann.json("status", "status")["files_short_of_copies"],
     )
 
-    # The founder loses its disk, and another machine everything in its home.
+    # The initial master loses its disk, and another machine everything in its home.
     old_ids = {node["id"] for node in ann.nodes()}
     assert set(lines_of(ann.ok("zg down")).values()) == {"stopped"}
     assert all(not processes for _, processes in site.traces().values())
@@ -250,7 +250,7 @@ def test_a_machine_that_fails_is_named_and_the_others_go_on(start_site):
     bob.ok("zg login invitation && rm invitation")
     bob.ok("zg -q run -- hostname", "h3\n")
 
-    # Another computer finds root's worker without being told.
+    # Another computer finds root's worker automatically.
     forget_cluster(ann)
     ann.ok("zg up h3 h4")
     assert names(ann, "worker") == ["h3-worker", "h4-worker"]

@@ -1,4 +1,4 @@
-# Who takes jobs and hands their chunks out: a master, two load balancers and the gateway.
+# The processes that accept jobs and dispatch their chunks: a master, two load balancers and the gateway.
 
 services:
   cluster:
@@ -15,7 +15,7 @@ services:
       cluster:
         condition: service_completed_successfully
 
-  # Whichever is heard first becomes primary; the other takes over when it is lost.
+  # The first one to register becomes primary; the other takes over when it is lost.
   loadbalancer-primary:
     extends:
       file: ../process.yml
@@ -35,6 +35,6 @@ services:
       file: ../process.yml
       service: process
     command: zg-gateway gateway/settings.toml
-    # With this, tasks may name images that were built on this machine; but who breaks into the gateway then owns the machine.
+    # Lets tasks use images built on this machine. Anyone who compromises the gateway then controls the machine.
     # volumes: [/run/docker.sock:/run/docker.sock]
     depends_on: *cluster

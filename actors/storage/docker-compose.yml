@@ -1,4 +1,4 @@
-# Who keeps the files: two storage nodes, each with a volume of its own. The first start copies its keys there.
+# Two storage nodes, each with its own volume. The first start copies its keys there.
 
 services:
   cluster:

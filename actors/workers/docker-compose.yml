@@ -1,4 +1,4 @@
-# Who runs the chunks: one worker for each machine. WORKER names another than w1, as in `WORKER=w2 docker-compose up -d`.
+# One worker per machine. Set WORKER to use a name other than w1, as in `WORKER=w2 docker-compose up -d`.
 
 services:
   cluster:
@@ -11,7 +11,7 @@ services:
       file: ../process.yml
       service: process
     command: zg-worker ${WORKER:-w1}/settings.toml
-    # It mounts inputs, bounds the memory of each chunk and starts containers inside its own.
+    # It mounts inputs, limits the memory of each chunk and starts containers inside its own.
     privileged: true
     devices:
       - /dev/fuse

@@ -99,7 +99,7 @@ def grid(*_):
 
 if __name__ == "__main__":
     os.environ["RAY_USAGE_STATS_ENABLED"] = "0"
-    # The processes of all tools stay while the others take their turns.
+    # The processes of all tools keep running while the other tools are measured.
     with ProcessPoolExecutor(PROCESSES) as pool:
         # The pool forks before the others start their threads.
         pool.submit(abs, 0).result()

@@ -47,7 +47,7 @@ class Site:
         self.hq_variables = self._start_hyperqueue()
 
     def _start_hyperqueue(self):
-        """Returns the variables with which a shell of the laptop finds the server."""
+        """Returns the environment variables with which a shell of the laptop finds the server."""
         server, laptop = self.cluster.server, self.cluster.laptop
         for machine in [server, laptop]:
             copy_file(Path(shutil.which("hq")), machine.bin / "hq")
@@ -83,7 +83,7 @@ class Site:
     def _add_worker(self):
         self.worker_count += 1
         machine = self.cluster.add_machine(f"worker{self.worker_count}")
-        # As under our unit of systemd.
+        # As under our systemd unit.
         self.cluster.join(machine, "--cpus 2", ZG_KILL_MODE="mixed")
         self.set_delay(self.delay)
         return machine

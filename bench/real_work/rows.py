@@ -19,7 +19,7 @@ with open(f"model-{os.getpid()}", "w") as model:
     model.write("weights")
 print("trained")
 """
-# HyperQueue writes the output of each task to a file, unless it is told not to.
+# HyperQueue writes the output of each task to a file, unless that is turned off.
 HQ = "hq submit --wait --stdout none --stderr none"
 MB = 1_000_000
 
@@ -56,7 +56,7 @@ def with_venv(site, packages=(), installer="pip"):
 
     person.activate(venv)
     person.variables["VIRTUAL_ENV"] = str(venv)
-    # HyperQueue passes no variables on.
+    # HyperQueue does not pass on environment variables.
     person.python = f"'{venv}/bin/python'"
     return person
 

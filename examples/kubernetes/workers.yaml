@@ -1,4 +1,4 @@
-# Guest workers that stay when they are idle. Each offers the limits of its container.
+# Ephemeral workers that keep running when they are idle. Each offers the limits of its container.
 apiVersion: apps/v1
 kind: Deployment
 metadata:

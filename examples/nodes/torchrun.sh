@@ -1,6 +1,6 @@
 #!/bin/sh
 # zg run --nodes 2 --on-each ./torchrun.sh
-# torchrun gets its options for several nodes from variables.
+# torchrun gets its options for several nodes from environment variables.
 exec torchrun --no-python python -c '
 import socket
 import torch

@@ -384,7 +384,11 @@ fn copies_reported_by_storage_nodes_do_not_restore_a_file() {
     assert_eq!(log.apply(copied), changed(1));
     assert!(!log.is_known(file));
     assert_eq!(log.drop(STORAGE, false, &[file]), changed(1));
-    assert_eq!(log.state.files.by_number.len(), 1, "there is another replica");
+    assert_eq!(
+        log.state.files.by_number.len(),
+        1,
+        "there is another replica"
+    );
     assert_eq!(log.drop(W1, false, &[file]), changed(1));
     assert!(log.state.files.by_number.is_empty());
 }

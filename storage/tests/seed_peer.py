@@ -6,7 +6,7 @@
 
 `fetch` sends the short file_request (41 bytes) from a DEALER or REQ socket, and writes the content
 to OUTPUT. It prints the sizes of the frames and the fields of the response as one line of JSON. The
-exit code is 3 if the answer is an error.
+exit code is 3 if the response is an error.
 """
 
 import json

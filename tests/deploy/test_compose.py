@@ -1,4 +1,4 @@
-"""Starts the three folders of actors/ with the released image, and runs sample_submit.sh."""
+"""Starts the three directories of actors/ with the released image, and runs sample_submit.sh."""
 
 import shutil
 

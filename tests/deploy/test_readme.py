@@ -24,7 +24,7 @@ def test_the_demo_of_the_readme_runs():
 
 
 def is_inherited(link):
-    """True if this entry of /proc/PID/fd is no file, and lacks close-on-exec."""
+    """True if this entry of /proc/PID/fd is not a file, and lacks close-on-exec."""
     try:
         (flags,) = re.findall(
             r"^flags:\s*(\d+)", (link.parent.parent / "fdinfo" / link.name).read_text(), re.M

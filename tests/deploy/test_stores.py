@@ -21,7 +21,7 @@ S3 = "http://127.0.0.1:8333"
 KEY, SECRET = "ann", "the-secret-of-ann"
 HDFS = "hdfs://127.0.0.1:19000"
 OBJECTS = 60
-# So many that their import takes some seconds.
+# Enough objects that their import takes a few seconds.
 SMALL_OBJECTS = 600
 # This release of pyspark is the last whose jars have the servers of HDFS.
 SPARK = "pyspark-2.4.8"

@@ -38,7 +38,8 @@ OWN_DEVICES = (
     "&& for name in pts shm; do mkdir /run/dev/$name; mount --bind {,/run}/dev/$name; done && "
     "mount --rbind /run/dev /dev"
 )
-# The commands that take something away from a machine. `deny.py` handles all other lacks.
+# The commands that take something away from a machine. `deny.py` handles all other missing
+# capabilities.
 REMOVALS = {
     "fuse": f"{OWN_DEVICES} && rm /run/dev/fuse",
     "cgroups": "findmnt -nl -t cgroup,cgroup2 -o target | xargs -n1 mount -o remount,bind,ro",
@@ -69,7 +70,7 @@ class Cluster(AbstractContextManager):
 
     workers: the number of workers, which offer `cpus` each.
     rootless: Ann invites the workers, and runs them as an ordinary user. They serve only her.
-    lacks: what the workers cannot use: the keys of `REMOVALS`, and the words of `deny.py`.
+    lacks: missing capabilities: the keys of `REMOVALS`, and the words of `deny.py`.
     delay: the seconds of a round trip to the server. Laptop and workers then have a `link`, which
         counts the traffic. With 0, it only counts.
     homes: the directory below which the laptop has its homes: /home or /tmp.
@@ -177,7 +178,7 @@ class Cluster(AbstractContextManager):
         return machine
 
     def join(self, machine, options="", **variables):
-        """Runs `zg join` with these options and variables. Returns its process when it is up."""
+        """Runs `zg join` with these options and environment. Returns its process when it is up."""
         if self.rootless:
             machine.common_group_id = STAFF_GROUP_ID
             machine.owner = machine.shell("ann", "ann")

@@ -104,7 +104,7 @@ def answer_mount(listener):
 
 
 def answer_mounts_in_background(listener):
-    """Starts a process that is no child of the command, and that ends with the machine."""
+    """Starts a process that is not a child of the command, and that ends with the machine."""
     if os.fork():
         os.wait()
         return

@@ -16,23 +16,23 @@ from dataclasses import dataclass, field
 # The ports of a server, from doc/operations.md.
 PORTS = (7001, 7002, 7101, 7201, 7202, 7700)
 CONTENT_PORT = 7202
-# Lengths of ZeroMQ's encrypted ping, its pong, and both. They are no steps of the work.
+# Lengths of ZeroMQ's encrypted ping, its pong, and both. They do not count as round trips.
 PING_LENGTHS = (40, 42, 82)
-# A link with a limited rate buffers the data of so many seconds.
+# A link with a limited rate buffers the data of this many seconds.
 BUFFER_SECONDS = 0.05
 
 
 @dataclass
 class Traffic:
-    """What has crossed a link. "Up" is towards the server."""
+    """The traffic that has crossed a link. "Up" is towards the server."""
 
     bytes_up: int = 0
     bytes_down: int = 0
-    # The longest chain of requests and answers in which each was sent after the previous arrived.
+    # The longest chain of requests and responses in which each was sent after the previous arrived.
     round_trips: int = 0
     # The same for file contents alone, which a worker's heartbeats do not add to.
     content_round_trips: int = 0
-    # ZeroMQ's pings and their answers.
+    # ZeroMQ's pings and their replies.
     pings: int = 0
     seconds: float = 0
 

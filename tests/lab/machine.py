@@ -70,7 +70,7 @@ class Host(AbstractContextManager):
     It has no shells: `zg` must run on a `Machine`, where it cannot find a real cluster.
     """
 
-    # All that are not closed yet. The report of a failed test shows their logs.
+    # All places that are still open. The report of a failed test shows their logs.
     running = []
 
     def __init__(self, name, programs=None, parent="/tmp"):
@@ -141,8 +141,8 @@ class Host(AbstractContextManager):
 class Machine(Host):
     """A machine with its own network, processes, host name, users and `PRIVATE_DIRS`.
 
-    Its `folder` has the same path on it and in the test. It sees the folder of another machine only
-    if that is in `sees`, and shares the network of `network_of`. If it `is_bare`, it keeps the
+    Its `folder` has the same path on it and in the test. It sees the directory of another machine
+    only if that is in `sees`, and shares the network of `network_of`. If it `is_bare`, it keeps the
     users and directories of this computer, except /run and /var/lib, where root has its clusters.
     """
 

@@ -66,7 +66,9 @@ class Ended(NamedTuple):
 
 
 class Shell:
-    """Runs each line in a new bash, which inherits no variables, input or ignored signals."""
+    """Runs each line in a new bash, which inherits no environment variables, input or ignored
+    signals.
+    """
 
     interpreter = ("bash", "-c")
     # Time limit of one line, in seconds.
@@ -85,7 +87,7 @@ class Shell:
         self.profile = ""
 
     def spawn(self, line, **options):
-        """Returns the `Popen` of a line. The options are those of `Popen`."""
+        """Returns the `Popen` of a line. Accepts the options of `Popen`."""
         command = [*self.interpreter, self.profile + line]
         return self.machine.spawn(command, self.user_id, self.folder, env=self.variables, **options)
 
@@ -131,7 +133,7 @@ class Shell:
     def start(self, name, line, ready=None, **options):
         """Starts a command that writes to the log `name`, and waits until it prints `ready`.
 
-        Returns its `Popen`. Signals reach the command itself. The options are those of `spawn`.
+        Returns its `Popen`. Signals reach the command itself. Accepts the options of `spawn`.
         """
         with open(self._log_path(name), "a") as log:
             begin = len(self.log(name))
@@ -184,7 +186,7 @@ class Shell:
 
 
 class Person(Shell):
-    """A user who works in a project folder, in a home that others cannot read."""
+    """A user who works in a project directory, in a home that others cannot read."""
 
     def __init__(self, *arguments):
         super().__init__(*arguments)
@@ -204,7 +206,7 @@ class Person(Shell):
         return self.log("ui").split()[-1]
 
     def stop_answering(self):
-        """Ends the process that answers workers, as if the computer was turned off."""
+        """Ends the process that serves file requests, as if the computer was turned off."""
         find = f"pgrep -u {self.user_id} -f 'answer --[f]oreground'"
         self.run(f"kill -KILL $({find})")
         until("it has ended", lambda: self.run(find).code == 1)
@@ -230,7 +232,7 @@ class Person(Shell):
         self.stop_answering()
 
     def files(self):
-        """The content and mode of each file of the folder, without venvs and Python's caches."""
+        """The content and mode of each file in the project, without venvs and Python's caches."""
         found = {}
         for directory, names, files in os.walk(self.folder):
             names[:] = [
@@ -247,7 +249,7 @@ class Person(Shell):
         return found
 
     def try_locally(self, command):
-        """Runs a command in a copy of the folder. Returns how it ended, and the files after it."""
+        """Runs a command in a copy of the project. Returns how it ended, and the files after it."""
         self.ok(f"cd .. && mv '{self.folder}' original && cp -a original '{self.folder}'")
         ended = self.run(command)
         files = self.files()

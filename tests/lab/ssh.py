@@ -30,7 +30,7 @@ class SshSite(AbstractContextManager):
     """The `hosts` h1, h2, ... and a `laptop`, on which `ann` is an ordinary user.
 
     Each host has an `owner`, which is Ann's shell there. With `shares_home`, all hosts have the
-    same home. With `only_ssh`, the laptop's packets to other ports than 22 are dropped.
+    same home. With `only_ssh`, the laptop's packets to ports other than 22 are dropped.
     """
 
     def __init__(self, programs, hosts, shares_home=False, only_ssh=False):
@@ -100,7 +100,7 @@ class SshSite(AbstractContextManager):
         host.root.ok(ALLOW_SUDO)
 
     def cut_power(self, host):
-        """Takes the machine off the network, and kills its processes without a goodbye."""
+        """Takes the machine off the network, and kills its processes without a clean shutdown."""
         # The machine's first process, and the `cat` in which it waits, keep its namespaces.
         others = "ps -e -o pid=,ppid=,comm= | awk '$1 != 1 && $3 != \"cat\" { print $1 }'"
         host.root.run(f"ip link set eth0 down; kill -KILL $({others} | grep -vx $$)")
@@ -110,7 +110,7 @@ class SshSite(AbstractContextManager):
         self.start_sshd(host)
 
     def traces(self):
-        """The files of each host, and its processes other than sshd and those of the test."""
+        """The files of each host, and its processes other than sshd and the test's own."""
         found = {}
         for name, host in self.hosts.items():
             files = host.root.ok(f"{LIST_FILES}; find {host.owner.home} | sort").splitlines()

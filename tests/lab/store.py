@@ -1,4 +1,4 @@
-"""A real server of S3. rclone writes and reads its objects, and DuckDB reads results."""
+"""A real S3 server. rclone writes and reads its objects, and DuckDB reads results."""
 
 import json
 

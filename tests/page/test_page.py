@@ -1,4 +1,4 @@
-"""Uses the web page in a real browser, as a person does.
+"""Uses the dashboard in a real browser, as a person does.
 
 Elements are found by the role and name that a screen reader announces, so a button without a name
 fails here, as does every error in the browser's console.
@@ -289,7 +289,7 @@ def test_sees_the_last_minutes_after_a_reload(person):
     )
     person.until("plot", lambda: person.browser.execute_script(samples) > 6)
 
-    # Without events, the page cannot collect new samples.
+    # Without events, the dashboard cannot collect new samples.
     def block(urls):
         return person.browser.execute_cdp_cmd("Network.setBlockedURLs", {"urls": urls})
 

@@ -1,5 +1,5 @@
-"""Looks at each view of the web page as a user and as an operator, at the width of a phone and of a
-desktop.
+"""Looks at each view of the dashboard as a user and as an operator, at the width of a phone and of
+a desktop.
 
 These tests keep `zg dev`, because they sign in to its shared gateway.
 """
@@ -105,7 +105,7 @@ def made(dev, ann):
     made.shared = submit(operator, "--name shared --hold -- true")
     operator.ok(f"zg job share {made.shared} ann && zg user limit ann --weight 3")
 
-    # These files are no images, but the tasks exist nevertheless.
+    # These files are not images, but the tasks exist nevertheless.
     for shell, name in ((operator, "operator"), (ann, "ann")):
         shell.write({f"{name}.csv": name})
         file = shell.ok(f"zg file put {name}.csv").split()[0]
@@ -165,7 +165,7 @@ def test_sees_what_a_job_asks_for_and_uses(person, made):
     person.opens(
         f"jobs/{made.busy}",
         "Owner ann",
-        "Each chunk asks for 2 CPUs, 64 MiB, at most 1 h, site=north",
+        "Requested per chunk 2 CPUs, 64 MiB, at most 1 h, site=north",
         "running",
     )
     assert {"Submit again", "Hold", "Cancel"} <= person.buttons()

@@ -1,4 +1,4 @@
-"""On a worker without a sandbox, some comparisons with local runs have another right answer."""
+"""On a worker without a sandbox, some comparisons with local runs expect another result."""
 
 import pytest
 

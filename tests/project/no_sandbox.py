@@ -1,6 +1,7 @@
 """The comparisons that cannot hold on a worker without a sandbox, and what must happen instead.
 
-A listed command still runs, and the test goes on after it. All others are judged as on any worker.
+A listed command still runs, and the test continues after it. All others are checked as on any
+worker.
 """
 
 import re
@@ -10,8 +11,8 @@ from lab import Person
 # The directory in which such a worker runs a program.
 WORKERS_PATH = re.compile(r"/\S+/slot/\d+-\w+/zg/work")
 
-# For each test, the commands that print the path of the folder. They must equal a local run apart
-# from that path, and `zg run` must print its note.
+# For each test, the commands that print the path of the project directory. They must equal a local
+# run apart from that path, and `zg run` must print its note.
 PRINT_THEIR_PATH = {
     "test_an_r_script_with_a_library_of_functions": ["Rscript analyse.R"],
     "test_a_wrapper_script_finds_its_neighbours": ["bin/count.sh"],
@@ -20,7 +21,7 @@ PRINT_THEIR_PATH = {
 
 # For each test, the commands that need a path which the worker lacks. They must fail, and say why.
 MUST_FAIL = {
-    # The venv has an editable package outside of the folder.
+    # The venv has an editable package outside the project directory.
     "test_a_venv_with_numpy_and_editable_packages": [
         "train.py",
         "f2py",
@@ -28,7 +29,7 @@ MUST_FAIL = {
         "zg job ls last",
         "python -c",
     ],
-    # It lies outside of the folder.
+    # It lies outside the project directory.
     "test_a_conda_environment": ["python job.py", "pip --version"],
     "test_an_environment_that_a_job_has_built": ["--no-input -- say"],
     "test_each_chunk_gets_the_files_of_its_row": ["*/*.txt | zg", '"$PWD"/clips/1?.avi | zg'],

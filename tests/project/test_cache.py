@@ -590,7 +590,7 @@ def test_only_successes_are_reused_and_only_on_request(ann, cluster):
         ann.ok("zg job logs last.1", expected)
 
     # A refresh that fails does not bring older results back.
-    # The name of its file is put together, so the file does not count.
+    # The name of its file is built at run time, so the file does not count.
     flaky = "--param x=1 --shell 'word=$(cat $(echo drow/bil/rav/ | rev)); echo $word; $word'"
     for word, option in [("true", "--cache"), ("false", "--cache=refresh"), (":", "--cache")]:
         for machine in cluster.workers:

@@ -13,7 +13,7 @@ SEED = int(os.environ.get("CACHE_SEED", "1"))
 STEPS = int(os.environ.get("CACHE_STEPS", "15"))
 
 FILES = ["a", "b", "d/a", "d/b", "d/e/a", "f/a", "mod.py", "d/mod.py", "made"]
-# Only a worker that mounts the view has these.
+# Only a worker that mounts the workspace has these.
 OUTER_FILES = ["../beside/a"]
 
 # Each uses paths in another way. Those that write first list a directory that the overlay merges.

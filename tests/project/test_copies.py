@@ -1,4 +1,4 @@
-"""A worker that cannot mount a view copies it. A program that uses what was not copied fails."""
+"""A worker without mounts copies the workspace. A program that uses an uncopied file fails."""
 
 import pytest
 

@@ -167,7 +167,7 @@ def test_results_from_the_worker_of_another_account_are_not_trusted(programs):
         for node in ("ann-pc", "worker1"):
             ann.ok(f"cd work; python a.py {node} && rm unpickled")
 
-        # Nor does a get take a hook or a link to her files from there.
+        # Nor does a download include a hook or a symlink to her files from there.
         planted = "mkdir .git; touch .git/config real; ln -s ~/.ssh/id key; ln -s real near"
         run = f"zg run --no-input --project primes --node bob/bob-pc --shell '{planted}'"
         ann.fails(f"{run} --get work", "only to a new directory")
@@ -338,7 +338,7 @@ def test_the_cluster_is_found_or_its_absence_named(ann, dev):
     ann.fails(f"PATH=/usr/bin {python} a.py", "put zg in PATH, or set ZG_URL")
     ann.fails("HOME=/nowhere python a.py", "zg up")
 
-    # A home directory is no project, so only what is allowed leaves it.
+    # A home directory is not a project, so only what is allowed leaves it.
     ann.write(
         {
             "../mine.py": (

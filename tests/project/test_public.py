@@ -1,7 +1,7 @@
 """Public projects, each with the command of its own README and no option, against a local run.
 
-They are those of our survey that a package registry has. Where it has only the tool, a short script
-stands for the project. The machines have no network.
+They are the projects from our trials that a package registry has. Where it has only the tool, a
+short script stands for the project. The machines have no network.
 """
 
 import re
@@ -74,14 +74,14 @@ if __name__ == "__main__":
 
 
 def install(ann, script):
-    """Runs a script where it reaches the registries, with the user's home and folder."""
+    """Runs a script where it reaches the registries, with the user's home and project directory."""
     settings = 'for file in .config/pip .pip .npmrc .condarc; do cp -r --parents $file "$0"; done'
     enter = f'(cd; {settings}) 2> /dev/null; export HOME="$0"; set -e; '
     ann.install("bash", "-c", enter + script, ann.home)
 
 
 def clone(ann, name, version):
-    """Makes the folder a repository with the source distribution of a Python package."""
+    """Makes the project a repository with the source distribution of a Python package."""
     download = f"pip download -q --no-deps --no-binary {name} -d ../sdist {name}=={version}"
     install(
         ann,
@@ -92,7 +92,7 @@ def clone(ann, name, version):
 
 
 def clone_from_debian(ann, name):
-    """Makes the folder a repository with the upstream source of a Debian package."""
+    """Makes the project a repository with the upstream source of a Debian package."""
     apt = "apt-get -qq -o Dir::Etc::sourcelist=/dev/null -o Dir::Etc::sourceparts=$PWD"
     apt += " -o Dir::State::lists=$PWD/lists -o Dir::Cache=$PWD/cache"
     install(
@@ -262,7 +262,7 @@ def test_a_model_comes_from_the_cache_of_hugging_face(ann):
     make_venv(ann, "onnxruntime", "huggingface_hub<1")
     install(ann, f'.venv/bin/python -c "from huggingface_hub import *; {ONNX_MODEL}"')
     ann.profile += "export HF_HUB_OFFLINE=1; "
-    # onnxruntime keeps an id of the computer there, which is worth a question.
+    # onnxruntime keeps an id of the computer there, which is worth a prompt.
     ann.ok("mkdir -p ~/.cache/Microsoft && zg allow ~/.cache/Microsoft")
 
     compare(ann, "python embed.py", r"vector .*")

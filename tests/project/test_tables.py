@@ -1,4 +1,4 @@
-"""Tables, judged by GNU parallel and by local loops."""
+"""Tables, compared with GNU parallel and with local loops."""
 
 import csv
 import io

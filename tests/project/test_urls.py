@@ -21,8 +21,8 @@ class Origin(http.server.ThreadingHTTPServer):
         self.files = {}
         self.downloads = Counter()
         self.has_etags = True
-        # Called with the handler of each download, before the answer. If it returns True, it has
-        # answered.
+        # Called with the handler of each download, before the response. If it returns True, it has
+        # responded.
         self.interfere = lambda handler: False
         threading.Thread(target=self.serve_forever, daemon=True).start()
 

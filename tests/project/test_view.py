@@ -1,4 +1,4 @@
-"""What a chunk sees of its user's computer, what leaves that computer, and what comes back."""
+"""Workspaces: the files that a chunk sees, the upload policy, and downloading results."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""The guarantee of views: exit code 0 never comes with other output or files than a local run.
+"""The guarantee of workspaces: with exit code 0, output and files always equal a local run.
 
 Trees, rules and programs are random. Hidden files are removed for the local run.
 """
@@ -31,7 +31,7 @@ def make_tree(chance, directory, depth, tops):
 
 
 def snapshot(tops):
-    """The text of each file, the target of each link, and `None` for each directory."""
+    """The text of each file, the target of each symlink, and `None` for each directory."""
     found = {}
     for path in (path for top in tops for path in top.rglob("*") if path.name != "ballast"):
         if path.is_symlink():

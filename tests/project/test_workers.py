@@ -1,4 +1,6 @@
-"""A worker takes what its machine allows. With less it may be slower, but it is never wrong."""
+"""A worker adapts to its machine. With missing capabilities it may be slower, but it is never
+wrong.
+"""
 
 import itertools
 import os
@@ -26,13 +28,13 @@ def worker_info(cluster):
 
 
 def lacks(cluster):
-    """The abilities that the first worker reports as missing, of those that a kind decides."""
+    """The first worker's missing capabilities, among those that depend on its kind."""
     reported = {lack["ability"] for lack in worker_info(cluster)["lacks"]}
     return reported & {"sandbox", "mount", "overlay"}
 
 
 def files_below(folder):
-    """The content and mode of each file, and the target of each link."""
+    """The content and mode of each file, and the target of each symlink."""
     found = {}
     for path in folder.rglob("*"):
         name = str(path.relative_to(folder))

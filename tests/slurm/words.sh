@@ -1,4 +1,4 @@
-# What the cases share. `$j` is the id of the job that was submitted last. Jobs are named after their case.
+# Functions shared by the cases. `$j` is the id of the job that was submitted last. Jobs are named after their case.
 
 # Submits a job, and ends the case if that fails.
 submit() { j=$(sbatch --parsable -J "$CASE" "$@") || exit; }
@@ -12,7 +12,7 @@ ended() { await 'queued=$(squeue -h -j $j) && [ -z "$queued" ]'; }
 # Waits until accounting knows all about the job and its $1 elements. In Slurm that takes seconds.
 accounted() { await "[ \$(sacct -X -n -P -j $j -o JobName,State | grep -cE '^$CASE\|(COMPLETED|FAILED|CANCELLED|TIMEOUT)') = ${1:-1} ]"; }
 
-# Drops what Slurm says only now and then, or about its configuration.
+# Drops Slurm's intermittent messages, and messages about its configuration.
 plain() { grep -vE 'step creation|Step created|waiting for resources|been allocated|cpu binding|Force Terminated|_handle_signal'; }
 
 # Runs a job and prints its output.
@@ -27,16 +27,16 @@ account() { accounted "$2"; sacct -X -n -P -j "$j" -o "$1" | ids; }
 # Replaces the job's id by J, where it begins a line or a field.
 ids() { sed -E "s/(^|[=:|-])$j([^0-9A-Z]|$)/\1J\2/g"; }
 
-# Says whether a command succeeds.
+# Prints whether a command succeeds.
 try() { if "$@" > /dev/null; then echo accepted; else echo failed; fi; }
 
-# Prints what Slurm says about the end of a job, without the time.
+# Prints Slurm's message about the end of a job, without the time.
 notice() { grep -o '\*\*\* JOB.*' "$1" | sed -E "s/ AT [^ ]+//; s/JOB $j /JOB J /"; }
 
 # A script for steps, which prints how many of its kind run at the same time.
 counter() { echo 'touch at.$$; sleep 1; ls at.* | wc -l; sleep 1; rm at.$$' > count.sh; }
 
-# Makes ./show, which prints the variables SLURM_$1, SLURM_$2... on one line. It expands node lists.
+# Makes ./show, which prints the environment variables SLURM_$1, SLURM_$2... on one line. It expands node lists.
 reporter() {
   cat > show <<'.'
 #!/bin/bash

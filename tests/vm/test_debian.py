@@ -110,7 +110,7 @@ def check_first_project(session):
 
 
 def check_memory_limit(session):
-    """Each process stays below the limit, so only a control group stops them."""
+    """Each process stays below the limit, so only a cgroup stops them."""
     hog = "python3 -c \"import time; data = b'x' * 40_000_000; time.sleep(60)\""
     session.ok(f"cat > hogs << 'END'\nfor _ in 1 2 3 4; do {hog} & done; wait\nEND")
     session.fails("zg run --mem 100M --stdin hogs -- sh", "memory")

@@ -352,7 +352,10 @@ fn a_local_failure_fails_all_tickets_of_the_file() {
     supply.asks(2, NeededData::Whole, S(60));
     supply.sends(A, 1);
     assert_eq!(
-        supply.done("fill 1", Outcome::Failed("no space left on the disk".into())),
+        supply.done(
+            "fill 1",
+            Outcome::Failed("no space left on the disk".into())
+        ),
         ["fail 1: Local", "fail 2: Local"]
     );
     assert_eq!(supply.reads(3, 1, 1)[..1], ["fail 3: Local"]);

@@ -214,7 +214,9 @@ fn log_losses_of_leader(cluster: Cluster) {
         let is_lost = connection.own_account().is_err();
         match (std::mem::replace(&mut was_lost, is_lost), is_lost) {
             (false, true) => {
-                tracing::warn!("the masters have no reachable leader: waiting for one. See: zg doctor")
+                tracing::warn!(
+                    "the masters have no reachable leader: waiting for one. See: zg doctor"
+                )
             }
             (true, false) => tracing::info!("the masters have a leader again"),
             (false, false) | (true, true) => {}

@@ -1,4 +1,4 @@
-"""Takes a screenshot of the web page. Usage: screenshot.py ADDRESS FILE BROWSER_PROFILE_DIR"""
+"""Takes a screenshot of the dashboard. Usage: screenshot.py ADDRESS FILE BROWSER_PROFILE_DIR"""
 
 import os
 import sys

@@ -1,3 +1,3 @@
-# Step 1: one server, which founds the cluster. See doc/kubernetes.md.
+# Step 1: one server, which creates the cluster. See doc/kubernetes.md.
 resources:
   - servers.yaml

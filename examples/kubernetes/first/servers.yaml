@@ -42,7 +42,7 @@ spec:
       containers:
         - name: server
           image: ziggurat:0.3.0-dev
-          # Once there is an invitation, no server founds a cluster again, not even a first one that has lost its volume.
+          # Once there is an invitation, no server creates a new cluster, not even a first one that has lost its volume.
           command:
             - sh
             - -ec

@@ -45,7 +45,10 @@ impl Core {
         let job = self.job(by, ask.job)?;
         let serves = matches!(by, Caller::Worker(audience) if self.state.serves(audience, job));
         if !serves && !owns(by, job) {
-            let detail = format!("only {} may see the workspace of job {}", job.owner, job.number);
+            let detail = format!(
+                "only {} may see the workspace of job {}",
+                job.owner, job.number
+            );
             return Err(ErrorReply::new(ErrorCode::NotAllowed, detail));
         }
         if !ask

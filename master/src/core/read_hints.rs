@@ -71,7 +71,8 @@ impl Core {
         // A worker of another account may run a paid job, but must not influence the owner's hints.
         let owner = self.job(by, share.job)?.owner;
         if !matches!(by, Caller::Worker(audience) if audience.includes(owner)) {
-            let detail = format!("only the workers of {owner} may report which files its jobs read");
+            let detail =
+                format!("only the workers of {owner} may report which files its jobs read");
             return Err(ErrorReply::new(ErrorCode::NotAllowed, detail));
         }
 

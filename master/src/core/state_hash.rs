@@ -96,8 +96,9 @@ impl StateHashes {
                 }
             }
             if different.values().any(|count| *count * 2 > others) {
-                let why =
-                    format!("the state at entry {index} differs from the state of most other masters");
+                let why = format!(
+                    "the state at entry {index} differs from the state of most other masters"
+                );
                 return turn.actions.push(Action::Halt { why });
             }
         }

@@ -62,8 +62,8 @@ common_settings = CommonSettings(
     can_transfer_local_files=True,
     job_deploy_sources=False,
     auto_deploy_default_storage_provider=False,
-    # Variables may be secret, so keep them out of the command, which is stored in a file. Other
-    # users never see a job's environment, but its files can be shared with them.
+    # Environment variables may be secret, so keep them out of the command, which is stored in a
+    # file. Other users never see a job's environment, but its files can be shared with them.
     pass_envvar_declarations_to_cmd=False,
 )
 
@@ -88,7 +88,9 @@ class Executor(RemoteExecutor):
             self.share_conda_environments()
 
     def share_conda_environments(self) -> None:
-        """Builds them here, once. Jobs see them at their own paths, as on a shared file system."""
+        """Builds the environments locally, once. Jobs see them at the same paths, as on a shared
+        file system.
+        """
         self.workflow.storage_settings.shared_fs_usage |= {SharedFSUsage.SOFTWARE_DEPLOYMENT}
         self.workflow.deployment_settings.conda_prefix = self.workflow.persistence.conda_env_path
         self.dag.update_conda_envs()
@@ -102,7 +104,7 @@ class Executor(RemoteExecutor):
         return "--directory ."
 
     def get_job_exec_prefix(self, job: JobExecutorInterface) -> str:
-        # Here `conda` may be a function of the shell.
+        # Here `conda` may be a shell function.
         base = self.workflow.conda_base_path
         return f"export PATH=$PATH:{shlex.quote(base)}/condabin" if base else ""
 
@@ -168,7 +170,7 @@ class Executor(RemoteExecutor):
                     continue
             except (ZigguratError, OSError) as error:
                 if isinstance(error, ZigguratError) and error.is_temporary:
-                    # The jobs go on, and their results are kept.
+                    # The jobs continue, and their results are kept.
                     self.logger.warning(f"Ziggurat is not responding: {error}. Trying again.")
                     is_reachable = False
                 else:

@@ -1,8 +1,8 @@
 """Submits the jobs of a workflow with their files, and fetches the files that they make.
 
-`zg` sends the folder and the environment, as for `ziggurat.Executor`. The command that it sees
-names the sources and the inputs, so these are sent even if they are ignored or the folder is too
-large.
+`zg` uploads the project directory and the environment, as for `ziggurat.Executor`. The command that
+it sees names the sources and the inputs, so these are uploaded even if they are ignored or the
+project is too large.
 """
 
 import json
@@ -27,10 +27,10 @@ _REUSED_MAX = 5_000
 _NAMES_SIZE_MAX = 400_000
 # Seconds for which a fetched output is assumed to be on the cluster.
 _REUSE_SECONDS = 3_600
-# Snakemake deletes and renames files while `zg` reads the folder.
+# Snakemake deletes and renames files while `zg` reads the project directory.
 _TRIES = 3
-# Caches go into TMPDIR, because the home directory may be read-only. Snakemake makes relative links
-# from its shadow directories, and these break if TMPDIR contains a link.
+# Caches go into TMPDIR, because the home directory may be read-only. Snakemake makes relative
+# symlinks from its shadow directories, and these break if TMPDIR contains a symlink.
 _SCRIPT = """\
 export TMPDIR=$(realpath "$TMPDIR"); export XDG_CACHE_HOME=$TMPDIR PATH=$(dirname "$0"):$PATH
 (eval "$ZG_PARAM_command"); code=$?
@@ -63,7 +63,7 @@ class Transfer:
         self.sources = {os.path.abspath(path) for path in sources}
         # The version, address and time of each large output that was fetched, by its relative path.
         self.fetched: dict[str, tuple[tuple[int, int], str, float]] = {}
-        # Held while the folder is read or written.
+        # Held while the project directory is read or written.
         self.lock = threading.Lock()
 
     def submit(self, steps: list[Step], flags: dict[str, Any]) -> Iterator[tuple[Job, int]]:
@@ -107,8 +107,8 @@ class Transfer:
         paths = self.sources.union(os.path.abspath(path) for step in steps for path in step.inputs)
         names = sorted(f"./{os.path.relpath(path)}" for path in paths if _is_inside(path))
 
-        # A file outside the folder gets its own path only as the input of a single chunk, so each
-        # needs a column.
+        # A file outside the project directory gets its own path only as the input of a single
+        # chunk, so each needs a column.
         shared = {
             path
             for path in self.sources
@@ -139,7 +139,7 @@ class Transfer:
     def _reused(self, names: list[str]) -> list[str]:
         """The inputs for the fetched outputs that have not changed.
 
-        Those that the array reads come first.
+        The ones that the array reads come first.
         """
 
         def is_current(path: str) -> bool:
@@ -205,7 +205,7 @@ def _extract(packed: Any, wanted: set[str], folder: Path) -> None:
                 with open(path, "wb") as file:
                     shutil.copyfileobj(archive.extractfile(member), file)
                 path.chmod(member.mode & 0o777)
-    # Links come last, so that no file is written through one.
+    # Symlinks come last, so that no file is written through one.
     for path, target in links:
         path.symlink_to(target)
 

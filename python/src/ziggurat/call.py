@@ -40,7 +40,7 @@ _SMALL_TYPES = {type(None), bool, int, float}
 class CallFuture(concurrent.futures.Future[T]):
     """The future of a call.
 
-    `job` is the job of the process that runs it, once there is one. `log` is what it has printed.
+    `job` is the job of the process that runs it, once there is one. `log` is the call's output.
     """
 
     job: Optional[Job] = None
@@ -63,7 +63,7 @@ class CallFuture(concurrent.futures.Future[T]):
     def stop(self) -> None:
         """Cancels the call, and ends its process if it is running. It then raises `CancelledError`.
 
-        Other calls go on. A call that ends meanwhile keeps its result.
+        Other calls continue. A call that ends meanwhile keeps its result.
         """
         if not self.cancel() and not self.done() and self._stop is not None:
             self._stop(self)
@@ -132,7 +132,7 @@ class Pickled(NamedTuple):
         return [part for part in self.parts if isinstance(part, Blob)] + list(self.buffers)
 
     def plain(self) -> tuple:
-        """The same with the names of the blobs, as a process takes it."""
+        """The same with the names of the blobs, in the form that a process receives."""
         parts = [part.name if isinstance(part, Blob) else part for part in self.parts]
         return parts, [blob.name for blob in self.buffers]
 
@@ -306,7 +306,7 @@ class Call:
     kind: Kind
     function: PickledCallable
     arguments: Pickled
-    # The time of its submit, in microseconds of `time.monotonic`. It sees the files as of then.
+    # The submission time, in microseconds of `time.monotonic`. It sees the files as of then.
     submitted_at: int = 0
     failures: int = 0
     # True if it was in a process that vanished, so that it may have been the cause. It then runs

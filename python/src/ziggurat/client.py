@@ -24,18 +24,18 @@ from .gateway import ChildGateway, SharedGateway
 
 log = logging.getLogger("ziggurat")
 
-# The notes about sent files that this process has printed.
+# The notes about uploaded files that this process has printed.
 _notes: set[str] = set()
 
 _TRIES = 6
-# Seconds for which a connection may be silent.
+# Seconds for which a connection may be idle.
 _TIMEOUT = 120
 # Bytes of a file that are sent or received at a time.
 _BLOCK_SIZE = 1 << 20
 
 
 def print_note(line: str) -> None:
-    """Prints a note about sent files, unless this process has printed it before."""
+    """Prints a note about uploaded files, unless this process has printed it before."""
     # The sizes change with each file that is written.
     if (kind := re.sub(r"\(.*?\)", "", line)) not in _notes:
         _notes.add(kind)
@@ -93,7 +93,7 @@ class Client:
         return self._zg if self._zg and self._is_same_cluster else None
 
     def why_no_zg(self) -> str:
-        """Why `zg` returns `None`, to follow the word zg."""
+        """The reason why `zg` returns `None`, as a phrase that follows the word "zg"."""
         return "does not use this cluster; see zg login" if self._zg else "is not in PATH"
 
     def request(
@@ -186,8 +186,8 @@ class Client:
         """Submits a job. `flags` have the names of the options of `zg submit`: `array="1-100"`,
         `time_limit="1h"`.
 
-        The folder and the environment are sent as by `zg submit`. `input` takes local paths too.
-        The job goes on after this program has ended.
+        The project directory and the environment are uploaded as by `zg submit`. `input` also
+        accepts local paths. The job keeps running after this program has ended.
         """
         # A repeated request must not submit a second job.
         key = flags.pop("idempotency_key", None) or str(uuid.uuid4())
@@ -240,7 +240,7 @@ class Client:
         return job
 
     def count_slots(self, cpus: float = 1, gpus: float = 0) -> int:
-        """The number of processes with so many CPUs and GPUs that the workers can run at a time,
+        """The number of processes with this many CPUs and GPUs that the workers can run at a time,
         and at least 1.
         """
 
@@ -265,7 +265,7 @@ class Client:
         return Job(self, found["id"], found["number"])
 
     def jobs(self, all: bool = False) -> list[dict[str, Any]]:
-        """Lists the newest jobs; with `all`, also those that have ended."""
+        """Lists the newest jobs; with `all`, including ended jobs."""
         return self.request(
             "GET", "/jobs", query={"last": "1", "limit": 1000} if all else {"limit": 1000}
         )

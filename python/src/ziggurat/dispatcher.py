@@ -1,4 +1,4 @@
-"""The thread of an executor: asks for processes, sends them calls, and completes the futures."""
+"""The thread of an executor: requests processes, sends them calls, and completes the futures."""
 
 from __future__ import annotations
 
@@ -32,19 +32,19 @@ from .worker import forwarding, frames
 # Seconds between the thread's routine checks, and between two counts of the cluster's CPUs.
 _TICK_SECONDS = 1
 _COUNT_SECONDS = 5
-# A call fails, and an executor breaks, after so many processes in a row have vanished under it.
+# A call fails, and an executor breaks, after losing this many processes in a row.
 _LOSSES_MAX = 3
-# New processes get a blob through storage if it has so many bytes, and several of the next calls
-# use it.
+# New processes get a blob through storage if it has at least this many bytes, and several of the
+# next calls use it.
 _SHARED_SIZE_MIN = 1 << 20
 _LOOKAHEAD = 200
 
-# Keeps those whose error the end of the program may have to report, if their executors are gone.
+# Keeps failed dispatchers alive after their executors, to report their errors at exit.
 _failed: set[Dispatcher] = set()
 
 
 class ProcessSettings(NamedTuple):
-    """What all processes of an executor have in common."""
+    """The settings shared by all processes of an executor."""
 
     max_workers: Optional[int]
     max_tasks_per_child: Optional[int]
@@ -62,35 +62,35 @@ class _Process:
     job: Job
     queue: ProcessQueue
     printer: Printer = field(default_factory=Printer)
-    # The function of the last call that it has got.
+    # The function of the last call that it received.
     function: Optional[PickledCallable] = None
-    # When it has got a call while it had none.
+    # The time at which it last went from idle to busy.
     woken_at: Optional[float] = None
     has_imported: bool = False
     is_ready: bool = False
     has_run_calls: bool = False
-    # True once it was told to leave or to stop, or has said that it has ended.
+    # True once it was asked to exit or to stop, or has reported that it has ended.
     is_leaving: bool = False
     is_stopped: bool = False
-    # The pieces of its next result, and those of log records by thread.
+    # The pieces of its next result, and the pieces of log records by thread.
     parts: list[bytes] = field(default_factory=list)
     records: defaultdict[int, bytes] = field(default_factory=lambda: defaultdict(bytes))
-    # What its next result has to raise.
+    # The error that its next result must raise.
     error: Optional[CallError] = None
     # Whether a call was running when it crashed, and how it has ended.
     crash: Optional[tuple[bool, str]] = None
     open_file: str = ""
-    # True while programs run that its calls have left behind.
+    # True while background programs started by its calls are running.
     has_programs: bool = False
 
 
 class Dispatcher:
-    """Its constructor takes the view of the user's files. If that fails, the executor is broken."""
+    """Its constructor captures the workspace. If that fails, the executor is broken."""
 
     def __init__(self, project: Project, settings: ProcessSettings) -> None:
         self.project, self.settings = project, settings
         self.pid = os.getpid()
-        # What went wrong after the calls had ended, and the calls whose files were refused.
+        # Errors that occurred after the calls had ended, and the calls whose files were refused.
         self._late_error: Optional[CallError] = None
         self._refused: list[CallFuture] = []
 
@@ -107,7 +107,7 @@ class Dispatcher:
         self._scheduler = Scheduler()
         self._processes: dict[int, _Process] = {}
         self._setup = shipping.describe_program(settings.imports_script)
-        # The number of processes that was last asked for; `None` = it has to be asked again.
+        # The number of processes last requested; `None` = the request must be sent again.
         self._wanted: Optional[int] = 0
         self._slots, self._counted_at = 1, -math.inf
         self._failed_starts = 0
@@ -154,7 +154,7 @@ class Dispatcher:
             self._wake()
 
     def close(self, cancel_futures: bool = False) -> None:
-        """Takes no more calls. The thread ends when all have ended."""
+        """Stops accepting calls. The thread ends when all have ended."""
         if self.pid != os.getpid():
             return
         with self._lock:
@@ -172,7 +172,8 @@ class Dispatcher:
             self._thread.join()
 
     def take_loss(self) -> Optional[BaseException]:
-        """Why files have not come back, if the program has not seen that in any future.
+        """Returns the error for files that were not downloaded, unless a future has already raised
+        it.
 
         A program for a local pool need not read the futures of calls that cannot fail there.
         """
@@ -242,7 +243,7 @@ class Dispatcher:
             self._ask_for_processes(is_tick)
 
     def _has_finished(self) -> bool:
-        """Once all calls have ended, lets the processes leave. They may still send files."""
+        """Once all calls have ended, lets the processes exit. They may still send files."""
         if not self._is_closed or self._unfinished:
             return False
 
@@ -275,7 +276,7 @@ class Dispatcher:
             self._complete(call, None, concurrent.futures.CancelledError())
 
     def _ask_for_processes(self, may_lower: bool) -> None:
-        """Asks for a process for each call. The number is lowered only now and then."""
+        """Requests one process per call. The number is lowered only now and then."""
         count = min(len(self._unfinished), self.settings.max_workers or self._count_slots())
         if self._wanted is not None and (
             count == self._wanted or count < self._wanted and not may_lower
@@ -405,7 +406,7 @@ class Dispatcher:
             calls = [process.queue.remove(it) for it in array.array("Q", body)]
             process.queue.credit += len(calls)
             process.queue.is_slow = True
-            # Only a process that is leaving returns the call that would run next.
+            # Only a process that is exiting returns the call that would run next.
             process.is_leaving |= not process.queue.calls
             self._queue_again(calls)
         else:
@@ -509,7 +510,7 @@ class Dispatcher:
             self._suspect(calls, error)
 
     def _suspect(self, calls: list[Call], error: CallError) -> None:
-        """Runs the calls of a process that has vanished again, each alone."""
+        """Reruns the calls of a lost process, one at a time."""
         for call in calls:
             call.is_suspect = True
             call.losses += len(calls) == 1

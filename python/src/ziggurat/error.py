@@ -25,5 +25,5 @@ class ZigguratError(Exception):
 
 class CallError(Exception):
     """A call whose process ended without a result, for example because it took too long or too much
-    memory, or whose files cannot come back.
+    memory, or whose files cannot be downloaded.
     """

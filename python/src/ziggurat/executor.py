@@ -68,18 +68,18 @@ _dispatchers: weakref.WeakSet[Dispatcher] = weakref.WeakSet()
 
 
 class Executor(concurrent.futures.Executor):
-    """Runs functions on a cluster, in place of `ProcessPoolExecutor`. The folder and the
-    environment travel along.
+    """Runs functions on a cluster, in place of `ProcessPoolExecutor`. The project directory and the
+    environment are uploaded automatically.
 
     `max_workers` limits the processes at a time [default: the cluster's CPUs], and
     `max_tasks_per_child` the calls in each. `initializer(*initargs)` runs at the start of each
-    process, which leaves after `idle_timeout` without a call. `mp_context` is ignored.
+    process, which exits after `idle_timeout` without a call. `mp_context` is ignored.
 
     A call that raises an exception or ends its process runs again up to `retries` times. One that
     takes longer than `time_limit`, in seconds or as in `"10m"`, fails with `CallError`.
 
-    `python` names an interpreter on the workers, to use instead of this one. Further options are
-    those of `zg submit`, and apply to each process: `cpus=2`, `mem="4GiB"`, `gpus=1`,
+    `python` names an interpreter on the workers, to use instead of this one. Other options are the
+    same as for `zg submit`, and apply to each process: `cpus=2`, `mem="4GiB"`, `gpus=1`,
     `input=["data.csv"]`, `env={"A": "1"}`, `image="box.tar"`.
     """
 
@@ -138,7 +138,9 @@ class Executor(concurrent.futures.Executor):
         self._surroundings: Optional[tuple] = (os.getcwd(), dict(os.environ))
 
     def _follow_surroundings(self) -> None:
-        """The processes of a local pool get the directory and variables of its first submit."""
+        """The processes of a local pool get the directory and environment variables of its first
+        submit.
+        """
         with self._lock:
             before, is_usable = self._surroundings, self._dispatcher.is_usable()
             if before not in (None, (os.getcwd(), os.environ)) and is_usable:
@@ -222,24 +224,25 @@ class Executor(concurrent.futures.Executor):
         return self._function
 
     def restart(self) -> None:
-        """Waits for all calls, and takes today's code, environment and variables for later ones."""
+        """Waits for all calls, then uses the current code, venv and environment variables
+        for later calls.
+        """
         try:
             self.shutdown()
         finally:
             self._start()
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
-        """Takes no more calls.
-
-        `cancel_futures` cancels those that are not running. Ctrl-C while waiting cancels all.
-        Raises `CallError` if files have not come back, unless a future has already shown that.
+        """Stops accepting calls. `cancel_futures` cancels the calls that are not running. Ctrl-C
+        while waiting cancels all. Raises `CallError` if files could not be downloaded, unless a
+        future has already shown that.
         """
         self._dispatcher.close(cancel_futures)
         if wait:
             _wait(self._dispatcher)
 
     def terminate_workers(self) -> None:
-        """Cancels all calls and their jobs at once, and takes no more calls."""
+        """Cancels all calls and their jobs at once, and stops accepting calls."""
         self._dispatcher.stop()
 
     kill_workers = terminate_workers
@@ -305,7 +308,7 @@ def _wait(dispatcher: Dispatcher) -> None:
 @atexit.register
 def _on_exit() -> None:
     """Waits for the calls, as a local pool does, unless an exception has ended the program."""
-    # A forked process has inherited those of its parent.
+    # A forked process has inherited its parent's dispatchers.
     dispatchers = [dispatcher for dispatcher in _dispatchers if dispatcher.pid == os.getpid()]
     try:
         for dispatcher in [] if hasattr(sys, "last_value") else dispatchers:

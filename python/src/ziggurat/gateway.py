@@ -1,6 +1,6 @@
 """Opens connections to a gateway: a child `zg` on a private socket, or a shared one at a URL.
 
-A token is sent only to a port that has proved who it is: by TLS, or on loopback by belonging to
+A token is sent only to a port that has proved its identity: by TLS, or on loopback by belonging to
 this user or to root.
 """
 

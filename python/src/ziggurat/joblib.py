@@ -26,23 +26,23 @@ _OPTIONS = {
     "idle_worker_timeout": "idle_timeout",
     "maxtasksperchild": "max_tasks_per_child",
 }
-# Those that only tune how data reaches local processes.
+# The options that only tune how data reaches local processes.
 _TUNING = {"max_nbytes", "temp_folder", "mmap_mode", "prefer", "require", "verbose", "context"}
 
 
 class _IdleExecutor(NamedTuple):
     executor: Executor
-    # All that it was made from.
+    # The arguments from which it was created.
     key: tuple
     since: float
 
 
-# The executor of the last `Parallel`. The next one uses it while its processes are there.
+# The executor of the last `Parallel`. The next one uses it while its processes are still running.
 _idle: list[_IdleExecutor] = []
 
 
 class ZigguratBackend(AutoBatchingMixin, ParallelBackendBase):
-    """Options are those of `Executor`. joblib itself packs short calls together."""
+    """Accepts the options of `Executor`. joblib itself packs short calls together."""
 
     supports_retrieve_callback = True
     supports_timeout = True

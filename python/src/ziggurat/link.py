@@ -1,4 +1,4 @@
-"""The link to the child `zg executor`, which has the jobs and streams of one executor."""
+"""The connection to the child `zg executor`, which manages the jobs and streams of one executor."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from .project import Project
 from .worker import frames
 from .zg import error_of
 
-# Seconds that `zg` gets to cancel its jobs, before this process goes on without it.
+# Seconds that `zg` gets to cancel its jobs, before this process continues without it.
 _CANCEL_SECONDS = 3
 # Limits on the blobs that are kept for later calls.
 _BLOBS_SIZE_MAX = 1 << 30
@@ -55,7 +55,7 @@ class Link:
         self.send(frames.BLOB, shipping.CODE_NAME.encode(), shipping.code())
 
     def send(self, kind: int, *parts: Any) -> None:
-        # If `zg` has ended, `receive` tells why.
+        # If `zg` has ended, `receive` reports why.
         with contextlib.suppress(BrokenPipeError, ConnectionResetError):
             self.socket.sendall(frames.frame(kind, *parts), socket.MSG_NOSIGNAL)
 
@@ -66,7 +66,7 @@ class Link:
         self.send(frames.SEND, header, "".join(names).encode(), content)
 
     def want(self, count: int, name: str, shared: list[Blob]) -> None:
-        """Asks for so many processes. New ones get the `shared` blobs through storage."""
+        """Requests this many processes. New ones get the `shared` blobs through storage."""
         blobs = [shipping.CODE_NAME, *self._store(shared)]
         self.send(frames.WANT, json.dumps({"count": count, "name": name, "blobs": blobs}).encode())
 
@@ -124,7 +124,7 @@ class Link:
 
 
 def _close_inherited() -> None:
-    """`zg` notices the end of this program by the end of its socket."""
+    """`zg` detects that this program has exited when its socket closes."""
     for link in _links:
         link.socket.close()
 

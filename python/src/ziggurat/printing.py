@@ -1,4 +1,4 @@
-"""Prints what the calls of a process write, in whole lines."""
+"""Prints the output of a process's calls, in whole lines."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class Printer:
         self._log_length = 0
 
     def add(self, number: int, content: bytes) -> None:
-        """Takes bytes of the stream with the descriptor `number`."""
+        """Receives bytes of the stream with the descriptor `number`."""
         text = self._decoders[number - 1].decode(content)
         if self._log_length < _LOG_LENGTH_MAX:
             self._log.append(text)

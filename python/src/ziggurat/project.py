@@ -1,4 +1,4 @@
-"""The view of this program, as `zg` stores it.
+"""The workspace of this program, as `zg` stores it.
 
 This file decides nothing about files. It names the running interpreter and its search path, and
 `zg` applies the rules of `zg submit`.
@@ -24,15 +24,15 @@ class Project:
         self.client, self.flags, self.folder = client, flags, os.getcwd()
         self.sends_python = python is None and "image" not in flags
         self.python = python or (sys.executable if self.sends_python else "python3")
-        # The variables that `zg` must not see.
+        # The environment variables that `zg` must not see.
         self.unset = () if self.sends_python else ("VIRTUAL_ENV", "CONDA_PREFIX", "PYTHONHOME")
 
     def libraries(self) -> tuple[str, ...]:
-        """The beginnings of the paths outside the folder from which this program imports."""
+        """The path prefixes outside the project directory from which this program imports."""
         return tuple(path.rstrip("/") + "/" for path in [*search_path(), sys.prefix])
 
     def request(self, names: Iterable[str] = (), **more: Any) -> dict[str, Any]:
-        """The request from which `zg` takes a view, with the files that `names` lists.
+        """The request from which `zg` builds a workspace, with the files that `names` lists.
 
         `more` are further options. Its command and `variables` are replaced afterwards.
         """
@@ -47,7 +47,7 @@ class Project:
         }
 
     def variables(self, **more: Any) -> dict[str, Optional[str]]:
-        """The variables that the job has instead of those of its request. `None` removes one."""
+        """The environment variables that override the job's request. `None` removes one."""
         replaced: dict[str, Optional[str]] = {} if self.sends_python else {"PATH": None}
         replaced["PYTHONPATH"] = None if "image" in self.flags else os.environ.get("PYTHONPATH")
         own = self._own_variables(more)
@@ -57,7 +57,7 @@ class Project:
         return {**variables(more.get("env")), **variables(self.flags.get("env"))}
 
     def define(self, names: Iterable[str] = (), **more: Any) -> dict[str, Any]:
-        """Stores a view, and returns the definition of a job without a command."""
+        """Stores a workspace, and returns the definition of a job without a command."""
         request = self.request(names, **more)
         definition = self.client.define(request, folder=self.folder, unset=self.unset)
         del definition["command"]
@@ -84,15 +84,13 @@ def variables(value: Any) -> dict[str, Optional[str]]:
 
 
 def search_path() -> list[str]:
-    """The directories of `sys.path` that do not belong to the interpreter, such as that of the
-    script.
-    """
+    """The directories of `sys.path` that do not belong to the interpreter, such as the script's."""
     paths = dict.fromkeys(os.path.abspath(path) for path in sys.path if isinstance(path, str))
     return [path for path in paths if os.path.exists(path) and not _is_installed(path)]
 
 
 def _is_installed(path: str) -> bool:
-    # A venv may have been made in the folder of the project itself, so only its libraries count.
+    # A venv may have been made in the project directory itself, so only its libraries count.
     prefixes = {sys.prefix, sys.base_prefix, sys.exec_prefix}
     return _is_below(
         path,

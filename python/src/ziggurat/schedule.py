@@ -16,10 +16,10 @@ from .call import Call, Kind
 # Seconds of work that a process has queued, unless the network needs more.
 _QUEUED_SECONDS = 0.1
 _ROUND_TRIPS = 3
-# Limits on the calls that a process has, and on the bytes of those that are sent at once.
+# Limits on the calls that a process has, and on the bytes that are sent at once.
 _CALLS_MAX = 4_096
 _SIZE_MAX = 4 << 20
-# What a call costs besides its function, in seconds.
+# The overhead of a call, in seconds.
 _OVERHEAD_SECONDS = 0.00005
 
 
@@ -55,7 +55,7 @@ class Scheduler:
         self._round_trip: Optional[float] = None
 
     def measured(self, kind: Kind, seconds: float) -> None:
-        """Takes the duration of a call. An estimate rises faster than it falls."""
+        """Records the duration of a call. An estimate rises faster than it falls."""
         seconds += _OVERHEAD_SECONDS
         before = self._seconds.get(kind, seconds)
         self._seconds[kind] = before + (seconds - before) * (0.5 if seconds > before else 0.2)

@@ -1,4 +1,4 @@
-"""The script of this program, which a worker imports if it can, as a process does that
+"""The script of this program, which a worker imports if it can, like a process that
 `multiprocessing` spawns.
 
 That repeats what the script sets up outside its functions, such as logging. Functions and the
@@ -49,7 +49,7 @@ def is_importable() -> bool:
 
 
 def describe() -> dict[str, Any]:
-    """What a worker needs to make its `__main__` resemble ours."""
+    """The data that a worker needs to make its `__main__` resemble ours."""
     main = vars(sys.modules["__main__"])
     own = {
         name: value
@@ -57,7 +57,7 @@ def describe() -> dict[str, Any]:
         if isinstance(value, type) and value.__module__ == "__main__"
     }
     # With these ids, a class that is sent by value updates the one that the import has made,
-    # instead of doubling it.
+    # instead of duplicating it.
     classes = {
         name: cloudpickle._get_or_create_tracker_id(value)
         for name, value in own.items()

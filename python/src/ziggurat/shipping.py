@@ -1,4 +1,4 @@
-"""What a job needs to run calls: our code, and the description of this program."""
+"""The inputs that a job needs to run calls: our code, and the description of this program."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def command(python: str, module: str) -> list[str]:
 
 
 def describe_program(imports_script: bool) -> dict[str, Any]:
-    """What a process needs to resemble this one. See `worker/program.py`."""
+    """The data that a worker process needs to resemble this one. See `worker/program.py`."""
     library = os.path.dirname(os.__file__)
     first = {
         os.path.abspath(path)
@@ -70,7 +70,9 @@ def code() -> bytes:
 
 
 def _compiled(name: str, source: bytes) -> bytes:
-    """Spares each process the compiling. This is the format of PEP 552, with an unchecked hash."""
+    """Precompiles a module, so that workers need not. This is the format of PEP 552, with an
+    unchecked hash.
+    """
     flags = (1).to_bytes(4, "little")
     header = importlib.util.MAGIC_NUMBER + flags + importlib.util.source_hash(source)
     return header + marshal.dumps(compile(source, name, "exec", dont_inherit=True))

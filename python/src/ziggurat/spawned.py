@@ -59,9 +59,10 @@ def spawn(
     python: Optional[str] = None,
     **flags: Any,
 ) -> SpawnedJob[T]:
-    """Submits a job that calls `function` for each item, and goes on after this program has ended.
+    """Submits a job that calls `function` for each item, and keeps running after this program has
+    ended.
 
-    Further options are those of `zg submit`, such as `name="sweep"`, `gpus=1` or `retries=2`.
+    Other options are the same as for `zg submit`, such as `name="sweep"`, `gpus=1` or `retries=2`.
     """
     check_options(flags, allowed={"jobs", "max_fails", "retry_on", "retry_wait"})
     client = client or Client()

@@ -23,7 +23,7 @@ def check_worker(job: Job, node_id: Optional[str]) -> None:
 
     info = job.info()
     if node is None:
-        # The workers of an allocator leave all the time, so the job has to answer for them.
+        # Ephemeral workers are removed when they exit, so check the job instead.
         if info["ran_on_own_workers"]:
             return
         source = f"worker {node_id}, which has left and may have belonged to another account"

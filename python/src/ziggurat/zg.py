@@ -1,4 +1,6 @@
-"""Calls the program `zg`, which knows the user's cluster, and stores folders and environments."""
+"""Calls the program `zg`, which knows the user's cluster, and stores project directories and
+environments.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +38,9 @@ class Zg:
     def run(
         self, *arguments: str, folder: Optional[str] = None, unset: tuple[str, ...] = ()
     ) -> Any:
-        """Returns the JSON that a command prints. `unset` names variables that it must not see."""
+        """Returns the JSON that a command prints. `unset` names environment variables that it must
+        not see.
+        """
         ended = subprocess.run(
             [*self._command, *arguments],
             cwd=folder,

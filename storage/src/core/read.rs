@@ -57,7 +57,10 @@ impl Storage {
         match error {
             DiskError::Unchecked(file) => {
                 self.check_file(file);
-                refusal(ErrorCode::NotReady, "the stored replica must be checked first")
+                refusal(
+                    ErrorCode::NotReady,
+                    "the stored replica must be checked first",
+                )
             }
             DiskError::Refused(refusal) => refusal,
         }

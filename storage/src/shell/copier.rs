@@ -128,7 +128,9 @@ impl Copier {
                     }),
                 ) => return Err(error.to_string()),
                 // The problem is this file, not the node.
-                Err(error) => tracing::warn!(node = to.name, %file, %error, "cannot replicate a file"),
+                Err(error) => {
+                    tracing::warn!(node = to.name, %file, %error, "cannot replicate a file")
+                }
             }
 
             if clock.now() >= until {

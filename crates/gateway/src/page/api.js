@@ -1,7 +1,7 @@
 // Sends requests to the gateway with the user's access token.
 //
 // The token is kept in this tab's session storage. Downloads and events are requested by the browser itself, which
-// cannot add the token, so `POST /session` also sets a cookie that allows reading only. The page of `zg ui`
+// cannot add the token, so `POST /session` also sets a cookie that allows reading only. With `zg ui`, the dashboard
 // needs neither, because its token is part of every path.
 
 /** Converts a gateway path to a relative URL, because a proxy may serve the gateway under a prefix. */
@@ -36,7 +36,7 @@ export async function signIn() {
 export async function signOut() {
   sessionStorage.removeItem(KEY);
   await send('DELETE', '/session').catch((error) => {
-    alert(`The session could not be ended: ${error.message}. To end it, remove its token with: zg token remove`);
+    alert(`The session could not be ended: ${error.message}. To end it, remove its token with: zg token remove KEY`);
   });
   location.reload();
 }
@@ -96,7 +96,7 @@ export async function request(method, path, options) {
 export const getJson = async (path, signal) => (await request('GET', path, { signal })).json();
 export const postJson = async (path, body, headers) => (await request('POST', path, { body, headers })).json();
 
-/** The owner of the token: `{ account, ledger_id, scope }`. The page offers only the changes that it may make. */
+/** The owner of the token: `{ account, ledger_id, scope }`. The dashboard offers only the changes that it may make. */
 export const caller = {};
 
 export const loadCaller = async (signal) => Object.assign(caller, await getJson('/api/v1/caller', signal));

@@ -72,7 +72,7 @@ function failure({ state, cause, exit_code: exit, signal }) {
   return state === 'failed' && p({ class: 'problem' }, b('Failed: '), CAUSES[cause] ?? status);
 }
 
-/** The stream that is shown until the user chooses one: that with the error, or else that with any output. */
+/** The stream that is shown until the user chooses one: the one with the error, or else one with output. */
 function firstStream({ spec }, { state, stdout, stderr }) {
   if (state === 'failed' && (stderr || spec?.stderr)) return 'stderr';
   return stderr && !stdout && !spec?.stdout ? 'stderr' : 'stdout';

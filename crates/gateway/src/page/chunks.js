@@ -17,7 +17,7 @@ const TIMELINE_CHUNKS = 1000;
 /** Maximum number of links to failed chunks below the wall. */
 const FAILED_LINKS = 12;
 
-/** An integer that a float would round, such as a seed of 64 bits, becomes a text. */
+/** An integer that a float would round, such as a seed of 64 bits, becomes a string. */
 async function getExactJson(path, signal) {
   const isRounded = (value, source) => typeof value === 'number' && !Number.isSafeInteger(value) && /^-?\d+$/.test(source);
   const text = await (await request('GET', path, { signal })).text();
@@ -51,7 +51,7 @@ function tableNotes(job, answer, offset) {
         end < total && pageButton('Next', end),
       ),
     answer.unreadable.length > 0 &&
-      p({ class: 'problem' }, `The output of ${plural(answer.unreadable.length, 'chunk')} cannot be read, so their rows lack values.`),
+      p({ class: 'problem' }, `The output of ${plural(answer.unreadable.length, 'chunk')} cannot be read, so their rows have no values.`),
     answer.lacks_fields && p({ class: 'note' }, 'The last lines have too many different fields, so some have no column.'),
   ];
 }
@@ -80,7 +80,7 @@ export async function showChunks(top, main, job, query, signal) {
     render(failed, failedLinks(states, numbers, link));
   }
 
-  /** The number of the newest request for the table. The answer to an older one may have another order. */
+  /** The number of the newest request for the table. The response to an older one may have another order. */
   let newest = 0;
   async function loadTable() {
     const own = ++newest;

@@ -1,4 +1,4 @@
-// Creates the page's elements and updates them in place.
+// Creates the dashboard's elements and updates them in place.
 //
 // Names, commands and logs come from any user, so strings always become text nodes, never markup.
 

@@ -8,24 +8,24 @@ import { count, duration, pairTexts, plural } from './text.js';
 
 const { a, b, code, details, div, h2, p, pre, span, summary } = html;
 
-/** Number of groups of failures that are not folded away. */
+/** Number of groups of failures that are not collapsed. */
 const GROUPS_SHOWN = 2;
 /** Number of failed chunks of a Python job whose tracebacks are shown. */
 const TRACEBACKS_MAX = 5;
 /** Number of bytes shown from the end of each one's standard error. */
 const TAIL_SIZE = 4096;
 
-/** Sentences on the job's place in line. */
+/** Describes the job's position in the queue. */
 function queueDetails({ reason, queue }) {
   if (!queue) return [];
   const { accounts_ahead: accounts, jobs_ahead: jobs, share, weight } = queue;
   const ahead = [accounts > 0 && plural(accounts, 'other account'), jobs > 0 && `${plural(jobs, 'job')} of its owner`];
-  const place = accounts + jobs > 0 ? `It is behind ${ahead.filter(Boolean).join(' and ')}.` : 'It is first in line for now.';
+  const place = accounts + jobs > 0 ? `It is behind ${ahead.filter(Boolean).join(' and ')}.` : 'It is currently first in the queue.';
   const isInLine = ['priority', 'reserved'].includes(reason);
   return [
-    isInLine && `${place} Its owner has ${Math.round(100 * share)} % of the recent use, with weight ${weight}.`,
-    queue.kept_worker && `${queue.kept_worker} is kept for it while it is ahead.`,
-    queue.room_in_s !== null && `Time limits free room in ${duration(queue.room_in_s)}, unless a new job goes first.`,
+    isInLine && `${place} Its owner has ${Math.round(100 * share)} % of recent usage, with weight ${weight}.`,
+    queue.kept_worker && `${queue.kept_worker} is reserved for it while it is ahead.`,
+    queue.room_in_s !== null && `Time limits will free enough resources in ${duration(queue.room_in_s)}, unless a new job goes first.`,
   ].filter(Boolean);
 }
 
@@ -53,7 +53,7 @@ function failureLine(job, group, isEstimate) {
   );
 }
 
-/** The failures of a job, the commonest first. The rare ones are folded away, so that the results stay in sight. */
+/** The failures of a job, most common first. Rare ones are collapsed, so that the results stay visible. */
 export function failureBox(job, groups, sampled, isOpen) {
   const lines = groups.map((group) => failureLine(job, group, sampled !== null));
   const rare = lines.slice(GROUPS_SHOWN);
@@ -71,7 +71,7 @@ async function loadTracebacks(job, signal) {
   const load = async ({ chunk }) => {
     const path = `${jobPath(job.id)}/chunks/${chunk}/logs?stream=stderr&tail=${TAIL_SIZE}`;
     const lines = (await (await request('GET', path, { signal })).text()).trimEnd().split('\n');
-    // A process of Python's calls ends with a line such as `2 of 40 calls failed: ValueError: …`.
+    // A Python executor process ends with a line such as `2 of 40 calls failed: ValueError: …`.
     return { chunk, summary: lines.pop(), text: lines.join('\n').trim() };
   };
   return Promise.all(chunks.filter(({ cause, stderr }) => cause === 'exit' && stderr).map(load));

@@ -1,4 +1,4 @@
-// Receives events from the gateway over one connection for the whole page.
+// Receives events from the gateway over one connection for the whole dashboard.
 //
 // Views listen to `feed`:
 // - `status`, once a second: the cluster's state and its nodes
@@ -55,7 +55,7 @@ export async function currentStatus(signal) {
   return { status, nodes };
 }
 
-/** Returns a function from a node's UUID to its name, or to the beginning of the UUID if the node is gone. */
+/** Returns a function from a node's UUID to its name, or to the beginning of the UUID if the node was removed. */
 export async function nodeNames(signal) {
   const { nodes } = await currentStatus(signal);
   const names = new Map(nodes.map((node) => [node.id, node.full_name]));
@@ -69,7 +69,7 @@ function showTrouble(text) {
   if (text) hasMissedEvents = true;
 }
 
-/** Reconnects after a silence: a connection can be dead without an error. */
+/** Reconnects after a timeout: a connection can be dead without an error. */
 function restartSilenceTimer() {
   clearTimeout(silenceTimer);
   silenceTimer = setTimeout(() => {

@@ -58,7 +58,7 @@ export async function open(main, { parts, query, signal }) {
       ['File', ({ id, name }) => a({ href: downloadUrl(id, name), download: true }, name ?? code(id.slice(0, 13))), 'wide'],
       ['Size', ({ length }) => size(length), 'number'],
       ['Kind', (file) => file.class],
-      ['Copies', ({ copies }) => copies, 'number'],
+      ['Replicas', ({ copies }) => copies, 'number'],
       ['Used by', (file) => file.needed_by > 0 && count(file.needed_by), 'number'],
       ['Stored', (file) => timeAgo(file.stored_at), 'number'],
       [

@@ -11,7 +11,7 @@ const { a, div, h2, p, section } = html;
 
 /** Maximum number of jobs to draw and list. */
 const JOBS_MAX = 1000;
-/** Number of failed jobs whose commonest error is shown. */
+/** Number of failed jobs whose most common error is shown. */
 const ERRORS_MAX = 3;
 /** Width and height of a job's box, and the spacing of columns and rows, in pixels. */
 const [WIDTH, HEIGHT, COLUMN, ROW] = [170, 30, 230, 38];

@@ -1,4 +1,4 @@
-// One job: its owner, what it asks for and uses, its progress, and its chunks. For a graph: its jobs.
+// One job: its owner, its requested and used resources, its progress, and its chunks. For a graph: its jobs.
 
 import { downloadUrl, getJson, getPage, mayWrite, owns, postJson } from './api.js';
 import { commandLine, filledPath, jobPath, numbersOf, showResult } from './chunk.js';
@@ -61,7 +61,7 @@ const head = (job) => [
 
 const listed = (parts) => parts.flat().filter(Boolean).join(', ');
 
-/** What each chunk asks for. Only the owner of a job gets its `spec`. */
+/** The resources that each chunk requests. Only the owner of a job gets its `spec`. */
 function requestText({ cpus, memory_bytes: memory, gpus, time_limit_s: time, spec }) {
   return listed([
     spec?.exclusive ? 'a whole worker' : plural(cpus, 'CPU'),
@@ -75,7 +75,7 @@ function requestText({ cpus, memory_bytes: memory, gpus, time_limit_s: time, spe
   ]);
 }
 
-/** What the running chunks use, beside what they have asked for. */
+/** The resources that the running chunks use, next to the requested amounts. */
 function loadText({ load, chunks: { running }, cpus, memory_bytes: memory, spec }) {
   if (!load || running === 0) return false;
   return listed([
@@ -84,7 +84,7 @@ function loadText({ load, chunks: { running }, cpus, memory_bytes: memory, spec 
   ]);
 }
 
-/** What the job has held so far, and which part of that it has used. */
+/** The resources that the job has held so far, and the fraction that it has used. */
 function usageText({ usage }) {
   const held = (unit, hours, used) => hours > 0 && `${usageHours(hours)} ${unit} hours (${usagePart(used, hours)} used)`;
   return listed([
@@ -94,7 +94,7 @@ function usageText({ usage }) {
   ]);
 }
 
-/** What the job runs, and how far it is. */
+/** The job's command and progress. */
 function progress(job) {
   const { chunks } = job;
   const counts = STATES.filter((word) => chunks[word]).map((word) =>
@@ -121,7 +121,7 @@ function facts(job, task) {
     definitions([
       ['Owner', accountName(job.owner)],
       ['Project', job.project],
-      ['Each chunk asks for', !isGraph && requestText(job)],
+      ['Requested per chunk', !isGraph && requestText(job)],
       ['In use now', loadText(job)],
       ['Held so far', usageText(job)],
       ['Tags', spec?.tag?.join(', ')],

@@ -1,4 +1,4 @@
-// All nodes with their state and what is free on them, or one node in detail.
+// All nodes with their state and free resources, or one node in detail.
 
 import { getJson, mayAdminister, postJson } from './api.js';
 import { attempt, copyButton, definitions, html, notify, placeholder, render, table } from './element.js';
@@ -94,8 +94,8 @@ function allNodes(nodes) {
 
 const oneNode = (node) => [
   div({ class: 'head' }, h1(a({ href: '#/nodes' }, 'Nodes'), ` ${node.full_name}`), span(stateOf(node)), drainButton(node)),
-  node.disk !== 'ok' && p({ class: 'problem' }, `The disk of this node is ${node.disk}, so it takes no new work.`),
-  node.health_failure && p({ class: 'problem' }, `Its health_command fails, so it takes no new work: ${node.health_failure}`),
+  node.disk !== 'ok' && p({ class: 'problem' }, `The disk of this node is ${node.disk}, so it accepts no new work.`),
+  node.health_failure && p({ class: 'problem' }, `Its health_command fails, so it accepts no new work: ${node.health_failure}`),
   node.is_suspect && p({ class: 'problem' }, 'The chunks of an account keep failing on this worker.'),
   definitions([
     ['Role', node.role],

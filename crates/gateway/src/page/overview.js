@@ -74,11 +74,11 @@ function warnings(status) {
     status.nodes_lost.length > 0 && `Lost nodes: ${status.nodes_lost.join(', ')}. Their chunks restart on other nodes.`,
     status.nodes_draining.length > 0 && `Draining nodes: ${status.nodes_draining.join(', ')}. They accept no new work.`,
     status.files_short_of_copies > 0 &&
-      `${plural(status.files_short_of_copies, 'file')} short of copies. New copies are being made.`,
+      `${plural(status.files_short_of_copies, 'under-replicated file')}. New replicas are being created.`,
   ].filter(Boolean);
 }
 
-/** How much of something is taken, as a number and a bar. */
+/** The used part of a resource, as a number and a bar. */
 function gauge(label, used, total, format, note) {
   const bar = svg.rect({ class: 'running', width: Math.min((100 * used) / total, 100).toFixed(1), height: 1 });
   return div(
@@ -108,8 +108,8 @@ function gauges(status, nodes) {
     cpus > 0 && gauge('CPUs', sum((node) => node.held.cpus), cpus, count, chunks),
     gpus > 0 && gauge('GPUs', sum((node) => node.held.gpus), gpus, count),
     cpus > 0 && gauge('Memory', memory, sum((node) => node.memory_bytes), size),
-    fullestDisk('Disk of storage', alive('storage')),
-    fullestDisk('Disk of workers', alive('worker')),
+    fullestDisk('Storage disk', alive('storage')),
+    fullestDisk('Worker disk', alive('worker')),
   ];
 }
 

@@ -102,7 +102,7 @@ function isNumeric(column, rows) {
   return values.length > 0 && values.every(isNumber);
 }
 
-/** The finished chunks with the lowest and the highest value of a field. Which one is better, only the user knows. */
+/** The finished chunks with the lowest and the highest value of a field. Only the user knows which is better. */
 function extremes(field, parameters, rows, link) {
   const valued = rows.filter((row) => row.state === 'finished' && plotted(field, row) !== null);
   const valueOf = (row) => Number(field.value(row));

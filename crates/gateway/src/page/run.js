@@ -30,7 +30,7 @@ const RARE = [
   ['mem', 'Memory', '4GiB', 'Per chunk', String],
   ['time_limit', 'Time limit', '1h30m', 'A chunk that runs longer is stopped', String],
   ['retries', 'Retries', '0', 'How many times to retry a failed chunk', Number],
-  ['env', 'Environment', 'MODE=fast', 'Variables, one per line', pairs],
+  ['env', 'Environment', 'MODE=fast', 'Environment variables, one per line', pairs],
 ];
 const FIELDS = [...COMMON, ...RARE];
 /** A JSON text area for request fields that have no form field of their own. */

@@ -36,7 +36,7 @@ function axis(texts, { title, format }) {
   return { places, label, title: title + (isLogarithmic ? ' (logarithmic)' : '') };
 }
 
-/** The values that get a label, as `[text, place]`. The last value is among them if there is room. */
+/** The values that get a label, as `[text, place]`. The last value is among them if it fits. */
 function ticks({ places, label }, distance) {
   const all = [...places];
   const last = all.at(-1);

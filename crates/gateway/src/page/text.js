@@ -13,7 +13,7 @@ export const accountName = (account) => account ?? 'operator';
 
 export const isNumber = (value) => `${value}`.trim() !== '' && Number.isFinite(Number(value));
 
-/** A short number or an integer as it is. Others are rounded to so many digits, and keep their final zeros. */
+/** A short number or an integer as it is. Others are rounded to this many digits, and keep their trailing zeros. */
 export function shortNumber(number, digits = 5) {
   if (Number.isSafeInteger(number) || `${number}`.length <= digits + 3) return `${number}`;
   return Math.abs(number) < 1e-4 ? number.toExponential(digits - 1) : number.toPrecision(digits);

@@ -1,4 +1,4 @@
-// The share of each account, what jobs have held and used in the last 30 days, and the budgets.
+// The share of each account, the resources that jobs held and used in the last 30 days, and the budgets.
 
 import { getJson } from './api.js';
 import { html, placeholder, render, stretched, svg, table } from './element.js';

@@ -1,6 +1,6 @@
 // The chunks of a job as a wall of bricks.
 //
-// If there is not enough room for one brick per chunk, each brick stands for a range of chunks, and a click shows that
+// If there is not enough space for one brick per chunk, each brick stands for a range of chunks, and a click shows that
 // range as a second wall below.
 
 import { html, render } from './element.js';

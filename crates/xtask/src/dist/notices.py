@@ -1,6 +1,6 @@
 """Prints the licences of everything that is linked into the released program.
 
-The manifests of crates do not name the licences of the C libraries that they bring along, such as
+The manifests of crates do not name the licences of the C libraries that they bundle, such as
 libzmq's MPL-2.0. So the texts come from the sources themselves.
 """
 

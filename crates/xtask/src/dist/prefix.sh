@@ -1,4 +1,4 @@
-# Installs the program, its links and its manual pages below the directory $1. The other scripts call this one.
+# Installs the program, its symlinks and its manual pages below the directory $1. The other scripts call this one.
 install -D --mode=755 "$program" "$1/bin/zg"
 for role in master loadbalancer storage worker gateway; do
     ln -s zg "$1/bin/zg-$role"

@@ -46,7 +46,11 @@ impl State {
         let project = payment.researcher;
         let mut owner = payment.protocol.map(Name::of);
         if owner.is_none() && self.projects.get(project).is_some() {
-            let missing = || format!("project {project} has no fund. Give it one: zg project fund {project} AMOUNT --pay RATE");
+            let missing = || {
+                format!(
+                    "project {project} has no fund. Give it one: zg project fund {project} AMOUNT --pay RATE"
+                )
+            };
             owner = Some(self.fund_owner(project).ok_or_else(missing)?);
         }
 

@@ -1,8 +1,9 @@
 """Finds the files that have changed in this chunk, whichever library or program has written them.
 
 A *place* is a path relative to `/zg`. With an overlay, the worker has given us its upper directory,
-which has only what was changed, and its lower one. So the view itself is never walked, which would
-make the client list all of it. Without one, the files are copies, and all of them are watched.
+which has only what was changed, and its lower one. So the workspace itself is never walked, which
+would make the client list all of it. Without one, the files are copies, and all of them are
+watched.
 """
 
 import filecmp
@@ -29,7 +30,7 @@ class FileState(NamedTuple):
 
     @classmethod
     def of(cls, path):
-        """`None` if there is no file, link or directory."""
+        """`None` if there is no file, symlink or directory."""
         try:
             found = os.lstat(path)
         except (FileNotFoundError, NotADirectoryError, PermissionError):
@@ -53,7 +54,7 @@ class Change(NamedTuple):
 
 
 class ChangeFinder:
-    """`is_ignored` takes a place. What is below an ignored directory is ignored too."""
+    """`is_ignored` takes a place. Everything below an ignored directory is ignored too."""
 
     def __init__(self, root, layers, is_ignored, tops=_TOPS):
         self.root, self.is_ignored, self.tops = root, is_ignored, tops
@@ -107,7 +108,7 @@ class ChangeFinder:
         return state is not None and stat.S_ISREG(state.mode)
 
     def accept(self, place):
-        """Takes the state of a place as known, and that of the directories above it."""
+        """Records the current state of a place and of its parent directories."""
         above = place.rpartition("/")[0]
         if above and above not in self.watched:
             self.accept(above)

@@ -14,7 +14,7 @@ from . import forwarding, frames, leftovers
 from .files import FileExchange, StaleProcess
 from .program import ClientProgram, mapped_input
 
-# Seconds that the threads or programs of calls may take to end, when the process leaves.
+# Seconds that the threads or programs of calls may take to end, when the process exits.
 _LEFTOVER_SECONDS = 30
 
 
@@ -80,7 +80,7 @@ class Child:
         return os.path.join(self.blobs, name)
 
     def read_blob(self, name):
-        """A private view of a blob, which came through the stream or is an input."""
+        """A private mapping of a blob, which came through the stream or is an input."""
         if not os.path.exists(self.blob_path(name)):
             return mapped_input(name)
         with open(self.blob_path(name), "rb") as file:
@@ -151,7 +151,7 @@ class Child:
             is_ok, content = False, self.program.describe(error)
         self.leave_if_forked(None)
 
-        # The files of a program that has ended before this look are among the changes.
+        # The files of a program that has ended before this scan are among the changes.
         has_programs = self.leftovers.has_programs()
         if self.files:
             self.files.send_changes()
@@ -165,7 +165,7 @@ class Child:
         times[0] = 0
 
     def leave_if_forked(self, error):
-        """Ends a process that a call has forked, which must not go on with the next call."""
+        """Ends a process that a call has forked, which must not continue with the next call."""
         if os.getpid() != self.pid:
             has_code = isinstance(error, SystemExit) and isinstance(error.code, int)
             os._exit(error.code if has_code else int(error is not None))

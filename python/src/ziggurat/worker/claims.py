@@ -1,4 +1,5 @@
-"""Tells which new paths are *claims*: their call may rely on being the only one to create them.
+"""Determines which new paths are *claims*: their call may rely on being the only one to create
+them.
 
 `mkdir`, `rename` and `open(path, "x")` are the usual locks. But calls do not see each other's
 files, so all of them succeed, and the client has to refuse the later claims.
@@ -61,9 +62,9 @@ class ClaimFinder:
 
 
 class _Observed:
-    """Takes the place of a function of `os`, and reports each success with the caller's frame.
+    """Replaces a function of `os`, and reports each success with the caller's frame.
 
-    An audit hook would need no such trick, but makes `copy.deepcopy` much slower. This is no
+    An audit hook would need no such trick, but makes `copy.deepcopy` much slower. This is not a
     function, because as an attribute of a class, that would become a method.
     """
 
@@ -114,6 +115,6 @@ def _is_claimed_by(frame):
     if frame.f_lineno in lines_that_ignore_errors(frame.f_code.co_filename):
         return False
 
-    # The look may be in the function that calls a small wrapper of `mkdir`.
+    # The check may be in the function that calls a small wrapper of `mkdir`.
     names = {name for it in (frame, frame.f_back) if it for name in it.f_code.co_names}
     return None if names & _CHECKS and "FileExistsError" not in names else True

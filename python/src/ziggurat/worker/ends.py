@@ -1,4 +1,4 @@
-"""What connects the supervisor and its child."""
+"""The channels between the supervisor and its child."""
 
 import mmap
 import os
@@ -8,7 +8,7 @@ import time
 
 from . import frames
 
-# The child wakes the supervisor after so many bytes, because their socket holds few.
+# The child wakes the supervisor after this many bytes, because their socket holds few.
 _WAKE_SIZE = 64 << 10
 # Bytes that the kernel counts for a message, besides its content.
 _MESSAGE_COST = 1_024
@@ -67,7 +67,7 @@ class ChildEnds:
             self._unread_output.register(reader, select.POLLIN)
 
     def descriptors(self):
-        """Those that the child uses."""
+        """The descriptors that the child uses."""
         own = (self.orders.fileno(), self.results.fileno(), self.wake_writer)
         return {1, 2, *own, *self.outputs, *self._output_writers}
 

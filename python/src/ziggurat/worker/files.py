@@ -1,4 +1,6 @@
-"""Exchanges files with the client: takes its changes before a call, and sends those of the call."""
+"""Exchanges files with the client: applies the client's changes before a call, and sends the call's
+changes back.
+"""
 
 import io
 import os
@@ -10,7 +12,7 @@ from .changes import ChangeFinder, FileState
 from .claims import ClaimFinder
 from .open_files import OpenFiles
 
-# A file whose time is further from that of its last change was given this time on purpose.
+# If a file's mtime differs from its ctime by more than this, it was set on purpose.
 _SET_TIME_NS = 2_000_000_000
 
 
@@ -25,7 +27,7 @@ class FileExchange:
         self.project, self.send = project.rstrip("/"), send
         self.root = os.path.dirname(os.environ["ZG_OUTPUT_DIR"])
         in_view = f"{self.root}/view{self.project}"
-        # If the whole view is mounted, `work` is only another name for a part of it.
+        # If the whole workspace is mounted, `work` is only another name for a part of it.
         is_mounted = os.path.isdir(in_view) and not os.path.islink(in_view)
         self.has_work = not is_mounted or not os.path.samefile(in_view, f"{self.root}/work")
 
@@ -45,7 +47,7 @@ class FileExchange:
         self.claims = ClaimFinder()
         self.open_files = OpenFiles(self.root)
         self.open_name = b""
-        # The version that each place has come from. That of the view is 0.
+        # The version that each place has come from. The workspace's version is 0.
         self.versions = {}
         # The header and the content of the file that is being received.
         self.incoming = self.content = None
@@ -53,12 +55,12 @@ class FileExchange:
     def is_ignored(self, place):
         if place in self.ignored or place.endswith("/__pycache__"):
             return True
-        # A link may stand for what was not copied, and must not be followed.
+        # A symlink may stand for a file that was not copied, and must not be followed.
         state = FileState.of(f"{self.root}/{place}")
         if place.startswith("tmp") or not state or not state.is_directory:
             return False
 
-        # What is written into an environment stays here. A project may be one itself.
+        # Files written into an environment stay on the worker. A project may be one itself.
         marks = [
             f"{self.finder.lower or self.root}/{place}/{name}"
             for name in ("pyvenv.cfg", "conda-meta")

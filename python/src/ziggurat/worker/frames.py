@@ -26,11 +26,11 @@ BLOB_NAME_SIZE = 32
 
 # From zg to the executor. Each body begins with the number of a process, or with 0.
 PROCESS = struct.Struct("<I")
-STARTED = 10  # the first view is taken
+STARTED = 10  # the first workspace was captured
 ATTACHED = 11  # JSON: the process has a stream
 FRAMES = 12  # frames of the process
 GONE = 13  # JSON: why the process has ended
-NOTE = 14  # a line about the files that are sent
+NOTE = 14  # a line about the uploaded files
 WARNING = 15  # a line for the log; also from processes
 ERROR = 16  # among a process's frames: what its next RESULT or BYE has to raise
 
@@ -46,7 +46,7 @@ CALLS_HEADER = struct.Struct("<QI")
 
 # Between zg and a process.
 FILE = 30  # FILE_HEADER and an absolute path of the client
-DATA = 31  # a piece of its content, or the target of a link
+DATA = 31  # a piece of its content, or the target of a symlink
 FILE_END = 32  # only to a process
 # The kind, version, mode and time of the file, the offset of its first piece, and whether it is a
 # claim (`claims.py`).
@@ -64,7 +64,7 @@ OUTPUT = 44  # 1 or 2, and what the current call has written to that stream
 LOG = 45  # LOG_HEADER and a piece of a pickled record of `logging`
 RETURNED = 46  # the numbers of calls that will not run here
 ENDED = 47  # 1 if a call was running, and how the process has ended
-BYE = 48  # the process leaves; its other calls have not started
+BYE = 48  # the process exits; its other calls have not started
 OPEN_FILE = 49  # the name of a file that is open for writing between calls, or nothing
 # The number of the call, whether it has returned a value, its seconds, and whether programs of
 # calls are still running.

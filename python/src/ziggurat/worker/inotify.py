@@ -1,4 +1,4 @@
-"""Events of files from the kernel, through ctypes."""
+"""File events from inotify, through ctypes."""
 
 import os
 import select
@@ -30,7 +30,7 @@ class Inotify:
             self._poll.register(self._descriptor, select.POLLIN)
 
     def watch(self, path, name, events):
-        """The events of the entries in `path` are reported as those in `name`.
+        """The events of the entries in `path` are reported under `name`.
 
         Returns true if that was not so before.
         """

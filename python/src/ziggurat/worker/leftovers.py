@@ -1,6 +1,6 @@
 """The programs that calls have left running.
 
-They may still write files. So a process that leaves waits for them, and the client learns with each
+They may still write files. So a process that exits waits for them, and the client learns with each
 result whether the loss of the process would end one.
 """
 
@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 _PR_SET_CHILD_SUBREAPER = 36
 _POLL_SECONDS = 0.02
-# What is in the command lines of helpers that only work while a call waits for them.
+# Command-line fragments of helpers that only work while a call waits for them.
 _HELPERS = (
     b"multiprocessing.resource_tracker",
     b"multiprocessing.forkserver",
@@ -39,7 +39,7 @@ class Program(NamedTuple):
     name: str
 
     def is_helper(self):
-        # What a fork server starts has the same command line, but is the user's.
+        # A child of a fork server has the same command line, but is the user's.
         try:
             with open(f"/proc/{self.pid}/cmdline", "rb") as file:
                 command = file.read()
@@ -83,7 +83,7 @@ class ProgramFinder:
 
     def wait(self, own_descriptors):
         """Returns when all have ended. Many do so only when this process closes its pipes."""
-        # One look can miss a program that is started meanwhile by one that then ends.
+        # One scan can miss a program that is started meanwhile by one that then ends.
         self.found = self.find() or self.find()
         if not self.found:
             return
@@ -126,7 +126,9 @@ def _all_programs():
 
 
 def _close_inputs(own_descriptors):
-    """Closes all that leads to other programs, and returns the pipes that come from them."""
+    """Closes all descriptors that lead to other programs, and returns the pipes that come from
+    them.
+    """
     inputs, outputs = [], []
     for descriptor in {*map(int, os.listdir("/proc/self/fd"))} - own_descriptors:
         try:

@@ -1,6 +1,6 @@
 """The files that calls have left open.
 
-Their buffers are flushed after each call. Those that are mapped into memory are compared by their
+Their buffers are flushed after each call. Memory-mapped files are compared by their
 content, because no event reports such writes.
 """
 

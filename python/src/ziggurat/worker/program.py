@@ -17,13 +17,13 @@ import types
 from . import frames
 
 _ATOMS = (type(None), bool, int, float, str, bytes)
-# The classes of generators of random numbers, by module.
+# The classes of random number generators, by module.
 _GENERATORS = {
     "random": ["Random"],
     "numpy.random": ["Generator", "RandomState", "BitGenerator"],
     "torch": ["Generator"],
 }
-# The members of a class that are no data of the user: by the start of their names, and by type.
+# The members of a class that are not user data: by the start of their names, and by type.
 _HIDDEN = ("__", "_abc_")
 _METHODS = (types.FunctionType, classmethod, staticmethod, property)
 _TRACEBACKS_MAX = 3
@@ -32,7 +32,7 @@ _SEARCHED_MAX = 200
 
 
 def mapped_input(name):
-    """A private view of one of our inputs. Only the pages that are used are fetched."""
+    """A private mapping of one of our inputs. Only the pages that are used are fetched."""
     with open(os.path.join(os.environ["ZG_INPUT_DIR"], frames.DIRECTORY, name), "rb") as file:
         return mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_COPY)
 
@@ -87,7 +87,7 @@ class ClientProgram:
             self.main.__file__ = self.moved(self.setup["script"])
 
     def moved(self, path):
-        """A path of the client here, where its folder may be at another place."""
+        """Translates a client path, because the project directory may be elsewhere here."""
         folder = self.setup["folder"].rstrip("/") + "/"
         if not (path + "/").startswith(folder):
             return path
@@ -129,7 +129,7 @@ class ClientProgram:
         initializer(*arguments)
 
         for name, value in self.variables().items():
-            # All attributes of a class travel with it.
+            # All attributes of a class are pickled with it.
             earlier = brought if "." in name else before
             if earlier.get(name, earlier) is not value:
                 self.kept.add(name)
@@ -147,7 +147,7 @@ class ClientProgram:
     def load(self, pickled):
         parts, buffers = pickled
         content = b"".join([self.read_blob(it) if isinstance(it, str) else it for it in parts])
-        # Only a function that travels by value brings globals.
+        # Only a function that is pickled by value brings globals.
         if not buffers and len(content) < frames.PIECE_SIZE and b"cloudpickle" not in content:
             return pickle.loads(content)
 
@@ -162,7 +162,7 @@ class ClientProgram:
         return loaded
 
     def keep_globals(self, before):
-        """Undoes what a function has brought, where this process knows better."""
+        """Restores this process's own globals after a function has overwritten them."""
         for name, value in self.variables().items():
             if before.get(name, before) is value:
                 continue

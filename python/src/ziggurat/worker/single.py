@@ -1,7 +1,7 @@
 """The program of a chunk of `spawn`: runs one call, and keeps its result as a file.
 
-The input `calls` has pickles, and ends with their places: that of the setup last, and that of chunk
-N N places before it.
+The input `calls` has pickles, and ends with an index. The setup's entry is last, and the entry of
+chunk N is N entries before it.
 """
 
 import os

@@ -1,7 +1,7 @@
 """The program of an executor's chunk: connects its stream to the child that runs the calls.
 
 So a call has an ordinary process, without threads or signal handlers of ours. The supervisor passes
-the child's output on, enforces the time limit, and tells how the child has ended.
+the child's output on, enforces the time limit, and reports how the child has ended.
 
 Short calls are queued ahead. Each has a token in a pipe, which the child takes before it starts the
 call. If a call turns out to be slow, the supervisor takes the remaining tokens, and returns their
@@ -108,7 +108,7 @@ class Supervisor:
         readers = [self.ends.wake_reader, *self.ends.outputs]
         if self.is_quiet:
             readers.append(self.ends.results)
-        # After the goodbye, the client may close the stream before the child has ended.
+        # After BYE, the client may close the stream before the child has ended.
         if len(self.to_child) < _BACKLOG_MAX and not self.has_left:
             readers.append(self.input)
 
@@ -196,7 +196,7 @@ class Supervisor:
         """Queues the frames of the child, and then its output.
 
         The child sends a result only when its output was read. So output follows the results of all
-        earlier calls, and comes before that of its own.
+        earlier calls, and comes before the result of its own call.
         """
         count = 0
         while message := self.ends.receive():

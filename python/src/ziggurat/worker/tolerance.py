@@ -8,14 +8,14 @@ import functools
 import re
 import warnings
 
-# The classes that catch the error, and the conditions that tell it from other errors.
+# The classes that catch the error, and the conditions that distinguish it from other errors.
 _CATCHES = re.compile(r"\b(FileExistsError|(OS|IO|Environment)Error|os\.error|(Base)?Exception)\b")
 _TELLS_APART = re.compile(r"errno|EEXIST|isdir|is_dir")
 
 
 @functools.lru_cache(maxsize=None)
 def lines_that_ignore_errors(source):
-    """The lines of a file that only make directories, and go on in the same way if they exist."""
+    """The lines of a file that only make directories, and behave the same if they exist."""
     try:
         with open(source, "rb") as file, warnings.catch_warnings():
             warnings.simplefilter("ignore")

@@ -1,4 +1,4 @@
-"""The generator that the script's import makes goes on from call to call."""
+"""The generator that the script's import makes keeps its state from call to call."""
 
 import random
 from concurrent.futures import ProcessPoolExecutor as Executor

@@ -1,4 +1,6 @@
-"""A process has the directory and variables of the first submit, and what its initializer sets."""
+"""A process has the directory and environment variables of the first submit, and what its
+initializer sets.
+"""
 
 import os
 from concurrent.futures import ProcessPoolExecutor as Executor
