@@ -38,6 +38,7 @@ def test_the_transcript_of_the_readme_in_a_terminal(programs):
         # Neither the progress bar nor the summary continues an incomplete line.
         *printed, summary = tutorial.screen(reader, "zg run --array 1-3 -k -- printf x")
         assert "".join(printed) == "xxx" and summary.startswith("zg: job 4 finished")
+        assert tutorial.screen(reader, "zg run --array 1-3 -- printf x | cat") == ["xxx"]
 
         # A user of this machine can create no cgroups, and was told so by the first `zg up`.
         assert "advice:" not in reader.succeeds("zg up").error

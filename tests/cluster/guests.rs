@@ -91,7 +91,7 @@ fn a_worker_in_a_slurm_job_is_a_guest_with_the_size_and_the_end_of_the_job() {
 /// Starts `zg alloc` as Ann, and waits until it is ready.
 fn start_allocator(dev: &Dev, more: &[&str]) -> Process {
     let queue = dev.folder().join("queue");
-    let options = "--cluster cluster/users/ann alloc --cpus 6 --mem 1G --time 1h --max 2 --idle 4s --log-dir logs";
+    let options = "--cluster cluster/users/ann alloc --cpus 6 --mem 1G --time-limit 1h --max 2 --idle 4s --log-dir logs";
     let mut command = dev.command(&options.split(' ').collect::<Vec<_>>());
     command
         .args(more)
@@ -229,7 +229,14 @@ mod soak {
 
         let links = dev.zg(&["slurm", "links"]).expect_success().text();
         let mut command = dev.command(&[
-            "alloc", "slurm", "--cpus", "1", "--mem", "1G", "--time", "1h",
+            "alloc",
+            "slurm",
+            "--cpus",
+            "1",
+            "--mem",
+            "1G",
+            "--time-limit",
+            "1h",
         ]);
         run(command.env("PATH", links.trim()))
             .expect_error(2, &["sbatch in PATH is a symlink to zg"]);

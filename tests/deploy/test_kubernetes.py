@@ -21,7 +21,7 @@ pytestmark = pytest.mark.packages
 NODE = "10.99.0.1"
 VERSION = re.search(r'^version = "(.*)"', (REPOSITORY / "Cargo.toml").read_text(), re.M)[1]
 ALLOC = (
-    f"zg alloc kubernetes --image ziggurat:{VERSION} --cpus 1 --mem 1G --time 1m --max 3 "
+    f"zg alloc kubernetes --image ziggurat:{VERSION} --cpus 1 --mem 1G --time-limit 1m --max 3 "
     "--idle 10s --interval 2s"
 )
 

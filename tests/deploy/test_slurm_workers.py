@@ -28,7 +28,7 @@ SchedulerParameters=batch_sched_delay=0,sched_interval=2
 NodeName=node NodeAddr=127.0.0.1 CPUs=8 RealMemory=8000 State=UNKNOWN
 PartitionName=short Nodes=ALL Default=YES MaxTime=INFINITE State=UP
 """
-ALLOC = "zg alloc slurm --cpus 4 --mem 1G --time 1m --max 4 --idle 10s --interval 2s -- -p"
+ALLOC = "zg alloc slurm --cpus 4 --mem 1G --time-limit 1m --max 4 --idle 10s --interval 2s -- -p"
 
 
 def start_slurm(site):

@@ -136,7 +136,7 @@ impl Allocator {
         if let Some(job) = demand.too_long.filter(|_| demand.too_long != self.too_long) {
             let limit = self.plan.time_left_ms / 1_000;
             self.report(&format!(
-                "job {job} does not fit: lower its --time-limit below {limit} s, or raise --time"
+                "job {job} does not fit: lower its --time-limit below {limit} s, or raise the --time-limit of zg alloc"
             ));
         }
         self.too_long = demand.too_long;

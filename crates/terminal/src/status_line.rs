@@ -13,13 +13,13 @@ const ERASE_LINE: &str = "\r\x1b[K";
 
 static SCREEN: Mutex<Screen> = Mutex::new(Screen {
     line: CursorLine::Empty,
-    is_suspended: false,
+    prompt: None,
 });
 
 struct Screen {
     line: CursorLine,
-    /// True while a prompt waits for a reply.
-    is_suspended: bool,
+    /// The prompt that waits for a reply. It takes the place of all other progress.
+    prompt: Option<String>,
 }
 
 /// The content of the line that the cursor is in.
@@ -45,6 +45,23 @@ impl Screen {
         }
     }
 
+    fn draw(&mut self, text: &str) {
+        let text: String = text.chars().take(width()).collect();
+        write_stderr(&format!("{}{text}", self.start_line()));
+        self.line = CursorLine::Status;
+    }
+
+    /// Repeats an open prompt below other output, which could scroll it out of sight.
+    fn repeat_prompt(&mut self) {
+        if let Some(prompt) = self
+            .prompt
+            .clone()
+            .filter(|_| self.line == CursorLine::Empty)
+        {
+            self.draw(&format!("{prompt} "));
+        }
+    }
+
     fn erase(&mut self) {
         if self.line == CursorLine::Status {
             write_stderr(self.start_line());
@@ -60,10 +77,8 @@ pub fn width() -> usize {
 /// Shows `text` until something else is printed. Standard error must be a terminal.
 pub fn show(text: &str) {
     let mut screen = Screen::lock();
-    if !screen.is_suspended {
-        let text: String = text.chars().take(width()).collect();
-        write_stderr(&format!("{}{text}", screen.start_line()));
-        screen.line = CursorLine::Status;
+    if screen.prompt.is_none() {
+        screen.draw(text);
     }
 }
 
@@ -72,15 +87,15 @@ pub fn erase() {
     Screen::lock().erase();
 }
 
-/// Runs `prompt` at the start of a line, and shows no status meanwhile.
-pub fn suspend<T>(prompt: impl FnOnce() -> T) -> T {
+/// Calls `ask`, which prints `prompt` and reads the reply. No progress is shown meanwhile.
+pub fn with_prompt<T>(prompt: &str, ask: impl FnOnce() -> T) -> T {
     let mut screen = Screen::lock();
     write_stderr(screen.start_line());
-    screen.is_suspended = true;
+    screen.prompt = Some(prompt.to_owned());
     drop(screen);
 
-    let reply = prompt();
-    Screen::lock().is_suspended = false;
+    let reply = ask();
+    Screen::lock().prompt = None;
     reply
 }
 
@@ -88,6 +103,7 @@ pub fn suspend<T>(prompt: impl FnOnce() -> T) -> T {
 pub(crate) fn print_message(text: &str) {
     let mut screen = Screen::lock();
     write_stderr(&format!("{}{text}", screen.start_line()));
+    screen.repeat_prompt();
 }
 
 /// Errors are ignored, because they must not stop the command.
@@ -128,6 +144,7 @@ impl<W: Write> Write for ProgramOutput<W> {
             Some(_) => screen.line = CursorLine::ProgramOutput,
             None => {}
         }
+        screen.repeat_prompt();
         Ok(bytes.len())
     }
 

@@ -22,8 +22,8 @@ const MIB: u64 = 1 << 20;
 const START_TIME_MAX: Duration = Duration::from_secs(30);
 
 const EXAMPLES: &str = "Examples:
-  zg alloc slurm --cpus 32 --mem 120G --time 4h --max 20 -- -p short
-  zg alloc kubernetes --image ziggurat:0.3.0-dev --cpus 8 --mem 16G --time 2h -- --namespace batch";
+  zg alloc slurm --cpus 32 --mem 120G --time-limit 4h --max 20 -- -p short
+  zg alloc kubernetes --image ziggurat:0.3.0-dev --cpus 8 --mem 16G --time-limit 2h -- --namespace batch";
 
 /// Start workers on Slurm or Kubernetes when jobs are waiting
 ///
@@ -48,8 +48,8 @@ pub struct AllocCommand {
     #[arg(long, value_name = "N", default_value_t = 0)]
     gpus: u32,
     /// Time limit of each allocation, such as 4h
-    #[arg(long, value_name = "TIME", value_parser = parse_duration_ms)]
-    time: u64,
+    #[arg(short, long, value_name = "TIME", value_parser = parse_duration_ms)]
+    time_limit: u64,
     /// Maximum number of pending and running allocations
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=1000))]
     max: u32,
@@ -116,7 +116,10 @@ impl AllocCommand {
                 Failure::usage(format!("the back end {} {verb} --image", self.backend)).hint(hint),
             );
         }
-        for (option, value_ms, min_s) in [("--time", self.time, 20), ("--idle", self.idle, 3)] {
+        for (option, value_ms, min_s) in [
+            ("--time-limit", self.time_limit, 20),
+            ("--idle", self.idle, 3),
+        ] {
             if value_ms < min_s * 1_000 {
                 let message = format!("{option} is {value_ms} ms, but must be at least {min_s}s");
                 return Err(Failure::usage(message).hint("Give it a unit, such as 4h"));
@@ -139,7 +142,7 @@ impl AllocCommand {
             self.cpus,
             self.mem,
             self.gpus,
-            self.time,
+            self.time_limit,
             &self.labels,
             &self.resources,
             self.trust_all_accounts,
@@ -153,7 +156,7 @@ impl AllocCommand {
         let identity =
             serde_json::json!([key, backend, shape, self.image, self.arguments]).to_string();
 
-        let time = Duration::from_millis(self.time);
+        let time = Duration::from_millis(self.time_limit);
         let system = Path::new(&self.backend)
             .file_stem()
             .unwrap_or_default()
@@ -204,7 +207,7 @@ impl AllocCommand {
             via: None,
             until: Some(format!(
                 "{}s",
-                working_time(Duration::from_millis(self.time)).as_secs()
+                working_time(Duration::from_millis(self.time_limit)).as_secs()
             )),
             trust_all_accounts: self.trust_all_accounts,
             guest: true,
@@ -224,8 +227,8 @@ impl AllocCommand {
             ("cpus", self.cpus.to_string()),
             ("memory_mib", self.mem.div_ceil(MIB).to_string()),
             ("gpus", self.gpus.to_string()),
-            ("seconds", self.time.div_ceil(1_000).to_string()),
-            ("minutes", self.time.div_ceil(60_000).to_string()),
+            ("seconds", self.time_limit.div_ceil(1_000).to_string()),
+            ("minutes", self.time_limit.div_ceil(60_000).to_string()),
             ("image", self.image.clone().unwrap_or_default()),
         ]
     }

@@ -172,9 +172,9 @@ fn text(
         "STATE",
         ">RUNNING",
         ">CPUS",
-        ">USED/ASKED",
+        ">CPUS USED/ASKED",
         ">MEMORY",
-        ">USED/ASKED",
+        ">MEMORY USED/ASKED",
         ">GPUS",
     ];
     text += &format!("\n\n{}", output.table(&headers, &rows));

@@ -13,7 +13,6 @@ use client::request::COMMON;
 use client::{
     ClientError, Connection, JobDraft, LoadedTable, ReadError, ReadList, Streams, Submitted,
 };
-use rustix::fs::{FileType, fstat};
 use submit::command;
 use terminal::job::wait_failure;
 use terminal::output::{Output, eprint};
@@ -100,7 +99,7 @@ impl<'a> Printer<'a> {
         options: PrintOptions,
     ) -> Result<Self, ClientError> {
         let chunk_count = draft.chunk_count()?;
-        let has_bar = chunk_count > 1 && progress::is_shown(output) && !is_stdout_piped();
+        let has_bar = chunk_count > 1 && progress::is_shown_with_output(output);
         status_line::erase();
 
         let live = (chunk_count == 1).then(|| {
@@ -324,10 +323,13 @@ impl<'a> Printer<'a> {
         let reason = reason.or_else(|| self.not_found.take_if(|_| is_missing));
 
         if let Some(reason) = reason.as_ref().filter(|_| !self.output.is_json()) {
-            eprint(&format!(
-                "zg: chunk {} {reason}\n",
-                progress::chunk_name(&self.table, number)
-            ));
+            // In a graph, the number of a job's only chunk does not tell which job is meant.
+            let subject = if self.chunk_count == 1 && chunk.state == ChunkState::Aborted {
+                format!("job {}", self.submitted.number)
+            } else {
+                format!("chunk {}", progress::chunk_name(&self.table, number))
+            };
+            eprint(&format!("zg: {subject} {reason}\n"));
         } else if chunk.state == ChunkState::Failed
             && self.chunk_count > 1
             && !self.has_shown_failure
@@ -376,11 +378,6 @@ impl<'a> Printer<'a> {
             self.output.note(&format!("zg: {line}"));
         }
     }
-}
-
-/// True if standard output is a pipe. The output of its reader would run into a progress bar.
-fn is_stdout_piped() -> bool {
-    fstat(io::stdout()).is_ok_and(|status| FileType::from_raw_mode(status.st_mode).is_fifo())
 }
 
 /// Cancels the jobs of submission `number` if the user pressed Ctrl-C or closed the output. After

@@ -2,12 +2,14 @@
 //! first failure at once, and a summary at its end. The bar and the summary appear only on a
 //! terminal, because a script may read the streams.
 
+use std::io;
 use std::path::Path;
 
 use client::escape::{printable, quoted};
 use client::quantity::{age_text, size_text};
 use client::report::Notes;
 use client::{Connection, LoadedTable, reason};
+use rustix::fs::{FileType, fstat};
 use terminal::output::Output;
 use terminal::status_line;
 use wire::record::{ChunkCounts, ChunkRecord, JobRecord};
@@ -27,6 +29,13 @@ pub const SUMMARIZED_MAX: u64 = 2_000_000;
 /// True if bars and summaries are shown.
 pub fn is_shown(output: &Output) -> bool {
     Notes::is_watched(output)
+}
+
+/// Like `is_shown`, for a command that prints the output of programs. If that output goes into a
+/// pipe, its reader prints at unknown moments, and would run into a bar or a summary.
+pub fn is_shown_with_output(output: &Output) -> bool {
+    let status = fstat(io::stdout());
+    is_shown(output) && !status.is_ok_and(|it| FileType::from_raw_mode(it.st_mode).is_fifo())
 }
 
 /// The progress bar of one job.

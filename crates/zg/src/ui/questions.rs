@@ -199,18 +199,19 @@ fn ask(terminal: File, question: &str) -> Consent {
     let was_raw = mode.is_raw();
     mode.set_raw(false);
 
-    let consent = status_line::suspend(|| read_consent(terminal, question));
+    let prompt = format!("{question} [always, this job, no]");
+    let consent = status_line::with_prompt(&prompt, || read_consent(terminal, &prompt));
     mode.set_raw(was_raw);
     consent
 }
 
-fn read_consent(mut terminal: File, question: &str) -> Consent {
+fn read_consent(mut terminal: File, prompt: &str) -> Consent {
     // Discard input that was typed before the prompt, since it is not a reply.
     let _ = rustix::termios::tcflush(&terminal, rustix::termios::QueueSelector::IFlush);
 
     loop {
         let mut reply = String::new();
-        let read = writeln!(terminal, "{question} [always, this job, no]")
+        let read = writeln!(terminal, "{prompt}")
             .and_then(|()| BufReader::new(&terminal).read_line(&mut reply));
         match reply.trim().to_lowercase().as_str() {
             _ if read.unwrap_or(0) == 0 => return Consent::No,

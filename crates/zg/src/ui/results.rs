@@ -85,14 +85,14 @@ pub fn report(
         let message = format!("job {} has no such result", job.number);
         return Err(Failure::new(ErrorCode::NotFound, message).hint(see_results(job, pages)));
     }
-    let hint = match pages.unfinished > 0 {
+    let number = job.number;
+    output.note(&match pages.unfinished > 0 {
         true if pages.is_single() => {
-            "A chunk's files are stored a few seconds after it ends".into()
+            format!("zg: this chunk has not finished, and has no files. See: zg explain {number}")
         }
-        true => see_results(job, pages),
-        false => String::new(),
-    };
-    output.note(format!("zg: job {} has no files. {hint}", job.number).trim_end());
+        true => format!("zg: job {number} has no files. {}", see_results(job, pages)),
+        false => format!("zg: job {number} has no files"),
+    });
     Ok(u8::from(pages.unfinished > 0 && pages.is_single()))
 }
 

@@ -8,6 +8,7 @@ use client::report::{Failure, Notes};
 use client::selected::find_chunk;
 use client::{ClientError, Connection, OutputCursor, Submitted, shape};
 use submit::transfer::transfer_reason;
+use submit::view::computer_id;
 use terminal::context::CommandResult;
 use terminal::job::{survive_restarts, wait_failure};
 use terminal::output::{Output, eprint};
@@ -145,6 +146,7 @@ pub fn explain(
     if record.counts.running == 0
         && let Some(reason) = connection.wait_reason(&record)?
         && reason.text != ABOUT_TO_START
+        && !waits_for_this_computer(connection, &record)?
     {
         eprint(&format!(
             "job {} is waiting: {}\n",
@@ -153,6 +155,19 @@ pub fn explain(
         ));
     }
     Ok(())
+}
+
+/// True if the job waits for uploads from this computer. They are under way, or the user has been
+/// prompted for consent.
+fn waits_for_this_computer(
+    connection: &mut Connection,
+    job: &JobRecord,
+) -> Result<bool, ClientError> {
+    if job.open_questions == 0 || job.owner != connection.own_account()? {
+        return Ok(false);
+    }
+    let view = connection.definition(job)?.spec.project.view;
+    Ok(view.is_some_and(|it| it.origin.computer == computer_id(connection.cluster())))
 }
 
 /// Reports the jobs that did not finish, and returns the exit code.

@@ -23,7 +23,7 @@ use crate::ui::json_text;
 /// A short timeout, so that slow storage does not delay the rest of the job's details.
 const STORAGE_TIMEOUT: wire::Duration = wire::Duration::from_secs(1);
 
-/// Longer values of options are cut, so that each fits one line.
+/// Longer values are cut, so that each fits one line.
 const VALUE_WIDTH_MAX: usize = 80;
 /// A job with more environment variables has inherited them, and only their number is shown.
 const VARIABLES_MAX: usize = 5;
@@ -129,10 +129,8 @@ fn sent_lines(sent: &[(PathBuf, u64, u64)]) -> Vec<(&'static str, String)> {
         let name = if lines.is_empty() { "uploaded" } else { "" };
         let files = if *count == 1 { "file" } else { "files" };
         let path = printable(path.as_os_str().as_encoded_bytes());
-        lines.push((
-            name,
-            format!("{path} ({count} {files}, {})", size_text(*bytes)),
-        ));
+        let text = format!("{count} {files} ({}) from {path}", size_text(*bytes));
+        lines.push((name, shortened(&text, VALUE_WIDTH_MAX)));
     }
     if sent.len() > PLACES_MAX {
         let others = sent.len() - PLACES_MAX;

@@ -38,7 +38,8 @@ impl ListCommand {
         if !filter.is_empty() {
             jobs.retain(|job| filter.contains(&job.state));
         }
-        if jobs.is_empty() && !all && filter.is_empty() {
+        let lists_unfinished = !all && filter.is_empty();
+        if jobs.is_empty() && lists_unfinished {
             output.note("no job is waiting or running. See: zg job list --all");
         }
         // Building the JSON of many jobs takes longer than all the rest.
@@ -55,7 +56,7 @@ impl ListCommand {
             let is_listed =
                 |job: &&JobRecord| job.graph.is_none_or(|graph| !numbers.contains(&graph));
             let jobs: Vec<&JobRecord> = jobs.iter().filter(is_listed).collect();
-            if output.is_quiet() {
+            if output.is_quiet() || jobs.is_empty() && lists_unfinished {
                 return ids::lines(jobs.iter().map(|job| job.number));
             }
 

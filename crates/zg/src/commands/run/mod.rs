@@ -181,7 +181,8 @@ impl PreparedRun {
             .unwrap_or_else(|error| Err(printer::stop(&mut connection, error, number, &ids)))?;
         TerminalMode::restore();
 
-        let shows_summary = !is_graph && self.may_summarize && progress::is_shown(output);
+        let shows_summary =
+            !is_graph && self.may_summarize && progress::is_shown_with_output(output);
         if !shows_summary {
             printed.summary = None;
         }
@@ -213,6 +214,9 @@ impl PreparedRun {
             });
         }
         if is_success {
+            if progress::is_shown_with_output(output) {
+                output.note(&format!("zg: graph {number} finished"));
+            }
             return Ok(missing);
         }
 
