@@ -46,17 +46,17 @@ fn read_manifest(path: &str) -> Table {
         .unwrap_or_else(|error| panic!("cannot parse {path}: {error}"))
 }
 
-/// Lists the sources of the crate in `folder`, and of the workspace's crates that it depends on.
+/// Lists the sources of the crate in `directory`, and of the workspace's crates that it depends on.
 /// `declared` is the table `workspace.dependencies`.
-fn add_crate(folder: &str, declared: &Value, sources: &mut BTreeSet<String>) {
-    let path = format!("{folder}/Cargo.toml");
+fn add_crate(directory: &str, declared: &Value, sources: &mut BTreeSet<String>) {
+    let path = format!("{directory}/Cargo.toml");
     let manifest = read_manifest(&path);
     assert!(
         !manifest.contains_key("target"),
         "{path}: the build's hash would omit [target]; use [dependencies]"
     );
     sources.insert(path.clone());
-    sources.insert(format!("{folder}/src"));
+    sources.insert(format!("{directory}/src"));
 
     let dependencies = manifest.get("dependencies").and_then(Value::as_table);
     for (name, dependency) in dependencies.into_iter().flatten() {
@@ -66,8 +66,8 @@ fn add_crate(folder: &str, declared: &Value, sources: &mut BTreeSet<String>) {
         );
 
         // Packages without a path come from a registry, and Cargo.lock has their checksums.
-        if let Some(folder) = declared[name].get("path").and_then(Value::as_str) {
-            add_crate(folder, declared, sources);
+        if let Some(directory) = declared[name].get("path").and_then(Value::as_str) {
+            add_crate(directory, declared, sources);
         }
     }
 }

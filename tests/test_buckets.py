@@ -11,7 +11,7 @@ from lab.store import KEY, SECRET, Store
 
 pytestmark = pytest.mark.public
 
-ROOM_MIB = 100
+SPACE_MIB = 100
 RANDOM = "cat /proc/sys/kernel/random/uuid"
 
 MAKE_IMAGE = """set -e; mkdir -p ../image/root/bin; cd ../image; cp /bin/busybox root/bin
@@ -24,7 +24,7 @@ tar -cf ../tools.tar config.json layer.tar manifest.json"""
 
 @pytest.fixture(scope="module", params=["root", "rootless"])
 def cluster(request, programs):
-    with Cluster(programs, rootless=request.param == "rootless", room=ROOM_MIB) as cluster:
+    with Cluster(programs, rootless=request.param == "rootless", space=SPACE_MIB) as cluster:
         yield cluster
 
 
@@ -118,8 +118,8 @@ def test_a_growing_set_leaves_one_result_for_each_object(ann, store):
     ann.fails("zg run --input s3://lab/days -- true", "cannot list")
 
 
-def test_five_times_the_room_of_storage_streams_through(ann, store):
-    count = 5 * ROOM_MIB // 8
+def test_five_times_the_capacity_of_storage_streams_through(ann, store):
+    count = 5 * SPACE_MIB // 8
     store.write({f"large/{number}": os.urandom(8 << 20) for number in range(count)})
     line = (
         "zg run --cache --name large --each-file 's3://lab/large/*' --get s3://lab/copies "
@@ -194,11 +194,11 @@ def test_keys_reach_only_transfers_and_a_refusal_comes_before_the_work(ann, stor
     assert ann.json("job info last", "job")["number"] == last
 
 
-def test_a_job_that_waits_for_room_says_so(ann, store):
+def test_a_job_that_waits_for_resources_reports_it(ann, store):
     """This leaves little disk space, so it comes last."""
     ann.ok("zg job remove $(zg -q list --all | paste -sd,)")
     script = "head -c 8M /dev/urandom > random"
-    number = ann.ok(f"zg -q submit --array 1-{ROOM_MIB // 3} --shell '{script}'").strip()
+    number = ann.ok(f"zg -q submit --array 1-{SPACE_MIB // 3} --shell '{script}'").strip()
     until("it waits", lambda: "until it has disk space" in ann.ok(f"zg explain {number}"))
     ann.fails("zg doctor >&2", f"the largest jobs are: job {number} of ann")
 

@@ -57,7 +57,7 @@ def fuse_reads(machine):
 @pytest.fixture
 def packages(ann):
     """Gives Ann a venv without bytecode, and `use.py`, which reads a part of its packages."""
-    venv = ann.folder / ".venv"
+    venv = ann.directory / ".venv"
     ann.ok("python3 -m venv --without-pip .venv")
     (packages,) = venv.glob("lib/*/site-packages")
 
@@ -97,17 +97,19 @@ def test_the_results_of_many_chunks_take_few_round_trips(cluster, ann):
             assert [word for word in output.split() if word in numbers] == numbers
         if verb == "table":
             assert [line.split(",")[-1] for line in output.splitlines()[1:]] == numbers
-    assert [path.read_text().strip() for path in sorted(ann.folder.glob("many/*/out"))] == numbers
+    assert [
+        path.read_text().strip() for path in sorted(ann.directory.glob("many/*/out"))
+    ] == numbers
 
 
 @pytest.mark.slow
 @pytest.mark.kinds("rootless", slow=["root"])
 def test_a_new_worker_fetches_the_neighbours_of_files_that_are_read(cluster, ann):
-    (ann.folder / "pictures").mkdir()
+    (ann.directory / "pictures").mkdir()
     for number in range(200):
         for extension in ["jpg", "raw"]:
-            (ann.folder / f"pictures/{number:03}.{extension}").write_bytes(os.urandom(110_000))
-    ann.give(ann.folder)
+            (ann.directory / f"pictures/{number:03}.{extension}").write_bytes(os.urandom(110_000))
+    ann.give(ann.directory)
 
     with new_worker(cluster) as worker:
         run = f"zg run --node {worker.name} --input pictures"
@@ -124,10 +126,10 @@ def test_a_new_worker_fetches_the_neighbours_of_files_that_are_read(cluster, ann
 @pytest.mark.ci
 @pytest.mark.kinds("rootless", slow=["root"])
 def test_a_worker_fetches_no_file_of_another_row(cluster, ann):
-    (ann.folder / "rows").mkdir()
+    (ann.directory / "rows").mkdir()
     for number in range(100):
-        (ann.folder / f"rows/{number:03}.bin").write_bytes(os.urandom(110_000))
-    ann.give(ann.folder)
+        (ann.directory / f"rows/{number:03}.bin").write_bytes(os.urandom(110_000))
+    ann.give(ann.directory)
 
     with new_worker(cluster) as worker, worker.link.measure() as traffic:
         script = "case {file} in rows/0[01]*) cat {file} > /dev/null; esac"
@@ -166,7 +168,7 @@ def test_an_edit_takes_few_round_trips_however_large_the_environment_is(cluster,
     ann.ok("zg run -- python small.py")
 
     # Its polls would be counted too.
-    ann.stop_answering()
+    ann.stop_serving_files()
     ann.write({"small.py": "print(2)\n"})
     with far_away(cluster.laptop) as traffic:
         ann.ok("zg submit --hold -- python small.py")
@@ -178,7 +180,7 @@ def test_an_edit_takes_few_round_trips_however_large_the_environment_is(cluster,
 @pytest.mark.kinds("root")
 def test_text_travels_compressed_in_every_direction(cluster, ann):
     ann.ok("seq 1000000 > numbers")
-    size = (ann.folder / "numbers").stat().st_size
+    size = (ann.directory / "numbers").stat().st_size
 
     laptop, worker = cluster.laptop.link, cluster.workers[0].link
     with laptop.measure() as of_laptop, worker.measure() as of_worker:

@@ -31,8 +31,8 @@ def test_the_five_designs_as_written(programs):
 
     with Machine("laptop", programs) as laptop:
         reader = laptop.shell("reader", "reader", Person)
-        shutil.copytree(REPOSITORY / "examples/designs", reader.folder / "examples/designs")
-        reader.give(reader.folder)
+        shutil.copytree(REPOSITORY / "examples/designs", reader.directory / "examples/designs")
+        reader.give(reader.directory)
 
         dev, *steps = tutorial.steps("designs")
         reader.start("dev", dev.command, "users/bob")

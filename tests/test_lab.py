@@ -21,7 +21,7 @@ with lab.Cluster(pathlib.Path(sys.argv[1]), workers=1, delay=0) as cluster:
     ann.ok("setsid sleep 1000 &> /dev/null &")
     ann.start("job", "zg run --shell 'echo begun; sleep 1000'", "begun")
     print(*(machine.pid for machine in lab.Host.running))
-    print(*(machine.folder for machine in lab.Host.running))
+    print(*(machine.directory for machine in lab.Host.running))
     print(ann.nodes("worker")[0]["id"], flush=True)
     sys.stdin.read()
 """
@@ -65,7 +65,7 @@ def test_even_root_on_a_worker_cannot_see_her_files(cluster, ann):
 
 
 def test_workers_cannot_see_the_files_of_the_server(cluster):
-    for path in ["/var/lib/ziggurat/server", cluster.server.folder]:
+    for path in ["/var/lib/ziggurat/server", cluster.server.directory]:
         cluster.operator.ok(f"test -d {path}")
         for machine in [cluster.laptop, *cluster.workers]:
             machine.root.ok(f"test ! -e {path}")
@@ -182,7 +182,7 @@ def test_programs_may_be_closed_to_other_users(tmp_path):
         machine.shell("ann", "ann").ok("zg", "hello\n")
 
 
-def control_groups(node):
+def cgroups(node):
     return [path for path, _, _ in os.walk("/sys/fs/cgroup") if path.endswith(f"/zg-{node}")]
 
 
@@ -195,20 +195,20 @@ def test_nothing_is_left_behind(programs, end):
 
     with subprocess.Popen(command, cwd=REPOSITORY / "tests", **pipes) as owner:
         pids = owner.stdout.readline().split()
-        folders = owner.stdout.readline().split()
+        directories = owner.stdout.readline().split()
         worker = owner.stdout.readline().strip()
-        assert len(pids) == len(folders) == 3
+        assert len(pids) == len(directories) == 3
 
         # Users and mounts exist only in the namespaces, even while the cluster runs.
         assert Path("/etc/passwd").read_text() == users
         mounts = Path("/proc/self/mountinfo").read_text()
-        assert not any(word in mounts for word in [*folders, worker])
+        assert not any(word in mounts for word in [*directories, worker])
         if end == "killed":
             owner.kill()
 
     # The first process of a machine ends after all others, and the namespaces end with it.
-    remains = [*folders, *(f"/proc/{pid}" for pid in pids)]
+    leftovers = [*directories, *(f"/proc/{pid}" for pid in pids)]
     if end == "killed":
-        until("all is gone", lambda: not any(map(os.path.exists, remains)))
-    assert not any(map(os.path.exists, remains))
-    assert control_groups(worker) == []
+        until("all is gone", lambda: not any(map(os.path.exists, leftovers)))
+    assert not any(map(os.path.exists, leftovers))
+    assert cgroups(worker) == []

@@ -212,15 +212,15 @@ def scientist(cluster):
     # The first job sends 3 GiB.
     ann.timeout = 1200
 
-    shutil.copytree(REPOSITORY / "examples/nodes", ann.folder, dirs_exist_ok=True)
-    ann.give(ann.folder)
+    shutil.copytree(REPOSITORY / "examples/nodes", ann.directory, dirs_exist_ok=True)
+    ann.give(ann.directory)
     return ann
 
 
 @pytest.mark.tools
 @pytest.mark.parametrize("name", ["mpi", "torchrun", "dask", "ray", "spark"])
 def test_an_example_has_the_result_of_one_machine(scientist, name):
-    line = (scientist.folder / f"{name}.sh").read_text().splitlines()[1].removeprefix("# ")
+    line = (scientist.directory / f"{name}.sh").read_text().splitlines()[1].removeprefix("# ")
     for nodes in [1, 2]:
         printed = scientist.ok(line.replace("--nodes 2", f"--nodes {nodes}"))
         assert printed.endswith(f"sum of squares: 332833500\nmachines: {nodes}\n"), printed

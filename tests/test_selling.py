@@ -20,7 +20,7 @@ tar -cf nginx.tar config.json layer.tar manifest.json
 
 @pytest.mark.ci
 @pytest.mark.needs("/bin/busybox", "crun")
-def test_the_page_as_written(start_cluster):
+def test_the_dashboard_as_written(start_cluster):
     # A worker for sale needs cgroups.
     require_root()
 

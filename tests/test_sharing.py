@@ -32,9 +32,9 @@ def until_running(person, job, count):
 
 
 @pytest.mark.ci
-def test_a_preempted_chunk_goes_on_from_its_files(cluster):
+def test_a_preempted_chunk_continues_from_its_files(cluster):
     ann, bob = cluster.login("ann"), cluster.login("bob")
-    cluster.operator.ok("zg user limit bob --cpus 1")
+    cluster.operator.ok("zg user quota bob --cpus 1")
     bob.write({"work.sh": CHECKPOINTING})
     bob.fails("zg submit --preemptible --crash-limit 0 -- true", "--crash-limit 0")
 
@@ -76,7 +76,7 @@ def test_the_newest_of_many_checkpoints_is_passed_on(cluster):
 
 
 @pytest.mark.slow
-def test_a_backfilled_chunk_cannot_delay_the_job_whose_room_it_uses(cluster):
+def test_a_backfilled_chunk_cannot_delay_the_job_whose_reserved_resources_it_uses(cluster):
     ann, bob = cluster.login("ann"), cluster.login("bob")
     endless = submit(bob, "-- sleep 1000")
     until_running(bob, endless, 1)

@@ -7,7 +7,7 @@ import pytest
 
 from lab import Cluster, until
 
-GIVE_UP_SECONDS = 14
+ABANDON_SECONDS = 14
 # Appends its attempt and a count to a file, until it has seen the file `go`.
 SCRIPT = """#!/bin/sh
 hostname > host
@@ -19,7 +19,7 @@ until [ -e go ]; do i=$((i + 1)); echo "$ZG_ATTEMPT $i" >> lines; sleep 0.05; do
 def cluster(programs):
     """Ann runs two workers without root, on machines that share her home."""
     with Cluster(programs, workers=0, rootless=True) as cluster:
-        cluster.set_timing("give_up_ms", GIVE_UP_SECONDS * 1000)
+        cluster.set_timing("abandon_after_ms", ABANDON_SECONDS * 1000)
 
         for name in ["worker1", "worker2"]:
             cluster.join(cluster.add_machine(name, sees=[cluster.laptop]), "--cpus 1")
@@ -29,7 +29,7 @@ def cluster(programs):
 
 def attempts(ann):
     """The attempts in the order of the file. One appears twice if it wrote after another began."""
-    lines = (ann.folder / "lines").read_text().splitlines()
+    lines = (ann.directory / "lines").read_text().splitlines()
     return [attempt for attempt, _ in itertools.groupby(line.split()[0] for line in lines)]
 
 
@@ -38,9 +38,9 @@ def start(cluster, ann):
     ann.write({"job.sh": SCRIPT})
     job = ann.ok("zg slurm bin > /dev/null; bin/sbatch --parsable job.sh").strip()
 
-    until("it writes", (ann.folder / "lines").exists)
+    until("it writes", (ann.directory / "lines").exists)
 
-    host = (ann.folder / "host").read_text().strip()
+    host = (ann.directory / "host").read_text().strip()
     return job, next(machine for machine in cluster.workers if machine.name == host)
 
 

@@ -84,7 +84,7 @@ if __name__ == "__main__":
 
 @pytest.mark.slow
 def test_calls_and_their_files_survive_the_loss_of_servers_and_of_a_worker(cluster, ann):
-    ann.activate(make_venv(cluster.laptop.folder / "venv"))
+    ann.activate(make_venv(cluster.laptop.directory / "venv"))
     ann.write({"sweep.py": SWEEP})
     program = ann.start("sweep", "python sweep.py", "round")
 

@@ -11,7 +11,7 @@ from lab import REPOSITORY, Machine, Person, SshSite, make_venv, tutorial
 def test_the_tutorial_as_written(programs):
     with Machine("laptop", programs) as laptop:
         reader = laptop.shell("ann", "ann", Person)
-        reader.activate(make_venv(laptop.folder / "venv"))
+        reader.activate(make_venv(laptop.directory / "venv"))
         tutorial.copy_project(reader)
         tutorial.follow(reader)
 
@@ -49,7 +49,7 @@ def test_the_transcript_of_the_readme_in_a_terminal(programs):
 def test_its_commands_stay_the_same_from_a_laptop_that_reaches_only_ssh(programs):
     with SshSite(programs, hosts=2, only_ssh=True) as site:
         ann = site.ann
-        ann.activate(make_venv(site.laptop.folder / "venv"))
+        ann.activate(make_venv(site.laptop.directory / "venv"))
         tutorial.copy_project(ann)
         ann.notes("zg up h1 h2", "uses ssh to h1")
 
@@ -63,15 +63,15 @@ def test_its_commands_stay_the_same_from_a_laptop_that_reaches_only_ssh(programs
 def test_the_readme_from_a_laptop_that_reaches_only_ssh(programs):
     with SshSite(programs, hosts=3, only_ssh=True) as site:
         ann = site.ann
-        ann.activate(make_venv(site.laptop.folder / "venv"))
-        shutil.copytree(REPOSITORY / "examples", ann.folder / "examples")
-        ann.give(ann.folder)
+        ann.activate(make_venv(site.laptop.directory / "venv"))
+        shutil.copytree(REPOSITORY / "examples", ann.directory / "examples")
+        ann.give(ann.directory)
         ann.ok(r"sed -i -E 's/^Host h(.)/Host host\1/' ~/.ssh/config")
 
         ann.ok(tutorial.readme_block("zg up"))
 
-        change_folder, run = tutorial.readme_block("--get .").splitlines()
-        ann.folder /= change_folder.removeprefix("cd ")
+        change_directory, run = tutorial.readme_block("--get .").splitlines()
+        ann.directory /= change_directory.removeprefix("cd ")
         local, files = ann.try_locally("python3 train.py")
         ann.ok(run, local.output)
         assert ann.files() == files

@@ -47,20 +47,20 @@ def mal(shared_cluster):
     return mal
 
 
-def test_only_the_address_that_it_prints_opens_the_page(ann, mal):
+def test_only_the_address_that_it_prints_opens_the_dashboard(ann, mal):
     number = ann.ok("zg -q submit --hold --name secret-name -- true").strip()
     ann.write({"browser": '#!/bin/sh\necho "$1" > opened; sleep 300\n'})
     ui = ann.start("ui", "env BROWSER=./browser zg -q ui secret-name", "http://")
-    page, view = ann.log("ui").split()[-1].split("#")
+    dashboard, view = ann.log("ui").split()[-1].split("#")
     assert view == f"/jobs/{number}"
 
     # The browser gets a private file that leads there.
     until("the browser has started", lambda: ann.run("test -s opened").code == 0)
     file = ann.ok("cat opened").strip()
-    assert f"{page}#{view}" in ann.ok(f"cat {file}")
+    assert f"{dashboard}#{view}" in ann.ok(f"cat {file}")
     mal.fails(f"cat {file}", "Permission denied")
 
-    address = urlsplit(page)
+    address = urlsplit(dashboard)
     origin, token = f"http://{address.netloc}", address.path.strip("/")
     seen = mal.run("cat /proc/*/cmdline /proc/*/environ; ls -lR /tmp /var/tmp /run /dev/shm").output
     assert "secret-name" in seen and token not in seen
@@ -72,7 +72,10 @@ def test_only_the_address_that_it_prints_opens_the_page(ann, mal):
             answer = mal.ok(f"./get {origin}/{path} {header}")
             assert answer.startswith("401 ") and token not in answer, (path, answer)
 
-    for request in [f"{page}api/v1/jobs", f"{origin}/api/v1/jobs 'Authorization:Bearer {token}'"]:
+    for request in [
+        f"{dashboard}api/v1/jobs",
+        f"{origin}/api/v1/jobs 'Authorization:Bearer {token}'",
+    ]:
         status, jobs = mal.ok(f"./get {request}").split(" ", 1)
         assert (status, json.loads(jobs)[0]["name"]) == ("200", "secret-name")
 

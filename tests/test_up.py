@@ -86,7 +86,7 @@ def test_five_machines_take_one_command_and_survive_the_first(start_site, option
 
 
 @pytest.mark.slow
-def test_a_second_run_adds_machines_and_mends_what_is_lost(start_site):
+def test_a_second_run_adds_machines_and_fixes_what_is_lost(start_site):
     site = start_site(4)
     ann = site.ann
     ann.ok("zg up h1 h2 --dir /var/tmp/new/disk")
@@ -97,7 +97,7 @@ def test_a_second_run_adds_machines_and_mends_what_is_lost(start_site):
     assert names(ann, "master") == ["h1-master", "h2-master", "h3-master"]
     until(
         "all files have two copies",
-        lambda: not ann.json("status", "status")["files_short_of_copies"],
+        lambda: not ann.json("status", "status")["under_replicated_files"],
     )
 
     # The initial master loses its disk, and another machine everything in its home.
@@ -136,7 +136,7 @@ def test_a_second_run_adds_machines_and_mends_what_is_lost(start_site):
 
 
 @pytest.mark.slow
-def test_it_never_founds_a_second_cluster(start_site):
+def test_it_never_creates_a_second_cluster(start_site):
     site = start_site(3)
     ann = site.ann
     ann.ok("zg up h1 h2")
@@ -217,7 +217,7 @@ def test_a_server_that_forwards_nothing_is_not_called_lost(start_site):
 
 @pytest.mark.needs("sudo")
 @pytest.mark.slow
-def test_a_machine_that_fails_is_named_and_the_others_go_on(start_site):
+def test_a_machine_that_fails_is_named_and_the_others_continue(start_site):
     site = start_site(4)
     ann = site.ann
     before = site.traces()

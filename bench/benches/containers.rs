@@ -35,7 +35,7 @@ for run in $(seq $1); do
 done";
 
 /// Creates an image archive with busybox, as `docker save` does.
-fn make_image(folder: &Path) -> PathBuf {
+fn make_image(directory: &Path) -> PathBuf {
     let script = "set -e; mkdir -p root/bin; cp $1 root/bin/true; cp $1 root/bin/sleep; tar -cf layer.tar -C root .
         hash=$(sha256sum layer.tar | cut -d ' ' -f 1)
         echo \"{\\\"os\\\":\\\"linux\\\",\\\"config\\\":{},\\\"rootfs\\\":{\\\"diff_ids\\\":[\\\"sha256:$hash\\\"]}}\" > config.json
@@ -43,13 +43,13 @@ fn make_image(folder: &Path) -> PathBuf {
         tar -cf image.tar config.json layer.tar manifest.json";
     let status = Command::new("sh")
         .args(["-c", script, "sh", BUSYBOX])
-        .current_dir(folder)
+        .current_dir(directory)
         .status();
     assert!(
         status.expect("sh starts").success(),
         "cannot make an image of {BUSYBOX}"
     );
-    folder.join("image.tar")
+    directory.join("image.tar")
 }
 
 fn run(cluster: &BenchCluster, image: &Path, chunks: usize) {
@@ -144,12 +144,12 @@ fn run_by_hand(bundles: &Path, chunks: usize) {
 }
 
 fn main() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let image = make_image(folder.path());
+    let directory = tempfile::tempdir().expect("a directory");
+    let image = make_image(directory.path());
     let cluster = BenchCluster::start(&["--phase", "1", "--workers", "1"]);
-    copy_bundle(&cluster, &image, folder.path());
+    copy_bundle(&cluster, &image, directory.path());
     let pair = Pair::measure(
-        || run_by_hand(folder.path(), CHUNKS),
+        || run_by_hand(directory.path(), CHUNKS),
         || run(&cluster, &image, CHUNKS),
     );
     let per_second = |total: Duration| CHUNKS as f64 / total.as_secs_f64();

@@ -11,7 +11,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use bench::{Rounds, binaries, in_turns};
-use content::{Download, Holder, HolderAddress, Source};
+use content::{Download, ReplicaAddress, ReplicaClient, Source};
 use node::{Certificate, PeerClass};
 use wire::{BootNonce, FileClass, Hash, NodeId, Role};
 
@@ -30,7 +30,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 struct Storage {
     process: Child,
-    holder: Holder,
+    replica: ReplicaClient,
 }
 
 impl Storage {
@@ -73,27 +73,27 @@ impl Storage {
             .rsplit(' ')
             .next()
             .expect("it reports two addresses");
-        let address = HolderAddress {
+        let address = ReplicaAddress {
             endpoint: content::bulk_address(&receipt_key, client, bulk),
             key: Some(own.public),
             role: Role::Storage,
             class: PeerClass::Bulk,
             is_drained: false,
         };
-        let holder =
-            Holder::connect(client, BootNonce::new(1, 1), its, &address).expect("an endpoint");
-        Self { process, holder }
+        let replica = ReplicaClient::connect(client, BootNonce::new(1, 1), its, &address)
+            .expect("an endpoint");
+        Self { process, replica }
     }
 
     fn fetch(&mut self, hash: Hash) {
         let download = |node, request| Download::of_file(node, request, hash, SIZE as u64);
-        self.holder
+        self.replica
             .fetch(download, PATIENCE, &mut |_| Ok(()))
             .expect("it is there");
     }
 
     fn put(&mut self, bytes: Vec<u8>) -> Hash {
-        self.holder
+        self.replica
             .put(&mut Source::of_bytes(bytes), FileClass::Input, PATIENCE)
             .expect("there is room")
             .hash

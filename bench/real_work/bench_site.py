@@ -58,7 +58,7 @@ class Site:
         server.root.ok(f"hq server generate-access access.json --host {server.address} {ports}")
         server.root.start("hq", "hq server start --access-file access.json", "Version")
 
-        directory = laptop.folder / "hq"
+        directory = laptop.directory / "hq"
         directory.mkdir()
         shutil.copyfile(server.root.home / "access.json", directory / "access.json")
         variables = {"HQ_SERVER_DIR": str(directory)}

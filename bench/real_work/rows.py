@@ -44,7 +44,7 @@ def single_lines(command, options=""):
 def with_venv(site, packages=(), installer="pip"):
     """A person whose venv is active."""
     person = site.new_person()
-    venv = person.folder / ".venv"
+    venv = person.directory / ".venv"
     person.ok("python3 -m venv .venv")
     if packages and installer == "pip":
         person.install(venv / "bin/pip", "install", "--quiet", *packages)
@@ -62,9 +62,9 @@ def with_venv(site, packages=(), installer="pip"):
 
 
 def write_files(person, directory, count, content):
-    (person.folder / directory).mkdir()
+    (person.directory / directory).mkdir()
     for number in range(count):
-        (person.folder / directory / f"{number:04}").write_bytes(content(number))
+        (person.directory / directory / f"{number:04}").write_bytes(content(number))
     person.give(person.home)
 
 

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use sim::hardware::Hardware;
-use wire::credit::{ChunkNeed, WorkerRoom};
+use wire::credit::{ChunkNeed, WorkerCapacity};
 use wire::job::{JobShape, WorkerKind};
 use wire::{Duration, Instant};
 
@@ -19,7 +19,7 @@ const NEVER: Instant = Instant(u64::MAX);
 
 struct ReferenceWorker {
     kind: WorkerKind,
-    room: WorkerRoom,
+    capacity: WorkerCapacity,
     /// The running chunks, keyed by the time at which their time limit expires and by run number.
     runs: BTreeMap<(Instant, usize), (ChunkNeed, Vec<u32>)>,
 }
@@ -45,12 +45,12 @@ struct Reference<'a> {
 
 impl ReferenceWorker {
     /// The worker's free resources at `at`, assuming that runs end at their time limits.
-    fn room_at(&self, at: Instant) -> WorkerRoom {
-        let mut room = WorkerRoom::unused(&self.kind.total, u32::MAX);
+    fn capacity_at(&self, at: Instant) -> WorkerCapacity {
+        let mut capacity = WorkerCapacity::unused(&self.kind.total, u32::MAX);
         for (_, (need, devices)) in self.runs.iter().filter(|((end, _), _)| at < *end) {
-            room.take_on(need, devices);
+            capacity.take_on(need, devices);
         }
-        room
+        capacity
     }
 }
 
@@ -58,7 +58,7 @@ impl ReferenceWorker {
 /// of the workload.
 pub fn schedule(jobs: &[WorkloadJob], hardware: &[Hardware]) -> Vec<ProgramStart> {
     let idle = |kind: WorkerKind| ReferenceWorker {
-        room: WorkerRoom::unused(&kind.total, u32::MAX),
+        capacity: WorkerCapacity::unused(&kind.total, u32::MAX),
         kind,
         runs: BTreeMap::new(),
     };
@@ -98,7 +98,7 @@ pub fn schedule(jobs: &[WorkloadJob], hardware: &[Hardware]) -> Vec<ProgramStart
             let ((_, number), (worker, limit_at)) = run.remove_entry();
             let worker = &mut reference.workers[worker];
             worker.runs.remove(&(limit_at, number));
-            worker.room = worker.room_at(Instant(0));
+            worker.capacity = worker.capacity_at(Instant(0));
         }
 
         reference.dispatch();
@@ -112,10 +112,10 @@ impl Reference<'_> {
         let mut too_large = BTreeSet::new();
         for (job, mut count) in std::mem::take(&mut self.queue) {
             while count > 0 && !too_large.contains(&self.shapes[job]) {
-                let mut with_room = (0..self.workers.len())
-                    .filter(|at| self.has_room(job, *at))
+                let mut with_capacity = (0..self.workers.len())
+                    .filter(|at| self.has_capacity(job, *at))
                     .peekable();
-                if with_room.peek().is_none()
+                if with_capacity.peek().is_none()
                     && self.shapes[job]
                         .requirements
                         .gpus_milli
@@ -125,8 +125,8 @@ impl Reference<'_> {
                 }
 
                 let allowed =
-                    with_room.filter(|worker| !self.delays(job, *worker, shadow.as_ref()));
-                let free = |worker: &usize| &self.workers[*worker].room.free;
+                    with_capacity.filter(|worker| !self.delays(job, *worker, shadow.as_ref()));
+                let free = |worker: &usize| &self.workers[*worker].capacity.free;
                 let Some(worker) =
                     allowed.min_by_key(|it| (free(it).gpus_milli, free(it).cpus_milli))
                 else {
@@ -147,8 +147,11 @@ impl Reference<'_> {
         self.shapes[job].need_on(&self.workers[worker].kind, self.jobs[job].account)
     }
 
-    fn has_room(&self, job: usize, worker: usize) -> bool {
-        self.workers[worker].room.count_of(&self.need(job, worker)) > 0
+    fn has_capacity(&self, job: usize, worker: usize) -> bool {
+        self.workers[worker]
+            .capacity
+            .count_of(&self.need(job, worker))
+            > 0
     }
 
     fn limit_at(&self, job: usize) -> Instant {
@@ -164,9 +167,9 @@ impl Reference<'_> {
         if shadow.at == NEVER {
             return true;
         }
-        let mut room = self.workers[worker].room_at(shadow.at);
-        room.take(&self.need(job, worker), 1);
-        shadow.at < self.limit_at(job) && room.count_of(&shadow.need) == 0
+        let mut capacity = self.workers[worker].capacity_at(shadow.at);
+        capacity.take(&self.need(job, worker), 1);
+        shadow.at < self.limit_at(job) && capacity.count_of(&shadow.need) == 0
     }
 
     fn reserve(&self, job: usize) -> Option<Shadow> {
@@ -177,7 +180,7 @@ impl Reference<'_> {
                 .keys()
                 .map(|(end, _)| *end)
                 .filter(|_| known.kind.total.covers(&need.resources));
-            let at = ends.find(|end| known.room_at(*end).count_of(&need) > 0)?;
+            let at = ends.find(|end| known.capacity_at(*end).count_of(&need) > 0)?;
             Some(Shadow { worker, at, need })
         };
         let shadows = self.workers.iter().enumerate().filter_map(shadow);
@@ -189,8 +192,8 @@ impl Reference<'_> {
         let limit_at = self.limit_at(job);
         let number = self.starts.len();
         let worker = &mut self.workers[position];
-        let devices = worker.room.choose_devices(&need);
-        worker.room.take_on(&need, &devices);
+        let devices = worker.capacity.choose_devices(&need);
+        worker.capacity.take_on(&need, &devices);
         worker.runs.insert((limit_at, number), (need, devices));
         self.ends.insert(
             (self.now + self.jobs[job].run_time(), number),

@@ -18,7 +18,7 @@ spec:
       containers:
         - name: worker
           image: ziggurat:0.3.0-dev
-          command: [zg, join, /etc/ziggurat/worker.invitation, --guest, --idle, never, --dir, /scratch]
+          command: [zg, join, /etc/ziggurat/worker.invitation, --ephemeral, --idle, never, --dir, /scratch]
           # For the sandbox, the mount of inputs and the memory limits of chunks. Without it, a worker runs only the jobs
           # of operators.
           securityContext:

@@ -41,7 +41,7 @@ fn assignments_never_exceed_the_credit() {
 }
 
 #[test]
-fn the_worker_with_the_least_room_that_fits_goes_first() {
+fn the_worker_with_the_least_capacity_that_fits_goes_first() {
     let mut balancer = a_load_balancer();
     let mut one = Worker::number(1);
     let mut two = Worker::number(2);

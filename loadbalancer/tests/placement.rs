@@ -318,7 +318,7 @@ fn the_rows_of_a_table_stay_with_their_workers_if_one_of_their_files_changes() {
 }
 
 #[test]
-fn a_worker_without_chunks_of_its_own_takes_new_ones_and_then_those_of_the_slowest() {
+fn a_worker_without_chunks_of_its_own_takes_new_ones_and_then_the_slowest_workers_chunks() {
     let mut cluster = a_cluster(3);
     cluster.run(j(1), a_job("0-5").with_chunk_files(), &[1, 2, 3, 1, 2, 1]);
     cluster.submit(j(2), a_job("0-6").with_chunk_files());
@@ -372,7 +372,7 @@ fn in_a_pipeline_a_worker_runs_the_earlier_stage_rather_than_fetch_the_results_o
 }
 
 #[test]
-fn in_a_pipeline_every_worker_goes_on_with_its_own_results() {
+fn in_a_pipeline_every_worker_continues_with_its_own_results() {
     let mut cluster = a_cluster(2);
     cluster.submit(j(1), a_job("0-9"));
     cluster.submit(j(2), a_job("0-9").after_each(j(1)));

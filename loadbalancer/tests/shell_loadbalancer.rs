@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 
 use node::certificate::z85;
 use node::{Bind, Certificate, Clock, Endpoint, EndpointConfig, PeerClass};
-use wire::credit::{Credit, CreditReport, WorkerRoom};
+use wire::credit::{Credit, CreditReport, WorkerCapacity};
 use wire::event::LogEvent;
 use wire::job::{JobBody, JobSpec};
 use wire::owner::JobOwner;
@@ -236,7 +236,7 @@ fn a_job_in_the_log_is_assigned_to_a_worker_and_a_restart_registers_a_new_boot()
     };
     assert_eq!((from, request.epoch), (to, 1));
 
-    let room = WorkerRoom::unused(
+    let capacity = WorkerCapacity::unused(
         &Resources {
             cpus_milli: 3_000,
             ..Resources::default()
@@ -244,7 +244,7 @@ fn a_job_in_the_log_is_assigned_to_a_worker_and_a_restart_registers_a_new_boot()
         8,
     );
     let record = Credit {
-        room,
+        capacity,
         chunks: 8,
         ..Credit::default()
     }

@@ -10,7 +10,7 @@ use ledger::{Genesis, MarketRules};
 use node::SettingsError;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer};
-use wire::limit::{COPIES_DEFAULT, COPIES_MAX, MIB, SEGMENT_CHUNKS_MAX};
+use wire::limit::{MIB, REPLICAS_DEFAULT, REPLICAS_MAX, SEGMENT_CHUNKS_MAX};
 use wire::owner::NamedUser;
 use wire::record::AdmittedKey;
 use wire::{BootNonce, BuildName, ClientKey, Duration, NodeId};
@@ -60,8 +60,8 @@ pub struct Config {
     #[serde(default)]
     pub masters: Vec<Master>,
     /// Number of replicas of each file. Must be the same for all masters.
-    #[serde(default = "default_copies", deserialize_with = "copies")]
-    pub copies: u32,
+    #[serde(default = "default_replicas", deserialize_with = "replicas")]
+    pub replicas: u32,
     /// Percentage of a budget at which running chunks are stopped, and their jobs held; at least
     /// 100, and the same for all masters.
     #[serde(
@@ -217,17 +217,17 @@ fn genesis<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Genesis>,
     Ok(Some(genesis))
 }
 
-fn default_copies() -> u32 {
-    COPIES_DEFAULT
+fn default_replicas() -> u32 {
+    REPLICAS_DEFAULT
 }
 
-fn copies<'de, D: serde::Deserializer<'de>>(from: D) -> Result<u32, D::Error> {
-    let copies = u32::deserialize(from)?;
-    if (1..=COPIES_MAX).contains(&copies) {
-        return Ok(copies);
+fn replicas<'de, D: serde::Deserializer<'de>>(from: D) -> Result<u32, D::Error> {
+    let replicas = u32::deserialize(from)?;
+    if (1..=REPLICAS_MAX).contains(&replicas) {
+        return Ok(replicas);
     }
     Err(serde::de::Error::custom(format!(
-        "copies is {copies}, but must be between 1 and {COPIES_MAX}"
+        "replicas is {replicas}, but must be between 1 and {REPLICAS_MAX}"
     )))
 }
 
@@ -263,7 +263,7 @@ pub struct Timings {
     /// paths or must not be repeated. Other runs are abandoned after a tenth of their age, bounded
     /// by `grace_ms` and this value.
     #[serde(deserialize_with = "node::settings::milliseconds")]
-    pub give_up_ms: Duration,
+    pub abandon_after_ms: Duration,
     /// Time without a heartbeat from the primary load balancer after which another one becomes
     /// primary.
     #[serde(deserialize_with = "node::settings::milliseconds")]
@@ -289,7 +289,7 @@ pub struct Timings {
     /// An ephemeral worker and its key are removed after one leader has received nothing from it
     /// for this long.
     #[serde(deserialize_with = "node::settings::milliseconds")]
-    pub guest_silence_ms: Duration,
+    pub ephemeral_silence_ms: Duration,
     /// Half-life of an account's recent use. Accounts with less recent use are served first. The
     /// leader's value applies.
     #[serde(deserialize_with = "half_life")]
@@ -313,7 +313,7 @@ impl Default for Timings {
         Self {
             tick_ms: Duration::from_millis(30),
             grace_ms: Duration::from_secs(5),
-            give_up_ms: Duration::from_secs(300),
+            abandon_after_ms: Duration::from_secs(300),
             load_balancer_silence_ms: Duration::from_millis(600),
             epoch_hold_down_ms: Duration::from_secs(3),
             watch_hold_ms: Duration::from_secs(1),
@@ -321,7 +321,7 @@ impl Default for Timings {
             snapshot_entries: 10_000,
             ledger_tick_ms: Duration::from_secs(1),
             meter_ms: Duration::from_secs(50),
-            guest_silence_ms: Duration::from_secs(600),
+            ephemeral_silence_ms: Duration::from_secs(600),
             half_life_ms: wire::recent_use::HALF_LIFE_DEFAULT,
         }
     }
@@ -366,7 +366,7 @@ pub struct Retention {
     pub jobs_s: Duration,
     /// Outputs of failed attempts and canceled chunks are deleted after this time.
     #[serde(deserialize_with = "node::settings::seconds")]
-    pub remains_s: Duration,
+    pub partial_outputs_s: Duration,
     /// Unused files are deleted after this time, unless they are pinned.
     #[serde(deserialize_with = "node::settings::seconds")]
     pub idle_files_s: Duration,
@@ -378,7 +378,7 @@ impl Default for Retention {
         let days = |days| Duration::from_secs(days * DAY);
         Self {
             jobs_s: days(30),
-            remains_s: days(3),
+            partial_outputs_s: days(3),
             idle_files_s: days(1),
         }
     }
@@ -437,7 +437,7 @@ pub struct CoreConfig {
     /// The key that verifies the receipts with which storage nodes confirm uploads.
     pub receipt_key: [u8; 32],
     /// Number of replicas of each file.
-    pub copies: u32,
+    pub replicas: u32,
     /// See `Config::budget_stop_percent`.
     pub budget_stop_percent: u32,
     /// Initial state of the ledger, without the cluster's uuid. `None` if the cluster has no
@@ -471,7 +471,7 @@ impl CoreConfig {
             seeds: Vec::new(),
             starter: None,
             receipt_key,
-            copies: COPIES_DEFAULT,
+            replicas: REPLICAS_DEFAULT,
             budget_stop_percent: default_budget_stop_percent(),
             genesis: None,
             timings: Timings::default(),

@@ -8,12 +8,12 @@ use wire::change::{AccessChange, NewToken, NodeStep, PinStep};
 use wire::job::{HostAccess, Input, JobInputs, JobPayment, JobSpec, StartRules};
 use wire::query::{
     CheckReadable, CheckStored, FindJob, GetDefinition, GetFile, GetJob, ListChunks, ListFiles,
-    ListJobInputs, ListJobs, ListQuestion, ListRemains, ListSegments, ListStates, Paging, Question,
-    ShareReads,
+    ListJobInputs, ListJobs, ListPartialOutputs, ListQuery, ListSegments, ListStates, Paging,
+    ShareReads, TypedQuery,
 };
 use wire::record::{NodeRecord, Seal, StoredFile};
 use wire::result::{Bundle, ChunkResult};
-use wire::view::LayerReads;
+use wire::workspace::LayerReads;
 use wire::{
     AccountId, Audience, ChunkRange, ChunkState, ClientKey, Duration, FileId, FixedPart, ForgetJob,
     JobId, NodeId, OpenStream, ReadOutput, Record, RequeueChunk, Role, Scope, Watch,
@@ -66,19 +66,13 @@ fn ann_and_bob() -> Scenario {
 }
 
 /// True if the holder of the key gets an answer.
-fn may_ask(master: &mut Scenario, key: ClientKey, question: impl Question) -> bool {
-    master.asks_as(key, Role::Client, question).is_ok()
+fn may_ask(master: &mut Scenario, key: ClientKey, query: impl TypedQuery) -> bool {
+    master.asks_as(key, Role::Client, query).is_ok()
 }
 
 /// The number of items that the holder of the key gets.
-fn count(master: &mut Scenario, key: ClientKey, question: impl ListQuestion) -> Option<usize> {
-    Some(
-        master
-            .asks_as(key, Role::Client, question)
-            .ok()?
-            .items
-            .len(),
-    )
+fn count(master: &mut Scenario, key: ClientKey, query: impl ListQuery) -> Option<usize> {
+    Some(master.asks_as(key, Role::Client, query).ok()?.items.len())
 }
 
 fn all_jobs(of_all_users: bool) -> ListJobs {
@@ -197,7 +191,7 @@ fn the_job_of_another_account_appears_not_to_exist() {
             may_ask(
                 &mut master,
                 key,
-                ListRemains {
+                ListPartialOutputs {
                     job,
                     first_chunk: 0,
                     page,
@@ -482,12 +476,12 @@ fn an_access_token_expires_even_if_the_log_is_idle() {
 
 /// Sends a storage node's query: may the holder of the key store files, and read this one?
 fn rights(master: &mut Scenario, key: ClientKey, file: FileId) -> u8 {
-    let question = CheckReadable {
+    let query = CheckReadable {
         key,
         files: vec![FileId::NIL, file],
     };
     let verdicts = master
-        .asks_as(OPERATOR, Role::Storage, question)
+        .asks_as(OPERATOR, Role::Storage, query)
         .expect("an answer");
     wire::bits(verdicts.are_allowed)[0]
 }
@@ -537,12 +531,12 @@ fn the_worker_of_an_account_learns_only_which_of_its_files_exist() {
     let (invitation, worker) = (ClientKey([120; 32]), ClientKey([20; 32]));
     master.receives_from(ANN, invite(invitation, "ann", Role::Worker));
     master.receives_from(invitation, join(worker, W1));
-    let question = CheckStored {
+    let query = CheckStored {
         files: files.iter().map(|file| file.file).collect(),
     };
     let mut stored = |key| {
         master
-            .asks_as(key, Role::Worker, question.clone())
+            .asks_as(key, Role::Worker, query.clone())
             .expect("an answer")
             .are_allowed
     };
@@ -559,7 +553,7 @@ fn what_jobs_have_read_of_an_environment_stays_within_their_account() {
     master.receives_from(invitation, join(of_bob, W1));
 
     let mut share = |key, job, command, blocks: &[(u32, u32)]| {
-        let question = ShareReads {
+        let query = ShareReads {
             job,
             layer: a_file(b"the same venv").file,
             command: a_hash(command),
@@ -567,7 +561,7 @@ fn what_jobs_have_read_of_an_environment_stays_within_their_account() {
                 blocks: blocks.to_vec(),
             },
         };
-        Some(master.asks_as(key, Role::Worker, question).ok()?.blocks)
+        Some(master.asks_as(key, Role::Worker, query).ok()?.blocks)
     };
 
     share(OPERATOR, J1, 1, &[(3, 0)]);
@@ -786,7 +780,7 @@ fn an_account_cannot_end_the_sessions_of_another() {
     let key = ClientKey([50; 32]);
     master.receives_from(ANN, a_token(key, "ann", Scope::Read));
 
-    let end = change_access(AccessChange::EndPageSession { key, session: 7 });
+    let end = change_access(AccessChange::EndDashboardSession { key, session: 7 });
     assert!(master.receives_from(BOB, end)[0].contains("operator"));
     assert!(
         !master

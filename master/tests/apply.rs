@@ -455,7 +455,7 @@ fn results_of_an_unknown_job_or_chunk_are_refused() {
 }
 
 #[test]
-fn a_file_is_recorded_once_and_gains_copies() {
+fn a_file_is_recorded_once_and_gains_replicas() {
     let mut replica = Replica::default();
     let mut file = a_file(b"content");
     assert_eq!(replica.one(record_file(1, &file)).0, changed(1));
@@ -468,7 +468,7 @@ fn a_file_is_recorded_once_and_gains_copies() {
             .files
             .record(file.file, AccountId::First)
             .unwrap()
-            .copies,
+            .replicas,
         2
     );
     let other = wire::record::StoredFile {

@@ -9,7 +9,7 @@ use master::core::entry::{ArchivedSegment, EpochGrant};
 use master::core::state::{AcceptedJob, RequestOutcome, State};
 use proptest::prelude::*;
 use wire::job::{Invocation, JobSpec, RetryPolicy};
-use wire::query::{ListChunks, ListQuestion, ListSegments, Paging};
+use wire::query::{ListChunks, ListQuery, ListSegments, Paging};
 use wire::record::{ChunkRecord, StoredFile};
 use wire::result::Bundle;
 use wire::segment::Segment;
@@ -434,7 +434,7 @@ fn a_segment_without_a_receipt_is_not_archived() {
 }
 
 /// A master with little memory for records.
-fn a_master_with_little_room(segment_chunks: u32, record_bytes_max: u64) -> Scenario {
+fn a_master_with_little_space(segment_chunks: u32, record_bytes_max: u64) -> Scenario {
     let limit = |limits: &mut master::Limits| {
         (limits.segment_chunks, limits.record_bytes_max) = (segment_chunks, record_bytes_max);
     };
@@ -454,7 +454,7 @@ fn memory_reports(master: &mut Scenario) -> Vec<bool> {
 #[test]
 fn results_wait_while_the_memory_for_records_is_full() {
     // Records take 64 bytes for each run of consecutive results, plus a few bytes per result.
-    let mut master = a_master_with_little_room(4, 170);
+    let mut master = a_master_with_little_space(4, 170);
     for (request, job) in [(1, J1), (2, J2)] {
         master.receives(CLIENT_PEER, submit(request, job, &a_spec(3)));
     }
@@ -513,7 +513,7 @@ fn results_wait_while_the_memory_for_records_is_full() {
 
 #[test]
 fn retries_use_no_memory_for_records() {
-    let mut master = a_master_with_little_room(4, 170);
+    let mut master = a_master_with_little_space(4, 170);
     master.receives(
         CLIENT_PEER,
         submit(
@@ -545,7 +545,7 @@ fn retries_use_no_memory_for_records() {
 
 #[test]
 fn with_little_memory_small_jobs_and_then_parts_of_segments_are_archived() {
-    let mut master = a_master_with_little_room(100, 400);
+    let mut master = a_master_with_little_space(100, 400);
     for (request, job, count) in [(1, J1, 2), (2, J2, 50), (3, wire::JobId([3; 16]), 99)] {
         master.receives(CLIENT_PEER, submit(request, job, &a_spec(count)));
     }
@@ -588,7 +588,7 @@ fn with_little_memory_small_jobs_and_then_parts_of_segments_are_archived() {
 
 #[test]
 fn chunks_that_end_during_an_upload_are_archived_next() {
-    let mut master = a_master_with_little_room(16, 290);
+    let mut master = a_master_with_little_space(16, 290);
     master.receives(CLIENT_PEER, submit(1, J1, &a_spec(16)));
     let varied: Vec<_> = (0..12)
         .map(|n| wire::result::ChunkResult {
@@ -618,8 +618,8 @@ fn chunks_that_end_during_an_upload_are_archived_next() {
 }
 
 /// Returns the items of a page, and the key of the next page (0 if there is none).
-fn ask<Q: ListQuestion>(master: &mut Scenario, question: Q) -> (Vec<Q::Item>, u64) {
-    let page = master.asks(question).expect("a page");
+fn ask<Q: ListQuery>(master: &mut Scenario, query: Q) -> (Vec<Q::Item>, u64) {
+    let page = master.asks(query).expect("a page");
     (page.items, page.next.unwrap_or(0))
 }
 

@@ -57,7 +57,7 @@ fn a_master_stops_at_an_entry_that_is_unreadable_or_of_another_build() {
 }
 
 #[test]
-fn a_founder_of_another_build_asks_for_that_of_the_first_leader() {
+fn an_initial_master_of_another_build_asks_for_the_build_of_the_first_leader() {
     let mut group = Group::with(3, |config| {
         if config.name == "m2" {
             config.build = other_build();

@@ -15,7 +15,7 @@ use wire::{
 const SECOND: u64 = 1_000_000;
 /// Seconds after which unused files are deleted.
 const IDLE: u64 = 100;
-const COPIES: u32 = 2;
+const REPLICAS: u32 = 2;
 
 /// A state, and the time at which the next entry is stamped.
 struct Log {
@@ -29,7 +29,7 @@ impl Log {
             state: State::default(),
             seconds: 1_000,
         };
-        log.state.set_copies(COPIES);
+        log.state.set_replicas(REPLICAS);
         log.apply(hello(1, &a_node(STORAGE, Role::Storage, 1)));
         log.apply(hello(1, &a_node(W1, Role::Storage, 1)));
         log
@@ -44,7 +44,7 @@ impl Log {
             .remove(0);
         self.state.check_invariants();
         let mut again = State::decode(&self.state.encode()).expect("a valid snapshot");
-        again.set_copies(COPIES);
+        again.set_replicas(REPLICAS);
         assert!(again == self.state, "a snapshot contains the whole state");
         outcome
     }
@@ -72,7 +72,7 @@ impl Log {
         self.apply(
             Expiry {
                 jobs_before: WallTime(0),
-                remains_before: WallTime(0),
+                partial_outputs_before: WallTime(0),
                 files_before,
                 ..Expiry::default()
             }
@@ -136,7 +136,7 @@ const fn changed(changed: u64) -> RequestOutcome {
 }
 
 #[test]
-fn an_unused_file_is_deleted_with_its_last_copy() {
+fn an_unused_file_is_deleted_with_its_last_replica() {
     let mut log = Log::new();
     let file = log.put(b"a");
     assert_eq!(log.passes(IDLE - 1), changed(0));
@@ -235,7 +235,7 @@ fn old_jobs_are_deleted() {
         let (jobs_before, none) = (WallTime(seconds * SECOND), WallTime(0));
         Expiry {
             jobs_before,
-            remains_before: none,
+            partial_outputs_before: none,
             files_before: none,
             ..Expiry::default()
         }
@@ -328,16 +328,16 @@ fn a_node_may_not_drop_referenced_files_but_can_lose_them() {
     assert_eq!(log.state.files.by_number.len(), 2);
     assert_eq!(log.drop(STORAGE, true, &[needed]), changed(1));
     assert_eq!(
-        log.state.files.get(needed).unwrap().copies,
+        log.state.files.get(needed).unwrap().replicas,
         [],
         "the file exists without replicas"
     );
     log.put(b"b");
-    assert_eq!(log.state.files.get(needed).unwrap().copies, [STORAGE]);
+    assert_eq!(log.state.files.get(needed).unwrap().replicas, [STORAGE]);
 }
 
 #[test]
-fn an_unknown_copy_of_a_referenced_file_is_recorded() {
+fn an_unknown_replica_of_a_referenced_file_is_recorded() {
     let mut log = Log::new();
     let file = log.put(b"a");
     log.drop(STORAGE, true, &[file]);
@@ -346,7 +346,7 @@ fn an_unknown_copy_of_a_referenced_file_is_recorded() {
         RequestOutcome::NeededFile { file }
     );
     assert_eq!(
-        log.state.files.get(file).unwrap().copies,
+        log.state.files.get(file).unwrap().replicas,
         [W1],
         "the replica is recorded"
     );
@@ -361,11 +361,11 @@ fn requests_of_an_earlier_boot_are_refused() {
         log.drop(STORAGE, true, &[file]),
         RequestOutcome::Refused(_)
     ));
-    assert_eq!(log.state.files.get(file).unwrap().copies, [STORAGE]);
+    assert_eq!(log.state.files.get(file).unwrap().replicas, [STORAGE]);
 }
 
 #[test]
-fn copies_reported_by_storage_nodes_do_not_restore_a_file() {
+fn replicas_reported_by_storage_nodes_do_not_restore_a_file() {
     let mut log = Log::new();
     let stored = StoredFile {
         receipts: vec![Receipt {
@@ -465,7 +465,7 @@ fn a_tree_references_its_parts() {
 }
 
 #[test]
-fn a_drained_node_can_be_removed_when_its_files_have_other_copies() {
+fn a_drained_node_can_be_removed_when_its_files_have_other_replicas() {
     let mut log = Log::new();
     let (both, alone) = (log.put(b"both"), log.put(b"alone"));
     log.apply(record_with(&[STORAGE, W1], b"both"));
@@ -498,7 +498,7 @@ fn a_drained_node_can_be_removed_when_its_files_have_other_copies() {
         log.state
             .files
             .record(both, AccountId::First)
-            .map(|record| record.copies),
+            .map(|record| record.replicas),
         Some(1)
     );
     assert_eq!(
@@ -516,7 +516,7 @@ fn a_drained_node_can_be_removed_when_its_files_have_other_copies() {
 }
 
 #[test]
-fn removing_a_node_with_the_only_copy_of_a_file_needs_a_flag() {
+fn removing_a_node_with_the_only_replica_of_a_file_needs_a_flag() {
     let mut log = Log::new();
     let file = log.put(b"a");
     log.submit(J1, &[file]);
@@ -532,7 +532,7 @@ fn removing_a_node_with_the_only_copy_of_a_file_needs_a_flag() {
         log.state
             .files
             .record(file, AccountId::First)
-            .map(|record| record.copies),
+            .map(|record| record.replicas),
         Some(0),
         "the file exists, because a job uses it"
     );
@@ -541,7 +541,7 @@ fn removing_a_node_with_the_only_copy_of_a_file_needs_a_flag() {
         log.state
             .files
             .record(file, AccountId::First)
-            .map(|record| record.copies),
+            .map(|record| record.replicas),
         Some(0),
         "receipts of a removed node are ignored"
     );
@@ -550,7 +550,7 @@ fn removing_a_node_with_the_only_copy_of_a_file_needs_a_flag() {
         log.state
             .files
             .record(file, AccountId::First)
-            .map(|record| record.copies),
+            .map(|record| record.replicas),
         Some(1),
         "another node has a replica"
     );
@@ -560,14 +560,14 @@ fn removing_a_node_with_the_only_copy_of_a_file_needs_a_flag() {
         log.state
             .files
             .record(file, AccountId::First)
-            .map(|record| record.copies),
+            .map(|record| record.replicas),
         Some(2),
         "the node registered again"
     );
 }
 
 #[test]
-fn copies_on_an_undrained_node_count_again() {
+fn replicas_on_an_undrained_node_count_again() {
     let mut log = Log::new();
     log.put(b"a");
     log.apply(record_with(&[STORAGE, W1], b"a"));

@@ -6,7 +6,7 @@ use crate::scenario::group::{Group, SECONDS, job, master};
 use master::core::{Event, Recovered};
 use wire::job::{Invocation, JobSpec};
 use wire::limit::BLOCK_SIZE;
-use wire::query::{ListJobs, Question};
+use wire::query::{ListJobs, TypedQuery};
 use wire::{Duration, FixedPart, LoadBalancerHeartbeat, NodeId, Role};
 
 #[test]

@@ -5,7 +5,7 @@
 //! checks the state after each entry.
 
 use ledger::{Genesis, Kind, Reply};
-use master::core::entry::{EpochGrant, Expiry, founding_frame, from_account, tick_frame};
+use master::core::entry::{EpochGrant, Expiry, creation_frame, from_account, tick_frame};
 use master::core::state::{AcceptedJob, RequestOutcome};
 use proptest::prelude::*;
 use serde_json::{Value, json};
@@ -57,7 +57,7 @@ impl Cluster {
             .frame(),
         );
         let genesis = Genesis::new(vec![(name("operator"), public("operator"))]);
-        cluster.apply(founding_frame(&Genesis {
+        cluster.apply(creation_frame(&Genesis {
             cluster: cluster.replica.state.cluster(),
             ..genesis
         }));
@@ -208,8 +208,8 @@ impl Cluster {
         &self.replica.state.jobs[&job]
     }
 
-    fn copies(&self, job: JobId) -> Vec<JobId> {
-        self.job(job).copies.iter().copied().collect()
+    fn redundant_runs(&self, job: JobId) -> Vec<JobId> {
+        self.job(job).redundant_runs.iter().copied().collect()
     }
 
     /// One of the existing jobs.
@@ -273,7 +273,7 @@ impl Cluster {
                 let before = |bit: u8| WallTime(if second >> bit & 1 == 1 { u64::MAX } else { 0 });
                 Expiry {
                     jobs_before: before(0),
-                    remains_before: before(1),
+                    partial_outputs_before: before(1),
                     files_before: before(2),
                     ..Expiry::default()
                 }
@@ -303,8 +303,8 @@ impl Cluster {
 fn a_uuid(choice: u8) -> JobId {
     let job = JobId([1 + choice % 8; 16]);
     match choice / 8 % 8 {
-        6 => JobId(ledger::copy_id(job.0, 1)),
-        7 => JobId(ledger::copy_id(job.0, name("bob").0)),
+        6 => JobId(ledger::redundant_run_id(job.0, 1)),
+        7 => JobId(ledger::redundant_run_id(job.0, name("bob").0)),
         _ => job,
     }
 }
@@ -327,13 +327,13 @@ fn held() -> JobSpec {
 }
 
 #[test]
-fn a_copy_is_not_deleted_before_it_is_compared() {
+fn a_redundant_run_is_not_deleted_before_it_is_compared() {
     let mut cluster = Cluster::new();
     cluster.apply(submit(1, J1, &redundant()));
-    let copies = cluster.copies(J1);
-    cluster.finishes(copies[0]);
+    let redundant_runs = cluster.redundant_runs(J1);
+    cluster.finishes(redundant_runs[0]);
     assert!(matches!(
-        cluster.apply(forget(1, copies[0])),
+        cluster.apply(forget(1, redundant_runs[0])),
         RequestOutcome::Refused(_)
     ));
     // Other old jobs still expire.
@@ -343,24 +343,27 @@ fn a_copy_is_not_deleted_before_it_is_compared() {
     cluster.apply(
         Expiry {
             jobs_before: WallTime(u64::MAX),
-            remains_before: none,
+            partial_outputs_before: none,
             files_before: none,
             ..Expiry::default()
         }
         .frame(),
     );
     assert!(cluster.replica.state.is_forgotten(J2));
-    cluster.finishes(copies[1]);
+    cluster.finishes(redundant_runs[1]);
     assert_eq!(cluster.job(J1).counts().finished, u64::from(CHUNKS));
 }
 
 #[test]
-fn removing_an_account_cancels_its_job_with_copies() {
+fn removing_an_account_cancels_its_job_with_redundant_runs() {
     let mut cluster = Cluster::new();
     let job = JobId([1; 16]);
     cluster.apply(from_account(ANN, &submit(1, job, &redundant())));
     assert!(
-        cluster.copies(job).iter().any(|copy| *copy > job),
+        cluster
+            .redundant_runs(job)
+            .iter()
+            .any(|redundant_run| *redundant_run > job),
         "a redundant run is canceled after its job"
     );
     cluster.apply(remove_account("ann", None));
@@ -386,24 +389,24 @@ fn a_job_whose_dependency_was_deleted_runs_under_an_agreement() {
     cluster.apply(forget(1, J1));
     assert!(cluster.attach(J2, 3, 40));
     cluster
-        .copies(J2)
+        .redundant_runs(J2)
         .into_iter()
-        .for_each(|copy| cluster.finishes(copy));
+        .for_each(|redundant_run| cluster.finishes(redundant_run));
     assert_eq!(cluster.job(J2).counts().finished, u64::from(CHUNKS));
 }
 
 #[test]
-fn a_copy_cannot_be_attached_to_an_agreement() {
+fn a_redundant_run_cannot_be_attached_to_an_agreement() {
     let mut cluster = Cluster::new();
     cluster.apply(submit(1, J1, &redundant()));
-    let copy = cluster.copies(J1)[0];
-    cluster.apply(change_job(copy, JobStep::Hold));
-    assert!(!cluster.attach(copy, 2, 40));
+    let redundant_run = cluster.redundant_runs(J1)[0];
+    cluster.apply(change_job(redundant_run, JobStep::Hold));
+    assert!(!cluster.attach(redundant_run, 2, 40));
 }
 
 #[test]
-fn a_copy_gets_another_uuid_if_its_own_is_taken() {
-    let taken = JobId(ledger::copy_id(J1.0, 1));
+fn a_redundant_run_gets_another_uuid_if_its_own_is_taken() {
+    let taken = JobId(ledger::redundant_run_id(J1.0, 1));
     for requests in [
         vec![submit(1, taken, &a_spec(1))],
         vec![
@@ -416,8 +419,11 @@ fn a_copy_gets_another_uuid_if_its_own_is_taken() {
         let mut cluster = Cluster::new();
         cluster.replica.apply(&requests);
         cluster.apply(submit(1, J1, &redundant()));
-        let copies = cluster.copies(J1);
-        assert!(copies.len() == 2 && !copies.contains(&taken), "{copies:?}");
+        let redundant_runs = cluster.redundant_runs(J1);
+        assert!(
+            redundant_runs.len() == 2 && !redundant_runs.contains(&taken),
+            "{redundant_runs:?}"
+        );
     }
 }
 
@@ -447,9 +453,9 @@ fn a_job_may_end_while_chunks_are_decided_without_a_silent_worker() {
     assert!(cluster.attach(J1, 3, 90));
     // Chunk 0 fails and chunk 2 finishes on the first two workers. The failure aborts the job.
     for (seller, _) in &SELLERS[..2] {
-        let copy = JobId(ledger::copy_id(J1.0, name(seller).0));
-        cluster.ends(copy, 0, 0);
-        cluster.ends(copy, 2, 1);
+        let redundant_run = JobId(ledger::redundant_run_id(J1.0, name(seller).0));
+        cluster.ends(redundant_run, 0, 0);
+        cluster.ends(redundant_run, 2, 1);
     }
     cluster.tick(15, 0b011);
     assert_eq!(cluster.job(J1).counts().failed, 1);

@@ -251,7 +251,7 @@ fn frequent_results_share_an_entry_and_delay_no_other_requests() {
 }
 
 #[test]
-fn remains_are_deleted_first_when_storage_is_full() {
+fn partial_outputs_are_deleted_first_when_storage_is_full() {
     let mut master = a_master().build();
     master
         .registers(W1_PEER, &a_node(W1, Role::Worker, 1))
@@ -285,7 +285,7 @@ fn remains_are_deleted_first_when_storage_is_full() {
         let jobs = &master.core.state().jobs;
         [J1, J2].map(|job| {
             (
-                !jobs[&job].remains.is_empty(),
+                !jobs[&job].partial_outputs.is_empty(),
                 master.core.state().files.get(a_file(&job.0).file).is_some(),
             )
         })

@@ -1,6 +1,6 @@
 //! A leased chunk has one holder, whatever the order in which requests reach the log.
 
-use master::core::entry::{GiveUp, LeaseList};
+use master::core::entry::{Abandon, LeaseList};
 use wire::query::{GetJob, ListChunks, ListNodes, Paging};
 use wire::record::{ChunkItem, holding, records_bytes};
 use wire::{ChunkRange, ChunkState, FixedPart, JobState, LeaseRequest, NodeId, Role};
@@ -89,16 +89,16 @@ fn a_delayed_request_does_not_release_a_chunk_that_a_later_one_has_asked_for() {
 #[test]
 fn a_leader_with_a_shorter_setting_waits_as_long_as_the_log_says() {
     let mut replica = a_held_chunk();
-    let give_up = |silence_ms| GiveUp {
+    let abandon = |silence_ms| Abandon {
         worker: W1,
         boot: boot(1),
         silence_ms,
     };
 
-    replica.one(give_up(WAIT_MS - 1).frame());
+    replica.one(abandon(WAIT_MS - 1).frame());
     assert_eq!(holder(&replica), Some(W1));
 
-    replica.one(give_up(WAIT_MS).frame());
+    replica.one(abandon(WAIT_MS).frame());
     assert_eq!(
         replica.state.jobs[&J1].ended_state(0),
         Some(ChunkState::Failed)

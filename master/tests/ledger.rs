@@ -9,7 +9,7 @@ use ledger::mailbox::Draft;
 use ledger::{Genesis, Kind, Ledger, Name};
 use master::core::Event;
 use serde_json::json;
-use wire::query::{Question, ReadJournal, ViewLedger};
+use wire::query::{ReadJournal, TypedQuery, ViewLedger};
 use wire::record::NodeRecord;
 use wire::{ClientKey, Duration, FixedPart, LedgerCommand, PeerId, Role};
 
@@ -143,7 +143,7 @@ fn research_at(rate: &str) -> [(Kind, serde_json::Value); 4] {
     ]
 }
 
-fn question(path: &str) -> Vec<u8> {
+fn query(path: &str) -> Vec<u8> {
     ViewLedger { path: path.into() }.frame(CLIENT, 7, 0)
 }
 
@@ -325,12 +325,12 @@ fn replaying_the_journal_restores_the_ledger() {
 #[test]
 fn ledger_queries_are_answered_with_content_or_an_error() {
     let mut master = a_master_with_money();
-    let replies = master.receives(CLIENT_PEER, question("accounts/operator"));
+    let replies = master.receives(CLIENT_PEER, query("accounts/operator"));
     assert!(
         replies[0].starts_with("1: shown #7 {") && replies[0].contains("\"tid\":1"),
         "{replies:?}"
     );
-    let replies = master.receives(CLIENT_PEER, question("accounts/nobody"));
+    let replies = master.receives(CLIENT_PEER, query("accounts/nobody"));
     assert!(
         replies[0].starts_with("1: shown #7 account_unknown"),
         "{replies:?}"
@@ -357,7 +357,7 @@ fn mailbox_message(request: u64, cluster: [u8; 16]) -> Vec<u8> {
 
 fn mailbox_query() -> Vec<u8> {
     let to = ledger::action::text::hex(&ledger::action::public_key(&[3; 32]));
-    question(&format!(
+    query(&format!(
         "market/mailbox?to={to}&topic=0x{}",
         "07".repeat(20)
     ))
@@ -477,7 +477,7 @@ fn an_oversized_answer_is_reported_to_the_client_as_an_error() {
     let arguments = json!({ "customer_tid": 1, "data_reservation": order });
     let registered = asks(&mut master, 7, Kind::RegisterReservation, &arguments);
     assert!(registered.contains("done"), "{registered}");
-    let replies = master.receives(CLIENT_PEER, question("reservations/workloads/1-1"));
+    let replies = master.receives(CLIENT_PEER, query("reservations/workloads/1-1"));
     assert!(
         replies[0].contains("too_large"),
         "{}",

@@ -33,9 +33,9 @@ fn add(request: u64, n: usize) -> Vec<u8> {
     add_at(request, n, format!("tcp://m{n}:7002"))
 }
 
-/// A group of `founders` masters, plus `waiting` masters that have not joined it yet.
-fn a_group(founders: usize, waiting: usize) -> Group {
-    let mut group = Group::new(founders);
+/// A group of `initial_masters` masters, plus `waiting` masters that have not joined it yet.
+fn a_group(initial_masters: usize, waiting: usize) -> Group {
+    let mut group = Group::new(initial_masters);
     group.wait_outside(waiting);
     group.run(SECONDS);
     group
@@ -470,7 +470,7 @@ enum Step {
     /// Disconnects a master from all others.
     Cut(usize),
     /// Reconnects all masters.
-    Mend,
+    Fix,
     Write(usize),
     Wait(u64),
     Crash(usize),
@@ -483,7 +483,7 @@ enum Step {
 }
 
 const MASTERS: usize = 6;
-const FOUNDERS: usize = 3;
+const INITIAL_MASTERS: usize = 3;
 
 fn a_step() -> impl Strategy<Value = Step> {
     prop_oneof![
@@ -491,7 +491,7 @@ fn a_step() -> impl Strategy<Value = Step> {
         3 => (0..16usize).prop_map(Step::Lose),
         3 => (0..16usize).prop_map(Step::Repeat),
         1 => (0..MASTERS).prop_map(Step::Cut),
-        2 => Just(Step::Mend),
+        2 => Just(Step::Fix),
         30 => (0..MASTERS).prop_map(Step::Write),
         20 => (1..60u64).prop_map(Step::Wait),
         2 => (0..MASTERS).prop_map(Step::Crash),
@@ -506,11 +506,11 @@ fn a_step() -> impl Strategy<Value = Step> {
 /// Runs the steps, then restores all connections and masters. Every acknowledged job must exist,
 /// with the number in its acknowledgement, and all members must have the same state.
 fn run_steps(steps: &[Step]) {
-    let mut group = Group::with(FOUNDERS, |config| {
+    let mut group = Group::with(INITIAL_MASTERS, |config| {
         config.timings.snapshot_entries = 9;
         config.limits.log_entries_kept = 1;
     });
-    group.wait_outside(MASTERS - FOUNDERS);
+    group.wait_outside(MASTERS - INITIAL_MASTERS);
     group.run(SECONDS);
 
     let (mut submitted, mut requests) = (0, 1_000_000);
@@ -541,7 +541,7 @@ fn run_steps(steps: &[Step]) {
                 group.messages.push_back(message);
             }
             Step::Cut(n) => drop(group.cut.insert(n)),
-            Step::Mend => group.cut.clear(),
+            Step::Fix => group.cut.clear(),
             Step::Write(n) => group.write_one(n),
             Step::Wait(ms) => {
                 group.now = group.now + Duration::from_millis(ms);

@@ -2,22 +2,22 @@
 
 use crate::scenario::frames::*;
 use crate::scenario::*;
+use wire::capability_report::{CapabilityReport, Unreachable};
 use wire::job::{Input, JobInputs, JobSpec, RetryPolicy};
 use wire::query::{
-    FindJob, GetFile, GetJob, GetOwnAccount, GetStatus, ListChunks, ListFiles, ListInputCounts,
-    ListJobInputs, ListJobs, ListNodes, ListQuestion, ListRunning, ListSurveys, Paging, Question,
-    StoredInput,
+    FindJob, GetFile, GetJob, GetOwnAccount, GetStatus, ListCapabilityReports, ListChunks,
+    ListFiles, ListInputCounts, ListJobInputs, ListJobs, ListNodes, ListQuery, ListRunning, Paging,
+    StoredInput, TypedQuery,
 };
 use wire::record::{ChunkCounts, ChunkRecord, InputCounts, JobRecord, NodeInputs, StoredFile};
-use wire::survey::{Survey, Unreachable};
 use wire::{
     Cause, ChunkState, Duration, ErrorCode, FixedPart, JobId, JobState, LoadBalancerHeartbeat,
-    NodeId, NodeState, Record, Role, WorkerSurvey, Writer,
+    NodeId, NodeState, Record, Role, WorkerCapabilityReport, Writer,
 };
 
 /// Returns the items of a page, and the key of the next page (0 if there is none).
-fn ask<Q: ListQuestion>(master: &mut Scenario, question: Q) -> (Vec<Q::Item>, u64) {
-    let page = master.asks(question).expect("a page");
+fn ask<Q: ListQuery>(master: &mut Scenario, query: Q) -> (Vec<Q::Item>, u64) {
+    let page = master.asks(query).expect("a page");
     (page.items, page.next.unwrap_or(0))
 }
 
@@ -166,7 +166,7 @@ fn a_stale_heartbeat_does_not_make_a_blocked_chunk_running() {
 }
 
 #[test]
-fn a_survey_is_bounded_and_ends_with_its_boot() {
+fn a_capability_report_is_bounded_and_ends_with_its_boot() {
     let mut master = a_master().build();
     master.registers(W1_PEER, &a_node(W1, Role::Worker, 1));
     let unreachable = Unreachable {
@@ -174,24 +174,24 @@ fn a_survey_is_bounded_and_ends_with_its_boot() {
         address: "é".repeat(2_000),
         why: String::new(),
     };
-    let survey = Survey {
+    let capability_report = CapabilityReport {
         unreachable: vec![unreachable; 100],
-        ..Survey::default()
+        ..CapabilityReport::default()
     };
-    let fixed = WorkerSurvey {
+    let fixed = WorkerCapabilityReport {
         boot: boot(1),
-        ..WorkerSurvey::DEFAULT
+        ..WorkerCapabilityReport::DEFAULT
     };
-    let frame = fixed.frame(W1, &survey.to_record());
+    let frame = fixed.frame(W1, &capability_report.to_record());
 
     master.receives(W1_PEER, frame.clone());
-    let (surveys, _) = ask(&mut master, ListSurveys::default());
-    let kept = &surveys[0].survey.unreachable;
+    let (capability_reports, _) = ask(&mut master, ListCapabilityReports::default());
+    let kept = &capability_reports[0].capability_report.unreachable;
     assert_eq!((kept.len(), kept[0].address.len()), (16, 1024));
 
     master.registers(W1_PEER, &a_node(W1, Role::Worker, 2));
     master.receives(W1_PEER, frame);
-    assert_eq!(ask(&mut master, ListSurveys::default()).0, []);
+    assert_eq!(ask(&mut master, ListCapabilityReports::default()).0, []);
 }
 
 #[test]
@@ -535,7 +535,7 @@ fn a_file_is_found_by_its_uuid() {
     master.receives(CLIENT_PEER, record_file(1, &file));
     let record = master.asks(GetFile { file: file.file }).unwrap();
     assert_eq!(
-        (record.length, record.hash, record.copies),
+        (record.length, record.hash, record.replicas),
         (7, file.hash, 1)
     );
     let unknown = wire::FileId([9; 16]);

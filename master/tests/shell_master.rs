@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use node::{Certificate, Clock, Endpoint, EndpointConfig, PeerClass};
 use rustix::process::{Pid, Signal, kill_process};
-use wire::query::{ListJobs, Question};
+use wire::query::{ListJobs, TypedQuery};
 use wire::record::JobRecord;
 use wire::{BootNonce, JobId, Message, NodeId, PeerId, Role};
 
@@ -41,7 +41,7 @@ impl Site {
         );
         std::fs::write(path("master.toml"), settings).unwrap();
         std::fs::create_dir(path("data")).unwrap();
-        std::fs::write(path("data/FOUNDERS"), format!("{MASTER}\n")).unwrap();
+        std::fs::write(path("data/INITIAL_MASTERS"), format!("{MASTER}\n")).unwrap();
         Site {
             dir,
             master,

@@ -113,7 +113,7 @@ fn a_stream_moves_to_another_relay() {
 }
 
 #[test]
-fn room_is_wanted_only_for_the_waiting_chunks_of_other_accounts() {
+fn resources_are_wanted_only_for_the_waiting_chunks_of_other_accounts() {
     let mut master = a_master_with(&[]);
     let (invitation, ann) = (ClientKey([101; 32]), ClientKey([1; 32]));
     master.receives(CLIENT_PEER, invite(invitation, "ann", Role::Client));

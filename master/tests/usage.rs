@@ -186,7 +186,7 @@ prop_assert!(deletion.is_err());
 
 #[test]
 fn a_budget_of_gpus_covers_a_minute_of_each_and_starts_anew_although_it_is_not_used_up() {
-    let mut master = crate::guests::add_ann(a_master().build());
+    let mut master = crate::ephemeral_workers::add_ann(a_master().build());
     let mut worker = a_node(W1, Role::Worker, 1);
     worker.offer.gpus = 8;
     master.registers(W1_PEER, &worker);

@@ -1,4 +1,5 @@
-//! A full storage node may drop the contents of results that a transfer has written, and nothing else.
+//! A full storage node may drop the contents of results that a transfer has written, and nothing
+//! else.
 
 use crate::scenario::frames::*;
 use master::core::entry::Expiry;

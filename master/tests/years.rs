@@ -4,7 +4,7 @@ use master::core::Event;
 use wire::change::{NodeStep, PinStep};
 use wire::{Duration, PeerId, Role};
 
-use crate::guests::{add_ann, add_guest};
+use crate::ephemeral_workers::{add_ann, add_ephemeral_worker};
 use crate::ledger::genesis;
 use crate::scenario::frames::*;
 use crate::scenario::group::job;
@@ -95,11 +95,17 @@ fn the_state_stops_growing() {
     let (mut sizes, mut work) = (Vec::new(), Vec::new());
     for day in 0..DAYS {
         for number in day * 20..(day + 1) * 20 {
-            let guest = add_guest(&mut master, number as u16);
-            master.registers(W1_PEER, &guest);
+            let ephemeral_worker = add_ephemeral_worker(&mut master, number as u16);
+            master.registers(W1_PEER, &ephemeral_worker);
             master.receives(
                 CLIENT_PEER,
-                change_node(1, guest.node, NodeStep::Leave { boot: guest.boot }),
+                change_node(
+                    1,
+                    ephemeral_worker.node,
+                    NodeStep::Leave {
+                        boot: ephemeral_worker.boot,
+                    },
+                ),
             );
         }
         let jobs = || (day * 200..(day + 1) * 200).map(|number| (number, job(number)));

@@ -65,10 +65,10 @@ pub struct Config {
     /// Grace period for which a file is kept after it was reported to a peer as stored. Workers
     /// need at least 1800.
     #[serde(
-        default = "default_lease",
+        default = "default_grace_period",
         deserialize_with = "node::settings::seconds"
     )]
-    pub lease_s: Duration,
+    pub grace_period_s: Duration,
     /// How long deleted files can be restored by hand, if there is enough disk space.
     #[serde(
         default = "default_trash",
@@ -90,8 +90,8 @@ pub enum BulkEncryption {
     Off,
 }
 
-fn default_lease() -> Duration {
-    StorageLimits::default().lease
+fn default_grace_period() -> Duration {
+    StorageLimits::default().grace_period
 }
 
 fn default_trash() -> Duration {

@@ -17,9 +17,9 @@ use wire::{Duration, Instant, PeerId, Role};
 use crate::config::Config;
 use crate::core::{Action, CoreConfig, DiskOrder, Event, Storage, StorageLimits};
 
-mod copier;
 mod disk;
 mod metrics;
+mod replicator;
 
 use disk::{FinishedOrder, StoreThreads};
 
@@ -28,7 +28,7 @@ const EVENTS_PER_TURN_MAX: usize = 256;
 const LINGER: Duration = Duration::from_millis(200);
 
 /// Minimum grace period that workers rely on.
-const LEASE_MIN: Duration = Duration::from_secs(1_800);
+const GRACE_PERIOD_MIN: Duration = Duration::from_secs(1_800);
 
 /// Runs until SIGTERM or SIGINT. Prints `ready: CONTROL BULK`, with the addresses of both sockets,
 /// when peers can connect.
@@ -84,16 +84,16 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
         masters,
         generation: endpoint.generation(),
         limits: StorageLimits {
-            lease: config.lease_s,
+            grace_period: config.grace_period_s,
             trash_time: config.trash_s,
             ..StorageLimits::default()
         },
     };
 
-    if config.lease_s < LEASE_MIN {
+    if config.grace_period_s < GRACE_PERIOD_MIN {
         tracing::warn!(
-            "lease_s is below {} s: outputs of chunks may be deleted before their results are recorded",
-            LEASE_MIN.as_secs()
+            "grace_period_s is below {} s: outputs of chunks may be deleted before their results are recorded",
+            GRACE_PERIOD_MIN.as_secs()
         );
     }
 

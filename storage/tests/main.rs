@@ -1,12 +1,12 @@
 //! The tests of the storage node, one file for each subject.
 
-mod copies;
 mod process;
+mod quota;
 mod readers;
 mod reads;
 mod reconcile;
 mod registration;
-mod room;
+mod replicas;
 mod scenario;
 mod shell_exhaustion;
 mod shell_seed_peer;

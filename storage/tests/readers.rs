@@ -38,7 +38,7 @@ fn answer(node: &mut Scenario, request: u64, are_allowed: &[bool]) -> Vec<String
             MASTER,
             &KeyRights {
                 are_allowed: are_allowed.into(),
-                room: None,
+                quota: None,
             }
             .to_record(),
         ),
@@ -203,7 +203,7 @@ fn uploads_are_limited_by_account_and_a_tenth_stays_free_for_nodes() {
 }
 
 #[test]
-fn a_worker_reads_what_the_masters_allow_and_goes_on_while_none_leads() {
+fn a_worker_reads_what_the_masters_allow_and_continues_while_none_leads() {
     let mut node = a_node_that_knows_many();
     let worker = ClientKey([40; 32]);
     for (bits, word) in [(0, "not_allowed"), (1, " read ")] {
@@ -216,7 +216,7 @@ fn a_worker_reads_what_the_masters_allow_and_goes_on_while_none_leads() {
 }
 
 #[test]
-fn workers_have_a_copy_checked_at_most_once_an_hour() {
+fn workers_have_a_replica_checked_at_most_once_an_hour() {
     let mut node = a_node_that_knows_many();
     let worker = ClientKey([40; 32]);
     let check = HaveRequest {

@@ -7,7 +7,7 @@ use wire::{
     PeerId, ReconcileFiles,
 };
 
-use wire::limit::COPIES_DEFAULT;
+use wire::limit::REPLICAS_DEFAULT;
 
 use crate::scenario::*;
 
@@ -15,9 +15,9 @@ const A: FileId = FileId([0xA; 16]);
 const B: FileId = FileId([0xB; 16]);
 
 /// A registered node on which no file is in its grace period.
-fn a_node_without_leases() -> Scenario {
+fn a_node_without_grace_periods() -> Scenario {
     let mut node = a_new_node();
-    run(&mut node, LEASE);
+    run(&mut node, GRACE_PERIOD);
     node
 }
 
@@ -30,7 +30,7 @@ fn a_new_node() -> Scenario {
 }
 
 fn welcome(node: &mut Scenario) {
-    node.is_welcomed(COPIES_DEFAULT, b"");
+    node.is_welcomed(REPLICAS_DEFAULT, b"");
 }
 
 /// Lets time pass, with a heartbeat of the leader every second. The disk performs periodic orders
@@ -127,7 +127,7 @@ fn refuse(node: &mut Scenario, request: u64, code: ErrorCode) -> Vec<String> {
 
 #[test]
 fn a_file_is_deleted_when_the_masters_have_agreed() {
-    let mut node = a_node_without_leases();
+    let mut node = a_node_without_grace_periods();
     assert_eq!(
         page_from(&mut node, PeerId(55), &[(A, true)]),
         [""; 0],
@@ -159,7 +159,7 @@ fn a_file_is_deleted_when_the_masters_have_agreed() {
 
 #[test]
 fn a_file_stays_if_the_masters_refuse_the_deletion() {
-    let mut node = a_node_without_leases();
+    let mut node = a_node_without_grace_periods();
     let drop = "to 101: drop 1 request 1";
     assert_eq!(page(&mut node, &[(A, true)], &[], &[]), [drop]);
     assert_eq!(refuse(&mut node, 1, ErrorCode::Busy), [""; 0]);
@@ -171,7 +171,7 @@ fn a_file_stays_if_the_masters_refuse_the_deletion() {
 
 #[test]
 fn a_file_that_is_being_deleted_does_not_count_as_stored() {
-    let mut node = a_node_without_leases();
+    let mut node = a_node_without_grace_periods();
     let file = sealed(7).file;
     page(&mut node, &[(file, true)], &[], &[]);
     let refused = |number: u64, kind: u8| {
@@ -196,7 +196,7 @@ fn a_file_that_is_being_deleted_does_not_count_as_stored() {
 fn a_file_is_not_deleted_soon_after_it_was_reported_as_stored() {
     let file = sealed(7).file;
     for asked in [have(3, 1, &[file]), begin(5, 7)] {
-        let mut node = a_node_without_leases();
+        let mut node = a_node_without_grace_periods();
         node.receives(C, &asked);
         assert_eq!(
             page(&mut node, &[(file, true)], &[], &[]),
@@ -208,7 +208,7 @@ fn a_file_is_not_deleted_soon_after_it_was_reported_as_stored() {
             [""; 0],
             "an unlisted file"
         );
-        run(&mut node, 2 * LEASE);
+        run(&mut node, 2 * GRACE_PERIOD);
         assert_eq!(
             page(&mut node, &[], &[], &[file]),
             ["to 101: drop 1 request 1"]
@@ -220,13 +220,13 @@ fn a_file_is_not_deleted_soon_after_it_was_reported_as_stored() {
 fn no_file_is_deleted_soon_after_a_start_or_a_new_registration() {
     let mut node = a_new_node();
     assert_eq!(page(&mut node, &[(A, true)], &[], &[B]), [""; 0]);
-    run(&mut node, LEASE);
+    run(&mut node, GRACE_PERIOD);
     // The node registers again after the leader was silent.
     node.wait(Duration::from_secs(4));
     node.wait(Duration::from_secs(1));
     welcome(&mut node);
     assert_eq!(page(&mut node, &[(A, true)], &[], &[]), [""; 0]);
-    run(&mut node, LEASE);
+    run(&mut node, GRACE_PERIOD);
     // A welcome that only brings a new list of nodes does not renew the grace periods.
     welcome(&mut node);
     assert_eq!(
@@ -318,7 +318,7 @@ fn files_are_scrubbed_one_at_a_time_at_a_limited_rate() {
 }
 
 #[test]
-fn a_file_that_a_user_deletes_has_a_short_lease() {
+fn a_file_that_a_user_deletes_has_a_short_grace_period() {
     let mut node = a_new_node();
     let page = |node: &mut Scenario, are_removed| {
         let compare = send_page(node, M1, &[(A, true)], are_removed);

@@ -2,7 +2,7 @@
 //! `wire/tests/master_link.rs`.
 
 use wire::Duration;
-use wire::limit::COPIES_DEFAULT;
+use wire::limit::REPLICAS_DEFAULT;
 
 use crate::scenario::*;
 
@@ -14,7 +14,7 @@ fn a_node_registers_and_then_sends_heartbeats_to_the_leader() {
         ["to 101: hello boot 7", "to 102: hello boot 7"]
     );
     assert!(!node.storage.is_registered());
-    node.is_welcomed(COPIES_DEFAULT, &[]);
+    node.is_welcomed(REPLICAS_DEFAULT, &[]);
     assert!(node.storage.is_registered());
     for _ in 0..2 {
         assert_eq!(

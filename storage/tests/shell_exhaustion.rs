@@ -90,13 +90,13 @@ fn files_are_stored_while_strangers_keep_connecting() {
             strangers.push(TcpStream::connect(address).expect("it listens"));
         }
 
-        let mut holder = site.connect(&running);
+        let mut replica = site.connect(&running);
         let content = bytes(100 + round);
         let mut source = Source::of_bytes(content.clone());
-        let stored = holder
+        let stored = replica
             .put(&mut source, FileClass::Input, TIMEOUT)
             .expect("stored");
-        assert_eq!(fetch(&mut holder, &stored, None).expect("read"), content);
+        assert_eq!(fetch(&mut replica, &stored, None).expect("read"), content);
     }
 }
 
@@ -136,9 +136,9 @@ fn a_node_whose_fsync_fails_acknowledges_nothing_and_exits() {
     let _disk = Mounted::at(site.path("data"), &["-o", "loop"], &image);
 
     let mut running = site.start(ANY_PORT);
-    let mut holder = site.connect_bulk(&running);
+    let mut replica = site.connect_bulk(&running);
     let mut source = Source::of_bytes(vec![7; 32 << 20]);
-    let put = holder.put(&mut source, FileClass::Input, Duration::from_secs(5));
+    let put = replica.put(&mut source, FileClass::Input, Duration::from_secs(5));
 
     assert!(put.is_err(), "{put:?}");
     let status = running.child.try_wait().expect("it is our child");

@@ -73,10 +73,10 @@ fn a_client_of_the_original_protocol_can_fetch_files() {
     let site = Site::new();
     admit(&site, "seed");
     let running = site.start("tcp://127.0.0.1:*");
-    let mut holder = site.connect(&running);
+    let mut replica = site.connect(&running);
     for length in [0, 5, 2 * MIB + 1] {
         let content = bytes(length);
-        let stored = holder
+        let stored = replica
             .put(
                 &mut Source::of_bytes(content.clone()),
                 FileClass::Input,

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use content::{
-    Download, FetchError, Holder, HolderAddress, PutError, Source, SourcePart, hash_bytes,
+    Download, FetchError, PutError, ReplicaAddress, ReplicaClient, Source, SourcePart, hash_bytes,
 };
 use node::{Certificate, PeerClass};
 use wire::limit::MIB;
@@ -29,10 +29,10 @@ fn files_can_be_stored_and_fetched_over_both_sockets() {
     let site = Site::new();
     let mut running = site.start(ANY_PORT);
 
-    for mut holder in [site.connect(&running), site.connect_bulk(&running)] {
+    for mut replica in [site.connect(&running), site.connect_bulk(&running)] {
         for length in [0, 1, MIB - 1, MIB, MIB + 1, 20 * MIB + 7] {
             let content = bytes(length);
-            let stored = holder
+            let stored = replica
                 .put(
                     &mut Source::of_bytes(content.clone()),
                     FileClass::Input,
@@ -59,18 +59,18 @@ fn files_can_be_stored_and_fetched_over_both_sockets() {
                 &receipt.mac
             ));
 
-            let fetched = fetch(&mut holder, &stored, None).expect("fetched");
+            let fetched = fetch(&mut replica, &stored, None).expect("fetched");
             assert!(fetched == content);
             if length > 10 {
                 let fetched =
-                    fetch(&mut holder, &stored, Some((3, length as u64 - 5))).expect("fetched");
+                    fetch(&mut replica, &stored, Some((3, length as u64 - 5))).expect("fetched");
                 assert!(fetched == content[3..length - 2]);
             }
         }
 
         let known = FileId::of(hash_bytes(&bytes(MIB)));
         assert_eq!(
-            holder.have(&[known, FileId::NIL, known], TIMEOUT),
+            replica.have(&[known, FileId::NIL, known], TIMEOUT),
             Ok(vec![true, false, true])
         );
 
@@ -83,12 +83,12 @@ fn files_can_be_stored_and_fetched_over_both_sockets() {
         };
         let unknown = of(hash_bytes(b"never stored"));
         assert_eq!(
-            fetch(&mut holder, &unknown, None),
+            fetch(&mut replica, &unknown, None),
             Err(FetchError::FileUnknown(whole(unknown.file)))
         );
 
         let beyond = fetch(
-            &mut holder,
+            &mut replica,
             &of(hash_bytes(&bytes(MIB))),
             Some((MIB as u64 - 1, 2)),
         );
@@ -175,14 +175,14 @@ fn an_unencrypted_socket_requires_a_token() {
     let connect = |node, endpoint| {
         let role = Role::Storage;
         let class = PeerClass::Bulk;
-        let address = HolderAddress {
+        let address = ReplicaAddress {
             endpoint,
             key: None,
             role,
             class,
             is_drained: false,
         };
-        Holder::connect(node, BootNonce::new(1, 1), Certificate::new(), &address)
+        ReplicaClient::connect(node, BootNonce::new(1, 1), Certificate::new(), &address)
             .expect("an endpoint")
     };
     let of = |node| content::bulk_address(&site.receipt_key, node, &running.bulk);
@@ -224,14 +224,14 @@ fn an_upload_continues_after_a_restart_of_the_storage_node() {
     let site = Site::new();
     let mut running = site.start(ANY_PORT);
     let address = running.control.clone();
-    let mut holder = site.connect(&running);
+    let mut replica = site.connect(&running);
     let content = bytes(192 * MIB);
     let hash = hash_bytes(&content);
     let path = site.path("content");
     std::fs::write(&path, &content).expect("written");
     let putting = std::thread::spawn(move || {
         let mut source = Source::of_file(&path).expect("exists");
-        holder.put_hashed(&mut source, hash, FileClass::Input, Duration::from_secs(60))
+        replica.put_hashed(&mut source, hash, FileClass::Input, Duration::from_secs(60))
     });
     while site.staged() < 8 * MIB as u64 {
         assert!(!putting.is_finished(), "{:?}", putting.join());
@@ -245,8 +245,8 @@ fn an_upload_continues_after_a_restart_of_the_storage_node() {
     let running = site.start(&address);
     let stored = putting.join().expect("no panic").expect("stored");
     assert_eq!(stored.length, content.len() as u64);
-    let mut holder = site.connect_bulk(&running);
-    let fetched = fetch(&mut holder, &stored, None).expect("fetched");
+    let mut replica = site.connect_bulk(&running);
+    let fetched = fetch(&mut replica, &stored, None).expect("fetched");
     assert!(fetched == content);
 }
 
@@ -254,7 +254,7 @@ fn an_upload_continues_after_a_restart_of_the_storage_node() {
 fn a_second_attempt_resumes_the_upload_and_leaves_no_staged_data() {
     let site = Site::new();
     let running = site.start(ANY_PORT);
-    let mut holder = site.connect(&running);
+    let mut replica = site.connect(&running);
     let content = bytes(20 * MIB);
     let hash = hash_bytes(&content);
     let path = site.path("late");
@@ -271,11 +271,11 @@ fn a_second_attempt_resumes_the_upload_and_leaves_no_staged_data() {
             late,
         ])
     };
-    let failed = holder.put_hashed(&mut parts(), hash, FileClass::Input, TIMEOUT);
+    let failed = replica.put_hashed(&mut parts(), hash, FileClass::Input, TIMEOUT);
     assert!(matches!(failed, Err(PutError::Local { .. })), "{failed:?}");
 
     std::fs::write(&path, &content[content.len() - 1..]).expect("written");
-    let stored = holder
+    let stored = replica
         .put_hashed(&mut parts(), hash, FileClass::Input, TIMEOUT)
         .expect("stored");
     assert_eq!(stored.hash, hash);
@@ -293,8 +293,8 @@ fn a_download_continues_after_a_restart_of_the_storage_node() {
     let mut running = site.start(ANY_PORT);
     let address = running.control.clone();
     let content = bytes(64 * MIB);
-    let mut holder = site.connect(&running);
-    let stored = holder
+    let mut replica = site.connect(&running);
+    let stored = replica
         .put(
             &mut Source::of_bytes(content.clone()),
             FileClass::Input,
@@ -304,7 +304,7 @@ fn a_download_continues_after_a_restart_of_the_storage_node() {
     let mut received = Vec::new();
     let mut restarted = None;
     let download = |node, request| Download::of_file(node, request, stored.hash, stored.length);
-    let fetched = holder.fetch(download, Duration::from_secs(60), &mut |piece| {
+    let fetched = replica.fetch(download, Duration::from_secs(60), &mut |piece| {
         received.extend_from_slice(piece);
         if received.len() > 20 * MIB && restarted.is_none() {
             running.kill();
@@ -320,14 +320,14 @@ fn a_download_continues_after_a_restart_of_the_storage_node() {
 fn a_file_that_exceeds_the_disk_is_refused_before_the_first_byte() {
     let site = Site::new();
     let running = site.start(ANY_PORT);
-    let mut holder = site.connect(&running);
+    let mut replica = site.connect(&running);
 
     let endless = SourcePart::File {
         path: "/dev/zero".into(),
         offset: 0,
         length: 1 << 43,
     };
-    let refused = holder.put_hashed(
+    let refused = replica.put_hashed(
         &mut Source::new(vec![endless]),
         hash_bytes(b"whatever"),
         FileClass::Input,
@@ -344,7 +344,7 @@ fn a_file_that_exceeds_the_disk_is_refused_before_the_first_byte() {
         "{refused:?}"
     );
 
-    let wrong = holder.put_hashed(
+    let wrong = replica.put_hashed(
         &mut Source::of_bytes(bytes(9)),
         hash_bytes(b"whatever"),
         FileClass::Input,
@@ -379,8 +379,8 @@ fn a_short_request_for_a_large_file_is_refused_with_advice() {
         .expect("created")
         .set_len(65 * MIB as u64)
         .expect("sized");
-    let mut holder = site.connect_bulk(&running);
-    let stored = holder
+    let mut replica = site.connect_bulk(&running);
+    let stored = replica
         .put(
             &mut Source::of_file(&path).expect("exists"),
             FileClass::Input,
@@ -405,7 +405,7 @@ fn a_short_request_for_a_large_file_is_refused_with_advice() {
     );
 
     assert_eq!(
-        fetch(&mut holder, &stored, Some((65 * MIB as u64 - 2, 2))),
+        fetch(&mut replica, &stored, Some((65 * MIB as u64 - 2, 2))),
         Ok(vec![0, 0])
     );
 }
@@ -435,9 +435,9 @@ fn flip(site: &Site, file: FileId, at: u64) -> std::path::PathBuf {
 fn a_modified_file_is_checked_and_the_next_upload_replaces_a_damaged_one() {
     let site = Site::new();
     let running = site.start(ANY_PORT);
-    let mut holder = site.connect(&running);
+    let mut replica = site.connect(&running);
     let content = bytes(3 * MIB + 5);
-    let stored = holder
+    let stored = replica
         .put(
             &mut Source::of_bytes(content.clone()),
             FileClass::Input,
@@ -447,20 +447,20 @@ fn a_modified_file_is_checked_and_the_next_upload_replaces_a_damaged_one() {
     flip(&site, stored.file, 7);
     flip(&site, stored.file, 7);
     assert_eq!(
-        holder.have(&[stored.file], TIMEOUT),
+        replica.have(&[stored.file], TIMEOUT),
         Ok(vec![false]),
         "it has to be checked first"
     );
-    let fetched = fetch(&mut holder, &stored, None).expect("fetched");
+    let fetched = fetch(&mut replica, &stored, None).expect("fetched");
     assert!(fetched == content);
-    assert_eq!(holder.have(&[stored.file], TIMEOUT), Ok(vec![true]));
+    assert_eq!(replica.have(&[stored.file], TIMEOUT), Ok(vec![true]));
 
     flip(&site, stored.file, 7);
     assert_eq!(
-        fetch(&mut holder, &stored, None),
+        fetch(&mut replica, &stored, None),
         Err(FetchError::FileUnknown(whole(stored.file)))
     );
-    let again = holder
+    let again = replica
         .put(
             &mut Source::of_bytes(content.clone()),
             FileClass::Input,
@@ -468,27 +468,27 @@ fn a_modified_file_is_checked_and_the_next_upload_replaces_a_damaged_one() {
         )
         .expect("stored");
     assert_eq!(again, stored);
-    assert!(fetch(&mut holder, &stored, None).expect("fetched") == content);
+    assert!(fetch(&mut replica, &stored, None).expect("fetched") == content);
 
     // The same without a read before the upload.
     flip(&site, stored.file, 2 * MIB as u64);
     assert_eq!(
-        holder.put(
+        replica.put(
             &mut Source::of_bytes(content.clone()),
             FileClass::Input,
             TIMEOUT
         ),
         Ok(again)
     );
-    assert!(fetch(&mut holder, &stored, None).expect("fetched") == content);
+    assert!(fetch(&mut replica, &stored, None).expect("fetched") == content);
 }
 
 #[test]
 fn a_missing_outline_is_created_again_before_it_is_sent() {
     let site = Site::new();
     let running = site.start(ANY_PORT);
-    let mut holder = site.connect(&running);
-    let stored = holder
+    let mut replica = site.connect(&running);
+    let stored = replica
         .put(
             &mut Source::of_bytes(bytes(3 * MIB)),
             FileClass::Input,

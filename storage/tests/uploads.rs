@@ -286,7 +286,7 @@ fn a_restarted_sender_can_reuse_an_upload_number() {
 }
 
 #[test]
-fn a_modified_copy_is_checked_before_an_upload_is_skipped() {
+fn a_modified_replica_is_checked_before_an_upload_is_skipped() {
     let mut node = a_storage_node(limits(), &[]);
     node.receives(C, &begin(5, 7));
     let unchecked = || Err(DiskError::Unchecked(sealed(7).file));
@@ -333,7 +333,7 @@ fn a_modified_copy_is_checked_before_an_upload_is_skipped() {
 }
 
 #[test]
-fn a_client_can_request_a_check_of_the_stored_copy() {
+fn a_client_can_request_a_check_of_the_stored_replica() {
     let mut node = a_storage_node(limits(), &[]);
     let begin = begin_with_flags(5, 7, true);
     assert_eq!(

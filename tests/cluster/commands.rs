@@ -131,7 +131,7 @@ fn a_command_that_cannot_work_is_refused_with_its_cause() {
     let dev = Dev::start(1);
     typed(&dev, "true").expect_success();
     let write = |name: &str, text: &str, mode| {
-        let path = dev.folder().join("typed").join(name);
+        let path = dev.directory().join("typed").join(name);
         fs::write(&path, text).expect("written");
         fs::set_permissions(&path, Permissions::from_mode(mode)).expect("ours");
     };
@@ -184,7 +184,7 @@ fn stdout_and_stderr_can_be_redirected_to_files_on_the_worker() {
         "{output:?}"
     );
     let read = |name: &str| {
-        fs::read_to_string(dev.folder().join("typed").join(name)).expect("it is there")
+        fs::read_to_string(dev.directory().join("typed").join(name)).expect("it is there")
     };
     assert_eq!(
         [read("out-1%"), read("out-2%"), read("err")],

@@ -19,7 +19,7 @@ const HISTORY: &[&str] = &[
     "user|add|bob",
     "--cluster|ann|login|ann.invitation",
     "user|remove|bob",
-    "user|limit|ann|--cpus|3",
+    "user|quota|ann|--cpus|3",
     "cluster|pool|matlab=2",
     "budget|set|ann|1000|cpu-hours",
     "--cluster|ann|token|add|--for|never",
@@ -50,7 +50,7 @@ const FILES: &[(&str, &str)] = &[
     ),
 ];
 /// The commands whose output is recorded.
-const QUESTIONS: &[&str] = &[
+const QUERIES: &[&str] = &[
     "job list --all --all-users",
     "job info 1",
     "job info 2",
@@ -122,7 +122,7 @@ fn run_history(me: &Operator, history: &[&str], directory: &Path) {
     }
 }
 
-fn record(folder: &Path) {
+fn record(directory: &Path) {
     let me = Operator::new();
     let _server = me.start("a", "server init --dir a --name first --address 127.0.0.1");
     me.expect_up(3);
@@ -144,24 +144,24 @@ fn record(folder: &Path) {
 
     me.says("node drain w --wait");
     worker.stop();
-    let questions = QUESTIONS.iter().chain(&["status", "node list"]);
-    let answers: Map<String, Value> = questions
+    let queries = QUERIES.iter().chain(&["status", "node list"]);
+    let answers: Map<String, Value> = queries
         .map(|line| ((*line).to_owned(), me.json(line)))
         .collect();
     fs::write(
-        folder.join("answers.json"),
+        directory.join("answers.json"),
         format!("{:#}\n", json!(answers)),
     )
     .expect("written");
     run(me
         .command("backup --files")
-        .arg(folder.join("cluster.backup")))
+        .arg(directory.join("cluster.backup")))
     .expect_success();
 }
 
-fn check(folder: &Path) {
+fn check(directory: &Path) {
     let me = Operator::new();
-    fs::copy(folder.join("cluster.backup"), me.home().join("saved")).expect("copied");
+    fs::copy(directory.join("cluster.backup"), me.home().join("saved")).expect("copied");
     me.says("restore saved --dir a --address 127.0.0.1");
     let _server = me.start("a", "server run --dir a");
     me.expect_logged("a", "-storage registered");
@@ -169,14 +169,14 @@ fn check(folder: &Path) {
     me.says("restore --files saved");
 
     let answers: Map<String, Value> =
-        serde_json::from_slice(&fs::read(folder.join("answers.json")).expect("read"))
+        serde_json::from_slice(&fs::read(directory.join("answers.json")).expect("read"))
             .expect("JSON");
     for (line, old) in &answers {
         expect_within(
             old,
             &me.json(line),
             true,
-            &format!("{folder:?}: zg {line}: "),
+            &format!("{directory:?}: zg {line}: "),
         );
     }
 
@@ -193,7 +193,7 @@ fn check(folder: &Path) {
 
 #[test]
 #[ignore = "ci"]
-fn the_clusters_of_all_releases_go_on() {
+fn the_clusters_of_all_releases_continue() {
     let temporary = tempfile::tempdir().expect("created");
     let fresh = std::env::var_os("RECORD_RELEASE").map_or(temporary.path().into(), PathBuf::from);
     record(&fresh);
@@ -201,9 +201,9 @@ fn the_clusters_of_all_releases_go_on() {
 
     let releases = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/releases");
     for entry in fs::read_dir(releases).expect("listed") {
-        let folder = entry.expect("listed").path();
-        if folder.is_dir() {
-            check(&folder);
+        let directory = entry.expect("listed").path();
+        if directory.is_dir() {
+            check(&directory);
         }
     }
 }

@@ -10,18 +10,18 @@ use crate::support::{Dev, Mark, an_image, typed, until};
 /// Starts a cluster whose project directory has the image `plain.tar`.
 fn with_plain_image(workers: u32) -> Dev {
     let dev = Dev::start(workers);
-    an_image(dev.folder(), "plain", "{}", &[]);
+    an_image(dev.directory(), "plain", "{}", &[]);
     dev
 }
 
-/// Lists the container mounts below `folder`, in the mount namespaces of all processes on this
+/// Lists the container mounts below `directory`, in the mount namespaces of all processes on this
 /// machine.
-fn mounts_below(folder: &Path) -> Vec<String> {
-    let folder = folder.to_str().expect("text");
+fn mounts_below(directory: &Path) -> Vec<String> {
+    let directory = directory.to_str().expect("text");
     let entries = fs::read_dir("/proc").expect("it reads").flatten();
     let tables =
         entries.filter_map(|entry| fs::read_to_string(entry.path().join("mountinfo")).ok());
-    let is_meant = |line: &&str| line.contains(folder) && line.contains("/container/root");
+    let is_meant = |line: &&str| line.contains(directory) && line.contains("/container/root");
     tables
         .flat_map(|table| {
             table
@@ -37,9 +37,9 @@ fn mounts_below(folder: &Path) -> Vec<String> {
 pub fn expect_images_run(dev: &Dev, executor: &str) {
     dev.map_to_root();
     let settings = r#"{"Env":["PATH=/bin","OF_IMAGE=yes"],"Cmd":["/bin/echo","its own command"]}"#;
-    an_image(dev.folder(), "image", settings, &[]);
+    an_image(dev.directory(), "image", settings, &[]);
     an_image(
-        dev.folder(),
+        dev.directory(),
         "entry",
         r#"{"Entrypoint":["/bin/sh","-c"],"User":"web","WorkingDir":"/srv"}"#,
         &[],
@@ -253,7 +253,7 @@ fn nothing_of_a_container_outlives_its_chunk_or_its_worker() {
         script,
     ]);
     mark.wait_for(3);
-    assert!(!mounts_below(dev.folder()).is_empty());
+    assert!(!mounts_below(dev.directory()).is_empty());
 
     let first = mark.processes();
     let worker = until("it runs", || {
@@ -266,17 +266,19 @@ fn nothing_of_a_container_outlives_its_chunk_or_its_worker() {
 
     dev.zg(&["job", "cancel", &job]).expect_success();
     mark.expect_gone();
-    dev.wait_until("no mount is left", || mounts_below(dev.folder()).is_empty());
+    dev.wait_until("no mount is left", || {
+        mounts_below(dev.directory()).is_empty()
+    });
 }
 
 #[test]
 #[ignore = "ci"]
-fn a_hostile_image_fails_its_chunks_and_says_why() {
+fn a_hostile_image_fails_its_chunks_and_reports_why() {
     as_root!(Program("crun"), Program("/bin/busybox"));
     let dev = with_plain_image(1);
-    fs::create_dir_all(dev.folder().join("hostile")).expect("made");
+    fs::create_dir_all(dev.directory().join("hostile")).expect("made");
     dev.write("hostile/harm", "harm");
-    an_image(dev.folder(), "hostile", "{}", &["../harm"]);
+    an_image(dev.directory(), "hostile", "{}", &["../harm"]);
     dev.zg(&["run", "--image", "hostile.tar", "--", "true"])
         .expect_error(126, &["image", "../harm", "outside the image"]);
     dev.write("text", "no image");
@@ -317,7 +319,7 @@ mod soak {
 
     #[test]
     #[ignore = "soak"]
-    fn a_worker_that_runs_no_containers_says_why_and_leaves_them_to_others() {
+    fn a_worker_that_runs_no_containers_reports_why_and_leaves_them_to_others() {
         as_root!(Program("crun"), Program("/bin/busybox"));
         let dev = with_plain_image(2);
         use_docker(&dev, "worker1", Path::new("/nowhere/docker.sock"));

@@ -16,7 +16,7 @@ fn with_quick_deletion() -> Dev {
         if settings.contains("raft_bind") {
             format!("{settings}\n[retention]\nidle_files_s = 2\n")
         } else {
-            format!("lease_s = 2\ntrash_s = 2\n{settings}")
+            format!("grace_period_s = 2\ntrash_s = 2\n{settings}")
         }
     });
     dev
@@ -31,7 +31,7 @@ fn put(dev: &Dev, name: &str, pinned: &str) -> String {
 }
 
 /// The paths of all replicas of a file.
-fn copies(dev: &Dev, file: &str) -> Vec<PathBuf> {
+fn replicas(dev: &Dev, file: &str) -> Vec<PathBuf> {
     STORAGES
         .iter()
         .map(|name| dev.path_in(name, file))
@@ -40,7 +40,7 @@ fn copies(dev: &Dev, file: &str) -> Vec<PathBuf> {
 }
 
 fn expect_gone(dev: &Dev, file: &str) {
-    dev.wait_until("the file is deleted", || copies(dev, file).is_empty());
+    dev.wait_until("the file is deleted", || replicas(dev, file).is_empty());
     dev.zg(&["file", "stat", file])
         .expect_error(3, &["no file", file]);
 }
@@ -52,7 +52,7 @@ fn unreferenced_files_are_deleted_from_every_disk() {
     let dev = with_quick_deletion();
     let (pinned, removed) = (put(&dev, "pinned", "1h"), put(&dev, "removed", "1h"));
     let read = put(&dev, "read", "1h");
-    let go = dev.folder().join("go");
+    let go = dev.directory().join("go");
     let script = format!(
         "until [ -e {} ]; do sleep 0.1; done; cp $ZG_INPUT_DIR/* $ZG_OUTPUT_DIR",
         go.display()
@@ -91,21 +91,21 @@ fn unreferenced_files_are_deleted_from_every_disk() {
     expect_gone(&dev, output.split('@').next().expect("a file"));
     dev.zg(&["job", "info", &job]).expect_error(3, &["no job"]);
 
-    assert_eq!(copies(&dev, &pinned).len(), 2);
+    assert_eq!(replicas(&dev, &pinned).len(), 2);
     dev.zg(&["file", "unpin", &pinned]).expect_success();
     expect_gone(&dev, &pinned);
 }
 
 #[test]
-fn a_damaged_copy_is_found_and_replaced() {
+fn a_damaged_replica_is_found_and_replaced() {
     rootless!();
     let dev = with_quick_deletion();
     let file = put(&dev, "precious", "1h");
-    dev.wait_until("there are two copies", || copies(&dev, &file).len() == 2);
+    dev.wait_until("there are two copies", || replicas(&dev, &file).len() == 2);
     let all = dev.zg(&["file", "fsck"]).expect_success().text();
     assert!(all.contains("all replicas are intact"), "{all}");
     // Corrupt a replica without changing its modification time.
-    let damaged = &copies(&dev, &file)[1];
+    let damaged = &replicas(&dev, &file)[1];
     let (mut bytes, metadata) = (
         fs::read(damaged).expect("read"),
         fs::metadata(damaged).expect("there"),

@@ -127,7 +127,7 @@ fn failed_chunks_run_again_with_their_numbers_and_lines() {
     rootless!();
     let dev = Dev::start(1);
     dev.write("names", "ann\nbob\neve\n");
-    let marker = dev.folder().join("repaired");
+    let marker = dev.directory().join("repaired");
     let script = format!(
         "echo $ZG_CHUNK $ZG_ENTRY $GREETING; [ $ZG_ENTRY = ann ] || [ -e '{}' ]",
         marker.display()

@@ -11,7 +11,7 @@ use crate::support::{Dev, Gate, SmallDisk};
 
 #[test]
 #[ignore = "ci"]
-fn a_chunk_that_fills_the_disk_fails_alone_and_says_why() {
+fn a_chunk_that_fills_the_disk_fails_alone_and_reports_why() {
     as_root!();
     let disk = SmallDisk::mount(256);
     let dev = Dev::start_on(&disk);
@@ -106,12 +106,12 @@ fn a_job_is_accepted_right_after_the_master_has_seen_a_full_disk() {
 
 #[test]
 #[ignore = "ci"]
-fn a_chunk_that_takes_all_inodes_fails_alone_and_says_why() {
+fn a_chunk_that_takes_all_inodes_fails_alone_and_reports_why() {
     as_root!();
     let disk = SmallDisk::with_inodes(4_000);
     let dev = Dev::start_on(&disk);
 
-    let stop = dev.folder().join("stop");
+    let stop = dev.directory().join("stop");
     let script = format!(
         "set -e; until test -e {}; do date >new; mv new result; sleep 0.1; done",
         stop.display()
@@ -195,7 +195,7 @@ fn outputs_too_large_for_storage_fail_only_their_own_chunk() {
 
 #[test]
 #[ignore = "ci"]
-fn a_file_that_one_storage_node_has_no_room_for_is_stored_on_the_other() {
+fn a_file_that_one_storage_node_has_no_space_for_is_stored_on_the_other() {
     as_root!();
     let disk = SmallDisk::mount(150);
     let arguments = ["--phase", "3", "--no-borrow"];
@@ -203,8 +203,8 @@ fn a_file_that_one_storage_node_has_no_room_for_is_stored_on_the_other() {
     // Clients ask the first storage node first.
     let name = dev.name_of("role", "storage");
 
-    let folder = dev.stop();
-    let (before, now) = (folder.path().join("cluster").join(&name), disk.path("s"));
+    let directory = dev.stop();
+    let (before, now) = (directory.path().join("cluster").join(&name), disk.path("s"));
     assert!(
         Command::new("cp")
             .arg("-a")
@@ -216,10 +216,10 @@ fn a_file_that_one_storage_node_has_no_room_for_is_stored_on_the_other() {
     fs::remove_dir_all(&before).expect("removed");
     symlink(&now, &before).expect("linked");
 
-    let dev = Dev::start_in(folder, 1, &arguments);
+    let dev = Dev::start_in(directory, 1, &arguments);
     dev.write("large", vec![7; 40_000_000]);
     let id = dev.put("large");
-    assert_eq!(dev.copies(&id), 1);
+    assert_eq!(dev.replicas(&id), 1);
     assert_eq!(
         dev.zg(&["file", "cat", &id]).expect_success().stdout.len(),
         40_000_000

@@ -28,7 +28,7 @@ fn a_test_job_runs_on_a_busy_worker_and_is_removed() {
     });
     let waiting = dev.submit(&["--", "true"]);
 
-    // Each worker gets one checkup at a time.
+    // Each worker gets one self-test at a time.
     let outputs = thread::scope(|scope| {
         [(); 3]
             .map(|()| scope.spawn(|| dev.zg(&["doctor"])))
@@ -54,8 +54,8 @@ fn a_worker_on_which_jobs_fail_is_named() {
         .args(["--mount", "sh", "-c"])
         .arg("mount --bind /bin/false /bin/sh && exec \"$0\" join worker.invitation --dir w --name bad")
         .arg("zg")
-        .current_dir(dev.folder());
-    let _worker = Process::of(&mut without_shell, &dev.folder().join("bad.log"));
+        .current_dir(dev.directory());
+    let _worker = Process::of(&mut without_shell, &dev.directory().join("bad.log"));
 
     expect_named(
         || dev.command(&["doctor"]),
@@ -288,7 +288,7 @@ mod soak {
             ]);
             Process::of(
                 strace.arg(dev.pid(name).to_string()),
-                &dev.folder().join(format!("{name}.strace")),
+                &dev.directory().join(format!("{name}.strace")),
             )
         };
         let stalls = [&*leader, "worker1", "storage1"].map(stall);

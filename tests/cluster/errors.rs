@@ -33,7 +33,7 @@ fn a_refused_submission_leaves_no_job() {
         &["submit", "--stdin", "/no/such/input", "--", "true"],
         &["/no/such/input"],
     );
-    std::fs::create_dir(dev.folder().join("folder")).expect("made");
+    std::fs::create_dir(dev.directory().join("folder")).expect("made");
     refused(
         2,
         &["submit", "--stdin", "folder", "--", "cat"],
@@ -119,7 +119,7 @@ fn errors_name_the_missing_job_node_or_file() {
     dev.zg(&["file", "get", UNKNOWN, "got"])
         .expect_error(3, &[UNKNOWN]);
     assert!(
-        !dev.folder().join("got").exists(),
+        !dev.directory().join("got").exists(),
         "nothing half-done is left"
     );
     dev.zg(&["file", "put", "no such file"])

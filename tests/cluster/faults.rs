@@ -1,9 +1,9 @@
 //! Kills, stops, drains and replaces nodes in a cluster that survives the loss of one node of each
 //! role.
 //!
-//! The simulator checks the guarantees under all kinds of faults, and `cargo xtask soak nemesis` injects
-//! many more faults into real processes. These tests cover the commands that people use, and check
-//! that no chunk runs twice.
+//! The simulator checks the guarantees under all kinds of faults, and `cargo xtask soak nemesis`
+//! injects many more faults into real processes. These tests cover the commands that people use,
+//! and check that no chunk runs twice.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ fn all_are_up(dev: &Dev) {
 fn every_chunk_runs_once_when_leader_load_balancer_and_storage_node_die() {
     rootless!();
     let dev = Dev::start_with(2, &["--phase", "3", "--no-gateway"]);
-    let (journal, mark) = (dev.folder().join("journal"), Mark::new());
+    let (journal, mark) = (dev.directory().join("journal"), Mark::new());
     // The last chunks wait for the file `journal.go`, so the job cannot end before the nodes die.
     let script = r#"echo "$ZG_CHUNK" >>"$0"; sleep 0.1; echo out
         until [ $ZG_CHUNK -lt 150 ] || [ -e "$0.go" ]; do sleep 0.1; done"#;
@@ -92,7 +92,7 @@ fn files_are_stored_and_read_while_a_storage_node_is_stopped() {
     dev.write("before", "before");
     dev.write("meanwhile", "meanwhile");
     let before = dev.put("before");
-    dev.wait_until("the file has two copies", || dev.copies(&before) == 2);
+    dev.wait_until("the file has two copies", || dev.replicas(&before) == 2);
 
     dev.signal("storage2", libc::SIGSTOP);
     assert_eq!(
@@ -115,7 +115,7 @@ fn files_are_stored_and_read_while_a_storage_node_is_stopped() {
 
     dev.signal("storage2", libc::SIGCONT);
     dev.wait_until("the new file has two copies", || {
-        dev.copies(&meanwhile) == 2
+        dev.replicas(&meanwhile) == 2
     });
 }
 
@@ -186,7 +186,7 @@ mod soak {
         let dev = Dev::start_with(1, &["--phase", "3", "--no-gateway"]);
         dev.write("kept", "kept");
         let file = dev.put("kept");
-        dev.wait_until("the file has two copies", || dev.copies(&file) == 2);
+        dev.wait_until("the file has two copies", || dev.replicas(&file) == 2);
 
         let gone = dev.pid("storage1");
         dev.signal("storage1", libc::SIGSTOP);
@@ -194,15 +194,15 @@ mod soak {
             dev.node("storage1")["state"] == "lost"
         });
         dev.zg(&["node", "forget", "storage1"]).expect_success();
-        assert_eq!(dev.copies(&file), 1);
+        assert_eq!(dev.replicas(&file), 1);
 
         dev.zg(&["invite", "storage"]).expect_success();
         let (invitation, dir) = (
-            dev.folder().join("storage.invitation"),
-            dev.folder().join("s3"),
+            dev.directory().join("storage.invitation"),
+            dev.directory().join("s3"),
         );
         let successor = Process::join("zg-storage", &invitation, &dir);
-        dev.wait_until("the file has two copies again", || dev.copies(&file) == 2);
+        dev.wait_until("the file has two copies again", || dev.replicas(&file) == 2);
         signal(gone, libc::SIGCONT);
         drop(successor);
     }

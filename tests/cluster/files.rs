@@ -35,7 +35,7 @@ fn a_stored_file_is_restored_unchanged() {
 
     let stat = dev.json(&["file", "stat", &file]);
     assert_eq!(
-        (&stat["file"]["id"], &stat["file"]["copies"]),
+        (&stat["file"]["id"], &stat["file"]["replicas"]),
         (&put["file"]["id"], &json!(1))
     );
     let listed = dev.list(&["file", "ls"], "files");
@@ -51,7 +51,7 @@ fn a_stored_file_is_restored_unchanged() {
     );
 
     dev.zg(&["file", "get", &file, "restored"]).expect_success();
-    assert!(fs::read(dev.folder().join("restored")).expect("it is there") == content);
+    assert!(fs::read(dev.directory().join("restored")).expect("it is there") == content);
     let piece = dev
         .zg(&["file", "cat", &format!("{file}@1048570+20")])
         .expect_success();
@@ -62,12 +62,12 @@ fn a_stored_file_is_restored_unchanged() {
 
 #[test]
 #[ignore = "ci"]
-fn get_writes_into_a_pipe_or_through_a_link_without_replacing_it() {
+fn get_writes_into_a_pipe_or_through_a_symlink_without_replacing_it() {
     rootless!();
     let dev = Dev::start(1);
     dev.write("five", "five\n");
     let file = &dev.put("five");
-    let pipe = dev.folder().join("pipe");
+    let pipe = dev.directory().join("pipe");
     assert!(
         Command::new("mkfifo")
             .arg(&pipe)
@@ -97,7 +97,7 @@ fn get_writes_into_a_pipe_or_through_a_link_without_replacing_it() {
     assert_eq!(&got, b"five\n");
 
     let target = dev.write("target", "old");
-    let link = dev.folder().join("link");
+    let link = dev.directory().join("link");
     std::os::unix::fs::symlink("target", &link).expect("linked");
     dev.zg(&["file", "get", file, "link"]).expect_success();
     assert!(link.symlink_metadata().expect("it is there").is_symlink());

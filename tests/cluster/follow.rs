@@ -52,7 +52,7 @@ impl Reader {
 fn followers_read_lines_as_they_are_written() {
     rootless!();
     let dev = Dev::start(1);
-    let go = dev.folder().join("end of lines");
+    let go = dev.directory().join("end of lines");
     let path = go.to_string_lossy().into_owned();
     let mut run = Reader::start(
         &dev,
@@ -107,7 +107,7 @@ fn followers_read_lines_as_they_are_written() {
 fn followers_miss_no_line_when_leader_load_balancer_and_worker_die() {
     as_root!();
     let dev = Dev::start_with(2, &["--phase", "3", "--no-gateway"]);
-    let go = dev.folder().join("end of lines");
+    let go = dev.directory().join("end of lines");
     let mut run = Reader::start(
         &dev,
         &[

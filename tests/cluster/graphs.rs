@@ -221,7 +221,7 @@ fn a_job_waits_for_the_one_that_makes_its_inputs() {
 fn a_resubmitted_job_reruns_its_aborted_dependents() {
     rootless!();
     let dev = Dev::start(1);
-    let marker = dev.folder().join("fixed");
+    let marker = dev.directory().join("fixed");
     let script = format!(
         "[ $ZG_CHUNK = 1 ] || [ -e '{}' ] && echo $ZG_CHUNK > number",
         marker.display()

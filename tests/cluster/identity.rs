@@ -139,7 +139,7 @@ fn an_order_holds_only_the_names_of_secrets() {
 
     let found = Command::new("grep")
         .args(["-rlsF", "--devices=skip", "open_sesame"])
-        .arg(dev.folder())
+        .arg(dev.directory())
         .output();
     assert!(found.expect("it runs").stdout.is_empty());
     order(json!("PASSWORD")).expect_error(1, &["nobody offers a node"]);
@@ -155,11 +155,11 @@ fn an_operator_invites_a_worker_for_its_owner() {
     shell(&dev, "add owner").expect_success();
     dev.zg(&["invite", "worker", "--owner", "owner"])
         .expect_success();
-    let folder = dev.folder();
+    let directory = dev.directory();
     let _worker = Process::join(
         "zg-worker",
-        &folder.join("worker.invitation"),
-        &folder.join("w"),
+        &directory.join("worker.invitation"),
+        &directory.join("w"),
     );
     dev.wait_until("it has joined", || {
         dev.nodes().iter().any(|node| node["account"] == "owner")
@@ -171,12 +171,12 @@ fn an_operator_invites_a_worker_for_its_owner() {
 fn an_audit_refuses_a_history_without_the_record_that_it_has_verified() {
     as_root!();
     let restart = |dev: Dev, script: &str| {
-        let folder = dev.stop();
+        let directory = dev.stop();
         run(Command::new("sh")
             .args(["-ec", script])
-            .current_dir(folder.path()))
+            .current_dir(directory.path()))
         .expect_success();
-        Dev::start_in(folder, 1, &["--no-gateway"])
+        Dev::start_in(directory, 1, &["--no-gateway"])
     };
 
     let dev = Dev::start(1);

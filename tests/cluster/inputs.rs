@@ -62,7 +62,7 @@ fn jobs_that_share_a_file_have_one_inode_and_fetch_it_once() {
     let before = fetched();
     dev.write("shared", bytes(9 * MIB, 3));
 
-    let go = dev.folder().join("go");
+    let go = dev.directory().join("go");
     let look = "stat -c '%d %i' \"$ZG_INPUT_DIR/$1\" && cat \"$ZG_INPUT_DIR/$1\" | sha256sum";
     // The first job keeps the file open until the second job has read it too.
     let hold = format!(
@@ -191,7 +191,7 @@ fn directories_of_the_inputs_can_be_changed_while_files_arrive() {
     let disk = SmallDisk::mount(512);
     let dev = Dev::start_on(&disk);
     for number in 0..2000 {
-        fs::create_dir_all(dev.folder().join(format!("data/empty/{number}"))).expect("created");
+        fs::create_dir_all(dev.directory().join(format!("data/empty/{number}"))).expect("created");
     }
 
     // Enough readers of the same file to occupy every thread of the mount.
@@ -222,11 +222,11 @@ fn changing_a_directory_of_results_does_not_wait_for_storage() {
     let script = format!(
         "touch {0}/started; until test -e {0}/go; do sleep 0.05; done
         chmod 700 parts/2 && touch {0}/changed; ls parts/2; cat parts/*/part",
-        dev.folder().display()
+        dev.directory().display()
     );
     let job = dev.submit(&["--host-tmp", "--input", &input, "--shell", &script]);
     dev.zg(&["job", "release", &array]).expect_success();
-    let exists = |name: &str| dev.folder().join(name).exists();
+    let exists = |name: &str| dev.directory().join(name).exists();
     dev.wait_until("the program runs", || exists("started"));
 
     let storage = dev.pid("storage1");

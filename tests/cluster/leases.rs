@@ -16,7 +16,7 @@ until [ -e go ]; do i=$((i + 1)); echo "$ZG_ATTEMPT $i" >> lines; sleep 0.05; do
 fn a_cluster() -> Dev {
     let dev = Dev::start_with(2, &["--no-borrow", "--no-gateway"]);
     dev.configure(&["master1"], |settings| {
-        format!("{settings}[timings]\ngive_up_ms = 7000\n")
+        format!("{settings}[timings]\nabandon_after_ms = 7000\n")
     });
     dev
 }
@@ -32,7 +32,7 @@ struct Writer {
 
 impl Writer {
     fn start(dev: &Dev, options: &[&str], script: &str) -> Self {
-        let directory = dev.folder().join("shared");
+        let directory = dev.directory().join("shared");
         fs::create_dir(&directory).expect("made");
         let cwd = directory.to_str().expect("it is text");
         let job = dev.submit(&[options, &["--cwd", cwd, "--", "sh", "-c", script]].concat());

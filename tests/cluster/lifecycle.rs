@@ -10,8 +10,8 @@ use serde_json::json;
 use xtask::DevProcess;
 
 use crate::support::{
-    Dev, Mark, Process, ZG, copy_program, mounts_of, processes_of, run, short_folder, wait_until,
-    zg,
+    Dev, Mark, Process, ZG, copy_program, mounts_of, processes_of, run, short_directory,
+    wait_until, zg,
 };
 
 #[test]
@@ -25,11 +25,11 @@ fn a_stopped_cluster_resumes_and_neither_stop_nor_kill_leaves_anything_behind() 
     let job = dev.submit(&["--env", mark.variable(), "--", "sleep", "1000"]);
     mark.wait_for(1);
 
-    let folder = dev.stop();
+    let directory = dev.stop();
     assert!(processes_of(&dir).is_empty(), "{:?}", processes_of(&dir));
     assert_eq!(mark.processes(), [0; 0]);
 
-    let mut dev = Dev::start_in(folder, 1, &[]);
+    let mut dev = Dev::start_in(directory, 1, &[]);
     assert_eq!(
         dev.zg(&["file", "cat", &file]).expect_success().text(),
         "kept"
@@ -78,19 +78,19 @@ fn a_stopped_cluster_resumes_and_neither_stop_nor_kill_leaves_anything_behind() 
 #[test]
 fn a_temporary_cluster_is_found_while_it_runs_and_removes_its_directory() {
     rootless!();
-    let folder = short_folder();
+    let directory = short_directory();
     let mut command = zg(&["dev", "--workers", "1"]);
     command
-        .env("TMPDIR", folder.path())
-        .env("XDG_RUNTIME_DIR", folder.path());
+        .env("TMPDIR", directory.path())
+        .env("XDG_RUNTIME_DIR", directory.path());
 
     let mut dev = DevProcess::start(command.stderr(Stdio::null())).expect("it starts");
 
-    let found = run(zg(&["run", "--", "echo", "found"]).env("XDG_RUNTIME_DIR", folder.path()));
+    let found = run(zg(&["run", "--", "echo", "found"]).env("XDG_RUNTIME_DIR", directory.path()));
     let status = dev.stop().expect("it is ours");
     assert_eq!(found.expect_success().text(), "found\n");
     assert!(status.success(), "{status}");
-    let left: Vec<_> = std::fs::read_dir(folder.path())
+    let left: Vec<_> = std::fs::read_dir(directory.path())
         .expect("it is there")
         .flatten()
         .map(|e| e.path())
@@ -103,8 +103,8 @@ fn a_temporary_cluster_is_found_while_it_runs_and_removes_its_directory() {
 fn an_ordinary_user_gets_a_core_for_each_worker_and_a_clean_end_and_a_login_wins() {
     as_root!();
     const NOBODY: u32 = 65_534;
-    let (folder, other) = (short_folder(), Dev::start(1));
-    let (home, temporary) = (folder.path(), folder.path().join("tmp"));
+    let (directory, other) = (short_directory(), Dev::start(1));
+    let (home, temporary) = (directory.path(), directory.path().join("tmp"));
     std::fs::create_dir(&temporary).expect("made");
     copy_program(ZG, home.join("zg"));
     [home, &temporary]
@@ -150,7 +150,7 @@ fn an_ordinary_user_gets_a_core_for_each_worker_and_a_clean_end_and_a_login_wins
     other.zg(&["user", "add", "ann"]).expect_success();
     std::fs::write(
         home.join("invitation"),
-        std::fs::read(other.folder().join("ann.invitation")).expect("written"),
+        std::fs::read(other.directory().join("ann.invitation")).expect("written"),
     )
     .expect("copied");
     run(&mut own(&["login", "invitation"])).expect_success();

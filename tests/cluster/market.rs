@@ -194,7 +194,7 @@ fn a_bought_job_sees_nothing_of_the_sellers_machine() {
 
 #[test]
 #[ignore = "ci"]
-fn a_failed_check_ends_the_lease() {
+fn a_failed_check_ends_the_rental() {
     as_root!();
     let dev = Dev::with_gateway(1);
     let _workers = open_market(&dev);
@@ -217,7 +217,7 @@ fn a_failed_check_ends_the_lease() {
 
 #[test]
 #[ignore = "ci"]
-fn the_majority_of_three_copies_decides_and_the_differing_copy_is_kept() {
+fn the_majority_of_three_redundant_runs_decides_and_the_differing_run_is_kept() {
     as_root!();
     let dev = Dev::with_gateway(1);
     let _workers = open_market(&dev);
@@ -237,7 +237,7 @@ fn the_majority_of_three_copies_decides_and_the_differing_copy_is_kept() {
 
     assert_eq!(logs(&dev), "5\n".repeat(4));
     let job = json_of(&dev, "alice", &["job", "info", "last"])["job"].clone();
-    let [kept] = &job["kept_copies"].as_array().expect("a list")[..] else {
+    let [kept] = &job["kept_redundant_runs"].as_array().expect("a list")[..] else {
         panic!("equal copies are deleted: {job}")
     };
     assert!(
@@ -414,7 +414,7 @@ mod soak {
 
     #[test]
     #[ignore = "soak"]
-    fn a_program_that_outvotes_one_copy_after_the_other_costs_no_seller_anything() {
+    fn a_program_that_outvotes_one_redundant_run_after_the_other_costs_no_seller_anything() {
         as_root!();
         let dev = Dev::start(1);
         let _workers = open_market(&dev);

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use crate::support::{Dev, Process, free_port, run, short_folder, typed, until, wait_until, zg};
+use crate::support::{Dev, Process, free_port, run, short_directory, typed, until, wait_until, zg};
 
 fn expect_runs(dev: &Dev) {
     let job = dev.submit(&["--array", "0-3", "--", "true"]);
@@ -27,9 +27,9 @@ fn node_in(dir: &Path) -> Option<String> {
 #[test]
 fn a_cluster_grows_from_one_master_with_one_command_per_process() {
     rootless!();
-    let folder = short_folder();
-    let dir = folder.path().join("c");
-    let zg = |arguments: &[&str]| run(zg(arguments).current_dir(folder.path()));
+    let directory = short_directory();
+    let dir = directory.path().join("c");
+    let zg = |arguments: &[&str]| run(zg(arguments).current_dir(directory.path()));
 
     // A master that is given a host name listens on all addresses.
     let first = format!("m1=localhost:{}", free_port());
@@ -80,16 +80,16 @@ fn a_cluster_grows_from_one_master_with_one_command_per_process() {
         wait_until("the master invites", || {
             zg(&["invite", role]).code == Some(0)
         });
-        let invitation = folder.path().join(format!("{role}.invitation"));
-        let data = folder.path().join(role);
+        let invitation = directory.path().join(format!("{role}.invitation"));
+        let data = directory.path().join(role);
         processes.push(Process::join(&format!("zg-{role}"), &invitation, &data));
         until("the node is up", || {
             node_in(&data).filter(|id| has(id, "up"))
         });
         // Each invitation admits one node.
-        let other = folder.path().join("other");
+        let other = directory.path().join("other");
         let refused = Process::join(&format!("zg-{role}"), &invitation, &other)
-            .last_words(folder.path(), "other");
+            .last_words(directory.path(), "other");
         assert!(refused.contains("was used already"), "{refused}");
         fs::remove_dir_all(other).expect("it has a key, but no settings");
     }
@@ -109,7 +109,7 @@ fn a_cluster_grows_from_one_master_with_one_command_per_process() {
     // A worker that exits while idle is listed neither as up nor as lost. It can restart without
     // its invitation.
     let worker = processes.pop().expect("it was started last");
-    let data = folder.path().join("worker");
+    let data = directory.path().join("worker");
     let id = node_in(&data).expect("it has joined");
     worker.signal(libc::SIGTERM);
     wait_until("the worker has left", || {
@@ -145,7 +145,7 @@ mod soak {
 
     #[test]
     #[ignore = "soak"]
-    fn every_founder_is_replaced_while_jobs_run_even_one_that_lost_its_log() {
+    fn every_initial_master_is_replaced_while_jobs_run_even_one_that_lost_its_log() {
         as_root!();
         let dev = Dev::start_with(2, &["--masters", "3"]);
         let masters = || {
@@ -168,10 +168,10 @@ mod soak {
 
         dev.zg(&["invite", "master", "--uses", "3"])
             .expect_success();
-        let invitation = dev.folder().join("master.invitation");
+        let invitation = dev.directory().join("master.invitation");
         let mut successors = Vec::new();
         for n in [2, 1, 3] {
-            let dir = dev.folder().join(format!("new{n}"));
+            let dir = dev.directory().join(format!("new{n}"));
             successors.push(Process::join("zg-master", &invitation, &dir));
             dev.wait_until("the new master has caught up", || {
                 let Some(id) = node_in(&dir) else {
@@ -199,7 +199,7 @@ mod soak {
         assert_eq!(
             dev.chunks(&before).len(),
             10,
-            "the founders' state is preserved"
+            "the initial masters' state is preserved"
         );
         assert_eq!(
             dev.zg(&["run", "--secret", "KEY", "--", "printenv", "KEY"])

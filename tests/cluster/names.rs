@@ -13,7 +13,7 @@ fn worker_of_mal(dev: &Dev, name: &str) -> Process {
     let invite = format!("by mal invite worker; mv worker.invitation ../mal-{name}.invitation");
     shell(dev, &invite).expect_success();
 
-    let dir = dev.folder().join(format!("mal-{name}"));
+    let dir = dev.directory().join(format!("mal-{name}"));
     let mut command = role_command("zg-worker");
     command.arg("--join").arg(dir.with_extension("invitation"));
     command.arg("--dir").arg(&dir).args(["--name", name]);

@@ -133,7 +133,7 @@ fn one_hot_file_still_uses_all_workers() {
 }
 
 pub fn run_array_twice(dev: &Dev, ArraySize { chunks, length }: ArraySize) {
-    fs::create_dir(dev.folder().join("table")).expect("made");
+    fs::create_dir(dev.directory().join("table")).expect("made");
     (0..chunks).for_each(|chunk| write(dev, &format!("table/{chunk}"), length));
     let run_array = || {
         drop(run(
@@ -237,7 +237,7 @@ pub fn read_from_two_storage_nodes(length: u64) {
     );
     write(&dev, "large", length);
     let file = dev.put("large");
-    dev.wait_until("there are two copies", || dev.copies(&file) == 2);
+    dev.wait_until("there are two copies", || dev.replicas(&file) == 2);
     run(&dev, &["--input", &format!("{file}:in")], "cksum in");
 
     let sent = || {

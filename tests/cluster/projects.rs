@@ -8,7 +8,7 @@ use crate::support::{Dev, sample, typed};
 const MIB: f64 = (1 << 20) as f64;
 
 /// Runs a script in a new project directory, and returns its output.
-fn in_folder(dev: &Dev, name: &str, script: &str) -> String {
+fn in_project_dir(dev: &Dev, name: &str, script: &str) -> String {
     typed(
         dev,
         &format!("set -e; mkdir -p ../{name}; cd ../{name}; {script}"),
@@ -38,14 +38,14 @@ fn a_start_that_waits_for_storage_can_be_canceled_and_times_out() {
     // read.
     let programs =
         "for n in 1 2 3; do (cat /bin/true; head -c 20M /dev/urandom) > p$n; chmod +x p$n; done";
-    in_folder(
+    in_project_dir(
         &dev,
         "away",
         &format!("{programs}; zg run --input . -- ./p1"),
     );
 
     let submit = |line: &str| {
-        in_folder(
+        in_project_dir(
             &dev,
             "away",
             &format!("zg -q submit --hold --input . {line}"),
@@ -84,7 +84,7 @@ fn every_chunk_of_a_slot_keeps_a_large_file_of_the_same_name() {
         let script = format!(
             "echo > in; zg run --input in --array 1-40 --shell '{write}'; zg job ls last | wc -l"
         );
-        assert_eq!(in_folder(&dev, "same", &script), "40\n");
+        assert_eq!(in_project_dir(&dev, "same", &script), "40\n");
     }
 }
 
@@ -116,7 +116,7 @@ mod soak {
     fn the_files_of_chunks_leave_storage_once() {
         as_root!();
         let dev = Dev::start_with(4, &["--no-borrow", "--metrics", "--no-gateway"]);
-        in_folder(
+        in_project_dir(
             &dev,
             "large",
             "head -c 160M /dev/urandom | split -b 1M - part-",
@@ -124,7 +124,7 @@ mod soak {
         let script = "zg run -k --each-file 'part-*' -- cksum {file} > ../sums; cksum part-* | cmp - ../sums";
         let sent = "ziggurat_sent_bytes_total{kind=\"file_response\"}";
         let sent = growth(&dev, "storage1", sent, 160.0 * MIB, || {
-            drop(in_folder(&dev, "large", script))
+            drop(in_project_dir(&dev, "large", script))
         });
         assert!(sent < 1.1 * 160.0 * MIB, "{sent}");
         let mut workers: Vec<String> = dev
@@ -148,9 +148,9 @@ mod soak {
             );
             let received = "ziggurat_received_bytes_total{kind=\"submit_job\"}";
             let bytes = growth(&dev, "master1", received, 1.0, || {
-                drop(in_folder(&dev, "rows", &script))
+                drop(in_project_dir(&dev, "rows", &script))
             });
-            let last = in_folder(
+            let last = in_project_dir(
                 &dev,
                 "rows",
                 "zg -q job release last >&2; zg -q job wait last --ignore-failures >&2; zg job logs last.[999999-1000000]",
@@ -166,15 +166,15 @@ mod soak {
 
     #[test]
     #[ignore = "soak"]
-    fn a_folder_is_read_and_stored_only_where_it_has_changed() {
+    fn a_project_directory_is_read_and_stored_only_where_it_has_changed() {
         as_root!(Program("strace"));
         let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
-        let folder = dev.folder().join("many");
+        let directory = dev.directory().join("many");
         for number in 0..30_000 {
-            let directory = folder.join(format!("d{}", number / 500));
-            fs::create_dir_all(&directory).expect("made");
+            let subdirectory = directory.join(format!("d{}", number / 500));
+            fs::create_dir_all(&subdirectory).expect("made");
             fs::write(
-                directory.join(format!("file-{number}")),
+                subdirectory.join(format!("file-{number}")),
                 format!("{number:0999}"),
             )
             .expect("written");
@@ -182,14 +182,14 @@ mod soak {
 
         let submit = "XDG_CACHE_HOME=$PWD/../cache/c strace -e trace=open,openat -o ../cache/opened zg -q submit --hold -- true";
         let stored = || dev.list(&["file", "list", "--all"], "files").len();
-        in_folder(
+        in_project_dir(
             &dev,
             "many",
             &format!("mkdir ../cache; echo '*.o' > .gitignore; sleep 0.1; {submit}"),
         );
 
         let before = stored();
-        let opened = in_folder(
+        let opened = in_project_dir(
             &dev,
             "many",
             &format!("{submit} >&2; grep -o -e /file- -e '/many/.gitignore\"' ../cache/opened"),
@@ -199,7 +199,7 @@ mod soak {
             ("/many/.gitignore\"\n", before)
         );
 
-        in_folder(&dev, "many", &format!("echo new > d7/file-new; {submit}"));
+        in_project_dir(&dev, "many", &format!("echo new > d7/file-new; {submit}"));
         assert!(
             (3..=4).contains(&(stored() - before)),
             "two layers and at most two packs"
@@ -212,13 +212,13 @@ mod soak {
         as_root!();
         let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
         let tool = "chmod 755 ..; mkdir -p tool/bin tool/conda-meta; printf '#!/bin/sh\\necho hi\\n' > tool/bin/say; chmod +x tool/bin/say";
-        in_folder(&dev, "bare", tool);
+        in_project_dir(&dev, "bare", tool);
         let path = "PATH=$PWD/../bare/tool/bin:$PATH";
-        let said = in_folder(&dev, "other", &format!("{path} zg run --no-sandbox -- say"));
+        let said = in_project_dir(&dev, "other", &format!("{path} zg run --no-sandbox -- say"));
         assert_eq!(said, "hi\n");
 
         let submit = format!("{path} zg -q submit --hold --no-sandbox -- say");
-        in_folder(
+        in_project_dir(
             &dev,
             "other",
             &format!("{submit}; echo >> ../bare/tool/bin/say; zg job release last"),
@@ -233,7 +233,7 @@ mod soak {
         as_root!();
         let dev = Dev::start_with(1, &["--no-fuse", "--no-gateway"]);
         let inode = |script: &str| {
-            in_folder(
+            in_project_dir(
                 &dev,
                 "p",
                 &format!("{script}; zg run -- stat -c %i tool/bin/a"),

@@ -219,7 +219,7 @@ mod soak {
 
     #[test]
     #[ignore = "soak"]
-    fn one_survivor_of_three_goes_on_and_an_operator_gets_a_new_key() {
+    fn one_survivor_of_three_continues_and_an_operator_gets_a_new_key() {
         as_root!();
         let (me, mut first, _worker) = a_cluster("");
         me.says("invite server --uses 2");

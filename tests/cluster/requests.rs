@@ -129,7 +129,7 @@ fn a_name_selects_a_job_in_every_verb() {
             .text()
             .contains("made\n")
     );
-    assert!(dev.folder().join("again/x").exists());
+    assert!(dev.directory().join("again/x").exists());
     run("run -- false").expect_error(1, &[]);
     run("job resubmit last.failed --wait").expect_error(1, &["1 failed"]);
 
@@ -148,7 +148,7 @@ fn a_name_selects_a_job_in_every_verb() {
     assert!(
         ["two/one/a", "two/two/b"]
             .iter()
-            .all(|path| dev.folder().join(path).exists())
+            .all(|path| dev.directory().join(path).exists())
     );
     run("run --after last -- true").expect_success();
 }
@@ -247,7 +247,7 @@ fn braces_mean_the_same_in_inputs_outputs_and_results() {
     rootless!();
     let dev = Dev::start(1);
     let pattern = "{.h,e/a,[b]}.csv";
-    std::fs::create_dir(dev.folder().join("e")).expect("made");
+    std::fs::create_dir(dev.directory().join("e")).expect("made");
     for name in [".h.csv", "e/a.csv", "b.csv", "other.csv"] {
         dev.write(name, name);
     }

@@ -61,10 +61,10 @@ fn a_reserved_container_serves_its_port_survives_its_worker_and_ends_with_the_re
     as_carol(&offer).expect_error(2, &["'carol' owns no worker 'worker1'"]);
     dev.json(&offer);
 
-    let root = dev.folder().join("page/root");
+    let root = dev.directory().join("page/root");
     std::fs::create_dir_all(&root).expect("made");
     std::fs::write(root.join("serve"), SCRIPT).expect("written");
-    an_image(dev.folder(), "page", "{}", &[]);
+    an_image(dev.directory(), "page", "{}", &[]);
     let image = format!("file:{}", dev.put("page.tar"));
 
     let node = dev.json(&["ledger", "market", "workers"])["workers"][0]["node_id"].clone();
@@ -148,12 +148,12 @@ fn a_reserved_container_serves_its_port_survives_its_worker_and_ends_with_the_re
 
 #[test]
 #[ignore = "ci"]
-fn a_service_on_the_worker_of_another_account_has_an_address_and_says_why_it_fails() {
+fn a_service_on_the_worker_of_another_account_has_an_address_and_reports_why_it_fails() {
     as_root!(Program("crun"), Program("/bin/busybox"));
     let dev = Dev::start(1);
     shell(&dev, "add bob; add eve").expect_success();
     let worker = worker_of(&dev, "bob");
-    an_image(dev.folder(), "page", "{}", &[]);
+    an_image(dev.directory(), "page", "{}", &[]);
 
     let run = "by eve service run --image ../page.tar --port 80 --for 1h --node bob/bob-pc --";
     shell(&dev, &format!("{run} true")).expect_error(2, &["zg node offer"]);
@@ -196,7 +196,7 @@ mod soak {
         let dev = Dev::start(1);
         let offer = "zg node offer worker1 --price '3.6 ZIG/cpu-hour' --sign-orders";
         shell(&dev, &format!("add eve; {offer}")).expect_success();
-        an_image(dev.folder(), "page", "{}", &[]);
+        an_image(dev.directory(), "page", "{}", &[]);
 
         std::thread::scope(|scope| {
             let run = "by eve service run --image ../page.tar --for 1h -- sleep 1000";
@@ -215,8 +215,8 @@ mod soak {
         assert_eq!(balance(&dev, "eve"), "10.0000 ZIG");
     }
 
-    /// Runs `examples/research-grid`, which itself checks the results of its jobs and that no money is
-    /// lost.
+    /// Runs `examples/research-grid`, which itself checks the results of its jobs and that no money
+    /// is lost.
     #[test]
     #[ignore = "soak"]
     fn the_research_grid_example_passes_its_checks() {

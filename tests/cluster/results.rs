@@ -17,7 +17,7 @@ fn a_program_made_by_a_job_runs_in_the_next() {
         "#!/bin/sh\nprintf '#!/bin/sh\\necho ran\\n' > tool\nchmod 755 tool\n",
     );
     fs::set_permissions(
-        dev.folder().join("make.sh"),
+        dev.directory().join("make.sh"),
         PermissionsExt::from_mode(0o755),
     )
     .expect("it is ours");
@@ -70,19 +70,19 @@ fn the_results_of_an_array_are_a_directory() {
     for _ in 0..2 {
         dev.zg(&["job", "get", "last"]).expect_success();
         let read = |name: &str| {
-            fs::read_to_string(dev.folder().join("parts").join(name)).expect("it is there")
+            fs::read_to_string(dev.directory().join("parts").join(name)).expect("it is there")
         };
         assert_eq!(
             (read("12/part.txt"), read("03/link"), read("03/done.flag")),
             ("part 12\n".into(), "part 3\n".into(), "".into())
         );
-        assert!(dev.folder().join("parts/01/empty").is_dir());
+        assert!(dev.directory().join("parts/01/empty").is_dir());
     }
-    fs::write(dev.folder().join("parts/05/part.txt"), "mine").expect("written");
+    fs::write(dev.directory().join("parts/05/part.txt"), "mine").expect("written");
     dev.zg(&["job", "get", "last"])
         .expect_error(1, &["05/part.txt", "a different file already exists"]);
     assert_eq!(
-        fs::read(dev.folder().join("parts/05/part.txt")).expect("it is there"),
+        fs::read(dev.directory().join("parts/05/part.txt")).expect("it is there"),
         b"mine"
     );
 
@@ -188,7 +188,8 @@ fn names_modes_times_and_holes_are_kept() {
         .expect_success();
 
     let look = |name: &[u8]| {
-        fs::metadata(dev.folder().join("kept").join(OsStr::from_bytes(name))).expect("it is there")
+        fs::metadata(dev.directory().join("kept").join(OsStr::from_bytes(name)))
+            .expect("it is there")
     };
     let exact = run(dev
         .command(&["job", "cat"])
@@ -357,7 +358,7 @@ fn files_of_the_working_and_output_directories_are_kept() {
 
 #[test]
 #[ignore = "ci"]
-fn links_are_followed_inside_the_results() {
+fn symlinks_are_followed_inside_the_results() {
     as_root!();
     let dev = Dev::start(1);
     let script = "echo $ZG_CHUNK > part; ln -s part latest; mkdir d; mv part d; ln -sf d/part latest; ln -s d dir";
@@ -451,7 +452,7 @@ fn results_with_holes_are_inputs_too() {
 fn a_result_that_cannot_be_copied_is_not_an_ignored_failure() {
     as_root!();
     let dev = Dev::start(1);
-    fs::create_dir_all(dev.folder().join("taken/a/b")).expect("created");
+    fs::create_dir_all(dev.directory().join("taken/a/b")).expect("created");
     let ran = dev.zg(&[
         "run",
         "--ignore-failures",
@@ -487,7 +488,7 @@ fn a_job_without_files_is_not_an_error() {
     ])
     .expect_error(4, &["not finished"]);
     assert_eq!(
-        fs::read(dev.folder().join("failed/a")).expect("it is fetched"),
+        fs::read(dev.directory().join("failed/a")).expect("it is fetched"),
         b"a\n"
     );
     dev.zg(&["run", "--input", "job:last", "--", "true"])
@@ -547,7 +548,7 @@ fn the_next_attempt_finds_the_files_of_the_previous_one() {
 
 #[test]
 #[ignore = "ci"]
-fn an_output_that_is_a_link_resolves_to_its_target() {
+fn an_output_that_is_a_symlink_resolves_to_its_target() {
     as_root!();
     let dev = Dev::start(1);
     dev.zg(&[
@@ -759,8 +760,9 @@ fn a_damaged_result_does_not_hide_its_neighbours() {
         );
         assert_eq!(dev.chunks("last").len(), 4);
         dev.zg(&["job", "get", "last"]).expect_error(1, &["3/part"]);
-        let read =
-            |chunk: u32| fs::read_to_string(dev.folder().join(format!("four/{chunk}/part"))).ok();
+        let read = |chunk: u32| {
+            fs::read_to_string(dev.directory().join(format!("four/{chunk}/part"))).ok()
+        };
         let expected = [1, 2, 4].map(|chunk| Some(format!("result {chunk}\n")));
         assert_eq!(([1, 2, 4].map(read), read(3)), (expected, None));
     }

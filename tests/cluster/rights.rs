@@ -71,7 +71,7 @@ impl Person {
 fn by(dev: &Dev, name: &str, line: &str) -> CommandOutput {
     let login = match name {
         "operator" => dev.cluster.clone(),
-        _ => dev.folder().join(name),
+        _ => dev.directory().join(name),
     };
     let login = login.display();
     typed(dev, &format!("set -e; export ZG_CLUSTER={login}; {line}"))
@@ -218,7 +218,7 @@ fn resubmitted_dependents_keep_their_owner() {
 
 #[test]
 #[ignore = "ci"]
-fn a_job_that_the_page_reruns_keeps_its_owner() {
+fn a_job_that_the_dashboard_reruns_keeps_its_owner() {
     as_root!();
     check_door(Door::Rest);
 }
@@ -232,7 +232,7 @@ fn a_copy_of_a_job_belongs_to_whoever_submits_it() {
 
 #[test]
 #[ignore = "ci"]
-fn an_operators_rerun_has_the_limits_and_the_cache_of_the_owner() {
+fn an_operators_rerun_has_the_quotas_and_the_cache_of_the_owner() {
     as_root!();
     let dev = with_people();
     let line = "zg --quiet submit --cache --param n=1-2 --shell 'test {n} = 1'";
@@ -242,7 +242,7 @@ fn an_operators_rerun_has_the_limits_and_the_cache_of_the_owner() {
     let again = word(by(&dev, "olga", &format!("zg --quiet job resubmit {job}")));
     assert_eq!(dev.wait(&again)["reused"], 1);
 
-    dev.zg(&["user", "limit", "mal", "--jobs", "1"])
+    dev.zg(&["user", "quota", "mal", "--jobs", "1"])
         .expect_success();
     by(&dev, "mal", "zg submit --hold -- true").expect_success();
     by(&dev, "olga", &format!("zg job resubmit {job}")).expect_error(1, &["'jobs'", "mal"]);

@@ -68,8 +68,8 @@ fn add_worker(
     variables: &[(&str, &str)],
 ) -> Process {
     let (invitation, dir) = (
-        dev.folder().join("worker.invitation"),
-        dev.folder().join(label),
+        dev.directory().join("worker.invitation"),
+        dev.directory().join(label),
     );
     if !dir.exists() {
         dev.zg(&["invite", "worker"]).expect_success();
@@ -164,7 +164,7 @@ fn jobs_choose_workers_by_label_name_and_pool() {
     dev.expect_finished(&waiting);
     worker.stop();
 
-    let mut sbatch = command(dev.folder().join("bin/sbatch"));
+    let mut sbatch = command(dev.directory().join("bin/sbatch"));
     let options =
         "--parsable -C north -N 1 -w worker[1-2] --gres fpga --exclusive -o /dev/null --wrap true";
     let job = run(sbatch
@@ -197,16 +197,16 @@ fn a_pool_of_the_cluster_is_shared_by_all_workers() {
 }
 
 #[test]
-fn an_account_is_held_to_its_limits() {
+fn an_account_is_held_to_its_quotas() {
     rootless!();
     let dev = Dev::start_with(2, &["--user", "ann", "--user", "mal", "--no-gateway"]);
     let ann = |line: &str| dev.zg_as("ann", &words(line));
-    ann("user limit ann --cpus 100").expect_error(1, &["ask an operator"]);
+    ann("user quota ann --cpus 100").expect_error(1, &["ask an operator"]);
     ann("submit --urgent -- true").expect_error(1, &["--urgent"]);
 
-    dev.zg(&words("user limit default --time-limit 1h"))
+    dev.zg(&words("user quota default --time-limit 1h"))
         .expect_success();
-    dev.zg(&words("user limit ann --cpus 1 --jobs 1"))
+    dev.zg(&words("user quota ann --cpus 1 --jobs 1"))
         .expect_success();
     ann("submit --cpus 2 -- true").expect_error(1, &["the quota 'cpus' of ann is 1"]);
     ann("submit --time-limit 2h -- true").expect_error(1, &["the quota 'time' of ann"]);
@@ -221,7 +221,7 @@ fn an_account_is_held_to_its_limits() {
     ann("submit -- true").expect_error(1, &["the quota 'jobs' of ann is 1"]);
     let own: Value = serde_json::from_slice(&ann("--json whoami").stdout).expect("JSON");
     assert_eq!(
-        own["caller"]["limits"]["jobs"],
+        own["caller"]["quotas"]["jobs"],
         json!({ "used": 1, "limit": 1 })
     );
     assert!(
@@ -229,21 +229,21 @@ fn an_account_is_held_to_its_limits() {
         "it has the time limit of its account"
     );
 
-    dev.zg(&words("user limit ann --cpus default --jobs none"))
+    dev.zg(&words("user quota ann --cpus default --jobs none"))
         .expect_success();
     until_running(&dev, &job, 4);
     cancel_all(&dev);
 
-    dev.zg(&words("user limit default --time-limit none"))
+    dev.zg(&words("user quota default --time-limit none"))
         .expect_success();
-    dev.zg(&words("user limit mal --stored 100K"))
+    dev.zg(&words("user quota mal --stored 100K"))
         .expect_success();
     let big = "head -c 200000 /dev/urandom > out";
     dev.zg_as("mal", &["run", "--", "sh", "-c", big])
         .expect_success();
     dev.zg_as("mal", &words("submit -- true"))
         .expect_error(1, &["the quota 'stored' of mal"]);
-    dev.zg(&words("user limit mal --stored none"))
+    dev.zg(&words("user quota mal --stored none"))
         .expect_success();
 }
 
@@ -254,7 +254,7 @@ fn make_gpus(dev: &Dev) -> tempfile::TempDir {
     let dir = tempfile::Builder::new()
         .prefix("zg-test-")
         .tempdir_in("/dev")
-        .expect("a folder");
+        .expect("a directory");
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).expect("it is ours");
     let (mut report, mut devices) = (String::new(), Vec::new());
     for (index, (uuid, minor)) in GPUS.into_iter().enumerate() {
@@ -285,7 +285,7 @@ fn make_gpus(dev: &Dev) -> tempfile::TempDir {
     fs::write(dir.path().join("nvidia.json"), spec.to_string()).expect("written");
     fs::write(dir.path().join("other.yaml"), "not a CDI file").expect("written");
 
-    fs::create_dir(dev.folder().join("bin")).expect("made");
+    fs::create_dir(dev.directory().join("bin")).expect("made");
     let smi = dev.write(
         "bin/nvidia-smi",
         format!("#!/bin/sh\ncat <<END\n{report}END\n"),
@@ -301,7 +301,7 @@ fn a_chunk_gets_only_its_own_gpus() {
     let dev = Dev::start_with(1, &["--user", "ann", "--user", "mal", "--no-gateway"]);
     let devices = make_gpus(&dev);
     let dir = devices.path().display();
-    let path = format!("{}:{PATH}", dev.folder().join("bin").display());
+    let path = format!("{}:{PATH}", dev.directory().join("bin").display());
     let settings = format!("allow_root = true\ngpu_device_dir = '{dir}'\ncdi_dirs = ['{dir}']");
     let mut worker = add_worker(
         &dev,
@@ -353,7 +353,7 @@ fn a_chunk_gets_only_its_own_gpus() {
     until_explained(&dev, &both, "lack free GPUs");
     dev.zg(&["job", "cancel", &both]).expect_success();
 
-    an_image(dev.folder(), "cuda", r#"{"Env":["PATH=/bin"]}"#, &[]);
+    an_image(dev.directory(), "cuda", r#"{"Env":["PATH=/bin"]}"#, &[]);
     let script = format!("cat /lib/libcuda.so; {}", look("/dev"));
     let output = dev.zg(&[
         "run", "--image", "cuda.tar", "--gpus", "1", "--", "sh", "-c", &script,
@@ -426,7 +426,7 @@ mod soak {
 
     #[test]
     #[ignore = "soak"]
-    fn lists_and_explain_tell_which_chunks_run_and_what_they_use() {
+    fn lists_and_explain_show_which_chunks_run_and_what_they_use() {
         as_root!();
         let dev = Dev::start(2);
         let busy = dev.submit(&[

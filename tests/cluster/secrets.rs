@@ -26,7 +26,7 @@ fn by(dev: &Dev, who: &str, line: &str) -> CommandOutput {
         dev,
         &format!(
             "set -e; export ZG_CLUSTER={}; {line}",
-            dev.folder().join(who).display()
+            dev.directory().join(who).display()
         ),
     )
 }
@@ -82,7 +82,7 @@ fn a_value_reaches_the_program_and_no_listing_or_disk() {
 fn a_value_reaches_a_container_and_no_disk() {
     as_root!(Program("crun"), Program("/bin/busybox"));
     let dev = with_secret(&["--no-gateway"]);
-    let image = an_image(dev.folder(), "plain", r#"{"Env":["PATH=/bin"]}"#, &[]);
+    let image = an_image(dev.directory(), "plain", r#"{"Env":["PATH=/bin"]}"#, &[]);
     let line = format!(
         "zg run --secret KEY --image {} -- sh -c 'echo ${{#KEY}}'",
         image.display()
@@ -97,7 +97,7 @@ fn a_value_reaches_a_container_and_no_disk() {
 fn expect_on_no_disk(dev: &Dev) {
     let found = Command::new("grep")
         .args(["-rlsF", "--devices=skip", VALUE])
-        .arg(dev.folder())
+        .arg(dev.directory())
         .output();
     assert_eq!(String::from_utf8_lossy(&found.expect("it runs").stdout), "");
 }
@@ -171,8 +171,8 @@ fn a_worker_of_another_account_gets_a_value_only_if_it_is_named() {
         .expect_success();
     let _worker = Process::join(
         "zg-worker",
-        &dev.folder().join("worker.invitation"),
-        &dev.folder().join("w"),
+        &dev.directory().join("worker.invitation"),
+        &dev.directory().join("w"),
     );
     dev.wait_until("it is up", || {
         dev.nodes()

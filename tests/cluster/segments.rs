@@ -11,7 +11,7 @@ const SEGMENTS: usize = 3;
 fn answers(dev: &Dev, job: &str) -> Vec<String> {
     let chunk = |selector: &str| format!("{job}.{selector}");
     let (one, some) = (chunk("7"), chunk("[45-55,101]"));
-    let questions: [&[&str]; 8] = [
+    let queries: [&[&str]; 8] = [
         &["--json", "chunk", "list", job],
         &["--json", "chunk", "list", &one],
         &["--json", "chunk", "list", &some],
@@ -21,9 +21,9 @@ fn answers(dev: &Dev, job: &str) -> Vec<String> {
         &["job", "logs", &some],
         &["--json", "job", "info", job],
     ];
-    questions
+    queries
         .iter()
-        .map(|question| dev.zg(question).expect_success().text())
+        .map(|query| dev.zg(query).expect_success().text())
         .collect()
 }
 

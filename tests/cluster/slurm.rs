@@ -21,16 +21,16 @@ fn with_slurm_commands() -> Dev {
     dev.write("job.sh", SCRIPT);
 
     // Scripts call `srun`, a symlink to `zg`, and see nothing below `/tmp` but their directory.
-    let program = dev.folder().join("zg");
+    let program = dev.directory().join("zg");
     copy_program(ZG, &program);
-    let links = dev.folder().join("bin");
+    let links = dev.directory().join("bin");
     run(command(program).arg("slurm").arg(links)).expect_success();
     dev
 }
 
 fn slurm(dev: &Dev, line: &str) -> CommandOutput {
     let mut words = line.split_whitespace();
-    let links = dev.folder().join("bin");
+    let links = dev.directory().join("bin");
     let mut command = command(links.join(words.next().expect("a program")));
     let path = format!("{}:{PATH}", links.display());
     command
@@ -38,7 +38,7 @@ fn slurm(dev: &Dev, line: &str) -> CommandOutput {
         .env("PATH", path)
         .env("ZG_CLUSTER", &dev.cluster)
         .env("GREETING", "hi")
-        .current_dir(dev.folder());
+        .current_dir(dev.directory());
     run(&mut command)
 }
 
@@ -67,7 +67,7 @@ fn a_requeued_element_starts_again_under_its_id() {
     .text()
     .trim()
     .to_owned();
-    let output = |element: u32| dev.folder().join(format!("slurm-{job}_{element}.out"));
+    let output = |element: u32| dev.directory().join(format!("slurm-{job}_{element}.out"));
     dev.wait_until("both have started", || {
         [4, 5]
             .iter()
@@ -122,7 +122,7 @@ mod soak {
     fn nextflow_can_parse_the_output_of_its_calls() {
         as_root!();
         let dev = with_slurm_commands();
-        let log = dev.folder().join(".command.log");
+        let log = dev.directory().join(".command.log");
         let submit = |directives: &str, script: &str| {
             let shared = "#SBATCH -J nf-align_(1)\n#SBATCH --no-requeue\n#SBATCH --signal B:USR2@30\n#SBATCH -t 01:00:00\n\
                       #SBATCH --mem 200M\n#SBATCH -p long\n#SBATCH -A lab";
@@ -141,7 +141,7 @@ mod soak {
         };
 
         let states = |options: &[&str]| -> BTreeMap<String, String> {
-            let mut squeue = command(dev.folder().join("bin/squeue"));
+            let mut squeue = command(dev.directory().join("bin/squeue"));
             squeue
                 .args(["--noheader", "-o", "%i %t", "-t", "all"])
                 .args(options)

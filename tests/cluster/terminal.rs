@@ -3,38 +3,38 @@
 use std::io::Write;
 use std::process::{Child, Stdio};
 
-use crate::support::{Dev, Folder, command, run, short_folder, until, wait_for, zg};
+use crate::support::{Dev, Directory, command, run, short_directory, until, wait_for, zg};
 
 /// A command in a terminal of its own, which `script` provides.
 struct Terminal {
     child: Child,
-    folder: Folder,
+    directory: Directory,
 }
 
 impl Terminal {
     fn start(cluster: Option<&Dev>, columns: usize, line: &str) -> Self {
-        let folder = short_folder();
+        let directory = short_directory();
         let line = format!("stty cols {columns} rows 40; exec zg {line}");
         let mut script = command("script");
         script
             .args(["--quiet", "--return", "--command", &line, "/dev/null"])
-            .current_dir(folder.path())
+            .current_dir(directory.path())
             .env("TERM", "xterm");
         script.envs(cluster.map(|dev| ("ZG_CLUSTER", &dev.cluster)));
-        let screen = std::fs::File::create(folder.path().join("screen")).expect("a file");
+        let screen = std::fs::File::create(directory.path().join("screen")).expect("a file");
         Self {
             child: script
                 .stdin(Stdio::piped())
                 .stdout(screen)
                 .spawn()
                 .expect("script is installed"),
-            folder,
+            directory,
         }
     }
 
     /// All lines that were drawn so far, without control sequences.
     fn lines(&self) -> Vec<String> {
-        let bytes = std::fs::read(self.folder.path().join("screen")).expect("it is there");
+        let bytes = std::fs::read(self.directory.path().join("screen")).expect("it is there");
         let text = String::from_utf8_lossy(&bytes);
         let mut parts = text.split("\x1b[");
         let first = parts.next().unwrap_or_default();

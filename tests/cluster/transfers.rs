@@ -43,8 +43,11 @@ fn files_named(root: &Path, end: &str) -> Vec<PathBuf> {
         .flatten()
         .flatten()
         .map(|entry| entry.path());
-    let (folders, files): (Vec<PathBuf>, Vec<PathBuf>) = entries.partition(|path| path.is_dir());
-    let below = folders.iter().flat_map(|folder| files_named(folder, end));
+    let (directories, files): (Vec<PathBuf>, Vec<PathBuf>) =
+        entries.partition(|path| path.is_dir());
+    let below = directories
+        .iter()
+        .flat_map(|directory| files_named(directory, end));
     files
         .into_iter()
         .filter(|path| path.to_string_lossy().ends_with(end))
@@ -89,14 +92,14 @@ mod soak {
         );
         assert_eq!(staging(), [] as [PathBuf; 0]);
 
-        let part = dev.folder().join(format!("huge2.zg-{}", &file[..8]));
+        let part = dev.directory().join(format!("huge2.zg-{}", &file[..8]));
         let get = ["file", "get", file, "huge2"];
         cut(&dev, &get, |_| {
             part.metadata()
                 .is_ok_and(|metadata| metadata.len() > CUT_AFTER)
         });
         let begun = inode(&part);
-        let got = dev.folder().join("huge2");
+        let got = dev.directory().join("huge2");
         assert!(!got.exists(), "the file appears only once it is complete");
         dev.zg(&get).expect_success();
         assert!(fs::read(&got).expect("it is there") == content);

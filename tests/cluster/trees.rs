@@ -67,7 +67,7 @@ fn look(root: &Path) -> Vec<String> {
 fn a_stored_directory_is_restored_unchanged_and_jobs_read_it() {
     rootless!(UserNamespaces);
     let dev = Dev::start(1);
-    let source = dev.folder().join("data set");
+    let source = dev.directory().join("data set");
     make(&source);
     let put = dev.json(&["file", "put", "data set"]);
     let tree = put["file"]["id"].as_str().expect("an id").to_owned();
@@ -88,7 +88,7 @@ fn a_stored_directory_is_restored_unchanged_and_jobs_read_it() {
     );
 
     dev.zg(&["file", "get", &tree, "got"]).expect_success();
-    assert_eq!(look(&dev.folder().join("got")), look(&source));
+    assert_eq!(look(&dev.directory().join("got")), look(&source));
     dev.zg(&["file", "get", &tree, "got"])
         .expect_error(2, &["got already exists"]);
 
@@ -136,7 +136,7 @@ mod soak {
         let dev = Dev::start(1);
 
         const MODULES: usize = 1000;
-        let tree = dev.folder().join("tree");
+        let tree = dev.directory().join("tree");
         let mut main = String::from("import sys\nsys.path.insert(0, sys.argv[1])\nsum = 0\n");
         for number in 0..MODULES {
             let package = tree.join(format!("p{}", number % 20));

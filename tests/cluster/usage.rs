@@ -81,7 +81,8 @@ fn usage_needs_no_setup_and_a_budget_is_one_command() {
     check_all_lists(&dev);
 }
 
-/// A cluster with the account mal and one worker of 2 CPUs and 1000 MiB. It counts runs every second.
+/// A cluster with the account mal and one worker of 2 CPUs and 1000 MiB. It counts runs every
+/// second.
 fn with_quick_meter(master_settings: &str) -> Dev {
     let dev = Dev::start_with(1, &["--mem", "1000M"]);
     dev.configure(&[&dev.name_of("role", "master")], |settings| {
@@ -251,7 +252,7 @@ mod soak {
         let dev = with_quick_meter("");
         shell(
             &dev,
-            "zg user limit mal --cpus 1; by mal submit --hold -- true",
+            "zg user quota mal --cpus 1; by mal submit --hold -- true",
         )
         .expect_success();
         for line in [
@@ -261,7 +262,7 @@ mod soak {
             shell(&dev, &format!("by mal {line}")).expect_error(1, &["counts as 1.8"]);
         }
 
-        shell(&dev, "zg user limit mal --cpus 2").expect_success();
+        shell(&dev, "zg user quota mal --cpus 2").expect_success();
         let job = submit_as_mal(&dev, "--cpus 0.001 --mem 900M -- sleep 8");
         until_running(&dev, &job, 1);
         let shown = shell(&dev, "by mal whoami").text();

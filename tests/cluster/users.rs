@@ -10,7 +10,7 @@ fn containers_run_as_the_unix_user_of_their_owner() {
     as_root!(Program("crun"), Program("/bin/busybox"));
     let dev = with_ann_and_bob(&["--no-gateway"]);
     an_image(
-        dev.folder(),
+        dev.directory(),
         "web",
         r#"{"User":"web","Env":["PATH=/bin"]}"#,
         &[],
@@ -131,7 +131,7 @@ fn a_token_has_the_rights_of_its_account() {
 
     let (reader, dir) = (
         dev.zg_as("ann", &["token", "new", "read"]).text(),
-        dev.folder().join("thief"),
+        dev.directory().join("thief"),
     );
     std::fs::create_dir_all(dir.join("keys")).expect("made");
     std::fs::copy(dev.cluster.join("cluster.toml"), dir.join("cluster.toml")).expect("copied");
@@ -329,8 +329,8 @@ fn a_personal_worker_runs_only_the_jobs_of_its_owner() {
         .expect_error(1, &["ask an operator"]);
     dev.zg_as("bob", &["invite", "worker"]).expect_success();
     let (invitation, dir) = (
-        dev.folder().join("worker.invitation"),
-        dev.folder().join("w"),
+        dev.directory().join("worker.invitation"),
+        dev.directory().join("w"),
     );
     let _worker = Process::join("zg-worker", &invitation, &dir);
     let nodes = || dev.zg(&["--json", "node", "list"]).text();
@@ -411,7 +411,7 @@ fn programs_run_as_the_unix_user_of_their_owner() {
     ];
     assert_eq!(dev.zg_as("ann", &edit).expect_success().text(), "a\nb\n");
 
-    let home = dev.folder().join("home");
+    let home = dev.directory().join("home");
     std::fs::create_dir(&home).expect("created");
     let home = home.to_string_lossy().into_owned();
     let write = [
@@ -446,7 +446,7 @@ fn programs_run_as_the_unix_user_of_their_owner() {
 
     std::os::unix::fs::chown(&home, Some(65_534), None).expect("we are root");
     std::fs::set_permissions(
-        dev.folder(),
+        dev.directory(),
         std::os::unix::fs::PermissionsExt::from_mode(0o711),
     )
     .expect("it is ours");
@@ -469,7 +469,7 @@ fn a_removed_person_has_no_access() {
         .to_owned();
     dev.zg(&["user", "remove", "bob"]).expect_success();
     assert_eq!(dev.job(&job)["state"], "canceled");
-    std::fs::remove_file(dev.folder().join("bob.invitation")).expect("removed");
+    std::fs::remove_file(dev.directory().join("bob.invitation")).expect("removed");
     dev.zg(&["user", "add", "bob"])
         .expect_error(1, &["choose another name"]);
     assert_ne!(dev.zg_as("bob", &["--json", "whoami"]).code, Some(0));

@@ -20,7 +20,7 @@ fn the_daily_verbs_need_no_noun() {
     assert_eq!(zg(&dev, "logs 1"), "hello\n");
     assert!(zg(&dev, "table 1").ends_with(",hello\n"));
     zg(&dev, "get 1 fetched");
-    assert!(dev.folder().join("fetched/out.txt").is_file());
+    assert!(dev.directory().join("fetched/out.txt").is_file());
 
     zg(&dev, "job submit --hold --name later -- true");
     assert!(zg(&dev, "list").contains("later"));

@@ -8,7 +8,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use crate::support::{
-    Dev, Gate, Mark, SmallDisk, descendants, short_folder, try_signal, with_own_scratch,
+    Dev, Gate, Mark, SmallDisk, descendants, short_directory, try_signal, with_own_scratch,
 };
 
 #[test]
@@ -48,7 +48,7 @@ fn a_chunk_whose_files_cannot_all_be_kept_fails_and_keeps_the_rest() {
 
 #[test]
 #[ignore = "ci"]
-fn a_declared_link_to_a_directory_that_is_not_kept_fails_its_chunk() {
+fn a_declared_symlink_to_a_directory_that_is_not_kept_fails_its_chunk() {
     as_root!();
     let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
     let script = "mkdir r; echo r > r/f; ln -s r res; ln -s /tmp scratch; mkfifo pipe";
@@ -219,8 +219,8 @@ fn chunks_wait_while_storage_is_away() {
 /// Starts a cluster whose only worker has a disk of 450 MiB.
 fn with_small_worker(disk: &SmallDisk, arguments: &[&str]) -> Dev {
     let arguments = [&["--no-borrow", "--no-gateway"], arguments].concat();
-    let folder = Dev::start_in(short_folder(), 1, &arguments).stop();
-    let before = folder.path().join("cluster/worker1");
+    let directory = Dev::start_in(short_directory(), 1, &arguments).stop();
+    let before = directory.path().join("cluster/worker1");
     fs::create_dir(disk.path("w")).expect("made");
     // The masters may still have the record of the first boot, so the next one must be newer.
     for name in ["FORMAT", "NODE", "BOOT", "settings.toml", "own.key_secret"] {
@@ -229,7 +229,7 @@ fn with_small_worker(disk: &SmallDisk, arguments: &[&str]) -> Dev {
     node::remove::remove_tree(&before).expect("removed");
     symlink(disk.path("w"), before).expect("linked");
 
-    let dev = Dev::start_in(folder, 1, &arguments);
+    let dev = Dev::start_in(directory, 1, &arguments);
     dev.configure(&["worker1"], with_own_scratch);
     dev
 }
@@ -245,13 +245,13 @@ pub fn stream(files: u32, large: u32) {
     assert!(
         std::process::Command::new("sh")
             .args(["-c", &make])
-            .current_dir(dev.folder())
+            .current_dir(dev.directory())
             .status()
             .expect("ran")
             .success()
     );
 
-    let go = dev.folder().join("go");
+    let go = dev.directory().join("go");
     let wait = format!(
         "head -c 3M /dev/zero > own; until [ -e {} ]; do sleep 0.1; done",
         go.display()
@@ -272,7 +272,7 @@ pub fn stream(files: u32, large: u32) {
     let lines = |text: &str| text.lines().map(str::to_owned).collect::<BTreeSet<_>>();
     assert_eq!(
         lines(&sums),
-        lines(&fs::read_to_string(dev.folder().join("sums")).expect("written"))
+        lines(&fs::read_to_string(dev.directory().join("sums")).expect("written"))
     );
 
     fs::write(go, "").expect("written");
@@ -392,7 +392,7 @@ mod soak {
     fn a_run_that_survives_the_loss_of_its_worker_counts_no_crash() {
         as_root!();
         let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
-        let (mark, go) = (Mark::new(), dev.folder().join("go"));
+        let (mark, go) = (Mark::new(), dev.directory().join("go"));
         let script = format!("until [ -e {} ]; do sleep 0.1; done", go.display());
         let job = dev.submit(&[
             "--crash-limit",
@@ -478,7 +478,7 @@ mod soak {
         let disk = SmallDisk::mount(450);
         let dev = with_small_worker(&disk, &[]);
 
-        fs::create_dir(dev.folder().join("small")).expect("made");
+        fs::create_dir(dev.directory().join("small")).expect("made");
         (0..75)
             .for_each(|number| drop(dev.write(&format!("small/{number}"), vec![number; 7 << 20])));
         let neighbour = dev.submit(&[

@@ -34,16 +34,16 @@ class Site(Machine):
         return max(found, key=lambda path: path.stat().st_mtime)
 
     def unpack(self):
-        (self.folder / "ziggurat").mkdir()
+        (self.directory / "ziggurat").mkdir()
         run(
             "tar",
             "xzf",
             self.package("*.tar.gz"),
             "--strip-components=1",
             "-C",
-            self.folder / "ziggurat",
+            self.directory / "ziggurat",
         )
-        self.path = f"{self.folder}/ziggurat/bin:{SYSTEM_PATH}"
+        self.path = f"{self.directory}/ziggurat/bin:{SYSTEM_PATH}"
 
     def conda(self, name, *packages):
         """Returns an environment with packages of conda-forge."""
@@ -57,7 +57,7 @@ class Site(Machine):
 
     def replace_file(self, path, text):
         """Covers a file on this machine. Returns the file that is seen there."""
-        own = self.folder / Path(path).name
+        own = self.directory / Path(path).name
         own.write_text(text)
         self.root.ok(f"mount --bind {own} {path}")
         return own

@@ -8,7 +8,7 @@ from lab import REPOSITORY, until
 
 pytestmark = pytest.mark.packages
 
-FOLDERS = ["dispatchers", "workers", "storage"]
+DIRECTORIES = ["dispatchers", "workers", "storage"]
 # Docker 20 asks for all capabilities for a privileged container, and fails on machines whose root
 # lacks this one.
 RUNC = """#!/bin/sh
@@ -18,8 +18,8 @@ exec /usr/sbin/runc "$@"
 
 
 def test_the_compose_files_run_the_sample(site):
-    (site.folder / "srv").mkdir()
-    site.root.ok(f"mount --bind {site.folder}/srv /srv; mount --make-rshared /")
+    (site.directory / "srv").mkdir()
+    site.root.ok(f"mount --bind {site.directory}/srv /srv; mount --make-rshared /")
     root = site.shell("host")
     (root.home / "runc").write_text(RUNC)
     (root.home / "runc").chmod(0o755)
@@ -37,8 +37,8 @@ def test_the_compose_files_run_the_sample(site):
     root.ok("sed -i 's/# volumes:/volumes:/' actors/dispatchers/docker-compose.yml")
 
     try:
-        for folder in FOLDERS:
-            root.ok(f"cd actors/{folder} && docker-compose up -d")
+        for directory in DIRECTORIES:
+            root.ok(f"cd actors/{directory} && docker-compose up -d")
         zg = "cd actors/dispatchers && docker-compose exec -T gateway zg"
         until("all nodes are up", lambda: root.run(f"{zg} node list").output.count(" up ") == 6)
         token = root.ok(f"{zg} token new write").strip()
@@ -49,9 +49,9 @@ def test_the_compose_files_run_the_sample(site):
             )[:200]
         )
     finally:
-        for folder in FOLDERS:
+        for directory in DIRECTORIES:
             root.run(
-                f"cd actors/{folder} && docker-compose logs >{site.logs}/{folder}.log; "
+                f"cd actors/{directory} && docker-compose logs >{site.logs}/{directory}.log; "
                 "docker-compose down -v"
             )
         docker.terminate()

@@ -33,7 +33,7 @@ def prepare(site):
 
 
 def start_node(site):
-    root = site.shell("node", KUBECONFIG=str(site.folder / "node/kubeconfig"))
+    root = site.shell("node", KUBECONFIG=str(site.directory / "node/kubeconfig"))
     root.variables["PATH"] += f":{prepare(site)}/bin"
     shutil.copy(REPOSITORY / "tests/deploy/kubernetes-node.sh", root.home)
     root.start("node", f"bash kubernetes-node.sh {site.package('*-image.tar')} {NODE}")
@@ -103,7 +103,7 @@ def test_kubernetes_runs_a_cluster_and_allocates_workers(site):
         spec = {
             "capacity": {"storage": "100Gi"},
             "accessModes": ["ReadWriteOnce"],
-            "hostPath": {"path": f"{site.folder}/volume{number}", "type": "DirectoryOrCreate"},
+            "hostPath": {"path": f"{site.directory}/volume{number}", "type": "DirectoryOrCreate"},
         }
         volume = {
             "apiVersion": "v1",
@@ -150,7 +150,7 @@ def deployment(root):
     before = {node["id"] for node in root.nodes() if node["role"] != "worker"}
     root.ok(
         r"for file in ../volume*/server/master/settings.toml; do printf '[timings]\n"
-        r"guest_silence_ms = 30000\n' >>$file; done"
+        r"ephemeral_silence_ms = 30000\n' >>$file; done"
     )
     root.ok("kubectl delete pods --selector app.kubernetes.io/name=ziggurat-server")
     until("all are back", lambda: len(root.nodes()) == 11, ignoring=CommandFailed)

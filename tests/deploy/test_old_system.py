@@ -33,7 +33,7 @@ venv/bin/pip install --quiet --no-index --find-links /wheels ziggurat
 
 
 def prepare(site):
-    root = site.folder / "root"
+    root = site.directory / "root"
     (system,) = site.conda("glibc", "sysroot_linux-64=2.17").glob("*/sysroot")
     run("cp", "-a", system, root)
     for name in [
@@ -71,9 +71,9 @@ def test_the_wheel_runs_the_tutorial_on_an_old_system(site):
     site.root.ok("mknod -m 666 /run/fuse c 10 229; mount --bind /run/fuse /dev/fuse")
     ann = site.shell("ann")
     ann.interpreter = ("unshare", "--mount", "sh", "-ec", ENTER, "sh")
-    ann.folder = site.folder / "root/home/ann/project"
+    ann.directory = site.directory / "root/home/ann/project"
     tutorial.copy_project(ann)
-    run("chown", "-R", f"{NOBODY}:{NOBODY}", ann.folder)
+    run("chown", "-R", f"{NOBODY}:{NOBODY}", ann.directory)
 
     ann.ok(INSTALL)
     tutorial.follow(ann)

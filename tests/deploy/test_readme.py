@@ -35,7 +35,7 @@ def is_inherited(link):
 
 
 def test_the_roles_of_the_readme_work(site):
-    user = site.shell("user", XDG_RUNTIME_DIR=str(site.folder))
+    user = site.shell("user", XDG_RUNTIME_DIR=str(site.directory))
     shutil.copytree(REPOSITORY / "examples", user.home / "examples")
     roles = tutorial.readme_block("zg-master")
 

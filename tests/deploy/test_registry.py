@@ -19,12 +19,12 @@ OCI = "application/vnd.oci.image"
 
 
 def prepare(site):
-    run("apt-get", "download", "docker-registry", cwd=site.folder)
+    run("apt-get", "download", "docker-registry", cwd=site.directory)
     run(
         "dpkg-deb",
         "--extract",
-        next(site.folder.glob("docker-registry*.deb")),
-        site.folder / "registry",
+        next(site.directory.glob("docker-registry*.deb")),
+        site.directory / "registry",
     )
 
 
@@ -57,7 +57,7 @@ def start_registry(site):
         "auth": {"htpasswd": {"realm": "test", "path": str(root.home / "htpasswd")}},
     }
     (root.home / "registry.yml").write_text(json.dumps(settings))
-    root.start("registry", f"{site.folder}/registry/usr/bin/docker-registry serve registry.yml")
+    root.start("registry", f"{site.directory}/registry/usr/bin/docker-registry serve registry.yml")
     until("the registry listens", lambda: "listening on" in root.log("registry"))
 
 

@@ -25,8 +25,8 @@ def prepare(site):
             "bookworm",
             system,
         )
-    run("cp", "-a", system, site.folder / "root")
-    shutil.copy(site.package("*.deb"), site.folder / "root/ziggurat.deb")
+    run("cp", "-a", system, site.directory / "root")
+    shutil.copy(site.package("*.deb"), site.directory / "root/ziggurat.deb")
 
 
 def test_the_deb_runs_and_upgrades_as_systemd_units(site):

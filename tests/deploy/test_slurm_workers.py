@@ -34,7 +34,7 @@ ALLOC = "zg alloc slurm --cpus 4 --mem 1G --time-limit 1m --max 4 --idle 10s --i
 def start_slurm(site):
     # Slurm finds no address unless the machine has one besides 127.0.0.1.
     site.root.ok("hostname node; ip address add 10.77.0.1/32 dev lo")
-    settings = site.folder / "slurm.conf"
+    settings = site.directory / "slurm.conf"
     root = site.shell("slurm", SLURM_CONF=str(settings))
     settings.write_text(SETTINGS.format(root.home))
 
@@ -53,14 +53,14 @@ def start_slurm(site):
 
 def test_workers_come_and_go_in_slurm(site):
     user = site.shell(
-        "user", "nobody", SLURM_CONF=str(start_slurm(site)), TMPDIR=str(site.folder / "user/tmp")
+        "user", "nobody", SLURM_CONF=str(start_slurm(site)), TMPDIR=str(site.directory / "user/tmp")
     )
     user.ok("mkdir tmp")
     server = user.start("server", "zg server init --dir server")
     until("the server is ready", lambda: "ready:" in user.log("server"))
     stop(server)
     with open(user.home / "server/master/settings.toml", "a") as settings:
-        settings.write("[timings]\nguest_silence_ms = 20000\n")
+        settings.write("[timings]\nephemeral_silence_ms = 20000\n")
     user.start("server", "zg server run --dir server")
 
     workers_by_hand(user)

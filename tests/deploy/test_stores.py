@@ -31,21 +31,21 @@ OPENED = ["java.base/java.lang", "java.base/java.net", "java.security.jgss/sun.s
 def prepare(site):
     site.conda("stores", "seaweedfs", "rclone", "openjdk=17")
     if not (site.cache / SPARK).exists():
-        (site.folder / "constraints").write_text("pypandoc<1.8\n")
-        run(sys.executable, "-m", "venv", site.folder / "venv")
-        variables = {**os.environ, "PIP_CONSTRAINT": str(site.folder / "constraints")}
+        (site.directory / "constraints").write_text("pypandoc<1.8\n")
+        run(sys.executable, "-m", "venv", site.directory / "venv")
+        variables = {**os.environ, "PIP_CONSTRAINT": str(site.directory / "constraints")}
         run(
-            site.folder / "venv/bin/pip",
+            site.directory / "venv/bin/pip",
             "download",
             "--no-deps",
             SPARK.replace("-", "=="),
-            cwd=site.folder,
+            cwd=site.directory,
             env=variables,
         )
         run(
             "tar",
             "xzf",
-            site.folder / f"{SPARK}.tar.gz",
+            site.directory / f"{SPARK}.tar.gz",
             "--wildcards",
             "*/deps/jars/*",
             cwd=site.cache,
@@ -164,7 +164,7 @@ def test_a_store_holds_inputs_and_results(site, store_class):
     until("the cluster is ready", lambda: len(ann.nodes("worker")) == 3)
     ann.ok(f"AWS_ACCESS_KEY_ID={KEY} AWS_SECRET_ACCESS_KEY={SECRET} zg store add s3://bucket")
 
-    local = site.folder / "local"
+    local = site.directory / "local"
     (local / "raw/deep/er").mkdir(parents=True)
     for number in range(OBJECTS):
         (local / f"raw/{number}.csv").write_bytes(os.urandom(200_000))

@@ -22,10 +22,10 @@ KINDS = {
     "root": {},
     # A project below /tmp takes another path through the sandbox, which has a /tmp of its own.
     "rootless": {"rootless": True, "homes": "/tmp"},
-    "no_fuse": {"rootless": True, "lacks": ["fuse"]},
-    "no_overlay": {"rootless": True, "lacks": ["overlay"]},
-    "no_namespaces": {"rootless": True, "lacks": ["namespaces"]},
-    "container": {"lacks": ["namespaces", "fuse", "cgroups"]},
+    "no_fuse": {"rootless": True, "missing_capabilities": ["fuse"]},
+    "no_overlay": {"rootless": True, "missing_capabilities": ["overlay"]},
+    "no_namespaces": {"rootless": True, "missing_capabilities": ["namespaces"]},
+    "container": {"missing_capabilities": ["namespaces", "fuse", "cgroups"]},
 }
 # The kinds that cannot mount a workspace, and copy it.
 COPYING = ["no_fuse", "no_overlay", "no_namespaces", "container"]
@@ -48,7 +48,7 @@ REMOVALS = {
 
 def hand_over(name, sender, receiver):
     """Moves an invitation into another home. Returns its new path, quoted for a shell."""
-    source = sender.folder / f"{name}.invitation"
+    source = sender.directory / f"{name}.invitation"
     target = receiver.home / source.name
     target.touch(mode=0o600)
     target.write_bytes(source.read_bytes())
@@ -83,17 +83,17 @@ class Cluster(AbstractContextManager):
         workers=2,
         cpus=2,
         rootless=False,
-        lacks=(),
+        missing_capabilities=(),
         delay=None,
         homes="/home",
-        room=None,
+        space=None,
     ):
-        if REMOVALS.keys() & set(lacks):
+        if REMOVALS.keys() & set(missing_capabilities):
             require_root()
 
         self.programs = programs
         self.rootless = rootless
-        self.lacks = lacks
+        self.missing_capabilities = missing_capabilities
         self.delay = delay
         self.workers = []
         self._host_numbers = itertools.count(2)
@@ -104,8 +104,8 @@ class Cluster(AbstractContextManager):
 
         try:
             self._start_server()
-            if room:
-                self._limit_storage(room)
+            if space:
+                self._limit_storage(space)
             self.laptop = self.add_machine("laptop", parent=homes)
             for number in range(1, workers + 1):
                 self.join(self.add_machine(f"worker{number}"), f"--cpus {cpus}")
@@ -125,13 +125,13 @@ class Cluster(AbstractContextManager):
         init = f"zg server init --address {self.server.address}"
         self.servers = {self.server: self.operator.start("server", init, "ready:")}
 
-    def _limit_storage(self, room):
+    def _limit_storage(self, space):
         """Moves the storage node's directory to a small disk, and starts the server again."""
         self.servers[self.server].terminate()
         self.servers[self.server].wait()
         self.operator.ok(
             "set -e; store=/var/lib/ziggurat/server/storage; "
-            f"cp -a $store ~/store; mount -t tmpfs -o size={room + RESERVED_MIB}m disk $store; "
+            f"cp -a $store ~/store; mount -t tmpfs -o size={space + RESERVED_MIB}m disk $store; "
             "cp -a ~/store/. $store"
         )
         self.servers[self.server] = self.operator.start("server-again", "zg server run", "ready:")
@@ -186,12 +186,12 @@ class Cluster(AbstractContextManager):
             machine.owner = machine.root
         machine.owner.variables |= variables
 
-        for lack in self.lacks:
-            if lack in REMOVALS:
-                machine.root.ok(REMOVALS[lack])
+        for missing in self.missing_capabilities:
+            if missing in REMOVALS:
+                machine.root.ok(REMOVALS[missing])
 
         # A worker that cannot change its user serves only the account that has invited it.
-        is_personal = self.rootless or "namespaces" in self.lacks
+        is_personal = self.rootless or "namespaces" in self.missing_capabilities
         inviter = self.login("ann") if is_personal else self.operator
         inviter.ok("zg invite worker")
         hand_over("worker", inviter, machine.owner)
@@ -202,7 +202,7 @@ class Cluster(AbstractContextManager):
     def start_worker(self, machine, options=""):
         """Runs `zg join` on a machine with an invitation. Returns the process when it is up."""
         line = f"zg join ~/worker.invitation --name {machine.name} {options}"
-        denied = [lack for lack in self.lacks if lack not in REMOVALS]
+        denied = [missing for missing in self.missing_capabilities if missing not in REMOVALS]
         return machine.owner.start("worker", line, "ready:", denied=denied)
 
     def login(self, name):
@@ -232,12 +232,12 @@ class DevCluster:
     """
 
     def __init__(self, machine, options):
-        self.directory = machine.folder / "cluster"
+        self.directory = machine.directory / "cluster"
         self.operator = machine.shell(
             "operator",
             kind=Person,
             ZG_CLUSTER=str(self.directory),
-            XDG_RUNTIME_DIR=str(machine.folder),
+            XDG_RUNTIME_DIR=str(machine.directory),
         )
         self.process = self.operator.start(
             "dev", f"zg dev --dir {self.directory} {options}", "zg ui"

@@ -52,7 +52,7 @@ for signal in TERM KILL; do
     kill -$signal -1
     for _ in $(seq 30); do kill -0 -1 || break; sleep 0.1; done
 done
-# A worker that was killed has left its control groups, which belong to no namespace.
+# A worker that was killed has left its cgroups, which belong to no namespace.
 for id in $workers; do find /sys/fs/cgroup -type d -path "*/zg-$id*" -delete; done
 """
 
@@ -65,7 +65,7 @@ def enter_namespace(file):
 
 
 class Host(AbstractContextManager):
-    """This computer, with a temporary `folder`.
+    """This computer, with a temporary `directory`.
 
     It has no shells: `zg` must run on a `Machine`, where it cannot find a real cluster.
     """
@@ -75,10 +75,10 @@ class Host(AbstractContextManager):
 
     def __init__(self, name, programs=None, parent="/tmp"):
         self.name = name
-        self.folder = Path(tempfile.mkdtemp(prefix=f"zg-{name}-", dir=parent))
-        self.folder.chmod(0o755)
-        self.logs = self.folder / "logs"
-        self.bin = self.folder / "bin"
+        self.directory = Path(tempfile.mkdtemp(prefix=f"zg-{name}-", dir=parent))
+        self.directory.chmod(0o755)
+        self.logs = self.directory / "logs"
+        self.bin = self.directory / "bin"
         self.path = f"{self.bin}:{SYSTEM_PATH}"
         self.processes = []
 
@@ -89,7 +89,7 @@ class Host(AbstractContextManager):
                 copy_programs(programs, self.bin)
             self._boot()
         except BaseException:
-            shutil.rmtree(self.folder, ignore_errors=True)
+            shutil.rmtree(self.directory, ignore_errors=True)
             raise
         Host.running.append(self)
 
@@ -101,7 +101,7 @@ class Host(AbstractContextManager):
         remove = 'rm -rf --one-file-system "$0"'
         script = f'"$@"; {remove} 2> /dev/null || (sleep 3; chmod -R u+rwX "$0"; {remove})'
         self.keeper = subprocess.Popen(
-            [*DEFAULT_SIGNALS, "sh", "-c", script, self.folder, *command],
+            [*DEFAULT_SIGNALS, "sh", "-c", script, self.directory, *command],
             cwd="/",
             env={"PATH": SYSTEM_PATH},
             stdin=PIPE,
@@ -132,7 +132,7 @@ class Host(AbstractContextManager):
                 kill_group(process)
 
         self.keeper.communicate(timeout=300)
-        assert not self.folder.exists(), f"cannot remove {self.folder}"
+        assert not self.directory.exists(), f"cannot remove {self.directory}"
 
     def __exit__(self, *_):
         self.close()
@@ -141,7 +141,7 @@ class Host(AbstractContextManager):
 class Machine(Host):
     """A machine with its own network, processes, host name, users and `PRIVATE_DIRS`.
 
-    Its `folder` has the same path on it and in the test. It sees the directory of another machine
+    Its `directory` has the same path on it and in the test. It sees another machine's directory
     only if that is in `sees`, and shares the network of `network_of`. If it `is_bare`, it keeps the
     users and directories of this computer, except /run and /var/lib, where root has its clusters.
     """
@@ -169,7 +169,7 @@ class Machine(Host):
         setup = [f"hostname {self.name}"]
         if self.is_bare:
             setup.append(
-                f"mkdir {self.folder}/var-lib; mount --bind {self.folder}/var-lib /var/lib"
+                f"mkdir {self.directory}/var-lib; mount --bind {self.directory}/var-lib /var/lib"
             )
         else:
             setup += self._make_disk()
@@ -188,7 +188,7 @@ class Machine(Host):
 
     def _make_disk(self):
         """Creates the machine's own files. Returns the commands that mount them."""
-        disk = self.folder / "disk"
+        disk = self.directory / "disk"
         disk.mkdir(mode=0o700)
         for name, mode in PRIVATE_DIRS.items():
             (disk / name).mkdir(parents=True)
@@ -203,8 +203,8 @@ class Machine(Host):
 
         commands = [f"cd {disk}", f"mount --bind {self.bin} /usr/local/bin"]
         for machine in [self, *self.sees]:
-            folder = shlex.quote(str(machine.folder))
-            commands.append(f"mkdir -p .{folder}; mount --bind {folder} .{folder}")
+            directory = shlex.quote(str(machine.directory))
+            commands.append(f"mkdir -p .{directory}; mount --bind {directory} .{directory}")
         for name in [*PRIVATE_DIRS, "etc/hosts", "etc/passwd", "etc/group"]:
             commands.append(f"mount --no-canonicalize --rbind {name} /{name}")
         return [
@@ -216,8 +216,8 @@ class Machine(Host):
         ]
 
     def shell(self, home, user="root", kind=Shell, **variables):
-        """Returns a shell whose home is a new directory in `folder`."""
-        home = self.folder / home
+        """Returns a shell whose home is a new directory in `directory`."""
+        home = self.directory / home
         home.mkdir(parents=True)
 
         defaults = {"HOME": str(home), "USER": user, "PATH": self.path, "LANG": "C.UTF-8"}
@@ -232,9 +232,9 @@ class Machine(Host):
             number = FIRST_USER_ID + len(self.user_ids)
             self.user_ids[user] = number
             group = self.group_id(number)
-            with open(self.folder / "disk/etc/passwd", "a") as users:
+            with open(self.directory / "disk/etc/passwd", "a") as users:
                 users.write(f"{user}:x:{number}:{group}::{home}:/bin/bash\n")
-            with open(self.folder / "disk/etc/group", "a") as groups:
+            with open(self.directory / "disk/etc/group", "a") as groups:
                 groups.write(f"{user}:x:{group}:\n")
         return self.user_ids[user]
 
@@ -257,7 +257,7 @@ class Machine(Host):
             return self._popen(command, **options)
 
     def file(self, path):
-        """The path at which the test finds a file of this machine that is not in `folder`."""
+        """The path at which the test finds a file of this machine that is not in `directory`."""
         return Path(f"/proc/{self.pid}/root{path}")
 
     @contextmanager

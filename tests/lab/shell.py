@@ -82,14 +82,16 @@ class Shell:
         self.user_id = user_id
         self.variables = variables
         # The working directory.
-        self.folder = home
+        self.directory = home
         # Commands that come before each line, such as the activation of an environment.
         self.profile = ""
 
     def spawn(self, line, **options):
         """Returns the `Popen` of a line. Accepts the options of `Popen`."""
         command = [*self.interpreter, self.profile + line]
-        return self.machine.spawn(command, self.user_id, self.folder, env=self.variables, **options)
+        return self.machine.spawn(
+            command, self.user_id, self.directory, env=self.variables, **options
+        )
 
     def run(self, line):
         with self.spawn(line, stdout=PIPE, stderr=PIPE) as process:
@@ -169,7 +171,7 @@ class Shell:
     def write(self, files):
         """Writes files, relative to the working directory. Scripts become executable."""
         for name, text in files.items():
-            path = self.folder / name
+            path = self.directory / name
             path.parent.mkdir(parents=True, exist_ok=True)
             path.write_text(text)
             path.chmod(0o755 if text.startswith("#!") else 0o644)
@@ -191,13 +193,13 @@ class Person(Shell):
     def __init__(self, *arguments):
         super().__init__(*arguments)
         self.home.chmod(0o700)
-        self.folder = self.home / "my project"
-        self.folder.mkdir()
+        self.directory = self.home / "my project"
+        self.directory.mkdir()
 
     def install(self, *command):
         """Runs an installer outside of the machine, where it reaches the package registries."""
         require_root()
-        subprocess.run(command, check=True, cwd=self.folder, stdin=DEVNULL)
+        subprocess.run(command, check=True, cwd=self.directory, stdin=DEVNULL)
         self.give(self.home)
 
     def start_ui(self, arguments=""):
@@ -205,9 +207,9 @@ class Person(Shell):
         self.start("ui", f"zg -q ui {arguments}", "http://")
         return self.log("ui").split()[-1]
 
-    def stop_answering(self):
+    def stop_serving_files(self):
         """Ends the process that serves file requests, as if the computer was turned off."""
-        find = f"pgrep -u {self.user_id} -f 'answer --[f]oreground'"
+        find = f"pgrep -u {self.user_id} -f 'serve-files --[f]oreground'"
         self.run(f"kill -KILL $({find})")
         until("it has ended", lambda: self.run(find).code == 1)
 
@@ -229,12 +231,12 @@ class Person(Shell):
             return jobs
 
         until("no job is left", lambda: not cancel_jobs())
-        self.stop_answering()
+        self.stop_serving_files()
 
     def files(self):
         """The content and mode of each file in the project, without venvs and Python's caches."""
         found = {}
-        for directory, names, files in os.walk(self.folder):
+        for directory, names, files in os.walk(self.directory):
             names[:] = [
                 name
                 for name in names
@@ -245,15 +247,15 @@ class Person(Shell):
                 content = (
                     os.readlink(path) if path.is_symlink() else path.is_file() and path.read_bytes()
                 )
-                found[str(path.relative_to(self.folder))] = (content, path.lstat().st_mode)
+                found[str(path.relative_to(self.directory))] = (content, path.lstat().st_mode)
         return found
 
     def try_locally(self, command):
         """Runs a command in a copy of the project. Returns how it ended, and the files after it."""
-        self.ok(f"cd .. && mv '{self.folder}' original && cp -a original '{self.folder}'")
+        self.ok(f"cd .. && mv '{self.directory}' original && cp -a original '{self.directory}'")
         ended = self.run(command)
         files = self.files()
-        self.ok(f"cd .. && rm -rf '{self.folder}' && mv original '{self.folder}'")
+        self.ok(f"cd .. && rm -rf '{self.directory}' && mv original '{self.directory}'")
         return ended, files
 
     def compare(self, command, options="", code=0):

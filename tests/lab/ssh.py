@@ -77,7 +77,7 @@ class SshSite(AbstractContextManager):
         host = self._add_machine(f"h{number}", number, sees=[self.switch] * self.shares_home)
         self.hosts[host.name] = host
 
-        home = (self.switch if self.shares_home else host).folder / "ann"
+        home = (self.switch if self.shares_home else host).directory / "ann"
         variables = {"HOME": str(home), "USER": "ann", "PATH": host.path}
         host.owner = Shell(host, home, host.add_user("ann", home), variables)
         (home / ".ssh").mkdir(parents=True, exist_ok=True)

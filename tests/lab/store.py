@@ -20,9 +20,9 @@ class Store:
         remote = {"TYPE": "s3", "PROVIDER": "SeaweedFS", "ENDPOINT": self.endpoint}
         remote |= {"ACCESS_KEY_ID": KEY, "SECRET_ACCESS_KEY": SECRET}
         variables = {f"RCLONE_CONFIG_S3_{name}": value for name, value in remote.items()}
-        copy_tree(self.software, machine.folder / "software")
+        copy_tree(self.software, machine.directory / "software")
         self.shell = machine.shell("s3", **variables)
-        self.shell.variables["PATH"] = f"{machine.folder}/software/bin:/usr/bin:/bin"
+        self.shell.variables["PATH"] = f"{machine.directory}/software/bin:/usr/bin:/bin"
 
         credentials = [{"accessKey": KEY, "secretKey": SECRET}]
         user = {"name": "ann", "credentials": credentials, "actions": ["Admin"]}

@@ -102,8 +102,8 @@ def readme_block(word):
 
 
 def copy_project(reader):
-    shutil.copytree(REPOSITORY / "examples/first-project", reader.folder, dirs_exist_ok=True)
-    reader.give(reader.folder)
+    shutil.copytree(REPOSITORY / "examples/first-project", reader.directory, dirs_exist_ok=True)
+    reader.give(reader.directory)
 
 
 def follow(reader):

@@ -7,6 +7,6 @@ from no_sandbox import PersonWithoutSandbox
 
 @pytest.fixture
 def ann(ann, cluster, request):
-    if "namespaces" not in cluster.lacks:
+    if "namespaces" not in cluster.missing_capabilities:
         return ann
     return PersonWithoutSandbox(ann, request.node.originalname)

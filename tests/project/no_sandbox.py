@@ -85,9 +85,9 @@ class PersonWithoutSandbox(Person):
         assert remote.code == local.code == code, f"{command}\nlocal: {local}\nremote: {remote}"
         assert self.files() == local_files, command
 
-        lines = WORKERS_PATH.sub(str(self.folder), remote.error).splitlines(keepends=True)
+        lines = WORKERS_PATH.sub(str(self.directory), remote.error).splitlines(keepends=True)
         notes = [text for text in lines if text.startswith("zg: ")]
         assert "".join(text for text in lines if text not in notes) == local.error, command
-        assert WORKERS_PATH.sub(str(self.folder), remote.output) == local.output, command
+        assert WORKERS_PATH.sub(str(self.directory), remote.output) == local.output, command
         assert any(re.search(r"worker\d", note) and "sandbox" in note for note in notes), remote
         return local.output

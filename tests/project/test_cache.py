@@ -550,7 +550,7 @@ def test_a_result_that_was_made_from_a_checkpoint_is_not_reused(ann):
 
 
 @pytest.mark.ci
-def test_a_link_on_the_worker_counts_by_its_target(ann, cluster):
+def test_a_symlink_on_the_worker_counts_by_its_target(ann, cluster):
     for version in ["1", "2"]:
         for machine in cluster.workers:
             machine.root.ok(

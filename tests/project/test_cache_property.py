@@ -71,7 +71,7 @@ def change(choose, files):
 @pytest.mark.kinds("rootless", slow=["root", "no_overlay", "no_namespaces"])
 @pytest.mark.needs("git")
 def test_each_cached_run_equals_the_uncached_one(ann, cluster, steps):
-    files = FILES if cluster.lacks else FILES + OUTER_FILES
+    files = FILES if cluster.missing_capabilities else FILES + OUTER_FILES
     choose = random.Random(SEED)
     ann.write({**PROGRAMS, **{name: "A = 0\n" for name in files if name != "made"}})
     ann.ok("git init -q .; mkdir -p ../beside; zg allow ../beside")

@@ -70,10 +70,10 @@ def test_the_renamed_file_of_another_row_is_no_result(ann, large_rows):
 
 
 @pytest.mark.slow
-def test_the_cure_for_the_files_of_other_rows_works(ann, large_rows):
+def test_the_fix_for_the_files_of_other_rows_works(ann, large_rows):
     line = "--each-file 'd/*.bin' --shell 'cat d/*.bin | cksum'"
 
-    ann.fails(f"zg run {line}", f"--input '{ann.folder}/d'")
+    ann.fails(f"zg run {line}", f"--input '{ann.directory}/d'")
     ann.ok(f"zg run --input d {line}", ann.ok("cat d/*.bin | cksum") * 3)
 
 
@@ -105,7 +105,7 @@ def test_a_command_that_names_a_directory_outside_the_project_is_refused(cluster
     ann.write({"../data/deep/a": "1\n"})
 
     ann.fails("zg run --shell 'find ~/data -type f | wc -l'", f"{ann.home}/data", "--input")
-    if "namespaces" not in cluster.lacks:
+    if "namespaces" not in cluster.missing_capabilities:
         ann.ok("zg run --input ~/data --shell 'find ~/data -type f | wc -l'", "1\n")
 
 
@@ -160,7 +160,7 @@ def test_a_script_may_examine_what_is_copied(cluster, ann):
     ann.write({"../data/a": "1\n", "d/a": "2\n", "use.sh": script, "out.sh": "find ../data\n"})
 
     ann.ok("zg run -- sh use.sh", ann.ok("sh use.sh"))
-    if "namespaces" not in cluster.lacks:
+    if "namespaces" not in cluster.missing_capabilities:
         ann.ok("zg run --input ~/data -- sh out.sh", ann.ok("sh out.sh"))
 
 
@@ -186,7 +186,7 @@ def test_a_mention_of_a_walker_refuses_no_job(ann, line):
 
 
 @pytest.mark.slow
-def test_the_cure_for_a_refused_script_works(ann):
+def test_the_fix_for_a_refused_script_works(ann):
     ann.write({"../data/a": "1\n", "use.sh": "find ~/data 2> /dev/null || echo hidden\n"})
 
     ann.fails("zg run -- sh use.sh", f"zg allow --hide {ann.home}/data")
@@ -232,10 +232,10 @@ def test_a_script_with_the_path_of_the_home_fails(ann):
 
 @pytest.mark.own_cluster
 @pytest.mark.slow
-def test_the_cures_for_the_rest_of_the_home_work(cluster, ann):
+def test_the_fixes_for_the_rest_of_the_home_work(cluster, ann):
     ann.write({"../data/a": "1\n", "use.sh": "cat ~/data/a 2>/dev/null || echo default\n"})
 
-    if "namespaces" in cluster.lacks:
+    if "namespaces" in cluster.missing_capabilities:
         ann.fails("zg run -- sh use.sh", f"zg allow --shared {ann.home}/data")
         cluster.workers[0].root.ok(f"mkdir -p {ann.home}/data; echo 2 > {ann.home}/data/a")
         cluster.operator.ok(f"zg user set-unix-user ann ann:{ann.user_id}")
@@ -270,7 +270,7 @@ def test_a_chunk_that_misses_a_file_does_not_fail_the_next(ann):
 @pytest.mark.slow
 def test_the_home_has_its_names_the_project_and_the_settings_of_git(ann):
     ann.write({"../data/a": "1\n", "../.gitconfig": "[user]\nname = Ann\n", "file": "2\n"})
-    script = f"ls ~; cat ~/'{ann.folder.name}'/file; git config user.name; cat ~/absent; true\n"
+    script = f"ls ~; cat ~/'{ann.directory.name}'/file; git config user.name; cat ~/absent; true\n"
     ann.write({"look.sh": f"exec 2>/dev/null\n{script}"})
 
     ann.ok("zg run -- sh look.sh", ann.ok("sh look.sh"))
@@ -303,7 +303,7 @@ def test_large_rows_outside_the_project_have_their_neighbours(cluster, ann, larg
     ann.write({"notes.sh": "cat ../d/notes; true\n"})
     run = "zg run -k --each-file '../d/*.bin'"
 
-    if "namespaces" in cluster.lacks:
+    if "namespaces" in cluster.missing_capabilities:
         return ann.fails(f"{run} -- sh use.sh {{file}}", "sandbox")
 
     local = ann.ok("for file in ../d/*.bin; do sh use.sh $file; done")

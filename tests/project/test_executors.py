@@ -53,14 +53,14 @@ def laptop(programs, dev):
     """Shares its loopback with the cluster, which does not see its homes and its venv."""
     server = dev.operator.machine
     with Machine("laptop", programs, network_of=server, sees=[server]) as laptop:
-        make_venv(laptop.folder / "venv", *PYTEST, "joblib", "numpy")
+        make_venv(laptop.directory / "venv", *PYTEST, "joblib", "numpy")
         yield laptop
 
 
 @pytest.fixture(scope="module")
 def full_venv(laptop):
     require_packages("ipykernel", "snakemake")
-    return copy_venv(laptop.folder / "full-venv")
+    return copy_venv(laptop.directory / "full-venv")
 
 
 @pytest.fixture
@@ -71,9 +71,9 @@ def ann(request, dev, laptop):
     cache = f"/var/tmp/cache-of-{user}"
     ann = laptop.shell(f"{next(home_numbers)}/ann", user, Person, XDG_CACHE_HOME=cache)
     ann.variables["PYTHONDONTWRITEBYTECODE"] = "1"
-    ann.activate(laptop.folder / "venv")
-    shutil.copytree(PROGRAMS, ann.folder, dirs_exist_ok=True)
-    ann.give(ann.folder)
+    ann.activate(laptop.directory / "venv")
+    shutil.copytree(PROGRAMS, ann.directory, dirs_exist_ok=True)
+    ann.give(ann.directory)
 
     with dev.login("ann", ann).session(dev.operator):
         yield ann
@@ -104,7 +104,7 @@ def test_the_tests_of_cpython_pass(ann):
         pytest.skip("needs the test suite of CPython")
 
     # Some of them allow only 5 s for a first result, and each executor scans the venv.
-    ann.activate(make_venv(ann.machine.folder / "small-venv"))
+    ann.activate(make_venv(ann.machine.directory / "small-venv"))
     ann.notes("python cpython.py", "Ran 25 tests", "OK")
 
 
@@ -144,7 +144,9 @@ def test_results_from_the_worker_of_another_account_are_not_trusted(programs):
     with Machine("market", programs) as machine:
         dev = DevCluster(machine, "--workers 1 --cpus 1")
         ann, bob = (
-            dev.login(name, machine.shell(name, kind=Person, XDG_RUNTIME_DIR=str(machine.folder)))
+            dev.login(
+                name, machine.shell(name, kind=Person, XDG_RUNTIME_DIR=str(machine.directory))
+            )
             for name in ("ann", "bob")
         )
         for name, person in [("ann", ann), ("bob", bob)]:
@@ -156,7 +158,7 @@ def test_results_from_the_worker_of_another_account_are_not_trusted(programs):
         ann.ok("zg project add primes; zg project fund primes '50 ZIG' --pay '1 ZIG/cpu-hour'")
         bob.ok("zg node offer bob-pc --to ann/primes --price '1 ZIG/cpu-hour'")
         ann.ok("zg project admit primes bob/bob-pc --cpus 1")
-        ann.activate(make_venv(machine.folder / "venv"))
+        ann.activate(make_venv(machine.directory / "venv"))
         ann.write({"work/a.py": UNPICKLER})
 
         ann.fails(
@@ -189,7 +191,9 @@ def test_a_worker_that_has_left_is_trusted_only_if_no_seller_could_run_the_job(p
     with Machine("left", programs) as machine:
         dev = DevCluster(machine, "--workers 1 --cpus 1")
         ann, bob = (
-            dev.login(name, machine.shell(name, kind=Person, XDG_RUNTIME_DIR=str(machine.folder)))
+            dev.login(
+                name, machine.shell(name, kind=Person, XDG_RUNTIME_DIR=str(machine.directory))
+            )
             for name in ("ann", "bob")
         )
         workers = []
@@ -211,7 +215,7 @@ def test_a_worker_that_has_left_is_trusted_only_if_no_seller_could_run_the_job(p
             worker.terminate()
         until("they have left", lambda: "-pc" not in ann.ok("zg node list"))
 
-        ann.activate(make_venv(machine.folder / "venv"))
+        ann.activate(make_venv(machine.directory / "venv"))
         ann.write({"check.py": CHECKER})
         ann.ok(f"python check.py {own}")
         ann.fails(f"python check.py {bought}", "which has left", "They are not unpickled")
@@ -230,7 +234,7 @@ with Executor(2, python="python3") as executor:
 def test_equal_bytes_leave_the_laptop_once(start_cluster):
     cluster = start_cluster(workers=1, delay=0.02)
     ann = cluster.login("ann")
-    ann.activate(make_venv(cluster.laptop.folder / "venv"))
+    ann.activate(make_venv(cluster.laptop.directory / "venv"))
     ann.write({"share.py": SHARER})
 
     with cluster.laptop.link.measure() as traffic:
@@ -248,10 +252,10 @@ with Executor(2, python="python3") as executor:
 
 
 @pytest.mark.slow
-def test_calls_go_on_after_an_outage_of_the_only_server(start_cluster):
+def test_calls_continue_after_an_outage_of_the_only_server(start_cluster):
     cluster = start_cluster(workers=1)
     ann = cluster.login("ann")
-    ann.activate(make_venv(cluster.laptop.folder / "venv"))
+    ann.activate(make_venv(cluster.laptop.directory / "venv"))
     ann.write({"wait.py": PATIENT})
     program = ann.start("wait", "python wait.py", "result")
 
@@ -277,7 +281,7 @@ with Executor(1, python="python3", idle_timeout=0.5) as executor:
 def test_an_executor_warns_while_it_cannot_ask_for_a_process(start_cluster):
     cluster = start_cluster(workers=1)
     ann = cluster.login("ann")
-    ann.activate(make_venv(cluster.laptop.folder / "venv"))
+    ann.activate(make_venv(cluster.laptop.directory / "venv"))
     ann.write({"late.py": LATECOMER})
     program = ann.start("late", "python late.py", "idle")
 
@@ -298,10 +302,10 @@ with Executor(python="python3") as executor:
 
 
 @pytest.mark.slow
-def test_a_process_makes_room_for_another_account_after_a_minute(start_cluster):
+def test_a_process_yields_to_another_account_after_a_minute(start_cluster):
     cluster = start_cluster(workers=1, cpus=1)
     ann, bob = cluster.login("ann"), cluster.login("bob")
-    ann.activate(make_venv(cluster.laptop.folder / "venv"))
+    ann.activate(make_venv(cluster.laptop.directory / "venv"))
     ann.write({"hog.py": HOG})
     ann.start("hog", "python hog.py", "result")
 
@@ -316,9 +320,9 @@ def test_a_process_makes_room_for_another_account_after_a_minute(start_cluster):
 def test_zg_dev_is_found_without_a_login(dev):
     machine = dev.operator.machine
     owner = machine.shell(
-        "owner", kind=Person, HOME="/nowhere", XDG_RUNTIME_DIR=str(machine.folder)
+        "owner", kind=Person, HOME="/nowhere", XDG_RUNTIME_DIR=str(machine.directory)
     )
-    owner.activate(make_venv(machine.folder / "venv"))
+    owner.activate(make_venv(machine.directory / "venv"))
     owner.write(READER)
 
     assert owner.ok("python a.py") == "x\n"
@@ -372,12 +376,12 @@ def test_snakemake_takes_the_project_along(ann, full_venv):
 @pytest.mark.slow
 def test_ctrl_c_in_snakemake_cancels_a_job_that_was_just_accepted(ann, full_venv):
     ann.activate(full_venv)
-    # `zg answer` follows each accepted job. A terminal signals the whole process group.
+    # `zg serve-files` follows each accepted job. A terminal signals the whole process group.
     zg = ann.ok("command -v zg").strip()
     ann.write(
         {
             "Snakefile": "rule slow:\n  output: 'never'\n  shell: 'sleep 1000'\n",
-            "bin/zg": f'#!/bin/sh\ncase $* in *" answer"*) kill -INT 0; esac\nexec {zg} "$@"\n',
+            "bin/zg": f'#!/bin/sh\ncase $* in *serve-files*) kill -INT 0; esac\nexec {zg} "$@"\n',
         }
     )
 
@@ -393,7 +397,7 @@ def test_calls_run_without_a_sandbox_after_a_warning(programs):
         dev = DevCluster(machine, "--workers 1")
         dev.configure("worker1", "sandbox = false")
         person = dev.operator
-        person.activate(make_venv(machine.folder / "venv"))
+        person.activate(make_venv(machine.directory / "venv"))
         person.write(READER)
 
         assert person.notes("python a.py", "without a sandbox", "zg doctor") == "x\n"

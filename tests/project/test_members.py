@@ -108,13 +108,13 @@ def test_a_program_that_misses_a_change_after_a_barrier_fails(ann, case):
 
 
 @pytest.mark.slow
-def test_an_old_copy_outside_the_folder_counts_too(cluster, ann):
+def test_an_old_copy_outside_the_project_counts_too(cluster, ann):
     ann.write({"../settings/file": "old\n"})
     script = "set -e; echo new > ../settings/file; zg on 1 cat ../settings/file"
     ended = run(ann, script, "--input ../settings")
     assert ended.code != 0, ended
     # A worker that makes copies lets no program change it.
-    if not cluster.lacks:
+    if not cluster.missing_capabilities:
         assert f"has opened the old '{ann.home}/settings/file'" in ended.error
 
 

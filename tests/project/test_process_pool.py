@@ -31,7 +31,7 @@ def test_one_line_is_changed(ann, name):
     ann.activate(make_venv(ann.home / "venv", *packages))
     ann.variables["PYTHONDONTWRITEBYTECODE"] = "1"
 
-    shutil.copytree(PROGRAMS, ann.folder / "changed")
+    shutil.copytree(PROGRAMS, ann.directory / "changed")
     ann.write(
         {
             "helper.py": "STEP = 1\ndef f(x): return x + STEP\n",
@@ -40,7 +40,7 @@ def test_one_line_is_changed(ann, name):
             "../lib/far.py": "K = 7\n",
         }
     )
-    program = ann.folder / "changed" / name
+    program = ann.directory / "changed" / name
     command = (
         f"python changed/{name} 2>&1 | grep -v '^zg: '; cat out/* 2> /dev/null; rm -rf out; ls -A"
     )

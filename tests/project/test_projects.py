@@ -203,7 +203,7 @@ def test_a_library_of_r_in_the_home(cluster, ann):
     library = "Rscript -e 'cat(path.expand(Sys.getenv(\"R_LIBS_USER\")))'"
     ann.ok(f'mkdir -p "$({library})" && R CMD INSTALL --no-docs --no-test-load ../mine')
 
-    if cluster.lacks:
+    if cluster.missing_capabilities:
         ann.fails("zg run -- Rscript -e 'mine::f()'", "worker")
     else:
         assert "42" in ann.compare("Rscript -e 'mine::f()'")
@@ -292,7 +292,7 @@ def test_no_command_has_to_name_its_files(ann):
 def test_a_worker_that_cannot_mount_takes_only_whole_projects(cluster, ann):
     ann.write({"small": "s\n", "../data/a": "a\n", ".env": "A=1"})
     ann.ok("mkdir large; truncate -s 300M large/data; zg allow ~/data")
-    if not {"fuse", "overlay", "namespaces"} & set(cluster.lacks):
+    if not {"fuse", "overlay", "namespaces"} & set(cluster.missing_capabilities):
         ann.ok("zg run --shell 'cat s* ~/d*/a'", "s\na\n")
         return
 
@@ -314,7 +314,7 @@ def test_a_file_that_is_saved_in_the_home_is_never_lost(cluster, ann):
     ann.ok(f"cat got/.zg/root{ann.home}/model", "m\n")
 
     # Java asks the user database for the home.
-    if "namespaces" not in cluster.lacks:
+    if "namespaces" not in cluster.missing_capabilities:
         ann.write({"save.sh": 'echo j > "$(getent passwd $(id -u) | cut -d: -f6)/java"\n'})
         ann.ok("zg run --get got -- sh save.sh")
         ann.ok(f"cat got/.zg/root{ann.home}/java", "j\n")
@@ -323,11 +323,11 @@ def test_a_file_that_is_saved_in_the_home_is_never_lost(cluster, ann):
 @pytest.mark.kinds(
     "rootless", ci=["no_namespaces"], slow=["root", "no_fuse", "no_overlay", "container"]
 )
-def test_an_absolute_link_into_the_project_never_dangles(cluster, ann):
+def test_an_absolute_symlink_into_the_project_never_dangles(cluster, ann):
     ann.write({"d/a": "1\n"})
     ann.ok('ln -s "$PWD/d" data')
 
-    if "namespaces" in cluster.lacks:
+    if "namespaces" in cluster.missing_capabilities:
         ann.fails("zg run -- ls", "data names", "sandbox")
     else:
         ann.compare("sh -c 'cat da*/*'")

@@ -115,7 +115,7 @@ def make_venv(ann, *packages):
 
 
 def add_our_package(ann):
-    copy_tree(REPOSITORY / "python/src", next(ann.folder.glob(".venv/lib/*/site-packages")))
+    copy_tree(REPOSITORY / "python/src", next(ann.directory.glob(".venv/lib/*/site-packages")))
 
 
 def compare(ann, command, wanted):

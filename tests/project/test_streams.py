@@ -175,7 +175,7 @@ def test_a_debugger_and_an_editor_work_in_a_terminal(ann, tmux):
 
 @pytest.mark.ci
 @pytest.mark.needs("tmux")
-def test_a_shell_has_the_view_and_ends_with_its_terminal(ann, tmux):
+def test_a_shell_has_the_workspace_and_ends_with_its_terminal(ann, tmux):
     ann.write({"data": "hello\n"})
 
     tmux.type("zg shell", "(zg)")
@@ -191,7 +191,7 @@ def test_a_shell_has_the_view_and_ends_with_its_terminal(ann, tmux):
     until("the job has ended", lambda: not ann.json("job list", "jobs"))
 
 
-def test_a_shell_in_a_failed_chunk_has_its_inputs_variables_and_remains(ann):
+def test_a_shell_in_a_failed_chunk_has_its_inputs_variables_and_partial_outputs(ann):
     ann.write({"script.sh": "echo left $ZG_CHUNK > trace; exit 1\n"})
     ann.fails("RATE=5 zg run --array 1-3 -- sh script.sh")
     job = ann.json("job info last", "job")["number"]

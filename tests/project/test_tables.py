@@ -106,7 +106,7 @@ def test_each_chunk_gets_the_files_of_its_row(ann):
     ann.ok("sed -i s/rev/cat/ convert.sh")
     ann.ok(convert)
     assert all(
-        (ann.folder / "clips" / name).with_suffix(".mp4").read_text() == name for name in names
+        (ann.directory / "clips" / name).with_suffix(".mp4").read_text() == name for name in names
     )
 
     ann.fails(
@@ -152,7 +152,7 @@ def test_mistakes_with_columns_are_named(ann):
     )
 
 
-def test_fix_the_script_and_go_on(ann):
+def test_fix_the_script_and_continue(ann):
     ann.write(
         {
             "work.sh": (

@@ -18,8 +18,8 @@ MB = 1_000_000
 
 @pytest.fixture
 def first_project(ann):
-    shutil.copytree(REPOSITORY / "examples/first-project", ann.folder, dirs_exist_ok=True)
-    ann.give(ann.folder)
+    shutil.copytree(REPOSITORY / "examples/first-project", ann.directory, dirs_exist_ok=True)
+    ann.give(ann.directory)
 
 
 def worker_info(cluster):
@@ -27,17 +27,17 @@ def worker_info(cluster):
     return cluster.operator.json(f"node info {worker['id']}", "node")["machine"]
 
 
-def lacks(cluster):
+def missing_capabilities(cluster):
     """The first worker's missing capabilities, among those that depend on its kind."""
-    reported = {lack["ability"] for lack in worker_info(cluster)["lacks"]}
+    reported = {missing["capability"] for missing in worker_info(cluster)["missing_capabilities"]}
     return reported & {"sandbox", "mount", "overlay"}
 
 
-def files_below(folder):
+def files_below(directory):
     """The content and mode of each file, and the target of each symlink."""
     found = {}
-    for path in folder.rglob("*"):
-        name = str(path.relative_to(folder))
+    for path in directory.rglob("*"):
+        name = str(path.relative_to(directory))
         if path.is_symlink():
             found[name] = os.readlink(path)
         elif path.is_file():
@@ -46,11 +46,13 @@ def files_below(folder):
 
 
 @pytest.mark.kinds("rootless", ci=["root", *COPYING])
-def test_a_worker_loses_only_the_abilities_that_it_is_denied(cluster):
-    if "namespaces" in cluster.lacks:
-        assert {"sandbox", "mount"} <= lacks(cluster)
+def test_a_worker_loses_only_the_capabilities_that_it_is_denied(cluster):
+    if "namespaces" in cluster.missing_capabilities:
+        assert {"sandbox", "mount"} <= missing_capabilities(cluster)
     else:
-        assert lacks(cluster) == {{"fuse": "mount"}.get(lack, lack) for lack in cluster.lacks}
+        assert missing_capabilities(cluster) == {
+            {"fuse": "mount"}.get(missing, missing) for missing in cluster.missing_capabilities
+        }
 
 
 @pytest.mark.kinds(
@@ -63,7 +65,7 @@ def test_only_a_run_without_a_sandbox_gets_a_note(cluster, ann):
     notes = ann.succeeds(f"zg {line}").error
     explanation = ann.ok("zg job explain last")
 
-    expected = 1 if "namespaces" in cluster.lacks else 0
+    expected = 1 if "namespaces" in cluster.missing_capabilities else 0
     for text in [notes, explanation]:
         about_sandbox = [line for line in text.splitlines() if "sandbox" in line]
         assert len(about_sandbox) == expected, text
@@ -99,12 +101,12 @@ def test_chunks_that_run_at_once_do_not_share_their_files(ann):
 def test_each_chunk_gets_pristine_inputs_and_returns_only_its_own_changes(ann):
     ann.write({"a": "the first file\n", "dir/b": "the other file\n", "other/b": "a third\n"})
     ann.ok("ln -s a link; mkdir empty")
-    shutil.copy(change.__file__, ann.folder)
-    ann.give(ann.folder)
+    shutil.copy(change.__file__, ann.directory)
+    ann.give(ann.directory)
     command = "python3 -IS change.py"
     names = [function.__name__ for function in change.CHANGES]
 
-    pristine = files_below(ann.folder)
+    pristine = files_below(ann.directory)
     expected = {}
     for name in names:
         ann.ok(f"cp -a . ../{name} && cd ../{name} && {command} {name}")
@@ -144,7 +146,7 @@ def test_a_chunk_with_its_own_file_changes_no_file_of_another(ann):
 @pytest.mark.kinds(
     "rootless", ci=["root", "no_namespaces"], slow=["no_fuse", "no_overlay", "container"]
 )
-def test_a_venv_in_the_folder_runs_its_own_packages(ann):
+def test_a_venv_in_the_project_runs_its_own_packages(ann):
     ann.ok("python3 -m venv --without-pip .venv")
     ann.ok("cd .venv/lib/*/site-packages && echo 'print(42)' > answer.py")
     ann.write({"job.py": "import answer\n"})
@@ -155,11 +157,11 @@ def test_a_venv_in_the_folder_runs_its_own_packages(ann):
 
 
 @pytest.mark.slow
-def test_a_script_with_the_path_of_its_folder_never_misses_the_files(cluster, ann):
-    script = f"import glob\nprint(len(glob.glob('{ann.folder}/data/*')))\n"
+def test_a_script_with_the_path_of_its_project_never_misses_the_files(cluster, ann):
+    script = f"import glob\nprint(len(glob.glob('{ann.directory}/data/*')))\n"
     ann.write({"data/a": "", "count.py": script})
 
-    if "namespaces" in cluster.lacks:
+    if "namespaces" in cluster.missing_capabilities:
         ann.fails("zg run -- python3 count.py", "count.py names", "sandbox")
     else:
         assert ann.compare("python3 count.py") == "1\n"
@@ -172,11 +174,11 @@ def test_an_editable_package_and_the_tools_of_a_venv_are_the_chunks_own(cluster,
     ann.write({"src/answer.py": "print(2)\n", "job.py": "import answer\n"})
     ann.ok("python3 -m venv --without-pip .venv")
     ann.ok('cd .venv/lib/*/site-packages && echo "$OLDPWD/src" > editable.pth')
-    ann.write({".venv/bin/tool": f"#!/bin/sh\nexec '{ann.folder}/.venv/bin/python' job.py\n"})
+    ann.write({".venv/bin/tool": f"#!/bin/sh\nexec '{ann.directory}/.venv/bin/python' job.py\n"})
     ann.profile = ". .venv/bin/activate; "
 
     # The worker has another version of the project.
-    source = f"'{ann.folder}/src'"
+    source = f"'{ann.directory}/src'"
     cluster.workers[0].root.ok(f"mkdir -p {source} && echo 'print(1)' > {source}/answer.py")
 
     assert ann.compare("tool", "--node worker1") == "2\n"
@@ -191,7 +193,7 @@ def test_a_path_in_an_earlier_result_never_leads_into_another_chunk(cluster, ann
 
     build = 'cd "$(cat configured)" && echo {n} > data && sleep 1 && cat data'
     line = f"{run} -k --param n=1-2 --shell '{build}'"
-    if "namespaces" in cluster.lacks:
+    if "namespaces" in cluster.missing_capabilities:
         ann.fails(line, "2 of 2 chunks")
     else:
         ann.ok(line, "1\n2\n")
@@ -199,7 +201,7 @@ def test_a_path_in_an_earlier_result_never_leads_into_another_chunk(cluster, ann
 
 @pytest.mark.ci
 @pytest.mark.kinds("no_namespaces")
-def test_a_file_beside_the_folder_is_not_lost_in_the_slot(ann):
+def test_a_file_beside_the_project_is_not_lost_in_the_slot(ann):
     ann.write({"save.sh": "echo result > ../result\n"})
 
     ann.fails("zg run -- sh save.sh", "../result")
@@ -207,8 +209,8 @@ def test_a_file_beside_the_folder_is_not_lost_in_the_slot(ann):
 
 @pytest.mark.slow
 @pytest.mark.kinds("no_namespaces")
-def test_standard_input_with_the_path_of_the_folder_is_refused(ann):
-    ann.write({"data": "", "../list": f"{ann.folder}/data\n"})
+def test_standard_input_with_the_path_of_the_project_is_refused(ann):
+    ann.write({"data": "", "../list": f"{ann.directory}/data\n"})
 
     ann.fails("zg run --input . --stdin ../list -- cat", "standard input", "sandbox")
 
@@ -219,7 +221,9 @@ def test_an_adapted_venv_is_no_result_where_stamps_prove_nothing(start_cluster):
     machine = cluster.add_machine("worker1")
     machine.root.ok("for dir in /var/tmp /tmp /var/lib; do mount -t tmpfs none $dir; done")
     cluster.join(machine, "--dir /var/lib/worker")
-    assert "local_disk" in {lack["ability"] for lack in worker_info(cluster)["lacks"]}
+    assert "local_disk" in {
+        missing["capability"] for missing in worker_info(cluster)["missing_capabilities"]
+    }
 
     ann = cluster.login("ann")
     ann.write({"job.py": "print(1)\n"})
@@ -276,7 +280,7 @@ def test_no_chunk_finishes_with_an_input_that_another_has_changed(cluster, ann):
     ended = ann.run(f"{run} --array 1-4 --shell '{read}; [ $ZG_CHUNK = 2 ] || exit 0; {write}'")
 
     assert ended.code != 0, ended
-    if "namespaces" in cluster.lacks:
+    if "namespaces" in cluster.missing_capabilities:
         assert "3 of 4 chunks" in ended.error and "ZG_INPUT_DIR" in ended.error, ended
     else:
         assert "1 of 4 chunks" in ended.error and ended.output == "pristine\n" * 8, ended
@@ -289,7 +293,7 @@ def test_a_program_has_no_capabilities_unless_it_is_root(cluster, ann):
     command = "grep -hE '^Cap(Inh|Prm|Eff|Amb)' data /proc/self/status | cut -f 2"
 
     # Without a sandbox, a program has the user of the worker.
-    if "namespaces" in cluster.lacks and not cluster.rootless:
+    if "namespaces" in cluster.missing_capabilities and not cluster.rootless:
         ann.ok("zg run -- id -u", "0\n")
     else:
         ann.ok(f"zg run -- {command}", "0000000000000000\n" * 4)
@@ -352,9 +356,13 @@ def test_a_run_with_no_sandbox_has_real_files_and_setuid_programs(start_cluster,
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("lacks", [["pidfd"], ["pidfd", "namespaces"]], ids="+".join)
-def test_a_program_below_a_shell_gets_sigterm_without_pidfd_open(start_cluster, lacks):
-    ann = start_cluster(workers=1, rootless=True, lacks=lacks).login("ann")
+@pytest.mark.parametrize("missing_capabilities", [["pidfd"], ["pidfd", "namespaces"]], ids="+".join)
+def test_a_program_below_a_shell_gets_sigterm_without_pidfd_open(
+    start_cluster, missing_capabilities
+):
+    ann = start_cluster(workers=1, rootless=True, missing_capabilities=missing_capabilities).login(
+        "ann"
+    )
     ann.write({"save.sh": "trap 'echo saved; exit' TERM\nsleep 100 & wait\n"})
 
     ended = ann.run("zg run --time-limit 2s --grace 10s --shell 'sh save.sh; true'")
@@ -365,10 +373,10 @@ def test_a_program_below_a_shell_gets_sigterm_without_pidfd_open(start_cluster, 
 # On this disk, the worker allows 50 MiB for copies. Without FUSE, it needs one more for the job.
 @pytest.mark.slow
 @pytest.mark.needs("mkfs.ext4")
-@pytest.mark.parametrize("lack, mebibytes", [("overlay", 32), ("namespaces", 20)])
-def test_only_as_many_chunks_run_as_copies_fit_the_disk(start_cluster, lack, mebibytes):
+@pytest.mark.parametrize("missing, mebibytes", [("overlay", 32), ("namespaces", 20)])
+def test_only_as_many_chunks_run_as_copies_fit_the_disk(start_cluster, missing, mebibytes):
     require_root()
-    cluster = start_cluster(workers=0, rootless=True, lacks=[lack])
+    cluster = start_cluster(workers=0, rootless=True, missing_capabilities=[missing])
     machine = cluster.add_machine("worker1")
     machine.root.ok(
         "truncate -s 200M disk && mkfs.ext4 -q -m 0 disk && mkdir /var/lib/small && "
@@ -398,7 +406,7 @@ def test_a_users_worker_fetches_little_of_a_large_venv(start_cluster):
         "head -c 40M /dev/urandom | split -b 1M - large/library; "
         "head -c 10M /dev/urandom | split -b 10K -a 3 - large/module"
     )
-    ann.activate(ann.folder / ".venv")
+    ann.activate(ann.directory / ".venv")
 
     with cluster.workers[0].link.measure() as traffic:
         ann.ok("zg run -- python job.py", ann.ok("python job.py"))
@@ -416,7 +424,7 @@ def test_a_users_worker_has_its_mount_again_after_a_restart_and_a_crash(start_cl
     def check_mount(word):
         ann.write({"data": word})
         ann.ok("zg run -- cat data", word)
-        assert lacks(cluster) == set()
+        assert missing_capabilities(cluster) == set()
         machine.owner.ok(f"ls {worker_info(cluster)['mount']}/job")
 
     check_mount("started")
@@ -435,7 +443,7 @@ def test_a_users_worker_has_its_mount_again_after_a_restart_and_a_crash(start_cl
     "rootless", ci=["root", "no_namespaces"], slow=["no_fuse", "no_overlay", "container"]
 )
 def test_a_program_reads_its_memory_limit_and_cannot_change_it(ann, cluster):
-    if "namespaces" in cluster.lacks:
+    if "namespaces" in cluster.missing_capabilities:
         ann.ok("zg run --mem 100MiB -- sh -c 'ulimit -Hm'", "102400\n")
         return
 
@@ -470,9 +478,9 @@ print(used())
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("lacks", [(), ("cgroups",)])
-def test_a_program_reads_its_own_usage_beside_its_limit(start_cluster, lacks):
-    ann = start_cluster(workers=1, lacks=lacks).login("ann")
+@pytest.mark.parametrize("missing_capabilities", [(), ("cgroups",)])
+def test_a_program_reads_its_own_usage_beside_its_limit(start_cluster, missing_capabilities):
+    ann = start_cluster(workers=1, missing_capabilities=missing_capabilities).login("ann")
     ann.write({"usage.py": READS_USAGE})
     for option in ["--mem 300MiB", ""]:
         ann.ok(f"zg run {option} -- /usr/bin/python3 usage.py", "1\n")

@@ -23,8 +23,8 @@ def ann(programs):
         ann = dev.login("ann", machine.shell("home", "ann"))
         dev.operator.ok(f"zg user set-unix-user ann ann:{ann.user_id}")
 
-        copy_tree(Path(__file__).parent, machine.folder / "tools")
-        ann.activate(copy_venv(machine.folder / "venv"))
+        copy_tree(Path(__file__).parent, machine.directory / "tools")
+        ann.activate(copy_venv(machine.directory / "venv"))
         machine.root.ok("zg slurm /usr/local/bin")
         ann.variables |= {"ZG_URL": dev.url, "ZG_TOKEN": ann.ok("zg token new").strip()}
         yield ann

@@ -204,14 +204,14 @@ fn error_codes() {
 #[test]
 fn variables() {
     let mut text = String::new();
-    for (heading, variables) in wire::variables::GROUPS {
+    for (heading, variables) in wire::environment_variables::GROUPS {
         let _ = writeln!(text, "## {heading}\n\n| name | value |\n|---|---|");
         variables
             .iter()
             .for_each(|(name, meaning)| text += &format!("| `{name}` | {meaning} |\n"));
         text += "\n";
     }
-    hold_equal("variables", "Variables", &text);
+    hold_equal("environment-variables", "Variables", &text);
 
     let sources = [
         "crates",
@@ -238,11 +238,11 @@ fn variables() {
     let found = String::from_utf8_lossy(&found.stdout);
     let used: BTreeSet<&str> = found
         .lines()
-        .filter(|line| !line.starts_with("wire/src/variables.rs:"))
+        .filter(|line| !line.starts_with("wire/src/environment_variables.rs:"))
         .filter_map(|line| Some(line.split_once('"')?.1))
         .filter(|name| !name.contains("_TEST_"))
         .collect();
-    let listed = wire::variables::GROUPS
+    let listed = wire::environment_variables::GROUPS
         .iter()
         .flat_map(|(_, variables)| *variables);
     let listed = listed
@@ -251,6 +251,6 @@ fn variables() {
     assert_eq!(
         listed.collect::<BTreeSet<&str>>(),
         used,
-        "wire/src/variables.rs lists other variables than the code has"
+        "wire/src/environment_variables.rs lists other variables than the code has"
     );
 }

@@ -5,7 +5,7 @@ use std::process::{Command, Output};
 use std::sync::OnceLock;
 
 /// The commands that only programs run, and that no help lists.
-pub const UNLISTED: [&str; 3] = ["answer", "executor", "up-agent"];
+pub const UNLISTED: [&str; 3] = ["serve-files", "executor", "up-agent"];
 
 /// A command line whose words are separated by spaces.
 pub fn command(line: &str) -> Command {

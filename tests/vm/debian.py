@@ -144,8 +144,8 @@ class Debian(Host):
         require_root()
         system = installed_system(REPOSITORY / "target/vm")
         super().__init__("debian")
-        self.key = self.folder / "key"
-        self.disk = self.folder / "disk"
+        self.key = self.directory / "key"
+        self.disk = self.directory / "disk"
         (self.kernel,) = system.glob("boot/vmlinuz-*")
 
         try:
@@ -175,7 +175,7 @@ class Debian(Host):
             "-append": KERNEL_ARGUMENTS,
         }
         arguments = [word for option in options.items() for word in option]
-        self.qemu = self.spawn(["qemu-system-x86_64", *arguments], 0, self.folder)
+        self.qemu = self.spawn(["qemu-system-x86_64", *arguments], 0, self.directory)
 
         def answers():
             assert self.qemu.poll() is None, "QEMU has ended: see the standard error"
@@ -203,18 +203,18 @@ class Session(Shell):
     start_timeout = TIMEOUT
 
     def __init__(self, machine, user):
-        super().__init__(machine, machine.folder / user, user_id=None, variables={})
+        super().__init__(machine, machine.directory / user, user_id=None, variables={})
         self.user = user
 
-        control = machine.folder / f"ssh-{len(machine.processes)}"
+        control = machine.directory / f"ssh-{len(machine.processes)}"
         self._ssh = machine.ssh(user, f"ControlPath={control}")
         login = machine.ssh(user, f"ControlPath={control}", "ControlMaster=yes", "SessionType=none")
-        self._connection = machine.spawn(login, 0, machine.folder)
+        self._connection = machine.spawn(login, 0, machine.directory)
         until(f"{user} is logged in", control.exists, TIMEOUT)
 
     def spawn(self, line, **options):
         command = shlex.join([*self.interpreter, self.profile + line])
-        return self.machine.spawn([*self._ssh, command], 0, self.machine.folder, **options)
+        return self.machine.spawn([*self._ssh, command], 0, self.machine.directory, **options)
 
     def log_out(self):
         self._connection.terminate()

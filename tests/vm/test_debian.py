@@ -83,8 +83,8 @@ def first_worker(session):
     return session.json(f"node info {worker['id']}", "node")["machine"]
 
 
-def lacks(worker):
-    return {lack["ability"] for lack in worker["lacks"]}
+def missing_capabilities(worker):
+    return {missing["capability"] for missing in worker["missing_capabilities"]}
 
 
 def check_first_project(session):
@@ -130,7 +130,7 @@ def check_survives_logout(ann):
     check_first_project(root)
 
 
-def test_roots_worker_has_every_ability(debian):
+def test_roots_worker_has_every_capability(debian):
     root = debian.root
     root.ok("stat --file-system --format %T /sys/fs/cgroup", "cgroup2fs\n")
     start_server(root)
@@ -138,18 +138,18 @@ def test_roots_worker_has_every_ability(debian):
 
     check_first_project(root)
     check_memory_limit(root)
-    assert lacks(first_worker(root)) == set()
+    assert missing_capabilities(first_worker(root)) == set()
     root.ok("zg doctor")
 
 
-def test_zg_dev_over_ssh_has_every_ability(log_in):
+def test_zg_dev_over_ssh_has_every_capability(log_in):
     ann = log_in()
     ann.start("dev", "zg dev", "zg ui")
 
     check_first_project(ann)
     check_memory_limit(ann)
     worker = first_worker(ann)
-    assert lacks(worker) == set()
+    assert missing_capabilities(worker) == set()
     ann.ok(f"ls {worker['mount']}/job")
     ann.ok("zg doctor")
 
@@ -168,7 +168,7 @@ def test_server_and_worker_run_with_a_home_on_nfs(debian, log_in):
 
     check_first_project(ann)
     worker = first_worker(ann)
-    assert lacks(worker) == set()
+    assert missing_capabilities(worker) == set()
     ann.ok(f"findmnt --noheadings --output fstype --target {worker['scratch']}", "ext4\n")
     ann.ok("zg doctor")
 
@@ -183,7 +183,7 @@ def test_results_are_right_where_apparmor_denies_mounts(debian, log_in):
     ann.start("dev", f"{restricted} zg dev", "zg ui")
 
     notes = check_first_project(ann)
-    assert "sandbox" in lacks(first_worker(ann))
+    assert "sandbox" in missing_capabilities(first_worker(ann))
     assert "sandbox" in notes and any(worker["name"] in notes for worker in ann.nodes("worker"))
 
 
@@ -197,7 +197,7 @@ def test_results_are_right_in_a_plain_podman_container(debian):
         root.start("podman", f"{podman} empty zg join - --name boxed < worker.invitation", "ready:")
 
         notes = check_first_project(root)
-        assert {"sandbox", "mount"} <= lacks(first_worker(root))
+        assert {"sandbox", "mount"} <= missing_capabilities(first_worker(root))
         assert "boxed" in notes and "sandbox" in notes
     finally:
         root.run("podman rm --force --time 0 worker")
@@ -255,7 +255,7 @@ def test_zg_up_installs_units_that_survive_a_power_cut_and_leaves_nothing(debian
     assert "server and worker up" in ann.ok("zg up localhost")
     units = "systemctl --user list-units --all --plain --no-legend 'ziggurat-*'"
     assert ann.ok(units).count(" running ") == 2
-    assert lacks(first_worker(ann)) == set()
+    assert missing_capabilities(first_worker(ann)) == set()
     ann.ok("zg submit --no-input --name before --hold -- echo kept && sync")
 
     debian.cut_power()

@@ -150,7 +150,7 @@ pub enum AccessChange {
         node: NodeId,
         /// True for an ephemeral worker, whose key is dropped when it leaves or has been silent for
         /// a long time.
-        is_guest: bool,
+        is_ephemeral: bool,
     },
     /// Removes an account and cancels its jobs. Unless another account inherits its files, only
     /// operators can use them.
@@ -206,7 +206,7 @@ pub enum AccessChange {
     NoteBackup,
     /// Ends a dashboard session that was started with this key's token.
     #[bilrost(tag(16), message)]
-    EndPageSession { key: ClientKey, session: u64 },
+    EndDashboardSession { key: ClientKey, session: u64 },
     /// Grants or withdraws the rights of an operator.
     #[bilrost(tag(17), message)]
     SetOperator {

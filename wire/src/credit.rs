@@ -32,7 +32,7 @@ pub const SLOTS_PER_CPU: u64 = 32;
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct Credit {
     #[bilrost(1)]
-    pub room: WorkerRoom,
+    pub capacity: WorkerCapacity,
     /// Number of further chunks that the worker accepts, including prefetched ones.
     #[bilrost(2)]
     pub chunks: u32,
@@ -52,7 +52,7 @@ pub struct Credit {
     /// The free resources if all preemptible chunks were stopped; `None` if there are no such
     /// chunks.
     #[bilrost(7)]
-    pub room_if_preempted: Option<WorkerRoom>,
+    pub capacity_if_preempted: Option<WorkerCapacity>,
     /// The accounts whose latest runs have failed here, at most `STREAKS_MAX`.
     #[bilrost(8)]
     pub streaks: BTreeMap<AccountId, FailureStreak>,
@@ -120,13 +120,13 @@ pub const REFUSED_MAX: usize = 64;
 
 /// The free resources of a worker, which no chunk holds.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
-pub struct WorkerRoom {
+pub struct WorkerCapacity {
     /// The free amount of each resource. Lists all pools of the worker, including empty ones.
     #[bilrost(1)]
     pub free: Resources,
     /// The free capacity of each GPU.
     #[bilrost(2)]
-    pub devices: Vec<DeviceRoom>,
+    pub devices: Vec<DeviceCapacity>,
     /// Number of further programs that can run.
     #[bilrost(3)]
     pub slots: u32,
@@ -137,7 +137,7 @@ pub struct WorkerRoom {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
-pub struct DeviceRoom {
+pub struct DeviceCapacity {
     /// The free part of the device, in thousandths.
     #[bilrost(1)]
     pub free_milli: u64,
@@ -208,7 +208,7 @@ impl JobCredit {
     }
 }
 
-impl DeviceRoom {
+impl DeviceCapacity {
     pub const UNUSED: Self = Self {
         free_milli: WHOLE,
         account: None,
@@ -225,10 +225,10 @@ impl DeviceRoom {
     }
 }
 
-impl WorkerRoom {
+impl WorkerCapacity {
     /// Returns the free resources of an idle worker.
     pub fn unused(total: &Resources, slots: u32) -> Self {
-        let devices = vec![DeviceRoom::UNUSED; (total.gpus_milli / WHOLE) as usize];
+        let devices = vec![DeviceCapacity::UNUSED; (total.gpus_milli / WHOLE) as usize];
         Self {
             free: total.clone(),
             devices,
@@ -274,10 +274,12 @@ impl WorkerRoom {
         if milli == 0 {
             return Vec::new();
         }
-        let has_room = |position: &u32| {
+        let has_capacity = |position: &u32| {
             self.devices[*position as usize].count_of(milli.min(WHOLE), need.account) > 0
         };
-        let mut positions: Vec<u32> = (0..self.devices.len() as u32).filter(has_room).collect();
+        let mut positions: Vec<u32> = (0..self.devices.len() as u32)
+            .filter(has_capacity)
+            .collect();
         positions.sort_by_key(|position| self.devices[*position as usize].free_milli);
         positions.truncate(milli.div_ceil(WHOLE) as usize);
         positions
@@ -356,9 +358,11 @@ impl<'a> CreditReport<'a> {
         // Clamp these numbers, because a load balancer's work grows with them and any account can
         // run a worker.
         credit.chunks = credit.chunks.min(CREDIT_CHUNKS_MAX);
-        for room in std::iter::once(&mut credit.room).chain(&mut credit.room_if_preempted) {
-            room.slots = room.slots.min(SLOTS_MAX);
-            room.devices.truncate(crate::limit::GPUS_MAX as usize);
+        for capacity in
+            std::iter::once(&mut credit.capacity).chain(&mut credit.capacity_if_preempted)
+        {
+            capacity.slots = capacity.slots.min(SLOTS_MAX);
+            capacity.devices.truncate(crate::limit::GPUS_MAX as usize);
         }
         while credit.streaks.len() > STREAKS_MAX {
             credit.streaks.pop_last();
@@ -399,8 +403,8 @@ mod tests {
         }
     }
 
-    fn two_devices() -> WorkerRoom {
-        WorkerRoom::unused(
+    fn two_devices() -> WorkerCapacity {
+        WorkerCapacity::unused(
             &Resources {
                 cpus_milli: 8_000,
                 gpus_milli: 2_000,
@@ -412,23 +416,23 @@ mod tests {
 
     #[test]
     fn a_fraction_never_spans_devices() {
-        let mut room = two_devices();
-        assert_eq!(room.count_of(&gpus(600, "ann")), 2);
-        room.take(&gpus(600, "ann"), 2);
-        assert_eq!(room.free.gpus_milli, 800);
-        assert_eq!(room.count_of(&gpus(600, "ann")), 0);
-        assert_eq!(room.count_of(&gpus(400, "ann")), 2);
+        let mut capacity = two_devices();
+        assert_eq!(capacity.count_of(&gpus(600, "ann")), 2);
+        capacity.take(&gpus(600, "ann"), 2);
+        assert_eq!(capacity.free.gpus_milli, 800);
+        assert_eq!(capacity.count_of(&gpus(600, "ann")), 0);
+        assert_eq!(capacity.count_of(&gpus(400, "ann")), 2);
     }
 
     #[test]
     fn fractions_fill_one_device_and_keep_other_accounts_off_it() {
-        let mut room = two_devices();
-        room.take(&gpus(250, "ann"), 3);
-        assert_eq!(room.count_of(&gpus(1_000, "ann")), 1);
-        assert_eq!(room.count_of(&gpus(250, "ann")), 5);
-        assert_eq!(room.count_of(&gpus(250, "bob")), 4);
-        assert_eq!(room.choose_devices(&gpus(250, "bob")), [1]);
-        assert_eq!(room.count_of(&gpus(2_000, "ann")), 0);
+        let mut capacity = two_devices();
+        capacity.take(&gpus(250, "ann"), 3);
+        assert_eq!(capacity.count_of(&gpus(1_000, "ann")), 1);
+        assert_eq!(capacity.count_of(&gpus(250, "ann")), 5);
+        assert_eq!(capacity.count_of(&gpus(250, "bob")), 4);
+        assert_eq!(capacity.choose_devices(&gpus(250, "bob")), [1]);
+        assert_eq!(capacity.count_of(&gpus(2_000, "ann")), 0);
     }
 
     #[test]

@@ -48,7 +48,7 @@ pub fn markdown() -> String {
     );
     kinds(&mut text);
     text.push_str(BODIES);
-    questions(&mut text);
+    queries(&mut text);
     numbers(&mut text);
     text
 }
@@ -131,18 +131,18 @@ fn default_text(source: &str) -> &str {
         "u32::MAX" => "2^32 - 1",
         "crate::limit::BLOCK_SIZE as u64" => "1048576",
         "crate::limit::OUTPUT_READ_SIZE_MAX as u32" => "65536",
-        "crate::limit::COPIES_DEFAULT" => "2",
+        "crate::limit::REPLICAS_DEFAULT" => "2",
         other => other,
     }
 }
 
-fn questions(text: &mut String) {
+fn queries(text: &mut String) {
     let _ = writeln!(
         text,
         "\n### Queries\n\n`wire/src/query.rs` defines them. Brackets stand for a page of such items.\n"
     );
     let _ = writeln!(text, "| number | query | answer |\n|---|---|---|");
-    for (number, name, answer) in crate::query::QUESTIONS {
+    for (number, name, answer) in crate::query::QUERIES {
         let _ = writeln!(text, "| {number} | `{name}` | `{answer}` |");
     }
 }

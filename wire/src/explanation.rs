@@ -1,6 +1,6 @@
 //! The primary load balancer's explanation of why a job is waiting.
 
-use crate::quota::LimitKind;
+use crate::quota::QuotaKind;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct Explanation {
@@ -28,7 +28,7 @@ pub struct Explanation {
     /// Time until time limits free enough resources on some worker, in milliseconds. `None` if they
     /// never do, or if another waiting job may get those resources.
     #[bilrost(8)]
-    pub room_in_ms: Option<u64>,
+    pub capacity_in_ms: Option<u64>,
     /// Workers on which the owner's chunks keep failing, and which get only one chunk at a time.
     #[bilrost(9)]
     pub paused_workers: Vec<PausedWorker>,
@@ -58,8 +58,8 @@ pub enum Obstacle {
     #[bilrost(tag(3), message)]
     RunningMax,
     #[bilrost(tag(4), message)]
-    Limit {
-        kind: LimitKind,
+    Quota {
+        kind: QuotaKind,
         held: u64,
         limit: u64,
         /// The amount that one chunk counts against the quota.

@@ -7,19 +7,18 @@
 
 mod addition;
 mod cache;
-mod checkup;
 mod fit;
 mod naming;
 mod placeholder;
 mod project;
 mod rule;
+mod self_test;
 mod spec;
 mod table;
 mod transfer;
 
-pub use addition::{JobAdditions, JobCopy, Service, Volume};
+pub use addition::{JobAdditions, RedundantRun, Service, Volume};
 pub use cache::{CacheMark, EARLIER_JOBS_MAX, JobCache};
-pub use checkup::{CHECKUP_CREATED, CHECKUP_INPUT, CHECKUP_INPUT_LENGTH};
 pub use fit::{COPY_HINT, JobDemand, JobShape, Misfit, WAIT_HINT, WorkerFacts, WorkerKind};
 pub use naming::{ResultLayout, split_template};
 pub use placeholder::{
@@ -28,6 +27,7 @@ pub use placeholder::{
 };
 pub use project::*;
 pub use rule::{SpecError, check_path};
+pub use self_test::{SELF_TEST_CREATED, SELF_TEST_INPUT, SELF_TEST_INPUT_LENGTH};
 pub use spec::*;
 pub use table::*;
 pub use transfer::*;

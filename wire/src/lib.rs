@@ -10,19 +10,22 @@
 
 #![forbid(unsafe_code)]
 
-pub mod abilities;
 mod account;
 pub mod allocator;
 mod array;
 pub mod array_results;
 mod bits;
 mod build;
+pub mod capabilities;
+pub mod capability_report;
 pub mod change;
 mod chunk;
 pub mod compress;
 pub mod credit;
+pub mod dashboard_session;
 pub mod doc;
 mod encoding;
+pub mod environment_variables;
 mod error_code;
 pub mod event;
 pub mod explanation;
@@ -39,7 +42,6 @@ mod master_link;
 mod message;
 mod node_name;
 pub mod owner;
-pub mod page_session;
 pub mod query;
 pub mod quota;
 pub mod range_map;
@@ -56,7 +58,6 @@ pub mod segment;
 mod status;
 pub mod store;
 pub mod stream;
-pub mod survey;
 pub mod suspicion;
 mod table;
 mod tagged;
@@ -65,8 +66,7 @@ mod time;
 mod timer;
 pub mod tree;
 pub mod usage;
-pub mod variables;
-pub mod view;
+pub mod workspace;
 mod writer;
 mod z85;
 

@@ -17,9 +17,9 @@ pub const FRAMES_MAX: usize = 1 + 64;
 pub const WHOLE_FILE_SIZE_MAX: u64 = 64 * MIB as u64;
 
 /// Default number of replicas of each file.
-pub const COPIES_DEFAULT: u32 = 2;
+pub const REPLICAS_DEFAULT: u32 = 2;
 /// Maximum number of replicas of each file.
-pub const COPIES_MAX: u32 = 8;
+pub const REPLICAS_MAX: u32 = 8;
 
 /// Maximum number of chunks in a job. Both the count and every index fit in a u32.
 pub const CHUNKS_MAX: u64 = u32::MAX as u64;

@@ -15,10 +15,12 @@ use crate::table::{inbound, messages};
 use crate::{BootNonce, ClientKey, FileId, Hash, JobId, NodeId, StreamId};
 
 messages! {
-    /// Assigns a range of chunks of one job to a worker. If `count` is 0, the assignment with this sequence number has been withdrawn, and the worker only acknowledges the number.
+    /// Assigns a range of chunks of one job to a worker. If `count` is 0, the assignment with this
+    /// sequence number has been withdrawn, and the worker only acknowledges the number.
     1 WorkerRequest "worker_request" from [LoadBalancer] min 57 {
         job_uuid: JobId;
-        /// Length of the program in the body, in bytes; 0 = the body has no program, and the job's spec names the one to run.
+        /// Length of the program in the body, in bytes; 0 = the body has no program, and the job's
+        /// spec names the one to run.
         program_length: u64;
         num_input_files: u64;
         /// Index of the first chunk.
@@ -27,9 +29,11 @@ messages! {
         /// Number of chunks of the whole job.
         chunk_count: u32 = 1;
         attempt: u32 = 1;
-        /// Epoch of the load balancer that assigns the range; 0 = the sender implements only the original protocol (message kinds 1 to 4).
+        /// Epoch of the load balancer that assigns the range; 0 = the sender implements only the
+        /// original protocol (message kinds 1 to 4).
         epoch: u64;
-        /// Sequence number of the request; 0 = not numbered. In each epoch, the requests to one boot of a worker are numbered 1, 2, 3, without gaps.
+        /// Sequence number of the request; 0 = not numbered. In each epoch, the requests to one
+        /// boot of a worker are numbered 1, 2, 3, without gaps.
         sequence: u64;
         /// Boot of the worker that the request is for; 0 = any.
         worker_boot: BootNonce;
@@ -37,17 +41,22 @@ messages! {
         job_number: u64;
         /// The body is omitted because this boot of the worker already has it.
         is_known: Bit32;
-        /// Unix user id under which the job's programs run if the worker can change its user. 0 without a name = no user is stated.
+        /// Unix user id under which the job's programs run if the worker can change its user. 0
+        /// without a name = no user is stated.
         user_id: u32;
-        /// Name of this Unix user, padded with zeros. Empty = the cluster allocated the id to the job's account, and the machine must have no such user.
+        /// Name of this Unix user, padded with zeros. Empty = the cluster allocated the id to the
+        /// job's account, and the machine must have no such user.
         user_name: [u8; 32];
-        /// MAC which proves that these chunks were assigned to this worker. The worker sends it back with the results.
+        /// MAC which proves that these chunks were assigned to this worker. The worker sends it
+        /// back with the results.
         seal: [u8; 16];
         /// Memory for each chunk of the job from now on, in bytes; 0 = as in the spec.
         memory: u64;
-        /// Time limit for each chunk of the job, including running ones, in milliseconds; 0 = as in the spec, 2^64 - 1 = none.
+        /// Time limit for each chunk of the job, including running ones, in milliseconds; 0 = as in
+        /// the spec, 2^64 - 1 = none.
         time_limit_ms: u64;
-        /// 0 = each chunk holds resources of its own. Otherwise the chunks are prefetched behind this many chunks of the job that hold resources.
+        /// 0 = each chunk holds resources of its own. Otherwise the chunks are prefetched behind
+        /// this many chunks of the job that hold resources.
         behind: u32;
         /// Name of the job's account, padded with zeros; empty for the first account.
         account: [u8; 32];
@@ -59,17 +68,23 @@ messages! {
         is_backfill: bool;
     } body "The job body (see below): program, input uuids, spec. Omitted if `is_known` is set, or if `count` is 0."
 
-    /// Reports the state of a node (`job_uuid` zero) or of chunks of a job. With `num_runs` > 0 it carries a batch of results to the masters; all results of a batch have the same job, state and attempt. A batch in the state canceled or writing_back only records outputs, and does not change the state of any chunk; writing_back marks the output that a running program has written so far.
+    /// Reports the state of a node (`job_uuid` zero) or of chunks of a job. With `num_runs` > 0 it
+    /// carries a batch of results to the masters; all results of a batch have the same job, state
+    /// and attempt. A batch in the state canceled or writing_back only records outputs, and does
+    /// not change the state of any chunk; writing_back marks the output that a running program has
+    /// written so far.
     2 WorkerStatus "worker_status" from [Worker LoadBalancer Storage] min 42 {
         job_uuid: JobId;
-        /// 0 idle, 1 accepted, 2 fetching, 3 running, 4 writing_back, 5 succeeded, 6 failed, 7 canceled, 8 killed, 9 lost.
+        /// 0 idle, 1 accepted, 2 fetching, 3 running, 4 writing_back, 5 succeeded, 6 failed, 7
+        /// canceled, 8 killed, 9 lost.
         state: u8;
         boot: BootNonce;
         /// Epoch in which the chunks were assigned; in a heartbeat, the highest epoch seen.
         epoch: u64;
         /// Highest sequence number processed in that epoch.
         seen_sequence: u64;
-        /// Highest log index that confirmed results or canceled chunks of this worker. The worker no longer holds those chunks.
+        /// Highest log index that confirmed results or canceled chunks of this worker. The worker
+        /// no longer holds those chunks.
         confirmed_index: u64;
         /// Identifies a batch of results until it is confirmed.
         batch: u64;
@@ -82,11 +97,13 @@ messages! {
         num_files: u32;
         /// Heartbeat: number of running ranges in the body.
         num_items: u32;
-        /// Number of opens of input files whose reads bypass the worker. This counter and the next five start at 0 with each boot, and are sent with heartbeats and results.
+        /// Number of opens of input files whose reads bypass the worker. This counter and the next
+        /// five start at 0 with each boot, and are sent with heartbeats and results.
         opens_passthrough: u64;
         /// Number of opens of input files whose reads go through the worker.
         opens_cached: u64;
-        /// Opens that had to wait for the file; each is also counted in one of the two fields above.
+        /// Opens that had to wait for the file; each is also counted in one of the two fields
+        /// above.
         opens_waited: u64;
         /// Opens and reads that failed.
         reads_failed: u64;
@@ -98,7 +115,8 @@ messages! {
         /// no chunks.
         is_full: bool;
         num_seals: u32;
-        /// Opens of input files whose content was not in the worker's cache, counted like `opens_cached`.
+        /// Opens of input files whose content was not in the worker's cache, counted like
+        /// `opens_cached`.
         opens_missed: u64;
         /// Disk space that the worker's cache uses, in bytes.
         cache_bytes: u64;
@@ -114,7 +132,8 @@ messages! {
         is_unhealthy: bool;
     } body "Results: `num_seals` seals (u32 first, u32 count, 16 bytes), one for each assignment that the chunks belong to; `num_files` stored files with receipts; then `num_runs` runs (see Results below). Heartbeat: the credit (only to load balancers), `num_items` chunk items, then varints for each chunk in these items: its run time so far in us, and either 0, or 1 plus the thousandths of a CPU that it uses, then its memory in bytes, its CPU time so far in us, and its peak memory in bytes. The varints of the last chunks may be omitted."
 
-    /// Requests a file, or a range of it. The original 41-byte form is answered with the whole content in one multipart message.
+    /// Requests a file, or a range of it. The original 41-byte form is answered with the whole
+    /// content in one multipart message.
     3 FileRequest "file_request" from [Master LoadBalancer Worker Storage Gateway Client] min 41 {
         file_uuid: FileId;
         offset: u64;
@@ -172,18 +191,22 @@ messages! {
         cpus_milli: u32;
         /// Memory in bytes.
         memory: u64;
-        /// The node that registers. Repeats `node_uuid` from the header, so that a forwarded copy still identifies the node.
+        /// The node that registers. Repeats `node_uuid` from the header, so that a forwarded copy
+        /// still identifies the node.
         subject: NodeId;
-        /// Storage nodes only: share of the files that this node gets, relative to the weights of the others; 0 counts as 1.
+        /// Storage nodes only: share of the files that this node gets, relative to the weights of
+        /// the others; 0 counts as 1.
         weight: u32;
-        /// Workers only: how programs are isolated from the machine: 0 none, 1 user (unprivileged user namespaces), 2 full (namespaces created by root).
+        /// Workers only: how programs are isolated from the machine: 0 none, 1 user (unprivileged
+        /// user namespaces), 2 full (namespaces created by root).
         sandbox: u8;
         /// Workers only: the worker cannot isolate the programs of different accounts from each
         /// other, so it serves only the account that invited it.
         serves_one_account: bool;
     } body "The record `NodeNames`."
 
-    /// Answers `node_hello` once the boot is in the log. A worker starts with `index` as its `confirmed_index`.
+    /// Answers `node_hello` once the boot is in the log. A worker starts with `index` as its
+    /// `confirmed_index`.
     7 NodeWelcome "node_welcome" from [Master] min 65 {
         request: u64;
         /// The leader's commit index.
@@ -194,7 +217,7 @@ messages! {
         nodes_version: u64;
         /// Number of replicas that each file should have, if the cluster has that many storage
         /// nodes.
-        copies: u32 = crate::limit::COPIES_DEFAULT;
+        replicas: u32 = crate::limit::REPLICAS_DEFAULT;
         /// Load balancers and storage nodes only: number of keys in the body.
         num_keys: u32;
         /// Load balancers only: the key with which they seal assignments.
@@ -203,7 +226,8 @@ messages! {
         generation: u64;
     } body "A record with the `NodeRecord`s of all masters, load balancers and storage nodes, then the public keys that may connect. Each has: key, node uuid, u64 account, u8 role (0 = the key is revoked)."
 
-    /// Lists all chunks that a worker holds. The worker sends it to a load balancer when it connects, when it sees a newer epoch, and in answer to `inventory_request`.
+    /// Lists all chunks that a worker holds. The worker sends it to a load balancer when it
+    /// connects, when it sees a newer epoch, and in answer to `inventory_request`.
     8 Inventory "inventory" from [Worker] min 65 {
         boot: BootNonce;
         epoch: u64;
@@ -311,9 +335,11 @@ messages! {
         is_leader: bool;
         /// The generation of the cluster: see `RestoreRecord`.
         generation: u64;
-        /// The receiver is a worker that must finish its running chunks, and then start the installed program.
+        /// The receiver is a worker that must finish its running chunks, and then start the
+        /// installed program.
         must_restart: bool;
-        /// The receiver is a worker that the log names as the holder of chunks. It must send a `lease_request`.
+        /// The receiver is a worker that the log names as the holder of chunks. It must send a
+        /// `lease_request`.
         is_holder: bool;
         /// The receiver is a worker that answers the commands of the primary load balancer.
         is_ready: bool;
@@ -334,7 +360,8 @@ messages! {
         job_uuid: JobId;
         /// Number of the job: masters number jobs 1, 2, 3 in log order.
         number: u64;
-        /// Term of the log entry that accepted the job; 0 = this answers a repeated submit, and the entry is no longer in the log.
+        /// Term of the log entry that accepted the job; 0 = this answers a repeated submit, and the
+        /// entry is no longer in the log.
         term: u64;
         index: u64;
     } body "None."
@@ -350,7 +377,8 @@ messages! {
     /// Answers a request once it has been logged by a majority of the masters and applied.
     23 Committed "committed" from [Master] min 57 {
         request: u64;
-        /// Term of the request's log entry. If the request needed no entry, the term of the newest one.
+        /// Term of the request's log entry. If the request needed no entry, the term of the newest
+        /// one.
         term: u64;
         index: u64;
         /// Number of chunks, files or records that the request changed.
@@ -378,7 +406,8 @@ messages! {
         term: u64;
     } body "The record that the query names as its answer."
 
-    /// Requests the events of all log entries after `after`. The master answers as soon as there are events. If there are none for a while, it answers with an empty batch.
+    /// Requests the events of all log entries after `after`. The master answers as soon as there
+    /// are events. If there are none for a while, it answers with an empty batch.
     27 Watch "watch" from [LoadBalancer Gateway Client Worker] min 58 {
         request: u64;
         after: u64;
@@ -388,7 +417,8 @@ messages! {
         is_fresh: bool;
     } body "None."
 
-    /// Answers `watch` with the events of the log entries `(after, index]`, or with a snapshot as of `index`.
+    /// Answers `watch` with the events of the log entries `(after, index]`, or with a snapshot as
+    /// of `index`.
     28 WatchBatch "watch_batch" from [Master] min 66 {
         request: u64;
         after: u64;
@@ -397,7 +427,8 @@ messages! {
         /// This is a snapshot, which replaces all earlier state.
         is_snapshot: bool;
         num_events: u32;
-        /// Position of this message in the answer. An answer larger than a frame is split into `parts` messages with the same `request`.
+        /// Position of this message in the answer. An answer larger than a frame is split into
+        /// `parts` messages with the same `request`.
         part: u16;
         parts: u16 = 1;
     } body "`num_events` events (see below)."
@@ -431,7 +462,8 @@ messages! {
         accepts_compressed: Bit32;
     } body "None."
 
-    /// Sends one block of an upload. If the block is refused, the `request` field of the `error` holds the upload number.
+    /// Sends one block of an upload. If the block is refused, the `request` field of the `error`
+    /// holds the upload number.
     32 PutBlock "put_block" from [Master Worker Storage Gateway Client] min 41 {
         upload: u64;
         offset: u64;
@@ -447,7 +479,8 @@ messages! {
         credit: u32;
     } body "None."
 
-    /// Ends an upload: the storage node verifies the file, makes it durable and answers with receipts.
+    /// Ends an upload: the storage node verifies the file, makes it durable and answers with
+    /// receipts.
     34 PutCommit "put_commit" from [Master Worker Storage Gateway Client] min 81 {
         request: u64;
         upload: u64;
@@ -455,7 +488,7 @@ messages! {
         hash: Hash;
         /// The upload is a replica from another storage node, so the receiver does not replicate it
         /// further.
-        is_copy: Bit32;
+        is_replica: Bit32;
     } body "None."
 
     /// Answers `put_commit` once the file is durable.
@@ -480,10 +513,11 @@ messages! {
         request: u64;
         num_files: u32;
         /// Seconds for which the answer is valid.
-        lease_s: u64;
+        grace_period_s: u64;
     } body "ceil(num_files / 8) bytes."
 
-    /// Carries a Raft message from one master to another, over the sockets reserved for masters. The fields have the meaning that Raft gives them.
+    /// Carries a Raft message from one master to another, over the sockets reserved for masters.
+    /// The fields have the meaning that Raft gives them.
     40 RaftMessage "raft_message" from [Master] min 169 {
         to_uuid: NodeId;
         term: u64;
@@ -509,7 +543,8 @@ messages! {
         snapshot_hash: Hash;
         /// Boot of the sender; messages from its older boots are ignored.
         boot: BootNonce;
-        /// Identifies the group of masters, derived from the uuids of its first members; zero = the sender is waiting to join a group.
+        /// Identifies the group of masters, derived from the uuids of its first members; zero = the
+        /// sender is waiting to join a group.
         group: u64;
         /// The sender's clock, in microseconds since 1970.
         wall: u64;
@@ -533,11 +568,12 @@ messages! {
 
     /// Lists files that have too few replicas. The receiver replicates them to other storage nodes
     /// and registers the replicas with `record_file`.
-    43 CopyFiles "copy_files" from [Master] min 29 {
+    43 ReplicateFiles "replicate_files" from [Master] min 29 {
         num_files: u32;
     } body "`num_files` uuids of 16 bytes."
 
-    /// Lists the files that the receiver should hold according to the log, so that it can compare them with its disk. One message covers the uuids above `after`, up to and including `last`.
+    /// Lists the files that the receiver should hold according to the log, so that it can compare
+    /// them with its disk. One message covers the uuids above `after`, up to and including `last`.
     44 ReconcileFiles "reconcile_files" from [Master] min 61 {
         /// The uuid after which the covered range starts; zero = start with the first file.
         after: FileId;
@@ -555,7 +591,9 @@ messages! {
         keeps_all: bool;
     } body "`num_files` uuids of 16 bytes, in order; then ceil(num_files / 8) bytes with one bit per file, lowest bit first: 1 = delete the file."
 
-    /// Asks for permission to delete files from the sending storage node. Answered with `committed`. If any of the files is needed again, the answer is an error, and none of them may be deleted.
+    /// Asks for permission to delete files from the sending storage node. Answered with
+    /// `committed`. If any of the files is needed again, the answer is an error, and none of them
+    /// may be deleted.
     45 DropFiles "drop_files" from [Storage] min 46 {
         request: u64;
         boot: BootNonce;
@@ -564,25 +602,29 @@ messages! {
         num_files: u32;
     } body "`num_files` uuids of 16 bytes."
 
-    /// Pins a file, so that it is kept even if unused, or unpins it. Answered with `committed`; `changed` is 0 if an unpinned file is still needed.
+    /// Pins a file, so that it is kept even if unused, or unpins it. Answered with `committed`;
+    /// `changed` is 0 if an unpinned file is still needed.
     46 PinFile "pin_file" from [Client Gateway] min 49 {
         request: u64;
         file_uuid: FileId;
     } body "The record `PinStep`."
 
-    /// Deletes the records of a job that has ended. Its output files are deleted unless something else needs them.
+    /// Deletes the records of a job that has ended. Its output files are deleted unless something
+    /// else needs them.
     47 ForgetJob "forget_job" from [Client Gateway] min 49 {
         request: u64;
         job_uuid: JobId;
     } body "None."
 
-    /// Drains a node, ends its drain, or removes it. The node must not be a master. Answered with `committed`.
+    /// Drains a node, ends its drain, or removes it. The node must not be a master. Answered with
+    /// `committed`.
     48 ChangeNode "change_node" from [Worker Client Gateway] min 49 {
         request: u64;
         subject: NodeId;
     } body "The record `NodeStep`."
 
-    /// Executes a signed command in the ledger. A repeated command is answered again, but takes effect only once.
+    /// Executes a signed command in the ledger. A repeated command is answered again, but takes
+    /// effect only once.
     49 LedgerCommand "ledger_command" from [Client Gateway Worker] min 33 {
         request: u64;
     } body "The command, with its signature."
@@ -590,12 +632,14 @@ messages! {
     /// Answers `ledger_command`, once the command is in the log or has been refused.
     50 LedgerReply "ledger_reply" from [Master] min 49 {
         request: u64;
-        /// Term of the command's log entry. If the command needed no entry, the term of the newest one.
+        /// Term of the command's log entry. If the command needed no entry, the term of the newest
+        /// one.
         term: u64;
         index: u64;
     } body "The ledger's reply."
 
-    /// Reads the output that a running chunk has written so far. The leader forwards the request to the chunk's worker.
+    /// Reads the output that a running chunk has written so far. The leader forwards the request to
+    /// the chunk's worker.
     51 ReadOutput "read_output" from [Master Gateway Client] min 70 {
         request: u64;
         job_uuid: JobId;
@@ -613,7 +657,8 @@ messages! {
     /// Answers `read_output`.
     52 OutputRead "output_read" from [Master Worker] min 69 {
         request: u64;
-        /// The running attempt; 0 = the chunk is not running, and any output that it wrote is on storage.
+        /// The running attempt; 0 = the chunk is not running, and any output that it wrote is on
+        /// storage.
         attempt: u32;
         worker_uuid: NodeId;
         /// Identifies this run of the chunk.
@@ -627,7 +672,8 @@ messages! {
         request: u64;
     } body "The record `AccessChange`."
 
-    /// Grants or revokes other accounts' read access to the command, logs and files of a job. Answered with `committed`.
+    /// Grants or revokes other accounts' read access to the command, logs and files of a job.
+    /// Answered with `committed`.
     54 ShareJob "share_job" from [Client Gateway] min 49 {
         request: u64;
         job_uuid: JobId;
@@ -639,14 +685,18 @@ messages! {
         job_uuid: JobId;
     } body "The record `JobStep`."
 
-    /// Submits a graph: jobs that depend on each other. They are accepted together or not at all, and answered with one `job_accepted`. The graph gets a job number itself, and its jobs get the numbers that follow. A repeated submit is the same graph.
+    /// Submits a graph: jobs that depend on each other. They are accepted together or not at all,
+    /// and answered with one `job_accepted`. The graph gets a job number itself, and its jobs get
+    /// the numbers that follow. A repeated submit is the same graph.
     56 SubmitGraph "submit_graph" from [Client Gateway] min 49 {
         request: u64;
         /// Chosen by the client, like the uuid of a job.
         job_uuid: JobId;
     } body "The graph (see below)."
 
-    /// Stops the program of a running chunk, so that the chunk starts again. The leader forwards the request to the chunk's worker, which reports a failure with the cause `requeued`. A load balancer sends it to preempt a chunk for a pool, and gets no answer.
+    /// Stops the program of a running chunk, so that the chunk starts again. The leader forwards
+    /// the request to the chunk's worker, which reports a failure with the cause `requeued`. A load
+    /// balancer sends it to preempt a chunk for a pool, and gets no answer.
     57 RequeueChunk "requeue_chunk" from [Master LoadBalancer Gateway Client] min 57 {
         request: u64;
         job_uuid: JobId;
@@ -681,7 +731,8 @@ messages! {
         request: u64;
     } body "The record `Explanation`."
 
-    /// Sends a signal to processes of a running chunk. The leader forwards the request to the chunk's worker.
+    /// Sends a signal to processes of a running chunk. The leader forwards the request to the
+    /// chunk's worker.
     64 SignalChunk "signal_chunk" from [Master Gateway Client] min 67 {
         request: u64;
         job_uuid: JobId;
@@ -723,9 +774,11 @@ messages! {
         request: u64;
     } body "The name of the build, in ASCII."
 
-    /// Asks for the right to start leased chunks, and renews the lease of those that the worker holds. The log releases the worker's chunks that are not listed. Answered by `lease_reply`.
+    /// Asks for the right to start leased chunks, and renews the lease of those that the worker
+    /// holds. The log releases the worker's chunks that are not listed. Answered by `lease_reply`.
     68 LeaseRequest "lease_request" from [Worker] min 45 {
-        /// The worker's `CLOCK_BOOTTIME` at sending, in microseconds. It rises with each request of a boot.
+        /// The worker's `CLOCK_BOOTTIME` at sending, in microseconds. It rises with each request of
+        /// a boot.
         request: u64;
         boot: BootNonce;
         num_items: u32;
@@ -744,18 +797,20 @@ messages! {
     /// A worker's capability report: the missing capabilities of its machine, and the addresses
     /// that it cannot reach. It is sent to each new leader, after each change, and every 10 s.
     /// There is no answer.
-    70 WorkerSurvey "worker_survey" from [Worker] min 33 {
+    70 WorkerCapabilityReport "worker_capability_report" from [Worker] min 33 {
         boot: BootNonce;
-    } body "The record `Survey`."
+    } body "The record `CapabilityReport`."
 
     /// Adds a layer to the workspace of a job, and resolves file requests of its workers. Answered
     /// with `committed`.
-    71 AnswerView "answer_view" from [Client] min 49 {
+    71 ExtendWorkspace "extend_workspace" from [Client] min 49 {
         request: u64;
         job_uuid: JobId;
-    } body "The record `ViewAnswer`."
+    } body "The record `WorkspaceUpload`."
 
-    /// Opens a stream to a running chunk, or moves it to another relay. The leader chooses the relay, and forwards the request to the chunk's worker. If the chunk is not running, the leader waits up to a second for its start.
+    /// Opens a stream to a running chunk, or moves it to another relay. The leader chooses the
+    /// relay, and forwards the request to the chunk's worker. If the chunk is not running, the
+    /// leader waits up to a second for its start.
     72 OpenStream "open_stream" from [Master Gateway Client] min 105 {
         request: u64;
         job_uuid: JobId;
@@ -808,7 +863,8 @@ messages! {
         is_from_worker: bool;
     } body "At most 64 KiB of the stream."
 
-    /// A gang of the worker has changed, so it should send a `lease_request` before its next heartbeat.
+    /// A gang of the worker has changed, so it should send a `lease_request` before its next
+    /// heartbeat.
     75 GangChanged "gang_changed" from [Master] min 33 {
         /// Boot of the worker.
         boot: BootNonce;
@@ -821,7 +877,7 @@ inbound! {
         WorkerStatus FileRequest Error NodeHello Lost LoadBalancerHeartbeat SubmitJob CancelJob RecordFile Query Watch
         ChangeMaster DropFiles PinFile ForgetJob ChangeNode LedgerCommand ReadOutput OutputRead ChangeAccess ShareJob
         ChangeJob SubmitGraph RequeueChunk ChunkRequeued OpenStream StreamOpened AdoptResults ExplainJob
-        JobExplained SignalChunk ChunkSignaled SwitchBuild LeaseRequest WorkerSurvey AnswerView
+        JobExplained SignalChunk ChunkSignaled SwitchBuild LeaseRequest WorkerCapabilityReport ExtendWorkspace
     }
 }
 
@@ -851,13 +907,14 @@ inbound! {
 inbound! {
     /// The messages that a storage node accepts.
     ToStorage Storage {
-        FileRequest Error NodeWelcome LeaderHeartbeat Committed PutBegin PutBlock PutCommit HaveRequest CopyFiles
+        FileRequest Error NodeWelcome LeaderHeartbeat Committed PutBegin PutBlock PutCommit HaveRequest ReplicateFiles
         ReconcileFiles Answer StreamPacket
     }
 }
 
 inbound! {
-    /// The messages that a client accepts. Any node that stores or fetches a file is a client of the storage node.
+    /// The messages that a client accepts. Any node that stores or fetches a file is a client of
+    /// the storage node.
     ToClient Client {
         FileResponse Error JobAccepted Committed Answer WatchBatch PutGrant PutAck PutDone HaveResponse LedgerReply
         OutputRead ChunkRequeued StreamOpened StreamPacket JobExplained ChunkSignaled

@@ -6,18 +6,18 @@
 use std::collections::BTreeMap;
 
 use crate::allocator::{AllocatorRecord, WorkerDemand};
+use crate::capability_report::NodeCapabilityReport;
+use crate::dashboard_session::EndedSessions;
 use crate::health::MasterHealth;
 use crate::job::Input;
-use crate::page_session::EndedSessions;
 use crate::record::{
     AccountRecord, ChunkRecord, EventRecord, FileRecord, JobRecord, NodeInputs, NodeRecord,
     StateRecord, StatusRecord,
 };
 use crate::secret::{AssignmentProof, RegistryLogin, SecretRecord, SecretsAnswer};
 use crate::segment::SegmentRecord;
-use crate::survey::NodeSurvey;
 use crate::usage::{BudgetRecord, ProjectRecord, UsageGroup, UsageRecord};
-use crate::view::{AskingJobs, LayerReads, ViewNews};
+use crate::workspace::{AskingJobs, LayerReads, WorkspaceUpdate};
 use crate::{
     AccountId, ClientKey, DecodeError, FileId, FixedPart, Hash, JobId, NodeId, Query, Record,
     choice_record,
@@ -27,18 +27,18 @@ use crate::{
 pub const PAGE_ITEMS_MAX: u32 = 10_000;
 
 /// A query whose answer has a known type.
-pub trait Question: Clone + Into<AnyQuestion> {
+pub trait TypedQuery: Clone + Into<AnyQuery> {
     type Answer: for<'a> Record<'a>;
 
     /// Builds the `query` message. The answer will include the log up to `index` at least.
     fn frame(&self, sender: NodeId, request: u64, index: u64) -> Vec<u8> {
-        let question: AnyQuestion = self.clone().into();
+        let query: AnyQuery = self.clone().into();
         Query {
             request,
             index,
             ..Query::DEFAULT
         }
-        .frame(sender, &question.to_record())
+        .frame(sender, &query.to_record())
     }
 
     /// Reads the body of the `answer` message.
@@ -48,7 +48,7 @@ pub trait Question: Clone + Into<AnyQuestion> {
 }
 
 /// A query for a list, which is answered page by page.
-pub trait ListQuestion: Question<Answer = Page<Self::Item>> {
+pub trait ListQuery: TypedQuery<Answer = Page<Self::Item>> {
     type Item;
 
     fn paging(&mut self) -> &mut Paging;
@@ -159,7 +159,7 @@ pub struct ListStates {
 /// Lists the runs that left outputs but did not become their chunk's result, by chunk and attempt:
 /// earlier attempts and canceled runs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
-pub struct ListRemains {
+pub struct ListPartialOutputs {
     #[bilrost(1)]
     pub job: JobId,
     /// Index of the first chunk to list.
@@ -266,12 +266,12 @@ pub struct KeyRights {
     pub are_allowed: Vec<bool>,
     /// Set if the query asks about storing, and the key's account has a `stored` quota.
     #[bilrost(2)]
-    pub room: Option<AccountRoom>,
+    pub quota: Option<StorageQuota>,
 }
 
 /// An account's storage quota and usage.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
-pub struct AccountRoom {
+pub struct StorageQuota {
     #[bilrost(1)]
     pub account: AccountId,
     /// The quota in bytes.
@@ -325,7 +325,7 @@ pub struct ListInputCounts {
 
 /// Lists the capability reports of workers. A worker gets only its own report.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Message)]
-pub struct ListSurveys {
+pub struct ListCapabilityReports {
     #[bilrost(1)]
     pub page: Paging,
     /// The worker whose report is requested; `None` for all workers.
@@ -541,7 +541,7 @@ pub struct BackupPart {
 /// For the owner of a job and its workers: reads the file requests and uploads of the job's
 /// workspace.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
-pub struct AskView {
+pub struct RequestFiles {
     #[bilrost(1)]
     pub job: JobId,
     /// Number of uploads that the sender already has.
@@ -573,7 +573,7 @@ pub struct ShareReads {
 /// Finds the sender's unfinished jobs whose workspaces come from one computer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct ListAsking {
-    /// See `ViewOrigin::computer`.
+    /// See `WorkspaceOrigin::computer`.
     #[bilrost(1)]
     pub computer: Hash,
     /// True while that computer is uploading, so that runs keep waiting.
@@ -596,13 +596,13 @@ pub struct WantedWorkers {
     pub workers: Vec<NodeId>,
 }
 
-/// Implements the traits of the queries, and defines `AnyQuestion`. A list has the type of its
+/// Implements the traits of the queries, and defines `AnyQuery`. A list has the type of its
 /// items in brackets.
-macro_rules! questions {
+macro_rules! queries {
     (@answer $name:ident [$item:ty]) => {
-        questions!(@answer $name (Page<$item>));
+        queries!(@answer $name (Page<$item>));
 
-        impl ListQuestion for $name {
+        impl ListQuery for $name {
             type Item = $item;
 
             fn paging(&mut self) -> &mut Paging {
@@ -611,7 +611,7 @@ macro_rules! questions {
         }
     };
     (@answer $name:ident $answer:tt) => {
-        impl Question for $name {
+        impl TypedQuery for $name {
             #[allow(unused_parens, reason = "they make the type one token")]
             type Answer = $answer;
         }
@@ -619,11 +619,11 @@ macro_rules! questions {
     ($($number:tt $name:ident $word:literal -> $answer:tt;)*) => {
         /// The body of a `query`.
         #[derive(Clone, PartialEq, Eq, Debug, bilrost::Oneof)]
-        pub enum AnyQuestion { $(#[bilrost($number)] $name($name)),* }
+        pub enum AnyQuery { $(#[bilrost($number)] $name($name)),* }
 
-        choice_record!(AnyQuestion, $($number),*);
+        choice_record!(AnyQuery, $($number),*);
 
-        impl AnyQuestion {
+        impl AnyQuery {
             /// Returns the subject of the query, for use in messages.
             pub fn word(&self) -> &'static str {
                 match self { $(Self::$name(_) => $word),* }
@@ -631,29 +631,29 @@ macro_rules! questions {
         }
 
         /// The number, name and answer of each query, for doc/wire.md.
-        pub(crate) const QUESTIONS: &[(u32, &str, &str)] = &[$(($number, stringify!($name), stringify!($answer))),*];
+        pub(crate) const QUERIES: &[(u32, &str, &str)] = &[$(($number, stringify!($name), stringify!($answer))),*];
 
         $(
-            impl From<$name> for AnyQuestion {
-                fn from(question: $name) -> Self {
-                    Self::$name(question)
+            impl From<$name> for AnyQuery {
+                fn from(query: $name) -> Self {
+                    Self::$name(query)
                 }
             }
 
-            questions!(@answer $name $answer);
+            queries!(@answer $name $answer);
         )*
     };
 }
 
 // Numbers are never reused.
-questions! {
+queries! {
     1 ListJobs "jobs" -> [JobRecord];
     2 GetJob "job" -> JobRecord;
     3 FindJob "find job" -> JobRecord;
     4 ListChunks "chunks" -> [ChunkRecord];
     5 ListSegments "segments" -> [SegmentRecord];
     6 ListStates "states" -> [StateRecord];
-    7 ListRemains "remains" -> [ChunkRecord];
+    7 ListPartialOutputs "partial_outputs" -> [ChunkRecord];
     8 ListJobInputs "job inputs" -> [StoredInput];
     9 GetDefinition "definition" -> DefinitionPlace;
     10 ListRunning "running" -> [ChunkOfJob];
@@ -685,8 +685,8 @@ questions! {
     36 ListProjects "projects" -> [ProjectRecord];
     37 ReadBackup "backup" -> BackupPart;
     38 GetHealth "health" -> MasterHealth;
-    39 ListSurveys "surveys" -> [NodeSurvey];
-    40 AskView "view" -> ViewNews;
+    39 ListCapabilityReports "capability_reports" -> [NodeCapabilityReport];
+    40 RequestFiles "request_files" -> WorkspaceUpdate;
     41 ListAsking "asking jobs" -> AskingJobs;
     42 ShareReads "reads" -> LayerReads;
     43 FindWanted "wanted workers" -> WantedWorkers;

@@ -6,7 +6,7 @@ use crate::AccountId;
 use crate::resources::{NamedAmounts, WHOLE, check_word, exact_size_text, thousandths_text};
 use crate::status::numbered;
 
-/// The default of `LimitKind::State`, in bytes.
+/// The default of `QuotaKind::State`, in bytes.
 const STATE_DEFAULT: u64 = 1 << 30;
 
 numbered!(
@@ -14,11 +14,11 @@ numbered!(
     /// its chunks may hold, `Weight` is its weight in thousandths, `Stored` its bytes on storage,
     /// `Jobs` the number of its jobs that have not ended, `Time` its longest time limit in
     /// milliseconds, and `State` its bytes in the masters.
-    LimitKind: u8 { Cpus = 0 "cpus", Gpus = 1 "gpus", Weight = 2 "weight", Stored = 3 "stored", Jobs = 4 "jobs",
+    QuotaKind: u8 { Cpus = 0 "cpus", Gpus = 1 "gpus", Weight = 2 "weight", Stored = 3 "stored", Jobs = 4 "jobs",
         Time = 5 "time", State = 6 "state" }
 );
 
-impl LimitKind {
+impl QuotaKind {
     /// Formats an amount with its unit.
     pub fn text(self, amount: u64) -> String {
         match self {
@@ -32,14 +32,14 @@ impl LimitKind {
 
 /// Returns the error message for a request that needs `more` of a quota `max`, of which `used` is
 /// already used.
-pub fn limit_refusal(
+pub fn quota_refusal(
     account: AccountId,
-    kind: LimitKind,
+    kind: QuotaKind,
     max: u64,
     used: u64,
     more: u64,
 ) -> String {
-    let remedy = if kind == LimitKind::Jobs {
+    let remedy = if kind == QuotaKind::Jobs {
         "wait for jobs to end, cancel some"
     } else {
         "delete jobs or files (zg job remove, zg file remove)"
@@ -60,7 +60,7 @@ pub fn limit_refusal(
 
 /// A quota that an operator has set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
-pub struct LimitSetting {
+pub struct QuotaSetting {
     /// The quota; `None` if there is no limit.
     #[bilrost(1)]
     pub amount: Option<u64>,
@@ -68,15 +68,15 @@ pub struct LimitSetting {
 
 /// The quotas that were set for one account, or for all accounts.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
-pub struct LimitSettings(#[bilrost(1)] pub BTreeMap<LimitKind, LimitSetting>);
+pub struct QuotaSettings(#[bilrost(1)] pub BTreeMap<QuotaKind, QuotaSetting>);
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct Quotas {
     /// The quotas that apply wherever an account has no setting of its own.
     #[bilrost(1)]
-    pub default: LimitSettings,
+    pub default: QuotaSettings,
     #[bilrost(2)]
-    pub accounts: BTreeMap<AccountId, LimitSettings>,
+    pub accounts: BTreeMap<AccountId, QuotaSettings>,
     /// Amounts that the chunks of all workers share.
     #[bilrost(3)]
     pub pools: NamedAmounts,
@@ -88,10 +88,10 @@ pub enum QuotaChange {
     Nothing,
     /// Sets a quota. `account: None` changes the default, and `setting: None` removes the setting.
     #[bilrost(tag(1), message)]
-    Limit {
+    Account {
         account: Option<AccountId>,
-        kind: LimitKind,
-        setting: Option<LimitSetting>,
+        kind: QuotaKind,
+        setting: Option<QuotaSetting>,
     },
     /// Sets the size of a pool. `amount: None` removes the pool.
     #[bilrost(tag(2), message)]
@@ -106,12 +106,12 @@ impl QuotaChange {
     pub fn check(&self) -> Result<(), String> {
         match self {
             Self::Nothing => Err("the quota change is empty".into()),
-            Self::Limit {
-                kind: kind @ (LimitKind::Weight | LimitKind::Time),
-                setting: Some(LimitSetting { amount: Some(0) }),
+            Self::Account {
+                kind: kind @ (QuotaKind::Weight | QuotaKind::Time),
+                setting: Some(QuotaSetting { amount: Some(0) }),
                 ..
             } => Err(format!("the {kind} of an account must be above 0")),
-            Self::Limit { .. } => Ok(()),
+            Self::Account { .. } => Ok(()),
             Self::Pool { name, .. } => check_word("the name of a resource", name),
         }
     }
@@ -119,16 +119,16 @@ impl QuotaChange {
 
 impl Quotas {
     /// Returns the quota that applies to an account; `None` if it is unlimited.
-    pub fn limit(&self, account: AccountId, kind: LimitKind) -> Option<u64> {
+    pub fn limit(&self, account: AccountId, kind: QuotaKind) -> Option<u64> {
         match self.accounts.get(&account).and_then(|own| own.0.get(&kind)) {
             Some(setting) => setting.amount,
-            None => self.default_limit(kind),
+            None => self.default_quota(kind),
         }
     }
 
     /// Returns the quota for accounts without a setting of their own.
-    pub fn default_limit(&self, kind: LimitKind) -> Option<u64> {
-        let built_in = (kind == LimitKind::State).then_some(STATE_DEFAULT);
+    pub fn default_quota(&self, kind: QuotaKind) -> Option<u64> {
+        let built_in = (kind == QuotaKind::State).then_some(STATE_DEFAULT);
         self.default
             .0
             .get(&kind)
@@ -137,14 +137,14 @@ impl Quotas {
 
     /// Returns true if the account has a CPU or GPU quota.
     pub fn is_limited(&self, account: AccountId) -> bool {
-        [LimitKind::Cpus, LimitKind::Gpus]
+        [QuotaKind::Cpus, QuotaKind::Gpus]
             .into_iter()
             .any(|kind| self.limit(account, kind).is_some())
     }
 
     /// Returns the weight of an account, in thousandths.
     pub fn weight(&self, account: AccountId) -> u64 {
-        self.limit(account, LimitKind::Weight)
+        self.limit(account, QuotaKind::Weight)
             .unwrap_or(WHOLE)
             .max(1)
     }
@@ -152,7 +152,7 @@ impl Quotas {
     pub fn apply(&mut self, change: QuotaChange) {
         match change {
             QuotaChange::Nothing => {}
-            QuotaChange::Limit {
+            QuotaChange::Account {
                 account,
                 kind,
                 setting,

@@ -176,17 +176,17 @@ impl OutputEntry {
     /// Resolves a symlink among the outputs of its chunk, which `find` looks up, and returns the
     /// target's name. `None` if the symlink points outside the outputs, or loops.
     pub fn follow<'a>(&'a self, find: impl Fn(&[u8]) -> Option<&'a Self>) -> Option<Vec<u8>> {
-        const LINKS_MAX: usize = 16;
+        const SYMLINKS_MAX: usize = 16;
 
-        let mut link = self;
-        for _ in 0..LINKS_MAX {
-            if link.target.starts_with(b"/") {
+        let mut symlink = self;
+        for _ in 0..SYMLINKS_MAX {
+            if symlink.target.starts_with(b"/") {
                 return None;
             }
 
-            let mut names: Vec<&[u8]> = link.name.split(|byte| *byte == b'/').collect();
+            let mut names: Vec<&[u8]> = symlink.name.split(|byte| *byte == b'/').collect();
             names.pop();
-            for word in link.target.split(|byte| *byte == b'/') {
+            for word in symlink.target.split(|byte| *byte == b'/') {
                 match word {
                     b"" | b"." => {}
                     b".." => _ = names.pop()?,
@@ -196,7 +196,7 @@ impl OutputEntry {
 
             let name = names.join(&b'/');
             match find(&name).filter(|it| it.kind == EntryKind::Symlink) {
-                Some(next) => link = next,
+                Some(next) => symlink = next,
                 None => return Some(name),
             }
         }

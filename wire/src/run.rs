@@ -130,10 +130,10 @@ pub fn decode_results(
     let ids: Vec<FileId> = files.iter().map(|file| file.file).collect();
     let base = WallTime(from.varint()?);
     let mut runs = Vec::new();
-    let mut room = RESULTS_MAX;
+    let mut remaining = RESULTS_MAX;
     for _ in 0..num_runs {
-        let run = decode_run(base, &ids, room, &mut from)?;
-        room -= run.results.len();
+        let run = decode_run(base, &ids, remaining, &mut from)?;
+        remaining -= run.results.len();
         runs.push(run);
     }
     if !from.is_empty() {

@@ -54,8 +54,8 @@ numbered!(
 );
 
 numbered!(
-    /// Permissions of an access token: read only, also change the account's own resources, or all rights of the
-    /// account.
+    /// Permissions of an access token: read only, also change the account's own resources, or all
+    /// rights of the account.
     Scope: u8 { Read = 0 "read", Write = 1 "write", Admin = 2 "admin" }
 );
 
@@ -89,8 +89,9 @@ impl ChunkState {
 }
 
 numbered!(
-    /// The state of a job: `waiting` while all its chunks wait, `running` while any waits or runs, `stopping` while
-    /// any stops, then the first of canceled, aborted, failed and finished that applies to any chunk.
+    /// The state of a job: `waiting` while all its chunks wait, `running` while any waits or runs,
+    /// `stopping` while any stops, then the first of canceled, aborted, failed and finished that
+    /// applies to any chunk.
     JobState: u8 { Waiting = 0 "waiting", Running = 1 "running", Finished = 2 "finished", Failed = 3 "failed",
         Canceled = 4 "canceled", Aborted = 5 "aborted", Stopping = 6 "stopping" }
 );
@@ -105,9 +106,9 @@ impl JobState {
 }
 
 numbered!(
-    /// How a job must have ended before a dependent job starts. `Ok` = all its chunks finished. `Any` = it ended in any
-    /// way. `Fail` = it failed or was aborted. `Each` = each dependent chunk waits only until the chunk with the same
-    /// number has finished.
+    /// How a job must have ended before a dependent job starts. `Ok` = all its chunks finished.
+    /// `Any` = it ended in any way. `Fail` = it failed or was aborted. `Each` = each dependent
+    /// chunk waits only until the chunk with the same number has finished.
     DependencyKind: u8 { Ok = 0 "ok", Any = 1 "any", Fail = 2 "fail", Each = 3 "each" }
 );
 
@@ -149,28 +150,30 @@ numbered!(
     /// change. `WorkerLost` = the worker was lost; a result with this cause holds the outputs that
     /// the worker saved last. `Requeued` = the job's owner stopped the program to run it again;
     /// this does not count as a retry. `WorkerEnded` = the worker reached its configured end time;
-    /// only the third such run fails its chunk. `Unanswered` = the program needed a file that the
+    /// only the third such run fails its chunk. `NotUploaded` = the program needed a file that the
     /// user's computer has not uploaded; the chunk is held until the upload arrives, and fails
     /// after three days.
     Cause: u8 { None = 0 "none", Exit = 1 "exit", Signal = 2 "signal", Oom = 3 "oom", Timeout = 4 "timeout",
         WorkerLost = 5 "worker_lost", InputMissing = 6 "input_missing", Policy = 7 "policy",
         Canceled = 8 "canceled", Requeued = 9 "requeued", Interrupted = 10 "interrupted",
-        WorkerEnded = 11 "worker_ended", Unanswered = 12 "unanswered" }
+        WorkerEnded = 11 "worker_ended", NotUploaded = 12 "not_uploaded" }
 );
 
 numbered!(
-    /// The executor of a chunk: the worker itself, or a container runtime. It takes two bits in a result.
+    /// The executor of a chunk: the worker itself, or a container runtime. It takes two bits in a
+    /// result.
     Executor: u8 { Process = 0 "process", Crun = 1 "crun", Docker = 2 "docker" }
 );
 
 numbered!(
-    /// Isolation of a program that ran without a container: none, unprivileged user namespaces, or namespaces created
-    /// by root.
+    /// Isolation of a program that ran without a container: none, unprivileged user namespaces, or
+    /// namespaces created by root.
     SandboxLevel: u8 { None = 0 "none", User = 1 "user", Full = 2 "full" }
 );
 
 numbered!(
-    /// State of a node, as recorded by the masters. An unready worker is alive, but no primary load balancer can assign chunks to it.
+    /// State of a node, as recorded by the masters. An unready worker is alive, but no primary load
+    /// balancer can assign chunks to it.
     NodeState: u8 { Up = 0 "up", Draining = 1 "draining", Lost = 2 "lost", Unready = 3 "unready" }
 );
 

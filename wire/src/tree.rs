@@ -10,7 +10,7 @@
 //! children of a directory are neighbours, sorted by name, so that a name is found by binary
 //! search.
 //!
-//! A *layer* is a tree that describes a part of the user's files (`crate::view`). It begins with
+//! A *layer* is a tree that describes a part of the user's files (`crate::workspace`). It begins with
 //! `"zgtree3\n"`, its entries have a state, and their times of change follow the names.
 //!
 //! Trees come from clients, so `decode` checks everything once: ranges, names and order. After that
@@ -505,7 +505,7 @@ impl<B: AsRef<[u8]>> Tree<B> {
                     next += entry.length.get();
                     self.check_names(entry)?;
                 }
-                2 => self.check_link(at, entry)?,
+                2 => self.check_symlink(at, entry)?,
                 _ => return wrong("unknown kind of entry"),
             }
             if entry.kind != 0 && (entry.file.get() != NO_FILE || !entry.hash.is_nil()) {
@@ -575,7 +575,7 @@ impl<B: AsRef<[u8]>> Tree<B> {
         Ok(())
     }
 
-    fn check_link(&self, at: usize, entry: &Entry) -> Result<(), TreeError> {
+    fn check_symlink(&self, at: usize, entry: &Entry) -> Result<(), TreeError> {
         let Some(target) = self.text(entry.first.get(), entry.length.get()) else {
             return Err(TreeError::Entry {
                 entry: at,

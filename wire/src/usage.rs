@@ -78,7 +78,8 @@ numbered!(
 );
 
 numbered!(
-    /// The time after which a budget starts again: a day, a week from Monday, a month or a year of the calendar, in UTC.
+    /// The time after which a budget starts again: a day, a week from Monday, a month or a year of
+    /// the calendar, in UTC.
     BudgetPeriod: u8 { Day = 0 "day", Week = 1 "week", Month = 2 "month", Year = 3 "year" }
 );
 

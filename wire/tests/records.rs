@@ -6,11 +6,11 @@
 use wire::change::{AccessChange, JobStep, NewToken};
 use wire::event::LogEvent;
 use wire::job::{
-    ChunkInput, Dependency, EarlySignal, FactorRows, Input, JobAdditions, JobCache, JobCopy,
-    JobMount, JobPayment, JobSpec, JobTable, MountKind, Project, ResultInput, Service,
+    ChunkInput, Dependency, EarlySignal, FactorRows, Input, JobAdditions, JobCache, JobMount,
+    JobPayment, JobSpec, JobTable, MountKind, Project, RedundantRun, ResultInput, Service,
     SystemPython, TableFactor, Volume,
 };
-use wire::query::{AnyQuestion, GetJob, ListChunks, Paging, Question};
+use wire::query::{AnyQuery, GetJob, ListChunks, Paging, TypedQuery};
 use wire::record::{ChunkCounts, JobRecord};
 use wire::{
     ArraySpec, Cause, ChunkRange, ChunkState, ClientKey, DecodeError, DependencyKind, Hash, JobId,
@@ -141,7 +141,7 @@ fn a_table_and_a_project_keep_their_bytes() {
     ];
 
     let project = Project {
-        folder: Some(b"/f".to_vec()),
+        project_dir: Some(b"/f".to_vec()),
         mounts: vec![JobMount {
             path: b"/m".to_vec(),
             kind: MountKind::Prefix,
@@ -156,7 +156,7 @@ fn a_table_and_a_project_keep_their_bytes() {
             path: b"/i".to_vec(),
             version: "3".into(),
         }],
-        view: None,
+        workspace: None,
     };
 
     check(
@@ -197,7 +197,7 @@ fn a_cache_and_secrets_keep_their_bytes() {
 
 #[test]
 fn the_additions_of_the_masters_keep_their_bytes() {
-    let copy = JobCopy {
+    let redundant_run = RedundantRun {
         is_check: false,
         original: JOB,
         original_number: 7,
@@ -220,7 +220,7 @@ fn the_additions_of_the_masters_keep_their_bytes() {
     };
     check(
         JobAdditions {
-            copy: Some(copy),
+            redundant_run: Some(redundant_run),
             service: Some(service),
         },
         "051b051004040404040404040404040404040404040704020503626f620514040704020498f100040505080401040905022f\
@@ -245,7 +245,7 @@ fn requests_and_queries_keep_their_bytes() {
         "152e0503616e6e052001010101010101010101010101010101010101010101010101010101010101010401040605016e",
     );
     check(
-        AnyQuestion::from(ListChunks {
+        AnyQuery::from(ListChunks {
             job: JOB,
             page: Paging::new(0, 5),
         }),

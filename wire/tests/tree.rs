@@ -126,7 +126,7 @@ fn a_tree_can_be_read() {
 
 /// Builds and decodes a tree with the symlinks `in_root` in its root and the symlinks `in_d` in its
 /// directory `d`.
-fn links(in_root: &[(&str, &str)], in_d: &[(&str, &str)]) -> Result<(), TreeError> {
+fn symlinks(in_root: &[(&str, &str)], in_d: &[(&str, &str)]) -> Result<(), TreeError> {
     let mut to = TreeWriter::new(0);
     to.open_directory(0);
     let d = to.add_directory(b"d", 0, 0o755);
@@ -145,7 +145,7 @@ fn links(in_root: &[(&str, &str)], in_d: &[(&str, &str)]) -> Result<(), TreeErro
 #[test]
 fn invalid_names_and_symlinks_are_refused() {
     assert_eq!(
-        links(
+        symlinks(
             &[("l", "d/x"), ("m", "missing/./x/")],
             &[("l", "../l"), ("m", "..")]
         ),
@@ -154,13 +154,13 @@ fn invalid_names_and_symlinks_are_refused() {
 
     for name in ["", ".", "..", "a/b", "a\0b", &"x".repeat(256)] {
         assert!(
-            matches!(links(&[], &[(name, "x")]), Err(TreeError::Name { .. })),
+            matches!(symlinks(&[], &[(name, "x")]), Err(TreeError::Name { .. })),
             "{name:?}"
         );
     }
 
     for target in ["", "x\0", &"x".repeat(4096)] {
-        let refused = links(&[("l", target)], &[]);
+        let refused = symlinks(&[("l", target)], &[]);
         assert!(
             matches!(&refused, Err(TreeError::Name { name, .. }) if name == "l"),
             "{target:?}: {refused:?}"
@@ -169,13 +169,13 @@ fn invalid_names_and_symlinks_are_refused() {
 
     for pair in [[("l", "x"), ("l", "y")], [("m", "x"), ("l", "y")]] {
         assert!(
-            matches!(links(&[], &pair), Err(TreeError::Name { .. })),
+            matches!(symlinks(&[], &pair), Err(TreeError::Name { .. })),
             "{pair:?}"
         );
     }
 
     assert_eq!(
-        links(&[("l", "/etc/passwd"), ("m", "../x")], &[]),
+        symlinks(&[("l", "/etc/passwd"), ("m", "../x")], &[]),
         Ok(()),
         "links may lead anywhere"
     );

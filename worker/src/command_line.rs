@@ -19,8 +19,8 @@ use node::program::{self, RoleArguments};
 use node::quantity::{parse_duration_ms, parse_size};
 use wire::Role;
 
-use crate::config::GuestSettings;
-use crate::guest::{self, BatchJob, GuestDir};
+use crate::config::EphemeralSettings;
+use crate::ephemeral::{self, BatchJob, EphemeralDir};
 use crate::mount::mount_and_send;
 use crate::shell::ShellError;
 use crate::{Config, shell, subprocess};
@@ -64,10 +64,10 @@ pub struct WorkerOptions {
     /// reached a master for 5 minutes. It keeps its files in a temporary directory, below --dir if
     /// that is given. The masters remove the worker and its key when it leaves.
     #[arg(long)]
-    pub guest: bool,
+    pub ephemeral: bool,
     /// Do not run as an ephemeral worker, even inside a Slurm or PBS job
-    #[arg(long, conflicts_with_all = ["guest", "idle"])]
-    pub no_guest: bool,
+    #[arg(long, conflicts_with_all = ["ephemeral", "idle"])]
+    pub no_ephemeral: bool,
     /// Idle time after which an ephemeral worker leaves, or 'never' [default: 5m]
     #[arg(long, value_name = "TIME", value_parser = parse_idle)]
     pub idle: Option<IdleLimit>,
@@ -109,8 +109,8 @@ impl WorkerOptions {
             via,
             until,
             trust_all_accounts,
-            guest,
-            no_guest,
+            ephemeral,
+            no_ephemeral,
             idle,
         } = self;
 
@@ -138,8 +138,8 @@ impl WorkerOptions {
 
         let flags = [
             ("--trust-all-accounts", trust_all_accounts),
-            ("--guest", guest),
-            ("--no-guest", no_guest),
+            ("--ephemeral", ephemeral),
+            ("--no-ephemeral", no_ephemeral),
         ];
         arguments.extend(
             flags
@@ -151,8 +151,9 @@ impl WorkerOptions {
     }
 
     /// True if the worker is ephemeral. `has_settings` is true if a settings file was given.
-    pub fn is_guest(&self, has_settings: bool) -> bool {
-        self.guest || !self.no_guest && !has_settings && BatchJob::of_environment().is_some()
+    pub fn is_ephemeral(&self, has_settings: bool) -> bool {
+        self.ephemeral
+            || !self.no_ephemeral && !has_settings && BatchJob::of_environment().is_some()
     }
 
     pub fn via(&self) -> Via {
@@ -235,14 +236,15 @@ fn check(common: &RoleArguments, options: &WorkerOptions) -> Result<(), ShellErr
 fn run(common: &RoleArguments, options: &WorkerOptions) -> Result<(), ShellError> {
     sandbox::check_kernel()?;
     let batch_job = BatchJob::of_environment();
-    if !options.is_guest(common.settings.is_some()) {
+    if !options.is_ephemeral(common.settings.is_some()) {
         if options.idle.is_some() {
             return Err(
-                "--idle applies only to an ephemeral worker: add --guest, or omit --idle".into(),
+                "--idle applies only to an ephemeral worker: add --ephemeral, or omit --idle"
+                    .into(),
             );
         }
         let mut config = options.load(&common.settings(Role::Worker, &options.via())?)?;
-        guest::fit_size(&mut config, batch_job.as_ref());
+        ephemeral::fit_size(&mut config, batch_job.as_ref());
         return shell::run(&config);
     }
 
@@ -252,15 +254,15 @@ fn run(common: &RoleArguments, options: &WorkerOptions) -> Result<(), ShellError
         None => {
             let invitation =
                 InvitationFile::load(common.join.as_deref())?.for_role(Role::Worker)?;
-            let dir = GuestDir::create(common.place.dir.as_deref())?;
+            let dir = EphemeralDir::create(common.place.dir.as_deref())?;
             let name = common
                 .place
                 .name
                 .clone()
-                .unwrap_or_else(|| guest::name(batch_job.as_ref()));
+                .unwrap_or_else(|| ephemeral::name(batch_job.as_ref()));
             let join = JoinOptions {
                 name: Some(name),
-                is_guest: true,
+                is_ephemeral: true,
                 via: options.via(),
                 ..common.place.join_options()
             };
@@ -271,12 +273,12 @@ fn run(common: &RoleArguments, options: &WorkerOptions) -> Result<(), ShellError
     };
 
     let mut config = options.load(&settings)?;
-    config.guest = Some(GuestSettings {
+    config.ephemeral = Some(EphemeralSettings {
         idle_max: options.idle.map_or(Some(IDLE_MAX), |idle| idle.0),
         allocation,
     });
-    guest::fit_size(&mut config, batch_job.as_ref());
-    guest::fit_end(&mut config, batch_job.as_ref())?;
+    ephemeral::fit_size(&mut config, batch_job.as_ref());
+    ephemeral::fit_end(&mut config, batch_job.as_ref())?;
     shell::run(&config)
 }
 
@@ -316,7 +318,7 @@ mod tests {
                 .unwrap();
             WorkerOptions::from_arg_matches(&matches).unwrap()
         };
-        let line = "--cpus 3 --mem 5G --label a=b --resource c=2 --until 8h --trust-all-accounts --guest --idle 90s";
+        let line = "--cpus 3 --mem 5G --label a=b --resource c=2 --until 8h --trust-all-accounts --ephemeral --idle 90s";
         let options = parse(line.split(' ').map(str::to_owned).collect());
         assert_eq!(
             format!("{:?}", parse(options.to_arguments())),

@@ -183,12 +183,12 @@ pub struct Config {
     pub storage: Vec<Server>,
     /// Set by the command line for an ephemeral worker.
     #[serde(skip)]
-    pub guest: Option<GuestSettings>,
+    pub ephemeral: Option<EphemeralSettings>,
 }
 
 /// The settings of an ephemeral worker.
 #[derive(Clone, Debug)]
-pub struct GuestSettings {
+pub struct EphemeralSettings {
     /// The worker leaves after this time without chunks; `None` = never.
     pub idle_max: Option<Duration>,
     /// See `WorkerOffer::allocation`.
@@ -314,7 +314,7 @@ mod tests {
             Config::load(&path).expect("readable").certificate,
             dir.path().join("keys/w")
         );
-        for key in ["slotz", "guest"] {
+        for key in ["slotz", "ephemeral"] {
             std::fs::write(&path, format!("{key} = 1\n{text}")).expect("written");
             assert!(
                 Config::load(&path)

@@ -6,13 +6,13 @@
 pub mod command_line;
 pub mod config;
 pub mod core;
-pub mod guest;
+pub mod ephemeral;
+pub mod fetcher;
 pub mod listing;
 pub mod mount;
 mod port;
 pub mod shell;
 mod subprocess;
-pub mod supply;
 pub mod watch;
 
 pub use command_line::main;

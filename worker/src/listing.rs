@@ -14,12 +14,12 @@ use wire::array_results::ArrayResults;
 use wire::limit::BLOCK_SIZE;
 use wire::result::{Bundle, ContentsFile, OutputEntry, OutputIndex};
 use wire::segment::Segment;
-use wire::view::{OUTSIDE_RESULTS, is_outside_result};
+use wire::workspace::{OUTSIDE_RESULTS, is_outside_result};
 use wire::{ChunkRange, DecodeError, Duration, EntryKind, FileAddress, FileId, Hash};
 
 use crate::core::Disturbance;
+use crate::fetcher::{CachePin, FetcherHandle, FileCache, InputError};
 use crate::lock;
-use crate::supply::{CachePin, FileCache, InputError, Supplier};
 
 /// Number of chunks per page of a listing.
 pub const PAGE_CHUNKS: u32 = 512;
@@ -238,7 +238,7 @@ pub fn check_contents<'a>(
     for (file, contents) in BTreeMap::from_iter(contents.map(|it| (it.file(), it))) {
         from.describe(file).map_err(|error| match error.kind {
             Disturbance::InputMissing => contents.dropped_text().into(),
-            Disturbance::Temporary | Disturbance::Unanswered => error,
+            Disturbance::Temporary | Disturbance::NotUploaded => error,
         })?;
     }
     Ok(())
@@ -397,7 +397,7 @@ impl ComposeTree for WorkerComposer<'_> {
 
 /// Reads parts of stored files through the cache. Its methods wait for storage.
 pub struct StoredReader<'a> {
-    pub supplier: &'a Supplier,
+    pub fetcher: &'a FetcherHandle,
     pub cache: &'a dyn FileCache,
     pub timeout: Duration,
 }
@@ -429,7 +429,7 @@ impl StoredReader<'_> {
             };
             let (offset, length) = address.piece.unwrap_or_default();
             let tx = tx.clone();
-            self.supplier.request(
+            self.fetcher.request(
                 wanted,
                 NeededData::Range { offset, length },
                 self.timeout,
@@ -479,7 +479,7 @@ impl StoredReader<'_> {
     /// The hash and length of a file that has been read at least in part.
     fn describe(&self, file: FileId) -> Result<(Hash, u64), InputError> {
         let _pin = CachePin::new(self.cache, file);
-        let length = self.supplier.fetch(
+        let length = self.fetcher.fetch(
             Wanted {
                 file,
                 hash: None,

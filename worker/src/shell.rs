@@ -2,7 +2,8 @@
 //!
 //! One thread owns the core, the endpoint and the slots. It leaves slow work to helper threads,
 //! which fetch inputs (stagers), store outputs (uploader) and delete leftover files (sweeper).
-//! `inputs`, `runs`, `outputs` and `streams` each have their own state; the other modules serve them.
+//! `inputs`, `runs`, `outputs` and `streams` each have their own state; the other modules serve
+//! them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Write};
@@ -13,7 +14,7 @@ use std::sync::{Arc, Mutex};
 use content::LocalIdentity;
 use node::metrics::{About, Exporter};
 use node::{Certificate, Clock, Endpoint, NodeIdentity, PeerClass, signal};
-use wire::abilities::Lack;
+use wire::capabilities::MissingCapability;
 use wire::{Duration, Instant, JobId, MasterAddress, PeerId, Role};
 
 use crate::config::Config;
@@ -24,8 +25,8 @@ pub(crate) mod directory;
 mod disk;
 mod health;
 mod inputs;
-mod lacks;
 mod metrics;
+mod missing_capabilities;
 mod order_queue;
 mod outputs;
 mod runs;
@@ -112,7 +113,7 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
         user_id_first,
         scratch: &scratch,
         directory,
-        lacks: Vec::new(),
+        missing_capabilities: Vec::new(),
         storage: StorageList::of_settings(&config.storage),
         gate: Arc::new(Mutex::new(())),
         bell: bell.clone(),
@@ -173,7 +174,8 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
         // Do not restart: an ephemeral worker has discarded its key, and a stop signal must not be
         // lost.
         Err(why)
-            if why.is::<node::StartAfresh>() && (config.guest.is_some() || stop.requested()) =>
+            if why.is::<node::StartAfresh>()
+                && (config.ephemeral.is_some() || stop.requested()) =>
         {
             tracing::warn!("{why}");
             Ok(())
@@ -191,7 +193,7 @@ struct Startup<'a> {
     scratch: &'a Scratch,
     directory: Directory,
     /// The capabilities found to be missing so far.
-    lacks: Vec<Lack>,
+    missing_capabilities: Vec<MissingCapability>,
     storage: StorageList,
     /// Locked while a program file is written and while a process is started.
     gate: Arc<Mutex<()>>,
@@ -483,7 +485,7 @@ impl Shell {
             }
             Action::UseStorage { nodes } => {
                 self.storage.replace(&nodes);
-                self.inputs.supplier.set_holders(self.storage.addresses());
+                self.inputs.fetcher.set_replicas(self.storage.addresses());
             }
             Action::AddJob { details } => {
                 tracing::info!(job = %details.id, number = details.number, "new job");

@@ -283,7 +283,7 @@ fn a_kill_is_answered_when_its_chunks_have_stopped() {
     assert_eq!(worker.kill(77, job(J1), 0, 100, 30), [""; 0]);
     assert_eq!(
         worker.ends(job(J1), 1, RunEnd::Signal(15)),
-        ["collect 1 Remains"]
+        ["collect 1 PartialOutputs"]
     );
     // A canceled run is reported for the meter, and repeated until that is confirmed.
     let report = "master: batch 1 j1 attempt 1: 1+1 canceled with 0 files";
@@ -293,7 +293,11 @@ fn a_kill_is_answered_when_its_chunks_have_stopped() {
     );
     assert_eq!(
         worker.ends(job(J1), 0, RunEnd::Signal(9)),
-        ["release run 3", "collect 0 Remains", "lb1: killed 77"]
+        [
+            "release run 3",
+            "collect 0 PartialOutputs",
+            "lb1: killed 77"
+        ]
     );
     assert_eq!(worker.kill(78, job(J1), 0, 100, 31), ["lb1: killed 78"]);
     // The confirmed log index advances to the index of the cancellation.

@@ -79,7 +79,7 @@ fn a_chunk_holds_its_resources_while_its_inputs_are_fetched() {
     }];
     worker.spec.limits.memory = Some(1 << 30);
     worker.assign(1, job(1), 0, 1);
-    let free = worker.credit().room.free;
+    let free = worker.credit().capacity.free;
     assert_eq!(
         (free.cpus_milli, free.memory, worker.worker.running_count()),
         (1_000, 3 << 30, 0)
@@ -112,7 +112,7 @@ fn prefetched_chunks_hold_nothing_and_take_over_the_resources_of_their_job() {
     let credit = worker.credit();
     assert_eq!(
         (
-            credit.room.free.cpus_milli,
+            credit.capacity.free.cpus_milli,
             credit.jobs[0].holding,
             credit.jobs[0].prefetched
         ),
@@ -166,7 +166,7 @@ fn only_a_run_that_started_after_the_first_of_five_failures_ends_their_streak() 
 }
 
 #[test]
-fn a_preempted_run_gets_at_most_30_seconds_and_its_room_is_kept() {
+fn a_preempted_run_gets_at_most_30_seconds_and_its_resources_stay_reserved() {
     let mut worker = a_worker().with_one_load_balancer().build();
     worker.spec.requirements.is_preemptible = true;
     worker.spec.limits.grace_ms = 100_000;
@@ -197,7 +197,7 @@ fn a_cpu_runs_ten_chunks_of_a_tenth() {
     assert_eq!(
         (
             worker.worker.running_count(),
-            worker.credit().room.free.cpus_milli
+            worker.credit().capacity.free.cpus_milli
         ),
         (20, 0)
     );
@@ -214,7 +214,7 @@ fn fractions_of_a_gpu_fill_one_device_first() {
     worker.assign(1, job(1), 0, 3);
     let free: Vec<u64> = worker
         .credit()
-        .room
+        .capacity
         .devices
         .iter()
         .map(|device| device.free_milli)
@@ -245,7 +245,7 @@ fn when_the_shared_memory_runs_out_only_a_chunk_above_its_part_is_to_blame() {
         // The kernel has chosen a process of the smaller chunk.
         assert_eq!(
             worker.exits(job(1), 0, RunEnd::OutOfMemory),
-            ["kill 1", "collect 0 Remains"]
+            ["kill 1", "collect 0 PartialOutputs"]
         );
         worker
     };
@@ -284,21 +284,21 @@ fn at_its_end_a_worker_returns_its_chunks_and_starts_none_that_would_pass_it() {
 }
 
 #[test]
-fn a_guest_leaves_when_it_is_idle_or_has_no_leader() {
-    let a_guest = || {
+fn an_ephemeral_worker_leaves_when_it_is_idle_or_has_no_leader() {
+    let an_ephemeral_worker = || {
         let limits = (Some(3_000 * MS), Some(9_000 * MS));
         a_worker()
             .with_one_load_balancer()
             .with(|it| (it.idle_max, it.leaderless_max) = limits)
             .build()
     };
-    let mut idle = a_guest();
+    let mut idle = an_ephemeral_worker();
     idle.wait(2_000 * MS);
     assert!(!idle.worker.is_over());
     idle.wait(2_000 * MS);
     assert_eq!(idle.worker.end_reason(), Some("it is idle"));
 
-    let mut busy = a_guest();
+    let mut busy = an_ephemeral_worker();
     busy.assign(1, job(1), 0, 1);
     for _ in 0..20 {
         busy.leads(MASTER, 1);
@@ -310,23 +310,23 @@ fn a_guest_leaves_when_it_is_idle_or_has_no_leader() {
 }
 
 /// Assigns a self-test as job 2, whose input is already staged.
-fn start_checkup(worker: &mut Scenario, sequence: u64) -> Vec<String> {
-    worker.spec = JobSpec::checkup("w1");
+fn start_self_test(worker: &mut Scenario, sequence: u64) -> Vec<String> {
+    worker.spec = JobSpec::self_test("w1");
     worker.chunk_count = 1;
     worker.assign(sequence, job(2), 0, 1);
     worker.step(Event::Staged { job: job(2) })
 }
 
 #[test]
-fn a_checkup_starts_on_a_full_worker_and_cannot_be_suspended() {
+fn a_self_test_starts_on_a_full_worker_and_cannot_be_suspended() {
     let mut worker = a_worker()
         .with(|it| it.offer.default_memory = 2 << 30)
         .build();
     worker.assign(1, job(1), 0, 2);
-    let free = worker.credit().room.free;
+    let free = worker.credit().capacity.free;
     assert_eq!((free.cpus_milli, free.memory), (0, 0));
 
-    start_checkup(&mut worker, 2);
+    start_self_test(&mut worker, 2);
     assert_eq!(worker.worker.running_count(), 3);
 
     let stop = SignalChunk {
@@ -344,39 +344,39 @@ fn a_checkup_starts_on_a_full_worker_and_cannot_be_suspended() {
 }
 
 #[test]
-fn a_checkup_does_not_keep_a_guest_alive() {
-    let mut guest = a_worker().with(|it| it.idle_max = Some(3_000 * MS)).build();
-    guest.wait(2_000 * MS);
-    start_checkup(&mut guest, 1);
-    assert_eq!(guest.worker.running_count(), 1);
+fn a_self_test_does_not_keep_an_ephemeral_worker_alive() {
+    let mut ephemeral_worker = a_worker().with(|it| it.idle_max = Some(3_000 * MS)).build();
+    ephemeral_worker.wait(2_000 * MS);
+    start_self_test(&mut ephemeral_worker, 1);
+    assert_eq!(ephemeral_worker.worker.running_count(), 1);
 
-    guest.wait(2_000 * MS);
-    assert_eq!(guest.worker.end_reason(), Some("it is idle"));
+    ephemeral_worker.wait(2_000 * MS);
+    assert_eq!(ephemeral_worker.worker.end_reason(), Some("it is idle"));
 }
 
 #[test]
-fn the_survey_is_sent_after_a_change_and_to_a_new_leader() {
+fn the_capability_report_is_sent_after_a_change_and_to_a_new_leader() {
     let mut worker = a_worker().build();
-    assert_eq!(surveys_after_tick(&mut worker), []);
+    assert_eq!(capability_reports_after_tick(&mut worker), []);
 
     worker.step(Event::Dialed {
         unreachable: Vec::new(),
     });
-    assert_eq!(surveys_after_tick(&mut worker), [MASTER]);
-    assert_eq!(surveys_after_tick(&mut worker), []);
+    assert_eq!(capability_reports_after_tick(&mut worker), [MASTER]);
+    assert_eq!(capability_reports_after_tick(&mut worker), []);
 
     worker.leads(MASTER2, 9);
-    assert_eq!(surveys_after_tick(&mut worker), [MASTER2]);
+    assert_eq!(capability_reports_after_tick(&mut worker), [MASTER2]);
 }
 
 /// The peers to which the next tick sends a capability report.
-fn surveys_after_tick(worker: &mut Scenario) -> Vec<PeerId> {
+fn capability_reports_after_tick(worker: &mut Scenario) -> Vec<PeerId> {
     worker.frames.clear();
     worker.tick();
     worker
         .frames
         .iter()
-        .filter(|(_, frame)| frame[0] == Kind::WorkerSurvey as u8)
+        .filter(|(_, frame)| frame[0] == Kind::WorkerCapabilityReport as u8)
         .map(|(to, _)| *to)
         .collect()
 }

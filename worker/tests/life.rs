@@ -56,7 +56,7 @@ fn only_as_many_chunks_run_as_copies_of_their_inputs_fit_the_disk() {
     let measured = Event::CopiesMeasured {
         job: job(J1),
         size: 40,
-        room: 100,
+        free_bytes: 100,
     };
     assert_eq!(worker.step(measured), [""; 0]);
     assert_eq!(
@@ -263,7 +263,7 @@ fn a_program_is_terminated_at_its_time_limit_and_killed_after_the_grace_period()
     worker.leads(scenario::MASTER, 1);
     assert_eq!(
         worker.ends(job(J1), 0, RunEnd::Signal(9)),
-        ["collect 0 Remains"]
+        ["collect 0 PartialOutputs"]
     );
     let sent = worker.tick();
     assert!(
@@ -318,7 +318,7 @@ fn a_program_that_ends_in_the_grace_period_counts_as_timed_out() {
     worker.wait(500 * MS);
     assert_eq!(
         worker.ends(job(J1), 0, RunEnd::Code(0)),
-        ["collect 0 Remains"]
+        ["collect 0 PartialOutputs"]
     );
     worker.collected(job(J1), 1, false);
     let sent = worker.tick();
@@ -387,7 +387,7 @@ fn all_outputs_are_collected_after_a_success_and_partial_outputs_after_a_failure
     );
     assert_eq!(
         worker.exits(job(J1), 1, RunEnd::Code(2)),
-        ["collect 1 Remains"]
+        ["collect 1 PartialOutputs"]
     );
     // A slot is not free before it is clean.
     assert_eq!(
@@ -396,7 +396,7 @@ fn all_outputs_are_collected_after_a_success_and_partial_outputs_after_a_failure
     );
     assert_eq!(
         worker.exits(job(J1), 2, RunEnd::NotStarted { exit_code: 127 }),
-        ["collect 0 Remains"]
+        ["collect 0 PartialOutputs"]
     );
 }
 
@@ -455,7 +455,7 @@ fn a_run_that_fills_the_disk_is_killed_and_fails_with_cause_policy() {
 }
 
 #[test]
-fn outputs_of_a_run_that_filled_the_disk_are_cut_and_those_of_a_canceled_one_kept() {
+fn outputs_are_cut_if_a_run_filled_the_disk_and_kept_if_it_was_canceled() {
     let mut worker = a_worker().with_one_load_balancer().build();
     worker.assign(1, job(J1), 0, 2);
     worker.measures(50, 0, job(J1), &[900, 800]);
@@ -468,7 +468,7 @@ fn outputs_of_a_run_that_filled_the_disk_are_cut_and_those_of_a_canceled_one_kep
     worker.kill(1, job(J1), 1, 1, 0);
     assert_eq!(
         worker.exits(job(J1), 1, RunEnd::Signal(9)),
-        ["collect 1 Remains"]
+        ["collect 1 PartialOutputs"]
     );
 }
 
@@ -517,7 +517,7 @@ fn a_failure_on_a_full_disk_counts_only_for_the_run_that_filled_it() {
 }
 
 #[test]
-fn a_run_whose_streams_find_no_room_on_a_disk_that_another_has_filled_runs_again() {
+fn a_run_whose_streams_find_no_space_on_a_disk_that_another_has_filled_runs_again() {
     for (held, cause) in [(900, "policy"), (10, "interrupted")] {
         let mut worker = a_worker().with_one_load_balancer().build();
         worker.assign(1, job(J1), 0, 1);
@@ -549,7 +549,7 @@ fn a_start_is_retried_with_growing_pauses_and_then_fails() {
     }
     assert_eq!(
         worker.start_fails(job(J1), 0, StartTrouble::NoResources),
-        ["collect 0 Remains"]
+        ["collect 0 PartialOutputs"]
     );
     worker.collected(job(J1), 0, false);
     assert!(next_results(&mut worker).contains("0+1 exit"));
@@ -567,7 +567,7 @@ fn a_start_that_the_engine_prevents_uses_no_retry_of_the_chunk() {
         }
         assert_eq!(
             worker.start_fails(job(J1), 0, trouble),
-            ["collect 0 Remains"]
+            ["collect 0 PartialOutputs"]
         );
         worker.collected(job(J1), 0, false);
         assert!(next_results(&mut worker).contains("0+1 interrupted"));
@@ -580,10 +580,10 @@ fn a_canceled_run_is_never_started_again() {
     worker.assign(1, job(J1), 0, 2);
     worker.start_fails(job(J1), 0, StartTrouble::SlotNotReady);
     assert_eq!(worker.kill(1, job(J1), 0, 2, 0), ["terminate 1"]);
-    assert_eq!(worker.tick()[0], "collect 0 Remains");
+    assert_eq!(worker.tick()[0], "collect 0 PartialOutputs");
     assert_eq!(
         worker.start_fails(job(J1), 1, StartTrouble::NoResources),
-        ["collect 1 Remains"]
+        ["collect 1 PartialOutputs"]
     );
     assert!(
         !worker
@@ -633,7 +633,7 @@ fn a_run_that_could_not_read_an_input_fails_even_if_its_program_succeeds() {
     worker.exits(job(J1), 0, RunEnd::Signal(7));
     assert_eq!(
         worker.exits(job(J1), 4, RunEnd::Code(0)),
-        ["collect 4 Remains"]
+        ["collect 4 PartialOutputs"]
     );
     worker.exits(job(J1), 6, RunEnd::OutOfMemory);
     let (_, missed) = worker.runs[&(job(J2), 2)];
@@ -826,7 +826,7 @@ fn a_requeued_program_is_terminated_once_and_reported_as_requeued_unless_it_is_c
     );
     assert_eq!(
         worker.ends(job(J1), 0, RunEnd::Code(0)),
-        ["collect 0 Remains"]
+        ["collect 0 PartialOutputs"]
     );
     let sent = worker.tick();
     assert!(

@@ -285,8 +285,8 @@ fn a_stream_below_tmp_is_a_file_of_the_machine(mut sandboxed: Sandboxed) {
     assert_eq!(log, "a\n");
 }
 
-test_at_both_levels!(a_link_below_tmp_leads_to_the_view_of_the_sandbox);
-fn a_link_below_tmp_leads_to_the_view_of_the_sandbox(mut sandboxed: Sandboxed) {
+test_at_both_levels!(a_symlink_below_tmp_is_resolved_inside_the_sandbox);
+fn a_symlink_below_tmp_is_resolved_inside_the_sandbox(mut sandboxed: Sandboxed) {
     symlink("/", sandboxed.dir.path("root")).expect("linked");
     let script = "set -- proc/[0-9]*; echo $#; ls -A .host dev/shm";
     let start = StartProgram {
@@ -606,7 +606,7 @@ print(works({keyctl}, 0, -3, 0), works({unshare}, {new_user}), works({clone}, {n
 }
 
 #[test]
-fn ordinary_programs_work_behind_the_second_wall() {
+fn ordinary_programs_work_under_seccomp_and_landlock() {
     xtask::needs!(Root, Program("/usr/bin/python3"));
     let program = "import multiprocessing, os, pty, subprocess, threading
 thread = threading.Thread(target=os.listdir, args=['/']); thread.start(); thread.join()

@@ -13,7 +13,7 @@ use node::{Certificate, Invitation, Via};
 use wire::change::{AccessChange, NewInvitation, NewToken, Sharing};
 use wire::owner::NamedUser;
 use wire::query::{FindTokenOwner, GetOwnAccount, ListAccounts, ListEvents, TokenAccount};
-use wire::quota::{LimitKind, QuotaChange};
+use wire::quota::{QuotaChange, QuotaKind};
 use wire::record::{AccountRecord, EventRecord};
 use wire::secret::NewSecret;
 use wire::{
@@ -97,7 +97,7 @@ impl Connection {
     }
 
     /// Invites the ephemeral worker of one allocation.
-    pub fn invite_guest(
+    pub fn invite_ephemeral_worker(
         &mut self,
         account: AccountId,
         allocation: &str,
@@ -162,8 +162,12 @@ impl Connection {
 
     /// Ends a dashboard session that was started with this token. Restricted to gateways and
     /// operators.
-    pub fn end_page_session(&mut self, key: ClientKey, session: u64) -> Result<(), ClientError> {
-        self.change_access(&AccessChange::EndPageSession { key, session })
+    pub fn end_dashboard_session(
+        &mut self,
+        key: ClientKey,
+        session: u64,
+    ) -> Result<(), ClientError> {
+        self.change_access(&AccessChange::EndDashboardSession { key, session })
             .map(drop)
     }
 
@@ -271,7 +275,7 @@ impl Connection {
     /// The storage quota of this client's account in bytes, if it has one.
     pub fn own_stored_max(&mut self) -> Result<Option<u64>, ClientError> {
         let uses = self.ask(&GetOwnAccount)?.uses;
-        let stored = uses.iter().find(|it| it.kind == LimitKind::Stored);
+        let stored = uses.iter().find(|it| it.kind == QuotaKind::Stored);
         Ok(stored.and_then(|stored| stored.limit))
     }
 }

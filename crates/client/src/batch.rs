@@ -32,7 +32,7 @@ const PUTS_MAX: usize = 64;
 const OPEN_BYTES_MAX: u64 = 16 << 20;
 
 /// Maximum number of files in one `have_request`. A storage node accepts more only from operators.
-const FILES_PER_QUESTION_MAX: usize = 65_536;
+const FILES_PER_QUERY_MAX: usize = 65_536;
 /// Maximum number of a tree's files that one `record_file` message lists.
 const PARTS_PER_MESSAGE: usize = 100_000;
 
@@ -107,7 +107,7 @@ struct PutReplies {
     /// Time of the last message or other sign of progress.
     received_at: Option<Instant>,
     /// The node's refusal, if its disk is full.
-    no_room: Option<PutError>,
+    no_space: Option<PutError>,
     /// The node's refusal of a file that the account may not store.
     not_allowed: Option<PutError>,
 }
@@ -185,8 +185,8 @@ impl Connection {
         let mut found = Vec::with_capacity(files.len());
         let mut asked = Vec::new();
         for (file, recorded) in files.iter().zip(self.recorded(&staged)?) {
-            // A long list of parts takes several messages. An earlier client may have sent only some
-            // of them, so such a tree is always recorded again.
+            // A long list of parts takes several messages. An earlier client may have sent only
+            // some of them, so such a tree is always recorded again.
             let is_trusted = trust == Trust::Known && file.parts.len() <= PARTS_PER_MESSAGE;
             if recorded == Recorded::No {
                 found.push(Found::Nowhere);
@@ -203,7 +203,7 @@ impl Connection {
         }
 
         let mut lost = BTreeSet::new();
-        for asked in asked.chunks(FILES_PER_QUESTION_MAX) {
+        for asked in asked.chunks(FILES_PER_QUERY_MAX) {
             let answers = asked.iter().zip(self.have_each(asked)?);
             lost.extend(
                 answers
@@ -292,7 +292,7 @@ impl Connection {
             self.check_signals()?;
             while let Some(at) = wanted.peek().copied()
                 && batch.refusal.is_none()
-                && has_room(&open, files, at)
+                && has_capacity(&open, files, at)
             {
                 wanted.next();
                 open.push(self.open_put(at, &files[at], source(at)?, trust));
@@ -323,7 +323,7 @@ impl Connection {
                 silent_since = at;
             }
             batch.refusal = batch.refusal.or(replies.not_allowed);
-            if let Some(error) = replies.no_room {
+            if let Some(error) = replies.no_space {
                 full.extend(self.storage_node);
                 storage = self.next_storage(&full)?.ok_or_else(|| put_failed(error))?;
                 self.restart_puts(&mut open);
@@ -340,7 +340,7 @@ impl Connection {
             length: staged.length,
             class: class_of(staged),
             is_checked: trust == Trust::Nothing,
-            is_copy: false,
+            is_replica: false,
         };
         OpenPut {
             at,
@@ -405,7 +405,7 @@ impl Connection {
                             code: ErrorCode::DiskFull,
                             ..
                         },
-                    ) => replies.no_room = Some(error),
+                    ) => replies.no_space = Some(error),
                     Err(
                         error @ PutError::Refused {
                             code: ErrorCode::NotAllowed,
@@ -512,7 +512,7 @@ fn batch_length(files: &[Staged]) -> usize {
 
 /// True if the upload of the file at `at` can start now. Files with equal contents have the same
 /// upload number, so they are uploaded one after the other.
-fn has_room(open: &[OpenPut], files: &[Staged], at: usize) -> bool {
+fn has_capacity(open: &[OpenPut], files: &[Staged], at: usize) -> bool {
     let bytes: u64 = open.iter().map(|upload| upload.content.length).sum();
     let is_open = open
         .iter()

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use content::StoredRange;
-use wire::query::{ListChunks, ListRemains, ListSegments, Page, Paging};
+use wire::query::{ListChunks, ListPartialOutputs, ListSegments, Page, Paging};
 use wire::record::ChunkRecord;
 use wire::segment::{Segment, SegmentRecord};
 use wire::{ChunkRange, ChunkState, JobId};
@@ -26,14 +26,14 @@ impl Connection {
         first: u32,
         limit: u32,
     ) -> Result<Vec<ChunkRecord>, ClientError> {
-        let question = ListChunks {
+        let query = ListChunks {
             job,
             page: Paging::new(first.into(), limit.max(1)),
         };
         let Page {
             items: mut chunks,
             next,
-        } = self.ask(&question)?;
+        } = self.ask(&query)?;
         let answered = answered_range(ChunkRange::new(first, limit.min(u32::MAX - first)), next);
         chunks.retain(|chunk| answered.contains(chunk.chunk));
         self.add_segments(job, answered, chunks)
@@ -51,27 +51,31 @@ impl Connection {
     /// Returns the runs that have outputs but are not a chunk's result: earlier attempts and
     /// canceled runs. Starts at chunk index `first`, and returns at most `limit` runs, ordered by
     /// chunk and attempt.
-    pub fn remains_from(
+    pub fn partial_outputs_from(
         &mut self,
         job: JobId,
         first: u32,
         limit: u32,
     ) -> Result<Vec<ChunkRecord>, ClientError> {
-        Ok(self.remains_page(job, first, None, limit)?.items)
+        Ok(self.partial_outputs_page(job, first, None, limit)?.items)
     }
 
     /// Returns a page with all partial outputs of chunk `first`, and possibly some of later chunks.
-    fn remains_beyond(&mut self, job: JobId, first: u32) -> Result<Page<ChunkRecord>, ClientError> {
-        let mut page = self.remains_page(job, first, None, ATTEMPTS_PER_QUERY)?;
+    fn partial_outputs_beyond(
+        &mut self,
+        job: JobId,
+        first: u32,
+    ) -> Result<Page<ChunkRecord>, ClientError> {
+        let mut page = self.partial_outputs_page(job, first, None, ATTEMPTS_PER_QUERY)?;
         while page.next.is_some() && page.items.last().is_some_and(|run| run.chunk == first) {
-            let more = self.remains_page(job, first, page.next, ATTEMPTS_PER_QUERY)?;
+            let more = self.partial_outputs_page(job, first, page.next, ATTEMPTS_PER_QUERY)?;
             page.items.extend(more.items);
             page.next = more.next;
         }
         Ok(page)
     }
 
-    fn remains_page(
+    fn partial_outputs_page(
         &mut self,
         job: JobId,
         first: u32,
@@ -82,7 +86,7 @@ impl Connection {
             start,
             limit: Some(limit),
         };
-        self.ask(&ListRemains {
+        self.ask(&ListPartialOutputs {
             job,
             first_chunk: first,
             page,
@@ -124,13 +128,14 @@ impl Connection {
             }
 
             if u64::from(chunk.chunk) >= known_end {
-                let page = self.remains_beyond(job, chunk.chunk)?;
+                let page = self.partial_outputs_beyond(job, chunk.chunk)?;
                 // The next page may have further runs of the last chunk.
                 let last = page.items.last().filter(|_| page.next.is_some());
                 known_end = last.map_or(u64::MAX, |last| last.chunk.into());
 
-                let remains = page.items.into_iter();
-                let wanted = remains.filter(|run| attempt.is_none_or(|it| it == run.attempt));
+                let partial_outputs = page.items.into_iter();
+                let wanted =
+                    partial_outputs.filter(|run| attempt.is_none_or(|it| it == run.attempt));
                 known = wanted.map(|run| (run.chunk, run)).collect();
             }
             runs.push(known.remove(&chunk.chunk));
@@ -148,12 +153,12 @@ impl Connection {
         if chunks.len() as u64 == u64::from(range.count) {
             return Ok(chunks);
         }
-        let question = ListSegments {
+        let query = ListSegments {
             job,
             wants_all: false,
             page: Paging::starting_at(range.first.into()),
         };
-        for segment in self.list_below(question, range.end())? {
+        for segment in self.list_below(query, range.end())? {
             if let Some(wanted) = missing_range(segment.range, range, &chunks) {
                 let read = self.segment(job, segment)?;
                 merge(

@@ -40,7 +40,7 @@ impl Connection {
         let record = self
             .file(place.file)?
             .ok_or_else(|| file_unknown(place.file))?;
-        if record.copies == 0 {
+        if record.replicas == 0 {
             // The stored file has no intact replica, but the part with this result may be
             // undamaged. Store that part again.
             return Ok(Staged {
@@ -170,7 +170,7 @@ impl ComposeTree for ClientComposer<'_> {
             .connection
             .file(file)?
             .ok_or_else(|| file_unknown(file))?;
-        Ok((record.copies > 0).then_some((record.hash, record.length)))
+        Ok((record.replicas > 0).then_some((record.hash, record.length)))
     }
 
     fn store_again(&mut self, position: usize) -> Result<(Hash, u64), ClientError> {

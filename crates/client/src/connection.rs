@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use node::settings::Server;
 use node::signal::Stop;
 use node::{Clock, Endpoint, EndpointConfig, Frame, PeerClass};
-use wire::query::{GetStatus, Question};
+use wire::query::{GetStatus, TypedQuery};
 use wire::record::NodeRecord;
 use wire::segment::{Segment, SegmentRecord};
 use wire::{
@@ -80,7 +80,7 @@ pub struct Connection {
     /// The storage node that receives uploads, chosen on first use.
     pub(crate) storage_node: Option<NodeId>,
     /// The storage nodes to read from, in order of preference, with their names.
-    pub(crate) holders: Vec<(PeerId, String)>,
+    pub(crate) replicas: Vec<(PeerId, String)>,
     pub(crate) last_request: u64,
     /// Number of times that `request` has sent or resent a frame.
     pub(crate) transmissions: u64,
@@ -155,7 +155,7 @@ impl Connection {
             storages: BTreeMap::new(),
             listed_nodes: Vec::new(),
             storage_node: None,
-            holders: Vec::new(),
+            replicas: Vec::new(),
             last_request: lower >> 1,
             transmissions: 0,
             jitter: upper | 1,

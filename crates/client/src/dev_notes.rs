@@ -110,9 +110,9 @@ mod tests {
 
     #[test]
     fn the_newest_running_cluster_is_found() {
-        let folder = tempfile::tempdir().unwrap();
-        let notes = folder.path().join("notes");
-        let [older, newer] = ["older", "newer"].map(|name| folder.path().join(name));
+        let directory = tempfile::tempdir().unwrap();
+        let notes = directory.path().join("notes");
+        let [older, newer] = ["older", "newer"].map(|name| directory.path().join(name));
         for dir in [&older, &newer] {
             fs::create_dir(dir).unwrap();
             fs::write(dir.join("cluster.toml"), "").unwrap();

@@ -13,14 +13,14 @@ use crate::{ClientError, Connection, JobDraft, Rerun, ResultEntry};
 const IMAGE_PROGRAM: &[u8] = b"#!/bin/sh\nexec \"$@\"\n";
 
 impl Connection {
-    /// Returns the job, and the entries of `remains` that cannot be placed in its working
+    /// Returns the job, and the entries of `partial_outputs` that cannot be placed in its working
     /// directory.
     pub fn job_in_place_of(
         &mut self,
         job: &JobRecord,
         chunk: u32,
         command: Vec<Vec<u8>>,
-        remains: Vec<ResultEntry>,
+        partial_outputs: Vec<ResultEntry>,
     ) -> Result<(JobDraft, Vec<ResultEntry>), ClientError> {
         let mut draft = self
             .again(job, Rerun::Only(&[chunk]), false)?
@@ -31,10 +31,10 @@ impl Connection {
         replace_command(&mut draft, command);
 
         let mut left_out = Vec::new();
-        for result in remains {
+        for result in partial_outputs {
             match result.entry.kind {
                 EntryKind::Directory => {}
-                EntryKind::File if self.add_remains(&mut draft, &result)? => {}
+                EntryKind::File if self.add_partial_outputs(&mut draft, &result)? => {}
                 EntryKind::File | EntryKind::Symlink => left_out.push(result),
             }
         }
@@ -42,7 +42,7 @@ impl Connection {
     }
 
     /// Returns false if the file's path is outside the working directory, or inside another input.
-    fn add_remains(
+    fn add_partial_outputs(
         &mut self,
         draft: &mut JobDraft,
         file: &ResultEntry,

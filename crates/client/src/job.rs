@@ -8,7 +8,7 @@ use wire::job::{JobDemand, JobShape, WAIT_HINT};
 use wire::query::{DefinitionPlace, GetDefinition};
 use wire::record::JobRecord;
 use wire::stream::ClientStdin;
-use wire::view::JobView;
+use wire::workspace::JobWorkspace;
 use wire::{
     CancelJob, ChangeJob, ChunkRange, ErrorCode, FileAddress, FileId, FixedPart, JobId, Message,
     NodeId, NodeState, Record, Role, SubmitJob, ToClient, limit,
@@ -75,18 +75,18 @@ impl JobDraft {
     /// Copies the workspace listings from an earlier job. They can change even if the work is the
     /// same.
     fn keep_listings_of(&mut self, first: &JobDraft) {
-        let Some((view, earlier)) = self
+        let Some((workspace, earlier)) = self
             .spec
             .project
-            .view
+            .workspace
             .as_mut()
-            .zip(first.spec.project.view.as_ref())
+            .zip(first.spec.project.workspace.as_ref())
         else {
             return;
         };
-        *view = JobView {
-            folder: view.folder.take(),
-            subdirectory: std::mem::take(&mut view.subdirectory),
+        *workspace = JobWorkspace {
+            project_dir: workspace.project_dir.take(),
+            subdirectory: std::mem::take(&mut workspace.subdirectory),
             ..earlier.clone()
         };
 
@@ -197,9 +197,10 @@ impl Connection {
         is_singleton: bool,
     ) -> Result<(), ClientError> {
         let has_begin = draft.spec.start.begin_at.is_some();
-        let has_view = draft.spec.project.view.is_some();
+        let has_workspace = draft.spec.project.workspace.is_some();
         let has_stdin = draft.spec.inputs.client_stdin != ClientStdin::Unused;
-        if !has_begin && !is_singleton && !has_view && !has_stdin && draft.spec.cache.is_none() {
+        if !has_begin && !is_singleton && !has_workspace && !has_stdin && draft.spec.cache.is_none()
+        {
             return Ok(());
         }
 
@@ -270,7 +271,7 @@ impl Connection {
             };
             let connected = || workers.iter().map(|(node, kind)| node.facts(kind, now));
             let fitting = connected().filter(|worker| demand.fits(*worker)).count();
-            let too_few = demand.lack_of_workers(fitting);
+            let too_few = demand.missing_workers(fitting);
             if demand.refusal(connected()).is_none() && too_few.is_none() {
                 continue;
             }

@@ -108,7 +108,7 @@ impl Connection {
             check
                 .files
                 .iter()
-                .map(|file| file.record.length * u64::from(file.record.copies))
+                .map(|file| file.record.length * u64::from(file.record.replicas))
                 .sum(),
         );
         for node in &nodes {

@@ -62,11 +62,11 @@ pub fn make(dir: &Path, account: Name) -> Result<Secret, ClientError> {
 }
 
 fn create(path: &Path) -> io::Result<()> {
-    let folder = path.parent().expect("the path contains accounts/");
+    let directory = path.parent().expect("the path contains accounts/");
     DirBuilder::new()
         .recursive(true)
         .mode(0o700)
-        .create(folder)?;
+        .create(directory)?;
 
     let mut secret = Secret::default();
     File::open("/dev/urandom")?.read_exact(&mut secret)?;
@@ -94,8 +94,8 @@ fn create(path: &Path) -> io::Result<()> {
     })?;
 
     [
-        folder,
-        folder
+        directory,
+        directory
             .parent()
             .expect("accounts/ is in the cluster directory"),
     ]

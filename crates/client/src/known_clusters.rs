@@ -80,9 +80,9 @@ impl KnownClusters {
     pub fn choose(&self, name: &str) -> io::Result<()> {
         let current = self.home.join("current");
         if name == DEV {
-            remove_link(&current)
+            remove_symlink(&current)
         } else {
-            replace_link(&current, &Path::new("clusters").join(name))
+            replace_symlink(&current, &Path::new("clusters").join(name))
         }
     }
 
@@ -110,11 +110,11 @@ impl KnownClusters {
             return Ok(name);
         }
         let name = self.free_name(wanted);
-        replace_link(&self.path_of(&name), &dir).map(|()| name)
+        replace_symlink(&self.path_of(&name), &dir).map(|()| name)
     }
 }
 
-fn remove_link(path: &Path) -> io::Result<()> {
+fn remove_symlink(path: &Path) -> io::Result<()> {
     fs::remove_file(path).or_else(|error| {
         if error.kind() == ErrorKind::NotFound {
             Ok(())
@@ -124,13 +124,13 @@ fn remove_link(path: &Path) -> io::Result<()> {
     })
 }
 
-fn replace_link(path: &Path, target: &Path) -> io::Result<()> {
+fn replace_symlink(path: &Path, target: &Path) -> io::Result<()> {
     fs::DirBuilder::new()
         .recursive(true)
         .mode(0o700)
         .create(path.parent().expect("it is below the home directory"))?;
     let fresh = path.with_added_extension(format!("{}.new", std::process::id()));
-    remove_link(&fresh)?;
+    remove_symlink(&fresh)?;
     symlink(target, &fresh)?;
     fs::rename(fresh, path)
 }

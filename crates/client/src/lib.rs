@@ -70,7 +70,7 @@ pub use read::ReadList;
 pub use request::JobRequest;
 pub use rerun::{Rerun, resubmit_command};
 pub use results::{
-    Destination, Fetched, RemainsChoice, ResultDirectoryNames, ResultEntry, ResultPages,
+    Destination, Fetched, PartialOutputChoice, ResultDirectoryNames, ResultEntry, ResultPages,
     ResultSelector, directory_name, directory_of,
 };
 pub use resume::NotResumable;
@@ -79,5 +79,5 @@ pub use sent::{FileContents, SentFiles, first_difference};
 pub use stream::records;
 pub use streams::{ChunkStream, Opened, Streams};
 pub use table::LoadedTable;
-pub use tree::{FileSet, GIT_IGNORE, IgnoreFiles, LinkRule, LocalTree, WalkRules, ZG_IGNORE};
+pub use tree::{FileSet, GIT_IGNORE, IgnoreFiles, LocalTree, SymlinkRule, WalkRules, ZG_IGNORE};
 pub use watch::Change;

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use wire::capability_report::{CapabilityReport, NodeCapabilityReport};
 use wire::query::{
-    ChunkOfJob, FindJob, GetFile, GetJob, GetStatus, ListFileUsers, ListFiles, ListInputCounts,
-    ListJobs, ListNodes, ListQuestion, ListRunning, ListStates, ListSurveys, Paging, Question,
+    ChunkOfJob, FindJob, GetFile, GetJob, GetStatus, ListCapabilityReports, ListFileUsers,
+    ListFiles, ListInputCounts, ListJobs, ListNodes, ListQuery, ListRunning, ListStates, Paging,
+    TypedQuery,
 };
 use wire::record::{FileRecord, JobRecord, NodeInputs, NodeRecord, StateRecord, StatusRecord};
-use wire::survey::{NodeSurvey, Survey};
 use wire::{ArraySpec, ErrorCode, FileId, JobId, MasterAddress, NodeId, ToClient};
 
 use crate::{ClientError, Connection, JobSelector, array_text};
@@ -15,12 +16,11 @@ use crate::{ClientError, Connection, JobSelector, array_text};
 impl Connection {
     /// Sends a query to the masters. The response reflects everything that this connection has
     /// changed or seen.
-    pub fn ask<Q: Question>(&mut self, question: &Q) -> Result<Q::Answer, ClientError> {
+    pub fn ask<Q: TypedQuery>(&mut self, query: &Q) -> Result<Q::Answer, ClientError> {
         let sender = self.cluster.node;
         let index = self.index;
         let timeout = self.timeout.min(self.query_timeout);
-        let frame =
-            self.request_within(timeout, |request| question.frame(sender, request, index))?;
+        let frame = self.request_within(timeout, |request| query.frame(sender, request, index))?;
         let ToClient::Answer(_, body) = ToClient::decode(&frame)? else {
             return Err(ClientError::Protocol(
                 "unexpected message in answer to a query".into(),
@@ -30,24 +30,24 @@ impl Connection {
     }
 
     /// Returns the items of the query's page and of all following pages.
-    pub fn list<Q: ListQuestion>(&mut self, question: Q) -> Result<Vec<Q::Item>, ClientError> {
-        self.list_below(question, u64::MAX)
+    pub fn list<Q: ListQuery>(&mut self, query: Q) -> Result<Vec<Q::Item>, ClientError> {
+        self.list_below(query, u64::MAX)
     }
 
     /// Like `list`, but reads no page that starts at the key `end` or later.
-    pub(crate) fn list_below<Q: ListQuestion>(
+    pub(crate) fn list_below<Q: ListQuery>(
         &mut self,
-        mut question: Q,
+        mut query: Q,
         end: u64,
     ) -> Result<Vec<Q::Item>, ClientError> {
         let mut items = Vec::new();
         loop {
-            let page = self.ask(&question)?;
+            let page = self.ask(&query)?;
             items.extend(page.items);
             let Some(next) = page.next.filter(|next| *next < end) else {
                 return Ok(items);
             };
-            let start = question.paging().start.replace(next).unwrap_or(0);
+            let start = query.paging().start.replace(next).unwrap_or(0);
             if next <= start {
                 let what =
                     format!("paging does not advance from key {start}: the next key is {next}");
@@ -73,13 +73,13 @@ impl Connection {
 
     /// Returns the job of any account that has the highest number below this one.
     pub fn job_before(&mut self, number: u64) -> Result<Option<JobRecord>, ClientError> {
-        let question = ListJobs {
+        let query = ListJobs {
             with_ended: true,
             of_all_users: true,
             is_newest_first: true,
             page: Paging::new(number, 1),
         };
-        Ok(self.ask(&question)?.items.pop())
+        Ok(self.ask(&query)?.items.pop())
     }
 
     /// Returns the jobs with numbers above `first` and up to `last`.
@@ -89,13 +89,13 @@ impl Connection {
         last: u64,
     ) -> Result<Vec<JobRecord>, ClientError> {
         let page = Paging::starting_at(first);
-        let question = ListJobs {
+        let query = ListJobs {
             with_ended: true,
             of_all_users: true,
             is_newest_first: false,
             page,
         };
-        let mut jobs = self.list_below(question, last)?;
+        let mut jobs = self.list_below(query, last)?;
         jobs.retain(|job| job.number <= last);
         Ok(jobs)
     }
@@ -341,17 +341,26 @@ impl Connection {
     }
 
     /// Returns the capability reports of all workers, or of `node`.
-    pub fn surveys(&mut self, node: Option<NodeId>) -> Result<Vec<NodeSurvey>, ClientError> {
-        let question = ListSurveys {
+    pub fn capability_reports(
+        &mut self,
+        node: Option<NodeId>,
+    ) -> Result<Vec<NodeCapabilityReport>, ClientError> {
+        let query = ListCapabilityReports {
             node,
-            ..ListSurveys::default()
+            ..ListCapabilityReports::default()
         };
-        self.list(question)
+        self.list(query)
     }
 
     /// Returns the capability report of a worker, if the leader has one.
-    pub fn survey_of(&mut self, node: NodeId) -> Result<Option<Survey>, ClientError> {
-        Ok(self.surveys(Some(node))?.pop().map(|found| found.survey))
+    pub fn capability_report_of(
+        &mut self,
+        node: NodeId,
+    ) -> Result<Option<CapabilityReport>, ClientError> {
+        Ok(self
+            .capability_reports(Some(node))?
+            .pop()
+            .map(|found| found.capability_report))
     }
 
     /// Returns the state of the cluster.

@@ -20,7 +20,7 @@ use crate::{ClientError, Connection, ReadError};
 pub struct ReadList {
     download: Download,
     /// True once the download has been given a list of storage nodes.
-    has_holders: bool,
+    has_replicas: bool,
     /// When the list of storage nodes was last requested from the masters.
     listed_at: Option<Instant>,
     /// The connection's last request number at the time when the download last received data. Any
@@ -34,7 +34,7 @@ impl Connection {
         let first_request = self.next_request();
         ReadList {
             download: Download::new(self.cluster.node, first_request, Vec::from_iter(ranges)),
-            has_holders: false,
+            has_replicas: false,
             listed_at: None,
             last_request: first_request,
         }
@@ -42,11 +42,12 @@ impl Connection {
 
     /// Like `read_list`, for pieces that are read with `read_piece`.
     pub fn piece_list(&mut self, pieces: impl IntoIterator<Item = FileAddress>) -> ReadList {
-        let range = |piece| StoredRange::of_piece(piece, RangeCheck::Holder);
+        let range = |piece| StoredRange::of_piece(piece, RangeCheck::Replica);
         self.read_list(pieces.into_iter().filter_map(range))
     }
 
-    /// Writes a range to `into`, and returns its length. After an error, the list can still be used.
+    /// Writes a range to `into`, and returns its length. After an error, the list can still be
+    /// used.
     pub fn read_range(
         &mut self,
         list: &mut ReadList,
@@ -74,7 +75,7 @@ impl Connection {
         address: FileAddress,
         into: &mut dyn Write,
     ) -> Result<u64, ReadError> {
-        let range = match StoredRange::of_piece(address, RangeCheck::Holder) {
+        let range = match StoredRange::of_piece(address, RangeCheck::Replica) {
             Some(piece) => piece,
             None => self.whole_range(address.file)?,
         };
@@ -144,10 +145,10 @@ impl Connection {
         }
 
         // The next file is probably on the same node.
-        let mut holders = self.holders.iter();
-        if let Some(at @ 1..) = holders.position(|(peer, _)| Some(*peer) == list.download.sender) {
-            self.holders[..=at].rotate_right(1);
-            list.download.set_holders(&self.holders, self.clock.now());
+        let mut replicas = self.replicas.iter();
+        if let Some(at @ 1..) = replicas.position(|(peer, _)| Some(*peer) == list.download.sender) {
+            self.replicas[..=at].rotate_right(1);
+            list.download.set_replicas(&self.replicas, self.clock.now());
         }
         Ok(list.download.length())
     }
@@ -158,13 +159,13 @@ impl Connection {
         list: &mut ReadList,
         take: impl Fn(&mut Download, Instant) -> Option<T>,
     ) -> Result<T, ClientError> {
-        if !list.has_holders {
-            if self.holders.is_empty() {
+        if !list.has_replicas {
+            if self.replicas.is_empty() {
                 let nodes = self.known_storage_nodes()?;
-                self.set_holders(&nodes)?;
+                self.set_replicas(&nodes)?;
             }
-            list.download.set_holders(&self.holders, self.clock.now());
-            list.has_holders = true;
+            list.download.set_replicas(&self.replicas, self.clock.now());
+            list.has_replicas = true;
         }
 
         let mut received_at = self.clock.now();
@@ -186,7 +187,7 @@ impl Connection {
                 return Err(self.silent_storage("read", list.download.address().file));
             }
             if now.since(silent_since) >= STORAGE_SILENCE_MAX {
-                self.update_holders(list)?;
+                self.update_replicas(list)?;
                 silent_since = self.clock.now();
             }
             deadline = (received_at + self.timeout).min(silent_since + STORAGE_SILENCE_MAX);
@@ -213,7 +214,7 @@ impl Connection {
             .listed_at
             .is_none_or(|at| now.since(at) >= STORAGE_SILENCE_MAX);
         if matches!(error, FetchError::FileUnknown(_))
-            && (is_stale && self.update_holders(list)? || list.download.allow_damage(now))
+            && (is_stale && self.update_replicas(list)? || list.download.allow_damage(now))
         {
             return Ok(false);
         }
@@ -222,12 +223,12 @@ impl Connection {
 
     /// Fetches the list of storage nodes from the masters, and passes it to the download. Returns
     /// true if it contains a new node or connection.
-    fn update_holders(&mut self, list: &mut ReadList) -> Result<bool, ClientError> {
+    fn update_replicas(&mut self, list: &mut ReadList) -> Result<bool, ClientError> {
         let nodes = self.storage_nodes();
         list.listed_at = Some(self.clock.now());
         let nodes = match nodes {
             Ok(nodes) => nodes,
-            Err(error) if self.holders.is_empty() || matches!(error, ClientError::Interrupted) => {
+            Err(error) if self.replicas.is_empty() || matches!(error, ClientError::Interrupted) => {
                 return Err(error);
             }
             // Without a master, the list of nodes cannot be refreshed. The known nodes may respond
@@ -235,20 +236,22 @@ impl Connection {
             Err(_) => return Ok(false),
         };
 
-        let is_changed = self.set_holders(&nodes)?;
-        list.download.set_holders(&self.holders, self.clock.now());
+        let is_changed = self.set_replicas(&nodes)?;
+        list.download.set_replicas(&self.replicas, self.clock.now());
         Ok(is_changed)
     }
 
     /// Connects to these storage nodes. Returns true if a connection is new.
-    fn set_holders(&mut self, nodes: &[NodeRecord]) -> Result<bool, ClientError> {
-        let mut holders = Vec::new();
+    fn set_replicas(&mut self, nodes: &[NodeRecord]) -> Result<bool, ClientError> {
+        let mut replicas = Vec::new();
         for node in nodes {
-            holders.push((self.connect_storage(node)?, node.name.clone()));
+            replicas.push((self.connect_storage(node)?, node.name.clone()));
         }
 
-        let is_changed = holders.iter().any(|holder| !self.holders.contains(holder));
-        self.holders = holders;
+        let is_changed = replicas
+            .iter()
+            .any(|replica| !self.replicas.contains(replica));
+        self.replicas = replicas;
         Ok(is_changed)
     }
 }

@@ -4,7 +4,7 @@ use wire::allocator::{AllocatorPlan, AllocatorRecord};
 use wire::change::JobStep;
 use wire::explanation::{Explanation, Obstacle, PausedWorker, RefusingWorker};
 use wire::record::{JobRecord, NodeRecord, StatusRecord};
-use wire::view::ALL_FILES;
+use wire::workspace::ALL_FILES;
 use wire::{
     ChunkState, DependencyKind, Duration, ExplainJob, FixedPart, JobId, JobState, NodeState,
     Record, Role, ToClient,
@@ -18,9 +18,9 @@ use crate::{ClientError, Connection};
 /// Why no more chunks of a job can start now.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WaitReason {
-    /// `dependency`, `copies`, `held`, `begin`, `budget`, `fund`, `cap`, `max_fails`, `no_worker`,
-    /// `resources`, `limit`, `pool`, `allocation`, `priority`, `reserved`, `paused`, `retry`,
-    /// `stopping`, `question` or `unknown`.
+    /// `dependency`, `redundant_runs`, `held`, `begin`, `budget`, `fund`, `cap`, `max_fails`,
+    /// `no_worker`, `resources`, `quota`, `pool`, `allocation`, `priority`, `reserved`, `paused`,
+    /// `retry`, `stopping`, `file_request` or `unknown`.
     pub code: &'static str,
     pub text: String,
     /// The answer of the primary load balancer, if it was asked.
@@ -65,7 +65,7 @@ impl WaitReason {
                 "worker reserved for it while it is first in the queue: {name}"
             ));
         }
-        if let Some(time) = queue.room_in_ms.map(age_text) {
+        if let Some(time) = queue.capacity_in_ms.map(age_text) {
             lines.push(format!(
                 "expected start: in {time}, based on current time limits, unless a new job goes first"
             ));
@@ -114,10 +114,13 @@ impl Connection {
     /// Returns why chunks of the job are waiting. `None` if all of them are running or have ended
     /// normally.
     pub fn wait_reason(&mut self, job: &JobRecord) -> Result<Option<WaitReason>, ClientError> {
-        if let Some(reason) = self.question_reason(job)?.or_else(|| logged_reason(job)) {
+        if let Some(reason) = self
+            .file_request_reason(job)?
+            .or_else(|| logged_reason(job))
+        {
             return Ok(Some(reason));
         }
-        if let Some(reason) = room_reason(job) {
+        if let Some(reason) = capacity_reason(job) {
             return Ok(Some(reason));
         }
         if job.state.is_terminal() || job.counts.waiting == job.blocked {
@@ -162,17 +165,18 @@ impl Connection {
 
     /// Returns a reason if chunks are waiting for a workspace file, and this account may see which
     /// file.
-    fn question_reason(&mut self, job: &JobRecord) -> Result<Option<WaitReason>, ClientError> {
-        if job.open_questions == 0 || job.owner != self.own_account()? {
+    fn file_request_reason(&mut self, job: &JobRecord) -> Result<Option<WaitReason>, ClientError> {
+        if job.open_file_requests == 0 || job.owner != self.own_account()? {
             return Ok(None);
         }
-        let open = self.view_news(job.job, u32::MAX)?.open;
-        let view = self.definition(job)?.spec.project.view;
-        let Some((oldest, view)) = open.iter().max_by_key(|it| it.age_ms).zip(view) else {
+        let open = self.workspace_update(job.job, u32::MAX)?.open;
+        let workspace = self.definition(job)?.spec.project.workspace;
+        let Some((oldest, workspace)) = open.iter().max_by_key(|it| it.age_ms).zip(workspace)
+        else {
             return Ok(None);
         };
 
-        let computer = &view.origin.name;
+        let computer = &workspace.origin.name;
         let restart = format!(
             "That computer must be on; if it was off, run there: zg wait {}",
             job.number
@@ -182,10 +186,10 @@ impl Connection {
             path => format!(
                 "chunks wait for {} from {computer}. {restart}. If the file needs your consent: {}",
                 wire::bytes_text(path),
-                view.allow_command(wire::job::as_path(path))
+                workspace.allow_command(wire::job::as_path(path))
             ),
         };
-        Ok(Some(WaitReason::new("question", text)))
+        Ok(Some(WaitReason::new("file_request", text)))
     }
 
     /// Returns a reason if an allocator can start workers for the job.
@@ -302,12 +306,12 @@ pub fn logged_reason(job: &JobRecord) -> Option<WaitReason> {
             job.number
         );
         Some(WaitReason::new("stopping", text))
-    } else if job.open_questions > 0 {
+    } else if job.open_file_requests > 0 {
         let text = format!(
             "chunks wait for files from its owner's computer. See: zg explain {}",
             job.number
         );
-        Some(WaitReason::new("question", text))
+        Some(WaitReason::new("file_request", text))
     } else if job.counts.waiting == 0 {
         None
     } else {
@@ -346,7 +350,7 @@ fn abort_reason(job: &JobRecord) -> Option<WaitReason> {
 }
 
 /// Returns a reason if chunks have run, and storage may have no disk space for their results.
-fn room_reason(job: &JobRecord) -> Option<WaitReason> {
+fn capacity_reason(job: &JobRecord) -> Option<WaitReason> {
     let has_begun = job.started_at.is_some() || job.counts.running > 0;
     let may_wait = job.stored.is_some() && has_begun && !job.state.is_terminal();
 
@@ -365,14 +369,14 @@ fn start_reason(job: &JobRecord) -> Option<WaitReason> {
         return Some(WaitReason::new("held", text));
     }
 
-    if !job.copies.is_empty() && job.over_budget.is_none() {
-        let copies: Vec<String> = job.copies.iter().map(u64::to_string).collect();
+    if !job.redundant_runs.is_empty() && job.over_budget.is_none() {
+        let redundant_runs: Vec<String> = job.redundant_runs.iter().map(u64::to_string).collect();
         let text = format!(
             "its redundant runs execute instead, and their outputs are compared: jobs {}. See: zg job explain {}",
-            copies.join(", "),
-            copies[0]
+            redundant_runs.join(", "),
+            redundant_runs[0]
         );
-        return Some(WaitReason::new("copies", text));
+        return Some(WaitReason::new("redundant_runs", text));
     }
 
     if job.control.is_held {
@@ -540,7 +544,7 @@ fn reason_of_obstacle(job: &JobRecord, obstacle: &Obstacle) -> WaitReason {
         Obstacle::RunningMax => {
             WaitReason::new("cap", "the job has reached its limit of running chunks")
         }
-        Obstacle::Limit {
+        Obstacle::Quota {
             kind,
             held,
             limit,
@@ -557,7 +561,7 @@ fn reason_of_obstacle(job: &JobRecord, obstacle: &Obstacle) -> WaitReason {
             if *kept > 0 {
                 text += &format!(", and earlier jobs wait for {}", kind.text(*kept));
             }
-            WaitReason::new("limit", text)
+            WaitReason::new("quota", text)
         }
         Obstacle::Pool {
             name,
@@ -656,11 +660,11 @@ mod tests {
             (waiting.clone(), &[unready], "no_worker", "load balancer"),
             (
                 JobRecord {
-                    copies: vec![7, 8],
+                    redundant_runs: vec![7, 8],
                     ..waiting.clone()
                 },
                 &[],
-                "copies",
+                "redundant_runs",
                 "jobs 7, 8",
             ),
             (

@@ -84,7 +84,7 @@ impl Failure {
         let existing = path
             .ancestors()
             .skip(1)
-            .find(|folder| folder.is_dir())
+            .find(|directory| directory.is_dir())
             .unwrap_or(Path::new("."));
         Self::new(ErrorCode::LocalFile, message).hint(format!("See: ls -la {}", existing.display()))
     }
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn exit_codes_are_those_of_the_specification() {
+    fn exit_codes_match_the_specification() {
         let exit_of = |error: ClientError| Failure::from(error).exit;
         let refused = |code| ClientError::Refused {
             code,

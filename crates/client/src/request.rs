@@ -21,7 +21,7 @@ mod shell;
 mod spec;
 mod table;
 mod value;
-mod view;
+mod workspace;
 
 use std::collections::BTreeMap;
 

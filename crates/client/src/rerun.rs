@@ -31,9 +31,9 @@ pub fn resubmit_command(job: &JobRecord) -> String {
 }
 
 impl Connection {
-    /// Builds a graph that reruns chunks of `job`. `with_dependents` adds the jobs of its owner that
-    /// were aborted because of it. The new jobs have the same owner, and the same dependencies on
-    /// each other as the old ones.
+    /// Builds a graph that reruns chunks of `job`. `with_dependents` adds the jobs of its owner
+    /// that were aborted because of it. The new jobs have the same owner, and the same dependencies
+    /// on each other as the old ones.
     pub fn again(
         &mut self,
         job: &JobRecord,

@@ -57,7 +57,7 @@ pub struct ResultTable {
     /// The chunks whose output cannot be read, each with the reason.
     pub unreadable: Vec<(u64, String)>,
     /// True if some fields have no column, and are only in `last_line`.
-    pub lacks_fields: bool,
+    pub omits_fields: bool,
 }
 
 impl Connection {
@@ -93,7 +93,7 @@ impl Connection {
         }
 
         table.columns = columns(&loaded.table.columns(), &field_names.in_order);
-        table.lacks_fields = field_names.is_full;
+        table.omits_fields = field_names.is_full;
         Ok(table)
     }
 }

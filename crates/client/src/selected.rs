@@ -5,8 +5,8 @@ use wire::record::{ChunkRecord, JobRecord};
 
 use crate::report::Failure;
 use crate::{
-    ChunkSelector, ClientError, Connection, RemainsChoice, ResultPages, ResultSelector, array_text,
-    directory_of,
+    ChunkSelector, ClientError, Connection, PartialOutputChoice, ResultPages, ResultSelector,
+    array_text, directory_of,
 };
 
 /// The selected chunks of `job`, ordered by index.
@@ -74,9 +74,9 @@ pub fn find_chunk<T>(
 pub fn result_pages<'a>(
     job: &'a JobRecord,
     results: &'a ResultSelector,
-    remains: RemainsChoice,
+    partial_outputs: PartialOutputChoice,
 ) -> Result<ResultPages<'a>, Failure> {
-    let has_attempt = matches!(remains, RemainsChoice::Attempt(Some(_)));
+    let has_attempt = matches!(partial_outputs, PartialOutputChoice::Attempt(Some(_)));
     if has_attempt && job.counts.total() > 1 && !results.is_single() {
         let message = "--attempt needs a single chunk";
         return Err(Failure::usage(message).hint(format!(
@@ -85,7 +85,7 @@ pub fn result_pages<'a>(
             job.array.number(0)
         )));
     }
-    ResultPages::new(job, results, remains).map_err(|number| {
+    ResultPages::new(job, results, partial_outputs).map_err(|number| {
         let message = format!(
             "job {} has no chunk {number}; its array is {}",
             job.number,

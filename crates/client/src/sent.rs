@@ -4,16 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use content::view::{NodeContent, View};
+use content::workspace::{NodeContent, Workspace};
 use wire::job::{
     CHUNK_FILES_PATH, ChunkInput, ChunkValues, FilePlace, JobSpec, PlaceholderValues, as_path,
 };
-use wire::query::AskView;
+use wire::query::RequestFiles;
 use wire::reads::BYTECODE_DIRECTORY;
 use wire::record::JobRecord;
 use wire::tree::{Entry, EntryState, EntryTime, Tree};
-use wire::view::{ViewAnswer, ViewNews};
-use wire::{AnswerView, EntryKind, ErrorCode, FileAddress, FileId, FixedPart, Hash, JobId, Record};
+use wire::workspace::{WorkspaceUpdate, WorkspaceUpload};
+use wire::{
+    EntryKind, ErrorCode, ExtendWorkspace, FileAddress, FileId, FixedPart, Hash, JobId, Record,
+};
 
 use crate::{ClientError, Connection, JobDraft, LoadedTable};
 
@@ -36,8 +38,8 @@ pub struct SentFiles {
     table: LoadedTable,
     /// The job's workspace. It is empty if the job has none, in which case the two trees below may
     /// be set.
-    pub view: View,
-    folder: Option<Tree<Vec<u8>>>,
+    pub workspace: Workspace,
+    project_dir: Option<Tree<Vec<u8>>>,
     chunk_files: Option<Tree<Vec<u8>>>,
 }
 
@@ -46,7 +48,7 @@ pub struct SentFiles {
 pub(crate) enum SeenFile {
     Stored { length: u64, hash: Hash },
     Listed { length: u64, modified: EntryTime },
-    Link { target: Hash },
+    Symlink { target: Hash },
 }
 
 impl SentFiles {
@@ -56,12 +58,12 @@ impl SentFiles {
         table: LoadedTable,
         mut tree_at: impl FnMut(usize) -> Result<Option<Tree<Vec<u8>>>, ClientError>,
     ) -> Result<Self, ClientError> {
-        let mut view = View::default();
+        let mut workspace = Workspace::default();
         for (position, input) in spec.inputs.files.iter().enumerate() {
             if input.is_layer()
                 && let Some(layer) = tree_at(position)?
             {
-                view.push(layer);
+                workspace.push(layer);
             }
         }
 
@@ -69,8 +71,8 @@ impl SentFiles {
         Ok(Self {
             spec: spec.clone(),
             table,
-            view,
-            folder: tree_named(b"")?,
+            workspace,
+            project_dir: tree_named(b"")?,
             chunk_files: tree_named(CHUNK_FILES_PATH)?,
         })
     }
@@ -113,9 +115,13 @@ impl SentFiles {
             }
 
             let path = self.submit_dir().join(&path);
-            let real = self.view.resolve(&path, &BTreeMap::new());
-            if let Some(first) = self.view.find(&real).node().map(|node| node.first) {
-                contents.extend(contents_below(self.view.tree(first), first.position, shown));
+            let real = self.workspace.resolve(&path, &BTreeMap::new());
+            if let Some(first) = self.workspace.find(&real).node().map(|node| node.first) {
+                contents.extend(contents_below(
+                    self.workspace.tree(first),
+                    first.position,
+                    shown,
+                ));
             }
         }
 
@@ -125,8 +131,8 @@ impl SentFiles {
     /// Formats a real workspace path for display. The path is relative if it is in the working
     /// directory.
     pub fn shown(&self, path: &[u8]) -> Vec<u8> {
-        let view = self.spec.project.view.as_ref();
-        let directory = view.and_then(|view| view.directory());
+        let workspace = self.spec.project.workspace.as_ref();
+        let directory = workspace.and_then(|workspace| workspace.directory());
         match directory.and_then(|it| as_path(path).strip_prefix(it).ok()) {
             Some(inner) if inner == Path::new("") => b".".to_vec(),
             Some(inner) => inner.as_os_str().as_bytes().to_vec(),
@@ -137,7 +143,7 @@ impl SentFiles {
     /// The workspace entries below a directory, by their `shown` paths and without bytecode.
     pub fn below(&self, directory: &[u8]) -> FileContents {
         let mut contents = FileContents::new();
-        for layer in self.view.layers() {
+        for layer in self.workspace.layers() {
             let top = directory.strip_suffix(b"/").unwrap_or(directory);
             let at = layer.find_path(top).into_iter();
             for (inner, content) in at.flat_map(|at| contents_below(layer, at, b"")) {
@@ -155,8 +161,10 @@ impl SentFiles {
 
     /// The names in a workspace directory, as `shown` paths and without bytecode.
     pub fn names_in(&self, directory: &[u8]) -> BTreeSet<Vec<u8>> {
-        let node = self.view.find(as_path(directory)).node();
-        let names = node.iter().flat_map(|node| self.view.children(node, 0));
+        let node = self.workspace.find(as_path(directory)).node();
+        let names = node
+            .iter()
+            .flat_map(|node| self.workspace.children(node, 0));
         names
             .filter(|(_, name, _)| *name != BYTECODE_DIRECTORY.as_bytes())
             .map(|(_, name, _)| self.shown(&[directory, b"/", name].concat()))
@@ -170,15 +178,17 @@ impl SentFiles {
 
     /// Returns the entry that the chunk with this index saw at the path of its result `name`.
     pub(crate) fn seen(&self, index: u32, name: &[u8]) -> Option<SeenFile> {
-        if let Some(view) = &self.spec.project.view {
-            let outside = name.strip_prefix(wire::view::OUTSIDE_RESULTS);
-            let path = view.directory()?.join(as_path(outside.unwrap_or(name)));
-            let node = self.view.find(&path).node()?;
-            let at = match self.view.content(&node) {
+        if let Some(workspace) = &self.spec.project.workspace {
+            let outside = name.strip_prefix(wire::workspace::OUTSIDE_RESULTS);
+            let path = workspace
+                .directory()?
+                .join(as_path(outside.unwrap_or(name)));
+            let node = self.workspace.find(&path).node()?;
+            let at = match self.workspace.content(&node) {
                 NodeContent::Known(at) => at,
                 NodeContent::Pending | NodeContent::Denied | NodeContent::Changed => node.first,
             };
-            return seen_as(self.view.tree(at), self.view.entry(at));
+            return seen_as(self.workspace.tree(at), self.workspace.entry(at));
         }
 
         let key = FilePlace::Inside(as_path(name).into()).key();
@@ -192,7 +202,7 @@ impl SentFiles {
             });
         let (tree, path) = match &self.chunk_files {
             Some(tree) if is_own => (tree, key.as_os_str().as_bytes()),
-            Some(_) | None => (self.folder.as_ref()?, name),
+            Some(_) | None => (self.project_dir.as_ref()?, name),
         };
         seen_as(tree, &tree.entries()[tree.find_path(path)?])
     }
@@ -209,7 +219,7 @@ fn seen_as(tree: &Tree<Vec<u8>>, entry: &Entry) -> Option<SeenFile> {
             length,
             modified: entry.modified(),
         }),
-        EntryKind::Symlink => Some(SeenFile::Link {
+        EntryKind::Symlink => Some(SeenFile::Symlink {
             target: content::hash_bytes(tree.target(entry)),
         }),
         EntryKind::Directory => None,
@@ -266,20 +276,20 @@ impl Connection {
     }
 
     /// Reads the layers that were stored with a job.
-    pub fn view_of(&mut self, draft: &JobDraft) -> Result<View, ClientError> {
-        let mut view = View::default();
+    pub fn workspace_of(&mut self, draft: &JobDraft) -> Result<Workspace, ClientError> {
+        let mut workspace = Workspace::default();
         for (file, input) in draft.inputs.iter().zip(&draft.spec.inputs.files) {
             if input.is_layer() {
-                view.push(self.layer(*file)?);
+                workspace.push(self.layer(*file)?);
             }
         }
-        Ok(view)
+        Ok(workspace)
     }
 
     /// Like `sent_files`, but includes the files that were uploaded in response to the job's file
     /// requests. Returns `None` if the files have been deleted, or belong to another account.
-    pub fn answered_files(&mut self, job: &JobRecord) -> Result<Option<SentFiles>, ClientError> {
-        match self.read_answered(job) {
+    pub fn uploaded_files(&mut self, job: &JobRecord) -> Result<Option<SentFiles>, ClientError> {
+        match self.read_uploaded(job) {
             Err(ClientError::Refused {
                 code: ErrorCode::FileUnknown | ErrorCode::NotAllowed,
                 ..
@@ -289,12 +299,12 @@ impl Connection {
         }
     }
 
-    fn read_answered(&mut self, job: &JobRecord) -> Result<SentFiles, ClientError> {
+    fn read_uploaded(&mut self, job: &JobRecord) -> Result<SentFiles, ClientError> {
         let draft = self.definition(job)?;
         let mut sent = self.sent_files(&draft)?;
-        if draft.spec.project.view.is_some() {
-            for file in self.view_news(job.job, 0)?.layers {
-                sent.view.push(self.layer(file)?);
+        if draft.spec.project.workspace.is_some() {
+            for file in self.workspace_update(job.job, 0)?.layers {
+                sent.workspace.push(self.layer(file)?);
             }
         }
         Ok(sent)
@@ -307,20 +317,28 @@ impl Connection {
     }
 
     /// Returns the pending file requests of a job, and its uploads after the first `known`.
-    pub fn view_news(&mut self, job: JobId, known: u32) -> Result<ViewNews, ClientError> {
+    pub fn workspace_update(
+        &mut self,
+        job: JobId,
+        known: u32,
+    ) -> Result<WorkspaceUpdate, ClientError> {
         let paths = Vec::new();
-        self.ask(&AskView { job, known, paths })
+        self.ask(&RequestFiles { job, known, paths })
     }
 
     /// Adds an upload to the workspace of a job. The upload's layer must already be stored.
-    pub fn answer_view(&mut self, job: JobId, answer: &ViewAnswer) -> Result<(), ClientError> {
+    pub fn extend_workspace(
+        &mut self,
+        job: JobId,
+        upload: &WorkspaceUpload,
+    ) -> Result<(), ClientError> {
         let sender = self.cluster.node;
-        let body = answer.to_record();
+        let body = upload.to_record();
         self.commit(|request| {
-            let fixed = AnswerView {
+            let fixed = ExtendWorkspace {
                 request,
                 job_uuid: job,
-                ..AnswerView::DEFAULT
+                ..ExtendWorkspace::DEFAULT
             };
             fixed.frame(sender, &body)
         })?;

@@ -9,7 +9,7 @@ use crate::usage::hours;
 use crate::{ResultEntry, array_text};
 use serde_json::{Value, json};
 use wire::SandboxLevel;
-use wire::abilities::Ability;
+use wire::capabilities::Capability;
 use wire::explanation::{Explanation, Obstacle};
 use wire::job::Input;
 use wire::record::RunLoad;
@@ -79,7 +79,7 @@ pub fn job(job: &JobRecord) -> JobJson {
         time_limit_s: job.control.time_limit_ms.map(|limit| limit as f64 / 1000.0),
         after: job.after.iter().map(ToString::to_string).collect(),
         graph: job.graph,
-        kept_copies: job.kept_copies.clone(),
+        kept_redundant_runs: job.kept_redundant_runs.clone(),
         jobs: job.num_jobs,
         ran_on_own_workers: job.ran_on_own_workers,
         protocol: job.payer.map(|payer| payer.to_string()),
@@ -181,7 +181,7 @@ fn queue(queue: &Explanation) -> QueueJson {
             None
         },
         kept_worker: queue.kept_worker.clone(),
-        room_in_s: queue.room_in_ms.map(whole),
+        capacity_in_s: queue.capacity_in_ms.map(whole),
         paused_workers: queue
             .paused_workers
             .iter()
@@ -302,7 +302,7 @@ pub fn file(file: &FileRecord) -> FileRecordJson {
         blake3: file.hash.to_string(),
         name: (!file.name.is_empty()).then(|| text(&file.name)),
         class: file.class.word(),
-        copies: file.copies,
+        replicas: file.replicas,
         stored_at: time(file.stored_at),
         needed_by: file.needed_by,
         pinned_until: file.pinned_until.and_then(time),
@@ -388,27 +388,27 @@ pub fn not_enforced(node: &NodeRecord) -> Vec<&'static str> {
 }
 
 /// Each text of `not_enforced`, with the missing capability that causes it.
-pub fn gaps(node: &NodeRecord) -> Vec<(Ability, &'static str)> {
+pub fn gaps(node: &NodeRecord) -> Vec<(Capability, &'static str)> {
     let has_no_sandbox = node.sandbox == SandboxLevel::None;
     let gaps = [
         (
             !node.offer.limits_cpus,
-            Ability::ControlGroups,
+            Capability::Cgroups,
             "CPUs: a program that changes its affinity can use all (no cgroups)",
         ),
         (
             !node.offer.limits_memory,
-            Ability::ControlGroups,
+            Capability::Cgroups,
             "memory: --mem limits each process, and chunks without it can use all (no cgroups)",
         ),
         (
             has_no_sandbox && node.offer.gpus > 0,
-            Ability::Sandbox,
+            Capability::Sandbox,
             "GPUs: a program that ignores CUDA_VISIBLE_DEVICES can use all (no sandbox)",
         ),
         (
             has_no_sandbox,
-            Ability::Sandbox,
+            Capability::Sandbox,
             "isolation: programs see the machine and each other (no sandbox)",
         ),
     ];
@@ -461,7 +461,7 @@ pub fn status(status: &StatusRecord, nodes: &[NodeRecord]) -> ClusterStatusJson 
             ended: status.totals.ended(),
         },
         files: status.files,
-        files_short_of_copies: status.files_short,
+        under_replicated_files: status.files_short,
         files_lost: status.files_lost,
         clocks_wrong: clocks,
         nodes_full: nodes

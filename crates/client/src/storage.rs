@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use content::HolderAddress;
+use content::ReplicaAddress;
 use node::Frame;
 use wire::record::NodeRecord;
 use wire::{Duration, ErrorCode, FileId, FixedPart, HaveRequest, NodeId, PeerId, Role, ToClient};
@@ -36,13 +36,13 @@ impl Connection {
 
     /// Connects to a storage node, unless it is connected.
     pub(crate) fn connect_storage(&mut self, node: &NodeRecord) -> Result<PeerId, ClientError> {
-        let HolderAddress {
+        let ReplicaAddress {
             endpoint,
             key,
             role,
             class,
             ..
-        } = HolderAddress::of_node(node);
+        } = ReplicaAddress::of_node(node);
         if let Some((_, peer)) = self
             .storages
             .get(&node.node)

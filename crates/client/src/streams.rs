@@ -287,7 +287,7 @@ impl Router {
         for (number, mut route) in std::mem::take(&mut self.routes) {
             let purpose = match route.opening.take() {
                 Some(opening) if now.since(opening.begun_at) > self.connection.timeout => {
-                    self.give_up(opening, now);
+                    self.abandon(opening, now);
                     continue;
                 }
                 Some(opening) => Some(route.opening.insert(opening).order.purpose.to_record()),
@@ -335,7 +335,7 @@ impl Router {
         silent.is_some() && has_others
     }
 
-    fn give_up(&self, opening: Opening, now: Instant) {
+    fn abandon(&self, opening: Opening, now: Instant) {
         let error = opening.refusal.unwrap_or_else(|| ClientError::NoMaster {
             endpoints: self.connection.endpoints(),
             waited: now.since(opening.begun_at),

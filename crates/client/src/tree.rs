@@ -24,7 +24,7 @@ use crate::file::whole;
 use crate::{ClientError, Connection, HashIndex, ReadError, ReadList};
 pub use ignore_files::{GIT_IGNORE, IgnoreFiles, ZG_IGNORE};
 use pack::JoinedContent;
-pub use walk::{FileSet, LinkRule, WalkRules};
+pub use walk::{FileSet, SymlinkRule, WalkRules};
 
 /// Maximum number of trees in a batch that shares round trips, and the maximum number of stored
 /// files and bytes of each such tree.

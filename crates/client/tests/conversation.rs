@@ -14,7 +14,7 @@ use ledger::{Rejection, Reply};
 use node::settings::Server;
 use node::{Bind, Certificate, Clock, Endpoint, EndpointConfig, PeerClass};
 use wire::event::LogEvent;
-use wire::query::{AnyQuestion, GetFile, LedgerAnswer, Page};
+use wire::query::{AnyQuery, GetFile, LedgerAnswer, Page};
 use wire::record::{ChunkCounts, FileRecord, JobRecord};
 use wire::{
     Answer, BootNonce, Duration, ErrorCode, FileClass, FileId, FixedPart, JobAccepted, JobId,
@@ -112,18 +112,18 @@ impl ScriptedMaster {
     fn expect_listings(&self, count: usize) {
         let clock = Clock::new();
         let deadline = clock.now() + TIMEOUT;
-        let is_listing = |question: &AnyQuestion| matches!(question, AnyQuestion::ListJobs(_));
-        while self.count_questions(is_listing) < count && clock.now() < deadline {
+        let is_listing = |typed_query: &AnyQuery| matches!(typed_query, AnyQuery::ListJobs(_));
+        while self.count_queries(is_listing) < count && clock.now() < deadline {
             std::thread::sleep(Duration::from_millis(10));
         }
-        assert_eq!(self.count_questions(is_listing), count);
+        assert_eq!(self.count_queries(is_listing), count);
     }
 
-    fn count_questions(&self, is_counted: impl Fn(&AnyQuestion) -> bool) -> usize {
+    fn count_queries(&self, is_counted: impl Fn(&AnyQuery) -> bool) -> usize {
         self.received()
             .iter()
             .filter_map(|frame| match Message::decode(frame) {
-                Ok(Message::Query(_, body)) => AnyQuestion::from_record(body).ok(),
+                Ok(Message::Query(_, body)) => AnyQuery::from_record(body).ok(),
                 _ => None,
             })
             .filter(is_counted)
@@ -144,13 +144,13 @@ impl Drop for ScriptedMaster {
 
 /// A directory that contains the client's certificate, and that certificate.
 fn certificates() -> (tempfile::TempDir, Certificate) {
-    let folder = tempfile::tempdir().expect("a folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let own = Certificate::new()
         .with("role", "client")
         .with("node", CLIENT);
-    own.save_public(folder.path().join("client.key"))
+    own.save_public(directory.path().join("client.key"))
         .expect("written");
-    (folder, own)
+    (directory, own)
 }
 
 /// Opens a connection that neither repeats an unanswered request nor probes other masters.
@@ -238,7 +238,7 @@ fn a_file(hash: wire::Hash) -> FileRecord {
         hash,
         length: 1,
         class: FileClass::Input,
-        copies: 1,
+        replicas: 1,
         stored_at: WallTime(1),
         needed_by: 1,
         pinned_until: None,
@@ -259,9 +259,9 @@ fn follows(leader: &ScriptedMaster) -> Script {
 
 #[test]
 fn only_the_refused_or_lost_queries_of_a_batch_are_resent() {
-    let (folder, own) = certificates();
+    let (directory, own) = certificates();
     let files: Vec<std::path::PathBuf> = (0..4)
-        .map(|number| folder.path().join(number.to_string()))
+        .map(|number| directory.path().join(number.to_string()))
         .collect();
     let mut hashes = Vec::new();
     for path in &files {
@@ -274,8 +274,7 @@ fn only_the_refused_or_lost_queries_of_a_batch_are_resent() {
         let Message::Query(query, body) = message else {
             panic!("{:?} was not expected", message.kind())
         };
-        let Ok(AnyQuestion::GetFile(GetFile { file: asked })) = AnyQuestion::from_record(body)
-        else {
+        let Ok(AnyQuery::GetFile(GetFile { file: asked })) = AnyQuery::from_record(body) else {
             // After the queries about the files, the client asks for the list of storage nodes.
             return vec![answer(query.request, b"")];
         };
@@ -293,7 +292,7 @@ fn only_the_refused_or_lost_queries_of_a_batch_are_resent() {
         }
     };
 
-    let master = ScriptedMaster::start(folder.path(), Box::new(script));
+    let master = ScriptedMaster::start(directory.path(), Box::new(script));
     let mut connection = connect(own, &[&master]);
     connection.pacing.resend_interval = AMPLE;
     let described: Vec<_> = files
@@ -315,7 +314,7 @@ fn only_the_refused_or_lost_queries_of_a_batch_are_resent() {
         "{without_storage}"
     );
     assert_eq!(
-        master.count_questions(|question| matches!(question, AnyQuestion::GetFile(_))),
+        master.count_queries(|typed_query| matches!(typed_query, AnyQuery::GetFile(_))),
         6,
         "two queries are repeated"
     );
@@ -323,7 +322,7 @@ fn only_the_refused_or_lost_queries_of_a_batch_are_resent() {
 
 #[test]
 fn a_lost_request_is_sent_again_unchanged() {
-    let (folder, own) = certificates();
+    let (directory, own) = certificates();
     let script = |message: Message<'_>, before| {
         if before == 0 {
             vec![]
@@ -331,7 +330,7 @@ fn a_lost_request_is_sent_again_unchanged() {
             vec![accepted(request_of(message))]
         }
     };
-    let master = ScriptedMaster::start(folder.path(), Box::new(script));
+    let master = ScriptedMaster::start(directory.path(), Box::new(script));
     let mut connection = connect(own, &[&master]);
     connection.pacing.resend_interval = AMPLE;
 
@@ -346,9 +345,9 @@ fn a_lost_request_is_sent_again_unchanged() {
 
 #[test]
 fn a_redirect_to_an_unknown_leader_is_followed_at_once() {
-    let (folder, own) = certificates();
-    let leader = ScriptedMaster::start(folder.path(), leads());
-    let follower = ScriptedMaster::start(folder.path(), follows(&leader));
+    let (directory, own) = certificates();
+    let leader = ScriptedMaster::start(directory.path(), leads());
+    let follower = ScriptedMaster::start(directory.path(), follows(&leader));
     let mut connection = connect(own, &[&follower]);
 
     assert_eq!(connection.jobs(true).expect("answered"), []);
@@ -358,15 +357,15 @@ fn a_redirect_to_an_unknown_leader_is_followed_at_once() {
 
 #[test]
 fn a_new_leader_is_asked_as_soon_as_a_follower_names_it() {
-    let (folder, own) = certificates();
+    let (directory, own) = certificates();
     let stopped = ScriptedMaster::start(
-        folder.path(),
+        directory.path(),
         Box::new(|message, before| match before {
             0 => vec![jobs(request_of(message), 0, &[])],
             _ => vec![],
         }),
     );
-    let new = ScriptedMaster::start(folder.path(), leads());
+    let new = ScriptedMaster::start(directory.path(), leads());
     let named = [stopped.address(), String::new(), new.address()];
     let script = move |message: Message<'_>, before: usize| {
         vec![refused(
@@ -375,7 +374,7 @@ fn a_new_leader_is_asked_as_soon_as_a_follower_names_it() {
             &named[before.min(2)],
         )]
     };
-    let follower = ScriptedMaster::start(folder.path(), Box::new(script));
+    let follower = ScriptedMaster::start(directory.path(), Box::new(script));
     let mut connection = connect(own, &[&stopped, &follower]);
 
     assert_eq!(connection.jobs(true).expect("answered"), []);
@@ -390,14 +389,14 @@ fn a_new_leader_is_asked_as_soon_as_a_follower_names_it() {
 
 #[test]
 fn a_follower_that_names_a_silent_leader_is_asked_again() {
-    let (folder, own) = certificates();
-    let stopped = ScriptedMaster::start(folder.path(), Box::new(|_, _| vec![]));
+    let (directory, own) = certificates();
+    let stopped = ScriptedMaster::start(directory.path(), Box::new(|_, _| vec![]));
     let named = stopped.address();
     let script = move |message: Message<'_>, before| match before {
         0 => vec![refused(request_of(message), ErrorCode::NotLeader, &named)],
         _ => vec![jobs(request_of(message), 0, &[])],
     };
-    let follower = ScriptedMaster::start(folder.path(), Box::new(script));
+    let follower = ScriptedMaster::start(directory.path(), Box::new(script));
     let mut connection = connect(own, &[&follower, &stopped]);
     connection.pacing = Pacing {
         resend_interval: NEVER,
@@ -411,9 +410,9 @@ fn a_follower_that_names_a_silent_leader_is_asked_again() {
 
 #[test]
 fn when_the_connection_to_the_leader_breaks_another_master_is_asked_at_once() {
-    let (folder, own) = certificates();
+    let (directory, own) = certificates();
     let [leader, next] =
-        [leads(), leads()].map(|script| ScriptedMaster::start(folder.path(), script));
+        [leads(), leads()].map(|script| ScriptedMaster::start(directory.path(), script));
     let mut connection = connect(own, &[&leader, &next]);
 
     assert_eq!(connection.jobs(true).expect("answered"), []);
@@ -427,7 +426,7 @@ fn when_the_connection_to_the_leader_breaks_another_master_is_asked_at_once() {
 
 #[test]
 fn a_busy_master_is_asked_again_until_the_deadline() {
-    let (folder, own) = certificates();
+    let (directory, own) = certificates();
     let script = |message: Message<'_>, before| match before {
         0..3 => vec![refused(
             request_of(message),
@@ -441,7 +440,7 @@ fn a_busy_master_is_asked_again_until_the_deadline() {
             "the backlog is full",
         )],
     };
-    let master = ScriptedMaster::start(folder.path(), Box::new(script));
+    let master = ScriptedMaster::start(directory.path(), Box::new(script));
     let mut connection = connect(own, &[&master]);
 
     assert_eq!(connection.jobs(true).expect("answered"), []);
@@ -478,8 +477,8 @@ fn a_wait_for_a_silent_master_is_reported_once_with_the_reason() {
 }
 
 fn check_reported_wait(script: Script, reason: &str) {
-    let (folder, own) = certificates();
-    let master = ScriptedMaster::start(folder.path(), script);
+    let (directory, own) = certificates();
+    let master = ScriptedMaster::start(directory.path(), script);
     let mut connection = connect(own, &[&master]);
     // The report comes after one and a half intervals.
     connection.pacing.resend_interval = AMPLE * 2 / 3;
@@ -507,7 +506,7 @@ fn check_reported_wait(script: Script, reason: &str) {
 
 #[test]
 fn a_refusal_is_returned_at_once_with_the_masters_message() {
-    let (folder, own) = certificates();
+    let (directory, own) = certificates();
     let script = |message: Message<'_>, _| {
         vec![refused(
             request_of(message),
@@ -515,7 +514,7 @@ fn a_refusal_is_returned_at_once_with_the_masters_message() {
             "no job '9'",
         )]
     };
-    let master = ScriptedMaster::start(folder.path(), Box::new(script));
+    let master = ScriptedMaster::start(directory.path(), Box::new(script));
     let error = connect(own, &[&master])
         .job("9")
         .expect_err("there is none");
@@ -528,7 +527,7 @@ fn a_refusal_is_returned_at_once_with_the_masters_message() {
 
 /// Selects jobs as an operator who owns jobs 1 and 3. Job 2, named "theirs", belongs to a user.
 fn select_as_operator(line: &str) -> Result<Vec<u64>, ClientError> {
-    let (folder, own) = certificates();
+    let (directory, own) = certificates();
     let script = |message: Message<'_>, _| {
         let Message::Query(query, body) = message else {
             panic!("a query is expected")
@@ -536,15 +535,15 @@ fn select_as_operator(line: &str) -> Result<Vec<u64>, ClientError> {
         let request = query.request;
         let job = |number| a_job(number, JobState::Waiting);
 
-        vec![match AnyQuestion::from_record(body) {
-            Ok(AnyQuestion::ListJobs(_)) => jobs(request, 0, &[job(1), job(3)]),
-            Ok(AnyQuestion::FindJob(find)) if ["2", "theirs"].contains(&&*find.word) => {
+        vec![match AnyQuery::from_record(body) {
+            Ok(AnyQuery::ListJobs(_)) => jobs(request, 0, &[job(1), job(3)]),
+            Ok(AnyQuery::FindJob(find)) if ["2", "theirs"].contains(&&*find.word) => {
                 answer(request, &job(2).to_record())
             }
             _ => refused(request, ErrorCode::UnknownJob, "no such job"),
         }]
     };
-    let master = ScriptedMaster::start(folder.path(), Box::new(script));
+    let master = ScriptedMaster::start(directory.path(), Box::new(script));
 
     let words = line.split(' ').map(|word| word.parse().expect("a job"));
     let selector = JobSelector::union(&Vec::from_iter(words));
@@ -576,15 +575,15 @@ fn a_list_may_mix_names_and_numbers_and_selects_each_job_once() {
 
 #[test]
 fn lists_are_read_page_by_page() {
-    let (folder, own) = certificates();
+    let (directory, own) = certificates();
     let script = |message: Message<'_>, before: usize| {
         let Message::Query(query, body) = message else {
             panic!("a query is expected")
         };
-        let Ok(AnyQuestion::ListJobs(question)) = AnyQuestion::from_record(body) else {
+        let Ok(AnyQuery::ListJobs(typed_query)) = AnyQuery::from_record(body) else {
             panic!("jobs are listed")
         };
-        assert_eq!(question.page.start.unwrap_or(0), before as u64);
+        assert_eq!(typed_query.page.start.unwrap_or(0), before as u64);
         let next = if before == 2 { 0 } else { before as u64 + 1 };
         // The client ignores an answer to another request.
         let request = query.request;
@@ -594,7 +593,7 @@ fn lists_are_read_page_by_page() {
         ]
     };
 
-    let master = ScriptedMaster::start(folder.path(), Box::new(script));
+    let master = ScriptedMaster::start(directory.path(), Box::new(script));
     let listed = connect(own, &[&master]).jobs(false).expect("answered");
     assert_eq!(
         listed.iter().map(|job| job.number).collect::<Vec<_>>(),
@@ -604,7 +603,7 @@ fn lists_are_read_page_by_page() {
 
 #[test]
 fn a_wait_ends_with_the_job_or_at_its_own_limit() {
-    let (folder, own) = certificates();
+    let (directory, own) = certificates();
     let mut has_ended = false;
     let script = move |message: Message<'_>, before| match message {
         Message::Query(query, _) => {
@@ -643,7 +642,7 @@ fn a_wait_ends_with_the_job_or_at_its_own_limit() {
         other => panic!("{:?} was not expected", other.kind()),
     };
 
-    let master = ScriptedMaster::start(folder.path(), Box::new(script));
+    let master = ScriptedMaster::start(directory.path(), Box::new(script));
     let mut connection = connect(own, &[&master]);
     let deadline = Clock::new().now() + Duration::from_millis(100);
     let error = connection
@@ -689,8 +688,8 @@ fn sign_despite(errors: &'static [&str]) -> (Reply, Vec<Vec<u8>>) {
         vec![fixed.frame(MASTER, &reply.encode())]
     });
 
-    let (folder, own) = certificates();
-    let master = ScriptedMaster::start(folder.path(), script);
+    let (directory, own) = certificates();
+    let master = ScriptedMaster::start(directory.path(), script);
     let alice = "alice".parse().expect("a name");
     let reply = connect(own, &[&master]).sign(alice, &[7; 32], ledger::Kind::Transfer, b"");
     (reply.expect("a reply"), commands.try_iter().collect())

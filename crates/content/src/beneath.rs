@@ -142,7 +142,7 @@ impl DirectoryEntry {
     }
 
     /// Creates a symlink with this modification time.
-    pub fn create_link(&self, target: &[u8], modified: EntryTime) -> io::Result<()> {
+    pub fn create_symlink(&self, target: &[u8], modified: EntryTime) -> io::Result<()> {
         rustix::fs::symlinkat(OsStr::from_bytes(target), &self.directory, self.name())?;
         let time = Timespec {
             tv_sec: modified.s,
@@ -161,7 +161,7 @@ impl DirectoryEntry {
     }
 
     /// Returns the target of the symlink with this name.
-    pub fn link_target(&self) -> io::Result<Vec<u8>> {
+    pub fn symlink_target(&self) -> io::Result<Vec<u8>> {
         Ok(rustix::fs::readlinkat(&self.directory, self.name(), Vec::new())?.into_bytes())
     }
 
@@ -189,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_link_is_followed_and_no_name_leads_outside() {
+    fn no_symlink_is_followed_and_no_name_leads_outside() {
         let dir = tempfile::tempdir().expect("a directory");
         let inside = dir.path().join("inside");
         let outside = dir.path().join("outside");
@@ -201,11 +201,11 @@ mod tests {
 
         handle
             .entry(b"a/link")
-            .and_then(|entry| entry.create_link(b"../../outside", never))
+            .and_then(|entry| entry.create_symlink(b"../../outside", never))
             .expect("created");
         handle
             .entry(b"file")
-            .and_then(|entry| entry.create_link(b"../outside/file", never))
+            .and_then(|entry| entry.create_symlink(b"../outside/file", never))
             .expect("created");
 
         for path in [

@@ -1,4 +1,4 @@
-//! Reads a list of ranges of stored files into memory, block by block and in order: a [`Supply`]
+//! Reads a list of ranges of stored files into memory, block by block and in order: a [`Fetcher`]
 //! without a cache.
 //!
 //! Later ranges are requested while the caller reads the current one, so a list takes a few round
@@ -16,8 +16,9 @@ use wire::{
 };
 
 use crate::{
-    BlockState, Expected, FetchError, NeededData, Outcome, Outline, Supply, SupplyAction,
-    SupplyEvent, SupplySettings, SupplyTask, SupplyTicket, Wanted, WantedRange, blocks, decompress,
+    BlockState, Expected, FetchError, Fetcher, FetcherAction, FetcherEvent, FetcherSettings,
+    FetcherTask, FetcherTicket, NeededData, Outcome, Outline, Wanted, WantedRange, blocks,
+    decompress,
 };
 pub use plan::{RangeCheck, StoredRange};
 use plan::{Span, plan};
@@ -41,7 +42,7 @@ pub struct Download {
     spans: Vec<Span>,
     /// The requested spans that still have an unread range.
     open: BTreeMap<usize, OpenSpan>,
-    supply: Supply,
+    fetcher: Fetcher,
     /// The index of the current range, and the next block to return from it.
     current: usize,
     next: u64,
@@ -109,7 +110,7 @@ impl Download {
             span_of,
             spans,
             open: BTreeMap::new(),
-            supply: Supply::new(first_request, SupplySettings::default()),
+            fetcher: Fetcher::new(first_request, FetcherSettings::default()),
             current: 0,
             next: 0,
             is_begun: false,
@@ -146,7 +147,7 @@ impl Download {
             file,
             offset,
             length,
-            check: RangeCheck::Holder,
+            check: RangeCheck::Replica,
         };
         Self::new(node, first_request, vec![range])
     }
@@ -202,8 +203,8 @@ impl Download {
 
     /// Sets the nodes to read from, in order of preference, with their names for error messages.
     /// Requests the outline of the current range if it is still missing.
-    pub fn set_holders(&mut self, holders: &[(PeerId, String)], now: Instant) {
-        self.step(SupplyEvent::Holders(holders), None, now);
+    pub fn set_replicas(&mut self, replicas: &[(PeerId, String)], now: Instant) {
+        self.step(FetcherEvent::Replicas(replicas), None, now);
         if self.ranges[self.current].hash().is_some() && !self.has_outline() {
             self.ask(0, 0, now);
         }
@@ -254,7 +255,7 @@ impl Download {
 
         open.allows_damage = true;
         let file = alias_of(span);
-        self.step(SupplyEvent::Renewed { file }, None, now);
+        self.step(FetcherEvent::Renewed { file }, None, now);
         true
     }
 
@@ -284,7 +285,7 @@ impl Download {
         let is_silent = messages.is_empty() && moving.is_empty();
 
         for from in moving {
-            self.step(SupplyEvent::Moving { from }, None, clock.now());
+            self.step(FetcherEvent::Moving { from }, None, clock.now());
         }
         for (from, frames) in messages {
             self.receive(from, frames, clock.now());
@@ -347,7 +348,7 @@ impl Download {
         }
 
         self.requests.remove(&number);
-        let event = SupplyEvent::Received {
+        let event = FetcherEvent::Received {
             from,
             message: &message,
             payload_length: payload.len() as u64,
@@ -357,7 +358,7 @@ impl Download {
 
     /// Handles timeouts. Must be called at `next_deadline`.
     pub fn tick(&mut self, now: Instant) {
-        self.step(SupplyEvent::Tick, None, now);
+        self.step(FetcherEvent::Tick, None, now);
     }
 
     /// Fails if no source can send the next block. The download can continue after this, with other
@@ -374,7 +375,7 @@ impl Download {
     }
 
     pub fn next_deadline(&self) -> Option<Instant> {
-        self.supply.next_deadline()
+        self.fetcher.next_deadline()
     }
 
     /// Returns the position of the current range's span.
@@ -439,15 +440,15 @@ impl Download {
         }
 
         if !list.is_empty() {
-            self.step(SupplyEvent::Listed(list), None, now);
+            self.step(FetcherEvent::Listed(list), None, now);
         }
     }
 
     /// Waits for bytes of the current range's span.
     fn ask(&mut self, offset: u64, length: u64, now: Instant) {
         self.ticket += 1;
-        let event = SupplyEvent::Asked {
-            ticket: SupplyTicket(self.ticket),
+        let event = FetcherEvent::Asked {
+            ticket: FetcherTicket(self.ticket),
             wanted: self.wanted(self.span()),
             need: NeededData::Range { offset, length },
             timeout: Duration::MAX,
@@ -457,7 +458,7 @@ impl Download {
 
     fn close(&mut self, span: usize, now: Instant) {
         let file = alias_of(span);
-        self.step(SupplyEvent::Forgotten { file }, None, now);
+        self.step(FetcherEvent::Forgotten { file }, None, now);
 
         self.open.remove(&span);
         self.requests.retain(|_, sent| sent.span != span);
@@ -480,31 +481,31 @@ impl Download {
         frames
     }
 
-    fn step(&mut self, event: SupplyEvent<'_>, mut payload: Option<Frame>, now: Instant) {
+    fn step(&mut self, event: FetcherEvent<'_>, mut payload: Option<Frame>, now: Instant) {
         let mut actions = Vec::new();
-        self.supply.step(event, now, &mut actions);
+        self.fetcher.step(event, now, &mut actions);
 
         for action in actions {
             match action {
-                SupplyAction::Send { to, request } => self.queue_request(to, request),
-                SupplyAction::Start { work, file, task } => {
+                FetcherAction::Send { to, request } => self.queue_request(to, request),
+                FetcherAction::Start { work, file, task } => {
                     let outcome = self.perform(span_named(file), task, &mut payload);
-                    self.step(SupplyEvent::Done { work, outcome }, None, now);
+                    self.step(FetcherEvent::Done { work, outcome }, None, now);
                 }
-                SupplyAction::Append { file, offset } => {
+                FetcherAction::Append { file, offset } => {
                     let outline = &mut self.open.entry(span_named(file)).or_default().outline_bytes;
                     outline.truncate(offset as usize);
                     outline.extend_from_slice(payload.as_deref().unwrap_or_default());
                 }
-                SupplyAction::Fail { ticket, why } if ticket.0 > self.earlier_ticket => {
+                FetcherAction::Fail { ticket, why } if ticket.0 > self.earlier_ticket => {
                     self.failure = Some(why.at(self.address()));
                     self.is_asked = false;
                 }
-                SupplyAction::Fail { .. }
-                | SupplyAction::Answer { .. }
-                | SupplyAction::Distrust { .. }
-                | SupplyAction::Rest { .. }
-                | SupplyAction::Close { .. } => {}
+                FetcherAction::Fail { .. }
+                | FetcherAction::Answer { .. }
+                | FetcherAction::Distrust { .. }
+                | FetcherAction::Rest { .. }
+                | FetcherAction::Close { .. } => {}
             }
         }
     }
@@ -516,7 +517,7 @@ impl Download {
 
         request.file_uuid = range.file;
         request.offset = request.offset.saturating_add(range.offset);
-        request.is_checked = range.check == RangeCheck::Holder;
+        request.is_checked = range.check == RangeCheck::Replica;
         if self.open.get(&span).is_some_and(|open| open.allows_damage) {
             request.part = FilePart::Damaged as u32;
         }
@@ -526,14 +527,14 @@ impl Download {
         self.outgoing.push(request.request);
     }
 
-    fn perform(&mut self, span: usize, task: SupplyTask, payload: &mut Option<Frame>) -> Outcome {
+    fn perform(&mut self, span: usize, task: FetcherTask, payload: &mut Option<Frame>) -> Outcome {
         let range = self.spans[span].range;
         let open = self.open.entry(span).or_default();
         let decode =
             |bytes| Outline::decode(bytes, range.length, Expected::Hash(range.hash()?)).ok();
 
         let is_right = match task {
-            SupplyTask::Open(_) => {
+            FetcherTask::Open(_) => {
                 // A file of one block has an empty outline.
                 open.outline = open.outline.take().or_else(|| decode(&[]));
                 let state = |block| {
@@ -548,11 +549,11 @@ impl Download {
                     has_outline: open.outline.is_some() || range.hash().is_none(),
                 };
             }
-            SupplyTask::Outline { .. } => {
+            FetcherTask::Outline { .. } => {
                 open.outline = decode(&open.outline_bytes);
                 open.outline.is_some()
             }
-            SupplyTask::Fill { block, from } => {
+            FetcherTask::Fill { block, from } => {
                 let bytes = payload.take().expect("a fill follows a received block");
                 let outline = open.outline.as_ref();
                 let is_right = outline.is_none_or(|outline| outline.holds(block, &bytes));
@@ -562,7 +563,7 @@ impl Download {
                 }
                 is_right
             }
-            SupplyTask::Check { .. } | SupplyTask::Seal => true,
+            FetcherTask::Check { .. } | FetcherTask::Seal => true,
         };
 
         if is_right {

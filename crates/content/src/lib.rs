@@ -8,26 +8,29 @@ mod beneath;
 mod compose;
 mod compression;
 mod download;
+mod fetcher;
 mod hash;
-mod holder;
 mod mentions;
 mod outline;
 mod pattern;
 mod put;
 mod quota;
 mod receipt;
+mod replica;
 mod serve;
 mod store;
-mod supply;
 mod tree;
-pub mod view;
+pub mod workspace;
 
 pub use beneath::{DirectoryEntry, DirectoryHandle};
 pub use compose::{ComposeTree, PlacedResult, compose_tree};
 pub use compression::decompress;
 pub use download::{Download, RangeCheck, StoredRange, take_payload};
+pub use fetcher::{
+    FetchError, Fetcher, FetcherAction, FetcherEvent, FetcherSettings, FetcherTask, FetcherTaskId,
+    FetcherTicket, Fetching, NeededData, Outcome, Wanted, WantedRange,
+};
 pub use hash::{Expected, Hasher, hash_bytes, hash_file};
-pub use holder::{Holder, HolderAddress, Holders, LocalIdentity};
 pub use mentions::{SEARCHED_DATA_SIZE, SEARCHED_HEAD_SIZE, SearchedFile};
 pub use outline::{Outline, OutlineError, OutlineHasher, blocks, outline_file, outline_size};
 pub use pattern::{PathPattern, PatternError};
@@ -39,13 +42,10 @@ pub use receipt::{
     SealedRange, bulk_address, gang_secret, gateway_key, load_receipt_key, new_receipt_key,
     receipt, save_receipt_key, seal, seal_key, verify_bulk_token, verify_receipt,
 };
+pub use replica::{LocalIdentity, ReplicaAddress, ReplicaClient, ReplicaClients};
 pub use serve::{Ask, AskRange, ServeRefusal, Served};
 pub use store::{
     BlockState, Cached, Commit, CommittedFile, Observation, SEALED_AT, Stat, Store, StoreError,
-};
-pub use supply::{
-    FetchError, Fetching, NeededData, Outcome, Supply, SupplyAction, SupplyEvent, SupplySettings,
-    SupplyTask, SupplyTaskId, SupplyTicket, Wanted, WantedRange,
 };
 pub use tree::{
     WriteTree, entry_path, finish_entry, ranges_of_tree, time as entry_time, write_entry,

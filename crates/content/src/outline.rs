@@ -131,8 +131,8 @@ impl OutlineHasher {
                 self.block
                     .set_input_offset(self.values.len() as u64 * BLOCK);
             }
-            let room = (BLOCK - self.block.count()) as usize;
-            let (now, later) = bytes.split_at(room.min(bytes.len()));
+            let remaining = (BLOCK - self.block.count()) as usize;
+            let (now, later) = bytes.split_at(remaining.min(bytes.len()));
             self.block.update(now);
             bytes = later;
         }

@@ -40,7 +40,7 @@ pub struct PutContent {
     pub is_checked: bool,
     /// True for replication between storage nodes. The receiver does not replicate the file
     /// further.
-    pub is_copy: bool,
+    pub is_replica: bool,
 }
 
 /// An action for the caller to perform.
@@ -421,7 +421,7 @@ impl Put {
             upload: self.upload,
             file_length: self.content.length,
             hash: self.content.hash,
-            is_copy: self.content.is_copy,
+            is_replica: self.content.is_replica,
             ..PutCommit::DEFAULT
         };
         fixed.frame(self.sender, &[])

@@ -124,7 +124,7 @@ impl Quota {
 
     /// Returns files to delete to free `bytes` on disk, as far as pins allow, and removes them from
     /// the quota.
-    pub fn make_room(&mut self, bytes: u64) -> Vec<FileId> {
+    pub fn make_space(&mut self, bytes: u64) -> Vec<FileId> {
         self.reduce_to(self.used.saturating_sub(bytes))
     }
 
@@ -179,14 +179,14 @@ mod tests {
     }
 
     #[test]
-    fn making_room_evicts_only_unpinned_files() {
+    fn making_space_evicts_only_unpinned_files() {
         let mut quota = Quota::new(1_000, 800);
         quota.pin(file(1));
         (1..=4).for_each(|number| quota.set(file(number), 20));
-        assert_eq!(quota.make_room(0), []);
-        assert_eq!(quota.make_room(21), [file(2), file(3)]);
-        assert_eq!(quota.make_room(100), [file(4)]);
-        assert_eq!((quota.make_room(100), quota.used()), (vec![], 20));
+        assert_eq!(quota.make_space(0), []);
+        assert_eq!(quota.make_space(21), [file(2), file(3)]);
+        assert_eq!(quota.make_space(100), [file(4)]);
+        assert_eq!((quota.make_space(100), quota.used()), (vec![], 20));
     }
 
     #[test]

@@ -105,7 +105,9 @@ impl<B: AsRef<[u8]>> Destination<'_, B> {
 
             let written = self.place(at).and_then(|place| match entry.kind() {
                 EntryKind::Directory => place.create_directory().map(drop),
-                EntryKind::Symlink => place.create_link(self.tree.target(entry), entry.modified()),
+                EntryKind::Symlink => {
+                    place.create_symlink(self.tree.target(entry), entry.modified())
+                }
                 EntryKind::File => to.write_piece(&[], entry, &place),
             });
             written.map_err(|error| self.failed(to, at, error))?;
@@ -358,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tree_is_written_with_names_modes_links_and_times() {
+    fn a_tree_is_written_with_names_modes_symlinks_and_times() {
         let dir = tempfile::tempdir().expect("a directory");
         let root = dir.path().join("tree");
         let (tree, mut contents) = a_tree(b"two");

@@ -34,7 +34,7 @@ type Ranges = Vec<(u64, u64)>;
 
 /// How a source answers.
 #[derive(Clone, Copy, PartialEq)]
-enum Holder {
+enum ReplicaClient {
     Honest,
     /// Sends wrong blocks.
     Wrong,
@@ -43,23 +43,24 @@ enum Holder {
 }
 
 /// Answers all requests, and returns the requested ranges of the file.
-fn answer(download: &mut Download, content: &[u8], holders: [Holder; 2]) -> Ranges {
-    answer_from(download, |_| Some(content), holders)
+fn answer(download: &mut Download, content: &[u8], replicas: [ReplicaClient; 2]) -> Ranges {
+    answer_from(download, |_| Some(content), replicas)
 }
 
 /// Like `answer`, for sources of several files.
 fn answer_from<'a>(
     download: &mut Download,
     content_of: impl Fn(FileId) -> Option<&'a [u8]>,
-    holders: [Holder; 2],
+    replicas: [ReplicaClient; 2],
 ) -> Ranges {
     let mut ranges = Vec::new();
     for (to, frame) in download.take_requests() {
         let Ok(Message::FileRequest(asked, _)) = Message::decode(&frame) else {
             panic!("{frame:?}")
         };
-        let holder = holders[to.0 as usize - 1];
-        let Some(content) = content_of(asked.file_uuid).filter(|_| holder != Holder::Empty) else {
+        let replica = replicas[to.0 as usize - 1];
+        let Some(content) = content_of(asked.file_uuid).filter(|_| replica != ReplicaClient::Empty)
+        else {
             let refusal = error_frame(
                 THEM,
                 ErrorCode::FileUnknown,
@@ -94,7 +95,7 @@ fn answer_from<'a>(
 
         let end = (offset + asked.length).min(source.len() as u64);
         let mut payload = source[offset.min(end) as usize..end as usize].to_vec();
-        if holder == Holder::Wrong && asked.part != FilePart::Outline as u32 {
+        if replica == ReplicaClient::Wrong && asked.part != FilePart::Outline as u32 {
             payload[0] ^= 1;
         }
         download.receive(to, vec![fixed.frame(THEM, &[]).into(), payload.into()], NOW);
@@ -106,7 +107,7 @@ fn answer_from<'a>(
 fn read(
     download: &mut Download,
     content: &[u8],
-    holders: [Holder; 2],
+    replicas: [ReplicaClient; 2],
 ) -> Result<(Vec<u8>, Ranges), FetchError> {
     let mut read = Vec::new();
     let mut ranges = Vec::new();
@@ -115,15 +116,18 @@ fn read(
             read.extend_from_slice(&block);
             assert!(download.position() <= download.length());
         }
-        ranges.extend(answer(download, content, holders));
+        ranges.extend(answer(download, content, replicas));
         download.check()?;
     }
     Ok((read, ranges))
 }
 
-fn of_file(content: &[u8], holders: &[PeerId]) -> Download {
+fn of_file(content: &[u8], replicas: &[PeerId]) -> Download {
     let mut download = Download::of_file(ME, 100, hash_bytes(content), content.len() as u64);
-    download.set_holders(&holders.iter().copied().map(named).collect::<Vec<_>>(), NOW);
+    download.set_replicas(
+        &replicas.iter().copied().map(named).collect::<Vec<_>>(),
+        NOW,
+    );
     download
 }
 
@@ -132,7 +136,8 @@ fn files_of_all_sizes_around_a_block_are_read_once_and_in_order() {
     for length in [0, 1, MIB - 1, MIB, MIB + 1, 40 * MIB + 7] {
         let content = bytes(length);
         let mut download = of_file(&content, &[A]);
-        let (read, mut ranges) = read(&mut download, &content, [Holder::Honest; 2]).expect("read");
+        let (read, mut ranges) =
+            read(&mut download, &content, [ReplicaClient::Honest; 2]).expect("read");
         assert!(read == content, "{length}");
         ranges.sort_unstable();
         let blocks = content.len().div_ceil(BLOCK_SIZE).max(1);
@@ -150,8 +155,8 @@ fn only_the_bytes_of_a_piece_are_requested() {
     let file = FileId::of(hash_bytes(&content));
     let piece = |offset: usize, length: usize| {
         let mut download = Download::of_piece(ME, 100, file, (offset as u64, length as u64));
-        download.set_holders(&[named(A)], NOW);
-        read(&mut download, &content, [Holder::Honest; 2])
+        download.set_replicas(&[named(A)], NOW);
+        read(&mut download, &content, [ReplicaClient::Honest; 2])
     };
     let (read, ranges) = piece(5, MIB + 2).expect("it is within the file");
     assert!(read == content[5..MIB + 7]);
@@ -170,12 +175,15 @@ fn a_continued_download_requests_only_what_is_missing_or_wrong() {
         !download.skip(&content[..MIB]),
         "the outline has not arrived"
     );
-    assert_eq!(answer(&mut download, &content, [Holder::Honest; 2]), []);
+    assert_eq!(
+        answer(&mut download, &content, [ReplicaClient::Honest; 2]),
+        []
+    );
     assert!(download.has_outline());
     assert!(download.skip(&content[..MIB]) && download.skip(&content[MIB..2 * MIB]));
     assert!(!download.skip(&content[..MIB]) && !download.skip(&content[2 * MIB..3 * MIB - 1]));
     assert_eq!(download.position(), 2 * MIB as u64);
-    let (read, ranges) = read(&mut download, &content, [Holder::Honest; 2]).expect("read");
+    let (read, ranges) = read(&mut download, &content, [ReplicaClient::Honest; 2]).expect("read");
     assert!(
         read == content[2 * MIB..] && ranges.iter().all(|(offset, _)| *offset >= 2 << 20),
         "{ranges:?}"
@@ -183,34 +191,38 @@ fn a_continued_download_requests_only_what_is_missing_or_wrong() {
 }
 
 #[test]
-fn another_holder_is_asked_for_wrong_blocks_and_unknown_files() {
+fn another_replica_is_asked_for_wrong_blocks_and_unknown_files() {
     let content = bytes(3 * MIB);
-    for other in [Holder::Wrong, Holder::Empty] {
+    for other in [ReplicaClient::Wrong, ReplicaClient::Empty] {
         let (read, _) = read(
             &mut of_file(&content, &[A, B]),
             &content,
-            [other, Holder::Honest],
+            [other, ReplicaClient::Honest],
         )
         .expect("B has it");
         assert!(read == content);
     }
-    let failed = read(&mut of_file(&content, &[A]), &content, [Holder::Wrong; 2])
-        .expect_err("A has it wrong");
+    let failed = read(
+        &mut of_file(&content, &[A]),
+        &content,
+        [ReplicaClient::Wrong; 2],
+    )
+    .expect_err("A has it wrong");
     assert!(
-        matches!(&failed, FetchError::Wrong { holders, .. } if *holders == ["s1"]),
+        matches!(&failed, FetchError::Wrong { replicas, .. } if *replicas == ["s1"]),
         "{failed:?}"
     );
 }
 
 #[test]
-fn a_failed_download_continues_with_other_holders() {
+fn a_failed_download_continues_with_other_replicas() {
     let content = bytes(3 * MIB);
     let mut download = of_file(&content, &[A]);
-    let holders = [Holder::Empty, Holder::Honest];
-    let failed = read(&mut download, &content, holders).expect_err("A does not have it");
+    let replicas = [ReplicaClient::Empty, ReplicaClient::Honest];
+    let failed = read(&mut download, &content, replicas).expect_err("A does not have it");
     assert!(matches!(failed, FetchError::FileUnknown(_)), "{failed:?}");
-    download.set_holders(&[named(A), named(B)], NOW);
-    assert!(read(&mut download, &content, holders).expect("B has it").0 == content);
+    download.set_replicas(&[named(A), named(B)], NOW);
+    assert!(read(&mut download, &content, replicas).expect("B has it").0 == content);
 }
 
 #[test]
@@ -266,7 +278,7 @@ impl Shelf {
             list.check()?;
 
             let content_of = |file| self.files.get(&file).map(Vec::as_slice);
-            self.requests += answer_from(list, content_of, [Holder::Honest; 2]).len();
+            self.requests += answer_from(list, content_of, [ReplicaClient::Honest; 2]).len();
             self.trips += 1;
             assert!(self.trips < 1_000, "it makes no progress");
         }
@@ -291,7 +303,7 @@ impl Shelf {
 
 fn list_of(ranges: &[StoredRange]) -> Download {
     let mut list = Download::new(ME, 100, ranges.to_vec());
-    list.set_holders(&[named(A)], NOW);
+    list.set_replicas(&[named(A)], NOW);
     list
 }
 
@@ -299,7 +311,7 @@ fn piece_of(whole: StoredRange, offset: u64, length: u64) -> StoredRange {
     StoredRange {
         offset,
         length,
-        check: RangeCheck::Holder,
+        check: RangeCheck::Replica,
         ..whole
     }
 }

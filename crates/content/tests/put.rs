@@ -19,7 +19,7 @@ fn content(length: u64) -> PutContent {
         length,
         class: FileClass::Result,
         is_checked: false,
-        is_copy: false,
+        is_replica: false,
     }
 }
 

@@ -1,7 +1,7 @@
 //! Keeps the files of the processes current, and their code as it was.
 //!
-//! The watcher reports local changes, and `history.rs` decides who needs them. Modules that existed at
-//! the start are frozen: if one is edited, processes get its old content, also in a later view.
+//! The watcher reports local changes, and `history.rs` decides who needs them. Modules that existed
+//! at the start are frozen: if one is edited, processes get its old content, also in a later view.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -17,7 +17,7 @@ use client::report::Failure;
 use node::Clock;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::process::{Flock, FlockType, fcntl_getlk};
-use submit::view::watch::{Sending, ViewListing, ViewWatcher};
+use submit::workspace::watch::{Sending, WorkspaceListing, WorkspaceWatcher};
 use wire::{Hash, Instant, WallTime};
 
 use crate::frame::FileKind;
@@ -41,20 +41,20 @@ const SCRATCH_DIRECTORIES: [(&str, &str); 3] = [
 const WATCH_PAUSE: Duration = Duration::from_millis(5);
 
 pub(crate) struct Files {
-    watcher: ViewWatcher,
+    watcher: WorkspaceWatcher,
     history: History,
     /// `None` until the first view is added. A module without content was too large.
     modules: Option<BTreeMap<PathBuf, Option<Arc<FrozenModule>>>>,
     edited: BTreeSet<PathBuf>,
     new_edits: Vec<PathBuf>,
-    /// The files that the program has mapped into its memory for writing, with their last hashes. No
-    /// event reports such writes.
+    /// The files that the program has mapped into its memory for writing, with their last hashes.
+    /// No event reports such writes.
     mapped: BTreeMap<PathBuf, Option<Hash>>,
     may_have_mapped: bool,
     /// The directory of the Python program in `/proc`.
     program: PathBuf,
     /// True if the chunks have a view.
-    has_view: bool,
+    has_workspace: bool,
 }
 
 /// Reads the watcher's events as they come. Returns only if that fails.
@@ -71,7 +71,7 @@ impl Files {
     pub(crate) fn new() -> Result<Self, Failure> {
         let parent = std::os::unix::process::parent_id();
         Ok(Self {
-            watcher: ViewWatcher::new()?,
+            watcher: WorkspaceWatcher::new()?,
             history: History::default(),
             modules: None,
             edited: BTreeSet::new(),
@@ -79,12 +79,12 @@ impl Files {
             mapped: BTreeMap::new(),
             may_have_mapped: true,
             program: format!("/proc/{parent}").into(),
-            has_view: false,
+            has_workspace: false,
         })
     }
 
     /// Called before a view is taken. Returns its version.
-    pub(crate) fn begin_view(&mut self) -> Result<Version, Failure> {
+    pub(crate) fn begin_workspace(&mut self) -> Result<Version, Failure> {
         self.complete_history()?;
 
         let modules = self.modules.iter().flatten();
@@ -100,13 +100,13 @@ impl Files {
         Ok(self.history.version())
     }
 
-    pub(crate) fn add_view(
+    pub(crate) fn add_workspace(
         &mut self,
         cluster: &Cluster,
-        listing: &ViewListing,
+        listing: &WorkspaceListing,
     ) -> Result<(), Failure> {
-        self.watcher.add_view(cluster, listing)?;
-        self.has_view = true;
+        self.watcher.add_workspace(cluster, listing)?;
+        self.has_workspace = true;
 
         if self.modules.is_none() {
             let modules = self.watcher.files().filter(|path| is_module(path));
@@ -116,12 +116,12 @@ impl Files {
         Ok(())
     }
 
-    pub(crate) fn keep_views(&mut self, is_kept: impl Fn(WallTime) -> bool) {
-        self.watcher.keep_views(is_kept);
+    pub(crate) fn keep_workspaces(&mut self, is_kept: impl Fn(WallTime) -> bool) {
+        self.watcher.keep_workspaces(is_kept);
     }
 
-    pub(crate) fn forget_views(&mut self) {
-        self.keep_views(|_| false);
+    pub(crate) fn forget_workspaces(&mut self) {
+        self.keep_workspaces(|_| false);
     }
 
     /// The modules that have been edited for the first time since the last call of this.
@@ -130,9 +130,9 @@ impl Files {
     }
 
     /// True if new processes should get a newer view than the one with this version.
-    pub(crate) fn is_outdated(&mut self, view: Version) -> Result<bool, Failure> {
+    pub(crate) fn is_outdated(&mut self, workspace: Version) -> Result<bool, Failure> {
         self.complete_history()?;
-        let Some(changed) = self.history.changed_after(view) else {
+        let Some(changed) = self.history.changed_after(workspace) else {
             return Ok(true);
         };
         let updates = Updates {
@@ -142,8 +142,9 @@ impl Files {
         Ok(self.select(updates)?.is_none())
     }
 
-    pub(crate) fn add_process(&mut self, process: ProcessId, view: Version) {
-        self.history.add_process(process, view, self.edited.clone());
+    pub(crate) fn add_process(&mut self, process: ProcessId, workspace: Version) {
+        self.history
+            .add_process(process, workspace, self.edited.clone());
     }
 
     pub(crate) fn remove_process(&mut self, process: ProcessId) {
@@ -174,11 +175,11 @@ impl Files {
     ) -> Result<Result<(), WriteError>, Failure> {
         self.record_changes(&BTreeSet::new())?;
         let paths = writes.list.iter().map(|write| write.header.path.as_path());
-        let verdicts = self.watcher.judge(paths)?;
+        let verdicts = self.watcher.classify(paths)?;
 
         let mut outcome = Ok(());
         for (write, verdict) in writes.list.iter().zip(verdicts) {
-            let is_visible = self.has_view && verdict != Sending::Hidden;
+            let is_visible = self.has_workspace && verdict != Sending::Hidden;
             outcome = outcome.and(self.check(process, write, is_visible));
         }
 
@@ -220,7 +221,7 @@ impl Files {
             FileKind::Temporary => return self.check_temporary(path),
             FileKind::Directory if local.as_ref().is_none_or(|it| it.is_dir()) => return Ok(()),
             FileKind::Removed if local.as_ref().is_some_and(|it| it.is_dir()) => return Ok(()),
-            FileKind::Directory | FileKind::Removed | FileKind::File | FileKind::Link => {}
+            FileKind::Directory | FileKind::Removed | FileKind::File | FileKind::Symlink => {}
         }
 
         let is_own = self
@@ -241,8 +242,8 @@ impl Files {
         Err(WriteError::Conflict(path.clone()))
     }
 
-    /// A file in `/tmp` or `/dev/shm` is scratch, unless the program has a directory or file of that
-    /// name there.
+    /// A file in `/tmp` or `/dev/shm` is scratch, unless the program has a directory or file of
+    /// that name there.
     fn check_temporary(&self, path: &Path) -> Result<(), WriteError> {
         let user = rustix::process::geteuid().as_raw();
         for (there, here) in SCRATCH_DIRECTORIES {
@@ -253,7 +254,7 @@ impl Files {
             let local = Path::new(here).join(rest);
 
             let is_meant = top.symlink_metadata().is_ok_and(|it| it.uid() == user);
-            if is_meant && !self.watcher.is_in_view(&local) {
+            if is_meant && !self.watcher.is_in_workspace(&local) {
                 return Err(WriteError::Temporary(local));
             }
         }
@@ -276,12 +277,12 @@ impl Files {
                 changed.remove(&output);
             }
         }
-        if changed.len() > PUSH_COUNT_MAX && self.has_view {
+        if changed.len() > PUSH_COUNT_MAX && self.has_workspace {
             return Ok(None);
         }
 
         let paths: BTreeSet<&Path> = changed.union(&restored).map(PathBuf::as_path).collect();
-        let verdicts = self.watcher.judge(paths.iter().copied())?;
+        let verdicts = self.watcher.classify(paths.iter().copied())?;
         let mut pushes = Vec::new();
         let mut size = 0;
         for (path, verdict) in paths.into_iter().zip(verdicts) {
@@ -292,9 +293,9 @@ impl Files {
             match verdict {
                 Sending::Hidden => continue,
                 _ if is_from_call => {}
-                Sending::Allowed if self.has_view => {}
-                Sending::NeedsView if is_change => return Ok(None),
-                Sending::Allowed | Sending::AskedLater | Sending::NeedsView => continue,
+                Sending::Allowed if self.has_workspace => {}
+                Sending::NeedsWorkspace if is_change => return Ok(None),
+                Sending::Allowed | Sending::AskedLater | Sending::NeedsWorkspace => continue,
             }
 
             let frozen = match self.modules.as_ref().and_then(|it| it.get(path)) {
@@ -315,7 +316,7 @@ impl Files {
                 may_append: is_change,
             });
         }
-        Ok((size <= PUSH_SIZE_MAX || !self.has_view).then_some(pushes))
+        Ok((size <= PUSH_SIZE_MAX || !self.has_workspace).then_some(pushes))
     }
 
     /// Records all changes up to now.
@@ -364,7 +365,7 @@ impl Files {
 
         let maps = fs::read(self.program.join("maps")).unwrap_or_default();
         let mut current = BTreeMap::new();
-        for path in written_mappings(&maps).filter(|path| self.watcher.is_in_view(path)) {
+        for path in written_mappings(&maps).filter(|path| self.watcher.is_in_workspace(path)) {
             current
                 .entry(path.to_owned())
                 .or_insert_with(|| hash_of(path));

@@ -1,7 +1,7 @@
 //! The frames between Python, this process, and the processes on the workers.
 //!
-//! `python/src/ziggurat/worker/frames.py` describes all of them. Only those that this process reads or
-//! writes are defined here.
+//! `python/src/ziggurat/worker/frames.py` describes all of them. Only those that this process reads
+//! or writes are defined here.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -115,7 +115,7 @@ pub(crate) struct FileHeader {
 pub(crate) enum FileKind {
     File = b'f',
     Directory = b'd',
-    Link = b'l',
+    Symlink = b'l',
     Removed = b'x',
     /// The file was changed by importing the script or by the initializer.
     SetUp = b's',
@@ -206,10 +206,10 @@ impl FileHeader {
     }
 
     fn take(body: &mut &[u8]) -> Option<Self> {
-        use FileKind::{Directory, File, Link, Removed, SetUp, Temporary};
+        use FileKind::{Directory, File, Removed, SetUp, Symlink, Temporary};
 
         let [letter] = take(body)?;
-        let mut kinds = [File, Directory, Link, Removed, SetUp, Temporary].into_iter();
+        let mut kinds = [File, Directory, Symlink, Removed, SetUp, Temporary].into_iter();
         Some(Self {
             kind: kinds.find(|kind| *kind as u8 == letter)?,
             version: u64::from_le_bytes(take(body)?),

@@ -1,9 +1,9 @@
 //! Which process has which version of which file. No I/O and no clock.
 //!
 //! Every change of a local path gets the next *version*, whether the program has made it or a call.
-//! A call needs the changes that were made before its submit, and no later ones: so the results of one
-//! `map` are not copied to all of its processes. A call may replace a file only if it has changed the
-//! current version. Otherwise two sides have changed it, and one change would be lost.
+//! A call needs the changes that were made before its submit, and no later ones: so the results of
+//! one `map` are not copied to all of its processes. A call may replace a file only if it has
+//! changed the current version. Otherwise two sides have changed it, and one change would be lost.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
@@ -45,7 +45,7 @@ pub(crate) struct LatestChange {
 
 #[derive(Default)]
 struct ProcessFiles {
-    view: Version,
+    workspace_version: Version,
     /// It has got all changes up to this one.
     updated: Version,
     /// The versions that it got ahead of `updated`.
@@ -112,12 +112,12 @@ impl History {
     pub(crate) fn add_process(
         &mut self,
         process: ProcessId,
-        view: Version,
+        workspace_version: Version,
         due: BTreeSet<PathBuf>,
     ) {
         let files = ProcessFiles {
-            view,
-            updated: view,
+            workspace_version,
+            updated: workspace_version,
             due,
             ..ProcessFiles::default()
         };
@@ -169,17 +169,21 @@ impl History {
         let version = latest.map_or(0, |latest| latest.version);
 
         if base != OWN_VERSION {
-            return version <= base.max(files.view);
+            return version <= base.max(files.workspace_version);
         }
         let is_own = latest.is_some_and(|latest| latest.author == Some(process));
-        !files.diverged.contains(path) && (is_own || version <= files.view)
+        !files.diverged.contains(path) && (is_own || version <= files.workspace_version)
     }
 
     /// True if this process may lack a change that was not recorded.
     pub(crate) fn has_gap(&self, process: ProcessId) -> bool {
-        let view = self.processes.get(&process).map(|files| files.view);
-        view.zip(self.missed_after)
-            .is_some_and(|(view, missed)| view <= missed)
+        let workspace_version = self
+            .processes
+            .get(&process)
+            .map(|files| files.workspace_version);
+        workspace_version
+            .zip(self.missed_after)
+            .is_some_and(|(workspace_version, missed)| workspace_version <= missed)
     }
 
     /// Records that a process has changed a path in a way that does not reach this computer.
@@ -258,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_new_view_mends_missed_changes() {
+    fn only_a_new_workspace_fixes_missed_changes() {
         let mut history = two_processes();
         history.record_gap();
         history.add_process(3, history.version(), BTreeSet::new());

@@ -4,7 +4,7 @@
 //! and Python requests another one if it still has calls. A single thread handles all communication
 //! with the masters.
 
-mod view;
+mod workspace;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::ffi::OsStrExt;
@@ -16,7 +16,7 @@ use client::report::{Failure, Notes};
 use client::{ChunkStream, ClientError, Connection, OutputCursor, Streams};
 use node::channel::{Receiver, RecvTimeoutError};
 use serde_json::json;
-use submit::view::{Wait, WaitCause, computer_id};
+use submit::workspace::{Wait, WaitCause, computer_id};
 use wire::query::FindWanted;
 use wire::record::ChunkRecord;
 use wire::stream::{SOCKET_SILENCE_MAX, StreamPurpose};
@@ -27,8 +27,8 @@ use wire::{
 
 use crate::frame::{self, Definition, Demand};
 use crate::process::{self, Outgoing};
-use crate::{ProcessId, Shared, StartAnswering, lock, system_failure};
-use view::{ExecutorView, ViewSource};
+use crate::{ProcessId, Shared, StartServingFiles, lock, system_failure};
+use workspace::{ExecutorWorkspace, WorkspaceSource};
 
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
 /// How often, and for how long, a chunk's record is polled after its stream has ended.
@@ -57,12 +57,12 @@ pub(crate) struct Jobs {
     connection: Connection,
     shared: Arc<Shared>,
     streams: Streams,
-    start_answering: StartAnswering,
-    source: Option<ViewSource>,
+    start_serving_files: StartServingFiles,
+    source: Option<WorkspaceSource>,
     /// The last demand, until it is met.
     demand: Option<Demand>,
     /// A job whose submission has not been acknowledged.
-    unconfirmed: Option<(client::JobDraft, Arc<ExecutorView>, BTreeSet<String>)>,
+    unconfirmed: Option<(client::JobDraft, Arc<ExecutorWorkspace>, BTreeSet<String>)>,
     chunks: BTreeMap<ProcessId, Chunk>,
     last_process: ProcessId,
     /// The chunks that still have to be canceled.
@@ -80,7 +80,7 @@ struct Chunk {
 struct SubmittedJob {
     id: JobId,
     number: u64,
-    view: Arc<ExecutorView>,
+    workspace: Arc<ExecutorWorkspace>,
     /// The blobs among its inputs.
     blobs: BTreeSet<String>,
 }
@@ -115,7 +115,7 @@ impl Jobs {
     pub(crate) fn new(
         connection: Connection,
         shared: Arc<Shared>,
-        start_answering: StartAnswering,
+        start_serving_files: StartServingFiles,
     ) -> Self {
         let mut streams = Streams::new(connection.cluster());
         streams.silence_max = SOCKET_SILENCE_MAX;
@@ -123,7 +123,7 @@ impl Jobs {
             connection,
             shared,
             streams,
-            start_answering,
+            start_serving_files,
             source: None,
             demand: None,
             unconfirmed: None,
@@ -206,7 +206,7 @@ impl Jobs {
 
     fn on_event(&mut self, event: JobEvent) -> Result<(), Failure> {
         match event {
-            JobEvent::Start(definition) => self.source = Some(ViewSource::new(*definition)?),
+            JobEvent::Start(definition) => self.source = Some(WorkspaceSource::new(*definition)?),
             JobEvent::Want(demand) => self.demand = Some(demand),
             JobEvent::Stop(process) => self
                 .unwanted
@@ -231,7 +231,11 @@ impl Jobs {
 
     /// Performs all pending work that needs the masters.
     fn advance(&mut self, is_tick: bool) -> Result<(), Failure> {
-        if let Some(source) = self.source.as_mut().filter(|source| !source.has_view()) {
+        if let Some(source) = self
+            .source
+            .as_mut()
+            .filter(|source| !source.has_workspace())
+        {
             source.current(&mut self.connection, &self.shared)?;
             self.shared.program.send(frame::STARTED, 0, b"");
         }
@@ -241,7 +245,7 @@ impl Jobs {
         self.cancel_unwanted()?;
         if is_tick && !self.chunks.is_empty() {
             self.report_troubles();
-            self.make_room()?;
+            self.make_space()?;
         }
         Ok(())
     }
@@ -258,10 +262,10 @@ impl Jobs {
                 .source
                 .as_mut()
                 .expect("Python starts with the definition");
-            let (mut draft, view, blobs) =
+            let (mut draft, workspace, blobs) =
                 source.draft(&mut self.connection, &self.shared, demand)?;
             draft.spec.array = ArraySpec::parse(&format!("1-{missing}")).expect("it is a range");
-            self.unconfirmed = Some((draft, view, blobs));
+            self.unconfirmed = Some((draft, workspace, blobs));
         }
 
         let surplus = self.chunks.len().saturating_sub(demand.count);
@@ -283,12 +287,12 @@ impl Jobs {
             return Ok(());
         };
         let submitted = self.connection.submit(draft)?;
-        let (draft, view, blobs) = self.unconfirmed.take().expect("checked above");
+        let (draft, workspace, blobs) = self.unconfirmed.take().expect("checked above");
 
         let job = Arc::new(SubmittedJob {
             id: submitted.job,
             number: submitted.number,
-            view,
+            workspace,
             blobs,
         });
         for index in 0..draft.chunk_count()? {
@@ -302,15 +306,15 @@ impl Jobs {
             self.open_stream(self.last_process, job.id, index)?;
         }
 
-        if job.view.listed_at.is_some() {
-            (self.start_answering)(self.connection.cluster());
+        if job.workspace.listed_at.is_some() {
+            (self.start_serving_files)(self.connection.cluster());
         }
-        let views: BTreeSet<_> = self
+        let workspaces: BTreeSet<_> = self
             .chunks
             .values()
-            .filter_map(|it| it.job.view.listed_at)
+            .filter_map(|it| it.job.workspace.listed_at)
             .collect();
-        lock(&self.shared.files).keep_views(|listed_at| views.contains(&listed_at));
+        lock(&self.shared.files).keep_workspaces(|listed_at| workspaces.contains(&listed_at));
         Ok(())
     }
 
@@ -349,10 +353,10 @@ impl Jobs {
             since: self.connection.clock().now(),
             is_leaving: false,
         };
-        lock(&self.shared.files).add_process(process, job.view.version);
+        lock(&self.shared.files).add_process(process, job.workspace.version);
         process::start_writer(&self.shared, process, &stream.socket, job.blobs.clone())
             .map_err(system_failure)?;
-        if let Some(project) = &job.view.project {
+        if let Some(project) = &job.workspace.project {
             let mut layout = Vec::new();
             frame::append(
                 &mut layout,
@@ -416,7 +420,7 @@ impl Jobs {
 
             if record.state.is_terminal() || record.state == ChunkState::Stopping {
                 let cause = cause_of(&record);
-                job.view.spoil_if(cause == "input_missing");
+                job.workspace.spoil_if(cause == "input_missing");
                 let line = self.last_error_line(job.id, record)?;
                 self.remove(process, cause, &line);
             } else if record.attempt > attempt || is_late {
@@ -470,9 +474,9 @@ impl Jobs {
         if self
             .chunks
             .values()
-            .any(|chunk| chunk.job.view.listed_at.is_some())
+            .any(|chunk| chunk.job.workspace.listed_at.is_some())
         {
-            (self.start_answering)(self.connection.cluster());
+            (self.start_serving_files)(self.connection.cluster());
         }
         for Wait { number, cause, .. } in Wait::load_all(computer_id(self.connection.cluster())) {
             if !self.chunks.values().any(|chunk| chunk.job.number == number) {
@@ -499,7 +503,7 @@ impl Jobs {
 
     /// Lets old processes exit after their current call, if other accounts are waiting for their
     /// resources.
-    fn make_room(&mut self) -> Result<(), Failure> {
+    fn make_space(&mut self) -> Result<(), Failure> {
         let now = self.connection.clock().now();
         let mut old = Vec::new();
         for (process, chunk) in &self.chunks {

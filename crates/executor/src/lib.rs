@@ -1,9 +1,9 @@
 //! `zg executor`: the child process through which a Python executor uses its cluster.
 //!
-//! Python decides which process runs which call, and how many processes it wants. This crate submits
-//! their chunks (`jobs.rs`), passes frames between Python and the stream of each (`process.rs`), and
-//! keeps the files of both sides current (`files.rs`). It never reads a pickle. See
-//! `doc/decisions/0019-python-executor.md`.
+//! Python decides which process runs which call, and how many processes it wants. This crate
+//! submits their chunks (`jobs.rs`), passes frames between Python and the stream of each
+//! (`process.rs`), and keeps the files of both sides current (`files.rs`). It never reads a pickle.
+//! See `doc/decisions/0019-python-executor.md`.
 
 #![forbid(unsafe_code)]
 
@@ -40,7 +40,7 @@ use program::Program;
 type ProcessId = u32;
 
 /// Ensures that the process that serves the workers' file requests is running.
-pub type StartAnswering = fn(&Cluster);
+pub type StartServingFiles = fn(&Cluster);
 
 /// The state shared by all threads.
 struct Shared {
@@ -57,7 +57,7 @@ struct Shared {
 pub fn serve(
     connection: Connection,
     socket: UnixStream,
-    start_answering: StartAnswering,
+    start_serving_files: StartServingFiles,
 ) -> Result<(), Failure> {
     let reader = socket.try_clone().map_err(system_failure)?;
     let (events, received) = channel::unbounded();
@@ -74,9 +74,9 @@ pub fn serve(
     let watching = shared.clone();
     thread::spawn(move || watching.end_with(files::watch(&watching.files)));
 
-    let outcome = Jobs::new(connection, shared.clone(), start_answering).run(&received);
+    let outcome = Jobs::new(connection, shared.clone(), start_serving_files).run(&received);
     shared.blobs.remove_all();
-    lock(&shared.files).forget_views();
+    lock(&shared.files).forget_workspaces();
     outcome
 }
 
@@ -129,8 +129,8 @@ fn read_program(shared: &Shared, socket: UnixStream) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Queues the files and the blobs that a process needs for calls, the last of which was submitted at
-/// this time.
+/// Queues the files and the blobs that a process needs for calls, the last of which was submitted
+/// at this time.
 fn prepare_calls(
     shared: &Shared,
     process: ProcessId,

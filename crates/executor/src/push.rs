@@ -87,7 +87,7 @@ impl SentFiles {
             (_, Ok(target)) => {
                 return send_entry(
                     socket,
-                    &header(FileKind::Link, None),
+                    &header(FileKind::Symlink, None),
                     target.as_os_str().as_bytes(),
                 );
             }

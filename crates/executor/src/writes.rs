@@ -175,8 +175,8 @@ impl Write {
                 fs::create_dir_all(path)?;
                 fs::set_permissions(path, Permissions::from_mode(mode | 0o700))?;
             }
-            FileKind::Link => {
-                make_room(path)?;
+            FileKind::Symlink => {
+                make_space(path)?;
                 symlink(OsStr::from_bytes(&self.content()?), path)?;
             }
             FileKind::File => {
@@ -184,7 +184,7 @@ impl Write {
                 let is_in_place = local
                     .is_some_and(|it| it.is_file() && it.nlink() == 1 && it.mode() & 0o200 != 0);
                 if !is_in_place {
-                    make_room(path)?;
+                    make_space(path)?;
                 }
                 self.write_file()?;
             }
@@ -225,7 +225,7 @@ impl Write {
 }
 
 /// Removes the file at a path, and creates the directories above it.
-fn make_room(path: &Path) -> io::Result<()> {
+fn make_space(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => {
             path.parent().map_or(Ok(()), fs::create_dir_all)

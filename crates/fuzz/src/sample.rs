@@ -13,7 +13,7 @@ mod transfer;
 
 pub use master::{events, steps};
 pub use opening::{balancer_opening, master_opening, storage_opening, worker_opening};
-pub use query::questions;
+pub use query::typed_queries;
 pub use request::requests;
 pub use subject::*;
 
@@ -24,7 +24,7 @@ pub fn frames() -> Vec<Vec<u8>> {
         dispatch::worker_statuses(),
         dispatch::worker_inventories(),
         dispatch::leases(),
-        vec![dispatch::survey(), dispatch::view_answer()],
+        vec![dispatch::capability_report(), dispatch::workspace_upload()],
         dispatch::balancer_messages(),
         master::master_messages(),
         query::queries(),

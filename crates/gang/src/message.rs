@@ -63,7 +63,8 @@ pub(crate) struct EntryState {
     /// Set if the entry was removed. It has not existed since this time.
     #[bilrost(3)]
     pub removed_at: Option<Instant>,
-    /// True if it was written without a rename or a removal, so that open descriptors show the change.
+    /// True if it was written without a rename or a removal, so that open descriptors show the
+    /// change.
     #[bilrost(4)]
     pub is_in_place: bool,
 }

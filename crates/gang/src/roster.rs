@@ -36,7 +36,7 @@ pub struct MemberFiles {
     /// be walked without fetching anything.
     pub written: Vec<u8>,
     /// The project directory, relative to `current` and to `written`.
-    pub folder: Vec<u8>,
+    pub project_dir: Vec<u8>,
     /// The directories to watch from the start, by the names that `stale.rs` describes.
     pub listed: Vec<String>,
 }

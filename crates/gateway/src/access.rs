@@ -192,7 +192,7 @@ impl AccessControl {
 
         let key = Certificate::from_secret(session.token.0).public;
         pool.masters
-            .query(move |connection| Ok(connection.end_page_session(key, session.number)?))
+            .query(move |connection| Ok(connection.end_dashboard_session(key, session.number)?))
             .await
     }
 

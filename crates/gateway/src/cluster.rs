@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use client::usage::DAYS_DEFAULT;
 use client::{Connection, shape};
 use wire::query::{ChunkOfJob, ListBudgets};
-use wire::quota::LimitKind;
+use wire::quota::QuotaKind;
 use wire::record::{AccountRecord, JobRecord, NodeRecord};
 use wire::resources::WHOLE;
 use wire::usage::UsageGroup;
@@ -90,7 +90,7 @@ pub fn shares(connection: &mut Connection, _: &Call) -> ApiResult {
     let mut jobs_by_owner = BTreeMap::<AccountId, Vec<JobRecord>>::new();
     for job in connection.jobs_of(false, true)? {
         // Skip graphs and jobs with redundant runs: their counts cover the chunks of other jobs.
-        if job.num_jobs.is_none() && job.copies.is_empty() {
+        if job.num_jobs.is_none() && job.redundant_runs.is_empty() {
             jobs_by_owner.entry(job.owner).or_default().push(job);
         }
     }
@@ -161,7 +161,7 @@ fn weight(account: &AccountRecord) -> f64 {
     let setting = account
         .uses
         .iter()
-        .find(|entry| entry.kind == LimitKind::Weight);
+        .find(|entry| entry.kind == QuotaKind::Weight);
     shape::whole(setting.and_then(|entry| entry.limit).unwrap_or(WHOLE))
 }
 

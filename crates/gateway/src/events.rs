@@ -174,17 +174,17 @@ impl Feed {
                 start: None,
                 limit: Some(JOBS_MAX),
             };
-            let question = ListJobs {
+            let query = ListJobs {
                 with_ended: true,
                 of_all_users: true,
                 is_newest_first: true,
                 page,
             };
-            let newest = connection.ask(&question)?.items;
+            let newest = connection.ask(&query)?.items;
             let live = connection
                 .ask(&ListJobs {
                     with_ended: false,
-                    ..question
+                    ..query
                 })?
                 .items;
             let jobs = newest

@@ -153,7 +153,7 @@ impl Importer {
                     .file(file)?
                     .ok_or_else(|| format!("file {file} does not exist"))?;
                 let mut archive = NamedTempFile::new()?;
-                check_room(archive.path(), record.length)?;
+                check_space(archive.path(), record.length)?;
                 connection.read_to(FileAddress { file, piece: None }, &mut archive)?;
                 // A file that is not an archive is treated as a program.
                 let is_program = !image::is_archive(archive.as_file())?;
@@ -234,12 +234,12 @@ impl Importer {
 
     /// Unpacks the image once, so that a broken one is reported here and not by each of its runs.
     fn check(&self, archive: &NamedTempFile) -> Result<(), Error> {
-        let folder = tempfile::tempdir()?;
+        let directory = tempfile::tempdir()?;
         let limits = image::UnpackLimits {
-            bytes_max: self.size_max.min(room(folder.path())),
+            bytes_max: self.size_max.min(space(directory.path())),
             entries_max: ENTRIES_MAX,
         };
-        image::unpack(archive.as_file(), &folder.path().join("image"), limits)?;
+        image::unpack(archive.as_file(), &directory.path().join("image"), limits)?;
         Ok(())
     }
 
@@ -271,7 +271,7 @@ impl Importer {
         if *size > self.size_max {
             return Err(format!("the image is larger than {} bytes", self.size_max).into());
         }
-        check_room(file.path(), piece.len() as u64)?;
+        check_space(file.path(), piece.len() as u64)?;
         Ok(file.write_all(piece)?)
     }
 
@@ -324,7 +324,7 @@ impl Importer {
             layers.push(blob.reopen()?);
         }
 
-        check_room(archive.path(), size)?;
+        check_space(archive.path(), size)?;
         image::pack(repository, &config, &mut layers, archive.as_file_mut())?;
         Ok(archive)
     }
@@ -378,13 +378,13 @@ async fn pull_config(
 }
 
 /// Returns the free disk space in bytes, excluding the space reserved for other programs.
-fn room(path: &Path) -> u64 {
+fn space(path: &Path) -> u64 {
     node::disk::free_bytes(path).saturating_sub(node::disk::WORKER_FREE_BYTES_MIN)
 }
 
 /// Fails if the disk of `path` does not have this many bytes free.
-fn check_room(path: &Path, bytes: u64) -> Result<(), Error> {
-    if room(path) < bytes {
+fn check_space(path: &Path, bytes: u64) -> Result<(), Error> {
+    if space(path) < bytes {
         Err("the gateway's disk is full".into())
     } else {
         Ok(())

@@ -8,8 +8,9 @@ use std::path::Path;
 use axum::http::header::CONTENT_DISPOSITION;
 use client::request::{GraphJob, GraphRequest, Referents};
 use client::{
-    ClientError, Connection, FollowedOutput, GraphDraft, JobRequest, OutputCursor, ReadOutcome,
-    RemainsChoice, Rerun, ResultPages, ResultSelector, Streams, Submitted, shape,
+    ClientError, Connection, FollowedOutput, GraphDraft, JobRequest, OutputCursor,
+    PartialOutputChoice, ReadOutcome, Rerun, ResultPages, ResultSelector, Streams, Submitted,
+    shape,
 };
 use serde_json::{Map, Value};
 use wire::change::JobStep;
@@ -35,13 +36,13 @@ const LOG_TYPE: &str = "text/plain; charset=utf-8";
 pub fn list(connection: &mut Connection, call: &Call) -> ApiResult {
     let is_newest_first = call.flag("last")?;
     let all = call.flag("all")? || is_newest_first;
-    let question = ListJobs {
+    let query = ListJobs {
         with_ended: all,
         of_all_users: !call.flag("mine")?,
         is_newest_first,
         page: call.paging()?,
     };
-    let Page { items: jobs, next } = connection.ask(&question)?;
+    let Page { items: jobs, next } = connection.ask(&query)?;
     call.page(
         jobs.iter().map(shape::job).collect::<Vec<_>>(),
         next.map(|next| next.to_string()),
@@ -318,7 +319,7 @@ pub fn table(connection: &mut Connection, call: &Call) -> ApiResult {
             .collect(),
         chunks: rows(connection, &job, &chunks)?,
         unreadable: table.unreadable.iter().map(|(chunk, _)| *chunk).collect(),
-        lacks_fields: table.lacks_fields,
+        omits_fields: table.omits_fields,
     })
 }
 
@@ -501,7 +502,7 @@ fn write_results(
     selector: &ResultSelector,
     writer: &mut dyn Write,
 ) -> Result<(), Problem> {
-    let mut pages = ResultPages::new(job, selector, RemainsChoice::Attempt(None))
+    let mut pages = ResultPages::new(job, selector, PartialOutputChoice::Attempt(None))
         .expect("the selected chunk exists");
     pages.names = connection.directory_names(job)?;
     let failed = |error: io::Error| Problem::internal(error.to_string());

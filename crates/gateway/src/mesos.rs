@@ -246,13 +246,13 @@ fn newest(
             start: after,
             limit: Some(LIMIT_MAX),
         };
-        let question = ListJobs {
+        let query = ListJobs {
             with_ended: true,
             of_all_users: true,
             is_newest_first: true,
             page,
         };
-        let Page { items: jobs, next } = connection.ask(&question)?;
+        let Page { items: jobs, next } = connection.ask(&query)?;
 
         for job in jobs {
             let total = job.counts.total();
@@ -260,8 +260,8 @@ fn newest(
                 offset -= total;
                 continue;
             }
-            let room = (limit - tasks.len()) as u32;
-            let chunks = connection.chunks_from(job.job, offset as u32, room)?;
+            let remaining = (limit - tasks.len()) as u32;
+            let chunks = connection.chunks_from(job.job, offset as u32, remaining)?;
             offset = 0;
             tasks.extend(chunks.iter().map(|chunk| task(&job, chunk)));
             if tasks.len() >= limit {

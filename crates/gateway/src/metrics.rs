@@ -42,7 +42,7 @@ fn add_status(metrics: &mut Metrics, status: &StatusRecord) {
 
     metrics.gauge("files", "Stored files.", status.files);
     metrics.gauge(
-        "files_short_of_copies",
+        "under_replicated_files",
         "Stored files with fewer replicas than required.",
         status.files_short,
     );

@@ -109,15 +109,15 @@ impl PersonalGateway {
         server::runtime()?.block_on(async {
             let listener =
                 LimitedListener::bind(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))).await?;
-            let page = format!("http://{}/{token}/", listener.address()?);
+            let dashboard = format!("http://{}/{token}/", listener.address()?);
             let gateway = self.gateway(
-                Some(Proxy::try_from(page.clone())?),
+                Some(Proxy::try_from(dashboard.clone())?),
                 Some(token),
                 Box::new(on_submitted),
             );
 
             let handle = server::stop_on_signals()?;
-            on_ready(&page);
+            on_ready(&dashboard);
             server::serve_http(gateway, listener, handle, None).await
         })
     }

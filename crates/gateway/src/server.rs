@@ -35,7 +35,7 @@ use crate::proxy::Proxy;
 use crate::reply::{self, ApiResult};
 use crate::token::TokenOwner;
 use crate::uploads::{self, UploadDir};
-use crate::{body, events, openapi, page, route, signer};
+use crate::{body, dashboard, events, openapi, route, signer};
 
 /// The head of a request has to arrive within this time.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
@@ -134,7 +134,13 @@ pub(crate) fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
 }
 
 fn check_proxy(proxy: &Proxy) -> Result<(), String> {
-    let others = ["/page/", "/session", "/healthz", "/readyz", "/openapi.json"];
+    let others = [
+        "/dashboard/",
+        "/session",
+        "/healthz",
+        "/readyz",
+        "/openapi.json",
+    ];
     proxy
         .check(route::all().map(|route| route.path).chain(others))
         .map_err(|why| format!("settings: proxy: {why}"))
@@ -244,7 +250,7 @@ pub(crate) fn app(gateway: Arc<Gateway>) -> Router {
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/readyz", get(ready))
         .route("/openapi.json", get(describe))
-        .merge(page::routes())
+        .merge(dashboard::routes())
         .fallback(not_found)
         .with_state(gateway.clone());
 
@@ -605,11 +611,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_path_of_a_proxy_must_differ_from_those_of_the_gateway() {
+    fn the_path_of_a_proxy_must_differ_from_the_paths_of_the_gateway() {
         let check =
             |path| check_proxy(&Proxy::try_from(format!("https://example.org{path}")).unwrap());
         assert_eq!(
-            ["", "/zg", "/ta", "/api", "/page"].map(|path| check(path).is_ok()),
+            ["", "/zg", "/ta", "/api", "/dashboard"].map(|path| check(path).is_ok()),
             [true, true, true, false, false]
         );
     }

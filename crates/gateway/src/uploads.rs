@@ -23,7 +23,7 @@ use axum::body::Body;
 use axum::http::HeaderMap;
 use axum::http::header::{CONTENT_LENGTH, CONTENT_RANGE};
 use ledger::Name;
-use wire::quota::LimitKind;
+use wire::quota::QuotaKind;
 use wire::{ErrorCode, FileId, NodeId};
 
 use crate::body::next_piece;
@@ -245,7 +245,7 @@ impl UploadDir {
         truncated.map_err(|error| self.failed(&error))?;
         upload.received = first;
 
-        self.make_room(upload.length.map_or(1, |length| length - first))?;
+        self.make_space(upload.length.map_or(1, |length| length - first))?;
         let mut pieces = body.into_data_stream();
         while let Some(piece) = next_piece(&mut pieces).await? {
             upload.received += piece.len() as u64;
@@ -260,7 +260,7 @@ impl UploadDir {
             }
 
             // Check again, because concurrent uploads use disk space too.
-            self.make_room(1)?;
+            self.make_space(1)?;
             upload
                 .file
                 .write_all(&piece)
@@ -411,7 +411,7 @@ impl UploadDir {
     /// Ensures that `needed` bytes are free, in addition to the space reserved for other programs.
     /// If necessary, removes idle unfinished uploads, oldest first. Removes nothing if that would
     /// not free enough space.
-    fn make_room(&self, needed: u64) -> Result<(), Problem> {
+    fn make_space(&self, needed: u64) -> Result<(), Problem> {
         let free =
             || node::disk::free_bytes(&self.dir).saturating_sub(node::disk::WORKER_FREE_BYTES_MIN);
         if free() >= needed {
@@ -465,11 +465,11 @@ impl UploadDir {
 }
 
 fn over_limit(needed: u64, max: u64) -> Problem {
-    let [needed, max] = [needed, max].map(|bytes| LimitKind::Stored.text(bytes));
+    let [needed, max] = [needed, max].map(|bytes| QuotaKind::Stored.text(bytes));
     let message =
         format!("the quota 'stored' of this account is {max}, and its uploads need {needed}");
     Problem::new(ErrorCode::NotAllowed, message)
-        .hint("Send less, or ask an operator: zg user limit NAME --stored SIZE")
+        .hint("Send less, or ask an operator: zg user quota NAME --stored SIZE")
 }
 
 /// Lists either the remembered UUIDs (`are_stored`) or the unfinished uploads, each with its age,
@@ -620,7 +620,10 @@ mod tests {
             "the oldest is in use, but counts"
         );
 
-        assert_eq!(uploads.make_room(u64::MAX).unwrap_err().code(), "disk_full");
+        assert_eq!(
+            uploads.make_space(u64::MAX).unwrap_err().code(),
+            "disk_full"
+        );
         assert_eq!(
             left(),
             ["a-10", "c-10", "d-10"],
@@ -686,7 +689,7 @@ mod tests {
     }
 
     #[test]
-    fn the_uploads_of_an_account_stay_within_its_limit() {
+    fn the_uploads_of_an_account_stay_within_its_quota() {
         let dir = tempfile::tempdir().unwrap();
         let all = UploadDir::new(dir.path().join("uploads"), 100);
         let uploads = all.of("mal".parse().unwrap(), Some(10)).unwrap();

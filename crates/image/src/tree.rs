@@ -15,7 +15,7 @@ use crate::entry::{NAME_SIZE_MAX, TarEntry};
 const DEPTH_MAX: usize = 256;
 const COMPONENT_SIZE_MAX: usize = 255;
 /// The maximum number of symlinks to follow for one path, as in the kernel.
-const LINKS_MAX: u32 = 40;
+const SYMLINKS_MAX: u32 = 40;
 /// The maximum total number of path components in the symlinks of one path. Otherwise targets such
 /// as `a/../a/../…` could take hours to resolve.
 const LINKED_NAMES_MAX: usize = 4096;
@@ -299,7 +299,7 @@ impl FileTree {
             };
 
             links += 1;
-            if links > LINKS_MAX {
+            if links > SYMLINKS_MAX {
                 return Err("the path has too many symlinks, or a symlink loop".into());
             }
 

@@ -32,7 +32,7 @@ fn an_absolute_name_is_relative_to_the_root_of_the_image() {
 }
 
 #[test]
-fn nothing_is_written_through_a_link_to_the_outside() {
+fn nothing_is_written_through_a_symlink_to_the_outside() {
     let outside = tempfile::tempdir().expect("a directory");
     let target = outside.path().to_str().expect("text");
     for target in [target, "../..", "../../../../../../../../tmp"] {
@@ -59,7 +59,7 @@ fn nothing_is_written_through_a_link_to_the_outside() {
 }
 
 #[test]
-fn nothing_is_written_through_a_link_of_a_lower_layer() {
+fn nothing_is_written_through_a_symlink_of_a_lower_layer() {
     let outside = tempfile::tempdir().expect("a directory");
     let target = outside.path().join("file");
     let target = target.to_str().expect("text");
@@ -78,7 +78,7 @@ fn nothing_is_written_through_a_link_of_a_lower_layer() {
 }
 
 #[test]
-fn a_loop_of_links_is_refused() {
+fn a_loop_of_symlinks_is_refused() {
     let layer = Layer::default()
         .symlink("a", "b")
         .symlink("b", "a")
@@ -252,7 +252,7 @@ fn long_link(layer: Layer, name: &str, target: &str) -> Layer {
 }
 
 #[test]
-fn links_with_too_many_components_are_refused() {
+fn symlinks_with_too_many_components_are_refused() {
     let layer = (0..3).fold(Layer::default().directory("d"), |layer, number| {
         long_link(
             layer,

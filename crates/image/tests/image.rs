@@ -126,7 +126,7 @@ fn the_configuration_defines_how_to_start_programs() {
 }
 
 #[test]
-fn users_are_not_read_through_a_link_to_the_outside() {
+fn users_are_not_read_through_a_symlink_to_the_outside() {
     let layer = Layer::default().symlink("etc/passwd", "/../../../../../../etc/passwd");
     let refusal = Site::new().refusal(&image_with(r#"{"User":"daemon"}"#, &layer));
     assert!(refusal.contains("'daemon'"), "{refusal}");

@@ -201,9 +201,9 @@ impl Allocator {
     /// Submits one allocation. Returns false if that has failed.
     fn submit(&mut self) -> bool {
         let name = format!("{}-{}", self.plan.name, &NodeId::random().to_string()[..8]);
-        let invitation = self
-            .connection
-            .invite_guest(self.account, &name, INVITATION_LIFETIME);
+        let invitation =
+            self.connection
+                .invite_ephemeral_worker(self.account, &name, INVITATION_LIFETIME);
         let submitted = invitation
             .map_err(|error| error.to_string())
             .and_then(|invitation| {

@@ -247,7 +247,7 @@ impl Layout {
     ) -> Result<(), Failure> {
         // A master that has run before must not create a new Raft group, even if its data is lost.
         if is_new {
-            plan.dir.write_founders(
+            plan.dir.write_initial_masters(
                 &self
                     .of_role(Role::Master)
                     .map(|master| master.node)
@@ -544,8 +544,8 @@ mod tests {
             fs::read_to_string(layout.dir.join(path))
                 .unwrap_or_else(|error| panic!("{path}: {error}"))
         };
-        assert_eq!(read("m1/FOUNDERS").lines().count(), 2);
-        assert_eq!(read("m1/FOUNDERS"), read("m2/FOUNDERS"));
+        assert_eq!(read("m1/INITIAL_MASTERS").lines().count(), 2);
+        assert_eq!(read("m1/INITIAL_MASTERS"), read("m2/INITIAL_MASTERS"));
         assert!(
             read("m1/settings.toml").contains("endpoint = \"tcp://10.0.0.2:7002\""),
             "{}",

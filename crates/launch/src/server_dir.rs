@@ -40,7 +40,7 @@ impl ServerDir {
     }
 
     /// True if the cluster was created here.
-    pub fn is_founder(&self) -> bool {
+    pub fn is_initial_master(&self) -> bool {
         self.0.join("cluster.toml").exists()
     }
 
@@ -54,7 +54,7 @@ impl ServerDir {
     pub fn found(&self, place: &PlaceArguments) -> Result<Layout, Failure> {
         let place_of = |role: Role| Place {
             name: node_name(place, role),
-            folder: role.word().into(),
+            directory: role.word().into(),
             role,
             location: PlaceKind::Here {
                 address: place.address.clone(),

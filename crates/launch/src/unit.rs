@@ -50,7 +50,8 @@ ProtectKernelModules=yes
 ProtectKernelTunables=yes
 ProtectSystem=strict";
 
-/// A worker needs its privileges to build sandboxes, and its programs would inherit any restriction.
+/// A worker needs its privileges to build sandboxes, and its programs would inherit any
+/// restriction.
 const WORKER_OPTIONS: &str = "\
 # Workers create cgroups below this one.
 Delegate=yes";

@@ -227,8 +227,8 @@ impl Ledger {
         if self.height().is_multiple_of(self.meter_flush_ticks) {
             self.flush_metered(|_| true);
             self.pay_debts();
-            for lease in self.leases.open.clone() {
-                self.settle_lease(lease);
+            for rental in self.rentals.open.clone() {
+                self.settle_rental(rental);
             }
         }
         self.finish(LedgerInput::Tick)

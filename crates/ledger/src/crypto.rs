@@ -73,7 +73,7 @@ pub fn output_digest(
 
 /// The uuid of a redundant run of a job. `holder` is an account, or the number of the run starting
 /// at 1 (ledger spec K-4 and K-11).
-pub fn copy_id(job: [u8; 16], holder: u64) -> [u8; 16] {
+pub fn redundant_run_id(job: [u8; 16], holder: u64) -> [u8; 16] {
     let digest = sha256(&[b"ZGJ1", &halves_of(job), &holder.to_le_bytes()]);
     *digest.first_chunk().expect("a hash has 32 bytes")
 }
@@ -83,10 +83,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn h10_copies_have_the_uuid_of_the_specification() {
+    fn h10_redundant_runs_have_the_uuid_of_the_specification() {
         let uuid = |text| crate::text::from_uuid(text).unwrap();
         let bob: crate::Name = "bob".parse().unwrap();
-        let copy = copy_id(uuid("01234567-89ab-cdef-0123-456789abcdef"), bob.0);
+        let copy = redundant_run_id(uuid("01234567-89ab-cdef-0123-456789abcdef"), bob.0);
         assert_eq!(copy, uuid("352158af-aa04-206e-fc18-e9114d70d315"));
     }
 

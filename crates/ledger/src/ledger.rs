@@ -15,9 +15,9 @@ use crate::record::{JournalRecord, LedgerInput};
 use crate::table::accounts::{Account, Accounts, GATEWAY, Grant, OPERATOR};
 use crate::table::earnings::{Earning, Earnings, Work};
 use crate::table::jobs::Jobs;
-use crate::table::lease::LeaseTable;
 use crate::table::market::{Currency, Market};
 use crate::table::registry::Registry;
+use crate::table::rental::RentalTable;
 use crate::table::reservations::Reservations;
 use crate::table::tasks::Tasks;
 use crate::table::tokens::Tokens;
@@ -68,7 +68,7 @@ pub struct Ledger {
     pub(crate) jobs: Jobs,
     pub(crate) earnings: Earnings,
     pub(crate) market: Market,
-    pub(crate) leases: LeaseTable,
+    pub(crate) rentals: RentalTable,
     pub(crate) reservations: Reservations,
     pub(crate) tasks: Tasks,
 }
@@ -107,7 +107,7 @@ impl Ledger {
             },
             earnings: Earnings::default(),
             market: Market::new(genesis.market.clone()),
-            leases: LeaseTable::default(),
+            rentals: RentalTable::default(),
             reservations: Reservations {
                 is_started: genesis.has_reservations,
                 cancels_unprovisioned: genesis.cancels_unprovisioned,
@@ -216,7 +216,7 @@ impl Ledger {
             .iter()
             .all(|(node, offer)| self.is_up(offer) == is_up(*node));
         let is_market_idle =
-            are_offers_current && self.market.open.is_empty() && self.leases.open.is_empty();
+            are_offers_current && self.market.open.is_empty() && self.rentals.open.is_empty();
         let is_all_paid = (self.jobs.metered.is_empty() || !self.jobs.is_connected)
             && self.payable_debts().next().is_none();
         let is_due = self
@@ -383,7 +383,7 @@ impl Ledger {
     }
 
     fn check_market(&self) {
-        self.leases.check_invariants();
+        self.rentals.check_invariants();
         let Market {
             rules,
             agreements,
@@ -391,7 +391,7 @@ impl Ledger {
             ..
         } = &self.market;
         let Currency { contract, symbol } = rules.token;
-        let escrows: u64 = self.leases.open_ones().map(|lease| lease.escrow).sum();
+        let escrows: u64 = self.rentals.open_ones().map(|rental| rental.escrow).sum();
         let funds = self.registry.protocols.values();
         let funds = funds.filter(|protocol| {
             (protocol.tokencontract, protocol.fund.symbol) == (contract, symbol)
@@ -405,13 +405,13 @@ impl Ledger {
 
         for agreement in agreements.values() {
             for worker in &agreement.workers {
-                assert_eq!(worker.has_left, !self.leases.open.contains(&worker.lease));
+                assert_eq!(worker.has_left, !self.rentals.open.contains(&worker.rental));
             }
             assert!(
                 agreement.is_open()
                     || agreement
-                        .leases()
-                        .all(|lease| !self.leases.open.contains(&lease))
+                        .rentals()
+                        .all(|rental| !self.rentals.open.contains(&rental))
             );
         }
         assert_eq!(

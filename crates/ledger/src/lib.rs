@@ -66,7 +66,7 @@ pub use apply::Admission;
 pub use asset::{Asset, Symbol};
 pub use command::SignedCommand;
 pub use contract::containers::{ActiveWorkload, ReservedContainer, ReservedVolume};
-pub use crypto::{Digest, PublicKey, copy_id, output_digest, public_key_of};
+pub use crypto::{Digest, PublicKey, output_digest, public_key_of, redundant_run_id};
 pub use event::{EventValue, LedgerEvent};
 pub use genesis::Genesis;
 pub use kind::Kind;

@@ -116,7 +116,7 @@ impl Mailbox {
         if self.letters.contains_key(&(to, id)) {
             return Ok(id);
         }
-        self.check_room(from, to, ledger.height())?;
+        self.check_capacity(from, to, ledger.height())?;
 
         let expires = ledger.height() + u64::from(ttl);
         let payload = payload.to_vec();
@@ -135,7 +135,7 @@ impl Mailbox {
 
     /// Refuses a letter if its recipient, its sender or the whole mailbox has reached the limit on
     /// letters.
-    fn check_room(&self, from: Name, to: PublicKey, height: u64) -> Result<()> {
+    fn check_capacity(&self, from: Name, to: PublicKey, height: u64) -> Result<()> {
         let received = self.read(to, None, height).count();
         ensure!(
             received < LETTERS_PER_RECIPIENT_MAX,

@@ -301,7 +301,7 @@ fn workers_are_paid_until_the_job_ends_whatever_it_does_and_the_rest_is_refunded
 }
 
 #[test]
-fn a_lease_is_extended_at_its_price_and_either_side_ends_it() {
+fn a_rental_is_extended_at_its_price_and_either_side_ends_it() {
     let mut world = a_market();
     let before = world.units("alice");
     let one = Wanted {

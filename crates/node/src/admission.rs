@@ -209,7 +209,11 @@ mod tests {
         }
     }
 
-    fn judge(frame: &[u8], grant: Grant, bound: Option<NodeId>) -> Result<NodeId, ErrorCode> {
+    fn check_sender(
+        frame: &[u8],
+        grant: Grant,
+        bound: Option<NodeId>,
+    ) -> Result<NodeId, ErrorCode> {
         admit(frame, 1, grant, PeerClass::Control, bound, |_| false)
             .map(|a| a.node)
             .map_err(|r| r.code)
@@ -218,10 +222,13 @@ mod tests {
     #[test]
     fn a_bound_key_can_send_only_as_its_node() {
         let worker = certificate(Role::Worker, N1);
-        assert_eq!(judge(&status(N1), worker, None), Ok(N1));
-        assert_eq!(judge(&status(N2), worker, None), Err(ErrorCode::NotAllowed));
+        assert_eq!(check_sender(&status(N1), worker, None), Ok(N1));
         assert_eq!(
-            judge(&status(N2), worker, Some(N2)),
+            check_sender(&status(N2), worker, None),
+            Err(ErrorCode::NotAllowed)
+        );
+        assert_eq!(
+            check_sender(&status(N2), worker, Some(N2)),
             Err(ErrorCode::NotAllowed)
         );
     }
@@ -229,14 +236,14 @@ mod tests {
     #[test]
     fn an_unbound_key_keeps_the_first_uuid_it_uses() {
         let unbound = certificate(None, None);
-        assert_eq!(judge(&status(N1), unbound, None), Ok(N1));
-        assert_eq!(judge(&status(N1), unbound, Some(N1)), Ok(N1));
+        assert_eq!(check_sender(&status(N1), unbound, None), Ok(N1));
+        assert_eq!(check_sender(&status(N1), unbound, Some(N1)), Ok(N1));
         assert_eq!(
-            judge(&status(N2), unbound, Some(N1)),
+            check_sender(&status(N2), unbound, Some(N1)),
             Err(ErrorCode::NotAllowed)
         );
         assert_eq!(
-            judge(&status(NodeId::NIL), unbound, None),
+            check_sender(&status(NodeId::NIL), unbound, None),
             Err(ErrorCode::NotAllowed)
         );
     }
@@ -257,34 +264,34 @@ mod tests {
     #[test]
     fn the_role_decides_which_messages_are_allowed() {
         assert_eq!(
-            judge(&watch(N1), certificate(Role::Client, None), None),
+            check_sender(&watch(N1), certificate(Role::Client, None), None),
             Ok(N1)
         );
         assert_eq!(
-            judge(&watch(N1), certificate(Role::Worker, N1), None),
+            check_sender(&watch(N1), certificate(Role::Worker, N1), None),
             Ok(N1)
         );
         assert_eq!(
-            judge(&watch(N1), certificate(Role::Storage, N1), None),
+            check_sender(&watch(N1), certificate(Role::Storage, N1), None),
             Err(ErrorCode::NotAllowed)
         );
         assert_eq!(
-            judge(&watch(N1), certificate(None, None), None),
+            check_sender(&watch(N1), certificate(None, None), None),
             Err(ErrorCode::NotAllowed)
         );
         assert_eq!(
-            judge(&watch(N1), certificate(None, N1), None),
+            check_sender(&watch(N1), certificate(None, N1), None),
             Err(ErrorCode::NotAllowed)
         );
         assert_eq!(
-            judge(&watch(N1), Grant::Server { role: Role::Master }, None),
+            check_sender(&watch(N1), Grant::Server { role: Role::Master }, None),
             Err(ErrorCode::NotAllowed)
         );
-        assert_eq!(judge(&watch(N1), Grant::Local, None), Ok(N1));
+        assert_eq!(check_sender(&watch(N1), Grant::Local, None), Ok(N1));
 
         let submit = wire::SubmitJob::DEFAULT.frame(N1, &[]);
         assert_eq!(
-            judge(&submit, certificate(Role::Worker, N1), None),
+            check_sender(&submit, certificate(Role::Worker, N1), None),
             Err(ErrorCode::NotAllowed)
         );
     }
@@ -292,7 +299,7 @@ mod tests {
     #[test]
     fn a_certificate_without_a_node_may_send_seed_messages_only() {
         let nameless = certificate(Role::Worker, None);
-        assert_eq!(judge(&status(N1), nameless, None), Ok(N1));
+        assert_eq!(check_sender(&status(N1), nameless, None), Ok(N1));
         let hello = wire::NodeHello::DEFAULT.frame(N1, &[]);
         let refusal = admit(&hello, 1, nameless, PeerClass::Control, None, |_| false).unwrap_err();
         assert!(refusal.detail.contains("no node"), "{refusal:?}");
@@ -300,18 +307,19 @@ mod tests {
 
     #[test]
     fn raft_sockets_are_for_masters() {
-        let judge = |grant| admit(&status(N1), 1, grant, PeerClass::Raft, None, |_| false).is_ok();
-        assert!(judge(certificate(Role::Master, N1)));
-        assert!(!judge(certificate(Role::Worker, N1)));
-        assert!(!judge(certificate(None, None)));
+        let check_sender =
+            |grant| admit(&status(N1), 1, grant, PeerClass::Raft, None, |_| false).is_ok();
+        assert!(check_sender(certificate(Role::Master, N1)));
+        assert!(!check_sender(certificate(Role::Worker, N1)));
+        assert!(!check_sender(certificate(None, None)));
     }
 
     #[test]
     fn invalid_frames_are_refused() {
         let worker = certificate(Role::Worker, N1);
-        assert_eq!(judge(&[], worker, None), Err(ErrorCode::Malformed));
+        assert_eq!(check_sender(&[], worker, None), Err(ErrorCode::Malformed));
         assert_eq!(
-            judge(&status(N1)[..24], worker, None),
+            check_sender(&status(N1)[..24], worker, None),
             Err(ErrorCode::Malformed)
         );
 
@@ -319,7 +327,7 @@ mod tests {
             let mut frame = status(N1);
             frame[17..25].copy_from_slice(&length.to_le_bytes());
             assert_eq!(
-                judge(&frame, worker, None),
+                check_sender(&frame, worker, None),
                 Err(ErrorCode::Malformed),
                 "{length}"
             );
@@ -329,7 +337,7 @@ mod tests {
             let mut frame = status(N1);
             frame[0] = number;
             assert_eq!(
-                judge(&frame, worker, None),
+                check_sender(&frame, worker, None),
                 Err(ErrorCode::UnknownType),
                 "{number}"
             );

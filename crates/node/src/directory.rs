@@ -6,7 +6,7 @@
 //! settings.toml     written last, so it marks the directory as complete
 //! own.key_secret    the certificate of the process
 //! receipt.key       masters and storage nodes: the key that they share
-//! FOUNDERS          a master that has not started yet; see master/src/shell/data_dir.rs
+//! INITIAL_MASTERS          a master that has not started yet; see master/src/shell/data_dir.rs
 //! certificates/     an initial master: the public certificates of the first nodes and operators
 //! ```
 //!
@@ -27,7 +27,7 @@ use crate::settings::file::{CERTIFICATE, RECEIPT_KEY, masters_line};
 
 pub const SETTINGS: &str = "settings.toml";
 pub const CERTIFICATES: &str = "certificates";
-const FOUNDERS: &str = "FOUNDERS";
+const INITIAL_MASTERS: &str = "INITIAL_MASTERS";
 /// The certificate in the cluster directory of a client.
 pub const CLIENT_CERTIFICATE: &str = "keys/client.key_secret";
 
@@ -77,7 +77,7 @@ impl ProcessDir {
     /// this role.
     pub(crate) fn check_unused(&self, role: Role) -> Result<(), JoinError> {
         let own = certificate_name(role);
-        let first = own.split_once('/').map_or(own, |(folder, _)| folder);
+        let first = own.split_once('/').map_or(own, |(directory, _)| directory);
         // The root of a volume has lost+found, and the name of a half-written file begins with its
         // final name.
         let is_foreign = |name: &str| name != "lost+found" && !name.starts_with(first);
@@ -111,12 +111,15 @@ impl ProcessDir {
 
     /// Allows a master to start without data. If the list of initial masters is empty, the master
     /// joins an existing group.
-    pub fn write_founders(&self, founders: &[NodeId]) -> Result<(), JoinError> {
-        let lines: String = founders
+    pub fn write_initial_masters(&self, initial_masters: &[NodeId]) -> Result<(), JoinError> {
+        let lines: String = initial_masters
             .iter()
-            .map(|founder| format!("{founder}\n"))
+            .map(|initial_master| format!("{initial_master}\n"))
             .collect();
-        self.write(FOUNDERS, if lines.is_empty() { "joined\n" } else { &lines })
+        self.write(
+            INITIAL_MASTERS,
+            if lines.is_empty() { "joined\n" } else { &lines },
+        )
     }
 
     /// Completes the directory of a gateway. `account_key` is the secret key of the gateways'
@@ -221,8 +224,8 @@ mod tests {
 
     #[test]
     fn a_directory_belongs_to_one_role() {
-        let folder = tempfile::tempdir().unwrap();
-        let dir = ProcessDir(folder.path().join("a/b"));
+        let directory = tempfile::tempdir().unwrap();
+        let dir = ProcessDir(directory.path().join("a/b"));
         let own = dir.certificate(Role::Storage, "s1").unwrap();
         assert_eq!(dir.certificate(Role::Storage, "other").unwrap(), own);
         dir.write(SETTINGS, "").unwrap();
@@ -236,8 +239,8 @@ mod tests {
 
     #[test]
     fn a_new_address_keeps_the_other_settings() {
-        let folder = tempfile::tempdir().unwrap();
-        let dir = ProcessDir(folder.path().to_owned());
+        let directory = tempfile::tempdir().unwrap();
+        let dir = ProcessDir(directory.path().to_owned());
         dir.write(SETTINGS, "# mine\naddress='old'\n[timings]\n")
             .unwrap();
         dir.set_address(Some("new")).unwrap();

@@ -2,7 +2,7 @@
 //! directory.
 
 use wire::change::{AccessChange, MasterStep, NewMaster};
-use wire::query::{GetGatewayKey, GetReceiptKey, ListNodes, Question};
+use wire::query::{GetGatewayKey, GetReceiptKey, ListNodes, TypedQuery};
 use wire::{
     BootNonce, ChangeAccess, ChangeMaster, Duration, ErrorCode, FixedPart, Instant, MasterAddress,
     NodeId, PeerId, Record, Role, ToClient, bytes_text,
@@ -32,7 +32,7 @@ pub struct JoinOptions {
     /// The setting `address`.
     pub address: Option<String>,
     /// True for an ephemeral worker, whose key the masters drop when it leaves.
-    pub is_guest: bool,
+    pub is_ephemeral: bool,
     /// A master on this machine. It goes into the settings too, because its loopback address never
     /// changes.
     pub local_master: Option<Server>,
@@ -42,7 +42,12 @@ pub struct JoinOptions {
 
 impl Invitation {
     /// Registers the key of `own`, which must name a node. Idempotent.
-    pub fn register(&self, own: &Certificate, is_guest: bool, via: &Via) -> Result<(), JoinError> {
+    pub fn register(
+        &self,
+        own: &Certificate,
+        is_ephemeral: bool,
+        via: &Via,
+    ) -> Result<(), JoinError> {
         via.connect()?;
 
         // Send under a throwaway uuid, so that the new node's uuid is only ever used with its own
@@ -52,7 +57,7 @@ impl Invitation {
         let join = AccessChange::Join {
             key: own.public,
             node,
-            is_guest,
+            is_ephemeral,
         }
         .to_record();
 
@@ -79,7 +84,7 @@ impl Invitation {
                 .clone()
                 .unwrap_or_else(|| format!("{}-{role}", host_name())),
         )?;
-        self.register(&own, options.is_guest, &options.via)?;
+        self.register(&own, options.is_ephemeral, &options.via)?;
 
         let node = own.node().expect("the new certificate names a node");
         let mut masters = Conversation::open(node, own.clone(), &self.masters, &options.via)?;
@@ -105,7 +110,7 @@ impl Invitation {
             if role == Role::Master {
                 settings.masters = masters.group(node)?;
                 masters.add_master(&own, &settings)?;
-                dir.write_founders(&[])?;
+                dir.write_initial_masters(&[])?;
             }
             dir.write(SETTINGS, &settings.to_toml())?;
         }
@@ -267,9 +272,9 @@ impl Conversation {
     }
 
     /// Queries the leader.
-    fn query<Q: Question>(&mut self, question: &Q) -> Result<Q::Answer, JoinError> {
+    fn query<Q: TypedQuery>(&mut self, query: &Q) -> Result<Q::Answer, JoinError> {
         let node = self.node;
-        let answer = self.ask(|request| question.frame(node, request, 0))?;
+        let answer = self.ask(|request| query.frame(node, request, 0))?;
         match ToClient::decode(&answer) {
             Ok(ToClient::Answer(_, body)) => {
                 Q::read_answer(body).map_err(|error| JoinError::Refused(error.to_string()))

@@ -25,8 +25,8 @@ const KEEPALIVE_INTERVAL_S: i32 = 1;
 /// A connection is closed if the other machine acknowledges no data for this time.
 const ACKNOWLEDGEMENT_TIMEOUT_MS: c_int = 5_000;
 /// A connection without heartbeats has pings. It is closed if no complete frame arrives for
-/// `PING_TIMEOUT_MS`, which means that the other process hangs. The limit is generous because a frame
-/// of 1 MiB takes 8 s at 1 Mbit/s, and other transfers may share the link.
+/// `PING_TIMEOUT_MS`, which means that the other process hangs. The limit is generous because a
+/// frame of 1 MiB takes 8 s at 1 Mbit/s, and other transfers may share the link.
 const PING_INTERVAL_MS: i32 = 15_000;
 const PING_TIMEOUT_MS: i32 = 60_000;
 const RECONNECT_INTERVAL_MS: i32 = 50;
@@ -418,12 +418,12 @@ impl PolledSocket {
     }
 
     /// Must be called before sleeping. Returns true if there is immediate work: a message can be
-    /// received or, with `wants_room`, sent.
-    pub(crate) fn has_work(&mut self, wants_room: bool) -> bool {
+    /// received or, with `awaits_queue_space`, sent.
+    pub(crate) fn has_work(&mut self, awaits_queue_space: bool) -> bool {
         if self.readiness == Readiness::Readable {
             return true;
         }
-        if self.readiness == Readiness::Empty && !wants_room {
+        if self.readiness == Readiness::Empty && !awaits_queue_space {
             return false;
         }
         let events = loop {
@@ -439,7 +439,7 @@ impl PolledSocket {
         } else {
             Readiness::Empty
         };
-        is_readable || wants_room && events.contains(zmq::POLLOUT)
+        is_readable || awaits_queue_space && events.contains(zmq::POLLOUT)
     }
 
     /// Records that the last poll found the descriptor readable.
@@ -492,7 +492,7 @@ impl PolledSocket {
             };
             match sent {
                 Ok(()) => {}
-                Err(zmq::Error::EAGAIN) if index == 0 => return SendStatus::NoRoom,
+                Err(zmq::Error::EAGAIN) if index == 0 => return SendStatus::QueueFull,
                 Err(zmq::Error::EHOSTUNREACH) if index == 0 => return SendStatus::Gone,
                 Err(error) => panic!("cannot send frame {index} of {count}: {error}"),
             }
@@ -521,7 +521,7 @@ impl Drop for PolledSocket {
 pub(crate) enum SendStatus {
     Sent,
     /// The message was not changed and can be sent again later.
-    NoRoom,
+    QueueFull,
     /// The peer has disconnected.
     Gone,
 }

@@ -63,15 +63,15 @@ pub(crate) fn serve(
             continue;
         }
 
-        let question = socket.recv_multipart(0)?;
-        let [version, request, ..] = &question[..] else {
-            tracing::error!(frames = question.len(), "ZAP request without an id");
+        let zap_request = socket.recv_multipart(0)?;
+        let [version, request, ..] = &zap_request[..] else {
+            tracing::error!(frames = zap_request.len(), "ZAP request without an id");
             continue;
         };
-        let (status, text, user) = match authenticate(&question, domains) {
+        let (status, text, user) = match authenticate(&zap_request, domains) {
             Ok(key) => ("200", "OK", z85(&key.0)),
             Err(reason) => {
-                log_refusal(&question, reason, &mut refused);
+                log_refusal(&zap_request, reason, &mut refused);
                 ("300", reason, String::new())
             }
         };
@@ -88,7 +88,7 @@ pub(crate) fn serve(
     }
 }
 
-fn authenticate(question: &[Vec<u8>], domains: &Domains) -> Result<ClientKey, &'static str> {
+fn authenticate(zap_request: &[Vec<u8>], domains: &Domains) -> Result<ClientKey, &'static str> {
     let [
         version,
         _request,
@@ -97,7 +97,7 @@ fn authenticate(question: &[Vec<u8>], domains: &Domains) -> Result<ClientKey, &'
         _identity,
         mechanism,
         credentials @ ..,
-    ] = question
+    ] = zap_request
     else {
         return Err("the request has too few frames");
     };
@@ -126,9 +126,9 @@ fn authenticate(question: &[Vec<u8>], domains: &Domains) -> Result<ClientKey, &'
 }
 
 /// Logs the first refusal of each key. A refused peer tries again every second.
-fn log_refusal(question: &[Vec<u8>], reason: &str, refused: &mut HashSet<Vec<u8>>) {
+fn log_refusal(zap_request: &[Vec<u8>], reason: &str, refused: &mut HashSet<Vec<u8>>) {
     const REMEMBERED_MAX: usize = 1024;
-    let key = question.get(6).cloned().unwrap_or_default();
+    let key = zap_request.get(6).cloned().unwrap_or_default();
     if refused.len() == REMEMBERED_MAX {
         refused.clear();
     }
@@ -137,7 +137,7 @@ fn log_refusal(question: &[Vec<u8>], reason: &str, refused: &mut HashSet<Vec<u8>
             .as_slice()
             .try_into()
             .map_or_else(|_| "none".to_owned(), z85);
-        let address = question
+        let address = zap_request
             .get(3)
             .map(|address| String::from_utf8_lossy(address).into_owned())
             .unwrap_or_default();
@@ -152,7 +152,7 @@ mod tests {
     use super::*;
     use crate::certificate::Certificate;
 
-    fn question(domain: &str, mechanism: &str, key: &[u8]) -> Vec<Vec<u8>> {
+    fn zap_request(domain: &str, mechanism: &str, key: &[u8]) -> Vec<Vec<u8>> {
         let parts: [&[u8]; 7] = [
             b"1.0",
             b"1",
@@ -180,15 +180,15 @@ mod tests {
         );
 
         assert_eq!(
-            authenticate(&question("a", "CURVE", &ours.public.0), &domains),
+            authenticate(&zap_request("a", "CURVE", &ours.public.0), &domains),
             Ok(ours.public)
         );
-        assert!(authenticate(&question("a", "CURVE", &other.public.0), &domains).is_err());
-        assert!(authenticate(&question("b", "CURVE", &ours.public.0), &domains).is_err());
-        assert!(authenticate(&question("a", "NULL", &ours.public.0), &domains).is_err());
-        assert!(authenticate(&question("a", "CURVE", &[1; 31]), &domains).is_err());
-        assert!(authenticate(&question("a", "CURVE", &ours.public.0)[..6], &domains).is_err());
+        assert!(authenticate(&zap_request("a", "CURVE", &other.public.0), &domains).is_err());
+        assert!(authenticate(&zap_request("b", "CURVE", &ours.public.0), &domains).is_err());
+        assert!(authenticate(&zap_request("a", "NULL", &ours.public.0), &domains).is_err());
+        assert!(authenticate(&zap_request("a", "CURVE", &[1; 31]), &domains).is_err());
+        assert!(authenticate(&zap_request("a", "CURVE", &ours.public.0)[..6], &domains).is_err());
         domains.remove("a");
-        assert!(authenticate(&question("a", "CURVE", &ours.public.0), &domains).is_err());
+        assert!(authenticate(&zap_request("a", "CURVE", &ours.public.0), &domains).is_err());
     }
 }

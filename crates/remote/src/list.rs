@@ -15,8 +15,8 @@ use crate::store::{ListedKey, Location, RemoteStore, unusable};
 /// Maximum number of URLs that are listed at the same time.
 const CONCURRENT_MAX: usize = 16;
 
-/// Reads URLs that each end with a NUL byte. For each, prints its objects in the order of their keys:
-/// `path` is the part of a key below the prefix, or empty if the URL names the object itself.
+/// Reads URLs that each end with a NUL byte. For each, prints its objects in the order of their
+/// keys: `path` is the part of a key below the prefix, or empty if the URL names the object itself.
 pub(crate) async fn print_all() -> Result<(), TransferError> {
     let urls = io::read_to_string(io::stdin());
     let urls = urls.map_err(|error| TransferError::local("standard input".as_ref(), error))?;

@@ -26,7 +26,7 @@ use wire::job::as_path;
 use crate::c_text::CText;
 use crate::child;
 use crate::credentials::Credentials;
-use crate::path::{VIEW, descriptor_path, is_directory};
+use crate::path::{WORKSPACE, descriptor_path, is_directory};
 use crate::placeholder::is_placeholder;
 use crate::protocol::{MESSAGE_SIZE_MAX, StartError};
 use crate::relocation::Relocation;
@@ -162,11 +162,11 @@ fn copy_inputs(order: &CopyOrder, files: &CopyFiles) -> Result<(), CopyError> {
     };
     mirror.restore_directory(root)?;
 
-    let view = Path::new("/");
-    if is_directory(&mirror.input_of(view)) {
-        mirror.restore_directory(view)?;
+    let workspace = Path::new("/");
+    if is_directory(&mirror.input_of(workspace)) {
+        mirror.restore_directory(workspace)?;
     } else {
-        remove_tree(&mirror.copy_of(view)).map_err(CopyError::at(view))?;
+        remove_tree(&mirror.copy_of(workspace)).map_err(CopyError::at(workspace))?;
     }
 
     let mut stamps = mirror.new;
@@ -330,7 +330,7 @@ impl Mirror<'_> {
 /// be followed.
 fn place_of(path: &Path) -> PathBuf {
     match path.strip_prefix("/") {
-        Ok(inner) => Path::new(VIEW).iter().chain(inner).collect(),
+        Ok(inner) => Path::new(WORKSPACE).iter().chain(inner).collect(),
         Err(_) => Path::new(WORK).iter().chain(path).collect(),
     }
 }
@@ -454,7 +454,7 @@ mod tests {
     }
 
     #[test]
-    fn an_input_of_one_chunk_is_replaced_by_that_of_the_next() {
+    fn an_input_of_one_chunk_is_replaced_by_the_input_of_the_next() {
         let mut bench = Bench::new();
         bench.restore(&[]);
 

@@ -4,10 +4,11 @@
 //! earlier attempt: SQLite would replay the old journal onto the newer database. The files that a
 //! run leaves cannot tell that from a file that it has never copied, so inotify has to.
 //!
-//! The record is a file beside the slot's `zg`, so that it outlives the worker. It has one path below
-//! `zg` for each deletion, each followed by a NUL byte. Where inotify fails, all earlier files count
-//! as deleted: losing one costs time, whereas one that comes back may give a wrong result. A file
-//! that is created and deleted in a new directory before that has its watch is missed.
+//! The record is a file beside the slot's `zg`, so that it outlives the worker. It has one path
+//! below `zg` for each deletion, each followed by a NUL byte. Where inotify fails, all earlier
+//! files count as deleted: losing one costs time, whereas one that comes back may give a wrong
+//! result. A file that is created and deleted in a new directory before that has its watch is
+//! missed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};

@@ -48,12 +48,12 @@ mod protocol;
 pub mod relocation;
 mod root;
 mod sandbox;
+mod seccomp_landlock;
 mod setup;
 mod shared_inputs;
 mod spawn;
 mod stamp;
 mod streams;
-mod wall;
 
 pub use copier::CopyOrder;
 pub use credentials::{AsUser, Credentials};
@@ -65,10 +65,10 @@ pub use group::{Group, Groups, own_memory_limit};
 pub use lease::{boot_time_us, is_slot_in_use};
 pub use link::{SlotEvent, SlotLink, WORKER_EXECUTABLE, WORKER_NAME};
 pub use pack::{
-    OUTPUTS_MAX, OuterArea, PackManifest, PackOrder, PackScope, PackedFile, ViewAreas,
-    WorkingDirectory,
+    OUTPUTS_MAX, OuterArea, PackManifest, PackOrder, PackScope, PackedFile, WorkingDirectory,
+    WorkspaceAreas,
 };
-pub use path::{SLOT, SLOT_DIRECTORIES, VIEW};
+pub use path::{SLOT, SLOT_DIRECTORIES, WORKSPACE};
 pub use placeholder::{PLACEHOLDER_MODE, PlaceholderOrder, TRAPS, TRAPS_LINK, UsedPlaceholder};
 pub use process_tree::{Ancestry, is_ending, origin_of};
 pub use protocol::{
@@ -76,7 +76,7 @@ pub use protocol::{
     StartError, StartProgram, c_path, c_string,
 };
 pub use sandbox::USER_FILES;
+pub use seccomp_landlock::denied_calls;
 pub use setup::{UnsupportedKernel, check_kernel};
 pub use shared_inputs::SharedInputs;
 pub use stamp::STAMPS;
-pub use wall::denied_calls;

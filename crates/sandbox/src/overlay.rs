@@ -62,8 +62,8 @@ impl Overlay {
 }
 
 /// Unmounts the overlay at `StartProgram::machine_overlay`, if there is one.
-pub fn remove_overlay(view: &Path) {
-    while unmount(view, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW).is_ok() {}
+pub fn remove_overlay(workspace: &Path) {
+    while unmount(workspace, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW).is_ok() {}
 }
 
 /// Mounts an overlay in an empty directory, and changes its files as programs do. Some file systems
@@ -82,25 +82,28 @@ pub fn try_in(directory: &Path) -> io::Result<()> {
         upper: directory.join("upper"),
         work: directory.join("work"),
     };
-    let view = directory.join("view");
-    for path in [&overlay.upper, &overlay.work, &view] {
+    let workspace = directory.join("view");
+    for path in [&overlay.upper, &overlay.work, &workspace] {
         fs::create_dir(path)?;
     }
     for name in ["changed", "replaced"] {
         fs::create_dir_all(lower.join(name))?;
         fs::write(lower.join(name).join("file"), "old")?;
     }
-    overlay.mount(&view)?;
+    overlay.mount(&workspace)?;
 
-    change_files(&view)
+    change_files(&workspace)
         .map_err(|error| io::Error::other(format!("cannot change files in an overlay: {error}")))
 }
 
-fn change_files(view: &Path) -> io::Result<()> {
-    fs::write(view.join("changed/file"), "new")?;
-    fs::rename(view.join("changed/file"), view.join("changed/moved"))?;
+fn change_files(workspace: &Path) -> io::Result<()> {
+    fs::write(workspace.join("changed/file"), "new")?;
+    fs::rename(
+        workspace.join("changed/file"),
+        workspace.join("changed/moved"),
+    )?;
 
-    let replaced = view.join("replaced");
+    let replaced = workspace.join("replaced");
     fs::remove_dir_all(&replaced)?;
     fs::create_dir(&replaced)?;
     match fs::read_dir(&replaced)?.next() {

@@ -14,7 +14,7 @@ mod find;
 mod leftover;
 mod manifest;
 mod unchanged;
-mod view;
+mod workspace;
 mod written;
 
 use std::ffi::CString;
@@ -36,7 +36,7 @@ use crate::relocation::Relocation;
 use crate::shared_inputs::SharedInputs;
 use copy::SourceFiles;
 pub use manifest::{OUTPUTS_MAX, PackManifest, PackedFile};
-pub use view::{OuterArea, ViewAreas};
+pub use workspace::{OuterArea, WorkspaceAreas};
 
 /// Makes the packer stop reading and report the remaining files as omitted. This is not SIGTERM,
 /// which a batch system sends to all processes at once.
@@ -50,7 +50,7 @@ pub enum PackScope {
     /// The output directory of a program that is still running.
     Save = 1,
     /// The partial outputs of a failed run: all of its files. Declared outputs may be missing.
-    Remains = 2,
+    PartialOutputs = 2,
     /// All files of a run that has succeeded.
     Results = 3,
 }
@@ -102,7 +102,7 @@ pub struct PackOrder {
     pub inputs: Option<CString>,
     /// The other paths at which the program saw `/zg/work`.
     #[bilrost(tag(13), encoding(unpacked<CText>))]
-    pub folders: Vec<CString>,
+    pub project_dirs: Vec<CString>,
     /// See `StartProgram::machine_overlay`.
     #[bilrost(tag(16), encoding(CText))]
     pub machine_overlay: Option<CString>,
@@ -114,7 +114,7 @@ pub struct PackOrder {
     pub relocation: Option<Relocation>,
     /// Set if the job has a workspace.
     #[bilrost(19)]
-    pub view: Option<ViewAreas>,
+    pub workspace: Option<WorkspaceAreas>,
     /// True if a small pack may be sent in the report, instead of being written to `pack`.
     #[bilrost(20)]
     pub may_send: bool,
@@ -180,7 +180,7 @@ pub(crate) fn to_bytes(
 
     // The ancestors of the working directory need not be searched again.
     let mut order = order.clone();
-    if let Some(ViewAreas { work, outer, .. }) = &mut order.view {
+    if let Some(WorkspaceAreas { work, outer, .. }) = &mut order.workspace {
         let work = work.as_ref().map(OuterArea::place);
         outer.retain(|outer| additions.has_below(outer.place(), work));
     }

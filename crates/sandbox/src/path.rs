@@ -67,4 +67,4 @@ pub(crate) fn failed(what: &str, path: impl Display, error: Errno) -> io::Error 
 }
 
 /// The directory below `/zg` that holds a job's workspace, with the user's absolute paths below it.
-pub const VIEW: &str = "view";
+pub const WORKSPACE: &str = "view";

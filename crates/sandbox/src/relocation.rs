@@ -91,7 +91,8 @@ fn mentions_of<'a>(text: &'a [u8], path: &'a [u8]) -> impl Iterator<Item = usize
     })
 }
 
-/// The paths of working directories in an environment that a job has built, with or without a sandbox.
+/// The paths of working directories in an environment that a job has built, with or without a
+/// sandbox.
 fn working_directories_in(text: &[u8]) -> impl Iterator<Item = Range<usize>> {
     memchr::memmem::find_iter(text, WORK_DIRECTORY).filter_map(|at| {
         let end = at + WORK_DIRECTORY.len();
@@ -132,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn each_path_of_the_folder_is_replaced_once_and_only_in_text() {
+    fn each_path_of_the_project_dir_is_replaced_once_and_only_in_text() {
         let relocation = Relocation {
             from: vec![c"/a".into(), c"/link".into()],
             to: c"/link/slot".into(),

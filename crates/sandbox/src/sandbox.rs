@@ -26,7 +26,7 @@
 //! that this process reads from (`wire::job::can_be_covered`).
 //!
 //! The sandbox for jobs of other accounts exposes much less of the machine (`foreign.rs`), and its
-//! programs are further confined by seccomp and Landlock (`wall.rs`).
+//! programs are further confined by seccomp and Landlock (`seccomp_landlock.rs`).
 //!
 //! Root has all privileges that the setup needs. Other users get them in a user namespace that maps
 //! only their own id. Programs must not keep these privileges: with `CAP_SYS_ADMIN` they could
@@ -69,8 +69,8 @@ use crate::pack::{PackFiles, PackOrder, PackScope, WorkingDirectory};
 use crate::path::{PRIVATE, SLOT, descriptor_path, failed, is_directory, open_path};
 use crate::protocol::{ShownDirectory, SlotSettings, StartProgram};
 use crate::root::{cover, make_root, mount_in_memory, unshare};
+use crate::seccomp_landlock::SeccompLandlock;
 use crate::stamp::STAMPS;
-use crate::wall::Wall;
 
 /// The user database, in the order of `Credentials::added_to`.
 pub const USER_FILES: [&str; 2] = ["/etc/passwd", "/etc/group"];
@@ -144,7 +144,7 @@ pub(crate) struct Sandbox {
     machine_overlay: Option<PathBuf>,
     /// The seccomp and Landlock confinement. Set if the programs belong to a different account than
     /// the worker.
-    pub(crate) wall: Option<Wall>,
+    pub(crate) seccomp_landlock: Option<SeccompLandlock>,
 }
 
 /// The settings that determine the mounts for a run.
@@ -196,7 +196,7 @@ impl Sandbox {
             mounted: Vec::new(),
             points: MountPoints::default(),
             machine_overlay: None,
-            wall: None,
+            seccomp_landlock: None,
         };
         if *level == SandboxLevel::None {
             return Ok(Entered::Inside(sandbox));
@@ -223,7 +223,7 @@ impl Sandbox {
         )?;
         sandbox.host = Some(host);
         sandbox.limit = limit;
-        sandbox.wall = is_foreign.then(Wall::new).transpose()?;
+        sandbox.seccomp_landlock = is_foreign.then(SeccompLandlock::new).transpose()?;
         sandbox.pids = open_pids();
         sandbox.queues = QueueDirectory::open().ok();
         Self::try_mounting()?;
@@ -311,7 +311,7 @@ impl Sandbox {
         let overlay = overlay.and_then(|path| open_path(as_path(path.to_bytes())).ok());
         let has_copies = order.has_copies && order.directory == WorkingDirectory::Slot;
         let stamps = has_copies.then(|| self.open_stamps()).transpose()?;
-        let is_passed_on = matches!(order.scope, PackScope::Save | PackScope::Remains);
+        let is_passed_on = matches!(order.scope, PackScope::Save | PackScope::PartialOutputs);
         let deletions = is_passed_on.then(|| self.on_host(&self.slot.join(DELETIONS)));
 
         Ok(PackFiles {

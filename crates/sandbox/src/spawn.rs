@@ -26,7 +26,7 @@ use crate::container::{ContainerLaunch, LaunchStep, last_errno, lead_group};
 use crate::link::{WORKER_EXECUTABLE, WORKER_NAME};
 use crate::protocol::{StartError, StartProgram};
 use crate::sandbox::{Sandbox, drop_capabilities};
-use crate::wall::ProgramWall;
+use crate::seccomp_landlock::ProgramRestrictions;
 
 /// Search path if the environment has no `PATH`; as in glibc.
 const PATH_DEFAULT: &[u8] = b"/bin:/usr/bin";
@@ -98,8 +98,11 @@ pub(crate) fn launch(
         return Err(not_startable("cannot run", &start.program, Errno::LOOP));
     }
 
-    let wall = sandbox.wall.as_ref().map(|wall| wall.around(files));
-    let wall = wall.transpose().map_err(|error| StartError {
+    let seccomp_landlock = sandbox
+        .seccomp_landlock
+        .as_ref()
+        .map(|seccomp_landlock| seccomp_landlock.around(files));
+    let seccomp_landlock = seccomp_landlock.transpose().map_err(|error| StartError {
         exit_code: EXIT_CODE_NOT_STARTABLE,
         errno: 0,
         message: format!("cannot confine the program: {error}"),
@@ -120,7 +123,7 @@ pub(crate) fn launch(
             resident_max: Some(start.shown_memory)
                 .filter(|bytes| *bytes > 0 && !sandbox.confines()),
             is_confined: sandbox.confines(),
-            wall: wall.as_ref(),
+            seccomp_landlock: seccomp_landlock.as_ref(),
             errno: None,
         }
         .spawn()
@@ -167,7 +170,7 @@ pub(crate) fn launch_plain(arguments: &[CString]) -> Result<pid_t, Errno> {
         umask: None,
         resident_max: None,
         is_confined: false,
-        wall: None,
+        seccomp_landlock: None,
         errno: None,
     }
     .spawn()
@@ -183,11 +186,12 @@ struct NewProcess<'a> {
     directory: &'a OwnedFd,
     has_terminal: bool,
     umask: Option<u32>,
-    /// `ulimit -m` in bytes. The kernel ignores it, but without a sandbox Dask finds no other limit.
+    /// `ulimit -m` in bytes. The kernel ignores it, but without a sandbox Dask finds no other
+    /// limit.
     resident_max: Option<u64>,
     /// True in a sandbox.
     is_confined: bool,
-    wall: Option<&'a ProgramWall<'a>>,
+    seccomp_landlock: Option<&'a ProgramRestrictions<'a>>,
     /// Set by the new process if it fails.
     errno: Option<Errno>,
 }
@@ -251,8 +255,8 @@ impl NewProcess<'_> {
         if self.is_confined {
             drop_capabilities()?;
         }
-        if let Some(wall) = self.wall {
-            wall.enter()?;
+        if let Some(seccomp_landlock) = self.seccomp_landlock {
+            seccomp_landlock.enter()?;
         }
 
         // SAFETY: this process has its own copy of the descriptors, and uses none of them again.

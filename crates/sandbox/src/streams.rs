@@ -63,7 +63,7 @@ pub(crate) struct Streams {
 struct RunStreams {
     pipes: Vec<Pipe>,
     /// Bytes that may still be stored.
-    room: u64,
+    space: u64,
     overflow: Option<Overflow>,
 }
 
@@ -133,7 +133,7 @@ impl Streams {
         }
         self.current = Some(RunStreams {
             pipes: Vec::with_capacity(PIPES),
-            room: size_max,
+            space: size_max,
             overflow: None,
         });
         Ok(())
@@ -250,7 +250,7 @@ impl RunStreams {
     fn store(&mut self, buffer: &mut Vec<u8>) -> bool {
         let Self {
             pipes,
-            room,
+            space,
             overflow,
         } = self;
         let mut has_more = false;
@@ -262,7 +262,7 @@ impl RunStreams {
                     Ok(0) | Err(_) => break,
                     // Discarded: the run is being killed.
                     Ok(_) if overflow.is_some() => {}
-                    Ok(_) => *overflow = pipe.append(buffer, room).err(),
+                    Ok(_) => *overflow = pipe.append(buffer, space).err(),
                 }
                 reads += 1;
             }
@@ -282,16 +282,16 @@ impl RunStreams {
 }
 
 impl Pipe {
-    /// Appends as many bytes as the remaining limit `room` allows.
-    fn append(&mut self, bytes: &[u8], room: &mut u64) -> Result<(), Overflow> {
-        let room = if self.path.is_some() {
-            room
+    /// Appends as many bytes as the remaining limit `space` allows.
+    fn append(&mut self, bytes: &[u8], space: &mut u64) -> Result<(), Overflow> {
+        let space = if self.path.is_some() {
+            space
         } else {
             &mut { u64::MAX }
         };
         let kept = bytes
             .len()
-            .min(usize::try_from(*room).unwrap_or(usize::MAX));
+            .min(usize::try_from(*space).unwrap_or(usize::MAX));
         let _acting = AsUser::of(self.user.as_ref()).map_err(|_| Overflow::Disk)?;
         self.open()
             .and_then(|mut file| file.write_all(&bytes[..kept]))
@@ -299,7 +299,7 @@ impl Pipe {
                 eprintln!("zg-worker slot: cannot store the output of a run: {error}");
                 Overflow::Disk
             })?;
-        *room -= kept as u64;
+        *space -= kept as u64;
         if kept < bytes.len() {
             Err(Overflow::Limit)
         } else {

@@ -33,7 +33,7 @@ use crate::role::Process;
 use acknowledgements::AcknowledgementChecker;
 use epochs::EpochChecker;
 use rerun::Reruns;
-use reserved::ReservedRoom;
+use reserved::ReservedCapacity;
 use waiting::Waits;
 
 pub use epochs::StaleCommandCheck;
@@ -71,7 +71,7 @@ pub struct Checker {
     pub acknowledgements: AcknowledgementChecker,
     epochs: EpochChecker,
     pub reruns: Reruns,
-    pub reserved: ReservedRoom,
+    pub reserved: ReservedCapacity,
     pub waits: Waits,
     /// Number of runs in the journal that have been checked.
     runs_seen: usize,

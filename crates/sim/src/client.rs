@@ -2,10 +2,10 @@
 //! and keeps all acknowledgements for the checkers.
 
 mod answer;
-mod guests;
+mod ephemeral_workers;
+mod file_requests;
 pub mod ledger_client;
 mod plan;
-mod questions;
 pub mod tenants;
 mod watcher;
 mod workload;
@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use wire::change::{AccessChange, NodeStep, PinStep};
 use wire::graph::GraphBody;
-use wire::query::{GetJob, Question};
+use wire::query::{GetJob, TypedQuery};
 use wire::record::StoredFile;
 use wire::{
     CancelJob, ChangeAccess, ChangeNode, Duration, FileClass, FileId, FixedPart, ForgetJob,
@@ -25,7 +25,7 @@ use crate::context::TurnContext;
 use crate::network::{self, Host};
 use crate::transfer::SimUpload;
 
-use guests::Guests;
+use ephemeral_workers::EphemeralWorkers;
 use ledger_client::LedgerClient;
 pub use plan::JobPlan;
 use watcher::Watcher;
@@ -70,7 +70,7 @@ pub enum ClientRequest {
     },
     Command,
     Switch,
-    /// A request of the access control test; see `guests`.
+    /// A request of the access control test; see `ephemeral_workers`.
     Access,
     /// The first request in `Client::setup`.
     Setup,
@@ -152,8 +152,8 @@ pub struct Client {
     uploads: Vec<SimUpload>,
     watchers: BTreeMap<JobId, Watcher>,
     pub ledger_client: LedgerClient,
-    guests: Guests,
-    answering: questions::Answering,
+    ephemeral_workers: EphemeralWorkers,
+    file_serving: file_requests::FileServing,
     /// The requests that create accounts and set quotas. They are sent one after the other.
     setup: VecDeque<AccessChange>,
     /// True once the client has begun to create the accounts of `tenants`.
@@ -192,8 +192,8 @@ impl Client {
             uploads: Vec::new(),
             watchers: BTreeMap::new(),
             ledger_client,
-            guests: Guests::new(host),
-            answering: questions::Answering::default(),
+            ephemeral_workers: EphemeralWorkers::new(host),
+            file_serving: file_requests::FileServing::default(),
             setup: VecDeque::new(),
             has_tenants: false,
             files: Vec::new(),
@@ -243,7 +243,7 @@ impl Client {
     }
 
     pub fn submit(&mut self, mut plan: JobPlan, context: &mut TurnContext<'_>) -> JobId {
-        self.add_view(&mut plan);
+        self.add_workspace(&mut plan);
         let job = job_id(context);
         let frame = plan.frame(self.node, job, self.next_request());
         let key = tenants::key_of(plan.owner);
@@ -476,7 +476,7 @@ impl Client {
             self.continue_workload(workload, context);
         }
         self.repeat_requests(context);
-        self.look_for_questions(context);
+        self.look_for_file_requests(context);
         self.continue_transfers(context);
     }
 
@@ -568,7 +568,7 @@ impl Client {
             .into_iter()
             .chain(open)
             .chain(watchers)
-            .chain(self.answering.next_at)
+            .chain(self.file_serving.next_at)
             .chain(self.uploads.iter().filter_map(SimUpload::next_deadline))
             .min()
     }

@@ -33,7 +33,7 @@ pub struct SimSettings {
     pub event_bytes_max: Option<usize>,
     /// See `Settings::snapshot_entries`.
     pub snapshot_entries: Option<u64>,
-    pub copies: u32,
+    pub replicas: u32,
     /// True in runs with random requests. Masters then have a ledger, and workers frequently save
     /// the output of running programs. Scenarios disable both, because the extra log entries would
     /// disturb their assertions.

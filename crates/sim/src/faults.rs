@@ -209,7 +209,7 @@ fn plan_cut(world: &mut World, at: Instant, end: Instant, random: &mut Random) {
 
     for (from, to) in directions {
         world.plan(at, FaultStep::CutOneWay { from, to });
-        world.plan(end, FaultStep::MendOneWay { from, to });
+        world.plan(end, FaultStep::FixOneWay { from, to });
     }
 }
 

@@ -178,7 +178,7 @@ impl Network {
         self.cut.insert((a, b));
     }
 
-    pub fn mend_one_way(&mut self, a: Host, b: Host) {
+    pub fn fix_one_way(&mut self, a: Host, b: Host) {
         self.cut.remove(&(a, b));
     }
 

@@ -28,7 +28,7 @@ pub struct Behaviour {
     /// If true, each run crashes the worker's machine.
     pub is_poison: bool,
     /// Maximum number of uploads to the job's workspace that a chunk needs before it does its work.
-    pub answers_max: u64,
+    pub uploads_max: u64,
 }
 
 impl Default for Behaviour {
@@ -41,7 +41,7 @@ impl Default for Behaviour {
             fail_attempt_max: 0,
             output_per_mille: 0,
             is_poison: false,
-            answers_max: 0,
+            uploads_max: 0,
         }
     }
 }
@@ -66,7 +66,7 @@ impl Behaviour {
             self.fail_attempt_max,
             self.output_per_mille,
             u64::from(self.is_poison),
-            self.answers_max,
+            self.uploads_max,
         ];
         std::iter::once(b"sim".to_vec())
             .chain(numbers.iter().map(|n| n.to_string().into_bytes()))
@@ -90,7 +90,7 @@ impl Behaviour {
             fail_attempt_max,
             output_per_mille,
             is_poison,
-            answers_max,
+            uploads_max,
         ] = numbers[..]
         else {
             return None;
@@ -104,14 +104,14 @@ impl Behaviour {
             fail_attempt_max,
             output_per_mille,
             is_poison,
-            answers_max,
+            uploads_max,
         };
         (name == b"sim").then_some(behaviour)
     }
 
     /// Returns the number of uploads that this chunk needs.
-    pub fn answers_of(&self, chunk: u32) -> usize {
-        (u64::from(chunk + 1) % (self.answers_max + 1)) as usize
+    pub fn uploads_of(&self, chunk: u32) -> usize {
+        (u64::from(chunk + 1) % (self.uploads_max + 1)) as usize
     }
 
     pub fn duration(&self, chunk: u32, random: &mut Random) -> Duration {
@@ -172,7 +172,7 @@ pub struct RunJournal {
     /// The runs on shared paths that have not ended, each with the time from which it is frozen.
     pub leases: BTreeMap<RunNumber, Instant>,
     /// For each job, the longest list of workspace uploads that a worker has seen.
-    pub answers: BTreeMap<JobId, Vec<FileId>>,
+    pub uploads: BTreeMap<JobId, Vec<FileId>>,
 }
 
 impl RunJournal {
@@ -186,8 +186,8 @@ impl RunJournal {
     }
 
     /// Checks that all workers see the same uploads.
-    pub fn see_answers(&mut self, job: JobId, seen: &[FileId]) {
-        let known = self.answers.entry(job).or_default();
+    pub fn see_uploads(&mut self, job: JobId, seen: &[FileId]) {
+        let known = self.uploads.entry(job).or_default();
         assert!(
             known.starts_with(seen) || seen.starts_with(known),
             "workers have got different answers about job {job}: {known:?} and {seen:?}"

@@ -31,7 +31,7 @@ pub enum FaultStep {
         from: Host,
         to: Host,
     },
-    MendOneWay {
+    FixOneWay {
         from: Host,
         to: Host,
     },

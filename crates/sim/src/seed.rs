@@ -3,7 +3,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use wire::limit::COPIES_DEFAULT;
+use wire::limit::REPLICAS_DEFAULT;
 use wire::{Duration, Instant, NodeId, NodeState};
 
 use crate::checker::GRACE;
@@ -102,10 +102,10 @@ pub fn run_as(
         } else {
             STORAGES
         },
-        copies: if seed.is_multiple_of(8) {
-            COPIES_DEFAULT + 1
+        replicas: if seed.is_multiple_of(8) {
+            REPLICAS_DEFAULT + 1
         } else {
-            COPIES_DEFAULT
+            REPLICAS_DEFAULT
         },
         // Short enough for recent usage to decay, and for jobs to become overdue.
         half_life: Duration::from_secs(1 + seed % 7),
@@ -267,7 +267,7 @@ pub fn is_settled(world: &World) -> bool {
         && world.checker.history.state.jobs_live.is_empty()
         && world.machines.iter().all(|machine| machine.is_former || machine.process.as_ref().is_some_and(is_quiet))
         // Last, because these visit every file.
-        && world.checker.history.short_of_copies(&world.machines).next().is_none()
+        && world.checker.history.under_replicated(&world.machines).next().is_none()
         && world.checker.history.untidy(&world.machines).is_empty()
 }
 

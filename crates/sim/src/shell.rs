@@ -8,5 +8,5 @@ mod worker;
 
 pub use loadbalancer::LoadBalancerShell;
 pub use master::MasterShell;
-pub use storage::{LEASE, StorageShell};
+pub use storage::{GRACE_PERIOD, StorageShell};
 pub use worker::WorkerShell;

@@ -37,7 +37,7 @@ impl SimUpload {
             length: bytes.len() as u64,
             class,
             is_checked: false,
-            is_copy: false,
+            is_replica: false,
         };
         // Choose the node by hash, to spread the load.
         let to = nodes[usize::from(content.hash.0[0]) % nodes.len()];
@@ -53,7 +53,7 @@ impl SimUpload {
     /// Replicates a file from one storage node to another.
     pub fn copy(sender: NodeId, number: u64, bytes: Vec<u8>, to: Host, now: Instant) -> Self {
         let mut upload = Self::new(sender, number, FileClass::Input, bytes, &[to], now);
-        upload.content.is_copy = true;
+        upload.content.is_replica = true;
         upload.put = Put::new(sender, number, upload.content);
         upload
     }
@@ -120,7 +120,7 @@ impl SimUpload {
             length,
             class,
             is_checked: _,
-            is_copy: _,
+            is_replica: _,
         } = self.content;
         Some(StoredFile {
             file: FileId::of(hash),
@@ -158,7 +158,7 @@ impl SimDownload {
             .iter()
             .map(|host| (network::server(*host), network::endpoint(*host)))
             .collect();
-        self.inner.set_holders(&named, now);
+        self.inner.set_replicas(&named, now);
         self.take_blocks(now);
         self.inner.tick(now);
         self.inner.check()?;

@@ -48,7 +48,7 @@ pub struct Settings {
     pub load_balancers: usize,
     pub storages: usize,
     /// Number of replicas that each file should have, if there are enough storage nodes.
-    pub copies: u32,
+    pub replicas: u32,
     pub workers: usize,
     pub clients: usize,
     /// The machines of the first workers. The others have two CPUs.
@@ -80,7 +80,7 @@ impl Default for Settings {
             masters_named: usize::MAX,
             load_balancers: 1,
             storages: 1,
-            copies: wire::limit::COPIES_DEFAULT,
+            replicas: wire::limit::REPLICAS_DEFAULT,
             workers: 3,
             clients: 2,
             hardware: Vec::new(),
@@ -156,7 +156,7 @@ impl World {
             filters: Vec::new(),
             draining: None,
         };
-        world.checker.history.copies = settings.copies;
+        world.checker.history.replicas = settings.replicas;
 
         world.add(
             Role::Master,

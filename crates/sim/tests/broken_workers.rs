@@ -232,7 +232,7 @@ fn the_successes_of_another_job_do_not_clear_the_failures_of_an_array() {
 }
 
 #[test]
-fn the_room_that_gpus_keep_does_not_tie_jobs_to_a_broken_worker() {
+fn resources_reserved_for_gpus_do_not_tie_jobs_to_a_broken_worker() {
     for (jobs, chunks) in [(1, 60), (60, 1)] {
         let broken = Hardware {
             breaks_at: Some(Instant(0)),
@@ -254,7 +254,7 @@ fn the_room_that_gpus_keep_does_not_tie_jobs_to_a_broken_worker() {
 }
 
 #[test]
-fn a_broken_job_fails_at_full_speed_beside_the_room_that_gpus_keep() {
+fn a_broken_job_fails_at_full_speed_beside_the_resources_reserved_for_gpus() {
     let mut cluster = Scenario::calm(vec![Hardware::with_cpus(SLOTS), gpu_machine(SLOTS, SLOTS)]);
     let broken = cluster.submit(failing(array(200, 1.0, 0.1)));
     cluster.run(7 * SECOND);

@@ -5,7 +5,7 @@ use sim::client::{ClientLoad, JobPlan};
 use sim::process::Behaviour;
 use sim::scenario::Scenario;
 use sim::seed::{CheckLevel, run_as};
-use sim::shell::LEASE;
+use sim::shell::GRACE_PERIOD;
 use wire::Duration;
 
 /// Covers the time from a save to the end of its chunk, and from the end of a grace period to the
@@ -36,7 +36,7 @@ fn only_unused_files_are_deleted() {
 /// Seed 1798532000055 failed at 1561a92, because its last job ended so late that its saved outputs
 /// were still in their grace period when the simulator timed out.
 #[test]
-fn the_saved_outputs_of_a_slow_job_are_deleted_when_their_leases_end() {
+fn the_saved_outputs_of_a_slow_job_are_deleted_when_their_grace_periods_end() {
     let mut cluster = Scenario::with_workers(1);
     // A worker saves the output of a program after 30 s, and the result supersedes that file.
     let behaviour = Behaviour {
@@ -52,7 +52,7 @@ fn the_saved_outputs_of_a_slow_job_are_deleted_when_their_leases_end() {
     let (ended_at, _) = cluster.runs(job, 5)[0].ended.expect("it has ended");
     let cleanup = cluster.world.now.since(ended_at);
     assert!(
-        LEASE - SLACK < cleanup && cleanup < 2 * LEASE + SLACK,
+        GRACE_PERIOD - SLACK < cleanup && cleanup < 2 * GRACE_PERIOD + SLACK,
         "{cleanup:?}"
     );
 }

@@ -6,7 +6,7 @@ use sim::hardware::{GIB, Hardware};
 use sim::random::Random;
 use sim::scenario::Scenario;
 use sim::world::{MASTER, Settings};
-use wire::quota::LimitKind;
+use wire::quota::QuotaKind;
 use wire::recent_use::HALF_LIFE_DEFAULT;
 use wire::{Duration, JobId};
 
@@ -61,7 +61,7 @@ fn check_shares(seed: u64) {
     for name in NAMES {
         let account = cluster.add_account(name);
         let weight = *random.pick(&[1, 1, 2]);
-        cluster.set_quota(tenants::limit(account, LimitKind::Weight, weight * 1_000));
+        cluster.set_quota(tenants::limit(account, QuotaKind::Weight, weight * 1_000));
 
         let quarters = *random.pick(&[1, 1, 2, 4]);
         let seconds = *random.pick(&[1.0, 2.0, 8.0]);
@@ -106,7 +106,8 @@ fn any_job(random: &mut Random) -> JobPlan {
     }
 }
 
-/// Each account has two streams, and single jobs keep arriving. The first eight of these must start.
+/// Each account has two streams, and single jobs keep arriving. The first eight of these must
+/// start.
 fn check_starts(seed: u64) {
     let half_life = 12 * SECOND;
     let mut random = Random::new(seed);
@@ -114,9 +115,9 @@ fn check_starts(seed: u64) {
     let mut cluster = a_cluster(seed, half_life, hardware);
     let accounts = NAMES.map(|name| cluster.add_account(name));
     cluster.set_quota(licences(4));
-    cluster.set_quota(tenants::limit(accounts[0], LimitKind::Cpus, 8_000));
-    cluster.set_quota(tenants::limit(accounts[1], LimitKind::Gpus, 4_000));
-    cluster.set_quota(tenants::limit(accounts[2], LimitKind::Weight, 50));
+    cluster.set_quota(tenants::limit(accounts[0], QuotaKind::Cpus, 8_000));
+    cluster.set_quota(tenants::limit(accounts[1], QuotaKind::Gpus, 4_000));
+    cluster.set_quota(tenants::limit(accounts[2], QuotaKind::Weight, 50));
 
     let mut judged = Vec::new();
     for chunk_count in [5_000, 5_000, 1, 1] {

@@ -3,7 +3,7 @@
 use sim::client::{JobPlan, tenants};
 use sim::scenario::Scenario;
 use sim::world::Settings;
-use wire::quota::LimitKind;
+use wire::quota::QuotaKind;
 use wire::{ChunkState, JobId, Kind};
 
 use crate::plans::*;
@@ -87,10 +87,10 @@ fn a_stream_without_time_limits_cannot_starve_the_widest_job() {
 }
 
 #[test]
-fn limits_pools_and_the_meter_count_every_member() {
+fn quotas_pools_and_the_meter_count_every_member() {
     let mut cluster = cluster_of(3, 4);
     let ann = cluster.add_account("ann");
-    cluster.set_quota(tenants::limit(ann, LimitKind::Cpus, 5_000));
+    cluster.set_quota(tenants::limit(ann, QuotaKind::Cpus, 5_000));
     cluster.set_quota(licences(3));
 
     let plan = on(2, array(4, 1.0, 10.0));
@@ -117,7 +117,7 @@ fn a_program_that_fails_for_a_lost_member_is_not_blamed() {
 }
 
 #[test]
-fn on_shared_paths_the_next_attempt_waits_until_a_silent_member_is_given_up() {
+fn on_shared_paths_the_next_attempt_waits_until_a_silent_member_is_abandoned() {
     let mut cluster = Scenario::with_workers(3);
     cluster.set_up(vec![tenants::first_user()]);
     let mut plan = array(1, 1.0, 10.0);
@@ -153,7 +153,7 @@ fn the_preemption_of_one_member_stops_all_and_uses_no_retry() {
 }
 
 #[test]
-fn after_a_take_over_a_started_gang_goes_on_and_half_of_one_is_placed_again() {
+fn after_a_take_over_a_started_gang_continues_and_half_of_one_is_placed_again() {
     let mut cluster = Scenario::new(Settings {
         load_balancers: 2,
         workers: 2,

@@ -59,7 +59,7 @@ fn a_cut_shorter_than_the_wait_restarts_nothing() {
 }
 
 #[test]
-fn a_run_that_was_given_up_is_killed_instead_of_thawed() {
+fn a_run_that_was_abandoned_is_killed_instead_of_thawed() {
     let mut cluster = Scenario::with_workers(2);
     let Started { job, holder, idle } = start(&mut cluster, on_shared_paths(320));
 
@@ -79,7 +79,7 @@ fn a_run_that_was_given_up_is_killed_instead_of_thawed() {
 }
 
 #[test]
-fn the_late_success_of_a_run_that_was_given_up_does_not_count() {
+fn the_late_success_of_a_run_that_was_abandoned_does_not_count() {
     let mut cluster = Scenario::with_workers(2);
     let Started { job, holder, idle } = start(&mut cluster, on_shared_paths(30));
 
@@ -95,7 +95,7 @@ fn the_late_success_of_a_run_that_was_given_up_does_not_count() {
 }
 
 #[test]
-fn a_take_over_does_not_shorten_the_wait_or_take_room_on_another_worker() {
+fn a_take_over_does_not_shorten_the_wait_or_take_capacity_on_another_worker() {
     let mut cluster = Scenario::with_workers(2);
     let mut plan = lasting(100);
     plan.spec.retry.crash_limit = 1;
@@ -177,7 +177,7 @@ fn any_other_run_waits_a_tenth_of_its_age() {
 }
 
 #[test]
-fn the_older_of_two_runs_goes_on_and_its_failure_counts() {
+fn the_older_of_two_runs_continues_and_its_failure_counts() {
     let mut cluster = Scenario::with_workers(2);
     let mut plan = JobPlan::failing_once(30 * SECOND);
     plan.spec.retry.count = 0;
@@ -210,7 +210,7 @@ fn the_younger_of_two_runs_uses_no_retry() {
 }
 
 #[test]
-fn a_dependent_job_waits_until_the_canceled_run_is_given_up() {
+fn a_dependent_job_waits_until_the_canceled_run_is_abandoned() {
     let mut cluster = Scenario::with_workers(2);
     let Started { job, holder, .. } = start(&mut cluster, on_shared_paths(1_000));
     let mut plan = lasting(1);

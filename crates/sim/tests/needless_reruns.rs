@@ -113,7 +113,7 @@ fn a_free_slot_does_not_mean_that_a_chunk_has_ended() {
             .load_balancer()
             .core
             .credit_of(node)
-            .map(|(it, _)| it.room.free.cpus_milli)
+            .map(|(it, _)| it.capacity.free.cpus_milli)
     };
     let results = cluster.hold_results(holder);
     cluster.run(4 * SECOND);

@@ -3,7 +3,7 @@
 use sim::client::{JobPlan, tenants};
 use sim::process::Ending;
 use sim::scenario::Scenario;
-use wire::quota::LimitKind;
+use wire::quota::QuotaKind;
 use wire::{ChunkState, JobId};
 
 use crate::plans::*;
@@ -46,7 +46,7 @@ fn only_the_youngest_are_stopped_and_use_no_retry() {
 }
 
 #[test]
-fn nothing_is_stopped_while_there_is_idle_room() {
+fn nothing_is_stopped_while_there_is_idle_capacity() {
     let mut cluster = cluster_of(3, 4);
     let job = cluster.submit(preemptible(array(6, 1.0, 20.0)));
 
@@ -55,7 +55,7 @@ fn nothing_is_stopped_while_there_is_idle_room() {
 }
 
 #[test]
-fn they_use_kept_room_until_the_wide_chunk_fits() {
+fn they_use_reserved_resources_until_the_wide_chunk_fits() {
     let mut cluster = cluster_of(1, 4);
     let since = cluster.world.now;
     cluster.submit(array(1, 1.0, 5.0));
@@ -71,10 +71,10 @@ fn they_use_kept_room_until_the_wide_chunk_fits() {
 }
 
 #[test]
-fn they_exceed_limits_and_use_what_gpus_keep() {
+fn they_exceed_quotas_and_use_resources_reserved_for_gpus() {
     let mut cluster = Scenario::calm(vec![gpu_machine(4, 0), gpu_machine(4, 4)]);
     let ann = cluster.add_account("ann");
-    cluster.set_quota(tenants::limit(ann, LimitKind::Cpus, 1_000));
+    cluster.set_quota(tenants::limit(ann, QuotaKind::Cpus, 1_000));
     let job = cluster.submit(of(ann, preemptible(array(9, 2.0, 100.0))));
     cluster.run(SECOND);
     assert_eq!(running(&cluster, job), 4);

@@ -6,15 +6,15 @@ use sim::hardware::GIB;
 use sim::scenario::Scenario;
 use sim::schedule::FaultStep;
 use wire::explanation::Obstacle;
-use wire::quota::LimitKind;
+use wire::quota::QuotaKind;
 
 use crate::plans::*;
 
 #[test]
-fn a_wide_chunk_gets_room_under_the_limit_of_its_account() {
+fn a_wide_chunk_gets_resources_within_the_quota_of_its_account() {
     let mut cluster = cluster_of(2, 8);
     let ann = cluster.add_account("ann");
-    cluster.set_quota(tenants::limit(ann, LimitKind::Cpus, 4_000));
+    cluster.set_quota(tenants::limit(ann, QuotaKind::Cpus, 4_000));
     cluster.submit(of(ann, stream(1.0, 1.0)));
     cluster.run(5 * SECOND);
 
@@ -89,16 +89,16 @@ fn explain_names_no_worker_and_no_time_that_another_account_may_get() {
     let explanation = cluster.load_balancer().core.explain(job);
     assert_eq!(explanation.accounts_ahead, 0);
     assert_eq!(
-        (explanation.kept_worker, explanation.room_in_ms),
+        (explanation.kept_worker, explanation.capacity_in_ms),
         (None, None)
     );
 }
 
 #[test]
-fn a_limit_counts_memory_as_its_share_of_the_worker() {
+fn a_quota_counts_memory_as_its_share_of_the_worker() {
     let mut cluster = cluster_of(1, 8);
     let mal = cluster.add_account("mal");
-    cluster.set_quota(tenants::limit(mal, LimitKind::Cpus, 4_000));
+    cluster.set_quota(tenants::limit(mal, QuotaKind::Cpus, 4_000));
 
     let mut plan = of(mal, array(6, 0.001, 1.0));
     plan.spec.limits.memory = Some(16 * GIB);

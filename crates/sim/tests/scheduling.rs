@@ -9,7 +9,7 @@ use sim::scenario::Scenario;
 use sim::schedule::FaultStep;
 use sim::world::{LOAD_BALANCER, Settings};
 use wire::explanation::Obstacle;
-use wire::quota::{LimitKind, QuotaChange};
+use wire::quota::{QuotaChange, QuotaKind};
 use wire::{ChunkState, Instant, Kind};
 
 use crate::plans::*;
@@ -73,7 +73,7 @@ fn accounts_share_by_weight_whatever_their_jobs_and_priorities() {
     let job = cluster.submit(of(bob, array(160, 1.0, 1.0)));
     cluster.run(SECOND * 3 / 2);
     assert_eq!(running(&cluster, job), 8);
-    cluster.set_quota(tenants::limit(bob, LimitKind::Weight, 3_000));
+    cluster.set_quota(tenants::limit(bob, QuotaKind::Weight, 3_000));
     cluster.run(SECOND * 19 / 10);
     assert_eq!(running(&cluster, job), 12);
 }
@@ -107,7 +107,7 @@ fn only_an_urgent_job_crosses_accounts() {
 }
 
 #[test]
-fn chunks_that_end_in_time_fill_the_room_that_is_kept_for_a_wide_one() {
+fn chunks_that_end_in_time_use_the_resources_reserved_for_a_wide_one() {
     let mut cluster = cluster_of(1, 8);
     let since = cluster.world.now;
     cluster.submit(limited(array(1, 1.0, 15.0), 16));
@@ -174,10 +174,10 @@ fn chunks_without_gpus_leave_the_workers_with_gpus_free() {
 }
 
 #[test]
-fn limits_and_pools_count_the_chunks_of_silent_workers() {
+fn quotas_and_pools_count_the_chunks_of_silent_workers() {
     let mut cluster = Scenario::with_workers(3);
     let ann = cluster.add_account("ann");
-    cluster.set_quota(tenants::limit(ann, LimitKind::Cpus, 1_000));
+    cluster.set_quota(tenants::limit(ann, QuotaKind::Cpus, 1_000));
     cluster.set_quota(QuotaChange::Pool {
         name: CLUSTER_POOL.into(),
         amount: Some(1),
@@ -195,7 +195,7 @@ fn limits_and_pools_count_the_chunks_of_silent_workers() {
         matches!(
             obstacles,
             [
-                Obstacle::Limit { held: 1_000, .. },
+                Obstacle::Quota { held: 1_000, .. },
                 Obstacle::Pool { held: 1, .. }
             ]
         ),
@@ -302,7 +302,7 @@ fn a_worker_that_has_left_delays_no_take_over() {
 }
 
 #[test]
-fn a_chunk_that_would_end_too_late_stays_out_of_kept_room() {
+fn a_chunk_that_would_end_too_late_stays_out_of_reserved_resources() {
     let mut cluster = cluster_of(1, 8);
     let since = cluster.world.now;
     cluster.submit(limited(array(1, 4.0, 3.0), 4));
@@ -334,7 +334,7 @@ fn delayed_prefetched_chunks_keep_their_resources() {
 }
 
 #[test]
-fn room_in_a_pool_starts_a_chunk_on_another_worker() {
+fn capacity_in_a_pool_starts_a_chunk_on_another_worker() {
     let mut cluster = cluster_of(2, 2);
     cluster.set_quota(QuotaChange::Pool {
         name: CLUSTER_POOL.into(),

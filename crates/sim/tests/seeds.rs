@@ -35,7 +35,7 @@ fn a_seed_with_a_spare_storage_node_passes() {
 
 #[test]
 #[ignore = "ci"]
-fn a_seed_with_three_copies_passes() {
+fn a_seed_with_three_replicas_passes() {
     assert_passes(91_500_176);
 }
 

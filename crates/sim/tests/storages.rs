@@ -5,7 +5,7 @@ use sim::client::JobPlan;
 use sim::process::Behaviour;
 use sim::scenario::Scenario;
 use sim::schedule::FaultStep;
-use sim::shell::LEASE;
+use sim::shell::GRACE_PERIOD;
 use sim::world::{MASTER, STORAGE, Settings};
 use wire::{Duration, FileId, Kind, NodeId, PutBegin, ReconcileFiles};
 
@@ -20,11 +20,11 @@ fn with_two_storages() -> Scenario {
 }
 
 /// Returns the storage nodes of each file.
-fn copies(cluster: &Scenario) -> Vec<Vec<NodeId>> {
+fn replicas(cluster: &Scenario) -> Vec<Vec<NodeId>> {
     let files = &cluster.world.checker.history.state.files;
     files
         .all_after(FileId::NIL)
-        .map(|(_, known)| known.copies.clone())
+        .map(|(_, known)| known.replicas.clone())
         .collect()
 }
 
@@ -44,19 +44,21 @@ fn outputs_are_stored_while_one_storage_node_is_down() {
     assert!(!cluster.sent::<PutBegin>(w1, STORAGE).is_empty());
     let down = cluster.world.machine(STORAGE).node;
     assert!(
-        copies(&cluster)
+        replicas(&cluster)
             .iter()
-            .all(|copies| copies.len() == 1 && copies[0] != down)
+            .all(|replicas| replicas.len() == 1 && replicas[0] != down)
     );
     cluster.settle();
     assert!(
-        copies(&cluster).iter().all(|copies| copies.len() == 2),
+        replicas(&cluster)
+            .iter()
+            .all(|replicas| replicas.len() == 2),
         "the restarted node has no copies"
     );
 }
 
 #[test]
-fn an_upload_is_confirmed_once_the_file_has_all_copies() {
+fn an_upload_is_confirmed_once_the_file_has_all_replicas() {
     let mut cluster = with_two_storages();
     cluster.run(2 * SECOND);
     let behaviour = Behaviour {
@@ -65,8 +67,8 @@ fn an_upload_is_confirmed_once_the_file_has_all_copies() {
     };
     let job = cluster.submit(JobPlan::new(24, behaviour));
     cluster.until_ended(job);
-    let copies = copies(&cluster);
-    assert!(!copies.is_empty() && copies.iter().all(|copies| copies.len() == 2));
+    let replicas = replicas(&cluster);
+    assert!(!replicas.is_empty() && replicas.iter().all(|replicas| replicas.len() == 2));
     cluster.settle();
 }
 
@@ -87,7 +89,7 @@ fn an_unused_file_stays_until_the_masters_agree_to_its_deletion() {
         client.upload(b"unused".to_vec(), context.now);
     });
 
-    cluster.run(2 * LEASE);
+    cluster.run(2 * GRACE_PERIOD);
     cluster.until("the node begins to delete the file", |it| {
         !it.world.held(requests).is_empty() || !it.storage_disk().has(file)
     });
@@ -113,7 +115,7 @@ fn an_output_stays_while_its_result_is_delayed() {
 
     // The leader sends file lists that do not contain the output.
     let lists = cluster.sent::<ReconcileFiles>(MASTER, STORAGE).len();
-    cluster.run(LEASE - SECOND);
+    cluster.run(GRACE_PERIOD - SECOND);
     assert!(cluster.sent::<ReconcileFiles>(MASTER, STORAGE).len() > lists);
     assert!(
         cluster.storage_disk().discarded.is_empty(),
@@ -125,7 +127,7 @@ fn an_output_stays_while_its_result_is_delayed() {
 }
 
 #[test]
-fn a_damaged_copy_is_replaced() {
+fn a_damaged_replica_is_replaced() {
     let mut cluster = with_two_storages();
     cluster.submit(one_chunk_with_output());
     cluster.settle();

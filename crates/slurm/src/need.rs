@@ -176,7 +176,8 @@ impl StepNeed {
             && held.gpus <= free.gpus
     }
 
-    /// Spreads the tasks as evenly as the `free` amounts of the nodes allow. `None` if they do not fit.
+    /// Spreads the tasks as evenly as the `free` amounts of the nodes allow. `None` if they do not
+    /// fit.
     pub fn plan(&self, job: &JobAllocation, free: &[Amounts]) -> Option<Vec<NodeShare>> {
         let NodeChoice {
             required, count, ..
@@ -191,8 +192,8 @@ impl StepNeed {
 
         let mut counts = vec![0; count];
         for _ in 0..self.tasks {
-            let with_room = (0..count).filter(|at| fits(chosen[*at], counts[*at] + 1));
-            let emptiest = with_room.min_by_key(|at| counts[*at])?;
+            let with_capacity = (0..count).filter(|at| fits(chosen[*at], counts[*at] + 1));
+            let emptiest = with_capacity.min_by_key(|at| counts[*at])?;
             counts[emptiest] += 1;
         }
         if counts.contains(&0) {

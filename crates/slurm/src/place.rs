@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn the_options_become_those_of_zg() {
+    fn the_options_become_zg_options() {
         for (words, expected) in [
             ("--gres=gpu", r#"{"gpus":"1"}"#),
             ("--gres=gpu:0 --gpus=0 --licenses=none", "{}"),

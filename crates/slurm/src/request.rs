@@ -652,7 +652,7 @@ mod tests {
     }
 
     #[test]
-    fn resources_are_those_of_all_tasks_together() {
+    fn resources_are_the_sum_of_all_tasks() {
         let flags = flags_of("-n 4 -c 2 --mem-per-cpu 500 -t 90").unwrap();
         assert_eq!(
             (flags.cpus, flags.time_limit),

@@ -14,8 +14,8 @@ use clap::ArgMatches;
 use client::report::Failure;
 use terminal::context::CommandResult;
 use wire::ErrorCode;
+use wire::environment_variables::POOL_VARIABLES;
 use wire::gang::counts_text;
-use wire::variables::POOL_VARIABLES;
 
 use crate::allocation::{JobAllocation, JobNode, NodeShare, StepHold};
 use crate::environment::{exports_all, named_exports, number, variable};

@@ -81,12 +81,12 @@ impl Sender {
 }
 
 impl Receiver {
-    fn room(&self) -> usize {
+    fn space(&self) -> usize {
         WINDOW_SIZE - self.buffer.len()
     }
 
     fn limit(&self) -> u64 {
-        self.received + self.room() as u64
+        self.received + self.space() as u64
     }
 
     fn has_news(&self) -> bool {
@@ -100,7 +100,7 @@ impl Receiver {
             return std::mem::replace(&mut self.missed_round, packet.round) != packet.round;
         };
         let new = usize::try_from(known).ok().and_then(|it| body.get(it..));
-        let Some(new) = new.filter(|new| new.len() <= self.room() && !self.has_last) else {
+        let Some(new) = new.filter(|new| new.len() <= self.space() && !self.has_last) else {
             return false;
         };
 
@@ -125,7 +125,7 @@ impl StreamEnd {
     }
 
     /// Returns the number of bytes that `write` accepts now.
-    pub(crate) fn room(&self) -> usize {
+    pub(crate) fn space(&self) -> usize {
         if self.sender.is_finished {
             0
         } else {
@@ -134,7 +134,10 @@ impl StreamEnd {
     }
 
     pub(crate) fn write(&mut self, bytes: &[u8]) {
-        assert!(bytes.len() <= self.room(), "the caller asks for the room");
+        assert!(
+            bytes.len() <= self.space(),
+            "the caller checks the space first"
+        );
         self.sender.buffer.extend(bytes);
     }
 
@@ -283,7 +286,7 @@ mod tests {
             let side = &mut self.sides[index];
             match step {
                 Step::Write(length) => {
-                    let length = length.min(side.end.room()).min(side.unwritten.len());
+                    let length = length.min(side.end.space()).min(side.unwritten.len());
                     let bytes: Vec<u8> = side.unwritten.drain(..length).collect();
                     side.end.write(&bytes);
                     if side.unwritten.is_empty() && !side.end.sender.is_finished {
@@ -407,6 +410,6 @@ mod tests {
         end.on_packet(&boast, b"x", now);
         end.on_packet(&StreamPacket::DEFAULT, &vec![0; WINDOW_SIZE + 1], now);
 
-        assert_eq!((end.readable(), end.room()), (&b""[..], WINDOW_SIZE - 3));
+        assert_eq!((end.readable(), end.space()), (&b""[..], WINDOW_SIZE - 3));
     }
 }

@@ -1,9 +1,9 @@
 //! Moves the bytes of streams between local sockets and relays.
 //!
-//! A thread that owns an `Endpoint` waits for it and for the pump's descriptor, passes the packets to
-//! `on_packet`, and calls `turn`. The users of a stream only see a Unix socket. If they close it, the
-//! other end still gets all that they have written, and the stream ends in both directions. If the
-//! stream is lost, they read what has arrived, and then the end of the socket.
+//! A thread that owns an `Endpoint` waits for it and for the pump's descriptor, passes the packets
+//! to `on_packet`, and calls `turn`. The users of a stream only see a Unix socket. If they close
+//! it, the other end still gets all that they have written, and the stream ends in both directions.
+//! If the stream is lost, they read what has arrived, and then the end of the socket.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -303,9 +303,9 @@ impl Stream {
             return;
         };
 
-        while socket.is_readable && self.end.room() > 0 {
-            let room = self.end.room().min(buffer.len());
-            match rustix::net::recv(&socket.fd, &mut buffer[..room], RecvFlags::DONTWAIT) {
+        while socket.is_readable && self.end.space() > 0 {
+            let space = self.end.space().min(buffer.len());
+            match rustix::net::recv(&socket.fd, &mut buffer[..space], RecvFlags::DONTWAIT) {
                 Ok((length @ 1.., _)) => self.end.write(&buffer[..length]),
                 Err(Errno::AGAIN) => socket.is_readable = false,
                 Err(Errno::INTR) => {}

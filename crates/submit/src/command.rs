@@ -212,11 +212,11 @@ pub fn not_found_reason(draft: &JobDraft) -> String {
 
     let path = spec.project.program.as_deref().map_or(word, as_path);
     let is_mounted = is_sent(&spec.project, path);
-    let is_in_folder =
+    let is_in_project_dir =
         path.is_relative() && path.components().count() > 1 && spec.host.cwd.is_none();
     if !draft.program.is_empty()
         || spec.inputs.program.is_some()
-        || (is_in_folder || is_mounted) && path.is_file()
+        || (is_in_project_dir || is_mounted) && path.is_file()
     {
         // The file itself was sent, so its interpreter is missing.
         let mut head = draft.program.clone();
@@ -234,7 +234,7 @@ pub fn not_found_reason(draft: &JobDraft) -> String {
     }
 
     let reason = format!("did not start: {} is not installed {place}", path.display());
-    if path.is_relative() && !is_in_folder && spec.host.cwd.is_none() && is_program(path) {
+    if path.is_relative() && !is_in_project_dir && spec.host.cwd.is_none() && is_program(path) {
         return format!(
             "{reason}. To send the local file, write {}",
             quoted(Path::new(".").join(word))
@@ -257,7 +257,10 @@ pub fn not_found_reason(draft: &JobDraft) -> String {
 
 /// True if a job finds this machine's file at an absolute path.
 fn is_sent(project: &Project, path: &Path) -> bool {
-    let roots = project.view.iter().flat_map(|view| &view.roots);
+    let roots = project
+        .workspace
+        .iter()
+        .flat_map(|workspace| &workspace.roots);
     let roots = roots.map(|root| as_path(&root.path));
     let mounts = project.mounts.iter().map(|mount| mount.path());
     roots.chain(mounts).any(|above| path.starts_with(above))

@@ -23,7 +23,7 @@ use content::Source;
 use mention::Scope;
 use wire::job::{ObjectList, as_path, is_url, split_template};
 use wire::reads::Access;
-use wire::view::LAYERS_PATH;
+use wire::workspace::LAYERS_PATH;
 use wire::{FileAddress, limit};
 
 use crate::command::Program;
@@ -31,7 +31,7 @@ use crate::local::{TO_WRITE, absolute_pattern, is_stdin, refuse_url};
 use crate::project::{self, Here, LocalOptions};
 use crate::results::PlacedInput;
 use crate::transfer::{Import, check_destination};
-use crate::view::{UserRules, computer_id};
+use crate::workspace::{UserRules, computer_id};
 use crate::{resume, script};
 
 /// The files and environment variables that a job gets by default.
@@ -39,10 +39,10 @@ use crate::{resume, script};
 pub enum Defaults {
     /// A workspace and the environment variables of this shell, unless the job is paid or
     /// redundant.
-    View,
-    /// Like `View`, for a job that the user waits for, so that little has to be uploaded in
+    Workspace,
+    /// Like `Workspace`, for a job that the user waits for, so that little has to be uploaded in
     /// advance.
-    AttendedView,
+    AttendedWorkspace,
     Nothing,
 }
 
@@ -120,7 +120,7 @@ pub fn prepare(
 /// Checks the program of a request. If it is a local script, adds the options in its `#ZG` lines.
 pub fn with_script_options(request: JobRequest, notes: &dyn Notes) -> Result<JobRequest, Failure> {
     check_command_size(&request.command)?;
-    if request.program.is_some() || request.program_file.is_some() || has_folder(&request) {
+    if request.program.is_some() || request.program_file.is_some() || has_project_dir(&request) {
         return Ok(request);
     }
 
@@ -145,8 +145,9 @@ pub fn with_script_options(request: JobRequest, notes: &dyn Notes) -> Result<Job
     Ok(request.over(&script::flags(&path, &head)?)?)
 }
 
-/// True if a stored tree is the working directory or a layer, as in the printed definition of a job.
-fn has_folder(request: &JobRequest) -> bool {
+/// True if a stored tree is the working directory or a layer, as in the printed definition of a
+/// job.
+fn has_project_dir(request: &JobRequest) -> bool {
     request
         .input
         .iter()
@@ -220,7 +221,7 @@ impl<'a> DraftBuilder<'a> {
             || request.redundancy.is_some();
         // A printed definition already has its directory, and everything else that it needs.
         let is_final =
-            request.submit_dir.is_some() || request.places.is_some() || has_folder(&request);
+            request.submit_dir.is_some() || request.places.is_some() || has_project_dir(&request);
         let has_defaults =
             self.defaults != Defaults::Nothing && !is_paid && !is_final && !request.noop;
         project::settle_variables(&mut request, &rows.names())?;
@@ -236,7 +237,7 @@ impl<'a> DraftBuilder<'a> {
             built: self.take_built_software(&mut request)?,
             has_defaults,
             // A file that is not stored cannot be compared with what an earlier run has read.
-            is_attended: self.defaults == Defaults::AttendedView && !request.is_cached(),
+            is_attended: self.defaults == Defaults::AttendedWorkspace && !request.is_cached(),
             rules: UserRules::of_cluster(&cluster.dir)?,
             computer: computer_id(&cluster),
         };
@@ -248,7 +249,7 @@ impl<'a> DraftBuilder<'a> {
 
         let mut plan = project::plan(&mut request, &rows, &options, &here, self.notes)?;
         if request.is_cached() && !is_final {
-            let sees_software = plan.project.view.is_some() && request.image.is_none();
+            let sees_software = plan.project.workspace.is_some() && request.image.is_none();
 
             // Workers search the rest of the workspace. Fetching software environments would take
             // them too long.
@@ -264,7 +265,7 @@ impl<'a> DraftBuilder<'a> {
         }
         if let Some(resuming) = &mut self.resuming {
             for variable in [Access::ChunkNumber, Access::ChunkCount] {
-                let found = mention::find(&request, &mut plan, variable, Scope::View);
+                let found = mention::find(&request, &mut plan, variable, Scope::Workspace);
                 resuming
                     .mentioned
                     .extend(found.map(|path| (variable, here.shown(&path))));

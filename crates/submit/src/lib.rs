@@ -15,4 +15,4 @@ mod resume;
 pub mod script;
 pub mod table;
 pub mod transfer;
-pub mod view;
+pub mod workspace;

@@ -1,5 +1,5 @@
 //! Decides which local files and environment variables a job gets, so that its command behaves on a
-//! worker as it does here. The job gets either a workspace (`crate::view`) or only its inputs
+//! worker as it does here. The job gets either a workspace (`crate::workspace`) or only its inputs
 //! (`plain.rs`). `draft.rs` hashes and stores the result.
 
 mod chunk_files;
@@ -19,13 +19,13 @@ use client::request::Text;
 use client::{FileSet, JobRequest};
 use wire::Hash;
 use wire::job::{JobMount, MountKind, Project, can_be_covered, without_dots};
-use wire::view::Copying;
+use wire::workspace::Copying;
 
 use crate::local::{LocalInput, absolute_pattern};
 use crate::table::LocalRows;
 use crate::transfer::ImportedUrl;
-use crate::view::judge::Grants;
-use crate::view::{self, UserRules};
+use crate::workspace::policy::Grants;
+use crate::workspace::{self, UserRules};
 use chunk_files::ChunkFiles;
 pub(crate) use chunk_files::chunk_directories;
 pub use chunk_files::row_with_paths;
@@ -77,7 +77,7 @@ pub struct LocalOptions {
     /// True if the user waits for the job, so that little has to be stored with it.
     pub is_attended: bool,
     pub rules: UserRules,
-    /// See `view::computer_id`.
+    /// See `workspace::computer_id`.
     pub computer: Hash,
 }
 
@@ -133,31 +133,35 @@ impl Here {
         Ok(Self { path, typed })
     }
 
-    /// The symlinked path of `folder`, which is this directory or one of its ancestors.
-    pub(crate) fn typed_folder(&self, folder: &Path) -> Option<PathBuf> {
-        let depth = self.path.strip_prefix(folder).ok()?.iter().count();
+    /// The symlinked path of `project_dir`, which is this directory or one of its ancestors.
+    pub(crate) fn typed_project_dir(&self, project_dir: &Path) -> Option<PathBuf> {
+        let depth = self.path.strip_prefix(project_dir).ok()?.iter().count();
         let typed = self.typed.as_ref()?.ancestors().nth(depth)?;
-        is_alias(typed, folder).then(|| typed.to_owned())
+        is_alias(typed, project_dir).then(|| typed.to_owned())
     }
 
-    /// Makes an absolute path relative to `folder`, whether it uses the real or the symlinked path
-    /// of that directory.
-    pub(crate) fn in_folder<'a>(&self, path: &'a Path, folder: &Path) -> Option<&'a Path> {
-        let typed = || path.strip_prefix(self.typed_folder(folder)?).ok();
-        path.strip_prefix(folder).ok().or_else(typed)
+    /// Makes an absolute path relative to `project_dir`, whether it uses the real or the symlinked
+    /// path of that directory.
+    pub(crate) fn in_project_dir<'a>(
+        &self,
+        path: &'a Path,
+        project_dir: &Path,
+    ) -> Option<&'a Path> {
+        let typed = || path.strip_prefix(self.typed_project_dir(project_dir)?).ok();
+        path.strip_prefix(project_dir).ok().or_else(typed)
     }
 
     /// True if an absolute path goes through a symlink, other than the symlinks to this directory
     /// or the home directory.
     fn has_link(&self, path: &Path) -> bool {
         let home = std::env::home_dir();
-        let mut links = path.ancestors().filter(|above| above.is_symlink());
-        links.any(|link| {
+        let mut symlinks = path.ancestors().filter(|above| above.is_symlink());
+        symlinks.any(|symlink| {
             !self
                 .typed
                 .iter()
                 .chain(&home)
-                .any(|it| it.starts_with(link))
+                .any(|it| it.starts_with(symlink))
         })
     }
 
@@ -208,26 +212,30 @@ pub fn plan(
     here: &Here,
     notes: &dyn Notes,
 ) -> Result<ProjectPlan, Failure> {
-    let wants_view = options.has_defaults && request.cwd.is_none() && !request.no_input;
-    if wants_view && request.image.is_none() && options.rules.is_shared(&here.path) {
+    let wants_workspace = options.has_defaults && request.cwd.is_none() && !request.no_input;
+    if wants_workspace && request.image.is_none() && options.rules.is_shared(&here.path) {
         request.cwd = Some(Text(absolute_pattern(&here.path, Path::new("."))));
     }
 
     let files = JobFiles {
         here,
         options,
-        chunks: ChunkFiles::find(request, rows, options, here, wants_view)?,
-        command: CommandPaths::find(request, rows, options, here, wants_view)?,
+        chunks: ChunkFiles::find(request, rows, options, here, wants_workspace)?,
+        command: CommandPaths::find(request, rows, options, here, wants_workspace)?,
         notes,
     };
-    let planned = wants_view.then(|| view::plan::plan(request, &files));
+    let planned = wants_workspace.then(|| workspace::plan::plan(request, &files));
     let mut plan = match planned.transpose()?.flatten() {
         Some(plan) => plan,
         None => plain::plan(request, &files)?,
     };
 
-    let copying = plan.project.view.as_ref().map(|view| view.copying);
-    if wants_view && copying.is_none() {
+    let copying = plan
+        .project
+        .workspace
+        .as_ref()
+        .map(|workspace| workspace.copying);
+    if wants_workspace && copying.is_none() {
         let note = "this directory is hidden, so the job sees only its inputs. See: zg allow";
         plan.notes.push(note.into());
     }

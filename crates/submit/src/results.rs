@@ -6,11 +6,11 @@ use client::escape::printable;
 use client::report::{Failure, Notes};
 use client::request::FutureResults;
 use client::selected::{not_finished, result_pages};
-use client::{Connection, RemainsChoice, ResultEntry, ResultSelector, Staged, directory_of};
+use client::{Connection, PartialOutputChoice, ResultEntry, ResultSelector, Staged, directory_of};
 use content::PathPattern;
 use wire::limit::INPUTS_MAX;
 use wire::record::JobRecord;
-use wire::view::is_outside_result;
+use wire::workspace::is_outside_result;
 use wire::{EntryKind, ErrorCode};
 
 /// Maximum number of chunks whose results the client lists itself. For a larger array, the worker
@@ -88,7 +88,7 @@ pub fn as_inputs(
         return place_here(connection, notes, &option, &found);
     }
 
-    refuse_links(&option, job, &found)?;
+    refuse_symlinks(&option, job, &found)?;
     let input = as_one_input(connection, job, results, wanted.target, found)?;
     Ok(vec![input])
 }
@@ -114,7 +114,7 @@ fn list(
     results: &ResultSelector,
     is_partial: bool,
 ) -> Result<Vec<ResultEntry>, Failure> {
-    let mut pages = result_pages(job, results, RemainsChoice::Nothing)?;
+    let mut pages = result_pages(job, results, PartialOutputChoice::Nothing)?;
     let mut found = Vec::new();
     while let Some(page) = pages.next(connection)? {
         found.extend(page);
@@ -171,13 +171,13 @@ fn list(
 
 /// Fails if a symlink is selected by name. A symlink whose target was kept has already been
 /// replaced by that target.
-fn refuse_links(option: &str, job: &JobRecord, found: &[ResultEntry]) -> Result<(), Failure> {
+fn refuse_symlinks(option: &str, job: &JobRecord, found: &[ResultEntry]) -> Result<(), Failure> {
     for result in found {
         if result.is_match && result.entry.kind == EntryKind::Symlink {
-            let link = printable(&result.path);
+            let symlink = printable(&result.path);
             let target = printable(&result.entry.target);
             let message =
-                format!("{option}: '{link}' is a symlink to '{target}', which was not kept");
+                format!("{option}: '{symlink}' is a symlink to '{target}', which was not kept");
             return Err(Failure::usage(message).hint(format!("See: zg job ls {}", job.number)));
         }
     }
@@ -245,9 +245,9 @@ fn place_here(
     check_counts(option, &groups)?;
 
     // Inputs cannot be symlinks, so a symlink to another of these files is replaced by its target.
-    let target_of = |link: &ResultEntry| {
+    let target_of = |symlink: &ResultEntry| {
         groups
-            .get(&link.entry.target)
+            .get(&symlink.entry.target)
             .and_then(|group| match &group[..] {
                 [file] if file.entry.kind == EntryKind::File => Some(file.clone()),
                 _ => None,
@@ -261,12 +261,12 @@ fn place_here(
             [file] if file.path.is_empty() && file.entry.kind == EntryKind::File => {
                 PlacedInput::of_file(connection, file, name)?
             }
-            [link] if link.path.is_empty() && link.entry.kind == EntryKind::Symlink => {
-                match target_of(link) {
+            [symlink] if symlink.path.is_empty() && symlink.entry.kind == EntryKind::Symlink => {
+                match target_of(symlink) {
                     Some(file) => PlacedInput::of_file(connection, &file, name)?,
                     None => {
                         let name = printable(&name);
-                        let target = printable(&link.entry.target);
+                        let target = printable(&symlink.entry.target);
                         notes.warn(&format!(
                             "zg: {option}: '{name}' is left out: it is a symlink to '{target}'"
                         ));

@@ -78,7 +78,7 @@ pub fn resumption(
 
     let numbers = numbers_of(&moved, &definition, draft);
     let have_moved = numbers.iter().any(|(before, now)| before != now);
-    let cure = if draft.spec.cache.is_some() {
+    let fix = if draft.spec.cache.is_some() {
         "Add new rows only at the end, or leave out --resume"
     } else {
         "Add new rows only at the end, or use --cache, which searches only the files that are read"
@@ -90,15 +90,15 @@ pub fn resumption(
         && !moved.is_empty()
     {
         let why = format!("it had {count} chunks, and {place} may use $ZG_CHUNK_COUNT");
-        let cure =
+        let fix =
             "Keep the number of chunks. If that is a file which the job does not use, move it away";
-        return Err(refused(why).hint(cure));
+        return Err(refused(why).hint(fix));
     }
     let place = mentioned.get(&Access::ChunkNumber).map(String::as_str);
     let place = place.or(has_placeholder(draft).then_some("an option"));
     if let Some(place) = place.filter(|_| have_moved) {
         let why = format!("its rows have different numbers now, and {place} may use the numbers");
-        return Err(refused(why).hint(cure));
+        return Err(refused(why).hint(fix));
     }
     if let Some(chunk) = with_other_parent(connection, &definition, draft, &numbers)? {
         let why = format!("chunk {chunk} would get the results of a different row than before");

@@ -150,8 +150,8 @@ impl Output {
         }
     }
 
-    /// Formats a table that fits the terminal, if standard output is one. Columns whose header starts
-    /// with `>` are numbers, and are right-aligned. The column `STATE` is colored.
+    /// Formats a table that fits the terminal, if standard output is one. Columns whose header
+    /// starts with `>` are numbers, and are right-aligned. The column `STATE` is colored.
     pub fn table(&self, headers: &[&str], rows: &[Vec<String>]) -> String {
         self.table_with_expendable(headers, rows, &[])
     }

@@ -25,7 +25,7 @@ pub(crate) struct DevCluster {
     dev: DevProcess,
     zg: PathBuf,
     /// Contains the cluster directory and the log of `zg dev`.
-    pub(crate) folder: PathBuf,
+    pub(crate) directory: PathBuf,
 }
 
 impl DevCluster {
@@ -34,25 +34,25 @@ impl DevCluster {
         let zg = programs.join("zg");
         // The directory's path must be short, because paths of Unix sockets are limited to about
         // 100 bytes.
-        let folder = std::env::temp_dir().join(format!("zg-{purpose}-{}", std::process::id()));
-        let log = folder.join("dev.log");
-        std::fs::create_dir(&folder)
-            .map_err(|error| format!("cannot create {}: {error}", folder.display()))?;
+        let directory = std::env::temp_dir().join(format!("zg-{purpose}-{}", std::process::id()));
+        let log = directory.join("dev.log");
+        std::fs::create_dir(&directory)
+            .map_err(|error| format!("cannot create {}: {error}", directory.display()))?;
         let stderr = File::create(&log)
             .map_err(|error| format!("cannot write {}: {error}", log.display()))?;
 
-        let mut command = xtask::isolated_command(&zg, &folder);
+        let mut command = xtask::isolated_command(&zg, &directory);
         command
             .arg("dev")
             .args(options)
             .arg("--dir")
-            .arg(folder.join("cluster"))
+            .arg(directory.join("cluster"))
             .stderr(stderr);
         match DevProcess::start(&mut command) {
-            Ok(dev) => Ok(DevCluster { dev, zg, folder }),
+            Ok(dev) => Ok(DevCluster { dev, zg, directory }),
             Err(error) => {
-                let errors = errors_in(&folder);
-                remove(&folder);
+                let errors = errors_in(&directory);
+                remove(&directory);
                 Err(format!("cannot start a cluster: {error}: {errors}"))
             }
         }
@@ -60,7 +60,7 @@ impl DevCluster {
 
     /// Copies `examples/first-project` into a home of its own, and returns the copy.
     pub(crate) fn copy_first_project(&self) -> Result<PathBuf> {
-        let home = self.folder.join("home");
+        let home = self.directory.join("home");
         std::fs::create_dir(&home)
             .map_err(|error| format!("cannot create {}: {error}", home.display()))?;
         output(
@@ -72,7 +72,7 @@ impl DevCluster {
 
     /// The command `zg` with these words, as a user of this cluster runs it in `project`.
     pub(crate) fn command(&self, project: &Path, words: &str) -> Command {
-        let mut zg = xtask::isolated_command(&self.zg, &self.folder);
+        let mut zg = xtask::isolated_command(&self.zg, &self.directory);
         zg.args(words.split(' '))
             .current_dir(project)
             .env("PATH", SYSTEM_PATH)
@@ -91,7 +91,7 @@ impl DevCluster {
         } else {
             Err(format!(
                 "zg dev failed ({status}): {}",
-                errors_in(&self.folder)
+                errors_in(&self.directory)
             ))
         }
     }
@@ -100,22 +100,22 @@ impl DevCluster {
 impl Drop for DevCluster {
     fn drop(&mut self) {
         if self.dev.stop().is_ok() {
-            remove(&self.folder);
+            remove(&self.directory);
         }
     }
 }
 
-/// The standard error of the `zg dev` in `folder`.
-fn errors_in(folder: &Path) -> String {
-    let log = std::fs::read_to_string(folder.join("dev.log")).unwrap_or_default();
+/// The standard error of the `zg dev` in `directory`.
+fn errors_in(directory: &Path) -> String {
+    let log = std::fs::read_to_string(directory.join("dev.log")).unwrap_or_default();
     log.trim().to_owned()
 }
 
-fn remove(folder: &Path) {
+fn remove(directory: &Path) {
     // Overlays leave directories without permissions.
     let script = r#"chmod -R u+rwX "$1"; rm -rf "$1""#;
-    if let Err(error) = shell(script, &[&folder.to_string_lossy()]) {
-        eprintln!("warning: cannot remove {}: {error}", folder.display());
+    if let Err(error) = shell(script, &[&directory.to_string_lossy()]) {
+        eprintln!("warning: cannot remove {}: {error}", directory.display());
     }
 }
 

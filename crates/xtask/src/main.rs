@@ -33,7 +33,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   setup       install what `test --ci` and the benchmarks need
   reference   update doc/reference and doc/wire.md
   manual      build the manual in target/manual
-  screenshot  update doc/web-page.png
+  screenshot  update doc/dashboard.png
   dist        build packages in target/dist: tarball, deb, wheel, image (as root) [default: all]
   release     record this commit as a release, in tests/releases/VERSION";
 

@@ -100,8 +100,8 @@ fn run_scenario(scenario: &mut Command) -> Result<Verdict> {
 
 /// Builds the simulator's tests with all bugs, and returns the path of their program.
 fn build() -> Result<PathBuf> {
-    let folder = target()?.join("mutants");
-    let copy = folder.join("source");
+    let directory = target()?.join("mutants");
+    let copy = directory.join("source");
     let mut sources = read_sources()?;
     patch::add_bugs(&mut sources)?;
     write_sources(&sources, &copy)?;
@@ -115,7 +115,7 @@ fn build() -> Result<PathBuf> {
         .arg("--manifest-path")
         .arg(copy.join("Cargo.toml"))
         .arg("--target-dir")
-        .arg(folder.join("target"))
+        .arg(directory.join("target"))
         .env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "0")
         .stderr(Stdio::inherit());
 

@@ -341,15 +341,15 @@ struct Load {
 }
 
 impl Load {
-    /// Starts the load, which writes the history and the journal into `folder`.
-    fn start(programs: &Path, folder: &Path) -> Result<Load> {
-        let history = File::create(folder.join("history.txt"));
+    /// Starts the load, which writes the history and the journal into `directory`.
+    fn start(programs: &Path, directory: &Path) -> Result<Load> {
+        let history = File::create(directory.join("history.txt"));
         let history =
-            history.map_err(|error| format!("cannot write {}: {error}", folder.display()))?;
+            history.map_err(|error| format!("cannot write {}: {error}", directory.display()))?;
         let mut command = network::command(CLIENTS, &programs.join("examples/load"));
         command
             .arg(machines::dir())
-            .arg(folder.join("journal.txt"))
+            .arg(directory.join("journal.txt"))
             .stdin(Stdio::piped())
             .stdout(history);
         let child = command

@@ -15,8 +15,8 @@ pub(crate) fn release() -> Result {
             "{VERSION} is not a release: set the version in Cargo.toml"
         ));
     }
-    let folder = root().join("tests/releases").join(VERSION);
-    if folder.exists() {
+    let directory = root().join("tests/releases").join(VERSION);
+    if directory.exists() {
         return Err(format!(
             "{VERSION} is released already: raise the version in Cargo.toml"
         ));
@@ -29,18 +29,18 @@ pub(crate) fn release() -> Result {
     if !output("git", &["status", "--porcelain"])?.is_empty() {
         return Err("a release is a commit: commit your changes first".into());
     }
-    std::fs::create_dir(&folder)
-        .map_err(|error| format!("cannot create {}: {error}", folder.display()))?;
+    std::fs::create_dir(&directory)
+        .map_err(|error| format!("cannot create {}: {error}", directory.display()))?;
     let record = || {
         let mut tests = Runner::nextest(TESTS)?;
-        execute(tests.env("RECORD_RELEASE", &folder))?;
+        execute(tests.env("RECORD_RELEASE", &directory))?;
         let build =
             output_of(Command::new(target()?.join("debug/zg")).args(["master", "--build"]))?;
         let commit = output("git", &["rev-parse", "HEAD"])?;
         let release = json!({ "version": VERSION, "commit": commit.trim(), "build": build.trim() });
-        write(folder.join("release.json"), format!("{release:#}\n"))
+        write(directory.join("release.json"), format!("{release:#}\n"))
     };
-    record().inspect_err(|_| drop(std::fs::remove_dir_all(&folder)))?;
+    record().inspect_err(|_| drop(std::fs::remove_dir_all(&directory)))?;
     println!(
         "Recorded {VERSION}. Commit tests/releases/{VERSION}, and build the packages with: cargo xtask dist"
     );
@@ -51,15 +51,15 @@ pub(crate) fn release() -> Result {
 pub(crate) fn commits() -> Result<Vec<String>> {
     let entries = std::fs::read_dir(root().join("tests/releases"))
         .map_err(|error| format!("cannot list releases: {error}"))?;
-    let mut folders = Vec::from_iter(entries.flatten().map(|it| it.path()));
-    folders.retain(|it| it.is_dir());
-    folders.sort();
+    let mut directories = Vec::from_iter(entries.flatten().map(|it| it.path()));
+    directories.retain(|it| it.is_dir());
+    directories.sort();
 
     let mut commits = Vec::new();
-    for folder in folders {
-        let release = cluster::parse(&read(folder.join("release.json"))?)?;
+    for directory in directories {
+        let release = cluster::parse(&read(directory.join("release.json"))?)?;
         let commit = release["commit"].as_str();
-        let commit = commit.ok_or(format!("{} names no commit", folder.display()))?;
+        let commit = commit.ok_or(format!("{} names no commit", directory.display()))?;
         commits.push(commit.to_owned());
     }
     Ok(commits)

@@ -30,8 +30,8 @@ pub(crate) fn screenshot() -> Result {
     let _ = BufReader::new(ui.stdout.take().expect("it is piped")).read_line(&mut page);
 
     let page = format!("{}?sort=loss", page.trim());
-    let picture = root().join("doc/web-page.png");
-    let profile = cluster.folder.join("browser");
+    let picture = root().join("doc/dashboard.png");
+    let profile = cluster.directory.join("browser");
     let arguments = [
         "crates/xtask/src/screenshot.py",
         &page,

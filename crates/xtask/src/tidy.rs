@@ -21,7 +21,7 @@ type Violations = Vec<String>;
 /// A crate of the workspace. Its paths are relative to the repository's root.
 struct Member {
     name: String,
-    folder: String,
+    directory: String,
     /// The first file of each of its targets.
     roots: Vec<PathBuf>,
 }
@@ -49,8 +49,11 @@ fn check_manifests(members: &[Member], violations: &mut Violations) -> Result {
     let names = names(members);
     let homes = crates::homes(&read("Cargo.toml")?, &names);
 
-    for Member { name, folder, .. } in members {
-        let path = format!("{folder}/Cargo.toml");
+    for Member {
+        name, directory, ..
+    } in members
+    {
+        let path = format!("{directory}/Cargo.toml");
         crates::check_manifest(name, &path, &read(&path)?, &names, &homes, violations);
     }
     Ok(())
@@ -83,8 +86,11 @@ fn check_documents(members: &[Member], violations: &mut Violations) -> Result {
         documents::check_paths(path, &text, &|it| root().join(it).exists(), violations);
     }
 
-    let folders: Vec<_> = members.iter().map(|member| member.folder.clone()).collect();
-    documents::check_members(map, &read(map)?, &folders, "`", "`", violations);
+    let directories: Vec<_> = members
+        .iter()
+        .map(|member| member.directory.clone())
+        .collect();
+    documents::check_members(map, &read(map)?, &directories, "`", "`", violations);
 
     let diagram = "doc/system-diagram.svg";
     let processes = ["zg", "master", "loadbalancer", "worker", "storage"].map(String::from);
@@ -125,7 +131,7 @@ fn member(package: &Value) -> Option<Member> {
 
     Some(Member {
         name: package["name"].as_str()?.to_owned(),
-        folder: manifest.parent()?.to_str()?.to_owned(),
+        directory: manifest.parent()?.to_str()?.to_owned(),
         roots: roots.collect::<Option<_>>()?,
     })
 }
@@ -136,11 +142,12 @@ fn relative_path(absolute: &Value) -> Option<PathBuf> {
     Some(path.strip_prefix(root).ok()?.to_owned())
 }
 
-/// Lists the files below `folder` in alphabetical order, skipping hidden files and build output.
-pub(crate) fn list(folder: &Path, prefix: &str, paths: &mut Vec<String>) -> Result {
-    let cannot_list = |error: std::io::Error| format!("cannot list {}: {error}", folder.display());
+/// Lists the files below `directory` in alphabetical order, skipping hidden files and build output.
+pub(crate) fn list(directory: &Path, prefix: &str, paths: &mut Vec<String>) -> Result {
+    let cannot_list =
+        |error: std::io::Error| format!("cannot list {}: {error}", directory.display());
     let mut entries = Vec::new();
-    for entry in std::fs::read_dir(folder).map_err(cannot_list)? {
+    for entry in std::fs::read_dir(directory).map_err(cannot_list)? {
         let entry = entry.map_err(cannot_list)?;
         entries.push((
             entry.file_name().to_string_lossy().into_owned(),
@@ -153,7 +160,7 @@ pub(crate) fn list(folder: &Path, prefix: &str, paths: &mut Vec<String>) -> Resu
         let is_ours =
             !name.starts_with('.') && name != "target" && !(prefix.is_empty() && name == "shared");
         if is_ours && kind.is_dir() {
-            list(&folder.join(&name), &format!("{prefix}{name}/"), paths)?;
+            list(&directory.join(&name), &format!("{prefix}{name}/"), paths)?;
         } else if is_ours && kind.is_file() {
             paths.push(format!("{prefix}{name}"));
         }

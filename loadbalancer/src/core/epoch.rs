@@ -5,7 +5,7 @@
 //! assigned only after the grace period has passed, and after all log entries written by then have
 //! been read.
 
-use wire::query::{AnyQuestion, GetStatus};
+use wire::query::{AnyQuery, GetStatus};
 use wire::{Answer, BootNonce, NodeId, PeerId, Query, Record};
 
 use super::log_view::KnownEpoch;
@@ -106,7 +106,7 @@ impl LoadBalancer {
         self.send(
             self.leader(),
             &query,
-            &AnyQuestion::from(GetStatus).to_record(),
+            &AnyQuery::from(GetStatus).to_record(),
         );
     }
 

@@ -9,9 +9,9 @@ use wire::{
 };
 
 use super::indexes::rank_of;
-use super::limits::Quota;
 use super::log_view::JobView;
 use super::order::PlaceInLine;
+use super::quota_usage::Quota;
 use super::worker_view::WorkerView;
 use super::{Action, LoadBalancer, backfill};
 
@@ -104,11 +104,11 @@ impl LoadBalancer {
                 .map(|queue| queue.range(..place.job).count() as u64)
                 .sum(),
             share: order.recent_use().share_of(account),
-            weight: order.limits.quotas.weight(account),
+            weight: order.quota_usage.quotas.weight(account),
             holding: view.holding_chunks(),
             backfilled: view.backfilled.div_ceil(view.shape.width()),
             kept_worker: None,
-            room_in_ms: None,
+            capacity_in_ms: None,
             paused_workers: paused.take(PAUSED_MAX).collect(),
             unreadable_on: unreadable_on.take(PAUSED_MAX).collect(),
             refused_by: refused_by.take(PAUSED_MAX).collect(),
@@ -134,7 +134,7 @@ impl LoadBalancer {
                 .filter(|time| self.stays_first(place, *time));
 
             explanation.kept_worker = kept.map(|worker| worker.full_name());
-            explanation.room_in_ms = time.map(|time| time.as_millis() as u64);
+            explanation.capacity_in_ms = time.map(|time| time.as_millis() as u64);
         }
         explanation
     }
@@ -218,12 +218,12 @@ impl LoadBalancer {
             return Obstacle::NoWorker { why };
         }
 
-        if let Some(why) = demand.lack_of_workers(fitting.len()) {
+        if let Some(why) = demand.missing_workers(fitting.len()) {
             return Obstacle::NoWorker { why };
         }
 
         self.exceeded_quota(view, &fitting)
-            .unwrap_or_else(|| self.lack_of_room(view, &fitting))
+            .unwrap_or_else(|| self.missing_capacity(view, &fitting))
     }
 
     /// The workers that are most likely to run the job next.
@@ -236,7 +236,7 @@ impl LoadBalancer {
         } else {
             usize::MAX
         };
-        let kinds = self.indexes.rooms.serving(view.owner.account);
+        let kinds = self.indexes.capacity_index.serving(view.owner.account);
         kinds
             .flat_map(|(_, workers)| workers.most_promising(looks))
             .chain(self.soonest_workers(view.id))
@@ -244,14 +244,14 @@ impl LoadBalancer {
     }
 
     fn exceeded_quota(&self, view: &JobView, fitting: &[&WorkerView]) -> Option<Obstacle> {
-        let limits = &self.indexes.order.limits;
+        let quota_usage = &self.indexes.order.quota_usage;
         let kinds = fitting.iter().map(|worker| &*worker.kind);
         let cheapest = kinds.min_by_key(|kind| view.shape.billed_cpus_on(kind));
 
         self.quota_needs(view, cheapest)
             .into_iter()
             .find_map(|need| {
-                let kept = limits
+                let kept = quota_usage
                     .kept_from(&need.quota, &view.shape, view.time_limit(), self.now)
                     .take_while(|kept| kept.job != view.id)
                     .fold(0_u64, |sum, kept| sum.saturating_add(kept.amount));
@@ -260,7 +260,7 @@ impl LoadBalancer {
                 }
 
                 Some(match need.quota {
-                    Quota::Limit(_, kind) => Obstacle::Limit {
+                    Quota::Account(_, kind) => Obstacle::Quota {
                         kind,
                         held: need.held,
                         limit: need.size,
@@ -277,9 +277,9 @@ impl LoadBalancer {
             })
     }
 
-    fn lack_of_room(&self, view: &JobView, fitting: &[&WorkerView]) -> Obstacle {
+    fn missing_capacity(&self, view: &JobView, fitting: &[&WorkerView]) -> Obstacle {
         let mut shortages = BTreeMap::<ResourceName, u64>::new();
-        let mut despite_room = None;
+        let mut despite_free_capacity = None;
         for worker in fitting {
             let vacancy = self.vacancy(worker.node);
             let vacancy = vacancy.as_ref();
@@ -287,39 +287,39 @@ impl LoadBalancer {
                 return Obstacle::None;
             }
 
-            let room = worker
+            let capacity = worker
                 .load
-                .room_for(view.is_service)
+                .capacity_for(view.is_service)
                 .for_chunk(view.is_preemptible());
             let need = view.need_on(&worker.kind);
             let opening = vacancy
                 .and_then(|vacancy| vacancy.opening_for(&view.shape))
                 .filter(|_| self.indexes.reservations.job_of(worker.node) != Some(view.id));
-            if room.count_of(&need) == 0 {
+            if capacity.count_of(&need) == 0 {
                 // Otherwise the free GPUs are fractions, the free memory is in use, or all slots
                 // are taken.
                 let hidden = match need.resources.gpus_milli {
                     1.. => ResourceName::Gpus,
-                    0 if need.is_memory_reserved && room.slots > 0 => ResourceName::Memory,
+                    0 if need.is_memory_reserved && capacity.slots > 0 => ResourceName::Memory,
                     0 => ResourceName::Cpus,
                 };
-                let name = room
+                let name = capacity
                     .free
                     .shortages(&need.resources)
                     .into_iter()
                     .next()
                     .unwrap_or(hidden);
                 *shortages.entry(name).or_default() += 1;
-            } else if vacancy.is_some_and(|vacancy| vacancy.count_by_room(view) == 0) {
-                despite_room.get_or_insert(Obstacle::KeptForGpus {
+            } else if vacancy.is_some_and(|vacancy| vacancy.count_by_capacity(view) == 0) {
+                despite_free_capacity.get_or_insert(Obstacle::KeptForGpus {
                     worker: worker.full_name(),
                 });
             } else if self.slowing(worker, view).is_some() {
-                despite_room.get_or_insert(Obstacle::Paused);
+                despite_free_capacity.get_or_insert(Obstacle::Paused);
             } else if opening.is_some() || !self.log.admits(worker.node, &view.shape) {
                 let limit = opening
                     .and_then(|it| backfill::time_limit_max(it.at, view.shape.grace, self.now));
-                despite_room = Some(Obstacle::Kept {
+                despite_free_capacity = Some(Obstacle::Kept {
                     worker: worker.full_name(),
                     time_limit_ms: limit.map(|limit| limit.as_millis() as u64),
                 });
@@ -330,7 +330,7 @@ impl LoadBalancer {
         let scarce = scarcest.map(|(name, _)| Obstacle::Scarce {
             resource: name.to_string(),
         });
-        despite_room.or(scarce).unwrap_or_default()
+        despite_free_capacity.or(scarce).unwrap_or_default()
     }
 }
 

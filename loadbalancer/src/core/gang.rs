@@ -38,8 +38,8 @@ impl LoadBalancer {
         }
 
         let width = view.shape.width() as usize;
-        let kinds = self.indexes.rooms.serving(view.owner.account);
-        let mut others = self.with_room(&view.shape, kinds).flatten();
+        let kinds = self.indexes.capacity_index.serving(view.owner.account);
+        let mut others = self.with_capacity(&view.shape, kinds).flatten();
         let mut nodes = vec![first];
         while nodes.len() < width {
             let node = others.next()?;
@@ -52,7 +52,7 @@ impl LoadBalancer {
     }
 
     /// False if one more gang member would give the worker more than `PEERS_MAX` peers.
-    pub(super) fn has_room_for_peers(&self, worker: &WorkerView, view: &JobView) -> bool {
+    pub(super) fn has_capacity_for_peers(&self, worker: &WorkerView, view: &JobView) -> bool {
         let mut peers = view.shape.width();
         for (job, chunks) in self.gang_chunks(worker) {
             peers += self.log.jobs[&job].shape.width() * u64::from(chunks.count);
@@ -103,7 +103,7 @@ impl LoadBalancer {
 
         let width = view.shape.width() as usize;
         let (_, last) = judged.get(width - 1)?;
-        let is_most = self.indexes.rooms.len() < 2 * (reservations.len() + width);
+        let is_most = self.indexes.capacity_index.len() < 2 * (reservations.len() + width);
         if last.at.is_none() && is_most && 1 < width {
             judged.retain(|(worker, opening)| {
                 opening.at.is_some() || self.fits_beside_old_runs(worker, view)

@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use wire::{Instant, JobId, NodeId};
 
+use super::capacity_index::{CapacityIndex, CapacityKey, ListedCapacity};
 use super::load::{JobLoad, WorkerLoad, freeings};
 use super::log_view::JobView;
 use super::order::{JobRank, Order, Tier, Turn, WaitingJob};
 use super::reservation::KeptWorkers;
-use super::rooms::{ListedRoom, RoomKey, Rooms};
 use super::window::Verdict;
 use super::worker_view::{Silence, UNANSWERED_MAX};
 use super::{LoadBalancer, Timer};
@@ -22,7 +22,7 @@ use super::{LoadBalancer, Timer};
 #[derive(Debug, Default)]
 pub struct Indexes {
     pub order: Order,
-    pub rooms: Rooms,
+    pub capacity_index: CapacityIndex,
     pub reservations: KeptWorkers,
     /// Workers whose free resources may fit a waiting chunk.
     pub fresh_workers: BTreeSet<NodeId>,
@@ -130,14 +130,14 @@ impl LoadBalancer {
             .values()
             .map(|job| job.holding as usize)
             .sum();
-        let room = worker.load.room_for(false);
-        let listed = is_usable.then(|| ListedRoom {
+        let capacity = worker.load.capacity_for(false);
+        let listed = is_usable.then(|| ListedCapacity {
             kind: worker.kind.clone(),
-            key: RoomKey::new(&room.idle.free, node),
-            key_if_preempted: room
+            key: CapacityKey::new(&capacity.idle.free, node),
+            key_if_preempted: capacity
                 .if_preempted
                 .as_ref()
-                .map(|it| RoomKey::new(&it.free, node)),
+                .map(|it| CapacityKey::new(&it.free, node)),
             drained_at: worker
                 .freeings
                 .last()
@@ -146,11 +146,11 @@ impl LoadBalancer {
         });
         let has_come_or_gone = worker.listed.is_some() != is_usable;
         if worker.listed != listed {
-            if let Some(room) = &worker.listed {
-                self.indexes.rooms.remove(room);
+            if let Some(capacity) = &worker.listed {
+                self.indexes.capacity_index.remove(capacity);
             }
-            if let Some(room) = &listed {
-                self.indexes.rooms.insert(room);
+            if let Some(capacity) = &listed {
+                self.indexes.capacity_index.insert(capacity);
             }
             worker.listed = listed;
         }
@@ -273,9 +273,10 @@ impl LoadBalancer {
         // epoch: to assign them, another load balancer would have had to read the log past the
         // entry that made us primary. The silent worker's chunks may use up quotas and pools,
         // though.
-        let limits = &self.indexes.order.limits;
-        let is_bounded =
-            || limits.quotas.is_limited(view.owner.account) || limits.uses_pool(&view.shape);
+        let quota_usage = &self.indexes.order.quota_usage;
+        let is_bounded = || {
+            quota_usage.quotas.is_limited(view.owner.account) || quota_usage.uses_pool(&view.shape)
+        };
         self.unknown.is_empty() || Some(view.accepted_in_epoch) == self.epoch() && !is_bounded()
     }
 
@@ -298,15 +299,15 @@ impl LoadBalancer {
                 let credit = worker.credit.as_ref().expect("a listed worker has credit");
                 let load = worker.compute_load(credit, &self.log);
                 assert_eq!(
-                    worker.load.room_for(false),
-                    load.room_for(false),
+                    worker.load.capacity_for(false),
+                    load.capacity_for(false),
                     "the load of {node} is outdated"
                 );
             }
         }
 
         assert_eq!(
-            self.indexes.rooms.len(),
+            self.indexes.capacity_index.len(),
             self.workers
                 .values()
                 .filter(|worker| worker.listed.is_some())

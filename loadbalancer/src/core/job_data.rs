@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use wire::job::{CHUNK_FILES_PATH, JobSpec, TABLE_PATH};
 use wire::limit::MIB;
-use wire::view::ROWS_LAYER_PATH;
+use wire::workspace::ROWS_LAYER_PATH;
 use wire::{ArraySpec, ChunkRange, FileId, JobId, NodeId, Record};
 
 use super::data_table::{DataKey, Numbering};

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use wire::credit::{ChunkNeed, Credit, SLOTS_MAX, WorkerRoom};
+use wire::credit::{ChunkNeed, Credit, SLOTS_MAX, WorkerCapacity};
 use wire::job::WorkerKind;
 use wire::quota::Quotas;
 use wire::resources::WHOLE;
@@ -13,10 +13,10 @@ use wire::{AccountId, ChunkRange, Instant, JobId, Resources};
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct WorkerLoad {
-    pub room: LoadRoom,
+    pub capacity: LoadCapacity,
     /// The free resources after subtracting the reserved containers that are not running. `None` if
     /// there are no such containers.
-    pub room_beside_services: Option<LoadRoom>,
+    pub capacity_beside_services: Option<LoadCapacity>,
     /// Number of further chunks that may be sent.
     pub chunks: u64,
     pub jobs: BTreeMap<JobId, JobLoad>,
@@ -24,11 +24,11 @@ pub struct WorkerLoad {
 
 /// The free resources of a worker, both now and if its preemptible chunks were stopped.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct LoadRoom {
-    pub idle: WorkerRoom,
+pub struct LoadCapacity {
+    pub idle: WorkerCapacity,
     /// The free resources if the worker's preemptible chunks were stopped; `None` if it has no
     /// preemptible chunks.
-    pub if_preempted: Option<WorkerRoom>,
+    pub if_preempted: Option<WorkerCapacity>,
 }
 
 /// The chunks of one job on one worker. See `JobCredit`.
@@ -77,9 +77,9 @@ pub struct Freeing {
     pub is_preemptible: bool,
 }
 
-impl LoadRoom {
+impl LoadCapacity {
     /// The resources that are available to a chunk.
-    pub fn for_chunk(&self, is_preemptible: bool) -> &WorkerRoom {
+    pub fn for_chunk(&self, is_preemptible: bool) -> &WorkerCapacity {
         let larger = self.if_preempted.as_ref().filter(|_| !is_preemptible);
         larger.unwrap_or(&self.idle)
     }
@@ -87,8 +87,8 @@ impl LoadRoom {
     pub fn take(&mut self, need: &ChunkNeed, count: u32) {
         if need.is_preemptible {
             self.if_preempted.get_or_insert_with(|| self.idle.clone());
-        } else if let Some(room) = &mut self.if_preempted {
-            room.take(need, count);
+        } else if let Some(capacity) = &mut self.if_preempted {
+            capacity.take(need, count);
         }
         self.idle.take(need, count);
     }
@@ -122,7 +122,7 @@ impl WorkerLoad {
         of_job.holding = of_job.holding.saturating_add(holding);
         of_job.prefetched += u64::from(range.count - holding);
         of_job.held.add(&need.resources, holding.into());
-        self.room.take(need, holding);
+        self.capacity.take(need, holding);
         self.chunks = self.chunks.saturating_sub(range.count.into());
     }
 
@@ -143,11 +143,11 @@ impl WorkerLoad {
     }
 
     /// The free resources for a reserved container or for an ordinary chunk.
-    pub fn room_for(&self, is_service: bool) -> &LoadRoom {
-        self.room_beside_services
+    pub fn capacity_for(&self, is_service: bool) -> &LoadCapacity {
+        self.capacity_beside_services
             .as_ref()
             .filter(|_| !is_service)
-            .unwrap_or(&self.room)
+            .unwrap_or(&self.capacity)
     }
 
     pub fn holding(&self, job: JobId) -> u32 {
@@ -203,7 +203,7 @@ pub fn freeings<'a>(
 
     let is_used = |free_milli: u64| free_milli < WHOLE;
     let used = load
-        .room
+        .capacity
         .for_chunk(false)
         .devices
         .iter()

@@ -19,8 +19,8 @@ use wire::{
 
 use super::holders::ChunkHolders;
 use super::job_data::JobData;
-use super::limits::Claimant;
 use super::order::{Turn, WaitingJob};
+use super::quota_usage::Claimant;
 use super::window::Verdict;
 
 /// Maximum number of ranges that are examined to find chunks that have not failed on a worker.
@@ -301,7 +301,7 @@ impl JobView {
         self.shape.requirements.gpus_milli == 0
             && !self.is_preemptible()
             && !self.is_service
-            && !self.shape.is_checkup()
+            && !self.shape.is_self_test()
     }
 
     /// True if a chunk fits on a worker of this kind alongside the resources that are set aside for

@@ -1,8 +1,8 @@
 //! Registers workers, requests their inventories, and detects lost ones.
 //!
 //! If a worker has been silent for the grace period, the primary asks the leader to record it as
-//! lost. The leader refuses if it has recently received a message from that worker, and waits longer
-//! for old and for leased runs. A chunk is released only when the log records its loss.
+//! lost. The leader refuses if it has recently received a message from that worker, and waits
+//! longer for old and for leased runs. A chunk is released only when the log records its loss.
 //!
 //! Each worker has one time at which it is checked next, so nothing here visits all workers.
 

@@ -14,6 +14,7 @@
 )]
 
 mod backfill;
+mod capacity_index;
 mod data_table;
 mod dispatch;
 mod epoch;
@@ -24,7 +25,6 @@ mod holders;
 mod indexes;
 mod invariant;
 mod job_data;
-mod limits;
 mod load;
 mod log_event;
 mod log_view;
@@ -34,10 +34,10 @@ mod order;
 mod placement;
 mod preemption;
 mod prefetch;
+mod quota_usage;
 mod report;
 mod reservation;
 mod review;
-mod rooms;
 mod search;
 mod sending;
 mod snapshot;
@@ -339,11 +339,11 @@ impl LoadBalancer {
     /// True if part of a quota or pool that the job needs is reserved for another job. For the
     /// simulator.
     pub fn is_behind_kept_quota(&self, job: JobId) -> bool {
-        let limits = &self.indexes.order.limits;
+        let quota_usage = &self.indexes.order.quota_usage;
         self.log.jobs.get(&job).is_some_and(|view| {
-            limits.needs(view.claimant(None)).any(|need| {
+            quota_usage.needs(view.claimant(None)).any(|need| {
                 let mut kept =
-                    limits.kept_from(&need.quota, &view.shape, view.time_limit(), self.now);
+                    quota_usage.kept_from(&need.quota, &view.shape, view.time_limit(), self.now);
                 kept.any(|kept| kept.job != job)
             })
         })

@@ -16,13 +16,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use wire::job::JobShape;
-use wire::quota::{LimitKind, Quotas};
+use wire::quota::{QuotaKind, Quotas};
 use wire::recent_use::{RecentUse, use_of};
 use wire::resources::WHOLE;
 use wire::{AccountId, Duration, Instant, JobId};
 
-use super::limits::{Claimant, Limits, Quota};
 use super::load::JobLoad;
+use super::quota_usage::{Claimant, Quota, QuotaUsage};
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Tier {
@@ -140,7 +140,7 @@ pub struct ShapeView {
 
 #[derive(Debug, Default)]
 pub struct Order {
-    pub limits: Limits,
+    pub quota_usage: QuotaUsage,
     recent: RecentUse,
     accounts: BTreeMap<AccountId, AccountView>,
     line: BTreeSet<AccountRank>,
@@ -185,7 +185,7 @@ impl Order {
     }
 
     pub fn set_quotas(&mut self, quotas: Quotas) {
-        self.limits.quotas = quotas;
+        self.quota_usage.quotas = quotas;
         for account in self.accounts.keys().copied().collect::<Vec<_>>() {
             self.list_queues(account);
             self.rank_account(account);
@@ -266,8 +266,8 @@ impl Order {
         after: &JobLoad,
         now: Instant,
     ) {
-        self.limits.remove(before);
-        self.limits.add(after);
+        self.quota_usage.remove(before);
+        self.quota_usage.add(after);
         if before.held == after.held
             && before.worth == after.worth
             && before.billed_cpus == after.billed_cpus
@@ -277,7 +277,7 @@ impl Order {
 
         let view = self.count_use(account, now);
         view.held = view.held - before.worth + after.worth;
-        if self.limits.quotas.is_limited(account) {
+        if self.quota_usage.quotas.is_limited(account) {
             self.list_queues(account);
             if after.billed_cpus < before.billed_cpus {
                 self.freshen_account(account);
@@ -316,9 +316,9 @@ impl Order {
 
     /// Ends all reservations in quotas and pools.
     pub fn release_quotas(&mut self) {
-        for quota in self.limits.release() {
+        for quota in self.quota_usage.release() {
             match quota {
-                Quota::Limit(account, _) => self.freshen_account(account),
+                Quota::Account(account, _) => self.freshen_account(account),
                 Quota::Pool(name) => self.freshen_pool(&name),
             }
         }
@@ -355,7 +355,7 @@ impl Order {
 
     /// False if the account's quotas allow no further chunk of this shape on any worker.
     fn is_open(&self, account: AccountId, shape: &JobShape) -> bool {
-        let mut needs = self.limits.needs(Claimant {
+        let mut needs = self.quota_usage.needs(Claimant {
             account,
             shape,
             kind: None,
@@ -501,7 +501,7 @@ impl Order {
     }
 
     fn weighted(&self, account: AccountId, used: u64) -> u128 {
-        u128::from(used) * u128::from(WHOLE) / u128::from(self.limits.quotas.weight(account))
+        u128::from(used) * u128::from(WHOLE) / u128::from(self.quota_usage.quotas.weight(account))
     }
 
     /// The place that a job had before its account made reservations.
@@ -576,7 +576,8 @@ impl Order {
         );
         for (account, view) in &self.accounts {
             assert_eq!(
-                self.limits.held(&Quota::Limit(*account, LimitKind::Cpus)),
+                self.quota_usage
+                    .held(&Quota::Account(*account, QuotaKind::Cpus)),
                 cpus.get(account).copied().unwrap_or(0),
                 "{account} holds other CPUs"
             );

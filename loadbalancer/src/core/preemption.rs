@@ -8,7 +8,7 @@ use wire::credit::PreemptibleRun;
 use wire::{Instant, JobId, NodeId, RequeueChunk};
 
 use super::LoadBalancer;
-use super::limits::{Quota, QuotaNeed};
+use super::quota_usage::{Quota, QuotaNeed};
 use super::worker_view::WorkerView;
 
 #[derive(Clone, Copy)]
@@ -46,12 +46,12 @@ impl LoadBalancer {
 
         let victims: Option<Vec<_>> = needs.iter().map(|need| self.victims_for(need)).collect();
         let Some(victims) = victims else { return };
-        let mut with_room = self.workers_for(view).filter(|worker| {
+        let mut with_capacity = self.workers_for(view).filter(|worker| {
             self.vacancy(worker.node)
                 .is_some_and(|vacancy| self.count_on(&vacancy, view) > 0)
         });
-        let has_workers = with_room.nth(view.shape.width() as usize - 1).is_some();
-        drop(with_room);
+        let has_workers = with_capacity.nth(view.shape.width() as usize - 1).is_some();
+        drop(with_capacity);
         if !has_workers {
             return;
         }
@@ -72,18 +72,18 @@ impl LoadBalancer {
     /// The runs to stop in order to free enough of a quota. `None` if stopping all preemptible runs
     /// would not be enough.
     fn victims_for(&self, need: &QuotaNeed) -> Option<Vec<Victim>> {
-        let mut lack = self.indexes.order.limits.lack(need);
+        let mut shortfall = self.indexes.order.quota_usage.shortfall(need);
         let mut holders = match &need.quota {
-            Quota::Pool(name) if lack > 0 => self.preemptible_holders(name),
-            Quota::Pool(_) | Quota::Limit(..) => Vec::new(),
+            Quota::Pool(name) if shortfall > 0 => self.preemptible_holders(name),
+            Quota::Pool(_) | Quota::Account(..) => Vec::new(),
         };
         holders.sort_by_key(|it| Reverse((it.run.is_ending, it.run.started_at)));
 
         let mut victims = Vec::new();
         let mut holders = holders.into_iter();
-        while lack > 0 {
+        while shortfall > 0 {
             let victim = holders.next()?;
-            lack = lack.saturating_sub(victim.amount);
+            shortfall = shortfall.saturating_sub(victim.amount);
             victims.push(victim);
         }
         Some(victims)

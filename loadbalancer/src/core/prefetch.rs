@@ -5,7 +5,7 @@
 //! free, so this stops as soon as a job that is served earlier could use the worker. Chunks that
 //! are still queued after a second are taken back.
 
-use wire::credit::{JobCredit, WorkerRoom};
+use wire::credit::{JobCredit, WorkerCapacity};
 use wire::{ChunkRange, Duration, Instant, JobId, NodeId};
 
 use super::LoadBalancer;
@@ -76,14 +76,16 @@ impl LoadBalancer {
         let missing = window.saturating_sub(load.prefetched);
         let order = &self.indexes.order;
         // A job that waits for a pool is not among the rivals below.
-        if missing == 0 || missing < window / REFILL_DIVISOR || order.limits.uses_pool(&view.shape)
+        if missing == 0
+            || missing < window / REFILL_DIVISOR
+            || order.quota_usage.uses_pool(&view.shape)
         {
             return None;
         }
 
         let account = view.owner.account;
-        let is_limited = order.limits.quotas.is_limited(account);
-        let mut needs = order.limits.needs(view.claimant(None));
+        let is_limited = order.quota_usage.quotas.is_limited(account);
+        let mut needs = order.quota_usage.needs(view.claimant(None));
         let mut earlier = order.firsts(account).take_while(|first| **first < rank);
         // An account can exceed a quota after the quota was lowered.
         if needs.any(|need| need.size < need.held)
@@ -95,7 +97,7 @@ impl LoadBalancer {
 
         let empty = Vacancy {
             worker,
-            assumed_room: Some(WorkerRoom::unused(&worker.kind.total, 1)),
+            assumed_capacity: Some(WorkerCapacity::unused(&worker.kind.total, 1)),
             opening: None,
         };
         let own = order.place(account, rank).account;

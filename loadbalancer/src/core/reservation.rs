@@ -21,9 +21,9 @@ use wire::resources::WHOLE;
 use wire::{AccountId, Duration, Instant, JobId, NodeId, Resources};
 
 use super::LoadBalancer;
-use super::limits::{KeptAmount, QuotaNeed};
 use super::log_view::{JobView, Shortlist};
 use super::order::{PlaceInLine, Tier};
+use super::quota_usage::{KeptAmount, QuotaNeed};
 use super::worker_view::WorkerView;
 
 /// Maximum number of reserved workers. Also limits the jobs per dispatch for which no worker can be
@@ -72,7 +72,7 @@ pub(super) struct Opening {
     pub at: Option<Instant>,
     /// The dominant share of the worker that is missing now, or if `at` is unknown, after all known
     /// ends.
-    lack: u64,
+    shortfall: u64,
     /// The resources that are left over at the time of the opening.
     spare: Resources,
     pub is_preemptible: bool,
@@ -122,7 +122,7 @@ impl Opening {
 
     /// Returns the sort key. The soonest opening has the smallest key.
     pub fn key(&self) -> (Instant, u64) {
-        (self.at.unwrap_or(Instant(u64::MAX)), self.lack)
+        (self.at.unwrap_or(Instant(u64::MAX)), self.shortfall)
     }
 }
 
@@ -141,7 +141,7 @@ fn in_whole_gpus(need: &ChunkNeed) -> Resources {
 
 impl LoadBalancer {
     pub(super) fn has_reservations(&self) -> bool {
-        !self.indexes.reservations.kept.is_empty() || self.indexes.order.limits.keeps_any()
+        !self.indexes.reservations.kept.is_empty() || self.indexes.order.quota_usage.keeps_any()
     }
 
     /// Ends all reservations. Their workers become fresh, because other chunks may now use their
@@ -217,7 +217,7 @@ impl LoadBalancer {
 
     /// The amounts of quotas and pools that a chunk of the job needs on a worker of this kind.
     pub(super) fn quota_needs(&self, view: &JobView, kind: Option<&WorkerKind>) -> Vec<QuotaNeed> {
-        let needs = self.indexes.order.limits.needs(view.claimant(kind));
+        let needs = self.indexes.order.quota_usage.needs(view.claimant(kind));
         needs.filter(|_| !view.is_service).collect()
     }
 
@@ -247,17 +247,20 @@ impl LoadBalancer {
             return true;
         };
 
-        let limits = &self.indexes.order.limits;
+        let quota_usage = &self.indexes.order.quota_usage;
         let needs = self.quota_needs(view, Some(kind));
-        let Some(position) = needs.iter().position(|need| limits.lack(need) > 0) else {
+        let Some(position) = needs
+            .iter()
+            .position(|need| quota_usage.shortfall(need) > 0)
+        else {
             return false;
         };
         let lacking = &needs[position];
-        if lacking.free() < limits.kept(&lacking.quota) {
+        if lacking.free() < quota_usage.kept(&lacking.quota) {
             return true;
         }
 
-        let freed_at = limits.freed_at(&lacking.quota, limits.lack(lacking));
+        let freed_at = quota_usage.freed_at(&lacking.quota, quota_usage.shortfall(lacking));
         self.preempt_for_pools(job, &needs);
         self.keep_quotas(job, &needs[..position], Some(self.now));
         self.keep_quotas(job, &needs[position..=position], freed_at);
@@ -274,7 +277,10 @@ impl LoadBalancer {
                 needed_at,
                 is_preemptible: self.log.jobs[&job].is_preemptible(),
             };
-            self.indexes.order.limits.keep(need.quota.clone(), kept);
+            self.indexes
+                .order
+                .quota_usage
+                .keep(need.quota.clone(), kept);
         }
     }
 
@@ -377,7 +383,12 @@ impl LoadBalancer {
         if view.is_service {
             return wanted;
         }
-        wanted.min(self.indexes.order.limits.count_free(view.claimant(None)))
+        wanted.min(
+            self.indexes
+                .order
+                .quota_usage
+                .count_free(view.claimant(None)),
+        )
     }
 
     /// Records a reservation, which counts as held by the account.
@@ -401,7 +412,7 @@ impl LoadBalancer {
         let view = &self.log.jobs[&job];
         let mut nodes = view.shortlist.nodes.clone();
         let demand = self.demand(view);
-        let kinds = self.indexes.rooms.serving(view.owner.account);
+        let kinds = self.indexes.capacity_index.serving(view.owner.account);
         let kinds: Vec<_> = kinds
             .filter(|(kind, _)| view.may_reserve(kind) && demand.misfits_of(kind).next().is_none())
             .collect();
@@ -462,26 +473,26 @@ impl LoadBalancer {
             || self
                 .indexes
                 .order
-                .limits
+                .quota_usage
                 .count_free(view.claimant(Some(&worker.kind)))
                 > 0;
         if !total.covers(&need) || !is_within_limits {
             return None;
         }
 
-        let room = worker
+        let capacity = worker
             .load
-            .room_for(view.is_service)
+            .capacity_for(view.is_service)
             .for_chunk(chunk.is_preemptible);
-        let mut free = room.free.clone();
-        free.gpus_milli = room
+        let mut free = capacity.free.clone();
+        free.gpus_milli = capacity
             .devices
             .iter()
             .filter(|device| device.free_milli >= WHOLE)
             .count() as u64
             * WHOLE;
         if chunk.is_memory_reserved {
-            free.memory = free.memory.saturating_sub(room.memory_in_use);
+            free.memory = free.memory.saturating_sub(capacity.memory_in_use);
         }
 
         let mut later = free.clone();
@@ -514,7 +525,7 @@ impl LoadBalancer {
         spare.subtract(&need, 1);
         Some(Opening {
             at: self.indexes.reservations.gang_time(view.id).unwrap_or(at),
-            lack: missing.dominant_share(&worker.kind.total),
+            shortfall: missing.dominant_share(&worker.kind.total),
             spare,
             is_preemptible: chunk.is_preemptible,
         })

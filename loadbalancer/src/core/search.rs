@@ -5,16 +5,16 @@ use std::cmp::Reverse;
 use std::ops::Bound;
 use std::rc::Rc;
 
-use wire::credit::WorkerRoom;
+use wire::credit::WorkerCapacity;
 use wire::job::{JobDemand, JobShape, WorkerKind};
 use wire::{AccountId, Duration, Instant, JobId, NodeId};
 
+use super::capacity_index::{CapacityKey, KindView};
 use super::job_data::NEGLIGIBLE_BYTES;
-use super::limits::Claimant;
 use super::log_view::JobView;
 use super::order::{JobRank, PlaceInLine, ShapeView, Tier};
+use super::quota_usage::Claimant;
 use super::reservation::Opening;
-use super::rooms::{KindView, RoomKey};
 use super::worker_view::WorkerView;
 use super::{LoadBalancer, backfill};
 
@@ -29,7 +29,7 @@ const WORKER_LOOKS_MAX: usize = 16;
 pub(super) struct Vacancy<'a> {
     pub worker: &'a WorkerView,
     /// If set, these resources are used instead of the worker's actual free resources.
-    pub assumed_room: Option<WorkerRoom>,
+    pub assumed_capacity: Option<WorkerCapacity>,
     /// Set if the worker is reserved for a waiting chunk.
     pub opening: Option<Opening>,
 }
@@ -63,7 +63,7 @@ struct Drawbacks {
 struct Preference {
     drawbacks: Drawbacks,
     missing_bytes: u64,
-    room: RoomKey,
+    capacity: CapacityKey,
 }
 
 /// Picks the best worker. Compares drawbacks first, then the bytes to fetch (ignoring negligible
@@ -76,18 +76,18 @@ fn best_of(found: &[Preference]) -> Option<&Preference> {
     let is_close = |it: &&Preference| {
         it.drawbacks == drawbacks && it.missing_bytes - least <= NEGLIGIBLE_BYTES
     };
-    found.iter().filter(is_close).min_by_key(|it| it.room)
+    found.iter().filter(is_close).min_by_key(|it| it.capacity)
 }
 
 impl Vacancy<'_> {
-    fn room(&self, is_service: bool, is_preemptible: bool) -> &WorkerRoom {
+    fn capacity(&self, is_service: bool, is_preemptible: bool) -> &WorkerCapacity {
         let real = || {
             self.worker
                 .load
-                .room_for(is_service)
+                .capacity_for(is_service)
                 .for_chunk(is_preemptible)
         };
-        self.assumed_room.as_ref().unwrap_or_else(real)
+        self.assumed_capacity.as_ref().unwrap_or_else(real)
     }
 
     /// Returns the reservation that restricts chunks of this shape. Reservations of preemptible
@@ -97,29 +97,31 @@ impl Vacancy<'_> {
         opening.filter(|it| it.is_preemptible == shape.requirements.is_preemptible)
     }
 
-    /// Number of chunks that fit into `room`, after setting resources aside for its free GPUs.
-    fn count_in(&self, room: &WorkerRoom, shape: &JobShape, account: AccountId) -> u64 {
+    /// Number of chunks that fit into `capacity`, after setting resources aside for its free GPUs.
+    fn count_in(&self, capacity: &WorkerCapacity, shape: &JobShape, account: AccountId) -> u64 {
         let need = shape.need_on(&self.worker.kind, account);
-        let count = room.count_of(&need);
-        if count == 0 || !shape.spares_gpus || room.free.gpus_milli == 0 {
+        let count = capacity.count_of(&need);
+        if count == 0 || !shape.spares_gpus || capacity.free.gpus_milli == 0 {
             return count;
         }
 
-        let mut rest = room.clone();
-        rest.free
-            .subtract(&self.worker.kind.kept_from(shape, room.free.gpus_milli), 1);
+        let mut rest = capacity.clone();
+        rest.free.subtract(
+            &self.worker.kind.kept_from(shape, capacity.free.gpus_milli),
+            1,
+        );
         rest.count_of(&need)
     }
 
     /// Number of the job's chunks that fit, if necessary by preempting others.
-    pub fn count_by_room(&self, view: &JobView) -> u64 {
-        let room = self.room(view.is_service, view.is_preemptible());
-        self.count_in(room, &view.shape, view.owner.account)
+    pub fn count_by_capacity(&self, view: &JobView) -> u64 {
+        let capacity = self.capacity(view.is_service, view.is_preemptible());
+        self.count_in(capacity, &view.shape, view.owner.account)
     }
 
     /// Number of the job's chunks that fit without preempting any.
     pub fn count_idle(&self, view: &JobView) -> u64 {
-        self.room(view.is_service, true)
+        self.capacity(view.is_service, true)
             .count_of(&view.need_on(&self.worker.kind))
     }
 }
@@ -140,7 +142,7 @@ impl LoadBalancer {
             .and_then(|job| self.log.jobs.get(&job));
         Some(Vacancy {
             worker,
-            assumed_room: None,
+            assumed_capacity: None,
             opening: kept_for.and_then(|view| self.opening(worker, view)),
         })
     }
@@ -185,7 +187,11 @@ impl LoadBalancer {
         is_selected: impl Fn(&WorkerKind) -> bool + Copy,
     ) -> impl Iterator<Item = &'a WorkerView> {
         let fits = move |kind: &WorkerKind| {
-            let mut needs = self.indexes.order.limits.needs(view.claimant(Some(kind)));
+            let mut needs = self
+                .indexes
+                .order
+                .quota_usage
+                .needs(view.claimant(Some(kind)));
             is_selected(kind)
                 && self.demand(view).misfits_of(kind).next().is_none()
                 && (view.is_service || needs.all(|need| need.each <= need.size))
@@ -197,7 +203,7 @@ impl LoadBalancer {
             .filter(move |worker| worker.listed.is_some() && fits(&worker.kind));
         let of_kinds = self
             .indexes
-            .rooms
+            .capacity_index
             .serving(view.owner.account)
             .take_while(|_| view.shape.placement.is_none())
             .filter(move |(kind, _)| fits(kind))
@@ -213,8 +219,9 @@ impl LoadBalancer {
     /// that many.
     pub(super) fn count_for(&self, vacancy: &Vacancy<'_>, view: &JobView) -> u64 {
         let count = self.count_of_runs(vacancy, view);
-        // With `assumed_room`, the caller only wants to know whether the job could use this worker.
-        if count == 0 || !view.shape.has_members() || vacancy.assumed_room.is_some() {
+        // With `assumed_capacity`, the caller only wants to know whether the job could use this
+        // worker.
+        if count == 0 || !view.shape.has_members() || vacancy.assumed_capacity.is_some() {
             return count;
         }
         self.gang_with(vacancy.worker.node, view).is_some().into()
@@ -232,15 +239,15 @@ impl LoadBalancer {
     pub(super) fn count_on(&self, vacancy: &Vacancy<'_>, view: &JobView) -> u64 {
         self.count_step();
         let worker = vacancy.worker;
-        let mut count = vacancy.count_by_room(view);
+        let mut count = vacancy.count_by_capacity(view);
         if count == 0 || !self.may_run(worker, view) {
             return 0;
         }
-        if view.shape.has_members() && !self.has_room_for_peers(worker, view) {
+        if view.shape.has_members() && !self.has_capacity_for_peers(worker, view) {
             return 0;
         }
         // Self-tests do not count towards any share or quota, so many of them could take all slots.
-        if view.shape.is_checkup() && self.has_checkup(worker) {
+        if view.shape.is_self_test() && self.has_self_test(worker) {
             return 0;
         }
 
@@ -266,8 +273,8 @@ impl LoadBalancer {
         if view.is_service {
             return u64::MAX;
         }
-        let limits = &self.indexes.order.limits;
-        limits.count(view.claimant(Some(kind)), time_limit, self.now)
+        let quota_usage = &self.indexes.order.quota_usage;
+        quota_usage.count(view.claimant(Some(kind)), time_limit, self.now)
     }
 
     /// Number of the job's chunks that disturb no reservation, however long they run.
@@ -278,10 +285,10 @@ impl LoadBalancer {
         beside.min(self.count_by_quotas(view, kind, None))
     }
 
-    fn has_checkup(&self, worker: &WorkerView) -> bool {
+    fn has_self_test(&self, worker: &WorkerView) -> bool {
         worker.load.jobs.iter().any(|(job, load)| {
             let view = self.log.jobs.get(job);
-            load.holding > 0 && view.is_some_and(|view| view.shape.is_checkup())
+            load.holding > 0 && view.is_some_and(|view| view.shape.is_self_test())
         })
     }
 
@@ -317,7 +324,7 @@ impl LoadBalancer {
             shape,
             kind: Some(kind),
         };
-        if order.limits.count(chunk, None, self.now) > 0 {
+        if order.quota_usage.count(chunk, None, self.now) > 0 {
             return usize::MAX;
         }
 
@@ -337,7 +344,9 @@ impl LoadBalancer {
     fn allowed_limits(&self, vacancy: &Vacancy<'_>, shape: &JobShape) -> Option<AllowedLimits> {
         self.count_step();
         let worker = vacancy.worker;
-        let free = &vacancy.room(true, shape.requirements.is_preemptible).free;
+        let free = &vacancy
+            .capacity(true, shape.requirements.is_preemptible)
+            .free;
         if free.cpus_milli < shape.cpus_milli || free.gpus_milli < shape.requirements.gpus_milli {
             return None;
         }
@@ -349,7 +358,7 @@ impl LoadBalancer {
         }
 
         let facts = worker.facts(self.now);
-        let mut limits = AllowedLimits {
+        let mut quota_usage = AllowedLimits {
             first: None,
             last: facts.time_left.unwrap_or(Duration::MAX),
         };
@@ -357,16 +366,16 @@ impl LoadBalancer {
             .opening_for(shape)
             .filter(|opening| opening.count_beside(&need) == 0)
         {
-            limits.first = Some(Duration::ZERO);
-            limits.last =
-                limits
+            quota_usage.first = Some(Duration::ZERO);
+            quota_usage.last =
+                quota_usage
                     .last
                     .min(backfill::time_limit_max(opening.at, shape.grace, self.now)?);
         }
 
         let may_run =
             self.demand_of(shape, owner).fits(facts) && self.log.admits(worker.node, shape);
-        (may_run && self.indexes.order.limits.has_pools_for(shape)).then_some(limits)
+        (may_run && self.indexes.order.quota_usage.has_pools_for(shape)).then_some(quota_usage)
     }
 
     /// The first job of a queue that fits.
@@ -375,7 +384,7 @@ impl LoadBalancer {
         vacancy: &Vacancy<'_>,
         account: AccountId,
         shape: &JobShape,
-        limits: AllowedLimits,
+        quota_usage: AllowedLimits,
     ) -> Option<PlaceInLine> {
         let order = &self.indexes.order;
         let is_service = order.queue(account, shape).next()?.tier == Tier::Service;
@@ -386,14 +395,14 @@ impl LoadBalancer {
                 .account
                 .is_none_or(|only| only == account);
         self.count_step();
-        let room = vacancy.room(is_service, shape.requirements.is_preemptible);
-        if !is_served || vacancy.count_in(room, shape, account) == 0 {
+        let capacity = vacancy.capacity(is_service, shape.requirements.is_preemptible);
+        if !is_served || vacancy.count_in(capacity, shape, account) == 0 {
             return None;
         }
 
         let mut looks = self.looks_by_quotas(account, shape, &vacancy.worker.kind);
         let is_failing = vacancy.worker.failing_for(account).is_some();
-        if limits != AllowedLimits::ALL || is_failing || shape.has_members() {
+        if quota_usage != AllowedLimits::ALL || is_failing || shape.has_members() {
             looks = looks.min(QUEUE_LOOKS_MAX);
         }
         order
@@ -421,38 +430,39 @@ impl LoadBalancer {
         jobs: &'a ShapeView,
         skipped: Option<AccountId>,
     ) -> impl Iterator<Item = Option<PlaceInLine>> {
-        let limits = self.allowed_limits(vacancy, shape);
+        let quota_usage = self.allowed_limits(vacancy, shape);
         let only = vacancy
             .worker
             .kind
             .account
             .filter(|_| shape.placement.is_none());
 
-        let of_queues = limits
-            .filter(|limits| *limits == AllowedLimits::ALL)
+        let of_queues = quota_usage
+            .filter(|quota_usage| *quota_usage == AllowedLimits::ALL)
             .into_iter()
-            .flat_map(move |limits| {
+            .flat_map(move |quota_usage| {
                 let bound = only.map_or(Bound::Unbounded, Bound::Included);
                 let accounts = jobs
                     .accounts
                     .range((bound, bound))
                     .filter(move |account| Some(**account) != skipped);
-                accounts.map(move |account| self.first_of_queue(vacancy, *account, shape, limits))
+                accounts
+                    .map(move |account| self.first_of_queue(vacancy, *account, shape, quota_usage))
             });
 
-        let of_shortest = limits
-            .filter(|limits| *limits != AllowedLimits::ALL)
+        let of_shortest = quota_usage
+            .filter(|quota_usage| *quota_usage != AllowedLimits::ALL)
             .into_iter()
-            .flat_map(move |limits| {
+            .flat_map(move |quota_usage| {
                 let first = (
-                    limits.first,
+                    quota_usage.first,
                     JobRank::first_of(Tier::Service),
                     AccountId::First,
                 );
                 let short = jobs
                     .by_limit
                     .range(first..)
-                    .take_while(move |(limit, ..)| *limit <= Some(limits.last));
+                    .take_while(move |(limit, ..)| *limit <= Some(quota_usage.last));
                 let is_wanted = move |account: &AccountId| {
                     Some(*account) != skipped
                         && only.is_none_or(|only| only == *account)
@@ -491,7 +501,7 @@ impl LoadBalancer {
                 })
             });
 
-        let cpus_milli = vacancy.room(true, false).free.cpus_milli;
+        let cpus_milli = vacancy.capacity(true, false).free.cpus_milli;
         let narrow = order
             .shapes
             .iter()
@@ -511,7 +521,7 @@ impl LoadBalancer {
 
     /// The workers of each kind that have enough free resources for this shape, the best fit first.
     /// For a placed job, returns its nodes instead.
-    pub(super) fn with_room<'a>(
+    pub(super) fn with_capacity<'a>(
         &'a self,
         shape: &'a JobShape,
         kinds: impl Iterator<Item = (&'a Rc<WorkerKind>, &'a KindView)>,
@@ -528,7 +538,7 @@ impl LoadBalancer {
                 let demand = self.demand_of(shape, kind.account.unwrap_or_default());
                 demand.misfits_of(kind).next().is_none()
             })
-            .flat_map(|(kind, workers)| workers.with_room(kind, shape))
+            .flat_map(|(kind, workers)| workers.with_capacity(kind, shape))
             .map(|nodes| Box::new(nodes) as Box<dyn Iterator<Item = _>>);
 
         placed.chain(of_kinds)
@@ -542,20 +552,25 @@ impl LoadBalancer {
             .shapes
             .get(shape)
             .filter(|jobs| !jobs.accounts.is_empty())?;
-        if !self.indexes.order.limits.has_pools_for(shape) {
+        if !self.indexes.order.quota_usage.has_pools_for(shape) {
             return None;
         }
 
-        let kinds = self.indexes.rooms.kinds.iter().filter(|(kind, _)| {
-            let bound = kind.account.map_or(Bound::Unbounded, Bound::Included);
-            let mut accounts = jobs.accounts.range((bound, bound));
-            accounts.any(|account| self.looks_by_quotas(*account, shape, kind) > 0)
-        });
+        let kinds = self
+            .indexes
+            .capacity_index
+            .kinds
+            .iter()
+            .filter(|(kind, _)| {
+                let bound = kind.account.map_or(Bound::Unbounded, Bound::Included);
+                let mut accounts = jobs.accounts.range((bound, bound));
+                accounts.any(|account| self.looks_by_quotas(*account, shape, kind) > 0)
+            });
         let has_job = |vacancy: Vacancy<'_>| {
             self.tries_of_shape(&vacancy, shape, jobs, None)
                 .any(|it| it.is_some())
         };
-        self.with_room(shape, kinds)
+        self.with_capacity(shape, kinds)
             .flatten()
             .find(|node| self.vacancy(*node).is_some_and(has_job))
     }
@@ -565,12 +580,12 @@ impl LoadBalancer {
     pub(super) fn best_worker(&self, job: JobId, known: Option<NodeId>) -> Option<NodeId> {
         let view = &self.log.jobs[&job];
         let preference = |node: NodeId| self.preference(view, node);
-        let kinds = self.indexes.rooms.serving(view.owner.account);
+        let kinds = self.indexes.capacity_index.serving(view.owner.account);
         let kinds =
             kinds.filter(|(kind, _)| self.count_by_quotas(view, kind, view.time_limit()) > 0);
 
         let mut found: Vec<Preference> = known.and_then(preference).into_iter().collect();
-        for nodes in self.with_room(&view.shape, kinds) {
+        for nodes in self.with_capacity(&view.shape, kinds) {
             for (looks, node) in nodes.enumerate() {
                 if !found.is_empty() && looks >= WORKER_LOOKS_MAX {
                     break;
@@ -592,12 +607,12 @@ impl LoadBalancer {
         let best = *best_of(&found)?;
         if best.missing_bytes > NEGLIGIBLE_BYTES {
             found.extend(
-                self.workers_with_data(view, best.room.node)
+                self.workers_with_data(view, best.capacity.node)
                     .into_iter()
                     .filter_map(preference),
             );
         }
-        best_of(&found).map(|best| best.room.node)
+        best_of(&found).map(|best| best.capacity.node)
     }
 
     /// Rates a worker for the job's next chunk. Returns `None` if the chunk does not fit on the
@@ -623,7 +638,7 @@ impl LoadBalancer {
         Some(Preference {
             drawbacks,
             missing_bytes: self.missing_bytes(view, node),
-            room: RoomKey::new(&vacancy.room(view.is_service, true).free, node),
+            capacity: CapacityKey::new(&vacancy.capacity(view.is_service, true).free, node),
         })
     }
 }

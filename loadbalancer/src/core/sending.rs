@@ -89,17 +89,17 @@ impl LoadBalancer {
         let view = self.log.jobs.get_mut(&job).expect("it was chosen");
 
         let need = view.need_on(&worker.kind);
-        let room = if behind.is_some() {
+        let capacity = if behind.is_some() {
             u64::MAX
         } else {
             worker
                 .load
-                .room
+                .capacity
                 .for_chunk(need.is_preemptible)
                 .count_of(&need)
         };
         assert!(
-            (1..=room.min(worker.load.chunks)).contains(&range.count.into()),
+            (1..=capacity.min(worker.load.chunks)).contains(&range.count.into()),
             "{node} has no capacity for {range:?}"
         );
 

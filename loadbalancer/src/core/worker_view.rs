@@ -17,9 +17,9 @@ use wire::{
     Resources, RetractAnswer,
 };
 
-use super::load::{Freeing, JobLoad, LoadRoom, SentRange, WorkerLoad};
+use super::capacity_index::ListedCapacity;
+use super::load::{Freeing, JobLoad, LoadCapacity, SentRange, WorkerLoad};
 use super::log_view::{JobRefusal, JobView, LogView};
-use super::rooms::ListedRoom;
 use super::window::FailureWindow;
 
 /// Maximum number of unanswered commands per worker. At this limit, the worker gets no new
@@ -277,7 +277,7 @@ pub struct WorkerView {
     /// Each account's consecutive failures on this boot of the worker.
     pub windows: BTreeMap<AccountId, FailureWindow>,
     /// The worker's entry in the index, while it may get chunks.
-    pub listed: Option<ListedRoom>,
+    pub listed: Option<ListedCapacity>,
     /// The worker's entry in `LoadBalancer::checks`.
     pub check_at: Option<Instant>,
     /// True if the worker may have unstarted chunks that should not start there.
@@ -400,11 +400,11 @@ impl WorkerView {
     /// Computes the load of the worker, whose last credit is `credit`.
     pub fn compute_load(&self, credit: &Credit, log: &LogView) -> WorkerLoad {
         let mut load = WorkerLoad {
-            room: LoadRoom {
-                idle: credit.room.clone(),
-                if_preempted: credit.room_if_preempted.clone(),
+            capacity: LoadCapacity {
+                idle: credit.capacity.clone(),
+                if_preempted: credit.capacity_if_preempted.clone(),
             },
-            room_beside_services: None,
+            capacity_beside_services: None,
             chunks: credit.chunks.into(),
             jobs: BTreeMap::new(),
         };
@@ -448,10 +448,10 @@ impl WorkerView {
 
         for (job, view) in log.services_on(self.node, &self.kind) {
             if load.jobs.get(&job).is_none_or(|of_job| of_job.holding == 0) {
-                let room = load
-                    .room_beside_services
-                    .get_or_insert_with(|| load.room.clone());
-                room.take(&view.need_on(&self.kind), 1);
+                let capacity = load
+                    .capacity_beside_services
+                    .get_or_insert_with(|| load.capacity.clone());
+                capacity.take(&view.need_on(&self.kind), 1);
             }
         }
         load

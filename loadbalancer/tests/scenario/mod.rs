@@ -5,7 +5,7 @@ use std::cell::Cell;
 
 use loadbalancer::core::{Action, CoreConfig, Event, LoadBalancer, Timings};
 use wire::NodeNames;
-use wire::credit::{Credit, CreditReport, JobCredit, WorkerRoom};
+use wire::credit::{Credit, CreditReport, JobCredit, WorkerCapacity};
 use wire::event::LogEvent;
 use wire::job::{Invocation, JobAdditions, JobBody, JobControl, JobSpec, Service};
 use wire::owner::JobOwner;
@@ -129,9 +129,9 @@ impl Worker {
             memory: 1 << 30,
             ..Resources::default()
         };
-        let room = WorkerRoom::unused(&free, u32::MAX);
+        let capacity = WorkerCapacity::unused(&free, u32::MAX);
         let record = Credit {
-            room,
+            capacity,
             chunks: u32::MAX,
             jobs: self.jobs.clone(),
             ..Credit::default()
@@ -568,7 +568,7 @@ impl Scenario {
     pub fn submit_service(&mut self, job: JobId, spec: &JobSpec, service: Service) -> Vec<String> {
         let additions = JobAdditions {
             service: Some(service),
-            copy: None,
+            redundant_run: None,
         };
         let frame = [submit(job, 1, spec), additions.to_record()]
             .concat()

@@ -207,9 +207,9 @@ impl Core {
                 *replacement = Some(self.encrypt_secret(by.account(), secret)?);
                 PROPOSE
             }
-            LogRequest::ChangeAccess(_) | LogRequest::Adopt(_) | LogRequest::AnswerView(..) => {
-                PROPOSE
-            }
+            LogRequest::ChangeAccess(_)
+            | LogRequest::Adopt(_)
+            | LogRequest::ExtendWorkspace(..) => PROPOSE,
             LogRequest::Command(command)
                 if self.state.authorized_key(command, received.key).is_some() =>
             {
@@ -218,10 +218,10 @@ impl Core {
             LogRequest::Command(command) => self.check_command(command),
             LogRequest::GrantEpoch(_)
             | LogRequest::Survived(..)
-            | LogRequest::GiveUp(_)
+            | LogRequest::Abandon(_)
             | LogRequest::Meter(_)
-            | LogRequest::AddQuestions(_)
-            | LogRequest::GiveUpQuestions(_)
+            | LogRequest::AddFileRequests(_)
+            | LogRequest::AbandonFileRequests(_)
             | LogRequest::ArchiveSegment(_)
             | LogRequest::ArchiveShard(_)
             | LogRequest::ArchiveDefinition(_)
@@ -339,7 +339,7 @@ impl Core {
         let limits = &self.config.limits;
         if !self
             .backlog
-            .has_room(&reply, limits.backlog_max, limits.backlog_bytes_max)
+            .has_capacity(&reply, limits.backlog_max, limits.backlog_bytes_max)
         {
             let error = ErrorReply::new(ErrorCode::Busy, "too many requests are in progress");
             return self.refuse(&reply, error, turn);
@@ -449,7 +449,7 @@ impl Core {
         let is_closed = runs.iter().all(|run| job.open.count_in(run.range()) == 0);
         let is_success = state == StatusState::Succeeded;
         if (is_closed || !results.changes_chunks())
-            && !job.wants_remains(attempt, is_success, runs)
+            && !job.wants_partial_outputs(attempt, is_success, runs)
             && !is_metered
             && self.state.reported(results).is_empty()
         {

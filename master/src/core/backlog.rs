@@ -42,11 +42,11 @@ pub(super) enum RequestKey {
         worker: NodeId,
     },
     /// The abandonment of this worker's runs.
-    GiveUp {
+    Abandon {
         worker: NodeId,
     },
     /// The removal of a silent ephemeral worker.
-    GuestGone {
+    EphemeralWorkerGone {
         node: NodeId,
     },
     /// A stored segment or shard.
@@ -61,7 +61,7 @@ pub(super) enum RequestKey {
     /// The release of a job whose start time has been reached.
     Begin,
     /// New file requests for this job's workspace, or their timeout.
-    Questions {
+    FileRequests {
         job: JobId,
     },
     /// The progress of long runs.
@@ -146,14 +146,14 @@ impl Backlog {
         self.queued_bytes >= bytes_max
     }
 
-    pub(super) fn has_room(
+    pub(super) fn has_capacity(
         &self,
         reply: &PendingReply,
         requests_max: usize,
         bytes_max: usize,
     ) -> bool {
-        self.requests.has_room(reply.owner, 1, requests_max)
-            && self.bytes.has_room(reply.owner, reply.size, bytes_max)
+        self.requests.has_capacity(reply.owner, 1, requests_max)
+            && self.bytes.has_capacity(reply.owner, reply.size, bytes_max)
     }
 
     fn add(&mut self, reply: &PendingReply) {

@@ -200,7 +200,7 @@ impl Core {
             }
         }
         // A job with redundant runs starts no chunks itself.
-        if costs.is_empty() || !job.copies.is_empty() {
+        if costs.is_empty() || !job.redundant_runs.is_empty() {
             return None;
         }
 

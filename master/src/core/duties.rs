@@ -12,7 +12,7 @@ use wire::change::{AccessChange, JobStep, MasterStep};
 use super::Core;
 use super::archive::ArchiveItem;
 use super::backlog::{PendingReply, RequestKey};
-use super::entry::{MasterChange, founding_frame, hello_frame, import_frame, tick_frame};
+use super::entry::{MasterChange, creation_frame, hello_frame, import_frame, tick_frame};
 use super::event::{Action, LogLevel, Ticket, Turn};
 use super::raft::raft_id;
 use super::state::{AcceptedJob, Membership};
@@ -172,7 +172,7 @@ impl Core {
         };
         let frame = match (&self.state.ledger, &self.config.genesis) {
             (None, None) => return,
-            (None, Some(genesis)) => founding_frame(&ledger::Genesis {
+            (None, Some(genesis)) => creation_frame(&ledger::Genesis {
                 cluster: self.state.cluster(),
                 ..genesis.clone()
             }),

@@ -89,11 +89,11 @@ enum LeaderRequest<'a> {
         members: Vec<MemberReport>,
     },
     #[bilrost(17)]
-    GiveUp(GiveUp),
+    Abandon(Abandon),
     #[bilrost(18)]
-    AddQuestions(NewQuestions),
+    AddFileRequests(NewFileRequests),
     #[bilrost(19)]
-    GiveUpQuestions(JobId),
+    AbandonFileRequests(JobId),
 }
 
 choice_record!(LeaderRequest<'a>, 1 - 19);
@@ -161,7 +161,7 @@ pub fn split_account(request: &[u8]) -> (Option<ClientKey>, &[u8]) {
 }
 
 /// Encodes a request to create the ledger.
-pub fn founding_frame(genesis: &ledger::Genesis) -> Vec<u8> {
+pub fn creation_frame(genesis: &ledger::Genesis) -> Vec<u8> {
     LeaderRequest::FoundLedger(&genesis.encode()).frame()
 }
 
@@ -193,8 +193,8 @@ pub fn journal_frame(file: StoredFile) -> Vec<u8> {
 }
 
 /// Encodes a request to time out the file requests that a job's chunks are waiting for.
-pub fn give_up_questions_frame(job: JobId) -> Vec<u8> {
-    LeaderRequest::GiveUpQuestions(job).frame()
+pub fn abandon_file_requests_frame(job: JobId) -> Vec<u8> {
+    LeaderRequest::AbandonFileRequests(job).frame()
 }
 
 /// Encodes a request to start a task.
@@ -222,15 +222,15 @@ impl LeaseList<'_> {
     }
 }
 
-impl GiveUp {
+impl Abandon {
     pub fn frame(&self) -> Vec<u8> {
-        LeaderRequest::GiveUp(*self).frame()
+        LeaderRequest::Abandon(*self).frame()
     }
 }
 
-impl NewQuestions {
+impl NewFileRequests {
     pub fn frame(&self) -> Vec<u8> {
-        LeaderRequest::AddQuestions(self.clone()).frame()
+        LeaderRequest::AddFileRequests(self.clone()).frame()
     }
 }
 
@@ -305,8 +305,8 @@ impl<'a> LogRequest<'a> {
                 check_name(&file)?;
                 Self::ArchiveJournal(file)
             }
-            LeaderRequest::AddQuestions(asked) => Self::AddQuestions(asked),
-            LeaderRequest::GiveUpQuestions(job) => Self::GiveUpQuestions(job),
+            LeaderRequest::AddFileRequests(asked) => Self::AddFileRequests(asked),
+            LeaderRequest::AbandonFileRequests(job) => Self::AbandonFileRequests(job),
             LeaderRequest::Expire(expiry) => Self::Expire(expiry),
             LeaderRequest::FoundLedger(bytes) => {
                 let genesis = ledger::Genesis::decode(bytes).ok_or(DecodeError::Body {
@@ -343,7 +343,7 @@ impl<'a> LogRequest<'a> {
                 wait_ms,
                 members,
             }),
-            LeaderRequest::GiveUp(give_up) => Self::GiveUp(give_up),
+            LeaderRequest::Abandon(abandon) => Self::Abandon(abandon),
             LeaderRequest::StoreSecret(secret) => Self::StoreSecret(Box::new(secret)),
             LeaderRequest::ShareKey(shares) => Self::ShareKey(shares),
             LeaderRequest::Meter(report) => Self::Meter(report),

@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-use wire::{CopyFiles, FileId, FixedPart, NodeId, NodeState, ReconcileFiles, Role};
+use wire::{FileId, FixedPart, NodeId, NodeState, ReconcileFiles, ReplicateFiles, Role};
 
 use super::state::State;
 
@@ -60,14 +60,14 @@ impl FileSync {
         {
             return Vec::new();
         }
-        let copies = self.files_to_copy(node, state, is_alive);
+        let replicas = self.files_to_replicate(node, state, is_alive);
         let mut messages = Vec::new();
-        if !copies.is_empty() {
-            let body: Vec<u8> = copies.iter().flat_map(|file| file.0).collect();
+        if !replicas.is_empty() {
+            let body: Vec<u8> = replicas.iter().flat_map(|file| file.0).collect();
             messages.push(
-                CopyFiles {
-                    num_files: copies.len() as u32,
-                    ..CopyFiles::DEFAULT
+                ReplicateFiles {
+                    num_files: replicas.len() as u32,
+                    ..ReplicateFiles::DEFAULT
                 }
                 .frame(master, &body),
             );
@@ -81,7 +81,7 @@ impl FileSync {
     }
 
     /// The next under-replicated files that `node` should replicate to other nodes.
-    fn files_to_copy(
+    fn files_to_replicate(
         &mut self,
         node: NodeId,
         state: &State,
@@ -100,14 +100,16 @@ impl FileSync {
         // One of the nodes that have a replica replicates the file, preferably a node that is not
         // drained.
         let is_source = |file: FileId| {
-            let copies = &state
+            let replicas = &state
                 .files
                 .get(file)
                 .expect("under-replicated files exist")
-                .copies;
-            let sources = copies.iter().filter(|holder| is_alive(**holder));
-            sources.min_by_key(|holder| state.files.leaving.contains(*holder)) == Some(&node)
-                && receivers.iter().any(|receiver| !copies.contains(receiver))
+                .replicas;
+            let sources = replicas.iter().filter(|replica| is_alive(**replica));
+            sources.min_by_key(|replica| state.files.leaving.contains(*replica)) == Some(&node)
+                && receivers
+                    .iter()
+                    .any(|receiver| !replicas.contains(receiver))
         };
 
         let after = self.copied.get(&node).copied().unwrap_or(FileId::NIL);
@@ -171,7 +173,7 @@ impl FileSync {
         let mut are_condemned = Vec::new();
         let mut last = LAST;
         for (position, (id, file)) in state.files.all_after(after).enumerate() {
-            if file.copies.contains(&node) {
+            if file.replicas.contains(&node) {
                 files.push(id);
                 are_condemned.push(file.is_condemned);
             }

@@ -448,7 +448,7 @@ impl Core {
         self.leading_since = None;
         self.presence = Default::default();
         self.archiver = Default::default();
-        self.guests = Default::default();
+        self.ephemeral_workers = Default::default();
         self.mailbox = Default::default();
         self.due_reports = Default::default();
         self.cover = Default::default();

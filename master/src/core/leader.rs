@@ -231,7 +231,7 @@ impl Core {
             term: self.raft.term(),
             epoch: self.state.epoch.number,
             nodes_version: self.state.welcome_version(node),
-            copies: self.config.copies,
+            replicas: self.config.replicas,
             num_keys,
             generation: self.state.generation(),
             seal_key: if role == Role::LoadBalancer {

@@ -15,7 +15,7 @@ use wire::{
 
 use super::Core;
 use super::backlog::RequestKey;
-use super::entry::GiveUp;
+use super::entry::Abandon;
 use super::event::{ErrorReply, LogLevel, Turn};
 use super::state::{AGE_DIVISOR, AcceptedJob, WorkerBoot};
 
@@ -52,7 +52,7 @@ impl Core {
     /// Returns how long a worker may be silent before a leased run is abandoned.
     pub(super) fn wait_max(&self) -> Duration {
         let timings = &self.config.timings;
-        timings.give_up_ms.max(timings.grace_ms)
+        timings.abandon_after_ms.max(timings.grace_ms)
     }
 
     /// Returns how long a worker may be silent before a run of this age is abandoned.
@@ -78,24 +78,31 @@ impl Core {
             silent_since.entry(*holder).or_insert(now);
         }
 
-        let due: Vec<GiveUp> = self
+        let due: Vec<Abandon> = self
             .leases
             .silent_since
             .iter()
-            .filter_map(|(holder, since)| self.give_up_of(*holder, now.since(*since), turn.wall))
+            .filter_map(|(holder, since)| {
+                self.abandon_time_of(*holder, now.since(*since), turn.wall)
+            })
             .collect();
-        for give_up in due {
-            let worker = give_up.worker;
-            let key = RequestKey::GiveUp { worker };
+        for abandon in due {
+            let worker = abandon.worker;
+            let key = RequestKey::Abandon { worker };
             if !self.is_disk_full && !self.backlog.contains(key) {
-                let line = format!("abandoning runs of boot {:x} of {worker}", give_up.boot.0);
+                let line = format!("abandoning runs of boot {:x} of {worker}", abandon.boot.0);
                 turn.log(LogLevel::Info, line);
-                self.propose_own(key, Kind::Lost, give_up.frame());
+                self.propose_own(key, Kind::Lost, abandon.frame());
             }
         }
     }
 
-    fn give_up_of(&self, holder: WorkerBoot, silence: Duration, wall: WallTime) -> Option<GiveUp> {
+    fn abandon_time_of(
+        &self,
+        holder: WorkerBoot,
+        silence: Duration,
+        wall: WallTime,
+    ) -> Option<Abandon> {
         let WorkerBoot { worker, boot } = holder;
         // A worker registers only after the processes of its earlier boots have ended.
         let record = self.state.nodes.get(&worker);
@@ -109,19 +116,19 @@ impl Core {
 
         let mut runs = self.state.held_by(holder);
         let is_due = runs.any(|(job, chunk, run)| job.is_overdue(chunk, run, silence_ms, wall));
-        is_due.then_some(GiveUp {
+        is_due.then_some(Abandon {
             worker,
             boot,
             silence_ms,
         })
     }
 
-    /// The answer to a `lease_request`. A majority must have confirmed this leader since the request
-    /// arrived.
+    /// The answer to a `lease_request`. A majority must have confirmed this leader since the
+    /// request arrived.
     pub(super) fn lease_reply(&self, request: u64, to: WorkerBoot) -> Result<Vec<u8>, ErrorReply> {
         if self
             .backlog
-            .contains(RequestKey::GiveUp { worker: to.worker })
+            .contains(RequestKey::Abandon { worker: to.worker })
         {
             let detail = "runs of this worker are being abandoned";
             return Err(ErrorReply::new(ErrorCode::Busy, detail));

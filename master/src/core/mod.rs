@@ -23,10 +23,11 @@ mod clocks;
 mod cover;
 mod duties;
 pub mod entry;
+mod ephemeral_workers;
 mod event;
+mod file_requests;
 mod file_sync;
 mod group;
-mod guests;
 mod health;
 mod heartbeat;
 mod leader;
@@ -37,7 +38,6 @@ mod output;
 mod peers;
 mod presence;
 mod query;
-mod questions;
 mod raft;
 mod read_hints;
 mod reads;
@@ -76,14 +76,14 @@ pub use recovery::{
 use archive::Archiver;
 use backlog::{Backlog, ReplyKind, RequestKey};
 use clocks::MasterClocks;
+use ephemeral_workers::EphemeralWorkerWatch;
 use event::Turn;
+use file_requests::ServingComputers;
 use file_sync::FileSync;
-use guests::GuestWatch;
 use leases::LeaseWatch;
 use output::OutputRelay;
 use peers::MasterPeers;
 use presence::Presence;
-use questions::AnsweringComputers;
 use raft::Raft;
 use read_hints::ReadHints;
 use reads::PendingReads;
@@ -155,10 +155,10 @@ pub struct Core {
     file_sync: FileSync,
     succession: Succession,
     retention: RetentionClock,
-    computers: AnsweringComputers,
+    computers: ServingComputers,
     read_hints: ReadHints,
     archiver: Archiver,
-    guests: GuestWatch,
+    ephemeral_workers: EphemeralWorkerWatch,
     leases: LeaseWatch,
     due_reports: metering::DueReports,
     cover: cover::CoverPlan,
@@ -192,7 +192,7 @@ impl Core {
 
         let snapshot = recovered.snapshot.clone();
         let (mut state, log) = recovered.restore(&config.members)?;
-        state.set_copies(config.copies);
+        state.set_replicas(config.replicas);
 
         let is_new = state.index == 0 && log.last() == 0;
         let no_vote_until = if is_new {
@@ -245,10 +245,10 @@ impl Core {
             file_sync: FileSync::default(),
             succession: Succession::default(),
             retention: RetentionClock::default(),
-            computers: AnsweringComputers::default(),
+            computers: ServingComputers::default(),
             read_hints: ReadHints::default(),
             archiver: Archiver::default(),
-            guests: GuestWatch::default(),
+            ephemeral_workers: EphemeralWorkerWatch::default(),
             leases: LeaseWatch::default(),
             mailbox: Mailbox::default(),
             due_reports: Default::default(),
@@ -495,8 +495,8 @@ impl Core {
                     self.consider_seeds();
                     self.consider_key_shares();
                     self.consider_begins(turn.wall);
-                    self.consider_questions(turn.now, turn.wall);
-                    self.consider_guests(turn.now);
+                    self.consider_file_requests(turn.now, turn.wall);
+                    self.consider_ephemeral_workers(turn.now);
                     self.consider_holders(turn);
 
                     self.expire_output_reads(turn);
@@ -537,7 +537,7 @@ impl Core {
 
             if let Some(index) = output.snapshot {
                 self.state = self.snapshots.restore(index);
-                self.state.set_copies(self.config.copies);
+                self.state.set_replicas(self.config.replicas);
                 self.peers.extend(self.state.members.keys().copied());
                 self.watchers.restart(index);
                 turn.log(

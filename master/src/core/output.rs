@@ -313,7 +313,7 @@ impl OutputRelay {
 
     /// Remembers a request until it is answered, and returns the number under which to forward it.
     pub(super) fn keep(&mut self, read: ForwardedRead) -> Result<u64, ErrorReply> {
-        if !self.shares.has_room(read.owner, 1, READS_MAX) {
+        if !self.shares.has_capacity(read.owner, 1, READS_MAX) {
             return Err(ErrorReply::new(
                 ErrorCode::Busy,
                 "too many requests for output are waiting for workers",

@@ -5,14 +5,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use wire::capability_report::{CapabilityReport, NodeCapabilityReport};
 use wire::health::{DiskSpace, DiskState};
 use wire::record::{InputCounts, NodeInputs, NodeRecord, RunLoad};
 use wire::running::RunningChunk;
-use wire::survey::{NodeSurvey, Survey};
 use wire::suspicion::{Suspicion, Suspicions};
 use wire::{
     BootNonce, ChunkRange, DecodeError, Duration, Instant, JobId, LoadBalancerHeartbeat, NodeId,
-    PeerId, Reader, Record, Role, WallTime, WorkerStatus, WorkerSurvey,
+    PeerId, Reader, Record, Role, WallTime, WorkerCapabilityReport, WorkerStatus,
 };
 
 use super::entry::RunningRange;
@@ -39,7 +39,7 @@ pub(super) struct Presence {
     /// Each worker's statistics on input files.
     inputs: BTreeMap<NodeId, InputCounts>,
     /// Each worker's last capability report, with the boot that sent it.
-    surveys: BTreeMap<NodeId, (BootNonce, Survey)>,
+    capability_reports: BTreeMap<NodeId, (BootNonce, CapabilityReport)>,
     /// The workers and storage nodes whose disks are not healthy.
     disks: BTreeMap<NodeId, DiskState>,
     /// The disk space in the last heartbeat of each worker and storage node.
@@ -170,37 +170,44 @@ impl Presence {
     }
 
     /// Records the capability report of a worker, unless it is malformed or from an earlier boot.
-    pub(super) fn on_survey(&mut self, state: &State, fixed: &WorkerSurvey, body: &[u8]) {
+    pub(super) fn on_capability_report(
+        &mut self,
+        state: &State,
+        fixed: &WorkerCapabilityReport,
+        body: &[u8],
+    ) {
         let node = fixed.header.sender();
         let is_registered = state
             .nodes
             .get(&node)
             .is_some_and(|record| record.role == Role::Worker && record.boot == fixed.boot);
-        if is_registered && let Ok(survey) = Survey::from_record_lenient(body) {
-            self.surveys.insert(node, (fixed.boot, survey.bounded()));
+        if is_registered && let Ok(capability_report) = CapabilityReport::from_record_lenient(body)
+        {
+            self.capability_reports
+                .insert(node, (fixed.boot, capability_report.bounded()));
         }
     }
 
     /// The capability reports of the registered boots of all workers, or of `only`.
-    pub(super) fn surveys(
+    pub(super) fn capability_reports(
         &self,
         state: &State,
         only: Option<NodeId>,
-    ) -> impl Iterator<Item = NodeSurvey> {
-        self.surveys
+    ) -> impl Iterator<Item = NodeCapabilityReport> {
+        self.capability_reports
             .iter()
             .filter(move |(node, _)| only.is_none_or(|only| only == **node))
             .filter(|(node, (boot, _))| state.nodes.get(node).is_some_and(|it| it.boot == *boot))
-            .map(|(node, (_, survey))| NodeSurvey {
+            .map(|(node, (_, capability_report))| NodeCapabilityReport {
                 node: *node,
-                survey: survey.clone(),
+                capability_report: capability_report.clone(),
             })
     }
 
-    /// See `Survey::health_failure`.
+    /// See `CapabilityReport::health_failure`.
     pub(super) fn health_failure(&self, worker: &NodeRecord) -> Option<&String> {
-        let (boot, survey) = self.surveys.get(&worker.node)?;
-        survey
+        let (boot, capability_report) = self.capability_reports.get(&worker.node)?;
+        capability_report
             .health_failure
             .as_ref()
             .filter(|_| *boot == worker.boot)
@@ -369,7 +376,7 @@ impl Presence {
         self.contacts.remove(&worker);
         self.joining.remove(&worker);
         self.inputs.remove(&worker);
-        self.surveys.remove(&worker);
+        self.capability_reports.remove(&worker);
         self.disks.remove(&worker);
         self.spaces.remove(&worker);
     }

@@ -14,8 +14,8 @@ use std::cmp::Reverse;
 use ledger::{Rejection, View};
 use wire::limit::{FRAME_SIZE_MAX, KIB};
 use wire::query::{
-    AnyQuestion, CheckReadable, CheckShown, CheckStored, ClusterSecret, FileVerdicts, KeyRights,
-    LedgerAnswer, ListFiles, Page, Paging, Question, TokenAccount,
+    AnyQuery, CheckReadable, CheckShown, CheckStored, ClusterSecret, FileVerdicts, KeyRights,
+    LedgerAnswer, ListFiles, Page, Paging, TokenAccount, TypedQuery,
 };
 use wire::record::NodeRecord;
 use wire::record::{AccountRecord, EventRecord, FileRecord};
@@ -47,7 +47,7 @@ struct Asker {
 }
 
 /// Encodes an answer. The types guarantee that the answer matches the query.
-fn encoded<Q: Question>(_: &Q, answer: Q::Answer) -> Vec<u8> {
+fn encoded<Q: TypedQuery>(_: &Q, answer: Q::Answer) -> Vec<u8> {
     answer.to_record()
 }
 
@@ -73,7 +73,7 @@ impl Core {
         body: &[u8],
         turn: &mut Turn<'_>,
     ) -> Result<(), ErrorReply> {
-        let question = AnyQuestion::from_record(body).map_err(|error| {
+        let query = AnyQuery::from_record(body).map_err(|error| {
             ErrorReply::new(error.code(), format!("cannot read the query: {error}"))
         })?;
 
@@ -84,7 +84,7 @@ impl Core {
             );
             return Err(ErrorReply::new(ErrorCode::NotReady, detail));
         }
-        if is_about_runs(&question) && self.is_blind(turn.now) {
+        if is_about_runs(&query) && self.is_blind(turn.now) {
             let detail = "this master has just become leader and is waiting for status reports";
             return Err(ErrorReply::new(ErrorCode::NotReady, detail));
         }
@@ -95,7 +95,7 @@ impl Core {
             now: turn.now,
             wall: self.state.stamp.max(turn.wall),
         };
-        let answer = self.answer_to(asker, &question)?;
+        let answer = self.answer_to(asker, &query)?;
         if answer.len() > ANSWER_SIZE_MAX {
             let detail = format!(
                 "the answer has {} bytes, and the limit is {ANSWER_SIZE_MAX}",
@@ -104,7 +104,7 @@ impl Core {
             return Err(ErrorReply::new(ErrorCode::TooLarge, detail));
         }
 
-        if let AnyQuestion::ListSegments(list) = question
+        if let AnyQuery::ListSegments(list) = query
             && list.wants_all
         {
             self.archiver.want(list.job);
@@ -113,100 +113,102 @@ impl Core {
         Ok(())
     }
 
-    fn answer_to(&mut self, asker: Asker, question: &AnyQuestion) -> Result<Vec<u8>, ErrorReply> {
+    fn answer_to(&mut self, asker: Asker, query: &AnyQuery) -> Result<Vec<u8>, ErrorReply> {
         let by = asker.by;
-        Ok(match question {
-            AnyQuestion::ListJobs(list) => encoded(list, self.jobs(by, list)),
-            AnyQuestion::GetJob(get) => encoded(get, self.record_of(self.visible(by, get.job)?)),
-            AnyQuestion::FindJob(find) => encoded(find, self.record_of(self.find(by, find)?)),
-            AnyQuestion::ListChunks(list) => {
+        Ok(match query {
+            AnyQuery::ListJobs(list) => encoded(list, self.jobs(by, list)),
+            AnyQuery::GetJob(get) => encoded(get, self.record_of(self.visible(by, get.job)?)),
+            AnyQuery::FindJob(find) => encoded(find, self.record_of(self.find(by, find)?)),
+            AnyQuery::ListChunks(list) => {
                 encoded(list, self.chunks(self.job(by, list.job)?, list.page))
             }
-            AnyQuestion::ListSegments(list) => {
+            AnyQuery::ListSegments(list) => {
                 encoded(list, self.segments(self.job(by, list.job)?, list.page))
             }
-            AnyQuestion::ListStates(list) => {
+            AnyQuery::ListStates(list) => {
                 encoded(list, self.states(self.job(by, list.job)?, list.page))
             }
-            AnyQuestion::ListRemains(list) => {
-                encoded(list, chunks::remains(self.job(by, list.job)?, list))
+            AnyQuery::ListPartialOutputs(list) => {
+                encoded(list, chunks::partial_outputs(self.job(by, list.job)?, list))
             }
-            AnyQuestion::ListJobInputs(list) => {
+            AnyQuery::ListJobInputs(list) => {
                 encoded(list, jobs::inputs(by, self.job(by, list.job)?, list.page))
             }
-            AnyQuestion::GetDefinition(get) => {
+            AnyQuery::GetDefinition(get) => {
                 encoded(get, jobs::definition(by, self.job(by, get.job)?)?)
             }
-            AnyQuestion::ListRunning(list) => encoded(list, self.running_on(by, list)),
-            AnyQuestion::ListFiles(list) => encoded(list, self.files(by.account(), list)),
-            AnyQuestion::GetFile(get) => encoded(get, self.file(by.account(), get.file)?),
-            AnyQuestion::ListFileUsers(list) => encoded(list, self.file_users(by, list)),
-            AnyQuestion::CheckReadable(check) => encoded(check, self.readable(check, asker.wall)),
-            AnyQuestion::CheckShown(check) => encoded(check, self.shown(by, check)?),
-            AnyQuestion::CheckStored(check) => encoded(check, self.stored(by, check)),
-            AnyQuestion::ListNodes(list) => encoded(list, self.nodes(asker, list.page)),
-            AnyQuestion::ListInputCounts(list) => {
+            AnyQuery::ListRunning(list) => encoded(list, self.running_on(by, list)),
+            AnyQuery::ListFiles(list) => encoded(list, self.files(by.account(), list)),
+            AnyQuery::GetFile(get) => encoded(get, self.file(by.account(), get.file)?),
+            AnyQuery::ListFileUsers(list) => encoded(list, self.file_users(by, list)),
+            AnyQuery::CheckReadable(check) => encoded(check, self.readable(check, asker.wall)),
+            AnyQuery::CheckShown(check) => encoded(check, self.shown(by, check)?),
+            AnyQuery::CheckStored(check) => encoded(check, self.stored(by, check)),
+            AnyQuery::ListNodes(list) => encoded(list, self.nodes(asker, list.page)),
+            AnyQuery::ListInputCounts(list) => {
                 encoded(list, by_position(self.presence.inputs(), list.page))
             }
-            AnyQuestion::ListSurveys(list) => {
+            AnyQuery::ListCapabilityReports(list) => {
                 let own = matches!(by, Caller::Worker(_)).then_some(asker.node);
-                let surveys = self.presence.surveys(&self.state, own.or(list.node));
-                encoded(list, by_position(surveys, list.page))
+                let capability_reports = self
+                    .presence
+                    .capability_reports(&self.state, own.or(list.node));
+                encoded(list, by_position(capability_reports, list.page))
             }
-            AnyQuestion::GetStatus(get) => encoded(get, self.status(asker.now)),
-            AnyQuestion::ListAccounts(list) => encoded(list, self.accounts(by, list.page)),
-            AnyQuestion::GetOwnAccount(get) => encoded(get, self.own_account(by)?),
-            AnyQuestion::FindTokenOwner(find) => encoded(
+            AnyQuery::GetStatus(get) => encoded(get, self.status(asker.now)),
+            AnyQuery::ListAccounts(list) => encoded(list, self.accounts(by, list.page)),
+            AnyQuery::GetOwnAccount(get) => encoded(get, self.own_account(by)?),
+            AnyQuery::FindTokenOwner(find) => encoded(
                 find,
                 TokenAccount {
                     account: self.state.directory.token_owner(find.key, asker.wall),
                     ended_sessions: self.state.directory.ended_sessions(find.key),
                 },
             ),
-            AnyQuestion::ListEvents(list) => encoded(list, self.events(by, list.page)),
-            AnyQuestion::GetReceiptKey(get) => encoded(
+            AnyQuery::ListEvents(list) => encoded(list, self.events(by, list.page)),
+            AnyQuery::GetReceiptKey(get) => encoded(
                 get,
                 ClusterSecret {
                     key: Hash(self.config.receipt_key),
                 },
             ),
-            AnyQuestion::GetGatewayKey(get) => encoded(
+            AnyQuery::GetGatewayKey(get) => encoded(
                 get,
                 ClusterSecret {
                     key: content::gateway_key(&self.config.receipt_key),
                 },
             ),
-            AnyQuestion::ListAllocators(list) => encoded(list, self.allocators(asker, list)?),
-            AnyQuestion::GetDemand(get) => encoded(get, self.worker_demand(asker, &get.allocator)?),
-            AnyQuestion::ListCachedJobs(list) => encoded(list, self.cached_jobs(by, list)),
-            AnyQuestion::ListSecrets(list) => encoded(
+            AnyQuery::ListAllocators(list) => encoded(list, self.allocators(asker, list)?),
+            AnyQuery::GetDemand(get) => encoded(get, self.worker_demand(asker, &get.allocator)?),
+            AnyQuery::ListCachedJobs(list) => encoded(list, self.cached_jobs(by, list)),
+            AnyQuery::ListSecrets(list) => encoded(
                 list,
                 by_position(self.state.secrets.records(by.account()), list.page),
             ),
-            AnyQuestion::GetJobSecrets(get) => encoded(get, self.job_secrets(by, asker.node, get)?),
-            AnyQuestion::GetRegistryLogin(get) => encoded(get, self.registry_login(get)?),
-            AnyQuestion::ListUsage(list) => encoded(list, self.usage(by, list)),
-            AnyQuestion::ListBudgets(list) => encoded(list, self.budgets(by, list.page)),
-            AnyQuestion::ListProjects(list) => encoded(
+            AnyQuery::GetJobSecrets(get) => encoded(get, self.job_secrets(by, asker.node, get)?),
+            AnyQuery::GetRegistryLogin(get) => encoded(get, self.registry_login(get)?),
+            AnyQuery::ListUsage(list) => encoded(list, self.usage(by, list)),
+            AnyQuery::ListBudgets(list) => encoded(list, self.budgets(by, list.page)),
+            AnyQuery::ListProjects(list) => encoded(
                 list,
                 by_position(self.state.projects.records().cloned(), list.page),
             ),
-            AnyQuestion::ViewLedger(view) => encoded(view, self.ledger_view(by, &view.path)?),
-            AnyQuestion::ReadJournal(read) => {
+            AnyQuery::ViewLedger(view) => encoded(view, self.ledger_view(by, &view.path)?),
+            AnyQuery::ReadJournal(read) => {
                 self.state
                     .ledger
                     .as_ref()
                     .ok_or_else(ErrorReply::no_ledger)?;
                 encoded(read, self.state.journal.read(read.position))
             }
-            AnyQuestion::AskView(ask) => {
-                encoded(ask, self.view_news(by, ask, asker.now, asker.wall)?)
+            AnyQuery::RequestFiles(ask) => {
+                encoded(ask, self.workspace_update(by, ask, asker.now, asker.wall)?)
             }
-            AnyQuestion::ListAsking(list) => encoded(list, self.asking_jobs(by, *list, asker.now)),
-            AnyQuestion::FindWanted(find) => encoded(find, self.wanted_workers(asker, find)),
-            AnyQuestion::ShareReads(share) => encoded(share, self.share_reads(by, share)?),
-            AnyQuestion::GetHealth(_) => unreachable!("it is answered at once"),
-            AnyQuestion::ReadBackup(read) => encoded(read, self.read_backup(read, asker.now)?),
+            AnyQuery::ListAsking(list) => encoded(list, self.asking_jobs(by, *list, asker.now)),
+            AnyQuery::FindWanted(find) => encoded(find, self.wanted_workers(asker, find)),
+            AnyQuery::ShareReads(share) => encoded(share, self.share_reads(by, share)?),
+            AnyQuery::GetHealth(_) => unreachable!("it is answered at once"),
+            AnyQuery::ReadBackup(read) => encoded(read, self.read_backup(read, asker.now)?),
         })
     }
 
@@ -215,7 +217,7 @@ impl Core {
         let ToMaster::Query(fixed, body) = received.message else {
             return false;
         };
-        let Ok(AnyQuestion::GetHealth(get)) = AnyQuestion::from_record(body) else {
+        let Ok(AnyQuery::GetHealth(get)) = AnyQuery::from_record(body) else {
             return false;
         };
         if let Some(by) = self.admit(received, turn) {
@@ -286,9 +288,9 @@ impl Core {
             Caller::Invited(_) | Caller::Revoked => false,
         };
 
-        let room = match reader {
+        let quota = match reader {
             Caller::Operator(_) | Caller::Account(_) if check.files.contains(&FileId::NIL) => {
-                self.state.room_of(reader.account(), &check.files)
+                self.state.storage_quota_of(reader.account(), &check.files)
             }
             Caller::Operator(_)
             | Caller::Account(_)
@@ -298,7 +300,7 @@ impl Core {
         };
         KeyRights {
             are_allowed: check.files.iter().map(may_read).collect(),
-            room,
+            quota,
         }
     }
 
@@ -383,17 +385,17 @@ impl Core {
 }
 
 /// True if the answer to this query depends on which chunks are running.
-fn is_about_runs(question: &AnyQuestion) -> bool {
+fn is_about_runs(query: &AnyQuery) -> bool {
     matches!(
-        question,
-        AnyQuestion::ListJobs(_)
-            | AnyQuestion::GetJob(_)
-            | AnyQuestion::FindJob(_)
-            | AnyQuestion::ListChunks(_)
-            | AnyQuestion::ListStates(_)
-            | AnyQuestion::ListRunning(_)
-            | AnyQuestion::GetStatus(_)
-            | AnyQuestion::GetDemand(_)
-            | AnyQuestion::FindWanted(_)
+        query,
+        AnyQuery::ListJobs(_)
+            | AnyQuery::GetJob(_)
+            | AnyQuery::FindJob(_)
+            | AnyQuery::ListChunks(_)
+            | AnyQuery::ListStates(_)
+            | AnyQuery::ListRunning(_)
+            | AnyQuery::GetStatus(_)
+            | AnyQuery::GetDemand(_)
+            | AnyQuery::FindWanted(_)
     )
 }

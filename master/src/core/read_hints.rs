@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 
 use wire::query::ShareReads;
-use wire::view::LayerReads;
+use wire::workspace::LayerReads;
 use wire::{AccountId, ErrorCode, FileId, Hash};
 
 use super::Core;

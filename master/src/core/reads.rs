@@ -80,12 +80,12 @@ const ROUND_TICKS: u32 = 10;
 impl PendingReads {
     /// Queues a request. Returns false if the queue is full: at most `max` requests can wait.
     pub(super) fn push(&mut self, read: PendingRead, max: usize) -> bool {
-        let has_room = self.shares.has_room(read.owner, 1, max);
-        if has_room {
+        let has_capacity = self.shares.has_capacity(read.owner, 1, max);
+        if has_capacity {
             self.shares.take(read.owner, 1);
             self.queue.push_back(read);
         }
-        has_room
+        has_capacity
     }
 
     /// Starts a round for the waiting requests, unless one is in progress.

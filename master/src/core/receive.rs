@@ -94,7 +94,7 @@ impl Core {
             | ToMaster::ChangeAccess(..)
             | ToMaster::ShareJob(..)
             | ToMaster::ChangeJob(..)
-            | ToMaster::AnswerView(..)
+            | ToMaster::ExtendWorkspace(..)
             | ToMaster::AdoptResults(..)
             | ToMaster::LedgerCommand(..)
             | ToMaster::LeaseRequest(..)
@@ -106,8 +106,9 @@ impl Core {
             ToMaster::LoadBalancerHeartbeat(fixed, body) => {
                 self.on_balancer_heartbeat(from, &fixed, body, turn)
             }
-            ToMaster::WorkerSurvey(fixed, body) => {
-                self.presence.on_survey(&self.state, &fixed, body)
+            ToMaster::WorkerCapabilityReport(fixed, body) => {
+                self.presence
+                    .on_capability_report(&self.state, &fixed, body)
             }
             ToMaster::Query(..) => self.answer_when_confirmed(received, turn),
             // Only a watch that is ahead of this state needs leadership confirmed. Other answers

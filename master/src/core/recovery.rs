@@ -76,7 +76,7 @@ impl Recovered {
             Some(bytes) => decode_snapshot(bytes)
                 .map(|(state, header)| (state, header.term))
                 .map_err(RecoverError::Snapshot)?,
-            None => (State::founded(members), 0),
+            None => (State::with_initial_masters(members), 0),
         };
         let log = Log::recover(
             state.conf_state(),

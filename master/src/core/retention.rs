@@ -79,7 +79,7 @@ impl RetentionClock {
 
         let mut expiry = Expiry {
             jobs_before: before(retention.jobs_s),
-            remains_before: before(retention.remains_s),
+            partial_outputs_before: before(retention.partial_outputs_s),
             files_before: before(retention.idle_files_s),
             drops_written: false,
         };
@@ -90,9 +90,11 @@ impl RetentionClock {
         }
         if is_storage_full
             && now >= self.spare_at
-            && let Some(oldest) = state.jobs_with_remains(WallTime(u64::MAX)).next()
+            && let Some(oldest) = state.jobs_with_partial_outputs(WallTime(u64::MAX)).next()
         {
-            expiry.remains_before = expiry.remains_before.max(state.jobs[&oldest].ended_at());
+            expiry.partial_outputs_before = expiry
+                .partial_outputs_before
+                .max(state.jobs[&oldest].ended_at());
             self.spare_at = now + SPARE_INTERVAL;
         }
 
@@ -101,7 +103,7 @@ impl RetentionClock {
             .first()
             .is_some_and(|ended| ended.at <= expiry.jobs_before)
             || state
-                .jobs_with_remains(expiry.remains_before)
+                .jobs_with_partial_outputs(expiry.partial_outputs_before)
                 .next()
                 .is_some()
             || state

@@ -42,7 +42,7 @@ impl From<Caller> for Owner {
 
 impl Shares {
     /// True if the owner may take `amount`, given a total capacity of `max`.
-    pub(super) fn has_room(&self, owner: Owner, amount: usize, max: usize) -> bool {
+    pub(super) fn has_capacity(&self, owner: Owner, amount: usize, max: usize) -> bool {
         let total = self.total + amount;
         let own = self.by_owner.get(&owner).copied().unwrap_or(0);
         match owner {
@@ -86,7 +86,7 @@ mod tests {
         let mut shares = Shares::default();
         let take_all = |shares: &mut Shares, owner| {
             let mut taken = 0;
-            while shares.has_room(owner, 1, 80) {
+            while shares.has_capacity(owner, 1, 80) {
                 shares.take(owner, 1);
                 taken += 1;
             }
@@ -101,10 +101,10 @@ mod tests {
         shares.give_back(Owner::Operators, 8);
         shares.give_back(owner(1), 10);
         assert!(
-            shares.has_room(owner(1), 10, 80),
+            shares.has_capacity(owner(1), 10, 80),
             "a single large item is accepted"
         );
-        assert!(!shares.has_room(owner(1), 11, 80));
+        assert!(!shares.has_capacity(owner(1), 11, 80));
         assert_eq!(shares.total(), 62);
     }
 }

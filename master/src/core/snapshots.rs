@@ -310,7 +310,7 @@ impl Snapshots {
             .is_none_or(|fetch| fetch.saving.is_none() && fetch.file != file)
         {
             let mut download = Download::of_file(turn.node, 1, file.hash, file.length);
-            download.set_holders(&[(LEADER, format!("master {from}"))], turn.now);
+            download.set_replicas(&[(LEADER, format!("master {from}"))], turn.now);
             self.fetch = Some(SnapshotFetch {
                 offer,
                 file,

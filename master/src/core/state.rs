@@ -14,10 +14,10 @@ mod billing_clock;
 mod canceled;
 mod checks;
 mod consistency;
-mod copies;
 mod cover;
 mod definitions;
 mod directory;
+mod file_requests;
 mod file_use;
 mod files;
 mod forget;
@@ -33,7 +33,6 @@ mod journal;
 mod leaps;
 mod leases;
 mod ledger;
-mod limits;
 mod masters;
 mod meter;
 mod node_index;
@@ -41,7 +40,8 @@ mod nodes;
 mod outcome;
 mod paid;
 mod projects;
-mod questions;
+mod quotas;
+mod redundant_runs;
 mod reports;
 mod restore;
 mod results;
@@ -72,7 +72,6 @@ use super::entry::{EpochGrant, LogRequest, split_account};
 pub use admin_events::{AdminEvents, describe};
 use billing_clock::BillingClock;
 pub use canceled::CanceledRun;
-pub use copies::placed_event;
 pub(crate) use cover::{COVERED_MS, Source};
 use definitions::Definitions;
 pub use directory::{AccountDirectory, Caller, gateway_account};
@@ -82,10 +81,11 @@ pub use graphs::JobGraph;
 pub use job::{AGE_DIVISOR, AcceptedJob, Holder, JobPlacement, event_ranges};
 pub use job_settings::JobSettings;
 pub use leases::WorkerBoot;
-use limits::JobTallies;
 use node_index::NodeIndex;
 use outcome::Changed;
 pub use outcome::{AppliedEntry, Epoch, Membership, RequestOutcome};
+use quotas::JobTallies;
+pub use redundant_runs::placed_event;
 pub use restore::UsedNumbers;
 pub use results::AcceptedResult;
 use secrets::SecretTable;
@@ -167,7 +167,7 @@ pub struct State {
     pub(crate) jobs_ended: BTreeSet<TimedJob>,
     /// The jobs in `jobs_ended` that have partial outputs.
     #[bilrost(ignore)]
-    pub(crate) with_remains: BTreeSet<TimedJob>,
+    pub(crate) with_partial_outputs: BTreeSet<TimedJob>,
     /// Live jobs that request redundancy.
     #[bilrost(ignore)]
     pub(crate) redundant: BTreeSet<JobId>,
@@ -229,14 +229,14 @@ pub struct State {
     /// Configured number of replicas of each file. This is a setting of this master, not part of
     /// the log.
     #[bilrost(ignore)]
-    pub(crate) copies: u32,
+    pub(crate) replicas: u32,
 }
 
 impl State {
     /// Creates the state of a new group with the given initial masters. If the list is empty,
     /// creates the state of a master that waits to join a group.
-    pub fn founded(founders: &[NodeId]) -> Self {
-        let members: BTreeMap<_, _> = founders
+    pub fn with_initial_masters(initial_masters: &[NodeId]) -> Self {
+        let members: BTreeMap<_, _> = initial_masters
             .iter()
             .map(|node| (*node, Membership::Voter))
             .collect();
@@ -360,8 +360,8 @@ impl State {
             LogRequest::Lease(list) => RequestOutcome::Changed {
                 changed: self.lease(&list, applied),
             },
-            LogRequest::GiveUp(give_up) => RequestOutcome::Changed {
-                changed: self.give_up(give_up, applied),
+            LogRequest::Abandon(abandon) => RequestOutcome::Changed {
+                changed: self.abandon(abandon, applied),
             },
             LogRequest::GrantEpoch(grant) => self.grant_epoch(grant, applied).into(),
             LogRequest::ArchiveSegment(archived) => self.archive(&archived).into(),
@@ -378,7 +378,7 @@ impl State {
                 applied.switch = Some(build);
                 RequestOutcome::Changed { changed: 1 }
             }
-            LogRequest::DropFiles(drop, files) => self.drop_copies(&drop, files).into(),
+            LogRequest::DropFiles(drop, files) => self.drop_replicas(&drop, files).into(),
             LogRequest::Pin(file, step) => self.pin(file, &step, account).into(),
             LogRequest::Forget(job) => self.forget_now(job).into(),
             LogRequest::Expire(expiry) => self.expire(expiry).into(),
@@ -386,9 +386,11 @@ impl State {
             LogRequest::ChangeAccess(change) => self.change_access(change, key, applied).into(),
             LogRequest::Share(share) => self.share(share).into(),
             LogRequest::ChangeJob(change) => self.change_job(change, applied).into(),
-            LogRequest::AddQuestions(asked) => self.add_questions(asked).into(),
-            LogRequest::AnswerView(job, answer) => self.add_answer(job, &answer, applied).into(),
-            LogRequest::GiveUpQuestions(job) => self.give_up_questions(job, applied).into(),
+            LogRequest::AddFileRequests(asked) => self.add_file_requests(asked).into(),
+            LogRequest::ExtendWorkspace(job, upload) => {
+                self.add_upload(job, &upload, applied).into()
+            }
+            LogRequest::AbandonFileRequests(job) => self.abandon_file_requests(job, applied).into(),
             LogRequest::Adopt(adoption) => self.adopt(&adoption, applied).into(),
             LogRequest::StoreSecret(secret) => {
                 self.secrets.set(account, *secret, self.stamp).into()

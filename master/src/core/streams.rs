@@ -1,9 +1,9 @@
 //! Opens streams between clients and running chunks.
 //!
 //! The leader checks the client's rights, chooses a storage node as the relay, and passes the
-//! request on to the worker. It keeps nothing about an open stream, so a stream outlives its leader.
-//! A request for a chunk that is not running is parked until a heartbeat reports the chunk's start,
-//! so that the client does not have to poll.
+//! request on to the worker. It keeps nothing about an open stream, so a stream outlives its
+//! leader. A request for a chunk that is not running is parked until a heartbeat reports the
+//! chunk's start, so that the client does not have to poll.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -66,7 +66,10 @@ impl StreamRequest {
 impl ParkedRequests {
     fn insert(&mut self, request: StreamRequest, turn: &mut Turn<'_>) {
         let owner = request.by.into();
-        if !self.shares.has_room(owner, request.size(), PARKED_SIZE_MAX) {
+        if !self
+            .shares
+            .has_capacity(owner, request.size(), PARKED_SIZE_MAX)
+        {
             return request.decline(false, turn);
         }
         self.shares.take(owner, request.size());

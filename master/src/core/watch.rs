@@ -237,7 +237,7 @@ impl Watchers {
         }
 
         self.remove(topic, from);
-        if !self.shares.has_room(watch.owner, 1, self.watches_max) {
+        if !self.shares.has_capacity(watch.owner, 1, self.watches_max) {
             return Err(ErrorReply::new(
                 ErrorCode::Busy,
                 "too many watches are open",

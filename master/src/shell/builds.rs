@@ -13,7 +13,7 @@ use node::channel::{Inbox, Outbox, to_owner};
 use node::trial::try_program;
 use wire::{BuildName, Role};
 
-use super::data_dir::{founders_of, numbered_files};
+use super::data_dir::{initial_masters_of, numbered_files};
 use super::load_error::LoadError;
 use super::programs::{self, CHECK_SNAPSHOT, KeptProgram, own_build, program_path};
 use super::snapshot;
@@ -62,7 +62,7 @@ pub(super) fn choose(config: &Config, settings: &Path) -> Result<Duty, Box<dyn E
     let dir = &config.dir;
     let own = own_build();
     let installed = programs::installed_build();
-    founders_of(dir)?;
+    initial_masters_of(dir)?;
     let _lock = node::identity::lock(dir)?;
     if installed == *own
         && let Err(error) = programs::keep_own(dir, config.free_bytes_min)

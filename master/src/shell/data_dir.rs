@@ -1,10 +1,10 @@
 //! The data directory: the master's identity, and how it became a member of its group.
 //!
 //! A master that lost its directory would have forgotten its votes and acknowledgements. So a
-//! master starts without data only if the file `FOUNDERS` marks it as new. That file is written by
-//! `zg cluster init`, or when the master joins with an invitation, in which case the group adds it
-//! as a learner. The last step of the first start writes `MEMBERS`. If that file exists, the
-//! identity and the log must exist too.
+//! master starts without data only if the file `INITIAL_MASTERS` marks it as new. That file is
+//! written by `zg cluster init`, or when the master joins with an invitation, in which case the
+//! group adds it as a learner. The last step of the first start writes `MEMBERS`. If that file
+//! exists, the identity and the log must exist too.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -17,8 +17,8 @@ use wire::NodeId;
 pub(super) const LOG: &str = "log";
 /// The file with the uuids of the group's initial masters, one per line, or `JOINED`. If the file
 /// is empty, this master creates the group alone.
-pub(super) const FOUNDERS: &str = "FOUNDERS";
-/// Permanent copy of `FOUNDERS`, or `JOINED`.
+pub(super) const INITIAL_MASTERS: &str = "INITIAL_MASTERS";
+/// Permanent copy of `INITIAL_MASTERS`, or `JOINED`.
 pub(super) const MEMBERS: &str = "MEMBERS";
 /// Content of `MEMBERS` if this master joined an existing group.
 const JOINED: &str = "joined";
@@ -57,23 +57,23 @@ pub(super) struct DataDir {
     pub(super) identity: NodeIdentity,
     /// The initial masters of the group. Empty if this master joins, or has joined, an existing
     /// group.
-    pub(super) founders: Vec<NodeId>,
+    pub(super) initial_masters: Vec<NodeId>,
     is_new: bool,
 }
 
 impl DataDir {
     /// Opens the directory. Nothing is created in a directory without a master, unless it contains
-    /// `FOUNDERS`.
+    /// `INITIAL_MASTERS`.
     pub(super) fn open(dir: &Path, node: Option<NodeId>) -> Result<Self, DataDirError> {
         let members_path = dir.join(MEMBERS);
-        let founders_path = dir.join(FOUNDERS);
+        let initial_masters_path = dir.join(INITIAL_MASTERS);
         let known = read(&members_path)?;
         let text = match &known {
             Some(_) => known.clone(),
-            None => read(&founders_path)?,
+            None => read(&initial_masters_path)?,
         };
 
-        let founders = match &known {
+        let initial_masters = match &known {
             Some(text) => {
                 for needed in ["NODE", LOG] {
                     let missing = dir.join(needed);
@@ -87,7 +87,7 @@ impl DataDir {
                 parse(text, &members_path)?
             }
             None => match &text {
-                Some(text) => parse(text, &founders_path)?,
+                Some(text) => parse(text, &initial_masters_path)?,
                 None => {
                     return Err(DataDirError::Empty {
                         dir: dir.to_owned(),
@@ -98,16 +98,16 @@ impl DataDir {
 
         let identity = NodeIdentity::open(dir, node)?;
         let is_joiner = text.is_some_and(|text| text.trim() == JOINED);
-        let is_alone = founders.is_empty() && !is_joiner;
-        let founders = if is_alone {
+        let is_alone = initial_masters.is_empty() && !is_joiner;
+        let initial_masters = if is_alone {
             vec![identity.node]
         } else {
-            founders
+            initial_masters
         };
         Ok(Self {
             dir: dir.to_owned(),
             identity,
-            founders,
+            initial_masters,
             is_new: known.is_none(),
         })
     }
@@ -119,9 +119,9 @@ impl DataDir {
         }
         let path = self.dir.join(MEMBERS);
         let lines: String = self
-            .founders
+            .initial_masters
             .iter()
-            .map(|founder| format!("{founder}\n"))
+            .map(|initial_master| format!("{initial_master}\n"))
             .collect();
         let text = if lines.is_empty() {
             format!("{JOINED}\n")
@@ -133,16 +133,16 @@ impl DataDir {
             what: "cannot write",
             source,
         })?;
-        // `FOUNDERS` is ignored from now on, so a failure to delete it does no harm.
-        let _ = fs::remove_file(self.dir.join(FOUNDERS));
+        // `INITIAL_MASTERS` is ignored from now on, so a failure to delete it does no harm.
+        let _ = fs::remove_file(self.dir.join(INITIAL_MASTERS));
         Ok(())
     }
 }
 
 /// Returns the initial masters of the group of a master that has data. The list is empty if the
 /// master has joined an existing group.
-pub(super) fn founders_of(dir: &Path) -> Result<Vec<NodeId>, DataDirError> {
-    let path = [MEMBERS, FOUNDERS]
+pub(super) fn initial_masters_of(dir: &Path) -> Result<Vec<NodeId>, DataDirError> {
+    let path = [MEMBERS, INITIAL_MASTERS]
         .map(|name| dir.join(name))
         .into_iter()
         .find(|path| path.exists());
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_master_starts_in_an_empty_directory_only_if_it_founds_or_joins_a_group() {
+    fn a_master_starts_in_an_empty_directory_only_if_it_creates_or_joins_a_group() {
         let dir = tempfile::tempdir().unwrap();
         let refused = open(dir.path()).err().expect("it is refused");
         assert!(
@@ -229,28 +229,28 @@ mod tests {
         );
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
 
-        fs::write(dir.path().join(FOUNDERS), "").unwrap();
+        fs::write(dir.path().join(INITIAL_MASTERS), "").unwrap();
         let first = first_start(dir.path());
-        assert_eq!(first.founders, [first.identity.node]);
+        assert_eq!(first.initial_masters, [first.identity.node]);
         assert!(
-            !dir.path().join(FOUNDERS).exists(),
-            "FOUNDERS is deleted after the first start"
+            !dir.path().join(INITIAL_MASTERS).exists(),
+            "INITIAL_MASTERS is deleted after the first start"
         );
         drop(first);
         let again = open(dir.path()).unwrap_or_else(|refused| panic!("{refused}"));
-        assert_eq!(again.founders, [again.identity.node]);
+        assert_eq!(again.initial_masters, [again.identity.node]);
 
         let joiner = tempfile::tempdir().unwrap();
-        fs::write(joiner.path().join(FOUNDERS), JOINED).unwrap();
-        assert_eq!(first_start(joiner.path()).founders, []);
+        fs::write(joiner.path().join(INITIAL_MASTERS), JOINED).unwrap();
+        assert_eq!(first_start(joiner.path()).initial_masters, []);
         let again = open(joiner.path()).unwrap_or_else(|refused| panic!("{refused}"));
-        assert_eq!(again.founders, []);
+        assert_eq!(again.initial_masters, []);
     }
 
     #[test]
     fn an_emptied_directory_is_refused() {
         let dir = tempfile::tempdir().unwrap();
-        fs::write(dir.path().join(FOUNDERS), "").unwrap();
+        fs::write(dir.path().join(INITIAL_MASTERS), "").unwrap();
         drop(first_start(dir.path()));
         for entry in fs::read_dir(dir.path()).unwrap() {
             let path = entry.unwrap().path();
@@ -268,7 +268,7 @@ mod tests {
     fn a_member_without_its_log_or_identity_is_refused() {
         for lost in ["NODE", LOG] {
             let dir = tempfile::tempdir().unwrap();
-            fs::write(dir.path().join(FOUNDERS), "").unwrap();
+            fs::write(dir.path().join(INITIAL_MASTERS), "").unwrap();
             drop(first_start(dir.path()));
             let path = dir.path().join(lost);
             if lost == LOG {

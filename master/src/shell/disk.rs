@@ -424,7 +424,7 @@ impl LogThread {
             }
 
             if let Some(last) = persists.last().map(|persist| persist.ticket) {
-                if !self.wait_for_room(size as u64) {
+                if !self.wait_for_space(size as u64) {
                     return;
                 }
                 self.write(&persists);
@@ -480,7 +480,7 @@ impl LogThread {
 
     /// Waits until there is space for a write of `size` bytes, and meanwhile reports a full disk to
     /// the core. Returns false if the shell has shut down.
-    fn wait_for_room(&mut self, size: u64) -> bool {
+    fn wait_for_space(&mut self, size: u64) -> bool {
         let needed = (self.free_bytes_min / UNTOUCHED_PART).saturating_add(size);
         let mut is_reported = false;
         loop {
@@ -572,7 +572,7 @@ impl SnapshotThread {
             bytes,
         }) = waiting.pop_front().or_else(|| commands.recv().ok())
         {
-            if !self.wait_for_room(bytes.len() as u64, commands, &mut waiting) {
+            if !self.wait_for_space(bytes.len() as u64, commands, &mut waiting) {
                 return;
             }
             snapshot::save(&self.dir, index, bytes).expect("a failed write aborts the process");
@@ -584,7 +584,7 @@ impl SnapshotThread {
 
     /// Waits until there is space for a snapshot of `size` bytes. The core is not notified, because
     /// the log can still grow. Returns false if the shell has shut down.
-    fn wait_for_room(
+    fn wait_for_space(
         &self,
         size: u64,
         commands: &node::channel::Receiver<SnapshotCommand>,

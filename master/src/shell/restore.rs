@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use node::IdentityError;
 use wire::{AccountId, BuildName, NodeId};
 
-use super::data_dir::{DataDirError, FOUNDERS, LOG, MEMBERS, founders_of, write_new};
+use super::data_dir::{DataDirError, INITIAL_MASTERS, LOG, MEMBERS, initial_masters_of, write_new};
 use super::load_error::LoadError;
 use super::programs::{own_build, program_path};
 use super::{disk, mark, panics, snapshot};
@@ -24,7 +24,7 @@ use crate::core::{RecoverError, encode_snapshot, entry};
 const PARTIAL: &str = "replaced.partial";
 /// The files and directories that a restore replaces. A master does not start without the first
 /// two.
-const DATA: [&str; 5] = [FOUNDERS, MEMBERS, LOG, mark::NAME, snapshot::DIR];
+const DATA: [&str; 5] = [INITIAL_MASTERS, MEMBERS, LOG, mark::NAME, snapshot::DIR];
 /// Marker file in `PARTIAL` which shows that all old data has been moved there.
 const MOVED: &str = "MOVED";
 
@@ -82,7 +82,7 @@ impl StoppedMaster {
     /// Entries count even if this master does not know that they were committed: they may have been
     /// acknowledged.
     pub fn read(&self, before: Option<u64>) -> Result<(State, UsedNumbers), RestoreError> {
-        let founders = founders_of(&self.dir)?;
+        let initial_masters = initial_masters_of(&self.dir)?;
         let recovered = disk::read(&self.dir)?;
         let other_build = |build| RestoreError::OtherBuild {
             program: program_path(&self.dir, &build),
@@ -92,7 +92,7 @@ impl StoppedMaster {
             return Err(other_build(build));
         }
 
-        let (mut state, term, entries) = recovered.into_unapplied(&founders)?;
+        let (mut state, term, entries) = recovered.into_unapplied(&initial_masters)?;
         let last = entries.last().map_or(state.index, |entry| entry.index);
         if let Some(before) = before.filter(|before| !(state.index + 1..=last).contains(before)) {
             return Err(RestoreError::NotInLog {
@@ -199,8 +199,12 @@ impl StoppedMaster {
                     encode_snapshot(term, state, own_build(), own_build()),
                 )
             }) as Box<_>,
-            Box::new(move || write_new(&self.dir.join(FOUNDERS), format!("{node}\n").as_bytes()))
-                as Box<_>,
+            Box::new(move || {
+                write_new(
+                    &self.dir.join(INITIAL_MASTERS),
+                    format!("{node}\n").as_bytes(),
+                )
+            }) as Box<_>,
             Box::new(|| self.settle()) as Box<dyn Fn() -> io::Result<()>>,
         ]);
         steps
@@ -213,7 +217,7 @@ impl StoppedMaster {
             return Ok(());
         }
         if let Ok(generation) = fs::read_to_string(partial.join(MOVED)) {
-            if [FOUNDERS, MEMBERS]
+            if [INITIAL_MASTERS, MEMBERS]
                 .iter()
                 .any(|name| self.dir.join(name).exists())
             {
@@ -255,7 +259,7 @@ mod tests {
         data.mark_initialized().unwrap();
         Some(
             recovered
-                .into_unapplied(&data.founders)
+                .into_unapplied(&data.initial_masters)
                 .unwrap()
                 .0
                 .generation(),
@@ -263,7 +267,7 @@ mod tests {
     }
 
     fn of_generation(generation: u64) -> State {
-        let mut state = State::founded(&[NODE]);
+        let mut state = State::with_initial_masters(&[NODE]);
         let none = UsedNumbers::default();
         state.begin_generation(
             NODE,

@@ -2,7 +2,7 @@
 
 use std::{io, thread};
 
-use content::{Holder, HolderAddress, Holders, LocalIdentity, PutError, Source};
+use content::{LocalIdentity, PutError, ReplicaAddress, ReplicaClient, ReplicaClients, Source};
 use node::channel::{self, Inbox, Orders, Outbox};
 use node::{Bell, Certificate};
 use wire::record::{NodeRecord, StoredFile};
@@ -41,7 +41,7 @@ impl SegmentStore {
     ) -> io::Result<Self> {
         let (orders, waiting) = channel::to_helper::<SegmentUpload>(1);
         let (outbox, done) = channel::to_owner(1, bell);
-        let holders = Holders::new(LocalIdentity {
+        let replicas = ReplicaClients::new(LocalIdentity {
             node,
             boot,
             certificate,
@@ -49,7 +49,7 @@ impl SegmentStore {
         });
         thread::Builder::new()
             .name("segments".into())
-            .spawn(move || run(holders, &waiting, &outbox))?;
+            .spawn(move || run(replicas, &waiting, &outbox))?;
         Ok(Self {
             orders,
             done,
@@ -77,16 +77,25 @@ impl SegmentStore {
     }
 }
 
-fn run(mut holders: Holders, waiting: &channel::Receiver<SegmentUpload>, done: &Outbox<Stored>) {
+fn run(
+    mut replicas: ReplicaClients,
+    waiting: &channel::Receiver<SegmentUpload>,
+    done: &Outbox<Stored>,
+) {
     while let Ok(SegmentUpload {
         ticket,
         bytes,
         nodes,
     }) = waiting.recv()
     {
-        holders.keep_only(&nodes.iter().map(HolderAddress::of_node).collect::<Vec<_>>());
+        replicas.keep_only(
+            &nodes
+                .iter()
+                .map(ReplicaAddress::of_node)
+                .collect::<Vec<_>>(),
+        );
         if done
-            .send((ticket, put(&mut holders, Source::of_bytes(bytes), &nodes)))
+            .send((ticket, put(&mut replicas, Source::of_bytes(bytes), &nodes)))
             .is_err()
         {
             return;
@@ -96,7 +105,11 @@ fn run(mut holders: Holders, waiting: &channel::Receiver<SegmentUpload>, done: &
 
 /// Uploads a file, trying each node once. The hash selects the first node, and drained nodes are
 /// tried last. The core repeats failed uploads.
-fn put(holders: &mut Holders, mut source: Source, nodes: &[NodeRecord]) -> Option<StoredFile> {
+fn put(
+    replicas: &mut ReplicaClients,
+    mut source: Source,
+    nodes: &[NodeRecord],
+) -> Option<StoredFile> {
     let hash = source.hash().expect("reading memory cannot fail");
     let first = usize::from(hash.0[0]);
     let mut order: Vec<&NodeRecord> = (0..nodes.len())
@@ -104,10 +117,10 @@ fn put(holders: &mut Holders, mut source: Source, nodes: &[NodeRecord]) -> Optio
         .collect();
     order.sort_by_key(|node| node.state == NodeState::Draining);
     for node in order {
-        let put = |holder: &mut Holder| {
-            holder.put_hashed(&mut source, hash, FileClass::Segment, PUT_TIMEOUT)
+        let put = |replica: &mut ReplicaClient| {
+            replica.put_hashed(&mut source, hash, FileClass::Segment, PUT_TIMEOUT)
         };
-        let connected = holders.to(&HolderAddress::of_node(node));
+        let connected = replicas.to(&ReplicaAddress::of_node(node));
         let connected = connected.map_err(|error| PutError::Local {
             what: node.endpoint.clone(),
             why: error.to_string(),

@@ -55,7 +55,7 @@ fn a_shard_with_too_many_rows_is_archived_permanently() {
         asks(&mut master, 10, Kind::NewJob, &work(TIMES[0])),
         "job_exists"
     );
-    let replies = master.receives(CLIENT_PEER, question("contracts/jobs/shards"));
+    let replies = master.receives(CLIENT_PEER, query("contracts/jobs/shards"));
     assert!(
         replies[0].contains(&format!("\"shard_uri\":\"{}\"", file.file)),
         "{replies:?}"

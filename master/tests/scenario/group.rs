@@ -70,7 +70,7 @@ pub struct Group {
     /// Masters whose writes do not finish.
     pub stalled: BTreeSet<usize>,
     /// Maps each process with a copied identity to the number of the original master.
-    pub copies: BTreeMap<usize, usize>,
+    pub replicas: BTreeMap<usize, usize>,
     /// Messages to clients, and the master that sent them.
     pub replies: Vec<(usize, String)>,
     /// The term and log index of each acknowledgement sent.
@@ -102,7 +102,7 @@ impl Group {
             messages: VecDeque::new(),
             cut: BTreeSet::new(),
             stalled: BTreeSet::new(),
-            copies: BTreeMap::new(),
+            replicas: BTreeMap::new(),
             replies: Vec::new(),
             positions: Vec::new(),
         };
@@ -137,13 +137,13 @@ impl Group {
     pub fn impersonate(&mut self, n: usize, other: usize, config: CoreConfig, disk: Recovered) {
         self.members.truncate(n);
         self.members.push(Member::new(config, disk));
-        self.copies.insert(n, other);
+        self.replicas.insert(n, other);
         self.start(n);
     }
 
     /// The number of the master whose identity this process has.
     fn name_of(&self, n: usize) -> usize {
-        self.copies.get(&n).copied().unwrap_or(n)
+        self.replicas.get(&n).copied().unwrap_or(n)
     }
 
     pub fn crash(&mut self, n: usize) {
@@ -251,13 +251,13 @@ impl Group {
             return;
         }
         let (from, peer) = (master(self.name_of(message.from)), peer_of(message.from));
-        let copies: Vec<usize> = self
-            .copies
+        let replicas: Vec<usize> = self
+            .replicas
             .iter()
             .filter(|(_, of)| **of == message.to)
             .map(|(n, _)| *n)
             .collect();
-        for copy in copies {
+        for copy in replicas {
             self.step(
                 copy,
                 Event::FromMaster {

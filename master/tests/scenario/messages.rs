@@ -434,7 +434,7 @@ pub fn join(key: ClientKey, node: NodeId) -> Vec<u8> {
     change_access(AccessChange::Join {
         key,
         node,
-        is_guest: false,
+        is_ephemeral: false,
     })
 }
 

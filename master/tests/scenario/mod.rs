@@ -10,7 +10,7 @@ use frames::*;
 use master::core::{Action, Core, Event, Recovered, Ticket};
 use master::{CoreConfig, Limits};
 use wire::event::LogEvent;
-use wire::query::{LedgerAnswer, Question};
+use wire::query::{LedgerAnswer, TypedQuery};
 use wire::record::NodeRecord;
 use wire::{
     ClientKey, Duration, ErrorCode, Instant, JobId, Message, NodeId, PeerId, Reader, Record, Role,
@@ -514,17 +514,17 @@ pub const NO_TICKET: Ticket = Ticket(0);
 
 impl Scenario {
     /// Sends a query as an operator.
-    pub fn asks<Q: Question>(&mut self, question: Q) -> Result<Q::Answer, (ErrorCode, String)> {
-        self.asks_as(ClientKey::default(), Role::Client, question)
+    pub fn asks<Q: TypedQuery>(&mut self, query: Q) -> Result<Q::Answer, (ErrorCode, String)> {
+        self.asks_as(ClientKey::default(), Role::Client, query)
     }
 
-    pub fn asks_as<Q: Question>(
+    pub fn asks_as<Q: TypedQuery>(
         &mut self,
         key: ClientKey,
         role: Role,
-        question: Q,
+        query: Q,
     ) -> Result<Q::Answer, (ErrorCode, String)> {
-        let frame = question.frame(CLIENT, 1, 0);
+        let frame = query.frame(CLIENT, 1, 0);
         let mut sent = self.step(Event::Received {
             from: CLIENT_PEER,
             role: Some(role),

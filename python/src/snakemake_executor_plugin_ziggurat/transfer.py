@@ -160,15 +160,15 @@ class Transfer:
         one.
         """
         paths = [os.path.relpath(path) for path in paths if _is_inside(path)]
-        with self.lock, tempfile.TemporaryDirectory(dir=".snakemake") as folder:
-            with tempfile.TemporaryFile(dir=folder) as packed:
+        with self.lock, tempfile.TemporaryDirectory(dir=".snakemake") as directory:
+            with tempfile.TemporaryFile(dir=directory) as packed:
                 array.download(packed, row["chunk"])
                 packed.seek(0)
-                _extract(packed, set(paths), Path(folder))
+                _extract(packed, set(paths), Path(directory))
             # Replace them in dependency order, so that Snakemake finds each file newer than its
             # inputs.
             for path in paths:
-                if os.path.lexists(new := Path(folder, path)):
+                if os.path.lexists(new := Path(directory, path)):
                     _replace(Path(path), new)
             for output in row["outputs"] or []:
                 path = output["name"]
@@ -189,24 +189,24 @@ def _version(path: str) -> tuple[int, int]:
     return status.st_size, status.st_mtime_ns
 
 
-def _extract(packed: Any, wanted: set[str], folder: Path) -> None:
+def _extract(packed: Any, wanted: set[str], directory: Path) -> None:
     """Extracts the wanted files and directories of a tar archive."""
-    links = []
+    symlinks = []
     with tarfile.open(fileobj=packed) as archive:
         for member in archive:
             name = PurePosixPath(member.name)
             if ".." in name.parts or wanted.isdisjoint(map(str, [name, *name.parents])):
                 continue
-            path = folder / name
+            path = directory / name
             (path if member.isdir() else path.parent).mkdir(parents=True, exist_ok=True)
             if member.issym():
-                links.append((path, member.linkname))
+                symlinks.append((path, member.linkname))
             elif member.isfile():
                 with open(path, "wb") as file:
                     shutil.copyfileobj(archive.extractfile(member), file)
                 path.chmod(member.mode & 0o777)
     # Symlinks come last, so that no file is written through one.
-    for path, target in links:
+    for path, target in symlinks:
         path.symlink_to(target)
 
 

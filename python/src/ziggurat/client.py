@@ -225,7 +225,7 @@ class Client:
 
     def submit_definition(self, definition: dict[str, Any]) -> Job:
         """Submits a job whose files are stored."""
-        zg = self.zg() if "view" in (definition.get("places") or {}) else None
+        zg = self.zg() if "workspace" in (definition.get("places") or {}) else None
         submitted = self.request("POST", "/jobs", definition)
         job = Job(self, submitted["id"], submitted["number"])
 
@@ -233,9 +233,11 @@ class Client:
         # Ctrl-C has ended `zg`.
         try:
             if zg is not None:
-                zg.run("answer")
+                zg.run("serve-files")
         except (ZigguratError, OSError) as error:
-            message = "ziggurat: job %s may wait for files from this computer: %s. Try: zg answer"
+            message = (
+                "ziggurat: job %s may wait for files from this computer: %s. Try: zg serve-files"
+            )
             log.warning(message, job.number, error)
         return job
 
@@ -288,8 +290,8 @@ class Client:
 
     def download(self, address: str, path: Union[str, Path]) -> None:
         """Copies a stored file to a local one, which is replaced only when the copy is complete."""
-        with tempfile.TemporaryDirectory(dir=Path(path).parent) as folder:
-            with open(Path(folder, "file"), "wb") as file:
+        with tempfile.TemporaryDirectory(dir=Path(path).parent) as directory:
+            with open(Path(directory, "file"), "wb") as file:
                 self.request("GET", f"/files/{quote(address)}", to=file)
             os.replace(file.name, path)
 

@@ -21,7 +21,7 @@ class Project:
     """
 
     def __init__(self, client: Client, python: Optional[str], flags: dict[str, Any]) -> None:
-        self.client, self.flags, self.folder = client, flags, os.getcwd()
+        self.client, self.flags, self.directory = client, flags, os.getcwd()
         self.sends_python = python is None and "image" not in flags
         self.python = python or (sys.executable if self.sends_python else "python3")
         # The environment variables that `zg` must not see.
@@ -59,7 +59,7 @@ class Project:
     def define(self, names: Iterable[str] = (), **more: Any) -> dict[str, Any]:
         """Stores a workspace, and returns the definition of a job without a command."""
         request = self.request(names, **more)
-        definition = self.client.define(request, folder=self.folder, unset=self.unset)
+        definition = self.client.define(request, directory=self.directory, unset=self.unset)
         del definition["command"]
 
         sent = {**definition.get("env", {}), **self.variables(**more)}

@@ -40,7 +40,7 @@ def describe_program(imports_script: bool) -> dict[str, Any]:
     }
     return {
         "version": tuple(sys.version_info[:2]),
-        "folder": os.getcwd(),
+        "project_dir": os.getcwd(),
         "umask": _umask(),
         "path": [(path, path in first) for path in search_path()],
         "imports_script": imports_script,

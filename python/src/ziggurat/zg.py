@@ -36,14 +36,14 @@ class Zg:
         self._command = [path, "--json", *(["--cluster", cluster] if cluster else [])]
 
     def run(
-        self, *arguments: str, folder: Optional[str] = None, unset: tuple[str, ...] = ()
+        self, *arguments: str, directory: Optional[str] = None, unset: tuple[str, ...] = ()
     ) -> Any:
         """Returns the JSON that a command prints. `unset` names environment variables that it must
         not see.
         """
         ended = subprocess.run(
             [*self._command, *arguments],
-            cwd=folder,
+            cwd=directory,
             env=self._variables(unset),
             stdin=subprocess.DEVNULL,
             capture_output=True,

@@ -9,17 +9,17 @@
     clippy::match_wildcard_for_single_variants
 )]
 
-mod copies;
-mod copy_targets;
 mod disk;
-mod lease;
+mod grace_period;
 mod pending;
+mod quota;
 mod read;
 mod readers;
 mod reconcile;
 mod register;
 mod relay;
-mod room;
+mod replica_targets;
+mod replicas;
 mod upload;
 mod upload_table;
 
@@ -38,13 +38,13 @@ use wire::{
 
 pub use disk::{DiskError, DiskOrder, DiskOutput, DiskResult, DiskTicket, Sealed};
 
-use copy_targets::CopyTargets;
-use lease::Leases;
+use grace_period::GracePeriods;
 use pending::PendingOrder;
+use quota::UnrecordedFiles;
 use readers::{LimitedAccount, MAY_WRITE, Readers, SenderRights};
 use reconcile::TRASH_INTERVAL;
 use relay::Relay;
-use room::UnrecordedFiles;
+use replica_targets::ReplicaTargets;
 use upload_table::UploadTable;
 
 /// Limits of one storage node.
@@ -67,7 +67,7 @@ pub struct StorageLimits {
     /// Maximum size of a file in bytes.
     pub file_size_max: u64,
     /// How long a file is protected from deletion after it was reported to a peer as stored.
-    pub lease: Duration,
+    pub grace_period: Duration,
     /// How long deleted files stay in the trash, if there is enough disk space.
     pub trash_time: Duration,
 }
@@ -83,7 +83,7 @@ impl Default for StorageLimits {
             reads_per_peer_max: 256,
             upload_idle_timeout: Duration::from_secs(120),
             file_size_max: 1 << 44,
-            lease: Duration::from_secs(3_600),
+            grace_period: Duration::from_secs(3_600),
             trash_time: Duration::from_secs(3_600),
         }
     }
@@ -198,7 +198,7 @@ enum Timer {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct StorageCounts {
     /// Number of files that other nodes have stored as replicas.
-    pub copies: u64,
+    pub replicas: u64,
     pub scrubbed_files: u64,
     pub scrubbed_bytes: u64,
     pub damaged_files: u64,
@@ -218,9 +218,9 @@ struct DropRequest {
 /// State of the deletion of files and of the search for damaged ones.
 #[derive(Debug, Default)]
 struct Reconciler {
-    leases: Leases,
-    /// Shorter grace periods, used instead of `leases` for files that a user has deleted.
-    short_leases: Leases,
+    grace_periods: GracePeriods,
+    /// Shorter grace periods, used instead of `grace_periods` for files that a user has deleted.
+    short_grace_periods: GracePeriods,
     dropping: Option<DropRequest>,
     /// True while the disk compares a page of the masters' file list with the store.
     is_comparing: bool,
@@ -241,7 +241,7 @@ pub struct Storage {
     timers: TimerTable<Timer>,
     masters: MasterLink,
     uploads: UploadTable,
-    copy_targets: CopyTargets,
+    replica_targets: ReplicaTargets,
     reconciler: Reconciler,
     /// Number of the last request to the masters.
     last_request: u64,
@@ -259,7 +259,7 @@ pub struct Storage {
     is_full: bool,
     /// The time until which the disk also counts as full, because the contents of a result did not
     /// fit.
-    lacks_room_until: Instant,
+    out_of_space_until: Instant,
     is_stalled: bool,
     space: DiskSpace,
     readers: Readers,
@@ -284,7 +284,7 @@ impl Storage {
 
         let mut storage = Self {
             masters: register::link(&config, now),
-            copy_targets: CopyTargets::new(config.placement.failure_domain.clone()),
+            replica_targets: ReplicaTargets::new(config.placement.failure_domain.clone()),
             config,
             timers,
             uploads: UploadTable::default(),
@@ -297,7 +297,7 @@ impl Storage {
             read_bytes: 0,
             counts: StorageCounts::default(),
             is_full: false,
-            lacks_room_until: Instant::default(),
+            out_of_space_until: Instant::default(),
             is_stalled: false,
             space: DiskSpace::default(),
             readers: Readers::default(),
@@ -306,7 +306,7 @@ impl Storage {
             now,
             actions: Vec::new(),
         };
-        storage.renew_all_leases();
+        storage.renew_all_grace_periods();
         storage
     }
 
@@ -338,7 +338,7 @@ impl Storage {
 
         if self.leader() != leader {
             // While there was no leader, clients could not record the files that they stored.
-            self.renew_all_leases();
+            self.renew_all_grace_periods();
         }
         actions.append(&mut self.actions);
     }
@@ -441,8 +441,8 @@ impl Storage {
                 return self.masters.on_leader_heartbeat(from, &heartbeat, self.now);
             }
             ToStorage::Error(error, detail) => return self.on_error(from, &error, detail),
-            ToStorage::CopyFiles(fixed, body) => {
-                return self.on_copy_files(from, fixed.num_files, body);
+            ToStorage::ReplicateFiles(fixed, body) => {
+                return self.on_replicate_files(from, fixed.num_files, body);
             }
             ToStorage::ReconcileFiles(page, body) => {
                 return self.on_reconcile_files(from, &page, body);
@@ -507,12 +507,12 @@ impl Storage {
                 upload,
                 request,
                 to,
-                is_copy,
+                is_replica,
             } => {
-                self.on_committed(key, upload, request, to, is_copy, result);
+                self.on_committed(key, upload, request, to, is_replica, result);
             }
-            PendingOrder::Copy { copies } => self.on_copied(copies, result),
-            PendingOrder::BackgroundCopy { node } => self.on_background_copied(node, result),
+            PendingOrder::Copy { replicas } => self.on_copied(replicas, result),
+            PendingOrder::BackgroundReplication { node } => self.on_background_copied(node, result),
             PendingOrder::Read { to, ask } => self.on_read(to, ask, result),
             PendingOrder::Have {
                 to,

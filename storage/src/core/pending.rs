@@ -19,7 +19,7 @@ pub struct AwaitedReceipts {
 
 /// Progress of a file's replication, while a client waits for it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct AwaitedCopies {
+pub struct AwaitedReplicas {
     pub client: AwaitedReceipts,
     /// Nodes that were asked to store a replica. The last one has not answered yet.
     pub asked: Vec<NodeId>,
@@ -43,12 +43,12 @@ pub enum PendingOrder {
         upload: u64,
         request: u64,
         to: PeerId,
-        is_copy: bool,
+        is_replica: bool,
     },
     Copy {
-        copies: AwaitedCopies,
+        replicas: AwaitedReplicas,
     },
-    BackgroundCopy {
+    BackgroundReplication {
         node: NodeId,
     },
     Abort,
@@ -78,12 +78,12 @@ impl PendingOrder {
     pub fn peer(&self) -> Option<PeerId> {
         match self {
             Self::Read { to, .. } | Self::Have { to, .. } | Self::Commit { to, .. } => Some(*to),
-            Self::Copy { copies } => Some(copies.client.to),
+            Self::Copy { replicas } => Some(replicas.client.to),
             Self::Begin { .. }
             | Self::Write { .. }
             | Self::Abort
             | Self::Check { .. }
-            | Self::BackgroundCopy { .. }
+            | Self::BackgroundReplication { .. }
             | Self::Compare { .. }
             | Self::Discard
             | Self::EmptyTrash

@@ -102,7 +102,7 @@ impl Storage {
             && !files
                 .iter()
                 .filter(|file| !file.is_nil())
-                .all(|file| self.renew_lease(*file))
+                .all(|file| self.renew_grace_period(*file))
         {
             return Err(busy("one of the files is being deleted"));
         }
@@ -137,11 +137,11 @@ impl Storage {
             unreachable!("a have returned {result:?}")
         };
         assert_eq!(bits.len(), (num_files as usize).div_ceil(8));
-        let lease_s = self.config.limits.lease.as_secs();
+        let grace_period_s = self.config.limits.grace_period.as_secs();
         let fixed = HaveResponse {
             request,
             num_files,
-            lease_s,
+            grace_period_s,
             ..HaveResponse::DEFAULT
         };
         self.send(to, &fixed, &bits);

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wire::query::{AccountRoom, CheckReadable, KeyRights, Question};
+use wire::query::{CheckReadable, KeyRights, StorageQuota, TypedQuery};
 use wire::{Answer, ClientKey, Duration, FileId, Instant, PeerId, Role, ToStorage};
 
 use super::{Action, Storage, busy};
@@ -39,7 +39,7 @@ pub(super) struct Readers {
 #[derive(Debug)]
 struct Answered {
     refused: BTreeSet<FileId>,
-    room: Option<AccountRoom>,
+    quota: Option<StorageQuota>,
 }
 
 impl Readers {
@@ -90,7 +90,7 @@ pub(super) struct SenderRights {
     pub account: Option<LimitedAccount>,
     pub is_worker: bool,
     /// Set for the start of an upload: the account's storage quota and usage. `None` = unlimited.
-    pub room: Option<AccountRoom>,
+    pub quota: Option<StorageQuota>,
     /// The files in the message that the sender may read; `None` = all files.
     readable: Option<BTreeSet<FileId>>,
 }
@@ -100,7 +100,7 @@ impl SenderRights {
         key: ClientKey([0; 32]),
         account: None,
         is_worker: false,
-        room: None,
+        quota: None,
         readable: None,
     };
 
@@ -136,7 +136,7 @@ fn files_of(message: &ToStorage<'_>, is_worker: bool) -> Vec<FileId> {
         | ToStorage::LeaderHeartbeat(..)
         | ToStorage::Committed(..)
         | ToStorage::PutBlock(..)
-        | ToStorage::CopyFiles(..)
+        | ToStorage::ReplicateFiles(..)
         | ToStorage::ReconcileFiles(..)
         | ToStorage::StreamPacket(..)
         | ToStorage::Answer(..) => Vec::new(),
@@ -162,7 +162,7 @@ impl Storage {
             key,
             account: sender.account,
             is_worker: sender.is_worker,
-            room: answered.and_then(|answered| answered.room.take()),
+            quota: answered.and_then(|answered| answered.quota.take()),
             readable: Some(readable),
         })
     }
@@ -238,7 +238,7 @@ impl Storage {
     }
 
     /// Queries the storage quota of a key's account, and which of its uploads are recorded.
-    pub(super) fn ask_for_room(&mut self, key: ClientKey) {
+    pub(super) fn request_quota(&mut self, key: ClientKey) {
         let Some(sender) = self.keyed_peer(key) else {
             return;
         };
@@ -263,13 +263,13 @@ impl Storage {
 
         let request = self.next_request();
         let files: Vec<FileId> = files.into_iter().collect();
-        let question = CheckReadable {
+        let typed_query = CheckReadable {
             key: sender.key,
             files: files.clone(),
         };
         self.actions.push(Action::Send {
             to: leader,
-            frame: question.frame(self.config.node, request, 0),
+            frame: typed_query.frame(self.config.node, request, 0),
         });
 
         let query = OpenQuery {
@@ -287,7 +287,7 @@ impl Storage {
         let Some(waiting) = self.readers.waiting.remove(&answer.request) else {
             return;
         };
-        let Ok(KeyRights { are_allowed, room }) = CheckReadable::read_answer(body) else {
+        let Ok(KeyRights { are_allowed, quota }) = CheckReadable::read_answer(body) else {
             return;
         };
         if are_allowed.len() != waiting.files.len() {
@@ -299,8 +299,8 @@ impl Storage {
             account,
             is_worker,
         } = waiting.sender;
-        if let Some((account, room)) = account.zip(room.as_ref()) {
-            self.on_room(account, room);
+        if let Some((account, quota)) = account.zip(quota.as_ref()) {
+            self.on_quota(account, quota);
         }
         let Some((from, frame)) = waiting.message else {
             return;
@@ -321,7 +321,7 @@ impl Storage {
             }
         }
 
-        self.readers.answered = Some(Answered { refused, room });
+        self.readers.answered = Some(Answered { refused, quota });
         self.on_frame(from, key, &frame, 0);
         self.readers.answered = None;
     }

@@ -18,7 +18,7 @@ use super::{DropRequest, Storage, Timer};
 const DROPPED_FILES_MAX: usize = 1_024;
 /// Grace period for files that a user has deleted. A peer usually records a file within this time
 /// of storing it.
-const SHORT_LEASE: Duration = Duration::from_secs(20);
+const SHORT_GRACE_PERIOD: Duration = Duration::from_secs(20);
 /// Time between cleanups of the trash.
 pub(super) const TRASH_INTERVAL: Duration = Duration::from_secs(60);
 /// Time between cleanups of the trash while the disk is full.
@@ -31,18 +31,19 @@ const SCRUB_PAUSE: Duration = Duration::from_secs(1);
 impl Storage {
     /// Renews the grace periods of all files. Needed after a restart or an outage of the masters,
     /// when any file may have been reported to a peer that has not yet been able to record it.
-    pub(super) fn renew_all_leases(&mut self) {
+    pub(super) fn renew_all_grace_periods(&mut self) {
         self.reconciler
-            .leases
-            .renew_all(self.config.limits.lease, self.now);
-        self.reconciler
-            .short_leases
-            .renew_all(self.config.limits.lease.min(SHORT_LEASE), self.now);
+            .grace_periods
+            .renew_all(self.config.limits.grace_period, self.now);
+        self.reconciler.short_grace_periods.renew_all(
+            self.config.limits.grace_period.min(SHORT_GRACE_PERIOD),
+            self.now,
+        );
     }
 
     /// Renews the grace period of a file before it is reported to a peer as stored. Returns false
     /// if the file is being deleted.
-    pub(super) fn renew_lease(&mut self, file: FileId) -> bool {
+    pub(super) fn renew_grace_period(&mut self, file: FileId) -> bool {
         if self
             .reconciler
             .dropping
@@ -52,11 +53,11 @@ impl Storage {
             return false;
         }
         self.reconciler
-            .leases
-            .renew(file, self.config.limits.lease, self.now);
-        self.reconciler.short_leases.renew(
+            .grace_periods
+            .renew(file, self.config.limits.grace_period, self.now);
+        self.reconciler.short_grace_periods.renew(
             file,
-            self.config.limits.lease.min(SHORT_LEASE),
+            self.config.limits.grace_period.min(SHORT_GRACE_PERIOD),
             self.now,
         );
         true
@@ -108,16 +109,19 @@ impl Storage {
             .extend(missing.into_iter().filter(is_missing));
 
         to_go.extend(unlisted);
-        let (leases, lease) = if is_removed {
+        let (grace_periods, grace_period) = if is_removed {
             (
-                &mut self.reconciler.short_leases,
-                self.config.limits.lease.min(SHORT_LEASE),
+                &mut self.reconciler.short_grace_periods,
+                self.config.limits.grace_period.min(SHORT_GRACE_PERIOD),
             )
         } else {
-            (&mut self.reconciler.leases, self.config.limits.lease)
+            (
+                &mut self.reconciler.grace_periods,
+                self.config.limits.grace_period,
+            )
         };
-        leases.turn(lease, self.now);
-        to_go.retain(|file| !self.reconciler.keeps_all && !leases.has(*file, self.now));
+        grace_periods.turn(grace_period, self.now);
+        to_go.retain(|file| !self.reconciler.keeps_all && !grace_periods.has(*file, self.now));
 
         // Lost files are more urgent: they have to be replicated again.
         self.report_damaged();

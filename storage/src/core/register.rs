@@ -52,8 +52,8 @@ impl Storage {
             self.masters
                 .on_welcome(from, welcome, body, self.now, &mut self.actions)
         {
-            self.copy_targets
-                .update(nodes, self.config.node, welcome.copies);
+            self.replica_targets
+                .update(nodes, self.config.node, welcome.replicas);
         }
     }
 
@@ -61,7 +61,7 @@ impl Storage {
     pub(super) fn on_heartbeat_due(&mut self) {
         if self.is_registered() {
             let boot = self.config.boot;
-            let is_full = self.is_full || self.now < self.lacks_room_until;
+            let is_full = self.is_full || self.now < self.out_of_space_until;
             let is_stalled = self.is_stalled;
             let frame = WorkerStatus {
                 boot,

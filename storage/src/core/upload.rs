@@ -25,7 +25,7 @@ const COMMITTING: &str = "the commit is in progress";
 
 /// How long a node counts as full after it has refused the contents of a result. Contents never get
 /// the space that is reserved for results, so that transfers can continue and free space.
-const LACK_OF_ROOM_TIME: wire::Duration = wire::Duration::from_secs(5);
+const OUT_OF_SPACE_TIME: wire::Duration = wire::Duration::from_secs(5);
 
 impl Storage {
     /// Handles `put_begin`. A sender that may not read the file must not learn that it is stored,
@@ -74,7 +74,7 @@ impl Storage {
         let account = rights.account;
         self.check_upload_limits(account, length)?;
         let charge = self.charge_for(rights, begin.hash, length)?;
-        if !begin.hash.is_nil() && !self.renew_lease(FileId::of(begin.hash)) {
+        if !begin.hash.is_nil() && !self.renew_grace_period(FileId::of(begin.hash)) {
             return Err(busy(DELETING));
         }
 
@@ -204,7 +204,7 @@ impl Storage {
 
                     let upload = self.uploads.open.get(&key);
                     if upload.is_some_and(|it| it.is_contents) {
-                        self.lacks_room_until = self.now + LACK_OF_ROOM_TIME;
+                        self.out_of_space_until = self.now + OUT_OF_SPACE_TIME;
                     }
                 }
                 self.uploads.open.remove(&key);
@@ -327,7 +327,7 @@ impl Storage {
                 "a commit needs the hash of the content",
             ));
         }
-        if !self.renew_lease(FileId::of(commit.hash)) {
+        if !self.renew_grace_period(FileId::of(commit.hash)) {
             return Err(busy(DELETING));
         }
 
@@ -366,7 +366,7 @@ impl Storage {
             self.uploads.next_number()
         };
 
-        let is_copy = commit.is_copy;
+        let is_replica = commit.is_replica;
         let order = DiskOrder::Commit {
             upload: number,
             hash,
@@ -378,7 +378,7 @@ impl Storage {
                 upload: number,
                 request,
                 to: from,
-                is_copy,
+                is_replica,
             },
             order,
         );
@@ -391,8 +391,8 @@ impl Storage {
         for order in self.pending.values_mut() {
             let (pending, peer) = if let PendingOrder::Commit { key, to, .. } = order {
                 (*key, to)
-            } else if let PendingOrder::Copy { copies } = order {
-                (copies.client.key, &mut copies.client.to)
+            } else if let PendingOrder::Copy { replicas } = order {
+                (replicas.client.key, &mut replicas.client.to)
             } else {
                 continue;
             };
@@ -410,7 +410,7 @@ impl Storage {
         number: u64,
         request: u64,
         to: PeerId,
-        is_copy: bool,
+        is_replica: bool,
         result: DiskResult,
     ) {
         let is_open = self
@@ -434,7 +434,7 @@ impl Storage {
                         to,
                         sealed,
                     },
-                    is_copy,
+                    is_replica,
                 );
             }
             Ok(other) => unreachable!("a commit returned {other:?}"),

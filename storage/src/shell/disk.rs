@@ -20,7 +20,7 @@ use node::channel::{self, Inbox, Outbox, Receiver, Sender};
 use node::{Bell, Frame};
 use wire::{Duration, ErrorCode, FileId, Hash};
 
-use super::copier::Copier;
+use super::replicator::Replicator;
 use crate::core::{DiskError, DiskOrder, DiskOutput, DiskResult, DiskTicket, Sealed};
 
 /// Maximum number of orders whose commits share an fsync.
@@ -84,13 +84,13 @@ impl StoreThreads {
         let start_copiers = |count: usize| {
             let (orders, jobs) = channel::unbounded();
             for _ in 0..count {
-                let mut copier =
-                    Copier::new(ourselves.clone(), store.clone(), Arc::clone(&unavailable));
+                let mut replicator =
+                    Replicator::new(ourselves.clone(), store.clone(), Arc::clone(&unavailable));
                 let jobs = jobs.clone();
                 let outbox = outbox.clone();
                 thread::Builder::new()
                     .name("copier".into())
-                    .spawn(move || copy(&mut copier, &jobs, &outbox))?;
+                    .spawn(move || replicate(&mut replicator, &jobs, &outbox))?;
             }
             io::Result::Ok(orders)
         };
@@ -254,7 +254,11 @@ fn write(store: &Store, jobs: &Receiver<DiskJob>, finished: &Outbox<FinishedOrde
 }
 
 /// Replicates files until the channel closes.
-fn copy(copier: &mut Copier, jobs: &Receiver<DiskJob>, finished: &Outbox<FinishedOrder>) {
+fn replicate(
+    replicator: &mut Replicator,
+    jobs: &Receiver<DiskJob>,
+    finished: &Outbox<FinishedOrder>,
+) {
     for DiskJob { ticket, order, .. } in jobs {
         let DiskOrder::Copy {
             to,
@@ -264,7 +268,7 @@ fn copy(copier: &mut Copier, jobs: &Receiver<DiskJob>, finished: &Outbox<Finishe
         else {
             unreachable!("a copier got {order:?}")
         };
-        let result = Ok(copier.copy(&to, &files, is_awaited));
+        let result = Ok(replicator.replicate(&to, &files, is_awaited));
         if finished
             .send(FinishedOrder {
                 ticket,
@@ -287,7 +291,7 @@ fn perform(store: &Store, order: DiskOrder, payload: &[u8]) -> (DiskResult, Vec<
             hash,
             is_result,
             is_checked,
-        } => find_copy(store, hash, is_checked)
+        } => find_replica(store, hash, is_checked)
             .unwrap_or_else(|| begin(store, upload, length, is_result)),
         DiskOrder::Write {
             upload,
@@ -465,7 +469,7 @@ fn compare(
 
 /// Looks for a stored replica of the content. If there is one, returns the result for
 /// `DiskOrder::Begin`.
-fn find_copy(store: &Store, hash: Hash, is_checked: bool) -> Option<DiskResult> {
+fn find_replica(store: &Store, hash: Hash, is_checked: bool) -> Option<DiskResult> {
     let file = FileId::of(hash);
     match store.sealed(file) {
         _ if hash.is_nil() => None,

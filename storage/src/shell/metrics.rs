@@ -9,7 +9,7 @@ use crate::core::{Storage, StorageCounts};
 pub(super) fn report(core: &Storage, store: &Store, to: &mut Metrics) {
     let (files, bytes) = store.totals();
     let StorageCounts {
-        copies,
+        replicas,
         scrubbed_files,
         scrubbed_bytes,
         damaged_files,
@@ -28,9 +28,9 @@ pub(super) fn report(core: &Storage, store: &Store, to: &mut Metrics) {
     );
 
     to.counter(
-        "storage_copies_made",
+        "storage_replicas_created",
         "Files replicated to other storage nodes.",
-        copies,
+        replicas,
     );
     to.counter(
         "storage_scrubbed_files",

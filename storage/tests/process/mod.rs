@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use content::{Download, FetchError, Holder, HolderAddress};
+use content::{Download, FetchError, ReplicaAddress, ReplicaClient};
 use node::{Certificate, Endpoint, EndpointConfig, Frames, PeerClass};
 use rustix::process::{Pid, Signal, kill_process};
 use wire::record::StoredFile;
@@ -105,20 +105,20 @@ impl Site {
     }
 
     /// A client's connection to the control socket.
-    pub fn connect(&self, running: &Running) -> Holder {
+    pub fn connect(&self, running: &Running) -> ReplicaClient {
         self.connect_to(&running.control)
     }
 
     /// Like `connect`, but through another address, such as a proxy's address.
-    pub fn connect_to(&self, control: &str) -> Holder {
-        let address = HolderAddress {
+    pub fn connect_to(&self, control: &str) -> ReplicaClient {
+        let address = ReplicaAddress {
             endpoint: control.to_owned(),
             key: Some(self.storage_key),
             role: Role::Storage,
             class: PeerClass::Control,
             is_drained: false,
         };
-        Holder::connect(
+        ReplicaClient::connect(
             NodeId::random(),
             BootNonce::new(1, 1),
             self.client.clone(),
@@ -128,18 +128,18 @@ impl Site {
     }
 
     /// A client's connection to the bulk socket.
-    pub fn connect_bulk(&self, running: &Running) -> Holder {
+    pub fn connect_bulk(&self, running: &Running) -> ReplicaClient {
         let endpoint = running.bulk.clone();
         let role = Role::Storage;
         let class = PeerClass::Bulk;
-        let address = HolderAddress {
+        let address = ReplicaAddress {
             endpoint,
             key: None,
             role,
             class,
             is_drained: false,
         };
-        Holder::connect(
+        ReplicaClient::connect(
             NodeId::random(),
             BootNonce::new(1, 1),
             self.client.clone(),
@@ -225,7 +225,7 @@ impl RawClient {
 
 /// Fetches a stored file, or a piece of it.
 pub fn fetch(
-    holder: &mut Holder,
+    replica: &mut ReplicaClient,
     stored: &StoredFile,
     piece: Option<(u64, u64)>,
 ) -> Result<Vec<u8>, FetchError> {
@@ -234,7 +234,7 @@ pub fn fetch(
         None => Download::of_file(node, request, stored.hash, stored.length),
     };
     let mut bytes = Vec::new();
-    holder.fetch(download, Duration::from_secs(30), &mut |block| {
+    replica.fetch(download, Duration::from_secs(30), &mut |block| {
         bytes.extend_from_slice(block);
         Ok(())
     })?;

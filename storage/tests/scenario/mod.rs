@@ -6,7 +6,7 @@ use storage::{
     Action, CoreConfig, DiskError, DiskOrder, DiskOutput, DiskResult, DiskTicket, Event, Sealed,
     Storage, StorageLimits,
 };
-use wire::query::AnyQuestion;
+use wire::query::AnyQuery;
 use wire::record::AdmittedKey;
 use wire::{
     BootNonce, ClientKey, Duration, ErrorCode, FileId, FixedPart, GenericMessage, Instant,
@@ -20,7 +20,7 @@ pub const CLIENT: NodeId = NodeId([1; 16]);
 pub const C: PeerId = PeerId(1);
 pub const BLOCK: u64 = wire::limit::BLOCK_SIZE as u64;
 pub const KEY: [u8; 32] = [5; 32];
-pub const LEASE: Duration = Duration::from_secs(100);
+pub const GRACE_PERIOD: Duration = Duration::from_secs(100);
 /// The connections to the masters in the settings.
 pub const M1: PeerId = PeerId(101);
 pub const M2: PeerId = PeerId(102);
@@ -53,7 +53,7 @@ pub fn limits() -> StorageLimits {
         reads_per_peer_max: 2,
         upload_idle_timeout: Duration::from_secs(60),
         file_size_max: 100 * BLOCK,
-        lease: LEASE,
+        grace_period: GRACE_PERIOD,
         trash_time: Duration::from_secs(600),
     }
 }
@@ -120,9 +120,7 @@ impl Scenario {
                 Action::Send { frame, .. } => {
                     if let Ok(Message::Query(query, body)) = Message::decode(frame) {
                         self.last_query = Some(query.request);
-                        if let Ok(AnyQuestion::CheckReadable(check)) =
-                            AnyQuestion::from_record(body)
-                        {
+                        if let Ok(AnyQuery::CheckReadable(check)) = AnyQuery::from_record(body) {
                             self.asked_for = check.files;
                         }
                     }
@@ -152,7 +150,7 @@ impl Scenario {
     }
 
     /// Delivers a `node_welcome` with a new list of nodes.
-    pub fn is_welcomed(&mut self, copies: u32, nodes: &[u8]) -> Vec<String> {
+    pub fn is_welcomed(&mut self, replicas: u32, nodes: &[u8]) -> Vec<String> {
         self.nodes_version += 1;
         let nodes_version = self.nodes_version;
         if self.storage.is_registered() {
@@ -167,7 +165,7 @@ impl Scenario {
         let welcome = NodeWelcome {
             request: self.hello_request,
             nodes_version,
-            copies,
+            replicas,
             ..NodeWelcome::DEFAULT
         };
         self.receives(M1, &welcome.frame(MASTER, nodes))

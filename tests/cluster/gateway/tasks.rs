@@ -20,7 +20,7 @@ fn an_image_is_registered_run_and_stopped_through_the_task_api() {
 
     let put = |path: &Path| format!("file:{}", dev.put(path.to_str().expect("text")));
     let image = an_image(
-        dev.folder(),
+        dev.directory(),
         "hello",
         r#"{"Cmd":["sh","-c","echo $MODE $ZG_CHUNK"]}"#,
         &[],
@@ -230,7 +230,7 @@ fn the_owner_of_a_task_refreshes_and_removes_it_and_others_see_its_runs() {
     );
     let [first, second] = ["first", "second"].map(|word| {
         let image = an_image(
-            dev.folder(),
+            dev.directory(),
             word,
             &format!(r#"{{"Cmd":["sh","-c","echo {word}"]}}"#),
             &[],

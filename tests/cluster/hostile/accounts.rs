@@ -114,18 +114,18 @@ fn fetched_results_stay_in_their_directory() {
         .expect_success();
     dev.zg_as("ann", &["job", "get", &job]).expect_success();
     assert!(
-        dev.folder()
+        dev.directory()
             .join(format!("job-{job}/authorized_keys"))
             .exists()
-            && !dev.folder().join(".ssh").exists()
+            && !dev.directory().join(".ssh").exists()
     );
 
     let own = dev.write("own", "mine");
-    fs::create_dir(dev.folder().join("into")).expect("made");
+    fs::create_dir(dev.directory().join("into")).expect("made");
     for name in ["big", "big.zg-part"] {
-        symlink(&own, dev.folder().join("into").join(name)).expect("linked");
+        symlink(&own, dev.directory().join("into").join(name)).expect("linked");
     }
-    symlink(dev.folder(), dev.folder().join("into/up")).expect("linked");
+    symlink(dev.directory(), dev.directory().join("into/up")).expect("linked");
     let script = "head -c 20000000 /dev/urandom > big; mkdir up; echo theirs > up/own";
     dev.zg_as("ann", &["run", "--get", "into", "--", "sh", "-c", script]);
     assert_eq!(fs::read_to_string(own).expect("it is there"), "mine");
@@ -136,7 +136,7 @@ fn fetched_results_stay_in_their_directory() {
 fn a_tree_shows_no_file_of_another_account() {
     as_root!();
     let dev = with_attacker();
-    fs::create_dir(dev.folder().join("private")).expect("made");
+    fs::create_dir(dev.directory().join("private")).expect("made");
     dev.write("private/large", SECRET.repeat(400_000));
 
     // The worker caches the file.
@@ -159,10 +159,10 @@ fn a_tree_shows_no_file_of_another_account() {
         file: tree.parse().expect("an id"),
         piece: None,
     };
-    connect(&dev.folder().join("ann"))
+    connect(&dev.directory().join("ann"))
         .read_to(address, &mut bytes)
         .expect("it is hers");
-    fs::write(dev.folder().join("forged"), bytes).expect("written");
+    fs::write(dev.directory().join("forged"), bytes).expect("written");
     assert_eq!(
         json(&dev, "mal", &["file", "put", "forged"])["file"]["id"],
         tree
@@ -205,7 +205,7 @@ fn each_account_has_its_own_name_and_pin_for_a_file() {
 fn the_parameters_of_a_task_run_are_private() {
     as_root!(Program("crun"), Program("/bin/busybox"));
     let dev = with_attacker_and(&[]);
-    an_image(dev.folder(), "task", r#"{"Env":["PATH=/bin"]}"#, &[]);
+    an_image(dev.directory(), "task", r#"{"Env":["PATH=/bin"]}"#, &[]);
     let image = format!(
         "file:{}",
         dev.zg_as("ann", &["--quiet", "file", "put", "task.tar"])

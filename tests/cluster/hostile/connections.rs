@@ -8,7 +8,7 @@ use std::thread;
 
 use node::{Certificate, Clock, Endpoint, EndpointConfig, PeerClass};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
-use wire::query::{GetStatus, Question};
+use wire::query::{GetStatus, TypedQuery};
 use wire::record::NodeRecord;
 use wire::{BootNonce, Duration, NodeId, Role};
 
@@ -70,7 +70,7 @@ fn the_connections_of_one_account_lock_nobody_out_of_a_master() {
 
     let log = dev.cluster.join(format!("{}.log", master.name));
     thread::scope(|scope| {
-        let (_goes_on, stop) = mpsc::channel();
+        let (_continues, stop) = mpsc::channel();
         scope.spawn(move || flood(master, Certificate::from_secret(token), &stop));
         dev.wait_until("the master has too many connections", || {
             let log = fs::read_to_string(&log).expect("its log");

@@ -8,7 +8,7 @@ use crate::support::{Dev, Process, connect, until};
 
 /// Makes a cluster directory for `zg` that uses this certificate, and returns its name.
 fn as_client(dev: &Dev, name: &'static str, certificate: &node::Certificate) -> &'static str {
-    let dir = dev.folder().join(name);
+    let dir = dev.directory().join(name);
     fs::create_dir_all(dir.join("keys")).expect("made");
     fs::copy(dev.cluster.join("cluster.toml"), dir.join("cluster.toml")).expect("copied");
     certificate
@@ -34,8 +34,12 @@ fn a_worker_has_no_rights_of_an_operator() {
     as_root!();
     let dev = with_attacker();
     dev.zg(&["invite", "worker"]).expect_success();
-    let dir = dev.folder().join("stranger");
-    let mut worker = Process::join("zg-worker", &dev.folder().join("worker.invitation"), &dir);
+    let dir = dev.directory().join("stranger");
+    let mut worker = Process::join(
+        "zg-worker",
+        &dev.directory().join("worker.invitation"),
+        &dir,
+    );
     dev.wait_until("it has joined", || {
         dev.nodes()
             .iter()
@@ -44,7 +48,7 @@ fn a_worker_has_no_rights_of_an_operator() {
             == 2
     });
     worker.stop();
-    fs::remove_file(dev.folder().join("worker.invitation")).expect("removed");
+    fs::remove_file(dev.directory().join("worker.invitation")).expect("removed");
 
     let is_key = |path: &PathBuf| path.extension().is_some_and(|end| end == "key_secret");
     let path = fs::read_dir(&dir)
@@ -77,14 +81,14 @@ fn a_worker_has_no_rights_of_an_operator() {
         file: dev.put("idle").parse().expect("an id"),
         piece: None,
     };
-    let storage = connect(&dev.folder().join(who))
+    let storage = connect(&dev.directory().join(who))
         .nodes()
         .expect("a worker may list them");
     let storage = storage
         .iter()
         .find(|node| node.role == wire::Role::Storage)
         .expect("there is one");
-    let refusal = request_file(&dev.folder().join(who), storage, address.file);
+    let refusal = request_file(&dev.directory().join(who), storage, address.file);
     assert_eq!(refusal, Some(wire::ErrorCode::NotAllowed));
 }
 
@@ -137,7 +141,11 @@ fn a_revoked_key_takes_its_tokens_and_invitations_with_it() {
     let dev = with_attacker();
     let invite = |who: &str, name: &str| {
         dev.zg_as(who, &["key", "add"]).expect_success();
-        fs::rename(dev.folder().join("ann.invitation"), dev.folder().join(name)).expect("renamed");
+        fs::rename(
+            dev.directory().join("ann.invitation"),
+            dev.directory().join(name),
+        )
+        .expect("renamed");
     };
     let keys = || {
         json(&dev, "ann", &["key", "list"])["keys"]

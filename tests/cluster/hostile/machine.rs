@@ -57,7 +57,7 @@ fn has_secret(path: &Path) -> bool {
 
 #[test]
 #[ignore = "ci"]
-fn a_folder_opens_no_directory_and_changes_nothing_on_the_machine() {
+fn a_project_opens_no_directory_and_changes_nothing_on_the_machine() {
     as_root!();
     let dev = with_attacker();
     let machine = Machine::new();
@@ -75,9 +75,8 @@ fn a_folder_opens_no_directory_and_changes_nothing_on_the_machine() {
         "pwd; cat {top}/public/file; grep -rs knows {top}/closed/open/file {top}/link/ {top}/marker ../file
          find {top}/keys/ -name '*secret*' 2> /dev/null; touch ../new {top}/new 2> /dev/null; true"
     );
-    let submit = |folder: &str| {
-        let request =
-            serde_json::json!({ "command": ["sh", "-c", look], "places": { "folder": folder } });
+    let submit = |directory: &str| {
+        let request = serde_json::json!({ "command": ["sh", "-c", look], "places": { "project_dir": directory } });
         dev.write("folder.json", request.to_string());
         dev.zg_as(
             "mal",
@@ -96,16 +95,16 @@ fn a_folder_opens_no_directory_and_changes_nothing_on_the_machine() {
         "keys/p",
         "a/b",
     ] {
-        let folder = format!("{top}/{inner}");
-        let text = submit(&folder).expect_success().text();
+        let directory = format!("{top}/{inner}");
+        let text = submit(&directory).expect_success().text();
         assert_eq!(
             text.split_once('\n').map(|(_, output)| output),
-            Some(&*format!("{folder}\nseen\n"))
+            Some(&*format!("{directory}\nseen\n"))
         );
     }
     assert_eq!(listing(), before);
 
-    for folder in [
+    for directory in [
         "/",
         "/tmp",
         "/etc/p",
@@ -116,7 +115,7 @@ fn a_folder_opens_no_directory_and_changes_nothing_on_the_machine() {
         "/var/../etc",
         "/var/lib/",
     ] {
-        submit(folder).expect_error(2, &["nothing can be mounted"]);
+        submit(directory).expect_error(2, &["nothing can be mounted"]);
     }
 }
 
@@ -168,7 +167,7 @@ fn no_option_makes_root_open_a_path_of_the_user() {
     let dev = with_attacker();
     let machine = Machine::new();
     let marker = machine.marker();
-    an_image(dev.folder(), "box", r#"{"Env":["PATH=/bin"]}"#, &[]);
+    an_image(dev.directory(), "box", r#"{"Env":["PATH=/bin"]}"#, &[]);
     dev.write("in", "data\n");
 
     let tricks = tricks(&machine);
@@ -225,7 +224,7 @@ fn no_option_makes_root_open_a_path_of_the_user() {
 
     for (job, what) in &jobs {
         let record = dev.wait(job);
-        let fetched = dev.folder().join(format!("got-{job}"));
+        let fetched = dev.directory().join(format!("got-{job}"));
         for attempt in ["1", "2"] {
             dev.zg_as(
                 "mal",
@@ -313,7 +312,7 @@ fn the_streams_of_a_container_are_written_as_its_user() {
     let file = format!("{}/program", machine.home("home"));
     fs::write(&file, "").expect("written");
     fs::set_permissions(&file, Permissions::from_mode(0o4777)).expect("it is ours");
-    an_image(dev.folder(), "writer", r#"{"Env":["PATH=/bin"]}"#, &[]);
+    an_image(dev.directory(), "writer", r#"{"Env":["PATH=/bin"]}"#, &[]);
     dev.zg_as(
         "mal",
         &[
@@ -364,7 +363,8 @@ fn a_worker_that_cannot_change_its_user_serves_one_account() {
     let worker = machine.0.path().join("zg-worker");
     copy_program(ZG, &worker);
     dev.zg(&["invite", "worker"]).expect_success();
-    let invitation = fs::read_to_string(dev.folder().join("worker.invitation")).expect("written");
+    let invitation =
+        fs::read_to_string(dev.directory().join("worker.invitation")).expect("written");
     dev.zg(&["node", "drain", "worker1"]).expect_success();
 
     let start = |options: &[&str]| {

@@ -6,7 +6,7 @@ mod connections;
 mod keys;
 mod machine;
 mod probe;
-mod room;
+mod quota;
 
 use serde_json::Value;
 

@@ -20,8 +20,9 @@ const NOBODY: u32 = 65_534;
 
 /// Command lines of the attacker, whose job files are changed.
 const WITH_CHUNK_FILES: &str = "--no-input --param p=d/f --stdin {p} --input {p}:own";
-const WITH_FOLDER: &str = "--no-input --stdin d/f --input . --input ../software:more";
-const WITH_VIEW: &str = "--param p=d/f --stdin {p} --input ../software --input ../software:more";
+const WITH_PROJECT_DIR: &str = "--no-input --stdin d/f --input . --input ../software:more";
+const WITH_WORKSPACE: &str =
+    "--param p=d/f --stdin {p} --input ../software --input ../software:more";
 const WITH_IMAGE: &str = "--no-input --input . --image ../box.tar --param p=d/f --stdin {p}";
 
 /// A cluster with canaries, and an attacker `mal` whose project directory has the probe.
@@ -38,18 +39,18 @@ struct Hunt<'a> {
 
 impl<'a> Hunt<'a> {
     fn new(dev: &'a Dev, options: &'a str) -> Self {
-        let folder = dev.folder().join("project");
-        fs::create_dir_all(folder.join("d")).expect("made");
-        fs::create_dir_all(dev.folder().join("software/bin")).expect("made");
+        let directory = dev.directory().join("project");
+        fs::create_dir_all(directory.join("d")).expect("made");
+        fs::create_dir_all(dev.directory().join("software/bin")).expect("made");
         dev.write("project/d/f", "own\n");
         dev.write("software/bin/tool", "own\n");
-        symlink("/usr", folder.join("d/link")).expect("linked");
-        an_image(dev.folder(), "box", r#"{"Env":["PATH=/bin"]}"#, &[]);
+        symlink("/usr", directory.join("d/link")).expect("linked");
+        an_image(dev.directory(), "box", r#"{"Env":["PATH=/bin"]}"#, &[]);
 
         let source = dev.write("probe.c", include_str!("probe.c"));
         let mut compiler = Command::new("cc");
         compiler.args(["-static", "-s", "-o"]);
-        run(compiler.arg(folder.join("probe")).arg(source)).expect_success();
+        run(compiler.arg(directory.join("probe")).arg(source)).expect_success();
 
         let links = open_directory_in("/tmp");
         for (name, target) in [("root", "/"), ("proc", "/proc"), ("dev", "/dev")] {
@@ -121,7 +122,7 @@ impl<'a> Hunt<'a> {
 
     /// Shows that the probe finds all canaries if nothing confines it.
     fn check_probe(&self) {
-        let mut probe = Command::new(self.dev.folder().join("project/probe"));
+        let mut probe = Command::new(self.dev.directory().join("project/probe"));
         let output = run(probe.args(&self.canaries));
 
         assert_eq!(output.code, Some(42), "{output:?}");
@@ -134,7 +135,7 @@ impl<'a> Hunt<'a> {
         let mut command = self
             .dev
             .command(&[&["--cluster", "../mal", "-q"], arguments].concat());
-        command.current_dir(self.dev.folder().join("project"));
+        command.current_dir(self.dev.directory().join("project"));
         command
     }
 
@@ -327,16 +328,16 @@ fn no_change_of_the_files_of_chunks_reveals_a_canary() {
 
 #[test]
 #[ignore = "ci"]
-fn no_change_of_a_folder_reveals_a_canary() {
+fn no_change_of_a_project_directory_reveals_a_canary() {
     as_root!(Program("crun"), Program("/bin/busybox"), Program("cc"));
-    hunt_on_root_worker(|hunt| hunt.job_file(WITH_FOLDER));
+    hunt_on_root_worker(|hunt| hunt.job_file(WITH_PROJECT_DIR));
 }
 
 #[test]
 #[ignore = "ci"]
-fn no_change_of_a_view_reveals_a_canary() {
+fn no_change_of_a_workspace_reveals_a_canary() {
     as_root!(Program("crun"), Program("/bin/busybox"), Program("cc"));
-    hunt_on_root_worker(|hunt| hunt.job_file(WITH_VIEW));
+    hunt_on_root_worker(|hunt| hunt.job_file(WITH_WORKSPACE));
 }
 
 #[test]
@@ -345,7 +346,7 @@ fn no_change_of_a_job_with_an_image_reveals_a_canary() {
     as_root!(Program("crun"), Program("/bin/busybox"), Program("cc"));
     hunt_on_root_worker(|hunt| {
         let mut file = hunt.job_file(WITH_IMAGE);
-        file["places"]["folder"] = Value::Null;
+        file["places"]["project_dir"] = Value::Null;
         file["cwd"] = json!("/bin");
         file
     });
@@ -374,7 +375,7 @@ fn no_changed_job_reveals_a_canary_of_a_seller() {
     shell(&dev, sell).expect_success();
 
     let mut hunt = Hunt::new(&dev, "--project hunt --node bob/bob-pc --cpus 0.5");
-    hunt.add_victim("typed/bob", "bob-pc", &dev.folder().join("bob-pc"));
+    hunt.add_victim("typed/bob", "bob-pc", &dev.directory().join("bob-pc"));
     hunt.add_canary_in("/var/lib");
 
     hunt.run_mutants(&hunt.job_file(WITH_CHUNK_FILES));
@@ -387,7 +388,8 @@ fn worker_without_root(dev: &Dev, home: &Path) -> (Process, PathBuf) {
     copy_program(ZG, &program);
     chown(home, Some(NOBODY), Some(NOBODY)).expect("we are root");
     dev.zg_as("mal", &["invite", "worker"]).expect_success();
-    let invitation = fs::read_to_string(dev.folder().join("worker.invitation")).expect("written");
+    let invitation =
+        fs::read_to_string(dev.directory().join("worker.invitation")).expect("written");
 
     let directory = home.join("worker");
     let mut command = xtask::isolated_command(program, home);

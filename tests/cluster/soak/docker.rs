@@ -15,23 +15,23 @@ use crate::support::{Dev, command_lines, signal, until, wait_until};
 struct Engine {
     daemon: Child,
     socket: PathBuf,
-    _folder: tempfile::TempDir,
+    _directory: tempfile::TempDir,
 }
 
 impl Engine {
     fn start() -> Self {
-        let folder = tempfile::tempdir().expect("a folder");
+        let directory = tempfile::tempdir().expect("a directory");
         let engine = Self {
-            daemon: Self::daemon(folder.path()),
-            socket: folder.path().join("socket"),
-            _folder: folder,
+            daemon: Self::daemon(directory.path()),
+            socket: directory.path().join("socket"),
+            _directory: directory,
         };
         engine.wait();
         engine
     }
 
-    fn daemon(folder: &Path) -> Child {
-        let at = |name: &str| folder.join(name);
+    fn daemon(directory: &Path) -> Child {
+        let at = |name: &str| directory.join(name);
         let log = File::options()
             .create(true)
             .append(true)
@@ -79,7 +79,7 @@ impl Engine {
         let _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
         // Remove the pid file, or the new engine would mistake a zombie for a running containerd.
         fs::remove_file(note).expect("it is there");
-        self.daemon = Self::daemon(self.socket.parent().expect("it is in a folder"));
+        self.daemon = Self::daemon(self.socket.parent().expect("it is in a directory"));
         self.wait();
     }
 

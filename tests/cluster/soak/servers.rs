@@ -48,7 +48,7 @@ fn a_proxy_serves_the_gateway_below_a_path() {
             "nginx.conf",
             "-p",
         ])
-        .arg(dev.folder());
+        .arg(dev.directory());
     let _nginx = Process::of(&mut nginx, &dev.cluster.join("nginx.log"));
 
     let http = Http {
@@ -73,7 +73,7 @@ fn a_proxy_serves_the_gateway_below_a_path() {
         ask("GET", "/zg/readyz", b"").status == 200
     });
 
-    assert!(String::from_utf8_lossy(&ask("GET", "/zg/", b"").body).contains("page/main.js"));
+    assert!(String::from_utf8_lossy(&ask("GET", "/zg/", b"").body).contains("dashboard/main.js"));
     assert_eq!(
         ask("GET", "/zg/openapi.json", b"").json()["servers"][0]["url"],
         format!("{origin}/zg")
@@ -176,7 +176,7 @@ fn the_api_matches_its_openapi_document() {
     let programs = Path::new(ZG)
         .ancestors()
         .nth(2)
-        .expect("cargo's target folder");
+        .expect("cargo's target directory");
     let program = programs.join("schemathesis/bin/schemathesis");
     assert!(
         program.exists(),
@@ -190,7 +190,7 @@ fn the_api_matches_its_openapi_document() {
         .args(["run", &format!("http://{}/openapi.json", http.address)]);
     command
         .env("ZG_TOKEN", &http.token)
-        .current_dir(dev.folder());
+        .current_dir(dev.directory());
 
     // It needs almost three minutes on two idle cores.
     let output = run_within(12 * SOON, &mut command);

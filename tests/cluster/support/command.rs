@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::disk::short_folder;
+use super::disk::short_directory;
 use super::machine::Machine;
 use super::wait::{LAST_COMMAND, SOON, time_out, until_within};
 
@@ -92,8 +92,8 @@ pub fn run(command: &mut Command) -> CommandOutput {
 
 /// Like `run`, with another time limit.
 pub fn run_within(limit: Duration, command: &mut Command) -> CommandOutput {
-    let folder = short_folder();
-    let path = |name: &str| folder.path().join(name);
+    let directory = short_directory();
+    let path = |name: &str| directory.path().join(name);
     let file = |name: &str| File::create(path(name)).expect("a file");
     let mut child = command
         .stdout(file("out"))

@@ -11,7 +11,7 @@ use serde_json::Value;
 use xtask::DevProcess;
 
 use super::command::{CommandOutput, run};
-use super::disk::{Folder, SmallDisk, short_folder, with_own_scratch};
+use super::disk::{Directory, SmallDisk, short_directory, with_own_scratch};
 use super::machine::Machine;
 use super::processes::{mounts_of, signal};
 use super::wait::{SOON, time_out, until, wait_until};
@@ -21,7 +21,7 @@ pub struct Dev {
     /// `None` after the cluster was stopped or killed.
     process: Option<DevProcess>,
     /// Working directory of all commands; the cluster and the log of `zg dev` are in it too.
-    folder: Folder,
+    directory: Directory,
     /// The cluster directory.
     pub cluster: PathBuf,
     pub(super) machine: Arc<Machine>,
@@ -41,16 +41,16 @@ impl Dev {
     /// Starts a cluster with these arguments for `zg dev`. With `--user NAME`, the login of that
     /// account is in the directory NAME.
     pub fn start_with(workers: u32, arguments: &[&str]) -> Dev {
-        Self::start_in(short_folder(), workers, arguments)
+        Self::start_in(short_directory(), workers, arguments)
     }
 
     /// Starts a cluster of two workers whose nodes all share this disk.
     pub fn start_on(disk: &SmallDisk) -> Dev {
-        let folder = short_folder();
+        let directory = short_directory();
         fs::create_dir(disk.path("c")).expect("made");
-        symlink(disk.path("c"), folder.path().join("cluster")).expect("linked");
+        symlink(disk.path("c"), directory.path().join("cluster")).expect("linked");
 
-        let dev = Self::start_in(folder, 2, &["--no-gateway"]);
+        let dev = Self::start_in(directory, 2, &["--no-gateway"]);
         dev.configure(&["worker1", "worker2"], with_own_scratch);
 
         // The tests need a known amount of free space, and the size of the program that a master
@@ -59,8 +59,8 @@ impl Dev {
         dev
     }
 
-    /// Starts a cluster in `folder/cluster`, or restarts the one that is there.
-    pub fn start_in(folder: Folder, workers: u32, arguments: &[&str]) -> Dev {
+    /// Starts a cluster in `directory/cluster`, or restarts the one that is there.
+    pub fn start_in(directory: Directory, workers: u32, arguments: &[&str]) -> Dev {
         let machine = Machine::of_test();
 
         let users: Vec<&str> = arguments
@@ -75,17 +75,17 @@ impl Dev {
         for name in &users {
             ignored += &format!("/{name}\n");
         }
-        fs::write(folder.path().join(".zgignore"), ignored).expect("written");
+        fs::write(directory.path().join(".zgignore"), ignored).expect("written");
 
-        let cluster = folder.path().join("cluster");
+        let cluster = directory.path().join("cluster");
         let mut command = machine.command(machine.zg());
         command
             .args(["dev", "--workers", &workers.to_string(), "--dir"])
             .arg(&cluster)
             .args(arguments)
-            .env("XDG_RUNTIME_DIR", folder.path())
+            .env("XDG_RUNTIME_DIR", directory.path())
             .env("ZG_LOG", "info")
-            .stderr(File::create(folder.path().join("dev.log")).expect("a log"));
+            .stderr(File::create(directory.path().join("dev.log")).expect("a log"));
         if !arguments.contains(&"--cpus") {
             command.args(["--cpus", "2"]);
         }
@@ -93,12 +93,12 @@ impl Dev {
         // From here on, a panic prints the logs.
         let mut dev = Dev {
             process: None,
-            folder,
+            directory,
             cluster,
             machine,
         };
         let process = DevProcess::start(&mut command).unwrap_or_else(|error| {
-            let log = fs::read_to_string(dev.folder().join("dev.log")).expect("a log");
+            let log = fs::read_to_string(dev.directory().join("dev.log")).expect("a log");
             if error.kind() == ErrorKind::TimedOut || log.contains("the cluster is not ready") {
                 time_out("the cluster is ready");
             }
@@ -110,7 +110,7 @@ impl Dev {
             let login = process
                 .printed_after(&format!("user {name}: zg --cluster "))
                 .expect("the account exists");
-            symlink(login, dev.folder().join(name)).expect("linked");
+            symlink(login, dev.directory().join(name)).expect("linked");
         }
 
         dev.cluster = process.dir().to_owned();
@@ -118,13 +118,13 @@ impl Dev {
         dev
     }
 
-    pub fn folder(&self) -> &Path {
-        self.folder.path()
+    pub fn directory(&self) -> &Path {
+        self.directory.path()
     }
 
     /// Writes a file into the working directory of all commands.
     pub fn write(&self, name: &str, content: impl AsRef<[u8]>) -> PathBuf {
-        let path = self.folder().join(name);
+        let path = self.directory().join(name);
         fs::write(&path, content).expect("written");
         path
     }
@@ -135,7 +135,7 @@ impl Dev {
         command
             .args(arguments)
             .env("ZG_CLUSTER", &self.cluster)
-            .current_dir(self.folder());
+            .current_dir(self.directory());
         command
     }
 
@@ -181,8 +181,8 @@ impl Dev {
     }
 
     /// The number of storage nodes that have a file.
-    pub fn copies(&self, file: &str) -> u64 {
-        self.json(&["file", "stat", file])["file"]["copies"]
+    pub fn replicas(&self, file: &str) -> u64 {
+        self.json(&["file", "stat", file])["file"]["replicas"]
             .as_u64()
             .expect("a number")
     }
@@ -326,9 +326,9 @@ impl Dev {
     }
 
     /// Stops the cluster, and returns its directory for another start.
-    pub fn stop(mut self) -> Folder {
+    pub fn stop(mut self) -> Directory {
         self.expect_clean_stop();
-        std::mem::replace(&mut self.folder, short_folder())
+        std::mem::replace(&mut self.directory, short_directory())
     }
 
     fn expect_clean_stop(&mut self) {
@@ -348,14 +348,14 @@ impl Dev {
                 String::from_utf8_lossy(&text[text.len().saturating_sub(2000)..]).into_owned();
             format!("== {}\n{text}\n", path.display())
         };
-        let entries = fs::read_dir(self.folder().join("cluster"))
+        let entries = fs::read_dir(self.directory().join("cluster"))
             .into_iter()
             .flatten()
             .flatten();
         let logs = entries
             .map(|entry| entry.path())
             .filter(|path| path.extension().is_some_and(|end| end == "log"));
-        logs.chain([self.folder().join("dev.log")])
+        logs.chain([self.directory().join("dev.log")])
             .map(tail)
             .collect()
     }

@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 
 use rustix::fs::{CWD, Mode, mkfifoat};
 
-use super::disk::{Folder, short_folder};
+use super::disk::{Directory, short_directory};
 
 /// How often an open gate can be passed. A pipe holds this many bytes without blocking.
 const PASSES_MAX: usize = 4096;
@@ -14,13 +14,13 @@ const PASSES_MAX: usize = 4096;
 /// A FIFO below `/tmp`, which a job reaches with `--host-tmp`.
 pub struct Gate {
     fifo: File,
-    folder: Folder,
+    directory: Directory,
 }
 
 impl Gate {
     pub fn closed() -> Self {
-        let folder = short_folder();
-        let path = folder.path().join("gate");
+        let directory = short_directory();
+        let path = directory.path().join("gate");
         mkfifoat(CWD, &path, Mode::empty()).expect("made");
         fs::set_permissions(&path, Permissions::from_mode(0o644)).expect("it is ours");
 
@@ -28,13 +28,13 @@ impl Gate {
         let fifo = File::options().read(true).write(true).open(path);
         Self {
             fifo: fifo.expect("opened"),
-            folder,
+            directory,
         }
     }
 
     /// A shell command that waits until the gate is open.
     pub fn wait(&self) -> String {
-        format!("read _ < {}/gate", self.folder.path().display())
+        format!("read _ < {}/gate", self.directory.path().display())
     }
 
     pub fn open(&self) {

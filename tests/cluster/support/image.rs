@@ -14,17 +14,17 @@ const PROGRAMS: &[&str] = &[
 /// Builds the image `NAME.tar` from busybox and the files in `NAME/root`, in the format of
 /// `docker save`. `layer` holds further arguments for the `tar` command that packs the image's only
 /// layer.
-pub fn an_image(folder: &Path, name: &str, settings: &str, layer: &[&str]) -> PathBuf {
-    let folder = folder.join(name);
-    let programs = folder.join("root/bin");
+pub fn an_image(directory: &Path, name: &str, settings: &str, layer: &[&str]) -> PathBuf {
+    let directory = directory.join(name);
+    let programs = directory.join("root/bin");
     fs::create_dir_all(&programs).expect("made");
     fs::copy(BUSYBOX, programs.join("busybox")).expect("copied");
     for program in PROGRAMS {
         std::os::unix::fs::symlink("busybox", programs.join(program)).expect("linked");
     }
-    fs::create_dir(folder.join("root/etc")).expect("made");
+    fs::create_dir(directory.join("root/etc")).expect("made");
     fs::write(
-        folder.join("root/etc/passwd"),
+        directory.join("root/etc/passwd"),
         "root:x:0:0::/root:/bin/sh\nweb:x:1234:1234::/srv:/bin/sh\n",
     )
     .expect("written");
@@ -32,16 +32,16 @@ pub fn an_image(folder: &Path, name: &str, settings: &str, layer: &[&str]) -> Pa
     output_of(
         "tar",
         &[&["-cPf", "layer.tar", "-C", "root", "."], layer].concat(),
-        &folder,
+        &directory,
     );
-    let hash = output_of("sha256sum", &["layer.tar"], &folder);
+    let hash = output_of("sha256sum", &["layer.tar"], &directory);
     let hash = hash.split(' ').next().expect("a hash comes first");
     let config = format!(
         r#"{{"os":"linux","config":{settings},"rootfs":{{"diff_ids":["sha256:{hash}"]}}}}"#
     );
-    fs::write(folder.join("config.json"), config).expect("written");
+    fs::write(directory.join("config.json"), config).expect("written");
     fs::write(
-        folder.join("manifest.json"),
+        directory.join("manifest.json"),
         r#"[{"Config":"config.json","Layers":["layer.tar"]}]"#,
     )
     .expect("written");
@@ -55,16 +55,16 @@ pub fn an_image(folder: &Path, name: &str, settings: &str, layer: &[&str]) -> Pa
             "layer.tar",
             "manifest.json",
         ],
-        &folder,
+        &directory,
     );
-    folder.with_extension("tar")
+    directory.with_extension("tar")
 }
 
 /// Runs a program that must succeed, and returns its output.
-fn output_of(program: &str, arguments: &[&str], folder: &Path) -> String {
+fn output_of(program: &str, arguments: &[&str], directory: &Path) -> String {
     let output = Command::new(program)
         .args(arguments)
-        .current_dir(folder)
+        .current_dir(directory)
         .output()
         .expect("it starts");
     assert!(

@@ -23,7 +23,7 @@ use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 use xtask::{Need, PATH, isolated_command};
 
 use super::command::{ZG, copy_program};
-use super::disk::{Folder, short_folder};
+use super::disk::{Directory, short_directory};
 use super::network::isolate_network;
 use super::processes::{processes, try_signal};
 
@@ -36,7 +36,7 @@ const FUSE: &str = "/dev/fuse";
 /// a mount if the machine allows them. The arguments are the same as for `xtask::needs!`.
 macro_rules! rootless {
     ($($needs:tt)*) => {
-        $crate::support::Machine::of_test().give_up_root();
+        $crate::support::Machine::of_test().drop_root();
         xtask::needs!($($needs)*);
     };
 }
@@ -55,7 +55,7 @@ thread_local! {
 
 /// This machine as one test sees it.
 pub struct Machine {
-    private: Folder,
+    private: Directory,
     has_own_mounts: bool,
 }
 
@@ -70,7 +70,7 @@ impl Machine {
         isolate_network();
 
         let machine = Self {
-            private: short_folder(),
+            private: short_directory(),
             has_own_mounts: isolate_mounts(),
         };
         for name in ["bin", "empty/project"] {
@@ -84,7 +84,7 @@ impl Machine {
     }
 
     /// Continues as `nobody`, unless this is an ordinary user already or the only user that exists.
-    pub fn give_up_root(&self) {
+    pub fn drop_root(&self) {
         if !geteuid().is_root() || Command::new("/bin/true").uid(NOBODY).status().is_err() {
             return;
         }
@@ -123,7 +123,8 @@ impl Machine {
 }
 
 impl Drop for Machine {
-    /// Kills what is left of this test's `zg`, such as a `zg answer` that waits for its cluster.
+    /// Kills what is left of this test's `zg`, such as a `zg serve-files` that waits for its
+    /// cluster.
     fn drop(&mut self) {
         for pid in processes() {
             if fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|path| path == self.zg()) {
@@ -164,10 +165,10 @@ fn mount_tmpfs(directory: &Path) {
 /// Lets all users open `/dev/fuse` in this thread's mounts, as most distributions do.
 fn open_fuse_to_all() {
     // `/tmp` may forbid devices.
-    let folder = short_folder();
-    mount_tmpfs(folder.path());
+    let directory = short_directory();
+    mount_tmpfs(directory.path());
 
-    let path = folder.path().join("fuse");
+    let path = directory.path().join("fuse");
     let device = fs::metadata(FUSE).expect("it exists").rdev();
     // Root of a user namespace cannot create devices.
     if mknodat(CWD, &path, FileType::CharacterDevice, Mode::empty(), device).is_ok() {
@@ -175,7 +176,7 @@ fn open_fuse_to_all() {
         mount_bind(&path, FUSE).expect("we are root");
     }
 
-    unmount(folder.path(), UnmountFlags::DETACH).expect("we have mounted it");
+    unmount(directory.path(), UnmountFlags::DETACH).expect("we have mounted it");
 }
 
 fn give_away(path: &Path) {

@@ -18,7 +18,7 @@ mod wait;
 
 pub use command::{CommandOutput, ZG, command, copy_program, role_command, run, run_within, zg};
 pub use dev::Dev;
-pub use disk::{Folder, SmallDisk, short_folder, with_own_scratch};
+pub use disk::{Directory, SmallDisk, short_directory, with_own_scratch};
 pub use gate::Gate;
 pub use http::{Http, check_all_lists, curl};
 pub use image::an_image;

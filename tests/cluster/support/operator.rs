@@ -7,18 +7,18 @@ use std::process::Command;
 use serde_json::Value;
 
 use super::command::{CommandOutput, run, zg};
-use super::disk::{Folder, short_folder};
+use super::disk::{Directory, short_directory};
 use super::network::reserve_default_ports;
 use super::processes::Process;
 use super::wait::{until, wait_until};
 
 /// A user whose home is a temporary directory.
-pub struct Operator(Folder);
+pub struct Operator(Directory);
 
 impl Operator {
     pub fn new() -> Self {
         reserve_default_ports();
-        Self(short_folder())
+        Self(short_directory())
     }
 
     pub fn home(&self) -> &Path {

@@ -9,7 +9,7 @@ use super::processes::Process;
 /// Runs a command line in bash, in a directory that initially holds only `fa/a.fa`, `fa/b.fa` and
 /// `fa/c.fa`.
 pub fn typed(dev: &Dev, line: &str) -> CommandOutput {
-    let directory = dev.folder().join("typed");
+    let directory = dev.directory().join("typed");
     if !directory.exists() {
         fs::create_dir_all(directory.join("fa")).expect("made");
         for (name, lines) in [("a.fa", "1\n"), ("b.fa", "1\n2\n"), ("c.fa", "1\n2\n3\n")] {
@@ -51,12 +51,12 @@ pub fn worker_of(dev: &Dev, owner: &str) -> Process {
     .expect_success();
     let (name, dir) = (
         format!("{owner}-pc"),
-        dev.folder().join(format!("{owner}-pc")),
+        dev.directory().join(format!("{owner}-pc")),
     );
     let mut command = role_command("zg-worker");
     command
         .arg("--join")
-        .arg(dev.folder().join(invitation))
+        .arg(dev.directory().join(invitation))
         .arg("--dir")
         .arg(&dir)
         .args(["--name", &name]);

@@ -118,7 +118,7 @@ pub fn processes_of(dir: &Path) -> Vec<(libc::pid_t, Vec<String>)> {
         |pid| fs::read_link(format!("/proc/{pid}/cwd")).is_ok_and(|cwd| cwd.starts_with(dir));
     command_lines()
         .filter(|(pid, words)| words.iter().any(|word| word.contains(&*name)) || works_there(*pid))
-        .filter(|(_, words)| !words.iter().any(|word| word == "answer"))
+        .filter(|(_, words)| !words.iter().any(|word| word == "serve-files"))
         .collect()
 }
 

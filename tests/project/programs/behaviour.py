@@ -324,9 +324,9 @@ def test_rows_in_one_database_are_all_there_or_their_calls_raise():
 
 @pytest.mark.slow
 def test_a_write_to_the_temporary_directory_of_the_program_raises():
-    def write(folder):
-        os.makedirs(folder, exist_ok=True)
-        Path(folder, "result").write_text("1")
+    def write(directory):
+        os.makedirs(directory, exist_ok=True)
+        Path(directory, "result").write_text("1")
 
     with Executor() as executor:
         for parent in ("/tmp", "/var/tmp", "/dev/shm"):
@@ -549,11 +549,11 @@ def test_work_ends_with_its_program(body, number):
 
 
 @pytest.mark.slow
-def test_an_accepted_job_is_returned_if_zg_answer_fails(tmp_path, monkeypatch, caplog):
-    # `zg answer` follows each accepted job.
+def test_an_accepted_job_is_returned_if_zg_serve_files_fails(tmp_path, monkeypatch, caplog):
+    # `zg serve-files` follows each accepted job.
     wrapper = tmp_path / "zg"
     wrapper.write_text(
-        '#!/bin/sh\ncase $* in *" answer"*) echo no room >&2; exit 1; esac\n'
+        "#!/bin/sh\ncase $* in *serve-files*) echo no room >&2; exit 1; esac\n"
         f'exec {shutil.which("zg")} "$@"\n'
     )
     wrapper.chmod(0o755)
@@ -562,5 +562,5 @@ def test_an_accepted_job_is_returned_if_zg_answer_fails(tmp_path, monkeypatch, c
     job = Client().submit(["sleep", "1000"])
 
     assert f"job {job.number} may wait for files" in caplog.text
-    assert "no room" in caplog.text and "zg answer" in caplog.text
+    assert "no room" in caplog.text and "zg serve-files" in caplog.text
     job.cancel()

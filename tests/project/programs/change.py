@@ -85,12 +85,12 @@ def file_to_directory():
     write("a/file", "w")
 
 
-def directory_to_link():
+def directory_to_symlink():
     shutil.rmtree("dir")
     os.symlink("other", "dir")
 
 
-def redirect_link():
+def redirect_symlink():
     write("target", "w")
     os.remove("link")
     os.symlink("target", "link")
@@ -121,8 +121,8 @@ CHANGES = [
     protect_directory,
     hard_link,
     file_to_directory,
-    directory_to_link,
-    redirect_link,
+    directory_to_symlink,
+    redirect_symlink,
     write_through_mapping,
     keep_size_and_time,
 ]

@@ -10,7 +10,7 @@ use crate::{AccountId, JobId, WallTime};
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct JobAdditions {
     #[bilrost(1)]
-    pub copy: Option<JobCopy>,
+    pub redundant_run: Option<RedundantRun>,
     #[bilrost(2)]
     pub service: Option<Service>,
 }
@@ -18,14 +18,19 @@ pub struct JobAdditions {
 impl JobAdditions {
     /// Applies the values that override the owner's.
     pub(super) fn apply(&self, spec: &mut JobSpec) {
-        let Some(copy) = &self.copy else { return };
-        let name = match copy.seller {
-            _ if copy.is_check => return,
-            Some(seller) => format!("copy of job {} for {seller}", copy.original_number),
-            None => format!("copy {} of job {}", copy.number, copy.original_number),
+        let Some(redundant_run) = &self.redundant_run else {
+            return;
+        };
+        let name = match redundant_run.seller {
+            _ if redundant_run.is_check => return,
+            Some(seller) => format!("copy of job {} for {seller}", redundant_run.original_number),
+            None => format!(
+                "copy {} of job {}",
+                redundant_run.number, redundant_run.original_number
+            ),
         };
         spec.name = name.into_bytes();
-        spec.start.after = copy.after.clone();
+        spec.start.after = redundant_run.after.clone();
         spec.start.is_held = false;
         spec.retry.max_fails = None;
         spec.redundancy = None;
@@ -36,7 +41,7 @@ impl JobAdditions {
 /// Marks a job as a redundant run: it runs the chunks of another job, so that the outputs can be
 /// compared.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
-pub struct JobCopy {
+pub struct RedundantRun {
     #[bilrost(1)]
     pub original: JobId,
     #[bilrost(2)]

@@ -7,7 +7,7 @@ use super::{JobSpec, Requirements};
 use crate::credit::{ChunkNeed, SLOTS_PER_CPU};
 use crate::record::{NodeRecord, WorkerOffer};
 use crate::resources::{NamedAmounts, ResourceName, WHOLE, exact_size_text, thousandths_text};
-use crate::view::Copying;
+use crate::workspace::Copying;
 use crate::{AccountId, Duration, NodeId, NodeName, Resources, WallTime};
 
 /// Appended to `JobDemand::refusal` when a new job is refused.
@@ -58,7 +58,7 @@ pub struct WorkerKind {
     pub total: Resources,
     pub labels: BTreeMap<String, String>,
     pub runs_containers: bool,
-    pub copies_views: bool,
+    pub copies_workspaces: bool,
     /// The memory, in bytes, that is accounted for a chunk without a memory limit.
     pub default_memory: u64,
     /// The CPUs that the whole worker counts as in the recent usage of accounts, in thousandths.
@@ -114,7 +114,7 @@ pub enum Misfit {
 impl JobShape {
     /// Returns the shape of a job that was not placed.
     pub fn of(spec: &JobSpec) -> Self {
-        let view = spec.project.view.as_ref();
+        let workspace = spec.project.workspace.as_ref();
         let mut grace = Duration::from_millis(spec.limits.grace_ms);
         if spec.requirements.is_preemptible {
             grace = grace.min(PREEMPTIBLE_GRACE_MAX);
@@ -125,7 +125,8 @@ impl JobShape {
             memory: spec.limits.memory,
             requirements: spec.requirements.clone(),
             has_image: spec.inputs.image.is_some(),
-            needs_mount: view.is_some_and(|view| view.copying == Copying::Impossible),
+            needs_mount: workspace
+                .is_some_and(|workspace| workspace.copying == Copying::Impossible),
             grace,
             placement: None,
             admitted: BTreeMap::new(),
@@ -161,7 +162,7 @@ impl JobShape {
     /// Returns the resources that a chunk holds on a worker of this kind.
     pub fn need_on(&self, kind: &WorkerKind, account: AccountId) -> ChunkNeed {
         let mut resources = self.resources();
-        if self.memory.is_none() && !self.is_checkup() {
+        if self.memory.is_none() && !self.is_self_test() {
             resources.memory = kind.default_memory.min(kind.total.memory);
         }
         if self.requirements.is_exclusive {
@@ -207,7 +208,7 @@ impl WorkerKind {
             },
             labels: offer.labels.clone(),
             runs_containers: offer.runs_containers,
-            copies_views: offer.copies_views,
+            copies_workspaces: offer.copies_workspaces,
             default_memory: offer.default_memory,
             worth_milli: offer.worth_milli.map_or(usual_worth, u64::from),
             kept_per_gpu,
@@ -355,7 +356,7 @@ impl<'a> JobDemand<'a> {
                 shape.placement.is_none() && kind.account.is_some_and(|only| only != owner),
             ),
             (Misfit::Containers, shape.has_image && !kind.runs_containers),
-            (Misfit::Mount, shape.needs_mount && kind.copies_views),
+            (Misfit::Mount, shape.needs_mount && kind.copies_workspaces),
             (
                 Misfit::Size(ResourceName::Cpus),
                 total.cpus_milli < shape.cpus_milli,
@@ -448,7 +449,7 @@ impl<'a> JobDemand<'a> {
 
     /// Explains why `fitting` suitable workers are too few for a chunk. `None` if they are enough.
     /// If no worker fits at all, see `refusal`.
-    pub fn lack_of_workers(&self, fitting: usize) -> Option<String> {
+    pub fn missing_workers(&self, fitting: usize) -> Option<String> {
         let width = self.shape.width();
         (1..width).contains(&(fitting as u64)).then(|| {
             format!("a chunk needs {width} workers at once, but only {fitting} can run it")

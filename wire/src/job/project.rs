@@ -5,7 +5,7 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 
-use crate::view::JobView;
+use crate::workspace::JobWorkspace;
 
 /// Inputs below this path do not appear in the working directory.
 pub const RESERVED_PATH: &[u8] = b".zg/";
@@ -50,7 +50,7 @@ const SHARED_DIRECTORIES: [&str; 6] = ["/", "/tmp", "/var", "/var/tmp", "/opt", 
 pub struct Project {
     /// The absolute path at which `WORK_DIRECTORY` appears in a sandbox.
     #[bilrost(tag(1), encoding(plainbytes))]
-    pub folder: Option<Vec<u8>>,
+    pub project_dir: Option<Vec<u8>>,
     #[bilrost(2)]
     pub mounts: Vec<JobMount>,
     /// The files that each chunk gets from the workspace, or else from `CHUNK_FILES_PATH`.
@@ -69,7 +69,7 @@ pub struct Project {
     pub interpreters: Vec<SystemPython>,
     /// The job's workspace; `None` if programs see only the inputs.
     #[bilrost(8)]
-    pub view: Option<JobView>,
+    pub workspace: Option<JobWorkspace>,
 }
 
 /// A directory that programs see at an absolute path.
@@ -91,7 +91,7 @@ pub enum MountKind {
     ChunkFiles = 2,
     /// An alias of the working directory: the user reached the project directory through a symlink
     /// with this path.
-    Folder = 3,
+    ProjectDir = 3,
 }
 
 /// A path with columns in it, which names another file or directory for each chunk.
@@ -158,12 +158,12 @@ impl Project {
         let aliases = self
             .mounts
             .iter()
-            .filter(|mount| mount.kind == MountKind::Folder)
+            .filter(|mount| mount.kind == MountKind::ProjectDir)
             .map(JobMount::path);
         match [submit_dir]
             .into_iter()
             .chain(aliases)
-            .find_map(|folder| absolute.strip_prefix(folder).ok())
+            .find_map(|project_dir| absolute.strip_prefix(project_dir).ok())
         {
             Some(inner) => FilePlace::Inside(inner.to_owned()),
             None => FilePlace::Outside(absolute),
@@ -172,22 +172,28 @@ impl Project {
 
     /// Returns the working directory, relative to `WORK_DIRECTORY`.
     pub fn subdirectory(&self) -> &Path {
-        as_path(self.view.as_ref().map_or(&[], |view| &view.subdirectory))
+        as_path(
+            self.workspace
+                .as_ref()
+                .map_or(&[], |workspace| &workspace.subdirectory),
+        )
     }
 
     /// Returns the directories of the workspace that come from the worker's own file system.
     pub fn shared_paths(&self) -> &[Vec<u8>] {
-        self.view.as_ref().map_or(&[], |view| &view.shared)
+        self.workspace
+            .as_ref()
+            .map_or(&[], |workspace| &workspace.shared)
     }
 
     /// Returns the absolute paths at which the working directory appears, besides `WORK_DIRECTORY`.
-    pub fn folder_paths(&self) -> impl Iterator<Item = &Path> {
+    pub fn project_dir_paths(&self) -> impl Iterator<Item = &Path> {
         let aliases = self
             .mounts
             .iter()
-            .filter(|mount| mount.kind == MountKind::Folder)
+            .filter(|mount| mount.kind == MountKind::ProjectDir)
             .map(JobMount::path);
-        self.folder
+        self.project_dir
             .as_deref()
             .map(as_path)
             .into_iter()
@@ -196,15 +202,15 @@ impl Project {
 
     /// Returns the path of a mount relative to the working directory, if it lies in there.
     pub fn inner_path<'a>(&self, mount: &'a JobMount) -> Option<&'a Path> {
-        self.in_folder(mount.path())
+        self.in_project_dir(mount.path())
             .filter(|inner| !inner.as_os_str().is_empty())
     }
 
     /// Makes an absolute path relative to the working directory, if it is in or equal to that
     /// directory.
-    pub fn in_folder<'a>(&self, path: &'a Path) -> Option<&'a Path> {
-        let mut folders = self.folder_paths().chain([Path::new(WORK_DIRECTORY)]);
-        folders.find_map(|folder| path.strip_prefix(folder).ok())
+    pub fn in_project_dir<'a>(&self, path: &'a Path) -> Option<&'a Path> {
+        let mut project_dirs = self.project_dir_paths().chain([Path::new(WORK_DIRECTORY)]);
+        project_dirs.find_map(|project_dir| path.strip_prefix(project_dir).ok())
     }
 
     /// Returns the rule that the project breaks, if any.
@@ -221,14 +227,14 @@ impl Project {
                 .path
                 .strip_prefix(WORK_DIRECTORY.as_bytes())
                 .is_some_and(is_plain_absolute);
-            inner && mount.kind != MountKind::Folder
+            inner && mount.kind != MountKind::ProjectDir
         };
         for path in self
             .mounts
             .iter()
             .filter(|mount| !is_in_work(mount))
             .map(|mount| &mount.path)
-            .chain(&self.folder)
+            .chain(&self.project_dir)
         {
             if !can_be_covered(as_path(path)) {
                 return Err(format!(
@@ -238,7 +244,7 @@ impl Project {
             }
         }
 
-        self.view.iter().try_for_each(JobView::check)?;
+        self.workspace.iter().try_for_each(JobWorkspace::check)?;
         self.interpreters.iter().try_for_each(SystemPython::check)
     }
 }
@@ -370,10 +376,10 @@ mod tests {
     }
 
     #[test]
-    fn a_path_is_inside_the_folder_however_it_is_written() {
+    fn a_path_is_inside_the_project_dir_however_it_is_written() {
         let alias = JobMount {
             path: b"/link".to_vec(),
-            kind: MountKind::Folder,
+            kind: MountKind::ProjectDir,
         };
         let project = Project {
             mounts: vec![alias],

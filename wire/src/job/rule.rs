@@ -111,7 +111,7 @@ impl JobSpec {
     /// Checks the job in a `submit_job` with this body and number of chunks.
     pub fn check(&self, body: &JobBody<'_>, chunk_count: u32) -> Result<(), SpecError> {
         self.check_chunks(chunk_count)?;
-        if self.limits.cpus_milli == 0 && !self.is_checkup(body) {
+        if self.limits.cpus_milli == 0 && !self.is_self_test(body) {
             return Err(SpecError::NoCpu);
         }
 
@@ -349,17 +349,17 @@ impl JobSpec {
                 "an image cannot show software or files at their absolute paths".into(),
             ));
         }
-        if project.folder.is_some() && self.host.cwd.is_some() {
+        if project.project_dir.is_some() && self.host.cwd.is_some() {
             return Err(SpecError::Project(
                 "the job has both a project directory and a working directory on the worker's machine".into(),
             ));
         }
-        if project.view.is_some() && (self.payment.is_some() || self.redundancy.is_some()) {
+        if project.workspace.is_some() && (self.payment.is_some() || self.redundancy.is_some()) {
             return Err(SpecError::Project(
                 "a paid or redundant job cannot have a workspace: it gets only its inputs".into(),
             ));
         }
-        if project.view.is_none() && !project.chunk_inputs.is_empty() && !self.has_objects() {
+        if project.workspace.is_none() && !project.chunk_inputs.is_empty() && !self.has_objects() {
             self.check_reserved(CHUNK_FILES_PATH, true)?;
         }
         project
@@ -719,7 +719,7 @@ mod tests {
         );
 
         let mut covering = a_spec(&["x"]);
-        covering.project.folder = Some(b"/etc".to_vec());
+        covering.project.project_dir = Some(b"/etc".to_vec());
         assert!(matches!(check(&covering, 1), Err(SpecError::Project(_))));
     }
 

@@ -189,7 +189,7 @@ impl JobSpec {
     pub fn is_leased(&self, additions: &super::JobAdditions) -> bool {
         let is_exempt = self.command.is_noop
             || self.redundancy.is_some()
-            || additions.copy.is_some()
+            || additions.redundant_run.is_some()
             || additions.service.is_some();
         !is_exempt && (self.forbids_overlap() || self.requirements.members.is_some())
     }
@@ -211,7 +211,7 @@ impl JobSpec {
     pub fn needs_own_workers(&self) -> Option<&'static str> {
         if self.has_host_options() {
             self.host_option()
-        } else if self.project.view.is_some() {
+        } else if self.project.workspace.is_some() {
             Some("a workspace with your files")
         } else if self.has_objects() {
             Some("a URL for each chunk")
@@ -354,7 +354,7 @@ pub struct Input {
 impl Input {
     /// Returns true for a layer of the job's workspace.
     pub fn is_layer(&self) -> bool {
-        self.path.starts_with(crate::view::LAYERS_PATH)
+        self.path.starts_with(crate::workspace::LAYERS_PATH)
     }
 }
 
@@ -393,8 +393,8 @@ pub struct JobOutputs {
     pub keep: Keep,
     #[bilrost(4)]
     pub naming: ResultNaming,
-    /// The URL to which a transfer writes the result files. Their contents are stored apart from the
-    /// logs, so that a full storage node can drop them afterwards.
+    /// The URL to which a transfer writes the result files. Their contents are stored apart from
+    /// the logs, so that a full storage node can drop them afterwards.
     #[bilrost(5)]
     pub destination: Option<String>,
 }

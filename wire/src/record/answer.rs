@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use crate::job::{JobControl, Requirements};
 use crate::limit::{GPUS_MAX, LABELS_MAX};
-use crate::quota::LimitKind;
+use crate::quota::QuotaKind;
 use crate::record::{AdmittedKey, Totals};
 use crate::resources::{NamedAmounts, Resources, check_word};
 use crate::result::ChunkResult;
@@ -127,7 +127,7 @@ pub struct WorkerOffer {
     /// True if the worker has no sandbox, FUSE or overlays, and so cannot mount the workspace of a
     /// job.
     #[bilrost(12)]
-    pub copies_views: bool,
+    pub copies_workspaces: bool,
     /// See `WorkerKind::worth_milli`. Defaults to the worker's CPUs, plus 16 for each GPU.
     #[bilrost(13)]
     pub worth_milli: Option<u32>,
@@ -205,11 +205,11 @@ impl RunLoad {
     }
 }
 
-/// An account's usage of one of its quotas. `LimitKind` gives the unit.
+/// An account's usage of one of its quotas. `QuotaKind` gives the unit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct AccountUse {
     #[bilrost(1)]
-    pub kind: LimitKind,
+    pub kind: QuotaKind,
     /// The amount used; `None` for the weight and the time limit.
     #[bilrost(2)]
     pub used: Option<u64>,
@@ -299,7 +299,7 @@ pub struct NodeHealth {
     /// Workers and storage nodes: the disk space; `None` if it has not been reported.
     #[bilrost(8)]
     pub space: Option<crate::health::DiskSpace>,
-    /// Workers: see `Survey::health_failure`.
+    /// Workers: see `CapabilityReport::health_failure`.
     #[bilrost(9)]
     pub failure: Option<String>,
 }
@@ -463,7 +463,7 @@ pub struct JobRecord {
     /// Job numbers of this job's redundant runs. They run instead of the job, and their outputs are
     /// compared.
     #[bilrost(tag(23), encoding(packed))]
-    pub copies: Vec<u64>,
+    pub redundant_runs: Vec<u64>,
     #[bilrost(24)]
     pub requirements: Requirements,
     /// The total usage of the job's running chunks; `None` if it is not measured.
@@ -484,7 +484,7 @@ pub struct JobRecord {
     pub over_budget: Option<BudgetRecord>,
     /// Job numbers of an ended job's redundant runs that were kept because their outputs differed.
     #[bilrost(tag(30), encoding(packed))]
-    pub kept_copies: Vec<u64>,
+    pub kept_redundant_runs: Vec<u64>,
     #[bilrost(31)]
     pub tags: crate::job::Tags,
     /// For a kept redundant run: the index of the first chunk whose output the other runs have
@@ -497,7 +497,7 @@ pub struct JobRecord {
     pub ran_on_own_workers: bool,
     /// Number of open file requests: workspace files and directories that workers are waiting for.
     #[bilrost(34)]
-    pub open_questions: u32,
+    pub open_file_requests: u32,
     /// True if the job is held because a budget has stopped its chunks.
     #[bilrost(36)]
     pub is_held_by_budget: bool,
@@ -557,7 +557,7 @@ impl JobRecord {
             num_jobs: None,
             payer: None,
             covered: None,
-            copies: Vec::new(),
+            redundant_runs: Vec::new(),
             requirements: Requirements::default(),
             load: None,
             reused: None,
@@ -566,12 +566,12 @@ impl JobRecord {
             over_budget: None,
             is_held_by_budget: false,
             short_budget: None,
-            kept_copies: Vec::new(),
+            kept_redundant_runs: Vec::new(),
             tags: crate::job::Tags::new(),
             wrong_chunk: None,
             ran_on_own_workers: false,
             has_chunk_ids: false,
-            open_questions: 0,
+            open_file_requests: 0,
         }
     }
 }
@@ -713,7 +713,7 @@ pub struct FileRecord {
     pub class: FileClass,
     /// Number of durable replicas.
     #[bilrost(5)]
-    pub copies: u32,
+    pub replicas: u32,
     #[bilrost(6)]
     pub stored_at: WallTime,
     /// Number of jobs and trees that need the file.
@@ -780,7 +780,7 @@ pub struct StatusRecord {
     pub pools: BTreeMap<String, (u64, u64)>,
     /// The quotas of accounts that have no settings of their own.
     #[bilrost(21)]
-    pub default_limits: BTreeMap<LimitKind, u64>,
+    pub default_quotas: BTreeMap<QuotaKind, u64>,
     /// Number of workers on which chunks keep failing although they succeed on other workers.
     #[bilrost(22)]
     pub workers_suspect: u64,

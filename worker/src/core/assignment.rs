@@ -240,7 +240,7 @@ impl Worker {
             if request.is_known {
                 return Err(AssignError::UnknownJob(id));
             }
-            if !self.jobs.has_room() {
+            if !self.jobs.has_capacity() {
                 return Err(AssignError::TooManyJobs);
             }
             let details = JobDetails::decode(request, body).map_err(AssignError::Malformed)?;
@@ -311,13 +311,13 @@ impl Worker {
             // Abandon older runs of a leased chunk, because another attempt may have used their
             // files in the meantime.
             let is_leased = job.is_leased;
-            let given_up: Vec<SlotIndex> = self
+            let abandoned: Vec<SlotIndex> = self
                 .slots
                 .within(id, range)
                 .filter(|(_, run)| is_leased && run.attempt < attempt)
                 .map(|(slot, _)| slot)
                 .collect();
-            for slot in given_up {
+            for slot in abandoned {
                 self.abandon_run(slot, now, actions);
             }
 

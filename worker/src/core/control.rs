@@ -22,8 +22,10 @@ impl Worker {
 
     /// True for a self-test job. A self-test holds no resources, so its owner may neither suspend
     /// it nor run commands beside it.
-    fn is_checkup(&self, job: JobId) -> bool {
-        self.jobs.at(job).is_some_and(|job| job.shape.is_checkup())
+    fn is_self_test(&self, job: JobId) -> bool {
+        self.jobs
+            .at(job)
+            .is_some_and(|job| job.shape.is_self_test())
     }
 
     /// Returns the number that identifies a run in the cluster. The upper half of the boot nonce
@@ -114,7 +116,7 @@ impl Worker {
             .is_some_and(|job| job.shape.has_image);
         let found = self
             .running_attempt(job_uuid, chunk, attempt)
-            .filter(|_| !has_image && !self.is_checkup(job_uuid))
+            .filter(|_| !has_image && !self.is_self_test(job_uuid))
             .zip(SignalTarget::from_number(target));
         self.send(
             from,
@@ -166,7 +168,7 @@ impl Worker {
         if request.worker_uuid.is_nil() {
             let purpose = StreamPurpose::from_record(&purpose).ok();
             let may_open = |purpose: &StreamPurpose| {
-                *purpose == StreamPurpose::Output || !self.is_checkup(request.job_uuid)
+                *purpose == StreamPurpose::Output || !self.is_self_test(request.job_uuid)
             };
             let Some(purpose) = purpose.filter(may_open) else {
                 let is_over = true;

@@ -61,7 +61,7 @@ impl Worker {
     pub fn credit(&self, now: Instant) -> Credit {
         let refused = self.assignment.refused.iter();
         let mut credit = Credit {
-            room: self.slots.room(),
+            capacity: self.slots.capacity(),
             chunks: self.chunks_accepted(),
             jobs: Vec::new(),
             ends_at: self.settings.ends_at,
@@ -69,7 +69,7 @@ impl Worker {
             refused_users: refused
                 .filter_map(|(job, user)| Some((*job, (*user)?)))
                 .collect(),
-            room_if_preempted: self.room_if_preempted(),
+            capacity_if_preempted: self.capacity_if_preempted(),
             streaks: self.reported_streaks(),
         };
 
@@ -158,17 +158,17 @@ impl Worker {
             let holding = queued.range.count.min(*left);
             *left -= holding;
 
-            let mut fitting = credit.room.count_of(&job.need);
-            credit.room.take(&job.need, holding);
-            if let Some(room) = &mut credit.room_if_preempted
+            let mut fitting = credit.capacity.count_of(&job.need);
+            credit.capacity.take(&job.need, holding);
+            if let Some(capacity) = &mut credit.capacity_if_preempted
                 && !job.need.is_preemptible
             {
-                fitting = room.count_of(&job.need);
-                room.take(&job.need, holding);
+                fitting = capacity.count_of(&job.need);
+                capacity.take(&job.need, holding);
             }
             let can_start = u64::from(holding) <= fitting
                 && self.ends_in_time(job, now)
-                && (!job.shape.has_members() || self.has_room_for_copy(job))
+                && (!job.shape.has_members() || self.has_space_for_copy(job))
                 && !(job.is_leased && self.lease.is_cut_off);
 
             let ends_at = job.end_after(queued.since, queued.origin);
@@ -191,7 +191,7 @@ impl Worker {
 
     /// Number of further chunks that the worker accepts.
     pub(super) fn chunks_accepted(&self) -> u32 {
-        if !self.jobs.has_room() || !self.starts_chunks() || self.lease.is_cut_off {
+        if !self.jobs.has_capacity() || !self.starts_chunks() || self.lease.is_cut_off {
             return 0;
         }
         let held = self.queued_count() + (self.running_count() + self.results.len()) as u64;
@@ -255,7 +255,7 @@ impl Worker {
             self.send_credit(0, &[], now, actions);
         } else if credit != self.reported.credit {
             self.timers
-                .set_earlier(Timer::Credit, now + self.settings.room_delay);
+                .set_earlier(Timer::Credit, now + self.settings.capacity_delay);
         }
     }
 }
@@ -282,8 +282,8 @@ fn is_news(before: &Credit, after: &Credit) -> bool {
     let is_failing = streaks.any(|streak| fails_account(&streak.failures));
 
     is_failing && before.streaks != after.streaks
-        || before.room != after.room
-        || before.room_if_preempted != after.room_if_preempted
+        || before.capacity != after.capacity
+        || before.capacity_if_preempted != after.capacity_if_preempted
         || before.chunks < after.chunks
         || after.jobs.iter().any(is_job_news)
 }

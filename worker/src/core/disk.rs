@@ -27,16 +27,16 @@ impl Worker {
         self.stage_queued(actions);
     }
 
-    pub(super) fn on_copies_measured(&mut self, id: JobId, size: u64, room: u64) {
+    pub(super) fn on_copies_measured(&mut self, id: JobId, size: u64, free_bytes: u64) {
         if let Some(job) = self.jobs.at_mut(id) {
             job.copy_size = size;
-            job.copy_room = room;
+            job.copy_space = free_bytes;
         }
     }
 
     /// True if there is disk space for another run of the job to copy its inputs. The first run
     /// that needs a copy may always start.
-    pub(super) fn has_room_for_copy(&self, job: &WorkerJob) -> bool {
+    pub(super) fn has_space_for_copy(&self, job: &WorkerJob) -> bool {
         if job.copy_size == 0 {
             return true;
         }
@@ -46,7 +46,7 @@ impl Worker {
             .runs()
             .filter_map(|(_, run)| self.jobs.at(run.job));
         let taken = jobs.map(|job| job.copy_size).fold(0, u64::saturating_add);
-        taken == 0 || taken.saturating_add(job.copy_size) <= job.copy_room
+        taken == 0 || taken.saturating_add(job.copy_size) <= job.copy_space
     }
 
     /// Kills the run that uses the most disk space, without a SIGTERM, so that it cannot fill the

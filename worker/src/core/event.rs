@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 
 pub use sandbox::outcome::{RunEnd, Usage};
 use wire::AccountId;
+use wire::capability_report::Unreachable;
 use wire::gang::{GangStart, MemberAddress, MemberEnd};
 use wire::health::DiskSpace;
 use wire::job::{CacheMark, JobAdditions, JobBody, JobSpec};
 use wire::owner::{USER_ID_FIRST, UserRefusal};
-use wire::query::AnyQuestion;
+use wire::query::AnyQuery;
 use wire::record::RunLoad;
 use wire::record::{InputCounts, NodeRecord, StoredFile};
 use wire::result::Bundle;
 use wire::stream::{RelayAddress, StreamPurpose};
-use wire::survey::Unreachable;
 use wire::{
     Contacts, ErrorCode, FileId, JobId, Keep, MasterAction, MasterAddress, OutputRead,
     OutputStream, PeerId, StreamId, StreamOpened, WallTime, WorkerRequest,
@@ -68,7 +68,7 @@ pub enum Disturbance {
     Temporary,
     /// The user's computer has not uploaded a workspace file. The chunk is held until the file is
     /// uploaded.
-    Unanswered,
+    NotUploaded,
     /// An input does not exist, or can never be provided. The chunk fails.
     InputMissing,
 }
@@ -184,15 +184,15 @@ impl JobDetails {
     /// Returns the job uuid that programs see. It is the same in all copies of a job.
     pub fn shown_id(&self) -> JobId {
         self.additions
-            .copy
+            .redundant_run
             .as_ref()
-            .map_or(self.id, |copy| copy.original)
+            .map_or(self.id, |redundant_run| redundant_run.original)
     }
 
     /// True if programs get input files.
     pub fn has_inputs(&self) -> bool {
         let project = &self.spec.project;
-        let has_mounts = project.folder.is_some() || !project.mounts.is_empty();
+        let has_mounts = project.project_dir.is_some() || !project.mounts.is_empty();
         !self.inputs.is_empty()
             || !self.spec.inputs.results.is_empty()
             || has_mounts
@@ -258,12 +258,12 @@ pub enum Event<'a> {
     Staged {
         job: JobId,
     },
-    /// Each run of the job needs a copy of `size` bytes, and the disk has `room` bytes available
-    /// for the copies of all jobs. Precedes `Staged`.
+    /// Each run of the job needs a copy of `size` bytes, and the disk has `free_bytes` bytes
+    /// available for the copies of all jobs. Precedes `Staged`.
     CopiesMeasured {
         job: JobId,
         size: u64,
-        room: u64,
+        free_bytes: u64,
     },
     /// The program or an input of the job could not be fetched. If that is temporary, they are
     /// fetched again. Otherwise the job's chunks are started, and the shell ends them at once with
@@ -277,8 +277,8 @@ pub enum Event<'a> {
         job: JobId,
         refusal: UserRefusal,
     },
-    /// `CLOCK_BOOTTIME` is now at least this far ahead of the core's clock, which stands still while
-    /// the machine is suspended.
+    /// `CLOCK_BOOTTIME` is now at least this far ahead of the core's clock, which stands still
+    /// while the machine is suspended.
     ClockOffset {
         offset_us: i64,
     },
@@ -305,7 +305,7 @@ pub enum Event<'a> {
         run: u64,
     },
     /// The job cannot be staged until the user's computer has uploaded the requested files.
-    StageUnanswered {
+    StageNotUploaded {
         job: JobId,
     },
     /// Like `Disturbed`, but the affected run of the job is unknown.
@@ -398,7 +398,7 @@ pub enum Event<'a> {
     /// Send a query to the masters. The shell chooses the request number.
     Ask {
         request: u64,
-        question: AnyQuestion,
+        query: AnyQuery,
     },
     /// The worker is shutting down. It starts no more chunks, and returns the chunks that it holds.
     Stop,
@@ -421,7 +421,7 @@ pub enum Take {
     Everything,
     /// Partial outputs: like `Everything`, but for a failed or canceled run, so declared outputs
     /// may be missing.
-    Remains,
+    PartialOutputs,
     /// Standard output and error.
     Streams,
     /// The beginnings of standard output and error, because the disk is almost full.
@@ -433,7 +433,7 @@ impl Take {
     /// Selects the outputs to collect from a failed run.
     pub fn of_failed(keep: Keep) -> Self {
         match keep {
-            Keep::All => Self::Remains,
+            Keep::All => Self::PartialOutputs,
             Keep::Streams => Self::Streams,
             Keep::None => Self::Nothing,
         }

@@ -44,7 +44,7 @@ pub(super) struct WorkerJob {
     /// Bytes that each run needs for a copy of its inputs.
     pub(super) copy_size: u64,
     /// Disk space that was available for all copies when the job was staged, in bytes.
-    pub(super) copy_room: u64,
+    pub(super) copy_space: u64,
     /// Chunks that are queued, running, or have an unconfirmed result.
     pub(super) held: ChunkSet,
     /// For a seed job, the peer that sent it and that receives its statuses. See
@@ -102,7 +102,7 @@ impl WorkerJobs {
     }
 
     /// True if a job can be added, if necessary by removing an idle job.
-    pub(super) fn has_room(&self) -> bool {
+    pub(super) fn has_capacity(&self) -> bool {
         self.jobs.len() < JOBS_MAX || self.longest_idle().is_some()
     }
 
@@ -184,7 +184,7 @@ impl Worker {
                 StagingState::Ready
             },
             copy_size: 0,
-            copy_room: 0,
+            copy_space: 0,
             held: ChunkSet::new(),
             seed_peer,
             // On a worker without containers, chunks with an image fail before they run.

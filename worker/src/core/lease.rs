@@ -185,7 +185,7 @@ impl Worker {
             let left = waiting
                 .entry(queued.job)
                 .or_insert_with(|| self.claim_count(queued, now));
-            let room = LEASES_PER_REQUEST_MAX.saturating_sub(self.lease.claims.len());
+            let remaining = LEASES_PER_REQUEST_MAX.saturating_sub(self.lease.claims.len());
             let count = queued.range.count.min(*left);
             *left -= count;
 
@@ -193,7 +193,7 @@ impl Worker {
                 attempt: queued.attempt,
                 state: ClaimState::Unsent,
             };
-            for chunk in queued.range.chunks().take(room.min(count as usize)) {
+            for chunk in queued.range.chunks().take(remaining.min(count as usize)) {
                 self.lease
                     .claims
                     .entry((queued.job, chunk))
@@ -210,7 +210,9 @@ impl Worker {
             // A member preempts other runs only when its gang is complete.
             waiting
         } else if self.may_start(queued, now) {
-            self.room_for(job).count_of(&job.need).min(waiting.into()) as u32
+            self.capacity_for(job)
+                .count_of(&job.need)
+                .min(waiting.into()) as u32
         } else {
             0
         }
@@ -347,14 +349,14 @@ impl Worker {
         self.lease.settle_claims(number, &held);
 
         // Runs whose lease was revoked must be killed before the others are thawed.
-        let given_up: Vec<SlotIndex> = self
+        let abandoned: Vec<SlotIndex> = self
             .slots
             .runs()
             .filter(|(_, run)| self.jobs.at(run.job).is_some_and(|job| job.is_leased))
             .filter(|(_, run)| held.get(&(run.job, run.chunk)) != Some(&run.attempt))
             .map(|(slot, _)| slot)
             .collect();
-        for slot in given_up {
+        for slot in abandoned {
             self.abandon_run(slot, now, actions);
         }
 

@@ -62,7 +62,7 @@ impl Worker {
     }
 
     /// Returns the job's chunks, which the masters hold until the requested files are uploaded.
-    pub(super) fn on_stage_unanswered(
+    pub(super) fn on_stage_not_uploaded(
         &mut self,
         id: JobId,
         now: Instant,
@@ -70,7 +70,7 @@ impl Worker {
     ) {
         if let Some(job) = self.jobs.at_mut(id) {
             job.staging = StagingState::Absent;
-            self.fail_queued(id, Cause::Unanswered, now, actions);
+            self.fail_queued(id, Cause::NotUploaded, now, actions);
         }
     }
 
@@ -147,7 +147,7 @@ impl Worker {
     /// skipped.
     pub(super) fn start_chunks(&mut self, now: Instant, actions: &mut Vec<Action>) {
         let mut index = 0;
-        let mut without_room = BTreeSet::new();
+        let mut without_capacity = BTreeSet::new();
         // At `UNCONFIRMED_MAX` the credit is 0, but check the limit anyway: a load balancer may
         // ignore the credit.
         while self.starts_chunks() && self.results.len() + self.running_count() < UNCONFIRMED_MAX {
@@ -165,15 +165,15 @@ impl Worker {
                 .jobs
                 .at(self.queue.at(index).job)
                 .expect("a job with chunks is known");
-            let room = self.room_for(job);
-            if room.count_of(&job.need) == 0 {
+            let capacity = self.capacity_for(job);
+            if capacity.count_of(&job.need) == 0 {
                 // A load balancer retracts a chunk that does not fit. The original protocol has no
                 // retraction, so smaller chunks must not overtake it.
                 if job.seed_peer.is_some() {
                     return;
                 }
                 if !job.need.is_preemptible {
-                    without_room.insert(self.queue.at(index).job);
+                    without_capacity.insert(self.queue.at(index).job);
                 }
                 index += 1;
                 continue;
@@ -184,12 +184,12 @@ impl Worker {
                 continue;
             }
 
-            let gpus = room.choose_devices(&job.need);
+            let gpus = capacity.choose_devices(&job.need);
             self.start_chunk(index, gpus, now, actions);
         }
 
-        if !without_room.is_empty() {
-            self.preempt_for(&without_room, now, actions);
+        if !without_capacity.is_empty() {
+            self.preempt_for(&without_capacity, now, actions);
         }
     }
 
@@ -204,7 +204,7 @@ impl Worker {
         is_ready(job)
             && !job.is_noop
             && job.running < job.holding
-            && self.has_room_for_copy(job)
+            && self.has_space_for_copy(job)
             && self.ends_in_time(job, now)
             && (!job.shape.has_members()
                 || self.lease.allows(queued) && self.members.gang_of(queued).is_some())
@@ -223,7 +223,7 @@ impl Worker {
             .at_mut(self.queue.at(index).job)
             .expect("a job with chunks is known");
         job.running += 1;
-        self.activity.has_started |= !job.shape.is_checkup();
+        self.activity.has_started |= !job.shape.is_self_test();
         let need = job.need.clone();
         let seed_peer = job.seed_peer;
         let lease_end = job.freezes.then_some(self.lease.ends_at);
@@ -379,7 +379,7 @@ impl Worker {
     }
 
     fn next_noop(&self) -> Option<usize> {
-        if self.is_disk_low || self.noop_room() == 0 || !self.jobs.has_noops() {
+        if self.is_disk_low || self.noop_capacity() == 0 || !self.jobs.has_noops() {
             return None;
         }
         let is_due = |job: &WorkerJob| job.is_noop && is_ready(job);
@@ -388,14 +388,14 @@ impl Worker {
             .position(|entry| self.jobs.at(entry.job).is_some_and(is_due))
     }
 
-    fn noop_room(&self) -> u32 {
+    fn noop_capacity(&self) -> u32 {
         UNCONFIRMED_MAX.saturating_sub(self.results.len() + self.running_count()) as u32
     }
 
     /// Ends queued chunks of jobs without a program, a whole range at a time.
     pub(super) fn end_noops(&mut self, at: WallTime) {
         while let Some(index) = self.next_noop() {
-            let queued = self.queue.take(index, self.noop_room());
+            let queued = self.queue.take(index, self.noop_capacity());
             self.jobs
                 .at_mut(queued.job)
                 .expect("it has chunks")
@@ -613,7 +613,7 @@ impl Worker {
         let known = self.jobs.at_mut(job).expect("a job with chunks is known");
         known.running -= 1;
         // A member's failure is weak evidence of a problem with its worker, so it is not counted.
-        if known.seed_peer.is_none() && !known.shape.is_checkup() && !known.shape.has_members() {
+        if known.seed_peer.is_none() && !known.shape.is_self_test() && !known.shape.has_members() {
             self.streaks
                 .on_ended(known.need.account, &ended_run, &self.slots, now);
             if self.streaks.is_failing(known.need.account, job) {
@@ -710,7 +710,7 @@ pub(super) fn is_ready(job: &WorkerJob) -> bool {
 fn cause_of(disturbance: Disturbance) -> Cause {
     match disturbance {
         Disturbance::Temporary => Cause::Interrupted,
-        Disturbance::Unanswered => Cause::Unanswered,
+        Disturbance::NotUploaded => Cause::NotUploaded,
         Disturbance::InputMissing => Cause::InputMissing,
     }
 }

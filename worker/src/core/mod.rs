@@ -13,6 +13,7 @@
 )]
 
 mod assignment;
+mod capability_report;
 mod control;
 mod cpus;
 mod credit;
@@ -25,7 +26,7 @@ mod lease;
 mod life;
 mod memory;
 mod preemption;
-mod question;
+mod query;
 mod queue;
 mod registration;
 mod report;
@@ -37,7 +38,6 @@ mod settings;
 mod slots;
 mod stop;
 mod streaks;
-mod survey;
 
 use wire::health::DiskSpace;
 use wire::job::WorkerKind;
@@ -48,6 +48,7 @@ use wire::{
     ToWorker, WallTime, WorkerStatus,
 };
 
+pub use capability_report::NeededEndpoint;
 pub use event::{
     Action, DiskResource, DiskUsage, Disturbance, Event, JobDetails, JobUser, KeyedRun, Parcel,
     Refusal, RunEnd, SlotIndex, StartTrouble, StreamRequest, Take, Usage,
@@ -56,14 +57,14 @@ pub use settings::{
     COLLECT_TIME_MAX, CoreConfig, DEFAULT_MEMORY, JOBS_MAX, KILLS_MAX, LeftRun, QUEUED_RANGES_MAX,
     RESULT_HOLD, ServerAddress, UNCONFIRMED_MAX,
 };
-pub use survey::NeededEndpoint;
 
 use assignment::Assignment;
+use capability_report::CapabilityReportState;
 use cpus::CpuLoads;
 use credit::ReportedCredit;
 use job::WorkerJobs;
 use lease::Lease;
-use question::Questions;
+use query::Queries;
 use queue::Queue;
 use registration::LoadBalancers;
 use result::Results;
@@ -71,7 +72,6 @@ use saves::Saves;
 use slots::Slots;
 use stop::{Activity, EndStage};
 use streaks::Streaks;
-use survey::SurveyState;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Timer {
@@ -128,14 +128,14 @@ pub struct Worker {
     results: Results,
     lease: Lease,
     members: gang::Members,
-    questions: Questions,
+    queries: Queries,
     saves: Saves,
     streaks: Streaks,
     kind: WorkerKind,
     reported: ReportedCredit,
     is_disk_low: bool,
     is_disk_stalled: bool,
-    /// See `Survey::health_failure`.
+    /// See `CapabilityReport::health_failure`.
     health_failure: Option<String>,
     disk_space: DiskSpace,
     /// See `LeaderHeartbeat::is_ready`.
@@ -146,7 +146,7 @@ pub struct Worker {
     lifetime: EndStage,
     activity: Activity,
     inputs: InputCounts,
-    survey: SurveyState,
+    capability_report: CapabilityReportState,
     timers: TimerTable<Timer>,
     /// Time at which the leaky bucket that limits early heartbeats is empty.
     reports_drained_at: Instant,
@@ -182,7 +182,7 @@ impl Worker {
             results: Results::default(),
             lease: Lease::default(),
             members: gang::Members::default(),
-            questions: Questions::default(),
+            queries: Queries::default(),
             saves: Saves::new(&settings.left, now),
             streaks: Streaks::default(),
             kind,
@@ -197,7 +197,7 @@ impl Worker {
             lifetime: EndStage::Running,
             activity: Activity::new(now),
             inputs: InputCounts::default(),
-            survey: SurveyState::default(),
+            capability_report: CapabilityReportState::default(),
             timers,
             reports_drained_at: now,
             last_run: settings.left.len() as u64,
@@ -222,7 +222,11 @@ impl Worker {
             Event::Connected { peer, endpoint } => self.on_connected(peer, endpoint, now, actions),
             Event::Received { from, frame } => self.on_frame(from, frame, now, actions),
             Event::Staged { job } => self.on_staged(job),
-            Event::CopiesMeasured { job, size, room } => self.on_copies_measured(job, size, room),
+            Event::CopiesMeasured {
+                job,
+                size,
+                free_bytes,
+            } => self.on_copies_measured(job, size, free_bytes),
             Event::StageFailed { job, is_temporary } => {
                 self.on_stage_failed(job, is_temporary, now, actions)
             }
@@ -256,14 +260,14 @@ impl Worker {
                 self.results.on_uploaded(file, contents, parcels, now);
                 self.on_saves_stored(file, parcels, now, actions);
             }
-            Event::Ask { request, question } => self.on_ask(request, question, actions),
+            Event::Ask { request, query } => self.on_ask(request, query, actions),
             Event::Stop => self.on_stop(now, actions),
             Event::SlotSignaled { slot } => self.return_runs(|other| other == slot, now, actions),
             Event::DiskLow { is_low } => self.on_disk_low(is_low, actions),
             Event::DiskStalled { is_stalled } => self.is_disk_stalled = is_stalled,
             Event::HealthChecked { failure } => {
                 self.health_failure = failure;
-                self.survey.send_again();
+                self.capability_report.send_again();
             }
             Event::SpaceMeasured { space } => self.disk_space = space,
             Event::DiskMeasured { usage } => self.on_disk_measured(usage, actions),
@@ -271,11 +275,11 @@ impl Worker {
             Event::Measured { loads } => self.on_measured(loads),
             Event::ClockOffset { offset_us } => self.lease.clock_offset_us = offset_us,
             Event::InputsCounted { counts } => self.inputs = counts,
-            Event::Dialed { unreachable } => self.survey.on_dialed(unreachable),
+            Event::Dialed { unreachable } => self.capability_report.on_dialed(unreachable),
             Event::Disturbed { run, by } => self.slots.disturb(by, |held| held.run == run),
             Event::Abandoned { run } => self.on_abandoned(run, now, actions),
             Event::Unkeyed { run } => self.on_unkeyed(run),
-            Event::StageUnanswered { job } => self.on_stage_unanswered(job, now, actions),
+            Event::StageNotUploaded { job } => self.on_stage_not_uploaded(job, now, actions),
             Event::JobDisturbed { job, by } => self
                 .slots
                 .disturb(by, |held| held.job == job && held.result.is_none()),
@@ -285,7 +289,7 @@ impl Worker {
         if self.masters.leader() != leader {
             self.resend_all_results(now, actions);
             self.request_lease(now, actions);
-            self.survey.send_again();
+            self.capability_report.send_again();
         }
         if self.is_disk_low {
             // Drop idle jobs: their cached inputs may be the only space that can be freed.
@@ -523,7 +527,7 @@ impl Worker {
         self.report_results_if_due(now, actions);
         self.request_lease_if_due(now, actions);
         self.send_credit_if_due(now, actions);
-        self.send_survey_if_due(now, actions);
+        self.send_capability_report_if_due(now, actions);
     }
 
     /// Returns a status with only the fields that describe the worker itself. The caller fills in

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use wire::credit::WorkerRoom;
+use wire::credit::WorkerCapacity;
 use wire::{Instant, JobId};
 
 use super::Worker;
@@ -62,13 +62,13 @@ impl Worker {
     /// Returns how many queued chunks of the `waiting` jobs could start if the runs in `gone` had
     /// ended.
     fn starts_without(&self, waiting: &BTreeSet<JobId>, gone: &BTreeSet<u64>) -> u64 {
-        let mut room = self.slots.room_beside(|run| !gone.contains(&run));
+        let mut capacity = self.slots.capacity_beside(|run| !gone.contains(&run));
         let mut starts = 0;
         for job in waiting.iter().filter_map(|job| self.jobs.at(*job)) {
-            let count = room
+            let count = capacity
                 .count_of(&job.need)
                 .min((job.holding - job.running).into());
-            room.take(&job.need, count as u32);
+            capacity.take(&job.need, count as u32);
             starts += count;
         }
         starts
@@ -76,28 +76,28 @@ impl Worker {
 
     /// The free resources available to chunks of this job. Preemptible chunks cannot use the
     /// resources that the waiting chunks of other jobs hold.
-    pub(super) fn room_for(&self, job: &WorkerJob) -> WorkerRoom {
-        let mut room = self.slots.room();
+    pub(super) fn capacity_for(&self, job: &WorkerJob) -> WorkerCapacity {
+        let mut capacity = self.slots.capacity();
         if !job.need.is_preemptible {
-            return room;
+            return capacity;
         }
 
         for (_, job) in self.jobs.all() {
             if !job.need.is_preemptible {
-                room.take(&job.need, job.holding - job.running);
+                capacity.take(&job.need, job.holding - job.running);
             }
         }
-        room
+        capacity
     }
 
     /// The resources that would be free if all preemptible runs were stopped. `None` if there is no
     /// preemptible chunk here.
-    pub(super) fn room_if_preempted(&self) -> Option<WorkerRoom> {
+    pub(super) fn capacity_if_preempted(&self) -> Option<WorkerCapacity> {
         let mut jobs = self.jobs.all();
         jobs.any(|(_, job)| job.need.is_preemptible && job.holding > 0)
             .then(|| {
                 self.slots
-                    .room_beside(|run| !self.slots.need_of(run).is_preemptible)
+                    .capacity_beside(|run| !self.slots.need_of(run).is_preemptible)
             })
     }
 }

@@ -280,7 +280,7 @@ impl Worker {
             self.assignment.confirmed_index = self.assignment.confirmed_index.max(welcome.index);
         }
 
-        self.survey.follow(&nodes);
+        self.capability_report.follow(&nodes);
         let left = self.load_balancers.follow(&nodes);
         actions.extend(left.into_iter().map(|peer| Action::Disconnect { peer }));
         self.connect_load_balancers(actions);
@@ -329,7 +329,7 @@ impl Worker {
         }
         self.send_credit(num_items, &running, now, actions);
         self.renew_lease(now, actions);
-        self.send_questions(0, actions);
+        self.send_queries(0, actions);
         self.send_saves(now, actions);
     }
 

@@ -197,7 +197,7 @@ impl Worker {
         let request = error.request;
         self.masters.on_error(from, code, detail, now, actions);
         if error.regarding == Kind::Query as u8 {
-            return self.on_question_refused(error, detail, actions);
+            return self.on_query_refused(error, detail, actions);
         }
         if matches!(code, Some(ErrorCode::NotLeader | ErrorCode::UnknownNode))
             || error.regarding != Kind::WorkerStatus as u8

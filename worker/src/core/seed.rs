@@ -47,7 +47,7 @@ impl Worker {
             }
         }
 
-        if !self.jobs.has_room() {
+        if !self.jobs.has_capacity() {
             let detail = format!("{JOBS_MAX} jobs have chunks on this worker");
             return self.refuse(from, ErrorCode::Busy, kind, 0, id, &detail, actions);
         }

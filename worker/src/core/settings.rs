@@ -2,7 +2,7 @@
 
 pub use sandbox::outcome::RESULT_HOLD;
 use wire::Instant;
-use wire::abilities::Abilities;
+use wire::capabilities::Capabilities;
 use wire::record::WorkerOffer;
 use wire::{
     BootNonce, ClientKey, Duration, Executor, JobId, MasterAddress, NodeId, PeerId, SandboxLevel,
@@ -24,8 +24,8 @@ pub const HELD_DURATION_MIN: Duration = Duration::from_secs(1);
 /// Maximum time between SIGTERM and SIGKILL when the worker stops. Batch systems kill the worker
 /// after about 30 s.
 pub const STOP_GRACE_MAX: Duration = Duration::from_secs(20);
-/// How long a stopping worker waits for its last results, from the end of its last program, before it
-/// returns all its chunks.
+/// How long a stopping worker waits for its last results, from the end of its last program, before
+/// it returns all its chunks.
 pub const RETURN_DELAY_MAX: Duration = Duration::from_secs(1);
 /// How long a worker that has reached its end time waits for the results of its last runs to be
 /// confirmed.
@@ -87,7 +87,7 @@ pub struct CoreConfig {
     /// The sandbox level of programs that run without a container.
     pub sandbox: SandboxLevel,
     /// The capabilities that the worker detected at startup.
-    pub abilities: Abilities,
+    pub capabilities: Capabilities,
     /// True if the worker runs only the jobs of the account that invited it, even with an
     /// invitation for all accounts.
     pub serves_one_account: bool,
@@ -110,7 +110,7 @@ pub struct CoreConfig {
     pub grace_max: Duration,
     /// Delay before a small change of the credit is sent to load balancers, so that several changes
     /// share a message.
-    pub room_delay: Duration,
+    pub capacity_delay: Duration,
     /// Minimum time between batches of results, unless no more results are expected.
     pub result_delay: Duration,
     /// Programs that start within this time are reported in one heartbeat.
@@ -149,7 +149,7 @@ impl CoreConfig {
             leaderless_max: None,
             containers: Some(Executor::Crun),
             sandbox: SandboxLevel::None,
-            abilities: Abilities::default(),
+            capabilities: Capabilities::default(),
             serves_one_account: false,
             checks_users: false,
             holds_results: true,
@@ -160,7 +160,7 @@ impl CoreConfig {
             resend_interval_min: Duration::from_secs(1),
             resend_interval_max: Duration::from_secs(5),
             grace_max: Duration::from_secs(120),
-            room_delay: Duration::from_millis(50),
+            capacity_delay: Duration::from_millis(50),
             start_report_delay: Duration::from_millis(2),
             result_delay: Duration::from_millis(20),
             job_idle_max: Duration::from_secs(60),

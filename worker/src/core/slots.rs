@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use wire::credit::{ChunkNeed, SLOTS_MAX, SLOTS_PER_CPU, WorkerRoom};
+use wire::credit::{ChunkNeed, SLOTS_MAX, SLOTS_PER_CPU, WorkerCapacity};
 use wire::record::RunLoad;
 use wire::result::ChunkResult;
 use wire::{ChunkRange, Duration, Instant, JobId, Resources};
@@ -116,7 +116,7 @@ pub(super) struct Slots {
     had_limit: Vec<bool>,
     /// The resources that each run holds, by run number.
     holds: BTreeMap<u64, RunHold>,
-    unused: WorkerRoom,
+    unused: WorkerCapacity,
 }
 
 impl Slots {
@@ -126,7 +126,7 @@ impl Slots {
             runs: Vec::new(),
             had_limit: Vec::new(),
             holds: BTreeMap::new(),
-            unused: WorkerRoom::unused(total, slots),
+            unused: WorkerCapacity::unused(total, slots),
         }
     }
 
@@ -135,28 +135,28 @@ impl Slots {
     }
 
     /// The resources that no run holds.
-    pub(super) fn room(&self) -> WorkerRoom {
-        self.room_beside(|_| true)
+    pub(super) fn capacity(&self) -> WorkerCapacity {
+        self.capacity_beside(|_| true)
     }
 
     /// The resources that would be free if only the runs with the selected numbers existed.
-    pub(super) fn room_beside(&self, is_selected: impl Fn(u64) -> bool) -> WorkerRoom {
-        let mut room = self.unused.clone();
+    pub(super) fn capacity_beside(&self, is_selected: impl Fn(u64) -> bool) -> WorkerCapacity {
+        let mut capacity = self.unused.clone();
         let mut counted = 0_u64;
         let mut used = 0_u64;
         for (_, run) in self.runs().filter(|(_, run)| is_selected(run.run)) {
             let RunHold { need, devices } = &self.holds[&run.run];
-            room.take_on(need, devices);
+            capacity.take_on(need, devices);
             if !need.is_memory_reserved {
                 counted = counted.saturating_add(need.resources.memory);
                 used = used.saturating_add(run.load.map_or(0, |load| load.memory));
             }
         }
-        room.memory_in_use = used
+        capacity.memory_in_use = used
             .saturating_sub(counted)
             .div_ceil(MEMORY_STEP)
             .saturating_mul(MEMORY_STEP);
-        room
+        capacity
     }
 
     pub(super) fn need_of(&self, run: u64) -> &ChunkNeed {
@@ -196,10 +196,10 @@ impl Slots {
 
     /// Panics if the runs hold more than the worker has, or if a device serves two accounts.
     pub(super) fn check_invariants(&self) {
-        let mut room = self.unused.clone();
+        let mut capacity = self.unused.clone();
         for RunHold { need, devices } in self.holds.values() {
             assert!(
-                room.free.covers(&need.resources) && room.slots > 0,
+                capacity.free.covers(&need.resources) && capacity.slots > 0,
                 "{need:?} overcommits the worker"
             );
             assert_eq!(
@@ -208,7 +208,7 @@ impl Slots {
             );
             for device in devices
                 .iter()
-                .map(|position| &room.devices[*position as usize])
+                .map(|position| &capacity.devices[*position as usize])
             {
                 assert!(
                     device.account.is_none_or(|account| account == need.account),
@@ -219,7 +219,7 @@ impl Slots {
                     "a device is overcommitted"
                 );
             }
-            room.take_on(need, devices);
+            capacity.take_on(need, devices);
         }
     }
 

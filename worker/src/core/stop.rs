@@ -90,7 +90,7 @@ impl Worker {
         let has_chunks = self
             .jobs
             .all()
-            .any(|(_, job)| !job.held.is_empty() && !job.shape.is_checkup());
+            .any(|(_, job)| !job.held.is_empty() && !job.shape.is_self_test());
         if std::mem::take(&mut self.activity.has_started) || has_chunks {
             self.activity.busy_at = now;
         }

@@ -63,7 +63,7 @@ impl Streaks {
                 | Cause::Requeued
                 | Cause::WorkerEnded
                 | Cause::Interrupted
-                | Cause::Unanswered
+                | Cause::NotUploaded
         );
         // Programs that continue from a checkpoint all reach their time limit at the same time.
         let has_used_its_time =

@@ -21,7 +21,7 @@ use content::{BlockState, Cached, FetchError, Fetching, NeededData, Observation,
 use sandbox::{Ancestry, is_ending, origin_of};
 use wire::limit::BLOCK_SIZE;
 use wire::record::InputCounts;
-use wire::view::LayerReads;
+use wire::workspace::LayerReads;
 use wire::{FileId, JobId};
 
 pub(super) use read::ReadRequest;
@@ -33,9 +33,9 @@ use super::policy::{FileFacts, IdleFiles, OpenCounts, OpenMode};
 use super::trace::Traces;
 use super::waiting::WaitingRequests;
 use crate::core::Disturbance;
+use crate::fetcher::{CachePin, FetchedBytes, FetcherHandle, FileCache, InputError};
 use crate::listing::{Listing, StoredReader};
 use crate::lock;
-use crate::supply::{CachePin, FileCache, InputError, Supplied, Supplier};
 
 /// Time limit for opening a file and for looking up a file by id. It is short because a process
 /// cannot be killed while it waits for either.
@@ -82,7 +82,7 @@ pub(super) struct FileServer<K: Kernel> {
     /// The traces of cached runs. Never locked before `inodes`.
     pub(super) traces: Mutex<Traces>,
     cache: Arc<dyn FileCache>,
-    supplier: Supplier,
+    fetcher: FetcherHandle,
     /// Time limit of a read.
     read_timeout: Duration,
     /// Processes and jobs that missed an input or may have read wrong data. Bounded by the current
@@ -152,14 +152,14 @@ impl<K: Kernel> FileServer<K> {
     pub(super) fn new(
         inodes: InodeTable,
         cache: Arc<dyn FileCache>,
-        supplier: Supplier,
+        fetcher: FetcherHandle,
         read_timeout: Duration,
     ) -> Self {
         Self {
             inodes: RwLock::new(inodes),
             traces: Mutex::default(),
             cache,
-            supplier,
+            fetcher,
             read_timeout,
             missed: Mutex::default(),
             waiting: WaitingRequests::default(),
@@ -172,8 +172,8 @@ impl<K: Kernel> FileServer<K> {
         }
     }
 
-    pub(super) fn supplier(&self) -> &Supplier {
-        &self.supplier
+    pub(super) fn fetcher(&self) -> &FetcherHandle {
+        &self.fetcher
     }
 
     pub(super) fn inodes(&self) -> RwLockReadGuard<'_, InodeTable> {
@@ -253,7 +253,7 @@ impl<K: Kernel> FileServer<K> {
             bytes_served,
         ] = [passthrough, cached, waited, failed, bytes_served]
             .map(|count| count.load(Ordering::Relaxed));
-        let bytes_fetched = self.supplier.bytes_fetched();
+        let bytes_fetched = self.fetcher.bytes_fetched();
         InputCounts {
             opens_passthrough,
             opens_cached,
@@ -411,7 +411,7 @@ impl<K: Kernel> FileServer<K> {
         }
         if !facts.is_sealed && is_all_here(&cached) {
             // The file is left from an earlier boot. Once it is verified it can use passthrough.
-            self.supplier.want(wanted(&content), Fetching::Whole);
+            self.fetcher.want(wanted(&content), Fetching::Whole);
         }
         let open_file = OpenFile::new(
             inode,
@@ -439,12 +439,12 @@ impl<K: Kernel> FileServer<K> {
         Counts::add(&self.counts.waited, 1);
         let server = self.clone();
         // If fetching fails, reading the file reports the error.
-        let then = move |_: Result<Supplied<'_>, &FetchError>| {
+        let then = move |_: Result<FetchedBytes<'_>, &FetchError>| {
             server.open(inode, reader, true, reply);
             // Without the pin, a full cache would evict the file while it arrives.
             drop(pin);
         };
-        self.supplier
+        self.fetcher
             .request(wanted(content), NeededData::Whole, OPEN_TIMEOUT, then);
     }
 
@@ -482,7 +482,7 @@ impl<K: Kernel> FileServer<K> {
 
     fn stored_reader(&self) -> StoredReader<'_> {
         StoredReader {
-            supplier: &self.supplier,
+            fetcher: &self.fetcher,
             cache: &*self.cache,
             timeout: self.read_timeout,
         }
@@ -598,7 +598,7 @@ impl<K: Kernel> FileServer<K> {
     pub(super) fn forget(&self, files: &BTreeSet<FileId>) {
         files.iter().for_each(|file| {
             self.cache
-                .if_unneeded(*file, &|| self.supplier.forget(*file))
+                .if_unneeded(*file, &|| self.fetcher.forget(*file))
         });
         self.close_idle_files();
     }

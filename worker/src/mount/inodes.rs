@@ -23,13 +23,13 @@
 //! the jobs that share it. So the numbers of directories also hold the number of the job's branch.
 
 mod environments;
-mod views;
+mod workspaces;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 use std::sync::Arc;
 
-use content::view::LayerEntry;
+use content::workspace::LayerEntry;
 use wire::tree::{Entry, EntryKind, EntryState, EntryTime};
 use wire::{FileId, JobId};
 
@@ -37,8 +37,8 @@ use crate::listing::{Listing, PAGE_CHUNKS};
 
 use super::input::{Attr, Content, InputKind, InputTree, PublishedInput};
 pub use environments::HOLLOW_NAME;
-pub use views::MissingEntry;
-use views::ViewInodes;
+pub use workspaces::MissingEntry;
+use workspaces::WorkspaceInodes;
 
 pub const ROOT: u64 = 1;
 pub const BY_ID: u64 = 2;
@@ -115,7 +115,7 @@ enum Inode {
         pages: BTreeMap<u32, u64>,
     },
     /// The entries of a layer whose content depends on the other layers of this job's workspace.
-    Viewed {
+    InWorkspace {
         job: JobId,
         layer: usize,
         count: u64,
@@ -139,7 +139,7 @@ enum Target<'a> {
     Unlisted,
     /// A listing, with the inode of its first chunk.
     Listing(&'a Listing, u64),
-    Viewed(&'a ViewInodes, LayerEntry),
+    InWorkspace(&'a WorkspaceInodes, LayerEntry),
 }
 
 /// A tree that is an input of at least one job.
@@ -180,7 +180,7 @@ pub struct InodeTable {
     /// The directory of each environment's layer in the quiet mount.
     environments: BTreeMap<FileId, u64>,
     jobs: BTreeMap<JobId, JobInodes>,
-    views: BTreeMap<JobId, ViewInodes>,
+    workspaces: BTreeMap<JobId, WorkspaceInodes>,
     /// Ids of the users that own inputs. The first one owns the mount's own directories.
     owners: Vec<u32>,
     /// The branch of the job that was published last.
@@ -209,7 +209,7 @@ impl InodeTable {
             origins: BTreeMap::new(),
             environments: BTreeMap::new(),
             jobs: BTreeMap::new(),
-            views: BTreeMap::new(),
+            workspaces: BTreeMap::new(),
             owners: vec![owner],
             branch: 0,
         }
@@ -268,13 +268,13 @@ impl InodeTable {
                     own.directories.push(inode);
                     inode
                 }
-                InputKind::View {
-                    view,
+                InputKind::Workspace {
+                    workspace,
                     layers,
                     path: top,
                 } => {
-                    own.environments = environments::of_view(&layers, &path);
-                    self.add_view(&mut own, view, &layers, &top)
+                    own.environments = environments::of_workspace(&layers, &path);
+                    self.add_workspace(&mut own, workspace, &layers, &top)
                 }
             };
             *self.descend(&mut root, &path) = PathTree::Inode(leaf);
@@ -384,7 +384,7 @@ impl InodeTable {
         for directory in inodes.directories {
             self.inodes.remove(&directory);
         }
-        self.views.remove(&job);
+        self.workspaces.remove(&job);
         self.hide_unused(&inodes.trees);
         inodes.files
     }
@@ -503,8 +503,10 @@ impl InodeTable {
                     self.found(owner | inodes.of_entry(child))
                 })
             }
-            Some(Target::Viewed(view, at)) if view.is_hollow(owner, at) => Lookup::Absent,
-            Some(Target::Viewed(view, at)) => match view.lookup(at, name) {
+            Some(Target::InWorkspace(workspace, at)) if workspace.is_hollow(owner, at) => {
+                Lookup::Absent
+            }
+            Some(Target::InWorkspace(workspace, at)) => match workspace.lookup(at, name) {
                 Ok(inode) => self.found(owner | inode),
                 Err(other) => other,
             },
@@ -556,9 +558,9 @@ impl InodeTable {
                 modified,
                 changed: None,
             },
-            Target::Viewed(view, at) => Attr {
+            Target::InWorkspace(workspace, at) => Attr {
                 user,
-                ..view.attr(at, inode)
+                ..workspace.attr(at, inode)
             },
             Target::TreeEntry(inodes, entry) => Attr {
                 user,
@@ -577,12 +579,12 @@ impl InodeTable {
     }
 
     /// Returns the target of a symlink.
-    pub fn link_target(&self, inode: u64) -> Option<&[u8]> {
+    pub fn symlink_target(&self, inode: u64) -> Option<&[u8]> {
         match self.find(split(inode).1)? {
             Target::TreeEntry(inodes, entry) if entry.kind() == EntryKind::Symlink => {
                 Some(inodes.tree.tree.target(entry))
             }
-            Target::Viewed(view, at) => view.link_target(at),
+            Target::InWorkspace(workspace, at) => workspace.symlink_target(at),
             _ => None,
         }
     }
@@ -591,7 +593,7 @@ impl InodeTable {
     pub fn content(&self, inode: u64) -> Option<Content> {
         match self.find(split(inode).1)? {
             Target::File { content, .. } => Some(*content),
-            Target::Viewed(view, at) => view.content(at),
+            Target::InWorkspace(workspace, at) => workspace.content(at),
             Target::TreeEntry(inodes, entry) if entry.kind() == EntryKind::File => {
                 Some(inodes.tree.content(entry))
             }
@@ -606,7 +608,7 @@ impl InodeTable {
             Target::TreeEntry(inodes, _) => {
                 Some((inodes.tree.clone(), (inode - inodes.base) as usize))
             }
-            Target::Viewed(view, at) => view.origin(at),
+            Target::InWorkspace(workspace, at) => workspace.origin(at),
             Target::File { .. } => {
                 let (base, position) = self.origins.get(&inode)?;
                 Some((self.origin(*base)?.0, *position))
@@ -683,8 +685,8 @@ impl InodeTable {
                     chunks.any(|at| add(at, listing.name(at as u32).as_bytes(), first + at as u64));
                 true
             }
-            Some(Target::Viewed(view, at)) if view.is_hollow(owner, at) => true,
-            Some(Target::Viewed(view, at)) => view.entries(at, from, add),
+            Some(Target::InWorkspace(workspace, at)) if workspace.is_hollow(owner, at) => true,
+            Some(Target::InWorkspace(workspace, at)) => workspace.entries(at, from, add),
             Some(Target::File { .. } | Target::Unlisted) | None => false,
         }
     }
@@ -737,13 +739,13 @@ impl InodeTable {
                     .find(&entries[0], listing.name(chunk).as_bytes())?;
                 Some(Target::TreeEntry(inodes, &entries[at]))
             }
-            Inode::Viewed { job, layer, count } => {
+            Inode::InWorkspace { job, layer, count } => {
                 let at = LayerEntry {
                     layer: *layer,
                     position: (inode - base) as usize,
                 };
-                let view = self.views.get(job).filter(|_| inode - base < *count)?;
-                Some(Target::Viewed(view, at))
+                let workspace = self.workspaces.get(job).filter(|_| inode - base < *count)?;
+                Some(Target::InWorkspace(workspace, at))
             }
             Inode::Directory { .. } | Inode::File { .. } if inode != *base => None,
             Inode::Directory {
@@ -771,7 +773,7 @@ impl InodeTable {
         let inode = self.next;
         self.next += match &owner {
             Inode::Directory { .. } | Inode::File { .. } => 1,
-            Inode::Tree { count, .. } | Inode::Viewed { count, .. } => *count,
+            Inode::Tree { count, .. } | Inode::InWorkspace { count, .. } => *count,
             Inode::Listing { listing, .. } => 1 + u64::from(listing.count()),
         };
         assert!(self.next < ALIAS_BIT, "no inode numbers are left");

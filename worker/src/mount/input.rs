@@ -7,11 +7,11 @@ use std::sync::{Arc, Mutex};
 use content::WantedRange;
 use wire::limit::BLOCK_SIZE;
 use wire::tree::{Entry, EntryKind, EntryTime, PACKED_SIZE_MAX, TreeError};
-use wire::view::{ROWS_LAYER_PATH, SOFTWARE_LAYER_PATH};
+use wire::workspace::{ROWS_LAYER_PATH, SOFTWARE_LAYER_PATH};
 use wire::{FileId, Hash};
 
 use super::neighbours::Neighbours;
-use super::view::MountedView;
+use super::workspace::MountedWorkspace;
 use crate::listing::Listing;
 
 /// The attributes of a visible file or directory.
@@ -82,8 +82,8 @@ pub enum InputKind {
     /// The results of an array.
     Listing(Arc<Listing>),
     /// The directory at `path` in a job's workspace, with the job's own layers.
-    View {
-        view: Arc<MountedView>,
+    Workspace {
+        workspace: Arc<MountedWorkspace>,
         layers: Vec<Arc<InputTree>>,
         path: PathBuf,
     },
@@ -93,7 +93,7 @@ impl InputKind {
     pub fn trees(&self) -> &[Arc<InputTree>] {
         match self {
             Self::Tree(tree) => std::slice::from_ref(tree),
-            Self::View { layers, .. } => layers,
+            Self::Workspace { layers, .. } => layers,
             Self::File { .. } | Self::Directory | Self::Listing(_) => &[],
         }
     }

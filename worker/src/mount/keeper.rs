@@ -256,7 +256,7 @@ impl Keeper {
                 Some((_, Place::Machine(watchdog))) => {
                     // If the fetcher thread is stuck, programs hang as if the worker were stopped.
                     // Withhold the heartbeat, so that the watchdog unmounts.
-                    let is_stuck = self.server.supplier().send_heartbeat() >= HEARTBEATS_MISSED_MAX;
+                    let is_stuck = self.server.fetcher().send_heartbeat() >= HEARTBEATS_MISSED_MAX;
                     if !is_stuck && !watchdog.send_heartbeat() {
                         tracing::error!("the watchdog of the mount has exited: starting another");
                         match self.start_watchdog() {

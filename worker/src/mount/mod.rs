@@ -15,16 +15,16 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
-use content::view::View;
+use content::workspace::Workspace;
 use node::channel::{self, Orders};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use sandbox::namespace::NamespaceFiles;
 use wire::record::InputCounts;
-use wire::view::LayerReads;
+use wire::workspace::LayerReads;
 use wire::{FileId, JobId};
 
+use crate::fetcher::{FetcherHandle, FileCache, InputError};
 use crate::lock;
-use crate::supply::{FileCache, InputError, Supplier};
 
 mod files;
 mod inodes;
@@ -37,8 +37,8 @@ mod neighbours;
 mod policy;
 mod session;
 mod trace;
-mod view;
 mod waiting;
+mod workspace;
 
 use files::FileServer;
 pub use files::Missed;
@@ -50,8 +50,8 @@ pub use keeper::{MountError, MountSettings};
 pub use namespace::{FUSE_DEVICE, mount_and_send};
 pub use policy::AWAITED_SIZE_MAX;
 use session::Fuser;
-pub use trace::{UsedPaths, ViewPlace};
-pub use view::{FetchedNews, MountedView, PATIENCE_MIN, ViewSource};
+pub use trace::{UsedPaths, WorkspacePlace};
+pub use workspace::{FetchedNews, MountedWorkspace, PATIENCE_MIN, WorkspaceSource};
 
 /// Maximum number of withdrawn jobs that are queued for the keeper. If the queue is full, a job's
 /// name stays in the kernel's cache until the job is published again.
@@ -70,13 +70,13 @@ impl Mount {
     pub fn open(
         settings: MountSettings,
         cache: Arc<dyn FileCache>,
-        supplier: Supplier,
+        fetcher: FetcherHandle,
     ) -> Result<Self, MountError> {
         let inodes = InodeTable::new(settings.mtime_s, rustix::process::geteuid().as_raw());
         let server = Arc::new(FileServer::new(
             inodes,
             cache,
-            supplier,
+            fetcher,
             settings.read_timeout,
         ));
 
@@ -169,9 +169,9 @@ impl Mount {
 
     /// Starts recording which workspace paths programs access through `inputs`. No program may have
     /// used the inputs yet.
-    pub fn trace(&self, inputs: JobId, view: ViewPlace) -> Result<(), BaseWithdrawn> {
+    pub fn trace(&self, inputs: JobId, workspace: WorkspacePlace) -> Result<(), BaseWithdrawn> {
         let root = self.server.inodes().root_of(inputs).ok_or(BaseWithdrawn)?;
-        lock(&self.server.traces).begin(inputs, root, view);
+        lock(&self.server.traces).begin(inputs, root, workspace);
         Ok(())
     }
 
@@ -181,8 +181,8 @@ impl Mount {
     }
 
     /// The workspace of a job, including the uploads so far.
-    pub fn view_of(&self, job: JobId) -> Option<View<TreeBytes>> {
-        self.server.inodes().view_of(job)
+    pub fn workspace_of(&self, job: JobId) -> Option<Workspace<TreeBytes>> {
+        self.server.inodes().workspace_of(job)
     }
 
     /// The parts of an environment's layer that a user's programs have read since the worker

@@ -233,7 +233,7 @@ impl Filesystem for FuseHandler {
     }
 
     fn readlink(&self, _: &Request, inode: INodeNo, reply: ReplyData) {
-        match self.server.inodes().link_target(inode.0) {
+        match self.server.inodes().symlink_target(inode.0) {
             Some(target) => reply.data(target),
             None => reply.error(Errno::EINVAL),
         }

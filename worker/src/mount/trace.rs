@@ -25,7 +25,7 @@ pub type UsedPaths = BTreeSet<(Access, PathBuf)>;
 
 /// The location of the workspace among a run's inputs.
 #[derive(Clone, Debug)]
-pub struct ViewPlace {
+pub struct WorkspacePlace {
     /// The path among the inputs.
     pub place: PathBuf,
     /// The workspace path that is shown at `place`.
@@ -43,7 +43,7 @@ pub(super) struct Traces {
 
 #[derive(Debug)]
 struct RunTrace {
-    view: ViewPlace,
+    workspace: WorkspacePlace,
     aliases: Vec<u64>,
     used: UsedPaths,
 }
@@ -65,9 +65,9 @@ pub(super) fn is_alias(inode: u64) -> bool {
 
 impl Traces {
     /// Begins to trace the inputs with this id, whose topmost directory is `root`.
-    pub(super) fn begin(&mut self, run: JobId, root: u64, view: ViewPlace) {
+    pub(super) fn begin(&mut self, run: JobId, root: u64, workspace: WorkspacePlace) {
         let trace = RunTrace {
-            view,
+            workspace,
             aliases: Vec::new(),
             used: UsedPaths::new(),
         };
@@ -109,7 +109,7 @@ impl Traces {
 
         // The hollow copy corresponds to the slot's directory.
         let is_hollow_copy = directory.place == Path::new("") && name == HOLLOW_NAME.as_bytes();
-        let slot = self.runs[&directory.run].view.place.iter().next();
+        let slot = self.runs[&directory.run].workspace.place.iter().next();
         let place = match slot.filter(|_| is_hollow_copy) {
             Some(slot) => slot.into(),
             None => directory.place.join(as_path(name)),
@@ -152,16 +152,16 @@ impl Traces {
 
         let trace = self.runs.get_mut(&directory.run);
         let trace = trace.expect("a directory has its run");
-        if let Ok(inner) = directory.place.strip_prefix(&trace.view.place) {
+        if let Ok(inner) = directory.place.strip_prefix(&trace.workspace.place) {
             let names = inner.iter().chain(name.map(|it| as_path(it).as_os_str()));
-            let path = trace.view.path.iter().chain(names).collect();
+            let path = trace.workspace.path.iter().chain(names).collect();
             trace.used.insert((access, path));
         }
     }
 }
 
-/// True if a thread that waits for the mount is known to be listing a directory. An overlay looks up
-/// each name that it lists, only to learn its inode number.
+/// True if a thread that waits for the mount is known to be listing a directory. An overlay looks
+/// up each name that it lists, only to learn its inode number.
 pub(super) fn is_listing(thread: u32) -> bool {
     for _ in 0..LOOKS_MAX {
         let call = fs::read_to_string(format!("/proc/{thread}/syscall")).unwrap_or_default();

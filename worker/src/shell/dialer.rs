@@ -10,7 +10,7 @@ use std::time::Duration;
 use node::Via;
 use node::channel::{Receiver, RecvTimeoutError, Sender, unbounded};
 use node::dial::{Dialed, dial, host_and_port};
-use wire::survey::Unreachable;
+use wire::capability_report::Unreachable;
 
 use crate::core::NeededEndpoint;
 

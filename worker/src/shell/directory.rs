@@ -97,7 +97,7 @@ impl Directory {
             root: scratch.canonicalize()?,
             mount: None,
         };
-        remove_views(&directory.root);
+        remove_workspaces(&directory.root);
 
         let left = directory.left();
         remove_tree(&left)?;
@@ -129,7 +129,7 @@ impl Directory {
 
     /// Deletes the cache and the slots in a directory that is no longer the scratch directory.
     pub(super) fn vacate(scratch: &Path) -> io::Result<()> {
-        remove_views(scratch);
+        remove_workspaces(scratch);
         for name in CLEARED.iter().chain(&["cache", "left"]) {
             remove_tree(&scratch.join(name))?;
         }
@@ -228,13 +228,13 @@ pub(super) fn overlay_of(slot: &Path) -> PathBuf {
 }
 
 /// Unmounts the overlays that killed slot processes have left.
-fn remove_views(scratch: &Path) {
-    for view in fs::read_dir(scratch.join("view"))
+fn remove_workspaces(scratch: &Path) {
+    for workspace in fs::read_dir(scratch.join("view"))
         .into_iter()
         .flatten()
         .flatten()
     {
-        remove_overlay(&view.path());
+        remove_overlay(&workspace.path());
     }
 }
 
@@ -252,7 +252,7 @@ pub(super) fn place_of(path: &[u8]) -> Vec<u8> {
 /// The working directory, relative to `ChunkRun::job_files`.
 pub(super) const WORK_PLACE: &[u8] = b"zg/work";
 /// The rest of the workspace, relative to `ChunkRun::job_files`.
-pub(crate) const VIEW_PLACE: &[u8] = b"zg/view";
+pub(crate) const WORKSPACE_PLACE: &[u8] = b"zg/view";
 
 /// Maximum number of directory entries visited to estimate the size of a tree. A tree with more is
 /// large anyway.

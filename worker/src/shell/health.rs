@@ -12,7 +12,7 @@ use std::time::Duration;
 use node::channel::{Receiver, RecvTimeoutError, Sender, unbounded};
 use node::{Bell, Clock};
 use rustix::process::{Pid, Signal, kill_process_group};
-use wire::survey::TEXT_SIZE_MAX;
+use wire::capability_report::TEXT_SIZE_MAX;
 
 /// Time from the end of one check to the start of the next.
 const INTERVAL: Duration = Duration::from_secs(10);

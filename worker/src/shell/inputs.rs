@@ -5,7 +5,7 @@
 //! them.
 
 pub(super) mod cache;
-pub(super) mod copied_view;
+pub(super) mod copied_workspace;
 mod copy_size;
 mod deleted;
 mod fetch_ahead;
@@ -29,20 +29,20 @@ mod secrets;
 pub(super) mod stage;
 mod stamps;
 mod unconfined;
-mod view;
 pub(super) mod volumes;
 mod watched;
+mod workspace;
 mod written;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use content::{LocalIdentity, Store, SupplySettings};
+use content::{FetcherSettings, LocalIdentity, Store};
 use node::channel::{self, Inbox, Outbox};
 use wire::record::InputCounts;
 use wire::{Duration, Instant, JobId, NodeId};
 
-use self::reads::ViewTrace;
+use self::reads::WorkspaceTrace;
 use super::directory::Directory;
 use super::order_queue::OrderQueue;
 use super::runs::chunk_run::ChunkRun;
@@ -54,10 +54,10 @@ use super::storage::StorageList;
 use super::{REPORTS_MAX, Shell, ShellError, Startup, cannot_start_threads};
 use crate::Config;
 use crate::core::{Disturbance, Event, Refusal};
+use crate::fetcher::FetcherHandle;
 use crate::mount::Mount;
-use crate::supply::Supplier;
 use cache::{Cache, CacheLimits};
-use masters::{MasterQueries, MasterQuestion, OpenQuestions, QuestionInbox};
+use masters::{MasterQueries, MasterQuery, OpenQueries, QueryInbox};
 use mounting::{Mounted, mount};
 use read_hints::ReadHints;
 use secrets::RecentSecrets;
@@ -74,7 +74,7 @@ pub(super) struct InputState {
     pub(super) cache: Arc<Cache>,
     pub(super) images: Arc<Images>,
     pub(super) software: Arc<WrittenSoftware>,
-    pub(super) supplier: Supplier,
+    pub(super) fetcher: FetcherHandle,
     pub(super) mount: Option<Arc<Mount>>,
     /// For each job whose files cannot be fetched, the reason.
     pub(super) stage_failures: BTreeMap<JobId, String>,
@@ -85,8 +85,8 @@ pub(super) struct InputState {
     secrets: Arc<RecentSecrets>,
     staged: Inbox<StagingResult>,
     /// Queries from the stagers to the masters.
-    questions: QuestionInbox,
-    open_questions: OpenQuestions,
+    queries: QueryInbox,
+    open_queries: OpenQueries,
     /// Counts last reported to the core.
     reported_counts: InputCounts,
     /// Time at which the reads of ending programs were last checked.
@@ -102,9 +102,9 @@ impl InputState {
         runtime: Result<ContainerRuntime, NoRuntime>,
     ) -> Result<Self, ShellError> {
         let cache = open_cache(startup.config, &startup.directory, startup.ourselves.node)?;
-        let supplier = start_supplier(&startup.ourselves, &cache, &startup.storage)?;
-        let mount = mount(startup, &cache, &supplier)
-            .map_err(|lack| startup.lacks.push(lack))
+        let fetcher = start_fetcher(&startup.ourselves, &cache, &startup.storage)?;
+        let mount = mount(startup, &cache, &fetcher)
+            .map_err(|missing| startup.missing_capabilities.push(missing))
             .ok();
 
         let Startup {
@@ -124,9 +124,9 @@ impl InputState {
         directory.mount = mount.as_ref().map(|mount| mount.path().to_owned());
 
         let (staged_tx, staged) = channel::to_owner(REPORTS_MAX, bell);
-        let (questions_tx, questions) = channel::to_owner(REPORTS_MAX, bell);
+        let (queries_tx, queries) = channel::to_owner(REPORTS_MAX, bell);
         let has_masters = !config.masters.is_empty();
-        let masters = has_masters.then(|| MasterQueries::new(questions_tx));
+        let masters = has_masters.then(|| MasterQueries::new(queries_tx));
         if let Some(masters) = &masters {
             volumes::sweep(directory.clone(), masters.clone()).map_err(cannot_start_threads)?;
             let interval = config.sweep_interval;
@@ -156,7 +156,7 @@ impl InputState {
             software: software.clone(),
             secrets: secrets.clone(),
             objects: Arc::default(),
-            supplier: supplier.clone(),
+            fetcher: fetcher.clone(),
             mount: mount.clone(),
             storage: storage.clone(),
             masters,
@@ -173,7 +173,7 @@ impl InputState {
             cache,
             images,
             software,
-            supplier,
+            fetcher,
             mount,
             stage_failures: BTreeMap::new(),
             staged_jobs: BTreeMap::new(),
@@ -182,8 +182,8 @@ impl InputState {
             has_masters,
             secrets,
             staged,
-            questions,
-            open_questions: OpenQuestions::new(),
+            queries,
+            open_queries: OpenQueries::new(),
             reported_counts: InputCounts::default(),
             reads_checked_at: Instant::default(),
             _mounted: mounted,
@@ -194,7 +194,7 @@ impl InputState {
         let counts = match &self.mount {
             Some(mount) => mount.counts(),
             None => InputCounts {
-                bytes_fetched: self.supplier.bytes_fetched(),
+                bytes_fetched: self.fetcher.bytes_fetched(),
                 ..InputCounts::default()
             },
         };
@@ -227,11 +227,11 @@ impl InputState {
 
     /// The workspace paths that a finished cached run has accessed. `None` if its workspace is not
     /// mounted.
-    pub(super) fn take_trace(&self, run: &ChunkRun) -> Option<ViewTrace> {
+    pub(super) fn take_trace(&self, run: &ChunkRun) -> Option<WorkspaceTrace> {
         let mount = self.mount.as_ref()?;
-        Some(ViewTrace {
+        Some(WorkspaceTrace {
             used: mount.take_trace(run.inputs)?,
-            view: mount.view_of(run.job.id)?,
+            workspace: mount.workspace_of(run.job.id)?,
         })
     }
 
@@ -246,7 +246,7 @@ impl InputState {
 
     /// Forwards the masters' answer to the stager that sent the query.
     pub(super) fn on_answered(&mut self, request: u64, answer: Result<Vec<u8>, Refusal>) {
-        if let Some(asker) = self.open_questions.remove(&request) {
+        if let Some(asker) = self.open_queries.remove(&request) {
             // An error means that the thread has ended.
             let _ = asker.send(answer);
         }
@@ -272,18 +272,18 @@ fn open_cache(
     Ok(Arc::new(Cache::new(store, cache_limits)?))
 }
 
-fn start_supplier(
+fn start_fetcher(
     ourselves: &LocalIdentity,
     cache: &Arc<Cache>,
     storage: &StorageList,
-) -> Result<Supplier, ShellError> {
-    let settings = SupplySettings {
+) -> Result<FetcherHandle, ShellError> {
+    let settings = FetcherSettings {
         spreads: true,
-        ..SupplySettings::default()
+        ..FetcherSettings::default()
     };
-    let supplier = Supplier::start(ourselves, cache.clone(), settings)?;
-    supplier.set_holders(storage.addresses());
-    Ok(supplier)
+    let fetcher = FetcherHandle::start(ourselves, cache.clone(), settings)?;
+    fetcher.set_replicas(storage.addresses());
+    Ok(fetcher)
 }
 
 fn start_stagers(
@@ -301,14 +301,14 @@ impl Shell {
         while let Ok(staged) = self.inputs.staged.try_recv() {
             self.on_staged(staged)?;
         }
-        while let Ok(MasterQuestion {
+        while let Ok(MasterQuery {
             request,
-            question,
+            query,
             answer,
-        }) = self.inputs.questions.try_recv()
+        }) = self.inputs.queries.try_recv()
         {
-            self.inputs.open_questions.insert(request, answer);
-            self.step(Event::Ask { request, question })?;
+            self.inputs.open_queries.insert(request, answer);
+            self.step(Event::Ask { request, query })?;
         }
 
         self.inputs.secrets.drop_old(self.now);
@@ -337,8 +337,12 @@ impl Shell {
                 let size = staged.copy_size;
                 self.inputs.staged_jobs.insert(job, staged);
                 if size > 0 {
-                    let room = self.room_for_copies();
-                    self.step(Event::CopiesMeasured { job, size, room })?;
+                    let free_bytes = self.space_for_copies();
+                    self.step(Event::CopiesMeasured {
+                        job,
+                        size,
+                        free_bytes,
+                    })?;
                 }
                 Ok(())
             }
@@ -354,8 +358,8 @@ impl Shell {
             return self.step(Event::Staged { job });
         };
 
-        if error.kind == Disturbance::Unanswered {
-            return self.step(Event::StageUnanswered { job });
+        if error.kind == Disturbance::NotUploaded {
+            return self.step(Event::StageNotUploaded { job });
         }
 
         tracing::warn!(%job, %error, "cannot fetch the inputs");

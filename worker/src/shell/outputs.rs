@@ -70,7 +70,7 @@ impl OutputState {
             config.output_size_max,
             disk,
             inputs.cache.clone(),
-            inputs.supplier.clone(),
+            inputs.fetcher.clone(),
             uploaded_tx,
         )?;
 
@@ -85,7 +85,7 @@ impl OutputState {
         let merger = merge::Merger {
             directory: directory.clone(),
             cache: inputs.cache.clone(),
-            supplier: inputs.supplier.clone(),
+            fetcher: inputs.fetcher.clone(),
             limits,
             done,
         };

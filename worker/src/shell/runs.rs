@@ -28,18 +28,18 @@ use rustix::process::geteuid;
 use rustix::thread::{CpuSet, sched_getaffinity};
 use sandbox::Groups;
 use wire::Instant;
-use wire::abilities::{Ability, Lack};
+use wire::capabilities::{Capability, MissingCapability};
 use wire::{Executor, JobId, SandboxLevel};
 
 use super::sweep::Sweeper;
-use super::{Startup, lacks};
+use super::{Startup, missing_capabilities};
 use crate::core::{CoreConfig, JobDetails};
 use crate::mount::Mount;
 use crate::mount::mount_table::MountKind;
 use chunk_run::shows_inputs;
 use environment::BaseEnvironment;
 use gpus::Gpus;
-use isolation::{Isolation, ViewMode, WorkLayer, environments_in};
+use isolation::{Isolation, WorkLayer, WorkspaceMode, environments_in};
 use slots::{SlotNeeds, SlotPool};
 use user::{UnixUser, UserError, UserRules};
 
@@ -145,23 +145,29 @@ impl RunState {
             level,
             has_image,
             layer,
-            view: None,
+            workspace: None,
         };
         let can_mount = self.has_mount && layer != WorkLayer::Copies && isolation.is_confined();
-        isolation.view = job.spec.project.view.as_ref().map(|_| match can_mount {
-            true if has_image => ViewMode::Folder,
-            true => ViewMode::Whole,
-            false => ViewMode::Copied,
-        });
+        isolation.workspace = job
+            .spec
+            .project
+            .workspace
+            .as_ref()
+            .map(|_| match can_mount {
+                true if has_image => WorkspaceMode::ProjectDir,
+                true => WorkspaceMode::Whole,
+                false => WorkspaceMode::Copied,
+            });
         isolation
     }
 
-    /// See `WorkerOffer::copies_views`.
-    pub(super) fn copies_views(&self) -> bool {
+    /// See `WorkerOffer::copies_workspaces`.
+    pub(super) fn copies_workspaces(&self) -> bool {
         !self.has_mount || !self.has_overlay || self.level == SandboxLevel::None
     }
 
-    /// The user of a job's programs. The user database may be slow, so it is read once for each job.
+    /// The user of a job's programs. The user database may be slow, so it is read once for each
+    /// job.
     pub(super) fn user_of(&mut self, job: &JobDetails) -> Result<Option<UnixUser>, UserError> {
         if let Some(user) = self.users.get(&job.id) {
             return Ok(user.clone());
@@ -181,8 +187,8 @@ fn find_level(
     sweeper: &mut Sweeper,
 ) -> io::Result<SandboxLevel> {
     if !startup.config.sandbox {
-        let lack = lacks::turned_off(Ability::Sandbox, "sandbox");
-        startup.lacks.push(lack);
+        let missing = missing_capabilities::turned_off(Capability::Sandbox, "sandbox");
+        startup.missing_capabilities.push(missing);
         return Ok(SandboxLevel::None);
     }
 
@@ -194,7 +200,9 @@ fn find_level(
     let Some(why) = slots.try_process(0, SlotNeeds::idle(best, mount), sweeper)? else {
         return Ok(best);
     };
-    startup.lacks.push(lacks::failed(Ability::Sandbox, why));
+    startup
+        .missing_capabilities
+        .push(missing_capabilities::failed(Capability::Sandbox, why));
 
     match slots.try_process(0, SlotNeeds::idle(SandboxLevel::None, mount), sweeper)? {
         None => Ok(SandboxLevel::None),
@@ -204,15 +212,15 @@ fn find_level(
 
 /// True if mounting an overlay works on this machine.
 fn find_overlay(startup: &mut Startup<'_>, level: SandboxLevel) -> bool {
-    let lack = match &startup.scratch.overlay {
-        Err(error) => lacks::failed(Ability::Overlay, error),
+    let missing = match &startup.scratch.overlay {
+        Err(error) => missing_capabilities::failed(Capability::Overlay, error),
         Ok(()) if level != SandboxLevel::None || geteuid().is_root() => return true,
-        Ok(()) => Lack {
-            cure: "give it a sandbox".to_owned(),
-            ..lacks::failed(Ability::Overlay, "without root, it needs a sandbox")
+        Ok(()) => MissingCapability {
+            fix: "give it a sandbox".to_owned(),
+            ..missing_capabilities::failed(Capability::Overlay, "without root, it needs a sandbox")
         },
     };
-    startup.lacks.push(lack);
+    startup.missing_capabilities.push(missing);
     false
 }
 

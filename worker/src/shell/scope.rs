@@ -16,7 +16,7 @@ use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::process::geteuid;
 use wire::NodeId;
 
-use super::lacks::is_in_container;
+use super::missing_capabilities::is_in_container;
 use crate::subprocess;
 
 /// Slurm, PBS, LSF, Grid Engine, HTCondor and Ziggurat set one of these in their jobs.

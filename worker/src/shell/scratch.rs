@@ -129,7 +129,7 @@ impl Scratch {
             fs::write(scratch.path.join(OWNER), record.as_os_str().as_bytes())?;
         }
         // The scratch directory lives as long as the worker's directory.
-        scratch.is_temporary = config.guest.is_some() || Medium::of(&own)? == Medium::Memory;
+        scratch.is_temporary = config.ephemeral.is_some() || Medium::of(&own)? == Medium::Memory;
         if scratch.medium != Medium::Network {
             remove_abandoned(scratch.path.parent().expect("it has a name"));
         }
@@ -204,8 +204,8 @@ fn parents(config: &Config, own: &Path) -> io::Result<Vec<PathBuf>> {
             continue;
         };
         let is_local = Medium::of(&parent).is_ok_and(|medium| medium != Medium::Network);
-        let has_room = free_bytes(&parent) / 2 > config.free_bytes_min;
-        if is_local && has_room && !parents.contains(&parent) {
+        let has_space = free_bytes(&parent) / 2 > config.free_bytes_min;
+        if is_local && has_space && !parents.contains(&parent) {
             parents.push(parent);
         }
     }

@@ -13,7 +13,7 @@ use node::{Announcer, Bind, Clock, Endpoint, EndpointConfig, HostAddress, PeerCl
 use rustix::process::geteuid;
 use sandbox::Groups;
 use wire::WallTime;
-use wire::abilities::{Abilities, Ability, Lack};
+use wire::capabilities::{Capabilities, Capability, MissingCapability};
 use wire::record::WorkerOffer;
 use wire::{Duration, NodeId, SandboxLevel};
 
@@ -29,13 +29,14 @@ use super::scratch::{Medium, Scratch, remove_if_made};
 use super::streams::StreamState;
 use super::sweep::Sweeper;
 use super::{
-    Shell, ShellError, Startup, cannot_start_threads, lacks, machine_memory, scope, slots_failed,
+    Shell, ShellError, Startup, cannot_start_threads, machine_memory, missing_capabilities, scope,
+    slots_failed,
 };
 use crate::config::Config;
 use crate::core::{CoreConfig, ServerAddress, Worker};
 
 /// Time without a leader after which an ephemeral worker leaves.
-const GUEST_LEADERLESS_MAX: Duration = Duration::from_secs(300);
+const EPHEMERAL_LEADERLESS_MAX: Duration = Duration::from_secs(300);
 
 pub(super) fn open_endpoint(
     config: &Config,
@@ -94,8 +95,8 @@ impl Shell {
 
         // Open the cgroups first. That kills the processes left by an earlier worker, which could
         // otherwise still start a container.
-        let groups = open_groups(config, node).unwrap_or_else(|lack| {
-            startup.lacks.push(lack);
+        let groups = open_groups(config, node).unwrap_or_else(|missing| {
+            startup.missing_capabilities.push(missing);
             Groups::none()
         });
         wait_for_earlier_slots(&startup.directory.left(), stop)?;
@@ -119,7 +120,7 @@ impl Shell {
         };
         // An ephemeral worker that can use more CPUs than it was allocated shares them with other
         // workers, which would pin their programs to the same CPUs.
-        if config.guest.is_some() && (settings.slots as usize) < settings.cpus.len() {
+        if config.ephemeral.is_some() && (settings.slots as usize) < settings.cpus.len() {
             settings.cpus.clear();
         }
 
@@ -146,12 +147,12 @@ impl Shell {
         let now = clock.now();
         settings.left = left;
         settings.sandbox = runs.level;
-        settings.abilities = abilities(&mut startup);
+        settings.capabilities = capabilities(&mut startup);
         settings.serves_one_account = serves_one_account(config, runs.level)?;
         settings.checks_users = runs.user_rules.is_root;
         settings.holds_results = super::scope::may_signal_all();
         settings.offer.isolates = runs.isolates;
-        settings.offer.copies_views = runs.copies_views();
+        settings.offer.copies_workspaces = runs.copies_workspaces();
         settings.offer.host = announced_host(&announcer, &control);
         tracing::info!(%node, slots = settings.slots, dir = %config.dir.display(), "worker has started");
 
@@ -181,8 +182,8 @@ impl Shell {
     }
 }
 
-/// Waits until the slot processes of the previous boot have killed their runs and ended. The masters
-/// start those runs again as soon as this boot has registered.
+/// Waits until the slot processes of the previous boot have killed their runs and ended. The
+/// masters start those runs again as soon as this boot has registered.
 fn wait_for_earlier_slots(left: &Path, stop: signal::Stop) -> Result<(), ShellError> {
     for slot in fs::read_dir(left).into_iter().flatten().flatten() {
         let path = slot.path();
@@ -203,9 +204,12 @@ fn wait_for_earlier_slots(left: &Path, stop: signal::Stop) -> Result<(), ShellEr
 }
 
 /// Opens the cgroups. Moves to a systemd scope first if the current cgroups cannot be modified.
-fn open_groups(config: &Config, node: NodeId) -> Result<Groups, Lack> {
+fn open_groups(config: &Config, node: NodeId) -> Result<Groups, MissingCapability> {
     if !config.groups {
-        return Err(lacks::turned_off(Ability::ControlGroups, "groups"));
+        return Err(missing_capabilities::turned_off(
+            Capability::Cgroups,
+            "groups",
+        ));
     }
 
     let opened = Groups::open(node).or_else(|error| {
@@ -215,12 +219,12 @@ fn open_groups(config: &Config, node: NodeId) -> Result<Groups, Lack> {
         scope::enter(node).map_err(|error| format!("cannot create a systemd scope: {error}"))?;
         Groups::open(node).map_err(|error| error.to_string())
     });
-    opened.map_err(|why| lacks::failed(Ability::ControlGroups, why))
+    opened.map_err(|why| missing_capabilities::failed(Capability::Cgroups, why))
 }
 
 /// Collects the results of all startup checks, and logs the missing capabilities.
-fn abilities(startup: &mut Startup<'_>) -> Abilities {
-    let mut lacks = std::mem::take(&mut startup.lacks);
+fn capabilities(startup: &mut Startup<'_>) -> Capabilities {
+    let mut missing_capabilities = std::mem::take(&mut startup.missing_capabilities);
     let scratch = startup.scratch.path.display().to_string();
 
     let place = match startup.scratch.medium {
@@ -229,15 +233,15 @@ fn abilities(startup: &mut Startup<'_>) -> Abilities {
         Medium::Network => Some("on a network file system"),
     };
     if let Some(place) = place {
-        lacks.push(lacks::failed(
-            Ability::LocalDisk,
+        missing_capabilities.push(missing_capabilities::failed(
+            Capability::LocalDisk,
             format!("{scratch} is {place}"),
         ));
     }
 
     let mount = startup.directory.mount.as_ref();
-    Abilities {
-        lacks: lacks::settle(lacks),
+    Capabilities {
+        missing_capabilities: missing_capabilities::settle(missing_capabilities),
         mount: mount.map(|path| path.display().to_string()),
         scratch,
     }
@@ -318,8 +322,11 @@ fn settings(config: &Config, identity: &LocalIdentity, endpoint: String) -> Core
         load_balancers: servers(&config.loadbalancers),
         grace_max: config.grace_max,
         program_trouble: node::program::restart_failure(),
-        idle_max: config.guest.as_ref().and_then(|guest| guest.idle_max),
-        leaderless_max: config.guest.as_ref().map(|_| GUEST_LEADERLESS_MAX),
+        idle_max: config
+            .ephemeral
+            .as_ref()
+            .and_then(|ephemeral| ephemeral.idle_max),
+        leaderless_max: config.ephemeral.as_ref().map(|_| EPHEMERAL_LEADERLESS_MAX),
         ..CoreConfig::new(
             identity.node,
             identity.boot,
@@ -341,7 +348,7 @@ fn offer(
 
     let offer = WorkerOffer {
         isolates: false,
-        copies_views: false,
+        copies_workspaces: false,
         host: String::new(),
         gpus: gpus.count(),
         worth_milli: config.worth,
@@ -359,9 +366,9 @@ fn offer(
         limits_memory: groups.limits_memory(),
         limits_cpus: groups.limits_cpus(),
         allocation: config
-            .guest
+            .ephemeral
             .as_ref()
-            .and_then(|guest| guest.allocation.clone()),
+            .and_then(|ephemeral| ephemeral.allocation.clone()),
     };
     offer.check().map(|()| offer)
 }

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use content::{Holder, HolderAddress, Holders, LocalIdentity};
+use content::{LocalIdentity, ReplicaAddress, ReplicaClient, ReplicaClients};
 use node::EndpointError;
 use wire::record::NodeRecord;
 
@@ -10,13 +10,13 @@ use crate::lock;
 
 /// The list of storage nodes, updated by the main loop and read by helper threads.
 #[derive(Clone, Debug, Default)]
-pub(super) struct StorageList(Arc<Mutex<Vec<HolderAddress>>>);
+pub(super) struct StorageList(Arc<Mutex<Vec<ReplicaAddress>>>);
 
 impl StorageList {
     /// The nodes listed in the settings.
     pub(super) fn of_settings(servers: &[node::settings::Server]) -> Self {
         let address = |server: &node::settings::Server| {
-            HolderAddress::control(&server.endpoint, Some(server.key))
+            ReplicaAddress::control(&server.endpoint, Some(server.key))
         };
         let addresses = servers.iter().map(address).collect();
         Self(Arc::new(Mutex::new(addresses)))
@@ -26,12 +26,12 @@ impl StorageList {
         let addresses = nodes
             .iter()
             .filter(|node| !node.endpoint.is_empty())
-            .map(HolderAddress::of_node)
+            .map(ReplicaAddress::of_node)
             .collect();
         *lock(&self.0) = addresses;
     }
 
-    pub(super) fn addresses(&self) -> Vec<HolderAddress> {
+    pub(super) fn addresses(&self) -> Vec<ReplicaAddress> {
         lock(&self.0).clone()
     }
 }
@@ -39,25 +39,28 @@ impl StorageList {
 /// One thread's connections to the current storage nodes.
 pub(super) struct Connections {
     list: StorageList,
-    holders: Holders,
+    replicas: ReplicaClients,
 }
 
 impl Connections {
     pub(super) fn new(ourselves: LocalIdentity, list: StorageList) -> Self {
         Self {
             list,
-            holders: Holders::new(ourselves),
+            replicas: ReplicaClients::new(ourselves),
         }
     }
 
     /// Returns the current nodes, and closes connections to all others.
-    pub(super) fn endpoints(&mut self) -> Vec<HolderAddress> {
+    pub(super) fn endpoints(&mut self) -> Vec<ReplicaAddress> {
         let addresses = self.list.addresses();
-        self.holders.keep_only(&addresses);
+        self.replicas.keep_only(&addresses);
         addresses
     }
 
-    pub(super) fn to(&mut self, address: &HolderAddress) -> Result<&mut Holder, EndpointError> {
-        self.holders.to(address)
+    pub(super) fn to(
+        &mut self,
+        address: &ReplicaAddress,
+    ) -> Result<&mut ReplicaClient, EndpointError> {
+        self.replicas.to(address)
     }
 }

@@ -1,9 +1,9 @@
 //! The streams of clients to running chunks.
 //!
-//! One thread moves the bytes of all streams to and from their relays (`relay_thread.rs`). Each stream
-//! has further threads that connect it to its run: to the output (`follow.rs`), to standard input
-//! (`stdin.rs`), or to a session command (`session.rs`). The main loop only decides which stream
-//! belongs to which run, so that no client can delay it.
+//! One thread moves the bytes of all streams to and from their relays (`relay_thread.rs`). Each
+//! stream has further threads that connect it to its run: to the output (`follow.rs`), to standard
+//! input (`stdin.rs`), or to a session command (`session.rs`). The main loop only decides which
+//! stream belongs to which run, so that no client can delay it.
 
 mod follow;
 mod relay_thread;
@@ -120,14 +120,14 @@ impl StreamState {
         streams.all.retain(|(id, _)| self.open.contains_key(id));
         let is_output = purpose == StreamPurpose::Output;
         let count = streams.all.iter().filter(|it| it.1 == is_output).count();
-        let has_room = match purpose {
+        let has_capacity = match purpose {
             StreamPurpose::Output => count < OUTPUT_STREAMS_MAX,
             StreamPurpose::Session(_) | StreamPurpose::Port(_) => count < SESSIONS_MAX,
             StreamPurpose::Stdin => {
                 client_stdin.is_streamed() && !std::mem::replace(&mut streams.has_client, true)
             }
         };
-        if !has_room {
+        if !has_capacity {
             return Ok(false);
         }
 
@@ -377,8 +377,8 @@ fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
         .map(drop)
 }
 
-/// Writes to a non-blocking pipe or terminal. Returns false if it has no reader, or if the stream of
-/// `socket` ends while it is full.
+/// Writes to a non-blocking pipe or terminal. Returns false if it has no reader, or if the stream
+/// of `socket` ends while it is full.
 fn write_all(file: &OwnedFd, mut bytes: &[u8], socket: &RecordSocket) -> bool {
     while !bytes.is_empty() {
         match rustix::io::write(file, bytes) {

@@ -651,8 +651,13 @@ fn message_text(frame: &[u8]) -> String {
                 StatusState::Idle => {
                     let (report, rest) =
                         CreditReport::split(body, status.credit_length).expect("a valid credit");
-                    let free = report
-                        .map(|report| report.read(report.clock).expect("a valid credit").room.free);
+                    let free = report.map(|report| {
+                        report
+                            .read(report.clock)
+                            .expect("a valid credit")
+                            .capacity
+                            .free
+                    });
                     let free = free
                         .map(|free| format!(" free {}", free.cpus_milli / 1_000))
                         .unwrap_or_default();

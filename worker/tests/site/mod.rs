@@ -323,7 +323,7 @@ impl Site {
                 let frame = granted.frame(self.master.node, items);
                 self.master.send(came.from, frame);
             }
-            Message::WorkerSurvey(..) => {}
+            Message::WorkerCapabilityReport(..) => {}
             // The worker is shutting down.
             Message::ChangeNode(..) => {}
             // The worker asks which of its cached files still exist, and keeps them until it is

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use wire::job::{ChunkInput, JobMount, MountKind, Project, SystemPython};
 
 use super::value::Text;
-use super::view::ViewRequest;
+use super::workspace::WorkspaceRequest;
 
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, Default, PartialEq)]
 #[serde(default, deny_unknown_fields)]
@@ -14,7 +14,7 @@ use super::view::ViewRequest;
 pub struct ProjectRequest {
     /// Absolute path at which the working directory appears
     #[serde(skip_serializing_if = "Option::is_none")]
-    folder: Option<Text>,
+    project_dir: Option<Text>,
     /// Directories at absolute paths. The content of PATH is the input .zg/root/PATH
     #[serde(skip_serializing_if = "Vec::is_empty")]
     mounts: Vec<MountRequest>,
@@ -32,7 +32,7 @@ pub struct ProjectRequest {
     interpreters: Vec<InterpreterRequest>,
     /// The workspace: the files of the user's computer. Its layers are the inputs in .zg/view
     #[serde(skip_serializing_if = "Option::is_none")]
-    view: Option<ViewRequest>,
+    workspace: Option<WorkspaceRequest>,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq)]
@@ -46,7 +46,7 @@ enum MountRequest {
     /// Read-only files for individual chunks
     ChunkFiles(Text),
     /// An additional path at which the working directory appears
-    Folder(Text),
+    ProjectDir(Text),
 }
 
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq)]
@@ -69,13 +69,13 @@ struct InterpreterRequest {
 impl From<ProjectRequest> for Project {
     fn from(request: ProjectRequest) -> Self {
         let ProjectRequest {
-            folder,
+            project_dir,
             mounts,
             chunk_inputs,
             program,
             architecture,
             interpreters,
-            view,
+            workspace,
         } = request;
 
         let mount = |mount| match mount {
@@ -91,9 +91,9 @@ impl From<ProjectRequest> for Project {
                 path,
                 kind: MountKind::ChunkFiles,
             },
-            MountRequest::Folder(Text(path)) => JobMount {
+            MountRequest::ProjectDir(Text(path)) => JobMount {
                 path,
-                kind: MountKind::Folder,
+                kind: MountKind::ProjectDir,
             },
         };
         let input = |ChunkInputRequest { path, to }| ChunkInput {
@@ -106,13 +106,13 @@ impl From<ProjectRequest> for Project {
         };
 
         Self {
-            folder: folder.map(|path| path.0),
+            project_dir: project_dir.map(|path| path.0),
             mounts: mounts.into_iter().map(mount).collect(),
             chunk_inputs: chunk_inputs.into_iter().map(input).collect(),
             program: program.map(|path| path.0),
             architecture,
             interpreters: interpreters.into_iter().map(python).collect(),
-            view: view.map(Into::into),
+            workspace: workspace.map(Into::into),
         }
     }
 }
@@ -120,20 +120,20 @@ impl From<ProjectRequest> for Project {
 impl From<Project> for ProjectRequest {
     fn from(
         Project {
-            folder,
+            project_dir,
             mounts,
             chunk_inputs,
             program,
             architecture,
             interpreters,
-            view,
+            workspace,
         }: Project,
     ) -> Self {
         let mount = |JobMount { path, kind }| match kind {
             MountKind::Software => MountRequest::Software(Text(path)),
             MountKind::Prefix => MountRequest::Prefix(Text(path)),
             MountKind::ChunkFiles => MountRequest::ChunkFiles(Text(path)),
-            MountKind::Folder => MountRequest::Folder(Text(path)),
+            MountKind::ProjectDir => MountRequest::ProjectDir(Text(path)),
         };
         let input = |ChunkInput { path, to }| ChunkInputRequest {
             path: Text(path),
@@ -145,13 +145,13 @@ impl From<Project> for ProjectRequest {
         };
 
         Self {
-            folder: folder.map(Text),
+            project_dir: project_dir.map(Text),
             mounts: mounts.into_iter().map(mount).collect(),
             chunk_inputs: chunk_inputs.into_iter().map(input).collect(),
             program: program.map(Text),
             architecture,
             interpreters: interpreters.into_iter().map(python).collect(),
-            view: view.map(Into::into),
+            workspace: workspace.map(Into::into),
         }
     }
 }

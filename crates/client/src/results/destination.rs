@@ -77,7 +77,7 @@ impl Destination {
             || matches!(seen, Some(SeenFile::Stored { length, .. }) if length == found.len());
         let local = match written {
             Some(_) => written,
-            None if found.is_symlink() => Some(hash_bytes(&to.link_target()?)),
+            None if found.is_symlink() => Some(hash_bytes(&to.symlink_target()?)),
             None if found.is_file() && may_be_known => {
                 let mut hasher = Hasher::default();
                 io::copy(&mut to.open()?, &mut hasher)?;
@@ -86,8 +86,8 @@ impl Destination {
             None => None,
         };
 
-        let is_link = result.entry.kind == EntryKind::Symlink;
-        if local == Some(hash_of(result)) && found.is_symlink() == is_link {
+        let is_symlink = result.entry.kind == EntryKind::Symlink;
+        if local == Some(hash_of(result)) && found.is_symlink() == is_symlink {
             return Ok(Replacement::Needless);
         }
         if self.is_forced || self.is_refreshed && written.is_some() {
@@ -143,7 +143,7 @@ fn replacement_of(seen: SeenFile, found: &Metadata, local: Option<Hash>) -> Opti
         SeenFile::Stored { hash, .. } => {
             (found.is_file() && local == Some(hash)).then_some(Replacement::Safe)
         }
-        SeenFile::Link { target } => {
+        SeenFile::Symlink { target } => {
             (found.is_symlink() && local == Some(target)).then_some(Replacement::Safe)
         }
         SeenFile::Listed { length, modified } => {

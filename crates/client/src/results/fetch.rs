@@ -114,7 +114,7 @@ impl Connection {
 
         for result in of_kind(EntryKind::Symlink) {
             let create = |part: &DirectoryEntry| {
-                part.create_link(&result.entry.target, result.entry.modified())
+                part.create_symlink(&result.entry.target, result.entry.modified())
             };
             let written = root
                 .entry(&result.path)
@@ -195,7 +195,7 @@ fn range_of(result: &ResultEntry) -> Option<StoredRange> {
     let check = if result.entry.holes.is_empty() {
         RangeCheck::Caller
     } else {
-        RangeCheck::Holder
+        RangeCheck::Replica
     };
     StoredRange::of_piece(result.place?, check)
 }

@@ -48,7 +48,7 @@ impl ResultEntry {
 
 /// Which files to list for a chunk that has not finished.
 #[derive(Debug, Clone, Copy)]
-pub enum RemainsChoice {
+pub enum PartialOutputChoice {
     Nothing,
     /// If a single chunk is selected, the files of this attempt. `None` = its last attempt.
     Attempt(Option<u32>),
@@ -59,7 +59,7 @@ pub enum RemainsChoice {
 pub struct ResultPages<'a> {
     job: &'a JobRecord,
     selector: &'a ResultSelector,
-    remains: RemainsChoice,
+    partial_outputs: PartialOutputChoice,
     is_single: bool,
     /// Numbers, unless the caller sets others.
     pub names: ResultDirectoryNames,
@@ -77,7 +77,7 @@ impl<'a> ResultPages<'a> {
     pub fn new(
         job: &'a JobRecord,
         selector: &'a ResultSelector,
-        remains: RemainsChoice,
+        partial_outputs: PartialOutputChoice,
     ) -> Result<Self, u64> {
         let single = selector.single();
         let next = match single {
@@ -88,7 +88,7 @@ impl<'a> ResultPages<'a> {
         Ok(Self {
             job,
             selector,
-            remains,
+            partial_outputs,
             is_single,
             names: ResultDirectoryNames::of_numbers(&job.array),
             next,
@@ -136,8 +136,8 @@ impl<'a> ResultPages<'a> {
 
             let is_finished = chunk.state == ChunkState::Finished;
             self.unfinished += u64::from(!is_finished);
-            runs.extend(match self.remains {
-                RemainsChoice::Attempt(attempt) if is_single => {
+            runs.extend(match self.partial_outputs {
+                PartialOutputChoice::Attempt(attempt) if is_single => {
                     connection.attempt_of(self.job.job, &chunk, attempt)?
                 }
                 _ => Some(chunk).filter(|_| is_finished),
@@ -244,13 +244,13 @@ impl<'a> ResultPages<'a> {
     }
 }
 
-/// Resolves a symlink among the outputs of its chunk. Returns `None` if `link` is not a symlink or
-/// does not point to one of the outputs.
+/// Resolves a symlink among the outputs of its chunk. Returns `None` if `symlink` is not a symlink
+/// or does not point to one of the outputs.
 fn follow<'a>(
-    link: &OutputEntry,
+    symlink: &OutputEntry,
     outputs: &[(&'a OutputEntry, Option<FileAddress>)],
 ) -> Option<(&'a OutputEntry, Option<FileAddress>)> {
-    if link.kind != EntryKind::Symlink {
+    if symlink.kind != EntryKind::Symlink {
         return None;
     }
 
@@ -260,7 +260,7 @@ fn follow<'a>(
             .find(|(entry, _)| entry.name == name)
             .copied()
     };
-    find(&link.follow(|name| Some(find(name)?.0))?)
+    find(&symlink.follow(|name| Some(find(name)?.0))?)
 }
 
 /// The default name of the results directory for a job with this name. `None` if the name is empty

@@ -109,13 +109,13 @@ impl ResultDirectoryNames {
     }
 
     fn overlap(&self, one: u32, other: u32, directory: &[u8]) -> String {
-        let cure = if self.has_template() {
+        let fix = if self.has_template() {
             "Use a path for --get that differs for each row, or one without columns"
         } else {
             "Add --merge, or use a pattern that matches no file together with its directory"
         };
         format!(
-            "the results of chunks {} and {} would both be in {}. {cure}",
+            "the results of chunks {} and {} would both be in {}. {fix}",
             self.array.number(one),
             self.array.number(other),
             bytes_text(directory)

@@ -79,7 +79,7 @@ pub struct JobJson {
     pub graph: Option<u64>,
     /// Job numbers of the redundant runs (see `redundancy`) that were kept because their outputs
     /// differed
-    pub kept_copies: Vec<u64>,
+    pub kept_redundant_runs: Vec<u64>,
     /// For a graph, the number of its jobs
     pub jobs: Option<u64>,
     /// True if the job is known to have run only on workers that belong to the cluster or to the
@@ -179,7 +179,7 @@ pub struct QueueJson {
     pub kept_worker: Option<String>,
     /// Seconds until time limits free enough resources on a worker, provided that no other waiting
     /// job can take them first
-    pub room_in_s: Option<f64>,
+    pub capacity_in_s: Option<f64>,
     /// Workers on which the owner's chunks keep failing. They get only one chunk at a time
     pub paused_workers: Vec<String>,
     /// Workers that cannot decode the job, because they run another release
@@ -354,7 +354,7 @@ pub struct FileRecordJson {
     /// input, result, temp, tree or segment
     pub class: &'static str,
     /// Number of replicas on storage nodes
-    pub copies: u32,
+    pub replicas: u32,
     /// Time of the upload
     #[schemars(extend("format" = "date-time"))]
     pub stored_at: Option<String>,
@@ -487,7 +487,7 @@ pub struct ClusterStatusJson {
     /// Number of stored files
     pub files: u64,
     /// Files with fewer replicas than required
-    pub files_short_of_copies: u64,
+    pub under_replicated_files: u64,
     /// Files without any replica
     pub files_lost: u64,
     /// Masters whose clocks differ from the leader's clock
@@ -636,7 +636,7 @@ pub struct ResultTableJson {
     /// Numbers of the chunks whose output cannot be read, so that their rows lack values
     pub unreadable: Vec<u64>,
     /// True if there are too many fields, so that some are only in last_line
-    pub lacks_fields: bool,
+    pub omits_fields: bool,
 }
 
 #[derive(Clone, Debug, Serialize, JsonSchema)]

@@ -1,5 +1,5 @@
-//! Builds a file set as a workspace layer (`wire::view`), whose entries have absolute paths and
-//! states.
+//! Builds a file set as a workspace layer (`wire::workspace`), whose entries have absolute paths
+//! and states.
 //!
 //! A layer guarantees that each file has the size and modification time of its entry. A file that
 //! changes while it is read is therefore copied, and the layer describes the copy.
@@ -54,7 +54,7 @@ impl FileSet {
         } else if let Ok(target) = path.read_link() {
             let target = target.into_os_string().into_vec();
             let modified = modified(metadata);
-            self.insert(path, SetEntry::Link { target, modified });
+            self.insert(path, SetEntry::Symlink { target, modified });
         }
     }
 
@@ -170,7 +170,7 @@ impl SetDirectory {
             match entry {
                 SetEntry::Directory(directory) => directory.for_each_file(visit),
                 SetEntry::File(file) if file.length > 0 => visit(file),
-                SetEntry::File(_) | SetEntry::Link { .. } => {}
+                SetEntry::File(_) | SetEntry::Symlink { .. } => {}
             }
         }
     }

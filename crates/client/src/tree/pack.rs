@@ -113,7 +113,7 @@ impl<'a> Packing<'a> {
                         self.add_file(file, path)?;
                     }
                 }
-                SetEntry::File(_) | SetEntry::Link { .. } => {}
+                SetEntry::File(_) | SetEntry::Symlink { .. } => {}
             }
         }
         Ok(())
@@ -273,7 +273,7 @@ impl<'a> Packing<'a> {
                     SetEntry::Directory(inner) => {
                         open.push_back((inner, to.add_directory(name, inner.modified, inner.mode)))
                     }
-                    SetEntry::Link { target, modified } => {
+                    SetEntry::Symlink { target, modified } => {
                         let entry = to.add_symlink(name, *modified, target);
                         to.set_state(entry, EntryState::Present, *modified);
                     }

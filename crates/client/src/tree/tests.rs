@@ -118,11 +118,11 @@ fn ignore_files_and_patterns_leave_entries_out() {
 }
 
 #[test]
-fn links_that_leave_the_directory_are_followed() {
-    let links = "p/in>s/x p/s/abs>TOP/p/s/x p/out>../q p/up>.. p/null>/dev/null p/none>../none q/y q/back>../p/s/x q/z>y";
-    let dir = a_directory(&format!("p/s/x {links}"));
+fn symlinks_that_leave_the_directory_are_followed() {
+    let symlinks = "p/in>s/x p/s/abs>TOP/p/s/x p/out>../q p/up>.. p/null>/dev/null p/none>../none q/y q/back>../p/s/x q/z>y";
+    let dir = a_directory(&format!("p/s/x {symlinks}"));
     let rules = WalkRules {
-        links: LinkRule::FollowLeaving,
+        symlinks: SymlinkRule::FollowLeaving,
         ..WalkRules::default()
     };
     let expected =
@@ -134,7 +134,7 @@ fn links_that_leave_the_directory_are_followed() {
         "back>../p/s/x y z>y"
     );
     let follows = WalkRules {
-        links: LinkRule::Follow,
+        symlinks: SymlinkRule::Follow,
         ..WalkRules::default()
     };
     assert_eq!(listed(&read(&dir.path().join("q"), &follows)), "back y z");

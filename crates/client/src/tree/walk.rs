@@ -37,7 +37,7 @@ pub(super) struct SetDirectory {
 pub(super) enum SetEntry {
     Directory(SetDirectory),
     File(SetFile),
-    Link {
+    Symlink {
         target: Vec<u8>,
         modified: EntryTime,
     },
@@ -66,12 +66,12 @@ type SkipRule<'a> = &'a dyn Fn(&Path) -> bool;
 pub struct WalkRules<'a> {
     /// Additional patterns, which take precedence over the ignore files.
     pub exclude: &'a [String],
-    pub links: LinkRule,
+    pub symlinks: SymlinkRule,
     pub skips: Option<SkipRule<'a>>,
 }
 
 #[derive(Clone, Copy, Default)]
-pub enum LinkRule {
+pub enum SymlinkRule {
     #[default]
     Keep,
     Follow,
@@ -198,7 +198,7 @@ impl FileSet {
             match at.children.get_mut(name.as_bytes()) {
                 Some(SetEntry::Directory(directory)) => at = directory,
                 Some(SetEntry::File(file)) => return file.mode |= 0o100,
-                Some(SetEntry::Link { .. }) | None => return,
+                Some(SetEntry::Symlink { .. }) | None => return,
             }
         }
     }
@@ -296,7 +296,7 @@ impl Walk<'_> {
 
         if own.is_symlink() {
             if let Some(target) = self.kept_target(parent, &path, &real)? {
-                return Ok(Some(SetEntry::Link {
+                return Ok(Some(SetEntry::Symlink {
                     target: target.into_os_string().into_vec(),
                     modified: modified(own),
                 }));
@@ -339,14 +339,14 @@ impl Walk<'_> {
         &self,
         parent: Listed<'_>,
         path: &Path,
-        link: &Path,
+        symlink: &Path,
     ) -> Result<Option<PathBuf>, ClientError> {
         let target =
-            fs::read_link(link).map_err(|error| ClientError::local(path.display(), error))?;
-        match self.rules.links {
-            LinkRule::Keep => return Ok(Some(target)),
-            LinkRule::Follow => return Ok(None),
-            LinkRule::FollowLeaving => {}
+            fs::read_link(symlink).map_err(|error| ClientError::local(path.display(), error))?;
+        match self.rules.symlinks {
+            SymlinkRule::Keep => return Ok(Some(target)),
+            SymlinkRule::Follow => return Ok(None),
+            SymlinkRule::FollowLeaving => {}
         }
 
         let depth = parent.real.components().count() - parent.boundary.components().count();
@@ -354,7 +354,7 @@ impl Walk<'_> {
             return Ok(Some(target));
         }
 
-        let real = link.canonicalize().ok();
+        let real = symlink.canonicalize().ok();
         if let Some(inner) = real
             .as_ref()
             .and_then(|real| real.strip_prefix(parent.boundary).ok())

@@ -30,7 +30,7 @@ pub enum RangeCheck {
     /// The download verifies the range, which covers the whole file with this hash.
     Hash(Hash),
     /// The storage node verifies the range before sending it.
-    Holder,
+    Replica,
     /// The caller verifies the range, so it may come from a replica that is damaged elsewhere.
     Caller,
 }
@@ -67,7 +67,7 @@ impl StoredRange {
             file: whole.file,
             offset: entry.place().map_or(0, |(_, offset)| offset),
             length: entry.length(),
-            check: RangeCheck::Holder,
+            check: RangeCheck::Replica,
         }
     }
 
@@ -81,7 +81,7 @@ impl StoredRange {
     pub(super) fn hash(&self) -> Option<Hash> {
         match self.check {
             RangeCheck::Hash(hash) => Some(hash),
-            RangeCheck::Holder | RangeCheck::Caller => None,
+            RangeCheck::Replica | RangeCheck::Caller => None,
         }
     }
 

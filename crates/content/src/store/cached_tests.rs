@@ -213,13 +213,13 @@ fn blocks_are_unverified_after_a_restart() {
         for block in [1, 4] {
             cached.fill(block, remote.block(block)).expect("valid");
         }
-        let room = fs::metadata(part(dir.path(), &remote))
+        let space = fs::metadata(part(dir.path(), &remote))
             .expect("found")
             .blocks()
             * 512;
         assert!(
-            room < 3 * MIB as u64,
-            "absent blocks take no disk space: {room}"
+            space < 3 * MIB as u64,
+            "absent blocks take no disk space: {space}"
         );
     }
 

@@ -205,8 +205,8 @@ fn a_crash_before_any_step_of_a_batch_commit_loses_no_acknowledged_file() {
     let steps = (0..)
         .take_while(|step| survive_together(&some_contents(), Fault::Crash { step: *step }))
         .count();
-    // Create and reserve 4, 3 writes, hash, seal and sync 4, 6 directories and 3 renames, 7 syncs of
-    // directories, the duplicate upload is deleted.
+    // Create and reserve 4, 3 writes, hash, seal and sync 4, 6 directories and 3 renames, 7 syncs
+    // of directories, the duplicate upload is deleted.
     assert_eq!(steps, 4 * 2 + 3 + 4 * 3 + 6 + 3 + 7 + 1);
 }
 

@@ -1,8 +1,9 @@
 //! Messages of workers and load balancers.
 
-use wire::abilities::{Abilities, Ability, Lack};
+use wire::capabilities::{Capabilities, Capability, MissingCapability};
+use wire::capability_report::{CapabilityReport, Unreachable};
 use wire::credit::{
-    Credit, CreditReport, FailureStreak, JobCredit, PreemptibleRun, StreakFailure, WorkerRoom,
+    Credit, CreditReport, FailureStreak, JobCredit, PreemptibleRun, StreakFailure, WorkerCapacity,
 };
 use wire::explanation::Explanation;
 use wire::gang::{
@@ -11,7 +12,6 @@ use wire::gang::{
 use wire::job::JobBody;
 use wire::record::{RunLoad, records_bytes};
 use wire::running::encode_running;
-use wire::survey::{Survey, Unreachable};
 use wire::*;
 
 use super::subject::{
@@ -33,8 +33,8 @@ pub(super) fn with_credit(number: u64, holding: u32, rest: &[u8]) -> (Vec<u8>, u
         cpus_milli: u64::from(holding) * 1_000,
         ..Resources::default()
     };
-    let mut room = WorkerRoom::unused(&total, 8);
-    room.free.subtract(&held, 1);
+    let mut capacity = WorkerCapacity::unused(&total, 8);
+    capacity.free.subtract(&held, 1);
 
     let job = JobCredit {
         open_ended: Vec::new(),
@@ -64,9 +64,9 @@ pub(super) fn with_credit(number: u64, holding: u32, rest: &[u8]) -> (Vec<u8>, u
         is_trying: false,
     };
     let credit = Credit {
-        room_if_preempted: (holding > 0).then(|| WorkerRoom::unused(&total, 8)),
+        capacity_if_preempted: (holding > 0).then(|| WorkerCapacity::unused(&total, 8)),
         streaks: [(wire::AccountId::First, streak)].into(),
-        room,
+        capacity,
         chunks: 5,
         jobs: Vec::from_iter((holding > 0).then_some(job)),
         ..Credit::default()
@@ -181,13 +181,13 @@ pub(super) fn worker_inventories() -> Vec<Vec<u8>> {
 }
 
 /// Returns a worker's capability report.
-pub(super) fn survey() -> Vec<u8> {
-    let survey = Survey {
-        abilities: Abilities {
-            lacks: vec![Lack {
-                ability: Ability::Overlay,
+pub(super) fn capability_report() -> Vec<u8> {
+    let capability_report = CapabilityReport {
+        capabilities: Capabilities {
+            missing_capabilities: vec![MissingCapability {
+                capability: Capability::Overlay,
                 why: "permission denied".into(),
-                cure: "allow it".into(),
+                fix: "allow it".into(),
             }],
             mount: Some("/mnt".into()),
             scratch: "/var/tmp".into(),
@@ -200,23 +200,23 @@ pub(super) fn survey() -> Vec<u8> {
         has_dialed: true,
         health_failure: Some("GPU 1 is lost".into()),
     };
-    let fixed = WorkerSurvey {
+    let fixed = WorkerCapabilityReport {
         boot: BOOT,
-        ..WorkerSurvey::DEFAULT
+        ..WorkerCapabilityReport::DEFAULT
     };
-    fixed.frame(WORKER, &survey.to_record())
+    fixed.frame(WORKER, &capability_report.to_record())
 }
 
 /// Returns a client's upload in response to a worker's file request.
-pub(super) fn view_answer() -> Vec<u8> {
-    let answer = view::ViewAnswer {
+pub(super) fn workspace_upload() -> Vec<u8> {
+    let answer = workspace::WorkspaceUpload {
         layer: Some(FileId::of(Hash([1; 32]))),
         paths: vec![b"/home/ann/data".to_vec()],
     };
-    let fixed = AnswerView {
+    let fixed = ExtendWorkspace {
         request: 1,
         job_uuid: JOBS[0],
-        ..AnswerView::DEFAULT
+        ..ExtendWorkspace::DEFAULT
     };
     fixed.frame(WORKER, &answer.to_record())
 }

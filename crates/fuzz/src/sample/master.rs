@@ -216,9 +216,9 @@ pub(super) fn master_messages() -> Vec<Vec<u8>> {
             ..Answer::DEFAULT
         }
         .frame(MASTER, &list),
-        CopyFiles {
+        ReplicateFiles {
             num_files: 1,
-            ..CopyFiles::DEFAULT
+            ..ReplicateFiles::DEFAULT
         }
         .frame(MASTER, &[7; 16]),
         ReconcileFiles {

@@ -114,7 +114,7 @@ fn submit_reserved() -> Vec<u8> {
         &reserved,
         &JobAdditions {
             service: Some(service),
-            copy: None,
+            redundant_run: None,
         },
     )
 }

@@ -7,7 +7,7 @@ use wire::*;
 use super::subject::{BALANCER, CLIENT, JOBS, KEYS, STREAM, WORKER, stored_file};
 
 /// Returns one query of each kind.
-pub fn questions() -> Vec<AnyQuestion> {
+pub fn typed_queries() -> Vec<AnyQuery> {
     let job = JOBS[0];
     let file = stored_file(b"input").file;
     let page = Paging::new(1, 3);
@@ -33,7 +33,7 @@ pub fn questions() -> Vec<AnyQuestion> {
         }
         .into(),
         ListStates { job, page }.into(),
-        ListRemains {
+        ListPartialOutputs {
             job,
             first_chunk: 1,
             page,
@@ -66,8 +66,8 @@ pub fn questions() -> Vec<AnyQuestion> {
         CheckStored { files: vec![file] }.into(),
         ListNodes { page }.into(),
         ListInputCounts { page }.into(),
-        ListSurveys { page, node: None }.into(),
-        AskView {
+        ListCapabilityReports { page, node: None }.into(),
+        RequestFiles {
             job: JOBS[0],
             known: 0,
             paths: vec![b"/home/ann/data".to_vec()],
@@ -77,7 +77,7 @@ pub fn questions() -> Vec<AnyQuestion> {
             job: JOBS[0],
             layer: file,
             command: wire::Hash([2; 32]),
-            read: wire::view::LayerReads {
+            read: wire::workspace::LayerReads {
                 blocks: vec![(0, 0), (3, 1)],
             },
         }
@@ -108,13 +108,13 @@ pub fn questions() -> Vec<AnyQuestion> {
 /// Returns queries and watches.
 pub(super) fn queries() -> Vec<Vec<u8>> {
     let mut frames = Vec::new();
-    for (request, question) in (1..).zip(questions()) {
+    for (request, query) in (1..).zip(typed_queries()) {
         frames.push(
             Query {
                 request,
                 ..Query::DEFAULT
             }
-            .frame(CLIENT, &question.to_record()),
+            .frame(CLIENT, &query.to_record()),
         );
     }
 

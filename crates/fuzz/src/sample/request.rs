@@ -3,7 +3,7 @@
 use wire::change::*;
 use wire::job::{Dependency, JobSpec, StartRules};
 use wire::owner::NamedUser;
-use wire::quota::{LimitKind, LimitSetting, QuotaChange};
+use wire::quota::{QuotaChange, QuotaKind, QuotaSetting};
 use wire::record::{StoredFile, records_bytes};
 use wire::result::{Bundle, ChunkResult};
 use wire::run::Run;
@@ -216,7 +216,7 @@ fn access_changes() -> Vec<Vec<u8>> {
         AccessChange::Join {
             key: KEYS[2],
             node: CLIENT,
-            is_guest: false,
+            is_ephemeral: false,
         },
         AccessChange::Remove {
             account,
@@ -237,7 +237,7 @@ fn access_changes() -> Vec<Vec<u8>> {
             seconds: Some(60),
             note: "n".into(),
         }),
-        AccessChange::EndPageSession {
+        AccessChange::EndDashboardSession {
             key: KEYS[2],
             session: 7,
         },
@@ -264,13 +264,13 @@ fn access_changes() -> Vec<Vec<u8>> {
 }
 
 pub(super) fn quota_changes() -> Vec<QuotaChange> {
-    let setting = Some(LimitSetting {
+    let setting = Some(QuotaSetting {
         amount: Some(3_000),
     });
     vec![
-        QuotaChange::Limit {
+        QuotaChange::Account {
             account: None,
-            kind: LimitKind::Cpus,
+            kind: QuotaKind::Cpus,
             setting,
         },
         QuotaChange::Pool {

@@ -3,7 +3,7 @@
 use fuzz::{Plan, sample};
 use master::core::entry::Cancel;
 use master::core::entry::{
-    EpochGrant, Expiry, RunningRange, founding_frame, from_account, tick_frame,
+    EpochGrant, Expiry, RunningRange, creation_frame, from_account, tick_frame,
 };
 use master::core::state::State;
 use wire::{ChunkRange, WallTime, log};
@@ -28,7 +28,7 @@ pub(crate) fn requests() -> Vec<Vec<u8>> {
         frames.push(
             Expiry {
                 jobs_before: before,
-                remains_before: before,
+                partial_outputs_before: before,
                 files_before: before,
                 drops_written: true,
             }
@@ -36,7 +36,7 @@ pub(crate) fn requests() -> Vec<Vec<u8>> {
         );
     }
     frames.extend([
-        founding_frame(&sample::genesis()),
+        creation_frame(&sample::genesis()),
         tick_frame(&[sample::WORKER], &[wire::JobId([3; 16])]),
     ]);
 
@@ -100,10 +100,10 @@ pub(crate) fn a_state() -> State {
     }
     .frame();
     let first = samples.iter().filter(is_first).map(|frame| &frame[..]);
-    let founding = founding_frame(&sample::genesis());
+    let creation = creation_frame(&sample::genesis());
     state.apply(
         1,
-        &log::encode_entry(WallTime(sample::WALL), first.chain([&grant[..], &founding])),
+        &log::encode_entry(WallTime(sample::WALL), first.chain([&grant[..], &creation])),
     );
     state.check_invariants();
     assert_eq!(state.jobs.len(), 2, "both sample jobs are accepted");

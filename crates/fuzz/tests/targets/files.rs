@@ -29,7 +29,7 @@ fn a_download_survives_any_message() {
         };
         let mut now = Instant(1);
         let mut asked = Vec::new();
-        download.set_holders(&[(PeerId(1), "one".into()), (PeerId(2), "two".into())], now);
+        download.set_replicas(&[(PeerId(1), "one".into()), (PeerId(2), "two".into())], now);
 
         while !plan.is_over() && !download.is_complete() {
             while download.next_block(now).is_some() {}
@@ -85,7 +85,7 @@ fn a_put_survives_any_message() {
             length,
             class: FileClass::Input,
             is_checked: plan.one_in(2),
-            is_copy: plan.one_in(2),
+            is_replica: plan.one_in(2),
         };
         let mut put = Put::new(sample::CLIENT, 6, content);
         let mut now = Instant(1);

@@ -11,7 +11,7 @@ use fuzz::sample;
 use master::core::entry::LogRequest;
 use serde_json::{Value, json};
 use wire::event::LogEvent;
-use wire::query::AnyQuestion;
+use wire::query::AnyQuery;
 use wire::{KINDS, Kind, KindRow, Message, Reader, Record, hex, parse_hex};
 
 /// Masters of different builds exchange these kinds, so not even new fields may be added.
@@ -31,7 +31,7 @@ fn reading(frame: &[u8]) -> Option<String> {
     let message = Message::decode(frame).ok()?;
     let body = match message {
         Message::Query(_, body) => {
-            AnyQuestion::from_record(body).map_or("no query", |question| question.word())
+            AnyQuery::from_record(body).map_or("no query", |query| query.word())
         }
         Message::WatchBatch(batch, body) => {
             let from = &mut Reader::new(body);
@@ -82,17 +82,17 @@ fn check(recorded: &Value) {
 fn the_messages_of_all_releases_are_readable() {
     let fresh = record();
     check(&fresh);
-    if let Some(folder) = std::env::var_os("RECORD_RELEASE") {
-        let path = Path::new(&folder).join("messages.json");
+    if let Some(directory) = std::env::var_os("RECORD_RELEASE") {
+        let path = Path::new(&directory).join("messages.json");
         fs::write(path, format!("{fresh:#}\n")).expect("written");
     }
 
     let releases = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/releases");
     for entry in fs::read_dir(releases).expect("listed") {
-        let folder = entry.expect("listed").path();
-        if folder.is_dir() {
-            eprintln!("checking {}", folder.display());
-            let text = fs::read(folder.join("messages.json")).expect("read");
+        let directory = entry.expect("listed").path();
+        if directory.is_dir() {
+            eprintln!("checking {}", directory.display());
+            let text = fs::read(directory.join("messages.json")).expect("read");
             check(&serde_json::from_slice(&text).expect("JSON"));
         }
     }

@@ -48,7 +48,7 @@ fn a_storage_node() -> Storage {
             reads_per_peer_max: 2,
             upload_idle_timeout: Duration::from_secs(60),
             file_size_max: 100 * MIB as u64,
-            lease: Duration::from_secs(30),
+            grace_period: Duration::from_secs(30),
             trash_time: Duration::from_secs(60),
         },
     };

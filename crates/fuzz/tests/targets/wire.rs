@@ -8,7 +8,7 @@ use wire::event::LogEvent;
 use wire::job::{
     ChunkValues, JobAdditions, JobBody, JobControl, JobSpec, PlaceholderValues, TableRow, replace,
 };
-use wire::query::AnyQuestion;
+use wire::query::AnyQuery;
 use wire::record::{
     self, ChunkItem, ChunkRecord, FileRecord, JobRecord, NodeInputs, NodeRecord, StatusRecord,
     StoredFile,
@@ -24,7 +24,7 @@ use crate::for_each_plan;
 
 /// Returns the maximum allocation for an input of this length. Decoded records take more space than
 /// their bytes.
-fn room_for(bytes: &[u8]) -> usize {
+fn space_for(bytes: &[u8]) -> usize {
     64 * 1024 + 64 * bytes.len()
 }
 
@@ -57,7 +57,7 @@ fn check_record<T: for<'a> Record<'a> + PartialEq + Debug>(bytes: &[u8]) {
 /// Decodes the bytes as every type.
 fn decode_as_every_type(bytes: &[u8]) {
     check_encoding(bytes, StoredFile::decode, StoredFile::encode);
-    check_record::<AnyQuestion>(bytes);
+    check_record::<AnyQuery>(bytes);
     check_record::<AccessChange>(bytes);
     check_record::<JobSpec>(bytes);
     check_record::<JobAdditions>(bytes);
@@ -167,7 +167,7 @@ fn messages_are_decoded_or_refused() {
     for_each_plan!(100_000, |plan: &mut Plan<'_>| {
         let mut frame = plan.pick(&samples).clone();
         plan.damage(&mut frame, &samples);
-        memory::bounded(room_for(&frame), || {
+        memory::bounded(space_for(&frame), || {
             let Ok(message) = Message::decode(&frame) else {
                 return;
             };
@@ -277,7 +277,7 @@ fn records_are_decoded_or_refused() {
         let mut bytes = plan.pick(&samples).clone();
         plan.damage(&mut bytes, &samples);
         // A compressed chunk set has up to 65,536 parts, and each may expand to 8 KiB.
-        memory::bounded(room_for(&bytes) + 4 * wire::limit::MIB, || {
+        memory::bounded(space_for(&bytes) + 4 * wire::limit::MIB, || {
             decode_as_every_type(&bytes)
         });
     });
@@ -307,7 +307,7 @@ fn trees_are_decoded_or_refused() {
     for_each_plan!(100_000, |plan: &mut Plan<'_>| {
         let mut bytes = samples[0].clone();
         plan.damage(&mut bytes, &samples);
-        memory::bounded(room_for(&bytes), || {
+        memory::bounded(space_for(&bytes), || {
             let Ok(tree) = Tree::decode(&bytes[..]) else {
                 return;
             };

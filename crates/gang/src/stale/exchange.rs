@@ -1,7 +1,7 @@
 //! When agents send each other their changes and their time, and when they judge.
 //!
-//! Two members do so before and after each command of `zg on`. Member 0 also calls all others at the
-//! start, at intervals, and before it reports success.
+//! Two members do so before and after each command of `zg on`. Member 0 also calls all others at
+//! the start, at intervals, and before it reports success.
 
 use std::collections::BTreeMap;
 use std::fs::Metadata;

@@ -51,7 +51,8 @@ enum Miss {
     Opened,
     /// A listing lacked the entry, and this member's own entries like it were then read.
     Gathered,
-    /// Both have written it, this member has read its own, and one is removed. No merge will show that.
+    /// Both have written it, this member has read its own, and one is removed. No merge will show
+    /// that.
     Diverged,
     /// Its directory was not watched yet.
     Unwatched,
@@ -135,7 +136,8 @@ impl History {
         self.watched_late.insert(directory, at);
     }
 
-    /// A program has read a written file. It may have found it, or a directory above it, in a listing.
+    /// A program has read a written file. It may have found it, or a directory above it, in a
+    /// listing.
     pub fn on_read_back(&mut self, file: &Path, at: Instant) {
         if let Some(own) = self.own.get_mut(file) {
             own.read_at = Some(at);
@@ -277,7 +279,7 @@ impl Finding {
         let path = shown(&self.name);
         let path = path.display();
 
-        let (what, cure) = match self.miss {
+        let (what, fix) = match self.miss {
             Miss::Opened => (
                 format!("has opened the old '{path}', which member {writer} has changed"),
                 ". Without it, change the file before the job, or on every member",
@@ -306,9 +308,7 @@ impl Finding {
             ),
         };
         Complaint {
-            text: format!(
-                "member {rank} {what}. Members share written files only with --cwd{cure}"
-            ),
+            text: format!("member {rank} {what}. Members share written files only with --cwd{fix}"),
             is_failure: self.miss <= Miss::Gathered,
         }
     }

@@ -21,11 +21,12 @@ use super::history::{History, below};
 use crate::message::Change;
 use crate::roster::MemberFiles;
 
-const FOLDER: &str = "work";
-const TOPS: [&str; 3] = [FOLDER, "out", "view"];
+const PROJECT_DIR: &str = "work";
+const TOPS: [&str; 3] = [PROJECT_DIR, "out", "view"];
 /// Directories whose readers notice by themselves that a file is old or missing.
 const CACHES: [&str; 2] = [".git", "__pycache__"];
-/// Changes count as this much earlier, because the clocks of members differ by the time of a message.
+/// Changes count as this much earlier, because the clocks of members differ by the time of a
+/// message.
 const CLOCK_ERROR: Duration = Duration::from_millis(10);
 
 pub(super) struct Watcher {
@@ -350,12 +351,13 @@ impl Watcher {
         Ok(true)
     }
 
-    /// True for a cache, for the folder as a part of the view, and for a mount, which may be shared.
+    /// True for a cache, for the folder as a part of the view, and for a mount, which may be
+    /// shared.
     fn is_skipped(&self, directory: &Path) -> bool {
         if TOPS.iter().any(|top| directory == Path::new(top)) {
             return false;
         }
-        if is_cache(directory) || directory == as_path(&self.files.folder) {
+        if is_cache(directory) || directory == as_path(&self.files.project_dir) {
             return true;
         }
 
@@ -390,15 +392,17 @@ impl Watcher {
     }
 
     fn path_in(&self, root: &[u8], name: &Path) -> PathBuf {
-        match name.strip_prefix(FOLDER) {
-            Ok(inner) => as_path(root).join(as_path(&self.files.folder)).join(inner),
+        match name.strip_prefix(PROJECT_DIR) {
+            Ok(inner) => as_path(root)
+                .join(as_path(&self.files.project_dir))
+                .join(inner),
             Err(_) => as_path(root).join(name),
         }
     }
 }
 
 fn is_cache(name: &Path) -> bool {
-    let is_of_home = name.ends_with(".cache") && !name.starts_with(FOLDER);
+    let is_of_home = name.ends_with(".cache") && !name.starts_with(PROJECT_DIR);
     is_of_home || CACHES.iter().any(|cache| name.ends_with(cache))
 }
 

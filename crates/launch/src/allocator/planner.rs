@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_planner_goes_on_with_the_allocations_that_it_finds() {
+    fn a_new_planner_continues_with_the_allocations_that_it_finds() {
         let mut planner = Planner::new(4);
         assert_eq!(poll(&mut planner, 0, "a:r b:s c:p", 9), "started a");
         assert_eq!(poll(&mut planner, 1, "a:r b:s c:p", 9), "submit");

@@ -22,7 +22,7 @@ pub const BULK_SOCKET: &str = "bulk.ipc";
 pub struct Place {
     pub name: String,
     /// The name of its directory in the cluster directory.
-    pub folder: String,
+    pub directory: String,
     pub role: Role,
     pub location: PlaceKind,
 }
@@ -47,7 +47,7 @@ impl Place {
     pub fn new(name: &str, role: Role, location: PlaceKind) -> Self {
         Self {
             name: name.to_owned(),
-            folder: name.to_owned(),
+            directory: name.to_owned(),
             role,
             location,
         }
@@ -118,11 +118,11 @@ impl NodePlan {
     pub fn new(cluster: &Path, place: Place, ports: &mut FreePorts) -> Result<Self, Failure> {
         let Place {
             name,
-            folder,
+            directory,
             role,
             location,
         } = place;
-        let dir = ProcessDir(cluster.join(folder));
+        let dir = ProcessDir(cluster.join(directory));
         let ((bind, second_bind), address, host) = match location {
             PlaceKind::Loopback => (ports.binds(&dir, role)?, None, LOOPBACK.to_owned()),
             PlaceKind::Here { .. } if role == Role::Gateway => (

@@ -3,14 +3,14 @@
 //! The masters run the client's job on the bought workers. What that job does never changes pay.
 //! `reputation.rs` decides the verdicts on the workers.
 
-use super::leases::BLOCK_US;
+use super::rentals::BLOCK_US;
 use crate::arguments::unpack;
 use crate::event::emit;
 use crate::ledger::{Applied, Ledger};
 use crate::record::LedgerInput;
 use crate::reply::{ensure, require};
 use crate::table::agreement::{Agreement, AgreementState, AgreementWorker};
-use crate::table::id::{Address, LeaseId};
+use crate::table::id::{Address, RentalId};
 use crate::{Kind, Name, Result, SignedCommand};
 
 impl Ledger {
@@ -129,11 +129,11 @@ impl Ledger {
 
     /// Acknowledges an agreement for the worker with this rental, in the first block in which its
     /// node is up.
-    pub(super) fn on_worker_up(&mut self, address: Address, lease: LeaseId) {
+    pub(super) fn on_worker_up(&mut self, address: Address, rental: RentalId) {
         let height = self.height();
         let mut workers = self.market.agreement(address).workers.iter_mut();
         if let Some(worker) =
-            workers.find(|worker| worker.lease == lease && worker.acked_at.is_none())
+            workers.find(|worker| worker.rental == rental && worker.acked_at.is_none())
         {
             worker.acked_at = Some(height);
             let worker = worker.account;
@@ -192,17 +192,17 @@ impl Ledger {
             self.settle(address);
             return true;
         }
-        let is_own = |lease: &LeaseId| {
-            self.leases.open.contains(lease) && self.leases.all[lease].seller == account
+        let is_own = |rental: &RentalId| {
+            self.rentals.open.contains(rental) && self.rentals.all[rental].seller == account
         };
-        let Some(lease) = agreement.leases().find(is_own) else {
+        let Some(rental) = agreement.rentals().find(is_own) else {
             return false;
         };
-        self.close_lease(lease);
-        emit!(self, "market.lease_ended", agreement = address, account);
+        self.close_rental(rental);
+        emit!(self, "market.rental_ended", agreement = address, account);
 
         let height = self.height();
-        let blocks = self.leases.all[&lease].held_us / BLOCK_US;
+        let blocks = self.rentals.all[&rental].held_us / BLOCK_US;
         let agreement = self.market.agreement(address);
         if let Some(worker) = agreement.worker(account) {
             // Leaving is allowed, but it neither hides a failure nor earns a pass.
@@ -266,12 +266,12 @@ impl Ledger {
         for worker in &mut self.market.agreement(address).workers {
             if worker.acked_at.is_none() && !worker.has_left {
                 worker.is_no_show = true;
-                missing.push((worker.account, worker.lease));
+                missing.push((worker.account, worker.rental));
             }
         }
-        for (worker, lease) in &missing {
+        for (worker, rental) in &missing {
             self.market.reputation.entry(*worker).or_default().no_show += 1;
-            let refunded = self.market.money(self.leases.all[lease].escrow);
+            let refunded = self.market.money(self.rentals.all[rental].escrow);
             emit!(
                 self,
                 "market.no_show",
@@ -290,17 +290,17 @@ impl Ledger {
         let mut agreement = self.market.agreements[&address].clone();
         let mut paid = 0;
         let mut refunded = 0;
-        for id in agreement.leases() {
-            self.settle_lease(id);
-            paid += self.leases.all[&id].paid;
-            refunded += self.leases.all[&id].escrow;
-            self.close_lease(id);
+        for id in agreement.rentals() {
+            self.settle_rental(id);
+            paid += self.rentals.all[&id].paid;
+            refunded += self.rentals.all[&id].escrow;
+            self.close_rental(id);
         }
 
         let height = self.height();
         let mut verdicts = Vec::new();
         for worker in &mut agreement.workers {
-            let blocks = self.leases.all[&worker.lease].held_us / BLOCK_US;
+            let blocks = self.rentals.all[&worker.rental].held_us / BLOCK_US;
             if !worker.has_left || worker.has_failed_check {
                 worker.has_passed = worker.verdict(blocks, height);
             }

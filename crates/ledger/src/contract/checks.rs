@@ -7,8 +7,8 @@
 
 use std::collections::BTreeSet;
 
-use super::leases::NewLease;
 use super::market::{cost_of_blocks, total};
+use super::rentals::NewRental;
 use crate::arguments::unpack;
 use crate::crypto::sha256;
 use crate::event::emit;
@@ -17,7 +17,7 @@ use crate::record::LedgerInput;
 use crate::reply::ensure;
 use crate::table::agreement::{Agreement, AgreementCheck, CheckResult, Tester, majority};
 use crate::table::id::Address;
-use crate::table::lease::LeaseUse;
+use crate::table::rental::RentalUse;
 use crate::{Digest, Name, NodeUuid, Offer, Result};
 
 /// Maximum duration of a check, in blocks.
@@ -80,7 +80,7 @@ impl Ledger {
             offer.is_tester
                 && !parties.contains(&offer.seller)
                 && i128::from(offer.cpu_price().hourly().amount) <= price_max
-                && self.leases.is_free(offer.machine.uuid)
+                && self.rentals.is_free(offer.machine.uuid)
                 && self.is_up(offer)
         };
         let mut candidates: Vec<&Offer> = self.market.offers.values().filter(can_test).collect();
@@ -130,28 +130,28 @@ impl Ledger {
         let escrow = self
             .testing_cost(std::slice::from_ref(offer), end - self.height())
             .expect("the caller has checked it");
-        self.lease_tester(address, offer, escrow);
+        self.rent_tester(address, offer, escrow);
     }
 
-    fn lease_tester(&mut self, address: Address, offer: &Offer, escrow: u64) {
+    fn rent_tester(&mut self, address: Address, offer: &Offer, escrow: u64) {
         let buyer = self.market.agreement(address).client;
-        let lease = self.open_lease(
+        let rental = self.open_rental(
             offer,
-            NewLease {
+            NewRental {
                 buyer,
-                usage: LeaseUse::Testing(address),
+                usage: RentalUse::Testing(address),
                 price: offer.cpu_price(),
                 escrow,
             },
         );
-        self.leases.existing(lease).held_since = None;
+        self.rentals.existing(rental).held_since = None;
         let account = offer.seller;
         let node = offer.machine.uuid;
         let since = self.height();
         self.market.agreement(address).testers.push(Tester {
             account,
             node,
-            lease,
+            rental,
             since,
             reports: 0,
             agreed: 0,
@@ -166,7 +166,7 @@ impl Ledger {
         agreement
             .testers
             .iter()
-            .filter(|tester| self.leases.open.contains(&tester.lease))
+            .filter(|tester| self.rentals.open.contains(&tester.rental))
     }
 
     /// Replaces each tester with one that costs no more, if there is one. The new tester takes over
@@ -177,10 +177,10 @@ impl Ledger {
             .copied()
             .collect();
         for tester in current {
-            self.settle_lease(tester.lease);
+            self.settle_rental(tester.rental);
             let agreement = &self.market.agreements[&address];
-            let lease = &self.leases.all[&tester.lease];
-            let escrow = lease.escrow;
+            let rental = &self.rentals.all[&tester.rental];
+            let escrow = rental.escrow;
             let testers = self.current_testers(agreement).map(|tester| tester.account);
             let parties = agreement
                 .workers
@@ -189,10 +189,10 @@ impl Ledger {
                 .chain(testers)
                 .chain([agreement.client]);
             let candidates =
-                self.testers_without(&parties.collect(), lease.price.hourly().amount.into());
+                self.testers_without(&parties.collect(), rental.price.hourly().amount.into());
             if let Some(next) = draw(self.chance(), address, candidates, 1).pop().cloned() {
-                self.close_lease(tester.lease);
-                self.lease_tester(address, &next, escrow);
+                self.close_rental(tester.rental);
+                self.rent_tester(address, &next, escrow);
             }
         }
     }
@@ -205,13 +205,13 @@ impl Ledger {
             .collect();
         let mut has_tester = false;
         for tester in current {
-            self.settle_lease(tester.lease);
-            let lease = self.leases.existing(tester.lease);
-            if cost_of_blocks(lease.price, 1).is_some_and(|cost| cost <= lease.escrow) {
-                lease.held_since = Some(self.epoch_us);
+            self.settle_rental(tester.rental);
+            let rental = self.rentals.existing(tester.rental);
+            if cost_of_blocks(rental.price, 1).is_some_and(|cost| cost <= rental.escrow) {
+                rental.held_since = Some(self.epoch_us);
                 has_tester = true;
             } else {
-                self.close_lease(tester.lease);
+                self.close_rental(tester.rental);
             }
         }
         let check = AgreementCheck {
@@ -312,17 +312,17 @@ impl Ledger {
         result: CheckResult,
         right: Option<CheckResult>,
     ) {
-        self.leases.existing(tester.lease).held_since = None;
+        self.rentals.existing(tester.rental).held_since = None;
 
         let mut known = self.market.agreement(address).testers.iter_mut();
         let known = known
-            .find(|known| known.lease == tester.lease)
+            .find(|known| known.rental == tester.rental)
             .expect("it belongs to the agreement");
         known.reports += u64::from(result != CheckResult::Missing);
         known.agreed += u64::from(Some(result) == right);
 
         if self.market.rules.rotate_testers_every == 0 {
-            self.close_lease(tester.lease);
+            self.close_rental(tester.rental);
         }
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use borsh::BorshSerialize;
 
-use super::leases::{BLOCK_US, NewLease};
+use super::rentals::{BLOCK_US, NewRental};
 use crate::arguments::unpack;
 use crate::crypto::sha256;
 use crate::event::emit;
@@ -13,7 +13,7 @@ use crate::packed::halves_of;
 use crate::reply::{ensure, require};
 use crate::table::agreement::{Agreement, AgreementWorker};
 use crate::table::id::Address;
-use crate::table::lease::LeaseUse;
+use crate::table::rental::RentalUse;
 use crate::{Name, Offer, PublicKey, Rate, Result};
 
 /// A client's purchase request.
@@ -243,7 +243,7 @@ impl Ledger {
         refuse_if([
             (offer.seller == purchase.client, "worker_is_client"),
             (!offer.serves(purchase.client), "not_offered"),
-            (!self.leases.is_free(offer.machine.uuid), "worker_busy"),
+            (!self.rentals.is_free(offer.machine.uuid), "worker_busy"),
             (offer.max_length < purchase.length, "length_too_long"),
             (!self.is_up(offer), "worker_down"),
             (!has_type, "app_type_mismatch"),
@@ -276,11 +276,11 @@ impl Ledger {
         for offer in &deal.workers {
             let price = offer.whole_price();
             let escrow = cost_of_blocks(price, length).expect("it is a part of the cost");
-            let lease = self.open_lease(
+            let rental = self.open_rental(
                 offer,
-                NewLease {
+                NewRental {
                     buyer: client,
-                    usage: LeaseUse::Agreement(address),
+                    usage: RentalUse::Agreement(address),
                     price,
                     escrow,
                 },
@@ -292,7 +292,7 @@ impl Ledger {
                 account,
                 node,
                 pubkey,
-                lease,
+                rental,
                 ..AgreementWorker::default()
             });
             self.market
@@ -352,7 +352,7 @@ impl Ledger {
         let mut costs = Vec::new();
         for worker in agreement.serving() {
             let seller = worker.account;
-            let price = self.leases.all[&worker.lease].price;
+            let price = self.rentals.all[&worker.rental].price;
             let offer = self.offer(worker.node).filter(|offer| offer.serves(sender));
             let offer = require!(
                 offer,
@@ -371,7 +371,7 @@ impl Ledger {
                 "length_too_long",
                 "'{seller}' sells at most {max} blocks ahead"
             );
-            costs.push((worker.lease, cost_of_blocks(price, length)));
+            costs.push((worker.rental, cost_of_blocks(price, length)));
         }
 
         let cost = total(costs.iter().map(|(_, cost)| *cost));
@@ -382,8 +382,8 @@ impl Ledger {
             self.market.money(cost),
         )?;
 
-        for (lease, cost) in costs {
-            self.extend_lease(lease, cost.expect("it is a part of the sum"));
+        for (rental, cost) in costs {
+            self.extend_rental(rental, cost.expect("it is a part of the sum"));
         }
         self.market.agreement(address).end = end;
         emit!(

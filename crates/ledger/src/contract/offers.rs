@@ -1,11 +1,11 @@
 //! Offers: the owner of a node declares which buyers it serves, and at what price.
 //!
 //! A node runs the work of another account only through an offer. Projects admit the node
-//! (`admission.rs`), and agreements and reservations rent it (`leases.rs`).
+//! (`admission.rs`), and agreements and reservations rent it (`rentals.rs`).
 
 use std::collections::BTreeSet;
 
-use super::leases::BLOCK_US;
+use super::rentals::BLOCK_US;
 use crate::arguments::{ArgumentReader, unpack};
 use crate::asset::AMOUNT_MAX;
 use crate::event::emit;
@@ -258,8 +258,8 @@ impl Ledger {
         let height = self.height();
         let oldest = height.saturating_sub(self.market.rules.heartbeat_window);
         // Once billing of a rental has started, the masters report its node in every block.
-        let counting = self.leases.open_ones().filter(|lease| lease.held_us > 0);
-        let leased: BTreeSet<NodeUuid> = counting.map(|lease| lease.node).collect();
+        let counting = self.rentals.open_ones().filter(|rental| rental.held_us > 0);
+        let rented: BTreeSet<NodeUuid> = counting.map(|rental| rental.node).collect();
 
         for (node, offer) in &mut self.market.offers {
             offer.offered_us += length_us;
@@ -269,7 +269,7 @@ impl Ledger {
 
             // A missed block counts as at most `BLOCK_US` of downtime. Any further time is a pause
             // of the masters.
-            let has_missed = leased.contains(node) && offer.last_heartbeat + 1 < height;
+            let has_missed = rented.contains(node) && offer.last_heartbeat + 1 < height;
             let down_us = if has_missed { BLOCK_US } else { 0 };
             offer.up_us += length_us.saturating_sub(down_us);
         }

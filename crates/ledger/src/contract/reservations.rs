@@ -5,15 +5,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::leases::NewLease;
 use super::market::total;
+use super::rentals::NewRental;
 use crate::arguments::unpack;
 use crate::crypto::SignatureBytes;
 use crate::event::emit;
 use crate::ledger::Ledger;
 use crate::reply::{ensure, reject, require};
 use crate::table::accounts::{GATEWAY, OPERATOR};
-use crate::table::lease::LeaseUse;
+use crate::table::rental::RentalUse;
 use crate::table::reservation_data::{ReservationData, SigningRequest, Workload};
 use crate::table::reservations::{
     Expiration, NextAction, Purpose, Reservation, ReservationSignature, ReservedNode, ResultKey,
@@ -120,7 +120,7 @@ impl Ledger {
             ..Reservation::default()
         };
         self.price_nodes(customer, &mut reservation)?;
-        self.check_room(&reservation)?;
+        self.check_capacity(&reservation)?;
         self.check_complete(&reservation)?;
 
         let id = self.reservations.insert(digest, reservation);
@@ -190,7 +190,7 @@ impl Ledger {
                     uuid,
                     seller,
                     price,
-                    lease: None,
+                    rental: None,
                 },
             );
         }
@@ -220,14 +220,14 @@ impl Ledger {
     }
 
     /// Refuses a reservation that exceeds the free capacity of its nodes.
-    fn check_room(&self, new: &Reservation) -> Result<()> {
+    fn check_capacity(&self, new: &Reservation) -> Result<()> {
         for (id, asked) in new.needs(|_, _| true) {
             let offer = self.offer_for(self.customer_of(new), &id)?;
             let reserved = self
                 .reserved(|node| node == id)
                 .remove(&id)
                 .unwrap_or_default();
-            let is_bought = self.leases.agreement_on(offer.machine.uuid).is_some();
+            let is_bought = self.rentals.agreement_on(offer.machine.uuid).is_some();
             let short = is_bought.then(|| "an agreement holds all of it".into());
             if let Some(why) = short.or_else(|| offer.capacity().shortage(reserved.plus(asked))) {
                 reject!(
@@ -250,7 +250,7 @@ impl Ledger {
             };
             order.next_action = next;
         }
-        self.check_room(&order)?;
+        self.check_capacity(&order)?;
         self.check_cost(&order, order.end - self.epoch()).map(drop)
     }
 
@@ -286,18 +286,18 @@ impl Ledger {
     }
 
     /// Rents the nodes of an order that has passed `check_complete`.
-    fn lease_nodes(&mut self, id: u32) {
+    fn rent_nodes(&mut self, id: u32) {
         let reservation = &self.reservations.by_id[&id];
         let buyer = self.customer_of(reservation);
         let time = microseconds(reservation.end - self.epoch());
         for (node_id, ReservedNode { uuid, price, .. }) in reservation.nodes.clone() {
             let offer = self.market.offers[&uuid].clone();
             let escrow = price.cost(time).expect("it was checked");
-            let lease = self.open_lease(
+            let rental = self.open_rental(
                 &offer,
-                NewLease {
+                NewRental {
                     buyer,
-                    usage: LeaseUse::Reservation(id),
+                    usage: RentalUse::Reservation(id),
                     price,
                     escrow,
                 },
@@ -307,7 +307,7 @@ impl Ledger {
                 .nodes
                 .get_mut(&node_id)
                 .expect("listed above")
-                .lease = Some(lease);
+                .rental = Some(rental);
         }
 
         self.reservations.existing(id).seed = self.chance();
@@ -339,7 +339,7 @@ impl Ledger {
                 .price
                 .cost(microseconds(seconds))
                 .expect("it is a part of the cost");
-            self.extend_lease(node.lease.expect("the reservation is deployed"), escrow);
+            self.extend_rental(node.rental.expect("the reservation is deployed"), escrow);
         }
 
         let before = std::mem::replace(&mut self.reservations.existing(id).end, end);
@@ -596,10 +596,10 @@ impl Ledger {
                 to = next.word()
             );
             if next == NextAction::Deploy {
-                self.lease_nodes(id);
+                self.rent_nodes(id);
             } else if next == NextAction::Delete {
                 for node in self.reservations.by_id[&id].nodes.clone().into_values() {
-                    self.close_lease(node.lease.expect("the reservation was deployed"));
+                    self.close_rental(node.rental.expect("the reservation was deployed"));
                 }
             }
         }

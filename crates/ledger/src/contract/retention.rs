@@ -18,14 +18,14 @@ impl Ledger {
         }
 
         let epoch = self.epoch();
-        let leases = &mut self.leases;
+        let rentals = &mut self.rentals;
         self.market.agreements.retain(|_, agreement| {
             agreement.days_over += u32::from(!agreement.is_open());
             let is_kept = agreement.days_over <= DAYS_KEPT
-                || agreement.leases().any(|id| leases.open.contains(&id));
+                || agreement.rentals().any(|id| rentals.open.contains(&id));
             if !is_kept {
-                for id in agreement.leases() {
-                    leases.all.remove(&id);
+                for id in agreement.rentals() {
+                    rentals.all.remove(&id);
                 }
             }
             is_kept
@@ -37,13 +37,13 @@ impl Ledger {
             // Once a reservation has ended, the same order cannot be registered again, so its
             // digest is no longer needed.
             reservation.days_over += u32::from(reservation.end < epoch);
-            let own = || reservation.nodes.values().filter_map(|node| node.lease);
+            let own = || reservation.nodes.values().filter_map(|node| node.rental);
             let is_kept = reservation.days_over <= DAYS_KEPT
                 || Some(*id) == newest
-                || own().any(|id| leases.open.contains(&id));
+                || own().any(|id| rentals.open.contains(&id));
             if !is_kept {
                 for id in own() {
-                    leases.all.remove(&id);
+                    rentals.all.remove(&id);
                 }
                 self.reservations
                     .digests

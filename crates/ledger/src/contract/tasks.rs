@@ -208,7 +208,7 @@ impl Ledger {
         if let Some((id, _)) = find(&|task| task.name == name) {
             reject!("name_exists", "{name} is the name of task {id}");
         }
-        self.make_room_for_task(sender)?;
+        self.make_space_for_task(sender)?;
 
         let id = self.tasks.last_task + 1;
         self.tasks.last_task = id;
@@ -229,7 +229,7 @@ impl Ledger {
 
     /// Enforces the task limits. Evicts the oldest task whose import failed, or fails if there is
     /// none.
-    fn make_room_for_task(&mut self, sender: Name) -> Result<()> {
+    fn make_space_for_task(&mut self, sender: Name) -> Result<()> {
         let tasks = &self.tasks.tasks;
         let is_shared = self.accounts.has_roles(sender, OPERATOR | GATEWAY);
         let is_own = |task: &&Task| task.owner == sender;

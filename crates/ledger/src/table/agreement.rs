@@ -2,7 +2,7 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-use super::id::{LeaseId, NodeUuid};
+use super::id::{NodeUuid, RentalId};
 use crate::word::worded;
 use crate::{Digest, Name, PublicKey};
 
@@ -18,7 +18,7 @@ pub struct AgreementWorker {
     pub account: Name,
     pub node: NodeUuid,
     pub pubkey: PublicKey,
-    pub(crate) lease: LeaseId,
+    pub(crate) rental: RentalId,
     pub endpoint: String,
     pub dtport: u16,
     pub port: u16,
@@ -40,7 +40,7 @@ pub struct AgreementWorker {
 pub struct Tester {
     pub account: Name,
     pub node: NodeUuid,
-    pub(crate) lease: LeaseId,
+    pub(crate) rental: RentalId,
     /// Height at which the tester was drawn.
     pub since: u64,
     /// Number of checks that the tester has answered.
@@ -109,11 +109,11 @@ impl Agreement {
     }
 
     /// Returns the rentals of the agreement's workers and testers.
-    pub(crate) fn leases(&self) -> impl Iterator<Item = LeaseId> {
+    pub(crate) fn rentals(&self) -> impl Iterator<Item = RentalId> {
         self.workers
             .iter()
-            .map(|worker| worker.lease)
-            .chain(self.testers.iter().map(|tester| tester.lease))
+            .map(|worker| worker.rental)
+            .chain(self.testers.iter().map(|tester| tester.rental))
     }
 }
 

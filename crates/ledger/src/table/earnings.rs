@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use borsh::{BorshDeserialize, BorshSerialize};
 
 use super::jobs::ContributorRole;
-use super::lease::LeaseUse;
+use super::rental::RentalUse;
 use crate::rate::Due;
 use crate::word::worded;
 use crate::{Name, Rate, Symbol};
@@ -31,8 +31,8 @@ pub(crate) enum Work {
     },
     /// The billed duration of a rental in microseconds, its hourly price, and the amount paid in
     /// smallest units.
-    Lease {
-        usage: LeaseUse,
+    Rental {
+        usage: RentalUse,
         time: u64,
         price: Rate,
         paid: i64,
@@ -73,12 +73,12 @@ impl Work {
     pub(crate) fn payer(&self) -> Payer {
         match self {
             Self::Job { .. } => Payer::Protocol,
-            Self::Lease {
-                usage: LeaseUse::Agreement(_) | LeaseUse::Testing(_),
+            Self::Rental {
+                usage: RentalUse::Agreement(_) | RentalUse::Testing(_),
                 ..
             } => Payer::Market,
-            Self::Lease {
-                usage: LeaseUse::Reservation(_),
+            Self::Rental {
+                usage: RentalUse::Reservation(_),
                 ..
             } => Payer::Reservation,
         }
@@ -87,12 +87,12 @@ impl Work {
     pub(crate) fn earned(&self) -> Due {
         match *self {
             Self::Job { time, rate, .. } => rate.earned(time),
-            Self::Lease { paid, .. } => Due::of(paid),
+            Self::Rental { paid, .. } => Due::of(paid),
         }
     }
 
     pub(crate) fn symbol(&self) -> Symbol {
-        let (Self::Job { rate, .. } | Self::Lease { price: rate, .. }) = self;
+        let (Self::Job { rate, .. } | Self::Rental { price: rate, .. }) = self;
         rate.hourly().symbol
     }
 
@@ -123,33 +123,33 @@ impl Work {
                 })
             }
             (
-                Self::Lease {
+                Self::Rental {
                     usage,
                     time,
                     price,
                     paid,
                 },
-                Self::Lease {
+                Self::Rental {
                     time: added,
                     paid: more_paid,
                     ..
                 },
             ) => {
                 let is_same = more
-                    == Self::Lease {
+                    == Self::Rental {
                         usage,
                         time: added,
                         price,
                         paid: more_paid,
                     };
-                is_same.then_some(Self::Lease {
+                is_same.then_some(Self::Rental {
                     usage,
                     time: time.checked_add(added)?,
                     price,
                     paid: paid.checked_add(more_paid)?,
                 })
             }
-            (Self::Job { .. } | Self::Lease { .. }, _) => None,
+            (Self::Job { .. } | Self::Rental { .. }, _) => None,
         }
     }
 }

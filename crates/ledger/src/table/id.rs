@@ -11,7 +11,7 @@ pub type Address = [u8; 20];
 pub type NodeUuid = [u8; 16];
 
 /// Rentals are numbered from 0, in the order in which they begin.
-pub(crate) type LeaseId = usize;
+pub(crate) type RentalId = usize;
 
 /// A workload of a reservation. It is written as `7-3`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, BorshSerialize, BorshDeserialize)]

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-use super::id::{LeaseId, WorkloadId};
+use super::id::{RentalId, WorkloadId};
 use super::reservation_data::{Category, ReservationData, SigningRequest, Workload};
 use crate::crypto::{SignatureBytes, sha256};
 use crate::reply::{ensure, require};
@@ -108,7 +108,7 @@ pub(crate) struct ReservedNode {
     /// pays more.
     pub(crate) price: Rate,
     /// The rental of the node. `None` until the last signature.
-    pub(crate) lease: Option<LeaseId>,
+    pub(crate) rental: Option<RentalId>,
 }
 
 impl Reservation {

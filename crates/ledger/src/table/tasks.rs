@@ -24,7 +24,8 @@ pub const PROGRAM: &str = "program";
 pub const PRIVATE: &str = "private";
 
 worded!(
-    /// The state of a task's image. While it is importing, a gateway copies it to the storage nodes.
+    /// The state of a task's image. While it is importing, a gateway copies it to the storage
+    /// nodes.
     #[derive(Default)]
     TaskStatus {
         #[default]

@@ -11,7 +11,7 @@ use crate::ledger::Ledger;
 use crate::rate::Due;
 use crate::reply::require;
 use crate::table::earnings::{Earning, Payer, Relation, Work};
-use crate::table::lease::LeaseUse;
+use crate::table::rental::RentalUse;
 use crate::text::address;
 use crate::{Asset, Name, ProtocolKey, Result, Symbol};
 
@@ -99,9 +99,13 @@ impl Ledger {
             );
         }
 
-        for lease in self.leases.open_ones().filter(|lease| lease.buyer == name) {
-            let purpose = format!("{}, with {}", lease_text(lease.usage), lease.seller);
-            locked.push(json!({ "for": purpose, "sum": Asset::money(lease.escrow).to_string() }));
+        for rental in self
+            .rentals
+            .open_ones()
+            .filter(|rental| rental.buyer == name)
+        {
+            let purpose = format!("{}, with {}", rental_text(rental.usage), rental.seller);
+            locked.push(json!({ "for": purpose, "sum": Asset::money(rental.escrow).to_string() }));
         }
         locked
     }
@@ -180,11 +184,11 @@ fn sum_of(totals: &[Due]) -> Due {
     totals.iter().copied().fold(Due::default(), Due::plus)
 }
 
-fn lease_text(usage: LeaseUse) -> String {
+fn rental_text(usage: RentalUse) -> String {
     match usage {
-        LeaseUse::Agreement(agreement) => format!("agreement {}", address(agreement)),
-        LeaseUse::Testing(agreement) => format!("checks of agreement {}", address(agreement)),
-        LeaseUse::Reservation(reservation) => format!("reservation {reservation}"),
+        RentalUse::Agreement(agreement) => format!("agreement {}", address(agreement)),
+        RentalUse::Testing(agreement) => format!("checks of agreement {}", address(agreement)),
+        RentalUse::Reservation(reservation) => format!("reservation {reservation}"),
     }
 }
 
@@ -210,10 +214,10 @@ fn earning_json(name: Name, earning: &Earning) -> Value {
                 rate.to_string(),
             )
         }
-        Work::Lease {
+        Work::Rental {
             usage, time, price, ..
         } => {
-            let role = if matches!(usage, LeaseUse::Testing(_)) {
+            let role = if matches!(usage, RentalUse::Testing(_)) {
                 "tester"
             } else {
                 "worker"
@@ -221,7 +225,7 @@ fn earning_json(name: Name, earning: &Earning) -> Value {
             (
                 None,
                 role,
-                lease_text(usage),
+                rental_text(usage),
                 time,
                 format!("{}/hour", price.hourly()),
             )

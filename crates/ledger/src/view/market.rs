@@ -4,8 +4,8 @@ use serde_json::{Value, json};
 
 use super::{View, ViewParameters, after_key, is_wanted, value, words};
 use crate::action::{number_json, size_rate_text};
-use crate::contract::leases::BLOCK_US;
 use crate::contract::market::{Purchase, block_price};
+use crate::contract::rentals::BLOCK_US;
 use crate::ledger::Ledger;
 use crate::reply::require;
 use crate::text::{self, base64, from_hex, hex, uuid};
@@ -35,7 +35,7 @@ impl Ledger {
                     || app_type
                         .as_ref()
                         .is_none_or(|wanted| *wanted == offer.app_type))
-                && is_wanted(is_idle, self.leases.is_free(offer.machine.uuid))
+                && is_wanted(is_idle, self.rentals.is_free(offer.machine.uuid))
                 && is_wanted(seller, offer.seller)
                 && buyer.is_none_or(|buyer| offer.serves(buyer))
         };
@@ -88,8 +88,8 @@ impl Ledger {
             "app_type": offer.app_type,
             "tester": offer.is_tester,
             "sign_orders": offer.signs_orders,
-            "busy": !self.leases.is_free(machine.uuid),
-            "agreement": self.leases.agreement_on(machine.uuid).map(text::address),
+            "busy": !self.rentals.is_free(machine.uuid),
+            "agreement": self.rentals.agreement_on(machine.uuid).map(text::address),
             "uptime": self.uptime(offer),
             "reputation": reputation,
         })
@@ -184,20 +184,20 @@ impl Ledger {
     }
 
     fn deal_json(&self, at: Address, agreement: &Agreement) -> Value {
-        let lease = |id: usize| &self.leases.all[&id];
+        let rental = |id: usize| &self.rentals.all[&id];
         let money = |units: u64| Asset::money(units).to_string();
         let worker = |worker: &AgreementWorker| {
             json!({
                 "account": worker.account.to_string(),
                 "node_uuid": uuid(worker.node),
                 "pubkey": hex(&worker.pubkey),
-                "price": money(block_price(lease(worker.lease).price)),
+                "price": money(block_price(rental(worker.rental).price)),
                 "endpoint": worker.endpoint,
                 "dtport": worker.dtport,
                 "port": worker.port,
                 "acked_at": worker.acked_at.map(number_json),
-                "blocks_up": number_json(lease(worker.lease).held_us / BLOCK_US),
-                "paid": money(lease(worker.lease).paid),
+                "blocks_up": number_json(rental(worker.rental).held_us / BLOCK_US),
+                "paid": money(rental(worker.rental).paid),
                 "checks_passed": number_json(worker.checks_passed),
                 "check_failed": worker.has_failed_check,
                 "verdict": worker.has_passed.map(|has_passed| if has_passed { "pass" } else { "fail" }),
@@ -209,7 +209,7 @@ impl Ledger {
                 "account": tester.account.to_string(),
                 "pubkey": self.offer(tester.node).map(|offer| hex(&offer.pubkey)),
                 "since": number_json(tester.since),
-                "paid": money(lease(tester.lease).paid),
+                "paid": money(rental(tester.rental).paid),
                 "reports": number_json(tester.reports),
                 "agreed": number_json(tester.agreed),
             })
@@ -217,7 +217,7 @@ impl Ledger {
 
         let shown = agreement.workers.iter().filter(|worker| !worker.is_no_show);
         let price = shown
-            .map(|worker| block_price(lease(worker.lease).price))
+            .map(|worker| block_price(rental(worker.rental).price))
             .fold(0, u64::saturating_add);
 
         json!({
@@ -231,7 +231,7 @@ impl Ledger {
             "app_type": agreement.app_type,
             "start": number_json(agreement.start),
             "end": number_json(agreement.end),
-            "escrow": money(agreement.leases().map(|id| lease(id).escrow).sum()),
+            "escrow": money(agreement.rentals().map(|id| rental(id).escrow).sum()),
             "job": agreement.job.map(uuid),
             "state": agreement.state.word(),
         })

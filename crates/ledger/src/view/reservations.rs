@@ -114,11 +114,11 @@ impl Ledger {
             })
         });
 
-        let leases = || {
+        let rentals = || {
             reservation
                 .nodes
                 .values()
-                .filter_map(|node| self.leases.all.get(&node.lease?))
+                .filter_map(|node| self.rentals.all.get(&node.rental?))
         };
         let hourly = reservation
             .nodes
@@ -138,8 +138,8 @@ impl Ledger {
             "epoch": number_json(reservation.epoch),
             "end": number_json(reservation.end),
             "price": format!("{}/hour", self.market.money(hourly.fold(0, u64::saturating_add))),
-            "escrow": self.market.money(leases().map(|lease| lease.escrow).sum()).to_string(),
-            "paid": self.market.money(leases().map(|lease| lease.paid).sum()).to_string(),
+            "escrow": self.market.money(rentals().map(|rental| rental.escrow).sum()).to_string(),
+            "paid": self.market.money(rentals().map(|rental| rental.paid).sum()).to_string(),
             "results": results.collect::<Value>(),
         })
     }

@@ -37,13 +37,13 @@ fn a_client_cannot_turn_a_few_missed_blocks_into_a_failure() {
 }
 
 #[test]
-fn a_seller_who_ends_a_lease_earns_no_pass_and_escapes_no_failure() {
+fn a_seller_who_ends_a_rental_earns_no_pass_and_escapes_no_failure() {
     assert_eq!(score_after(30, 0, "bob"), 500);
     assert_eq!(score_after(3, 27, "bob"), 333);
 }
 
 #[test]
-fn the_uptime_of_a_leased_node_falls_with_each_block_that_it_misses() {
+fn the_uptime_of_a_rented_node_falls_with_each_block_that_it_misses() {
     let mut world = World::with_money();
     world.offer("bob", json!({}));
     buy_from(&mut world, &["bob"]);
@@ -101,7 +101,7 @@ fn a_seller_cannot_outvote_a_rival_with_a_job_of_her_own() {
 
 /// E-38: a result that comes after the end has no effect.
 #[test]
-fn a_check_that_a_worker_fails_and_the_testers_pass_ends_its_lease() {
+fn a_check_that_a_worker_fails_and_the_testers_pass_ends_its_rental() {
     let mut world = a_market();
     let before = world.units("alice");
     let deal = a_tested_deal(&mut world);
@@ -154,7 +154,7 @@ fn a_check_that_a_worker_fails_and_the_testers_pass_ends_its_lease() {
 }
 
 #[test]
-fn a_tester_that_lies_or_fails_ends_no_lease() {
+fn a_tester_that_lies_or_fails_ends_no_rental() {
     for lie in [0, 2] {
         let mut world = a_market();
         let deal = a_tested_deal(&mut world);

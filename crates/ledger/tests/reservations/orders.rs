@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn only_the_owner_signs_for_a_node_and_can_always_end_its_lease() {
+fn only_the_owner_signs_for_a_node_and_can_always_end_its_rental() {
     let mut world = a_world();
     let json = JSON.replace(":43", ":42");
     let id = world.reserve(&json, 41);

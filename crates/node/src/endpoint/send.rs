@@ -81,7 +81,7 @@ impl Endpoint {
                 &mut frames,
             ) {
                 SendStatus::Sent => return Ok(()),
-                SendStatus::NoRoom => {}
+                SendStatus::QueueFull => {}
                 SendStatus::Gone => {
                     self.inbound.remove(to);
                     return Err(SendError::Unreachable);
@@ -106,7 +106,7 @@ impl Endpoint {
             {
                 match link.socket.send([].into_iter(), frames) {
                     SendStatus::Sent => dealer.queue.pop(),
-                    SendStatus::NoRoom | SendStatus::Gone => break,
+                    SendStatus::QueueFull | SendStatus::Gone => break,
                 }
             }
         }
@@ -122,7 +122,7 @@ impl Endpoint {
                 };
                 match socket.send(envelope(&inbound.routing_id, inbound.has_delimiter), frames) {
                     SendStatus::Sent => inbound.queue.pop(),
-                    SendStatus::NoRoom => {
+                    SendStatus::QueueFull => {
                         self.waiting.insert(peer);
                         break false;
                     }

@@ -19,7 +19,7 @@ use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 use rustix::io::Errno;
 
 use super::check_time;
-use crate::path::{SLOT, VIEW};
+use crate::path::{SLOT, WORKSPACE};
 
 /// Pause before a file is opened again while another process holds a lease on it.
 const LEASE_PAUSE: Duration = Duration::from_millis(10);
@@ -31,7 +31,7 @@ pub(super) struct Area {
     /// True if the directory belongs to the run alone and the run has ended. The packer may then
     /// modify the directory's contents.
     pub(super) is_disposable: bool,
-    links: LinkView,
+    symlinks: SymlinkScope,
     /// Paths that no listing contains: the copies of inputs that are unchanged.
     pub(super) unlisted: BTreeSet<Vec<u8>>,
     /// The name of the area itself among the results. All names in the area begin with this prefix.
@@ -41,12 +41,12 @@ pub(super) struct Area {
 }
 
 /// How the symlinks of an area are resolved.
-pub(super) enum LinkView {
-    /// From the root directory, in which the area has the path `area`. `folders` are the other
+pub(super) enum SymlinkScope {
+    /// From the root directory, in which the area has the path `area`. `project_dirs` are the other
     /// paths of `/zg/work`, and `roots` are the workspace's root paths.
     Sandbox {
         area: PathBuf,
-        folders: Vec<PathBuf>,
+        project_dirs: Vec<PathBuf>,
         roots: Vec<PathBuf>,
     },
     /// Beneath `base`, in which the area has the path `area`. The program saw `base` at the path
@@ -59,14 +59,14 @@ pub(super) enum LinkView {
 }
 
 impl Area {
-    pub(super) fn new(directory: OwnedFd, is_disposable: bool, links: LinkView) -> Self {
+    pub(super) fn new(directory: OwnedFd, is_disposable: bool, symlinks: SymlinkScope) -> Self {
         if is_disposable {
             allow(&directory, 0o700);
         }
         Self {
             directory,
             is_disposable,
-            links,
+            symlinks,
             unlisted: BTreeSet::new(),
             prefix: Vec::new(),
             origin: None,
@@ -87,21 +87,21 @@ impl Area {
 
     /// The path of a name in the sandbox, if this process is in one.
     pub(super) fn seen(&self, name: &[u8]) -> Option<PathBuf> {
-        match &self.links {
-            LinkView::Sandbox { area, .. } => Some(area.join(self.inner(name))),
-            LinkView::Beneath { .. } => None,
+        match &self.symlinks {
+            SymlinkScope::Sandbox { area, .. } => Some(area.join(self.inner(name))),
+            SymlinkScope::Beneath { .. } => None,
         }
     }
 
     /// True if a path returned by `resolve` is in the job's workspace.
-    pub(super) fn is_in_view(&self, real: &Path) -> bool {
-        let slot = match &self.links {
-            LinkView::Sandbox { .. } => Some(SLOT.into()),
-            LinkView::Beneath { base, .. } => real_path(base),
+    pub(super) fn is_in_workspace(&self, real: &Path) -> bool {
+        let slot = match &self.symlinks {
+            SymlinkScope::Sandbox { .. } => Some(SLOT.into()),
+            SymlinkScope::Beneath { base, .. } => real_path(base),
         };
         let inner = slot.and_then(|slot| real.strip_prefix(slot).ok());
         self.origin.is_some()
-            && inner.is_some_and(|it| it.starts_with("work") || it.starts_with(VIEW))
+            && inner.is_some_and(|it| it.starts_with("work") || it.starts_with(WORKSPACE))
     }
 
     /// Opens a name without reading it. An empty name refers to the area itself.
@@ -118,7 +118,7 @@ impl Area {
         self.find(name)?.metadata()
     }
 
-    pub(super) fn link_target(&self, name: &[u8]) -> io::Result<Vec<u8>> {
+    pub(super) fn symlink_target(&self, name: &[u8]) -> io::Result<Vec<u8>> {
         Ok(rustix::fs::readlinkat(self.find(name)?, c"", Vec::new())?.into_bytes())
     }
 
@@ -178,7 +178,12 @@ impl Area {
     /// The real path of a file. If a file in `/zg` has several paths, returns the one in `/zg`.
     fn path_of(&self, file: &File) -> Option<PathBuf> {
         let real = real_path(file)?;
-        let LinkView::Sandbox { folders, roots, .. } = &self.links else {
+        let SymlinkScope::Sandbox {
+            project_dirs,
+            roots,
+            ..
+        } = &self.symlinks
+        else {
             return Some(real);
         };
         let within = |seen: &Path, own: &str| {
@@ -188,10 +193,12 @@ impl Area {
                     .join(real.strip_prefix(seen).ok()?),
             )
         };
-        let in_work = folders.iter().find_map(|folder| within(folder, "work"));
-        let in_view = || {
+        let in_work = project_dirs
+            .iter()
+            .find_map(|project_dir| within(project_dir, "work"));
+        let in_workspace = || {
             let is_shown = roots.iter().any(|root| real.starts_with(root));
-            within(Path::new("/"), VIEW).filter(|_| is_shown)
+            within(Path::new("/"), WORKSPACE).filter(|_| is_shown)
         };
         let in_tmp = || {
             ["/tmp", "/var/tmp"]
@@ -200,7 +207,7 @@ impl Area {
         };
         Some(
             in_work
-                .or_else(in_view)
+                .or_else(in_workspace)
                 .or_else(in_tmp)
                 .unwrap_or(real.clone()),
         )
@@ -210,7 +217,7 @@ impl Area {
     /// symlink, it is followed only if `follows` is set.
     pub(super) fn resolve(
         &self,
-        link: &[u8],
+        symlink: &[u8],
         target: &[u8],
         follows: bool,
     ) -> Option<(PathBuf, Metadata)> {
@@ -219,17 +226,22 @@ impl Area {
         } else {
             OFlags::PATH | OFlags::NOFOLLOW
         };
-        let file = self.open_linked(link, target, flags).ok()?;
+        let file = self.open_linked(symlink, target, flags).ok()?;
         Some((self.path_of(&file)?, file.metadata().ok()?))
     }
 
     /// Opens the regular file that a symlink points to, if it still has the path that `resolve`
     /// returned.
-    pub(super) fn open_target(&self, link: &[u8], target: &[u8], real: &Path) -> io::Result<File> {
+    pub(super) fn open_target(
+        &self,
+        symlink: &[u8],
+        target: &[u8],
+        real: &Path,
+    ) -> io::Result<File> {
         if self.is_disposable && real.starts_with(SLOT) {
-            allow(&self.open_linked(link, target, OFlags::PATH)?, 0o400);
+            allow(&self.open_linked(symlink, target, OFlags::PATH)?, 0o400);
         }
-        let file = open_regular(|flags| self.open_linked(link, target, flags))?;
+        let file = open_regular(|flags| self.open_linked(symlink, target, flags))?;
         if self.path_of(&file).as_deref() == Some(real) {
             Ok(file)
         } else {
@@ -239,11 +251,11 @@ impl Area {
 
     /// True if a file with this real path disappears with the run, or is in the area itself.
     pub(super) fn is_of_run(&self, real: &Path) -> bool {
-        match &self.links {
-            LinkView::Sandbox { .. } => {
+        match &self.symlinks {
+            SymlinkScope::Sandbox { .. } => {
                 real.starts_with(SLOT) || self.real_path().is_some_and(|own| real.starts_with(own))
             }
-            LinkView::Beneath { .. } => true,
+            SymlinkScope::Beneath { .. } => true,
         }
     }
 
@@ -255,28 +267,28 @@ impl Area {
                 .iter()
                 .any(|own| path.starts_with(own))
         };
-        match (real, &self.links) {
+        match (real, &self.symlinks) {
             (Some(real), _) => self.is_of_run(real) || is_private(real),
-            (None, LinkView::Sandbox { .. }) => false,
+            (None, SymlinkScope::Sandbox { .. }) => false,
             // The symlink cannot be followed from this process.
-            (None, LinkView::Beneath { base, .. }) => {
+            (None, SymlinkScope::Beneath { base, .. }) => {
                 is_private(path(target))
                     || real_path(base).is_some_and(|base| path(target).starts_with(base))
             }
         }
     }
 
-    fn open_linked(&self, link: &[u8], target: &[u8], flags: OFlags) -> io::Result<File> {
-        let parent = self.inner(parent_of(link));
+    fn open_linked(&self, symlink: &[u8], target: &[u8], flags: OFlags) -> io::Result<File> {
+        let parent = self.inner(parent_of(symlink));
         let target = path(target);
-        match &self.links {
-            LinkView::Sandbox { area, .. } => open(
+        match &self.symlinks {
+            SymlinkScope::Sandbox { area, .. } => open(
                 CWD,
                 &area.join(parent).join(target),
                 flags,
                 ResolveFlags::NO_MAGICLINKS,
             ),
-            LinkView::Beneath { base, area, seen } => {
+            SymlinkScope::Beneath { base, area, seen } => {
                 // Without a sandbox, the program saw the real path.
                 let in_base = target
                     .strip_prefix(seen)

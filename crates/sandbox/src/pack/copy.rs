@@ -24,7 +24,7 @@ use super::leftover::{Leftovers, PYTHON_CACHE};
 use super::manifest::{MANIFEST_SIZE_MAX, PackManifest, PackedFile, components, shown};
 use super::written::{WrittenAreas, existing, slot_area};
 use super::{PackFiles, PackOrder, PackScope, check_time};
-use crate::path::{SLOT_DIRECTORIES, VIEW};
+use crate::path::{SLOT_DIRECTORIES, WORKSPACE};
 use crate::shared_inputs::SharedInputs;
 
 /// Holes are skipped only if they total at least `HOLES_SIZE_MIN` bytes. At most `HOLES_MAX` of
@@ -133,7 +133,7 @@ fn refuse_files_beside(
 ) -> io::Result<()> {
     for name in slot.names(b"")? {
         let name = name?;
-        let mut known = SLOT_DIRECTORIES.iter().chain(&["error", VIEW]);
+        let mut known = SLOT_DIRECTORIES.iter().chain(&["error", WORKSPACE]);
         let is_of_agent = order.is_partial && name == wire::gang::AGENT_DIRECTORY.as_bytes();
         if !is_of_agent && !known.any(|known| known.as_bytes() == name) {
             manifest.fail(format!(
@@ -207,7 +207,7 @@ fn find<'a, 'm>(
         |area: &Area| out.is_some_and(|out| std::ptr::eq(out, area)) || !order.patterns.is_empty();
     let is_required =
         |area: &Area| order.scope == PackScope::Results && area.is_disposable && is_declared(area);
-    finder.settle_links(
+    finder.settle_symlinks(
         &out.into_iter().chain(work).collect::<Vec<_>>(),
         is_required,
     );
@@ -300,10 +300,11 @@ impl PackWriter<'_> {
         }
 
         let length = entry.stored_length();
-        let room = self.order.size_max - self.length;
-        if length > room {
-            let why =
-                format!("it has {length} bytes, but only {room} are left of the limit for outputs");
+        let space = self.order.size_max - self.length;
+        if length > space {
+            let why = format!(
+                "it has {length} bytes, but only {space} are left of the limit for outputs"
+            );
             return Err(io::Error::other(why));
         }
 

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use wire::bytes_text;
 use wire::job::as_path;
 use wire::result::OutputEntry;
-use wire::view::{DELETED_PREVIOUS, DELETED_RESULTS};
+use wire::workspace::{DELETED_PREVIOUS, DELETED_RESULTS};
 
 use super::manifest::{OUTPUTS_MAX, PackManifest, PackedFile};
 use super::{OuterArea, PackOrder, PackScope};
@@ -32,7 +32,10 @@ pub(super) fn add_deleted_previous(
     // A save does not include the files in the working directory that have replaced the deleted
     // ones.
     if order.scope != PackScope::Save {
-        let work = order.view.as_ref().and_then(|view| view.work.as_ref());
+        let work = order
+            .workspace
+            .as_ref()
+            .and_then(|workspace| workspace.work.as_ref());
         areas.push(work.map_or(Path::new("work"), OuterArea::place));
     }
 

@@ -22,7 +22,7 @@ use super::area::{Area, joined, parent_of, path};
 use super::check_time;
 use super::leftover::Leftovers;
 use super::manifest::{OUTPUTS_MAX, PackManifest, components, shown};
-use super::view::{deleted_with_directory, note_dropped};
+use super::workspace::{deleted_with_directory, note_dropped};
 use crate::placeholder::is_trap;
 
 /// Maximum nesting of directories in the outputs.
@@ -253,7 +253,7 @@ impl<'a> Finder<'a, '_> {
         }
 
         let target = if kind == EntryKind::Symlink {
-            area.link_target(name)?
+            area.symlink_target(name)?
         } else {
             Vec::new()
         };
@@ -295,17 +295,17 @@ impl<'a> Finder<'a, '_> {
     /// chunk fails if a symlink points to anything else that is deleted when the run ends.
     /// Elsewhere, a symlink within the workspace stays a symlink, as it would on the user's
     /// machine.
-    pub(super) fn settle_links(&mut self, areas: &[&Area], is_required: impl Fn(&Area) -> bool) {
-        let is_link = |output: &&FoundOutput<'_>| {
+    pub(super) fn settle_symlinks(&mut self, areas: &[&Area], is_required: impl Fn(&Area) -> bool) {
+        let is_symlink = |output: &&FoundOutput<'_>| {
             output.entry.kind == EntryKind::Symlink && output.area.prefix.is_empty()
         };
-        let links: Vec<Vec<u8>> = self
+        let symlinks: Vec<Vec<u8>> = self
             .found
             .values()
-            .filter(is_link)
-            .map(|link| link.entry.name.clone())
+            .filter(is_symlink)
+            .map(|symlink| symlink.entry.name.clone())
             .collect();
-        if links.is_empty() {
+        if symlinks.is_empty() {
             return;
         }
 
@@ -313,7 +313,7 @@ impl<'a> Finder<'a, '_> {
             .iter()
             .filter_map(|area| Some((*area, area.real_path()?)))
             .collect();
-        for name in links {
+        for name in symlinks {
             let area = self.found[&name].area;
             let target = self.found[&name].entry.target.clone();
             let next = area.resolve(&name, &target, false);
@@ -326,7 +326,7 @@ impl<'a> Finder<'a, '_> {
             let output = self.found.get_mut(&name).expect("found above");
             match (kept, last) {
                 (Some(kept), _) => output.entry.target = relative(&name, &kept),
-                (None, Some((real, _))) if area.is_in_view(&real) && !is_required(area) => {
+                (None, Some((real, _))) if area.is_in_workspace(&real) && !is_required(area) => {
                     // An absolute target may be a path of the slot.
                     let own = area.real_path().filter(|_| target.starts_with(b"/"));
                     if let Some(inner) = own.and_then(|own| real.strip_prefix(own).ok()) {
@@ -512,7 +512,7 @@ fn relative(from: &[u8], to: &[u8]) -> Vec<u8> {
 mod tests {
     use std::fs::{self, File};
 
-    use super::super::area::LinkView;
+    use super::super::area::SymlinkScope;
     use super::*;
 
     #[test]
@@ -536,9 +536,9 @@ mod tests {
         let area = Area::new(
             File::open(dir.path()).expect("opened").into(),
             false,
-            LinkView::Sandbox {
+            SymlinkScope::Sandbox {
                 area: dir.path().into(),
-                folders: Vec::new(),
+                project_dirs: Vec::new(),
                 roots: Vec::new(),
             },
         );

@@ -11,7 +11,7 @@ use wire::limit::MIB;
 
 use super::area::Area;
 use super::manifest::components;
-use super::{PackOrder, ViewAreas, check_time};
+use super::{PackOrder, WorkspaceAreas, check_time};
 use crate::placeholder::is_placeholder;
 
 pub(super) const PYTHON_CACHE: &str = "__pycache__";
@@ -53,8 +53,8 @@ impl<'a> Leftovers<'a> {
 
     /// True for a placeholder under any name, and for any file that has replaced a placeholder.
     pub(super) fn is_placeholder(&self, area: &Area, name: &[u8]) -> bool {
-        let view = self.order.view.as_ref();
-        if !view.is_some_and(|it| it.has_sparse_files) {
+        let workspace = self.order.workspace.as_ref();
+        if !workspace.is_some_and(|it| it.has_sparse_files) {
             return false;
         }
 
@@ -66,8 +66,8 @@ impl<'a> Leftovers<'a> {
     /// True for a file without data, if the run may have copied a sparse placeholder. `cp` and `mv`
     /// keep its holes, but not always the mode that marks it.
     pub(super) fn may_be_copy_of_placeholder(&self, area: &Area, name: &[u8]) -> bool {
-        let view = self.order.view.as_ref();
-        if !view.is_some_and(|it| it.has_sparse_files && it.has_used_placeholder) {
+        let workspace = self.order.workspace.as_ref();
+        if !workspace.is_some_and(|it| it.has_sparse_files && it.has_used_placeholder) {
             return false;
         }
 
@@ -75,17 +75,21 @@ impl<'a> Leftovers<'a> {
             .is_ok_and(|it| it.is_file() && it.blocks() == 0)
     }
 
-    /// True for a part of a workspace that is never kept. See `ViewAreas::drops`.
+    /// True for a part of a workspace that is never kept. See `WorkspaceAreas::drops`.
     pub(super) fn is_dropped(&self, area: &Area, name: &[u8]) -> bool {
         let inputs = self.work_area(area).and_then(|work| work.inputs.as_ref());
 
-        let view = self.order.view.as_ref().zip(area.origin_of(name));
-        view.is_some_and(|(view, path)| view.drops(&path, name, inputs))
+        let workspace = self.order.workspace.as_ref().zip(area.origin_of(name));
+        workspace.is_some_and(|(workspace, path)| workspace.drops(&path, name, inputs))
     }
 
     /// True if this name in an outer area is the working directory.
     pub(super) fn is_working_directory(&self, area: &Area, name: &[u8]) -> bool {
-        let directory = self.order.view.as_ref().and_then(ViewAreas::directory);
+        let directory = self
+            .order
+            .workspace
+            .as_ref()
+            .and_then(WorkspaceAreas::directory);
         directory.is_some() && area.origin_of(name).as_deref() == directory
     }
 
@@ -95,9 +99,9 @@ impl<'a> Leftovers<'a> {
             return false;
         };
 
-        let view = self.order.view.as_ref().zip(area.origin_of(name));
+        let workspace = self.order.workspace.as_ref().zip(area.origin_of(name));
         let is_directory = |inputs: &Area| inputs.metadata(name).is_ok_and(|it| it.is_dir());
-        view.is_some_and(|(view, path)| view.leads_to_place(&path))
+        workspace.is_some_and(|(workspace, path)| workspace.leads_to_place(&path))
             || work.inputs.as_ref().is_some_and(is_directory)
     }
 }

@@ -91,7 +91,7 @@ impl Search<'_> {
                 Ok(is_same_file(self.work, inputs, path)? || self.is_relocated(inputs, path)?)
             }
             Some(inputs) if found.is_symlink() => {
-                Ok(self.work.link_target(path)? == inputs.link_target(path)?)
+                Ok(self.work.symlink_target(path)? == inputs.symlink_target(path)?)
             }
             Some(inputs) if found.is_dir() => {
                 Ok(inputs.metadata(path)?.is_dir() && self.visit_directory(path)?)

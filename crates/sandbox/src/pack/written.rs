@@ -6,7 +6,7 @@ use std::io::{self, ErrorKind};
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
-use super::area::{Area, LinkView, open_directory, open_directory_of_machine, path};
+use super::area::{Area, SymlinkScope, open_directory, open_directory_of_machine, path};
 use super::leftover::WorkArea;
 use super::manifest::PackManifest;
 use super::unchanged::unlist_unchanged;
@@ -27,10 +27,10 @@ impl WrittenAreas {
     pub(super) fn open(order: &PackOrder, files: &PackFiles, manifest: &mut PackManifest) -> Self {
         let mut written = Self::default();
         let stamps = files.stamps.as_ref().map(Stamps::read);
-        let view = order.view.as_ref();
+        let workspace = order.workspace.as_ref();
 
         let work = if order.directory == WorkingDirectory::Slot {
-            let part = view.and_then(|view| view.work.as_ref());
+            let part = workspace.and_then(|workspace| workspace.work.as_ref());
             let area = written.open_in_slot(order, files, part, Vec::new(), stamps.as_ref());
             area.map(Some)
         } else {
@@ -39,7 +39,7 @@ impl WrittenAreas {
         };
         written.work = existing(work, "the working directory", manifest).flatten();
 
-        for part in view.iter().flat_map(|view| &view.outer) {
+        for part in workspace.iter().flat_map(|workspace| &workspace.outer) {
             let area =
                 written.open_in_slot(order, files, Some(part), part.prefix(), stamps.as_ref());
             written.outer.extend(existing(area, "the view", manifest));
@@ -105,15 +105,20 @@ pub(super) fn slot_area(
     place: &Path,
     is_disposable: bool,
 ) -> io::Result<Area> {
-    let links = if files.is_in_sandbox {
-        LinkView::Sandbox {
+    let symlinks = if files.is_in_sandbox {
+        SymlinkScope::Sandbox {
             area: seen_path(order, place),
-            folders: paths(&order.folders),
-            roots: paths(order.view.as_ref().map_or(&[], |view| &view.roots)),
+            project_dirs: paths(&order.project_dirs),
+            roots: paths(
+                order
+                    .workspace
+                    .as_ref()
+                    .map_or(&[], |workspace| &workspace.roots),
+            ),
         }
     } else {
         let base = files.machine_overlay.as_ref().unwrap_or(&files.slot);
-        LinkView::Beneath {
+        SymlinkScope::Beneath {
             base: base.try_clone()?,
             area: place.into(),
             seen: SLOT.into(),
@@ -121,15 +126,18 @@ pub(super) fn slot_area(
     };
 
     let directory = open_directory(&files.slot, place)?;
-    Ok(Area::new(directory, is_disposable, links))
+    Ok(Area::new(directory, is_disposable, symlinks))
 }
 
 /// The path against which a sandboxed program resolved the relative symlinks in a directory.
 fn seen_path(order: &PackOrder, place: &Path) -> PathBuf {
-    let work = order.view.as_ref().and_then(|view| view.work.as_ref());
+    let work = order
+        .workspace
+        .as_ref()
+        .and_then(|workspace| workspace.work.as_ref());
     let has_own_path = |work: &OuterArea| {
-        let mut folders = order.folders.iter();
-        folders.any(|folder| work.origin().starts_with(path(folder.as_bytes())))
+        let mut project_dirs = order.project_dirs.iter();
+        project_dirs.any(|project_dir| work.origin().starts_with(path(project_dir.as_bytes())))
     };
     match work.filter(|work| work.place() == place && has_own_path(work)) {
         Some(work) => work.origin().to_owned(),
@@ -144,12 +152,12 @@ fn paths(texts: &[CString]) -> Vec<PathBuf> {
 /// The inputs that a directory of `/zg` began with.
 fn input_area(files: &PackFiles, place: &Path) -> Option<Area> {
     let directory = open_directory(files.inputs.as_ref()?, place).ok()?;
-    let links = beneath(&directory, Path::new("/zg/in")).ok()?;
-    Some(Area::new(directory, false, links))
+    let symlinks = beneath(&directory, Path::new("/zg/in")).ok()?;
+    Some(Area::new(directory, false, symlinks))
 }
 
-fn beneath(directory: &OwnedFd, seen: &Path) -> io::Result<LinkView> {
-    Ok(LinkView::Beneath {
+fn beneath(directory: &OwnedFd, seen: &Path) -> io::Result<SymlinkScope> {
+    Ok(SymlinkScope::Beneath {
         base: directory.try_clone()?,
         area: PathBuf::new(),
         seen: seen.into(),
@@ -168,16 +176,16 @@ fn foreign_area(order: &PackOrder, files: &PackFiles) -> io::Result<Option<Area>
         WorkingDirectory::Machine(seen) => {
             let seen = path(seen.as_bytes());
             let directory = open_directory_of_machine(seen)?;
-            let links = if files.is_in_sandbox {
-                LinkView::Sandbox {
+            let symlinks = if files.is_in_sandbox {
+                SymlinkScope::Sandbox {
                     area: seen.into(),
-                    folders: Vec::new(),
+                    project_dirs: Vec::new(),
                     roots: Vec::new(),
                 }
             } else {
                 beneath(&directory, seen)?
             };
-            Area::new(directory, false, links)
+            Area::new(directory, false, symlinks)
         }
         WorkingDirectory::Container(seen) => {
             let seen = path(seen.as_bytes());
@@ -188,8 +196,8 @@ fn foreign_area(order: &PackOrder, files: &PackFiles) -> io::Result<Option<Area>
                 }
                 (Err(_), None) => return Ok(None),
             };
-            let links = beneath(&directory, seen)?;
-            Area::new(directory, true, links)
+            let symlinks = beneath(&directory, seen)?;
+            Area::new(directory, true, symlinks)
         }
     };
     Ok(Some(area))

@@ -63,10 +63,10 @@ struct LeaderTerm {
 #[derive(Clone, Debug, Default)]
 pub struct History {
     /// The worker boots that have a run which the log has abandoned.
-    given_up: BTreeSet<(wire::NodeId, wire::BootNonce)>,
+    abandoned: BTreeSet<(wire::NodeId, wire::BootNonce)>,
     pub state: State,
     /// Number of replicas that each file should have, if there are enough storage nodes.
-    pub copies: u32,
+    pub replicas: u32,
     /// The build that writes the next entry; `None` before the first entry.
     pub build: Option<BuildName>,
     /// The indexes of all switches.
@@ -94,7 +94,7 @@ impl History {
     pub fn on_restore(&mut self, state: State) {
         self.base = state.index;
         self.state = state;
-        self.state.set_copies(self.copies);
+        self.state.set_replicas(self.replicas);
         self.entries.clear();
         self.leader_terms.clear();
     }
@@ -102,9 +102,9 @@ impl History {
     pub fn on_master_start(&mut self, host: Host, shell: &MasterShell) {
         if self.state.group == 0 {
             // No log entry lists the initial masters.
-            let founders: Vec<NodeId> = shell.core.state().members.keys().copied().collect();
-            self.state = State::founded(&founders);
-            self.state.set_copies(self.copies);
+            let initial_masters: Vec<NodeId> = shell.core.state().members.keys().copied().collect();
+            self.state = State::with_initial_masters(&initial_masters);
+            self.state.set_replicas(self.replicas);
         }
         let recovered = shell.core.state().index;
         let known = self.state.index;
@@ -312,8 +312,8 @@ impl History {
         }
 
         for frame in log::decode_entry(entry).into_iter().flat_map(|it| it.1) {
-            if let Ok(LogRequest::GiveUp(give_up)) = LogRequest::decode(frame) {
-                self.given_up.insert((give_up.worker, give_up.boot));
+            if let Ok(LogRequest::Abandon(abandon)) = LogRequest::decode(frame) {
+                self.abandoned.insert((abandon.worker, abandon.boot));
             }
         }
         for event in &applied.events {
@@ -431,7 +431,7 @@ impl History {
         };
         for range in ranges {
             super::gangs::check_attempts(job, *range, journal, |run| {
-                self.given_up.contains(&(run.worker, run.boot))
+                self.abandoned.contains(&(run.worker, run.boot))
                     || machines[run.host.0].generation != self.state.generation()
             });
         }
@@ -568,7 +568,7 @@ impl History {
             untidy.is_empty(),
             "replicas of files differ from the log: {untidy:?}"
         );
-        let short: Vec<_> = self.short_of_copies(machines).collect();
+        let short: Vec<_> = self.under_replicated(machines).collect();
         assert!(
             short.is_empty(),
             "{} files have too few copies: {:?}",
@@ -582,14 +582,14 @@ impl History {
 
     /// Lists files that have too few replicas. No file needs more replicas than there are storage
     /// nodes.
-    pub fn short_of_copies(&self, machines: &[Machine]) -> impl Iterator<Item = FileId> + '_ {
+    pub fn under_replicated(&self, machines: &[Machine]) -> impl Iterator<Item = FileId> + '_ {
         let storages = machines
             .iter()
             .filter(|machine| machine.role == Role::Storage)
             .count();
-        let copies = storages.min(self.copies as usize);
+        let replicas = storages.min(self.replicas as usize);
         let all = self.state.files.all_after(FileId::NIL);
-        all.filter(move |(_, known)| !known.is_condemned && known.copies.len() < copies)
+        all.filter(move |(_, known)| !known.is_condemned && known.replicas.len() < replicas)
             .map(|(file, _)| file)
     }
 
@@ -605,7 +605,7 @@ impl History {
             let here: BTreeSet<FileId> = storage.disk.list().collect();
             let all = self.state.files.all_after(FileId::NIL);
             let listed: BTreeSet<FileId> = all
-                .filter(|(_, known)| known.copies.contains(&machine.node))
+                .filter(|(_, known)| known.replicas.contains(&machine.node))
                 .map(|(file, _)| file)
                 .collect();
             untidy.extend(
@@ -629,7 +629,7 @@ impl History {
 
     pub fn on_discarded(&self, machine: &Machine, file: FileId) {
         let known = self.state.files.get(file);
-        let is_kept = known.is_some_and(|known| known.copies.contains(&machine.node));
+        let is_kept = known.is_some_and(|known| known.replicas.contains(&machine.node));
         assert!(
             !is_kept,
             "{} has deleted {file}, but the log lists its copy",

@@ -92,14 +92,14 @@ fn kept(job: &AcceptedJob, range: ChunkRange) -> Vec<ChunkRecord> {
 }
 
 fn read<'a>(state: &State, file: FileId, machines: &'a [Machine]) -> &'a [u8] {
-    let holders = &state
+    let replicas = &state
         .files
         .get(file)
         .expect("segments of a job are not deleted")
-        .copies;
+        .replicas;
     let held = machines
         .iter()
-        .filter(|machine| holders.contains(&machine.node))
+        .filter(|machine| replicas.contains(&machine.node))
         .find_map(|machine| {
             let Some(Process::Storage(storage)) = machine.process.as_ref() else {
                 return None;

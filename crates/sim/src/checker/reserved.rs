@@ -17,7 +17,7 @@ use crate::network::Host;
 use crate::role::Process;
 
 #[derive(Debug, Default)]
-pub struct ReservedRoom {
+pub struct ReservedCapacity {
     /// The assignments that were sent, keyed by epoch and worker boot, and then by sequence number.
     /// `None` means that the masters have deleted the assignment's job.
     sent: BTreeMap<(u64, Host, BootNonce), BTreeMap<u64, Option<SentChunks>>>,
@@ -43,7 +43,7 @@ struct HeldUntil {
     end: Option<Instant>,
 }
 
-impl ReservedRoom {
+impl ReservedCapacity {
     pub fn on_dispatch(
         &mut self,
         from: &Machine,
@@ -127,16 +127,16 @@ impl ReservedRoom {
         let gang_time = balancer.core.gang_time(kept.job);
         let unknown = Instant(u64::MAX);
         let now = gang_time.map_or(now, |at| at.unwrap_or(unknown));
-        let before = ExpectedRoom::of(&kind.total, &held, &need, now);
+        let before = ExpectedCapacity::of(&kind.total, &held, &need, now);
         // Only the time limit of a backfilled chunk cannot be extended.
-        let is_short = matches!(before, ExpectedRoom::At(at) if at < unknown)
+        let is_short = matches!(before, ExpectedCapacity::At(at) if at < unknown)
             || request.time_limit_ms <= 3_600_000;
         let each = HeldUntil {
             end: new.each.end.filter(|_| is_short && request.is_backfill),
             ..new.each
         };
         held.extend(std::iter::repeat_n(each, new.count as usize));
-        let after = ExpectedRoom::of(&kind.total, &held, &need, now);
+        let after = ExpectedCapacity::of(&kind.total, &held, &need, now);
         assert!(
             after == before,
             "{} is reserved for job {}, whose expected start changes from {before:?} to {after:?} for chunks of job {}",
@@ -194,15 +194,15 @@ fn has_gpu_fraction(resources: &Resources) -> bool {
 
 /// When the chunk for which a worker is reserved is expected to fit.
 #[derive(PartialEq, Eq, Debug)]
-enum ExpectedRoom {
+enum ExpectedCapacity {
     /// The first time at which the chunk fits beside the chunks that have not ended.
     At(Instant),
     /// The time limits do not determine when the chunk fits. Holds the resources that are still
     /// missing after all chunks with known end times have ended.
-    Lacks(Resources),
+    Shortfalls(Resources),
 }
 
-impl ExpectedRoom {
+impl ExpectedCapacity {
     fn of(total: &Resources, held: &[HeldUntil], need: &Resources, now: Instant) -> Self {
         let free_at = |at: Instant| {
             let mut free = total.clone();
@@ -216,11 +216,11 @@ impl ExpectedRoom {
             .filter_map(|it| it.end)
             .chain([now])
             .map(|at| at.max(now));
-        let mut lack = need.clone();
-        lack.subtract(&free_at(Instant(u64::MAX)), 1);
+        let mut shortfall = need.clone();
+        shortfall.subtract(&free_at(Instant(u64::MAX)), 1);
         times
             .filter(|at| free_at(*at).covers(need))
             .min()
-            .map_or(Self::Lacks(lack), Self::At)
+            .map_or(Self::Shortfalls(shortfall), Self::At)
     }
 }

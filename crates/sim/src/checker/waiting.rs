@@ -10,7 +10,7 @@ use loadbalancer::core::LoadBalancer;
 use master::core::state::{AcceptedJob, State};
 use wire::credit::ChunkNeed;
 use wire::job::{JobDemand, WorkerFacts};
-use wire::quota::LimitKind;
+use wire::quota::QuotaKind;
 use wire::{AccountId, Duration, Instant, JobId, NodeState, Resources};
 
 use crate::machine::Machine;
@@ -131,7 +131,7 @@ impl Sample<'_> {
         let workers = self
             .workers
             .iter()
-            .filter(|(machine, shell)| self.has_room(machine, shell, job));
+            .filter(|(machine, shell)| self.has_capacity(machine, shell, job));
         if (workers.clone().count() as u64) < job.width() {
             return Vec::new();
         }
@@ -170,27 +170,29 @@ impl Sample<'_> {
         record.is_some_and(|record| record.state != NodeState::Draining) && demand.fits(facts)
     }
 
-    fn has_room(&self, machine: &Machine, shell: &WorkerShell, job: &AcceptedJob) -> bool {
+    fn has_capacity(&self, machine: &Machine, shell: &WorkerShell, job: &AcceptedJob) -> bool {
         let kind = machine.hardware.kind();
         let credit = shell.core.credit(self.now);
         let need = job.shape().need_on(&kind, job.owner);
-        let larger = credit.room_if_preempted.filter(|_| !need.is_preemptible);
-        let mut room = larger.unwrap_or(credit.room);
+        let larger = credit
+            .capacity_if_preempted
+            .filter(|_| !need.is_preemptible);
+        let mut capacity = larger.unwrap_or(credit.capacity);
 
         let mut plain = self
             .workers
             .iter()
             .filter(|(other, _)| other.hardware.offer.gpus == 0);
-        if room.free.gpus_milli > 0
+        if capacity.free.gpus_milli > 0
             && !need.is_preemptible
             && plain.any(|(other, shell)| self.fits(other, shell, job))
         {
             let kept = Resources {
-                cpus_milli: room.free.gpus_milli,
-                memory: kind.total.memory / 2 * room.free.gpus_milli / kind.total.gpus_milli,
+                cpus_milli: capacity.free.gpus_milli,
+                memory: kind.total.memory / 2 * capacity.free.gpus_milli / kind.total.gpus_milli,
                 ..Resources::default()
             };
-            room.free.subtract(&kept, 1);
+            capacity.free.subtract(&kept, 1);
         }
 
         let streak = credit.streaks.get(&job.owner);
@@ -202,7 +204,7 @@ impl Sample<'_> {
             other.job != job.job && other.shape().requirements.is_preemptible == need.is_preemptible
         });
 
-        room.count_of(&need) > 0
+        capacity.count_of(&need) > 0
             && self.fits(machine, shell, job)
             && !is_kept
             && !self.primary.is_behind_kept_quota(job.job)
@@ -261,8 +263,8 @@ impl Sample<'_> {
                 .limit(account, kind)
                 .is_none_or(|limit| amount <= limit)
         };
-        is_within(LimitKind::Cpus, own.cpus_milli)
-            && is_within(LimitKind::Gpus, own.gpus_milli)
+        is_within(QuotaKind::Cpus, own.cpus_milli)
+            && is_within(QuotaKind::Gpus, own.gpus_milli)
             && quotas
                 .pools
                 .iter()

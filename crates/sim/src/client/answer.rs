@@ -1,6 +1,6 @@
 //! Handles the answers that a client receives, and checks them against its requests.
 
-use wire::query::{GetJob, Question};
+use wire::query::{GetJob, TypedQuery};
 use wire::{Duration, ErrorCode, Instant, MasterAddress, PeerId, ToClient, WatchBatch};
 
 use super::watcher::Watcher;
@@ -37,7 +37,7 @@ impl Client {
                 self.on_reply(fixed.request, fixed.index, reply, context.now)
             }
             ToClient::Answer(answer, body) => {
-                self.on_questions(from, answer.request, body, context);
+                self.on_file_requests(from, answer.request, body, context);
                 self.on_answer(answer.request, answer.index, body, context.now)
             }
             ToClient::WatchBatch(batch, body) => self.on_watch_batch(&batch, body, context),
@@ -86,8 +86,8 @@ impl Client {
         );
 
         let chunk_count = submitted.plan.chunk_count;
-        if submitted.plan.spec.project.view.is_some() {
-            self.start_answering(index, context.now);
+        if submitted.plan.spec.project.workspace.is_some() {
+            self.start_serving_files(index, context.now);
         }
         self.acknowledge(pending, index, context.now);
         if context.random.happens(WATCHED_PER_MILLE) {
@@ -139,9 +139,11 @@ impl Client {
                 self.continue_setup(context);
             }
             ClientRequest::Access => {
-                if !self.guests.on_answer(true) {
-                    self.unexpected_errors
-                        .push(format!("a request was accepted: {:?}", self.guests));
+                if !self.ephemeral_workers.on_answer(true) {
+                    self.unexpected_errors.push(format!(
+                        "a request was accepted: {:?}",
+                        self.ephemeral_workers
+                    ));
                 }
             }
             ClientRequest::Submit { .. }
@@ -298,7 +300,7 @@ impl Client {
             // The node has not registered yet.
             ClientRequest::Drain { .. } => code == Some(ErrorCode::InvalidRequest),
             ClientRequest::Access => {
-                code == Some(ErrorCode::NotAllowed) && self.guests.on_answer(false)
+                code == Some(ErrorCode::NotAllowed) && self.ephemeral_workers.on_answer(false)
             }
             ClientRequest::Pin { .. } if code == Some(ErrorCode::FileUnknown) => {
                 self.upload(PROGRAM.to_vec(), now);

@@ -2,7 +2,7 @@
 
 use wire::change::{AccessChange, NewInvitation, NewToken};
 use wire::owner::NamedUser;
-use wire::quota::{LimitKind, LimitSetting, QuotaChange};
+use wire::quota::{QuotaChange, QuotaKind, QuotaSetting};
 use wire::{AccountId, ClientKey, Role, Scope};
 
 use crate::hardware::CLUSTER_POOL;
@@ -52,11 +52,11 @@ pub fn first_user() -> AccessChange {
     }
 }
 
-pub fn limit(account: AccountId, kind: LimitKind, amount: u64) -> QuotaChange {
-    QuotaChange::Limit {
+pub fn limit(account: AccountId, kind: QuotaKind, amount: u64) -> QuotaChange {
+    QuotaChange::Account {
         account: Some(account),
         kind,
-        setting: Some(LimitSetting {
+        setting: Some(QuotaSetting {
             amount: Some(amount),
         }),
     }
@@ -67,9 +67,9 @@ pub fn limit(account: AccountId, kind: LimitKind, amount: u64) -> QuotaChange {
 pub fn random_setup(random: &mut Random) -> Vec<AccessChange> {
     let [ann, bob] = accounts();
     let mut changes = vec![
-        limit(ann, LimitKind::Weight, *random.pick(&[500, 1_000, 3_000])),
-        limit(bob, LimitKind::Cpus, *random.pick(&[4_000, 5_000])),
-        limit(bob, LimitKind::Gpus, 2_000),
+        limit(ann, QuotaKind::Weight, *random.pick(&[500, 1_000, 3_000])),
+        limit(bob, QuotaKind::Cpus, *random.pick(&[4_000, 5_000])),
+        limit(bob, QuotaKind::Gpus, 2_000),
     ];
     changes.retain(|_| random.happens(700));
     changes.push(QuotaChange::Pool {

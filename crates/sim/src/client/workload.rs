@@ -49,9 +49,9 @@ impl Client {
             self.send_request(ClientRequest::Command, frame, context);
         }
 
-        if !self.guests.is_waiting {
+        if !self.ephemeral_workers.is_waiting {
             let request = self.next_request();
-            let (frame, key) = self.guests.frame(self.node, request);
+            let (frame, key) = self.ephemeral_workers.frame(self.node, request);
             self.send_frames(ClientRequest::Access, vec![frame, key.0.to_vec()], context);
         }
     }
@@ -147,7 +147,7 @@ impl Client {
 
             let is_own = plan.owner == AccountId::First && plan.spec.redundancy.is_none();
             if is_own && context.random.happens(ASKING_PER_MILLE) {
-                plan.behaviour.answers_max = context.random.between(1, 4);
+                plan.behaviour.uploads_max = context.random.between(1, 4);
             }
             self.submit(plan, context);
         }

@@ -86,7 +86,7 @@ impl MasterShell {
             next_build: Some(identity.installed.clone()).filter(|installed| *installed != build),
             build,
             retention,
-            copies: identity.copies,
+            replicas: identity.replicas,
             genesis: identity
                 .is_random
                 .then(|| ledger_client::genesis(&identity.roles)),
@@ -98,10 +98,10 @@ impl MasterShell {
                 half_life_ms: identity.half_life,
                 // In a random run, this is shorter than the longest faults. Each master has its own
                 // value.
-                give_up_ms: if identity.is_random {
+                abandon_after_ms: if identity.is_random {
                     Duration::from_millis(context.random.between(5_000, 9_000))
                 } else {
-                    Timings::default().give_up_ms
+                    Timings::default().abandon_after_ms
                 },
                 ..Timings::default()
             },

@@ -14,11 +14,11 @@ use crate::transfer::SimUpload;
 
 /// The timer that continues replication. All other timers have the number of a disk order, and
 /// those start at 1.
-const COPIES_DUE: u64 = 0;
+const REPLICATION_DUE: u64 = 0;
 
 /// How long a storage node keeps a file that is not in the log. Long enough for all files stored
 /// during the faults to be recorded.
-pub const LEASE: Duration = Duration::from_secs(45);
+pub const GRACE_PERIOD: Duration = Duration::from_secs(45);
 
 /// Files that are being replicated to another node, one at a time.
 #[derive(Debug)]
@@ -65,7 +65,7 @@ impl StorageShell {
                 .map(|host| crate::context::master(*host))
                 .collect(),
             limits: StorageLimits {
-                lease: LEASE,
+                grace_period: GRACE_PERIOD,
                 ..StorageLimits::default()
             },
         };
@@ -92,7 +92,7 @@ impl StorageShell {
             uploads
                 .filter_map(|copying| copying.upload.as_mut())
                 .for_each(|upload| upload.receive(&message, context.now));
-            return self.continue_copies(context);
+            return self.continue_replication(context);
         }
         let payload = content.first().map_or(0, |bytes| bytes.len() as u64);
         self.step(
@@ -108,8 +108,8 @@ impl StorageShell {
     }
 
     pub fn due(&mut self, number: u64, context: &mut TurnContext<'_>) {
-        if number == COPIES_DUE {
-            return self.continue_copies(context);
+        if number == REPLICATION_DUE {
+            return self.continue_replication(context);
         }
         let StorageWork {
             ticket,
@@ -124,7 +124,7 @@ impl StorageShell {
     }
 
     pub fn tick(&mut self, context: &mut TurnContext<'_>) {
-        self.continue_copies(context);
+        self.continue_replication(context);
         self.step(Event::Tick, &[], context);
     }
 
@@ -137,7 +137,7 @@ impl StorageShell {
     }
 
     /// Continues to replicate files to other nodes, and reports completed orders to the core.
-    fn continue_copies(&mut self, context: &mut TurnContext<'_>) {
+    fn continue_replication(&mut self, context: &mut TurnContext<'_>) {
         let mut completed: Vec<(DiskTicket, bool)> = Vec::new();
         for copying in &mut self.copying {
             while copying.upload.is_none()
@@ -167,7 +167,7 @@ impl StorageShell {
                     length: stored.length,
                 });
                 copying.upload = None;
-                context.due.push((context.now, COPIES_DUE));
+                context.due.push((context.now, REPLICATION_DUE));
             } else if upload.is_stalled(context.now) {
                 completed.push((copying.ticket, true));
             } else {
@@ -224,7 +224,7 @@ impl StorageShell {
                         upload: None,
                         copied,
                     });
-                    context.due.push((context.now, COPIES_DUE));
+                    context.due.push((context.now, REPLICATION_DUE));
                 }
                 Action::Order { ticket, order } => {
                     let payload = content.first().cloned().unwrap_or_default();

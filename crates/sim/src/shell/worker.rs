@@ -1,8 +1,8 @@
 //! The simulated shell of a worker. Programs are simulated; file transfers use the real code of
 //! `content`.
 
+mod file_requests;
 mod members;
-mod questions;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -18,7 +18,7 @@ use worker::core::{
     Usage, Worker,
 };
 
-use super::storage::LEASE;
+use super::storage::GRACE_PERIOD;
 use crate::context::{SimSettings, TurnContext};
 use crate::network::{self, Host};
 use crate::process::{Behaviour, Ending, RunEntry, RunNumber, SimMember};
@@ -122,7 +122,7 @@ pub struct WorkerShell {
     upload: Option<(SimUpload, Vec<(u64, Bundle)>)>,
     transfers: u64,
     /// The uploads for the workspace of each job.
-    answers: BTreeMap<JobId, Vec<FileId>>,
+    uploads: BTreeMap<JobId, Vec<FileId>>,
     /// For each open query about a workspace: its job, and the number of uploads that were known.
     queries: BTreeMap<u64, (JobId, usize)>,
     /// The load balancers to which the worker is connected.
@@ -151,7 +151,7 @@ impl WorkerShell {
                 .map(|host| crate::context::master(*host))
                 .collect(),
             load_balancers: identity.load_balancers.iter().map(server).collect(),
-            receipt_age_max: LEASE / 2,
+            receipt_age_max: GRACE_PERIOD / 2,
             grace_max: if identity.is_random {
                 Duration::from_secs(2)
             } else {
@@ -184,7 +184,7 @@ impl WorkerShell {
             upload_queue: VecDeque::new(),
             upload: None,
             transfers: 0,
-            answers: BTreeMap::new(),
+            uploads: BTreeMap::new(),
             queries: BTreeMap::new(),
             load_balancers: Vec::new(),
             notes: Vec::new(),
@@ -340,7 +340,7 @@ impl WorkerShell {
             Action::RemoveJob { job } => {
                 self.jobs.remove(&job);
                 self.staging.remove(&job);
-                self.answers.remove(&job);
+                self.uploads.remove(&job);
             }
             Action::Start {
                 run,
@@ -475,7 +475,7 @@ impl WorkerShell {
         self.unstarted.remove(&run);
         self.uses.remove(&run);
         let is_kept = match take {
-            Take::Everything | Take::Remains | Take::Streams | Take::Heads => {
+            Take::Everything | Take::PartialOutputs | Take::Streams | Take::Heads => {
                 self.kept.contains_key(&run)
             }
             Take::Nothing => {

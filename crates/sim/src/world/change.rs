@@ -44,7 +44,7 @@ impl World {
             FaultStep::Pause { host } => self.machines[host.0].is_paused = true,
             FaultStep::Resume { host } => self.resume(host),
             FaultStep::CutOneWay { from, to } => self.network.cut_one_way(from, to),
-            FaultStep::MendOneWay { from, to } => self.network.mend_one_way(from, to),
+            FaultStep::FixOneWay { from, to } => self.network.fix_one_way(from, to),
             FaultStep::LinkQuality(link_quality) => self.link_quality = link_quality,
             FaultStep::DiskPace { host, pace } => self.machines[host.0].disk_pace = pace,
             FaultStep::DiskFull { host, is_full } => self.machines[host.0].is_disk_full = is_full,
@@ -92,7 +92,7 @@ impl World {
         for other in self.masters().into_iter().filter(|other| *other != leader) {
             for (from, to) in [(leader, other), (other, leader)] {
                 self.change(FaultStep::CutOneWay { from, to });
-                self.plan(now + cut, FaultStep::MendOneWay { from, to });
+                self.plan(now + cut, FaultStep::FixOneWay { from, to });
             }
         }
         self.plan(now + pause / 8, FaultStep::Pause { host: leader });
@@ -274,7 +274,7 @@ impl World {
             hardware: machine.hardware.clone(),
             event_bytes_max: self.settings.event_bytes_max,
             snapshot_entries: self.settings.snapshot_entries,
-            copies: self.settings.copies,
+            replicas: self.settings.replicas,
             half_life: self.settings.half_life,
             is_random: self.settings.workload.is_some(),
             roles: self.machines.iter().map(|machine| machine.role).collect(),
@@ -304,12 +304,12 @@ impl World {
 }
 
 fn new_client(identity: &SimSettings, storages: &[Host], workload: Option<ClientLoad>) -> Client {
-    let founders: Vec<NodeId> = identity
+    let initial_masters: Vec<NodeId> = identity
         .masters
         .iter()
         .map(|host| identity.nodes[host.0])
         .collect();
-    let cluster = State::founded(&founders).cluster();
+    let cluster = State::with_initial_masters(&initial_masters).cluster();
     let ledger_client = LedgerClient::new(identity.host, cluster, &identity.roles);
 
     let number_base = 1 + ((identity.number_base >> 20) << 20);

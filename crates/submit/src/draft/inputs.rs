@@ -167,14 +167,14 @@ impl DraftBuilder<'_> {
                         .spec
                 }
             };
-            let folder = spec
+            let project_dir = spec
                 .project
-                .folder
+                .project_dir
                 .as_deref()
                 .or(spec.host.cwd.as_deref())
                 .map_or(Path::new(WORK_DIRECTORY), as_path);
 
-            let directory = folder.iter().chain(spec.project.subdirectory());
+            let directory = project_dir.iter().chain(spec.project.subdirectory());
             let path = directory
                 .collect::<PathBuf>()
                 .join(inner.ok_or_else(wrong)?);

@@ -8,7 +8,7 @@ use client::request::Text;
 use content::{SEARCHED_DATA_SIZE, SearchedFile};
 use wire::job::{CHUNK_FILES_PATH, as_path};
 use wire::reads::{Access, COUNT_WORD, NUMBER_WORD};
-use wire::view::{LAYERS_PATH, ROWS_LAYER_PATH, SOFTWARE_LAYER_PATH};
+use wire::workspace::{LAYERS_PATH, ROWS_LAYER_PATH, SOFTWARE_LAYER_PATH};
 
 use crate::project::command_paths::words;
 use crate::project::{PlannedTree, ProjectPlan};
@@ -21,7 +21,7 @@ pub(super) enum Scope {
     /// The programs of environments.
     Software,
     /// The rest of the view, for a job whose workers do not record what is read.
-    View,
+    Workspace,
 }
 
 /// The first file that mentions a variable, or the words "the command".
@@ -43,7 +43,7 @@ pub(super) fn find(
     }
 
     // A file that the command names may be a program, whatever its name and size.
-    if scope == Scope::View {
+    if scope == Scope::Workspace {
         let mut paths = arguments.flat_map(|it| words(&it.0));
         if let Some(path) = paths.find(|path| is_in_file(path, variable)) {
             return Some(as_path(&path).to_owned());
@@ -55,9 +55,9 @@ pub(super) fn find(
         .find_map(|PlannedTree { path, set, .. }| {
             let (needed, all) = match &path[..] {
                 CHUNK_FILES_PATH => return None,
-                ROWS_LAYER_PATH => (Scope::View, false),
+                ROWS_LAYER_PATH => (Scope::Workspace, false),
                 path if path.starts_with(SOFTWARE_LAYER_PATH) => (Scope::Software, false),
-                path if path.starts_with(LAYERS_PATH) => (Scope::View, true),
+                path if path.starts_with(LAYERS_PATH) => (Scope::Workspace, true),
                 _ => (Scope::Inputs, true),
             };
             (scope >= needed).then(|| set.mentions(variable, all))?

@@ -14,7 +14,7 @@ use client::{
 use wire::ErrorCode;
 use wire::job::{COPY_HINT, Project};
 
-use super::{DraftBuilder, has_folder};
+use super::{DraftBuilder, has_project_dir};
 use crate::local::{is_stdin, source};
 use crate::project::ProjectPlan;
 use crate::results::PlacedInput;
@@ -50,7 +50,7 @@ impl DraftBuilder<'_> {
         plan: ProjectPlan,
     ) -> Result<(), Failure> {
         let has_own = request.places.is_some() && plan.project != Project::default();
-        if has_own || has_folder(request) && plan.trees.iter().any(|it| it.path.is_empty()) {
+        if has_own || has_project_dir(request) && plan.trees.iter().any(|it| it.path.is_empty()) {
             let message = "this job definition already has a project directory, so local files cannot be added";
             return Err(Failure::usage(message)
                 .hint("Store them with zg file put, and add them as --input UUID:PATH"));

@@ -16,7 +16,7 @@ use super::overlap::{PlacedSource, Placing, SharedInputs, check_named_file};
 use super::{Here, LocalOptions};
 use crate::table::LocalRows;
 use crate::transfer::split_target;
-use crate::view::places::lift;
+use crate::workspace::places::lift;
 
 /// Maximum number of directories outside the project directory that are mounted. If there are more,
 /// their parents are mounted instead.
@@ -43,10 +43,10 @@ impl ChunkFiles {
         rows: &LocalRows,
         options: &LocalOptions,
         here: &Here,
-        has_view: bool,
+        has_workspace: bool,
     ) -> Result<Self, Failure> {
         let inputs = inputs_of(request, rows, options)?;
-        let shared = SharedInputs::new(options, here, has_view);
+        let shared = SharedInputs::new(options, here, has_workspace);
 
         let mut found = Self::default();
         rows.for_each(if inputs.is_empty() { 0 } else { u64::MAX }, |values| {
@@ -63,7 +63,7 @@ impl ChunkFiles {
                 };
 
                 found.add_url(&url)?;
-                if has_view && url.base.is_some() {
+                if has_workspace && url.base.is_some() {
                     check_named_file(request, values, &url, here)?;
                 }
                 placed.push(PlacedSource {
@@ -108,7 +108,7 @@ impl ChunkFiles {
         }
 
         let source = here.absolute(path);
-        let inner = here.in_folder(&source, &here.path);
+        let inner = here.in_project_dir(&source, &here.path);
         if inner == Some(Path::new("")) {
             return Err(refused(path, "is empty, or the whole project directory")
                 .hint("To send the directory to all chunks: --input ."));

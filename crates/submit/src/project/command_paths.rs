@@ -48,13 +48,13 @@ pub(crate) struct CommandPaths {
 }
 
 impl CommandPaths {
-    /// Without `has_view`, only the program is looked for.
+    /// Without `has_workspace`, only the program is looked for.
     pub(super) fn find(
         request: &JobRequest,
         rows: &LocalRows,
         options: &LocalOptions,
         here: &Here,
-        has_view: bool,
+        has_workspace: bool,
     ) -> Result<Self, Failure> {
         let mut paths = Self::default();
         let names = rows.names();
@@ -66,7 +66,7 @@ impl CommandPaths {
         if let Some(program) = program.filter(|_| !has_own_program && !request.noop) {
             paths.add_program(program.as_path(), request, options, here);
         }
-        if !has_view {
+        if !has_workspace {
             return Ok(paths);
         }
 

@@ -67,7 +67,7 @@ impl PlacedSource {
 }
 
 impl SharedInputs {
-    pub(super) fn new(options: &LocalOptions, here: &Here, has_view: bool) -> Self {
+    pub(super) fn new(options: &LocalOptions, here: &Here, has_workspace: bool) -> Self {
         let mut inputs = Vec::new();
         for to in &options.stored {
             let imported = options.imported.iter().find(|it| it.to == *to);
@@ -84,7 +84,7 @@ impl SharedInputs {
 
         for input in &options.inputs {
             let own = here.absolute(&input.path);
-            let stays = own == here.path || has_view && own.starts_with(&here.path);
+            let stays = own == here.path || has_workspace && own.starts_with(&here.path);
             let to = Some(&*input.to).filter(|_| !(input.is_unplaced && stays));
             inputs.push(PlacedSource::of_file(&input.path, to, here));
         }

@@ -11,26 +11,26 @@ use std::path::{Path, PathBuf};
 use client::escape::quoted;
 use client::report::Failure;
 use client::request::Text;
-use client::{FileSet, JobRequest, LinkRule, WalkRules};
+use client::{FileSet, JobRequest, SymlinkRule, WalkRules};
 use wire::job::{CHUNK_FILES_PATH, FilePlace, MountKind, SpecError, can_be_covered, check_path};
-use wire::view::{JobView, ViewRoot};
+use wire::workspace::{JobWorkspace, WorkspaceRoot};
 
 use super::chunk_files::{chunk_directories, unreachable_files};
 use super::{JobFiles, PlannedTree, ProjectPlan, mount};
 use crate::local::LocalInput;
-use crate::view::judge::{Grants, Judge};
-use crate::view::scan::{LocalEntry, Scan};
-use crate::view::{Rule, places};
+use crate::workspace::policy::{Grants, UploadPolicy};
+use crate::workspace::scan::{LocalEntry, Scan};
+use crate::workspace::{Rule, places};
 
 /// Plans a job without a workspace.
 pub(super) fn plan(request: &JobRequest, files: &JobFiles<'_>) -> Result<ProjectPlan, Failure> {
     let here = files.here;
     let mut inputs = files.options.inputs.clone();
-    let mut has_folder = false;
+    let mut has_project_dir = false;
     for input in inputs.iter_mut().filter(|input| input.is_unplaced) {
         if input.path.canonicalize().is_ok_and(|it| it == here.path) {
             input.to = PathBuf::new();
-            has_folder = true;
+            has_project_dir = true;
         }
     }
     let program = program_input(files, &inputs)?;
@@ -44,8 +44,8 @@ pub(super) fn plan(request: &JobRequest, files: &JobFiles<'_>) -> Result<Project
     let mut named = files.grant_inputs(&mut grants);
     named.extend(files.command.local_program.clone());
     grants.named = named.iter().flat_map(|it| it.canonicalize()).collect();
-    let judge = Judge::new(&files.options.rules, &grants);
-    let scan = &mut Scan::new(&judge)?;
+    let policy = UploadPolicy::new(&files.options.rules, &grants);
+    let scan = &mut Scan::new(&policy)?;
 
     let mut set = placed_inputs(scan, &inputs.iter().collect::<Vec<_>>(), files, None)?;
     if let Some(path) = &executable {
@@ -67,15 +67,15 @@ pub(super) fn plan(request: &JobRequest, files: &JobFiles<'_>) -> Result<Project
     if files.chunks.needs_own_path && !(can_mount && can_place) {
         return Err(unreachable_files());
     }
-    if can_place && (has_folder || files.chunks.needs_own_path) {
-        plan.project.folder = Some(Text::from(&here.path).0);
+    if can_place && (has_project_dir || files.chunks.needs_own_path) {
+        plan.project.project_dir = Some(Text::from(&here.path).0);
         let alias = here.typed.iter().filter(|_| can_mount);
-        let mounts = alias.map(|alias| mount(alias, MountKind::Folder));
+        let mounts = alias.map(|alias| mount(alias, MountKind::ProjectDir));
         plan.project.mounts.extend(mounts);
     }
 
     let own = files.chunks.at_own_paths.iter();
-    let outside = own.filter(|path| here.in_folder(path, &here.path).is_none());
+    let outside = own.filter(|path| here.in_project_dir(path, &here.path).is_none());
     let directories = chunk_directories(&outside.cloned().collect::<Vec<_>>(), can_mount)?;
     let mounts = directories
         .iter()
@@ -92,7 +92,7 @@ fn program_input(
     let Some(path) = &files.command.local_program else {
         return Ok(None);
     };
-    let Some(inner) = files.here.in_folder(path, &files.here.path) else {
+    let Some(inner) = files.here.in_project_dir(path, &files.here.path) else {
         let message = format!(
             "the program {} is outside the project directory, and the job has no workspace",
             path.display()
@@ -116,7 +116,7 @@ fn program_input(
 fn chunk_set(scan: &mut Scan<'_>, files: &JobFiles<'_>) -> Result<FileSet, Failure> {
     let mut set = FileSet::default();
     for path in &files.chunks.sources {
-        let place = match files.here.in_folder(path, &files.here.path) {
+        let place = match files.here.in_project_dir(path, &files.here.path) {
             Some(inner) => FilePlace::Inside(inner.to_owned()),
             None => FilePlace::Outside(path.clone()),
         };
@@ -216,7 +216,7 @@ fn add(set: &mut FileSet, scan: &mut Scan<'_>, to: &Path, source: &Path) -> Resu
         is_hidden
     };
     let rules = WalkRules {
-        links: LinkRule::FollowLeaving,
+        symlinks: SymlinkRule::FollowLeaving,
         skips: Some(&skips),
         ..WalkRules::default()
     };
@@ -252,7 +252,7 @@ pub(crate) fn refusal(name: &str, entry: &LocalEntry) -> Failure {
 /// The path that a consent prompt for this file would name, since the file may be one of a thousand
 /// rows.
 fn path_to_allow(entry: &LocalEntry) -> PathBuf {
-    let home = crate::view::places::home().filter(|home| entry.path.starts_with(home));
+    let home = crate::workspace::places::home().filter(|home| entry.path.starts_with(home));
     let directory = entry.path.parent().filter(|it| can_be_covered(it));
     let root = home.as_deref().or(directory);
     let Some(root) = root.filter(|_| entry.needs_consent()) else {
@@ -260,13 +260,13 @@ fn path_to_allow(entry: &LocalEntry) -> PathBuf {
     };
 
     let bytes = |path: &Path| path.as_os_str().as_encoded_bytes().to_vec();
-    let view = JobView {
+    let workspace = JobWorkspace {
         home: home.as_deref().map(bytes),
-        roots: vec![ViewRoot {
+        roots: vec![WorkspaceRoot {
             path: bytes(root),
             real: bytes(root),
         }],
-        ..JobView::default()
+        ..JobWorkspace::default()
     };
-    view.path_to_allow(&entry.path).to_owned()
+    workspace.path_to_allow(&entry.path).to_owned()
 }

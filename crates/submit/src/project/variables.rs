@@ -10,7 +10,7 @@ use client::report::Failure;
 use client::request::{Text, Variable};
 use wire::job::{TemplateNames, replace};
 
-use crate::view::git;
+use crate::workspace::git;
 
 /// Names that describe this session or machine. `*` at either end matches any text. These are
 /// omitted without a note, so none of them may be a name that people give to a parameter.
@@ -136,7 +136,7 @@ fn fill(variable: &mut Variable) -> Result<(), Failure> {
 /// look like secrets. If the program is not found locally, the worker's own `PATH` has to find it.
 pub(super) fn add_defaults(
     request: &mut JobRequest,
-    has_view: bool,
+    has_workspace: bool,
     is_program_unknown: bool,
 ) -> Option<String> {
     let mut secret = Vec::new();
@@ -144,7 +144,7 @@ pub(super) fn add_defaults(
         let text = name.to_string_lossy();
         let is_true_only_here = is_own_variable(&text)
             || is_of_machine(&text, &value)
-            || !has_view && matches_any(&OF_USER, &text)
+            || !has_workspace && matches_any(&OF_USER, &text)
             || is_program_unknown && text == "PATH";
         if is_true_only_here || has(request, &Text::from(&name)) {
             continue;
@@ -164,7 +164,7 @@ pub(super) fn add_defaults(
     if let Some((_, zone)) = zone.to_string_lossy().split_once("zoneinfo/") {
         add(request, "TZ", zone);
     }
-    if has_view {
+    if has_workspace {
         add_git_settings(request);
     }
 
@@ -187,7 +187,9 @@ fn is_of_machine(name: &str, value: &OsStr) -> bool {
 }
 
 fn matches_any(patterns: &[&str], name: &str) -> bool {
-    patterns.iter().any(|it| wire::view::matches_name(it, name))
+    patterns
+        .iter()
+        .any(|it| wire::workspace::matches_name(it, name))
 }
 
 fn looks_secret(name: &str, value: &str) -> bool {

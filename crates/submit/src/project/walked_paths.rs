@@ -1,8 +1,8 @@
 //! Finds the paths around the project that a job's scripts may pass to `find` and similar programs.
 //!
-//! These programs follow no links, so a worker that cannot mount does not notice if they miss files.
-//! Such a worker does not get the job. This is a guess, and no parser of the shell: if the scripts
-//! have such a program anywhere, each `~/NAME` and `../NAME` in them counts.
+//! These programs follow no links, so a worker that cannot mount does not notice if they miss
+//! files. Such a worker does not get the job. This is a guess, and no parser of the shell: if the
+//! scripts have such a program anywhere, each `~/NAME` and `../NAME` in them counts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use client::JobRequest;
 use wire::job::without_dots;
-use wire::view::matches_name;
+use wire::workspace::matches_name;
 
 use super::{CommandPaths, Here};
 

@@ -1,4 +1,5 @@
-//! `--get URL`: one job writes the results of each chunk that has finished, and another the manifest.
+//! `--get URL`: one job writes the results of each chunk that has finished, and another the
+//! manifest.
 
 use client::report::{Failure, Notes};
 use client::request::{After, Array, JobRequest, ParentRows, Referents};

@@ -34,12 +34,12 @@ def linked_packages(packages):
     return [it for it in packages if it["source"] and (it["name"], f"v{it['version']}") in linked]
 
 
-def folder_of(package):
+def directory_of(package):
     return Path(package["manifest_path"]).parent
 
 
 def texts_of(package):
-    paths = sorted(folder_of(package).iterdir())
+    paths = sorted(directory_of(package).iterdir())
     texts = [it.read_text() for it in paths if it.is_file() and LICENCE_FILE.match(it.name)]
     if texts:
         return texts
@@ -51,14 +51,14 @@ def texts_of(package):
 def native_libraries(packages):
     """Yields the name and the licence of each C or C++ library."""
     # Cargo sorts by version, so the newest wins. zmq-sys names an older libzmq, which is not built.
-    folders = {package["name"]: folder_of(package) for package in packages}
+    directories = {package["name"]: directory_of(package) for package in packages}
 
-    libzmq = folders["zeromq-src"] / "vendor"
+    libzmq = directories["zeromq-src"] / "vendor"
     yield f"libzmq, from {libzmq.parent.name}", (libzmq / "LICENSE").read_text()
     yield "SHA-1 in libzmq", (libzmq / "external/sha1/license.txt").read_text()
-    yield "liblz4", (folders["lz4-sys"] / "liblz4/lib/LICENSE").read_text()
+    yield "liblz4", (directories["lz4-sys"] / "liblz4/lib/LICENSE").read_text()
 
-    with tarfile.open(folders["libsodium-sys-stable"] / "LATEST.tar.gz") as archive:
+    with tarfile.open(directories["libsodium-sys-stable"] / "LATEST.tar.gz") as archive:
         yield "libsodium", archive.extractfile("libsodium-stable/LICENSE").read().decode()
 
 

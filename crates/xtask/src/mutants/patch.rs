@@ -33,7 +33,7 @@ pub(super) fn add_bugs(sources: &mut Sources) -> Result {
 fn apply(edit: &Edit, number: usize, sources: &mut Sources) -> Result {
     let mut places = Vec::new();
     for (path, text) in sources.iter() {
-        if path.starts_with(edit.folder) && path.ends_with(".rs") {
+        if path.starts_with(edit.directory) && path.ends_with(".rs") {
             for range in find(text, edit.code) {
                 places.push((path.clone(), range));
             }
@@ -42,7 +42,7 @@ fn apply(edit: &Edit, number: usize, sources: &mut Sources) -> Result {
     let [(path, range)] = &places[..] else {
         return Err(format!(
             "{} contains `{}` {} times instead of once",
-            edit.folder,
+            edit.directory,
             edit.code,
             places.len()
         ));
@@ -84,7 +84,7 @@ mod tests {
 
     fn patched(text: &str) -> Result<String> {
         let edit = Edit {
-            folder: "core/",
+            directory: "core/",
             code: "a.b < c",
             replacement: "!(CODE)",
         };
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bug_that_no_longer_applies_names_its_folder_and_code() {
+    fn a_bug_that_no_longer_applies_names_its_directory_and_code() {
         assert_eq!(
             patched("").unwrap_err(),
             "core/ contains `a.b < c` 0 times instead of once"

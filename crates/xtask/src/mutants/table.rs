@@ -10,8 +10,8 @@ pub(super) struct Mutant {
 }
 
 pub(super) struct Edit {
-    pub(super) folder: &'static str,
-    /// The code to replace, which must occur exactly once below `folder`. Keep it short, so that
+    pub(super) directory: &'static str,
+    /// The code to replace, which must occur exactly once below `directory`. Keep it short, so that
     /// unrelated changes rarely break it.
     pub(super) code: &'static str,
     /// `CODE` stands for the replaced code, and `BUG` is true while this bug is active.
@@ -30,7 +30,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         scenario: "durability::a_job_waits_for_the_disk_of_a_follower",
         symptom: "which is not on its disk",
         edits: &[Edit {
-            folder: MASTER,
+            directory: MASTER,
             code: "ready.take_persisted_messages()",
             replacement: "{
                 let mut steps = CODE;
@@ -45,7 +45,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         scenario: "durability::a_vote_survives_a_crash_of_the_voter",
         symptom: "its disk does not have the vote",
         edits: &[Edit {
-            folder: MASTER,
+            directory: MASTER,
             code: "ready.take_persisted_messages()",
             replacement: "{
                 let mut steps = CODE;
@@ -60,7 +60,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         scenario: "durability::a_vote_survives_a_crash_of_the_voter",
         symptom: "its disk does not have the vote",
         edits: &[Edit {
-            folder: MASTER,
+            directory: MASTER,
             code: "self.node.store().hard_state.clone()",
             replacement: "{ let mut state = CODE; if BUG { state.vote = 0; } state }",
         }],
@@ -70,7 +70,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         scenario: "durability::a_job_waits_for_the_leaders_disk_if_a_follower_is_down",
         symptom: "which is not on its disk",
         edits: &[Edit {
-            folder: MASTER,
+            directory: MASTER,
             code: "ticket, steps,",
             replacement: "ticket: ticket.filter(|_| !(BUG && self.is_leader())), steps,",
         }],
@@ -80,7 +80,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         scenario: "durability::a_cancel_waits_for_a_majority",
         symptom: "of 3 disks",
         edits: &[Edit {
-            folder: MASTER,
+            directory: MASTER,
             code: "self.backlog.on_proposed(index, replies)",
             replacement: "{
                 for reply in replies.iter().filter(|it| BUG && it.kind == wire::Kind::CancelJob) {
@@ -95,7 +95,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         scenario: "recovery::a_restart_replays_the_log",
         symptom: "has a wrong state",
         edits: &[Edit {
-            folder: MASTER,
+            directory: MASTER,
             code: "applied: log.compacted_index()",
             replacement: "applied: if BUG { log.hard_state.commit } else { log.compacted_index() }",
         }],
@@ -105,7 +105,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         scenario: "recovery::a_follower_applies_all_entries_that_it_missed",
         symptom: "has a wrong state",
         edits: &[Edit {
-            folder: MASTER,
+            directory: MASTER,
             code: "for entry in output.committed",
             replacement: "
                 let mut committed = output.committed;
@@ -118,7 +118,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         scenario: "answers::a_repeated_submit_is_the_same_job",
         symptom: "has its own number",
         edits: &[Edit {
-            folder: MASTER,
+            directory: MASTER,
             code: "if known.is_repeated_by(frame)",
             replacement: "if BUG { return None; } CODE",
         }],
@@ -128,7 +128,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         scenario: "answers::a_new_leader_knows_the_job_that_the_old_one_acknowledged_last",
         symptom: "was applied before",
         edits: &[Edit {
-            folder: MASTER,
+            directory: MASTER,
             code: "self.node.raft.apply_to_current_term()",
             replacement: "(CODE || BUG)",
         }],
@@ -138,7 +138,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         scenario: "answers::a_replaced_leader_answers_no_query",
         symptom: "was refused: Some(UnknownJob)",
         edits: &[Edit {
-            folder: MASTER,
+            directory: MASTER,
             code: "ToMaster::Query(..) => self.answer_when_confirmed",
             replacement: "
                 ToMaster::Query(fixed, body) if BUG => {
@@ -152,7 +152,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         scenario: "answers::a_replaced_leader_acknowledges_no_job_whose_entry_was_overwritten",
         symptom: "an outcome per request",
         edits: &[Edit {
-            folder: MASTER,
+            directory: MASTER,
             code: "for reply in self.backlog.take_all()",
             replacement: "if BUG { return; } CODE",
         }],
@@ -162,7 +162,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         scenario: "recovery::a_restart_from_a_snapshot_keeps_ended_jobs",
         symptom: "has a wrong state",
         edits: &[Edit {
-            folder: MASTER,
+            directory: MASTER,
             code: "to.raw(&[VERSION]).varint(state.index)",
             replacement: "
                 let wrong = BUG.then(|| State { index: state.index - 1, ..state.clone() });
@@ -175,7 +175,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         scenario: "recovery::a_restart_from_a_snapshot_keeps_ended_jobs",
         symptom: "has a wrong state",
         edits: &[Edit {
-            folder: MASTER,
+            directory: MASTER,
             code: "let state = state.encode();",
             replacement: "
                 let mut state = state.clone();
@@ -191,7 +191,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         scenario: "recovery::a_job_that_arrives_during_a_snapshot_survives_the_compaction",
         symptom: "differs from another master's",
         edits: &[Edit {
-            folder: MASTER,
+            directory: MASTER,
             code: "index: raft.log().compacted_index()",
             replacement: "
                 index: if BUG { raft.log().last() } else { raft.log().compacted_index() }",
@@ -202,7 +202,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         scenario: "recovery::an_entry_that_a_crash_garbled_is_fetched_again",
         symptom: "differs from another master's",
         edits: &[Edit {
-            folder: DISK,
+            directory: DISK,
             code: "self.torn.clear();",
             replacement: "if BUG { for record in self.torn.clone() { self.take(record); } } CODE",
         }],
@@ -212,7 +212,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         scenario: "recovery::a_replay_gives_the_same_state_at_any_time",
         symptom: "has a wrong state",
         edits: &[Edit {
-            folder: MASTER,
+            directory: MASTER,
             code: "self.state.apply(index, data);",
             replacement: "CODE if BUG { self.state.stamp.0 += turn.now.0 / 1_000_000; }",
         }],
@@ -222,7 +222,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         scenario: "take_over::result_of_an_old_epoch_counts",
         symptom: "timed out waiting until the job has ended",
         edits: &[Edit {
-            folder: MASTER,
+            directory: MASTER,
             code: "self.check_results(results)",
             replacement: "
                 if BUG && results.epoch < self.state.epoch.number { UNCHANGED }
@@ -235,12 +235,12 @@ pub(super) const MUTANTS: &[Mutant] = &[
         symptom: "declared lost within the grace period",
         edits: &[
             Edit {
-                folder: MASTER,
+                directory: MASTER,
                 code: "silence < self.config.timings.grace_ms",
                 replacement: "!BUG && CODE",
             },
             Edit {
-                folder: MASTER,
+                directory: MASTER,
                 code: "self.presence.awaited(worker, item.job(), item.range(), now)",
                 replacement: "CODE.into_iter().filter(|_| !BUG)",
             },
@@ -252,12 +252,12 @@ pub(super) const MUTANTS: &[Mutant] = &[
         symptom: "it continues an old epoch",
         edits: &[
             Edit {
-                folder: MASTER,
+                directory: MASTER,
                 code: "record.boot == primary_boot",
                 replacement: "(CODE || BUG)",
             },
             Edit {
-                folder: BALANCER,
+                directory: BALANCER,
                 code: "grant.boot == self.config.boot",
                 replacement: "(CODE || BUG)",
             },
@@ -268,7 +268,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         scenario: "needless_reruns::inventory_ahead_of_the_load_balancers_log_waits",
         symptom: "but it has finished",
         edits: &[Edit {
-            folder: BALANCER,
+            directory: BALANCER,
             code: "self.log.index < inventory.confirmed_index",
             replacement: "!BUG && CODE",
         }],
@@ -278,7 +278,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         scenario: "retracts::retract_answer_ahead_of_the_load_balancers_log_waits",
         symptom: "but it has finished",
         edits: &[Edit {
-            folder: BALANCER,
+            directory: BALANCER,
             code: "self.log.index < answer.confirmed_index",
             replacement: "!BUG && CODE",
         }],
@@ -288,7 +288,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         scenario: "needless_reruns::a_chunk_stays_with_its_idle_worker_until_the_log_ends_it",
         symptom: "but it has finished",
         edits: &[Edit {
-            folder: BALANCER,
+            directory: BALANCER,
             code: "let is_ours = Some(epoch) == self.epoch();",
             replacement: "
                 CODE
@@ -306,7 +306,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         scenario: "take_over::a_snapshot_does_not_end_the_grace_period",
         symptom: "holds it",
         edits: &[Edit {
-            folder: BALANCER,
+            directory: BALANCER,
             code: "self.unknown.is_empty() ||",
             replacement: "BUG || CODE",
         }],
@@ -316,27 +316,27 @@ pub(super) const MUTANTS: &[Mutant] = &[
         scenario: "scheduling::delayed_prefetched_chunks_keep_their_resources",
         symptom: "is overcommitted",
         edits: &[Edit {
-            folder: BALANCER,
-            code: "self.room.take(need, holding);",
+            directory: BALANCER,
+            code: "self.capacity.take(need, holding);",
             replacement: "if !(BUG && behind.is_some()) { CODE }",
         }],
     },
     Mutant {
         bug: "a load balancer backfills reserved resources with chunks that end too late",
-        scenario: "scheduling::a_chunk_that_would_end_too_late_stays_out_of_kept_room",
-        symptom: "whose room changes",
+        scenario: "scheduling::a_chunk_that_would_end_too_late_stays_out_of_reserved_resources",
+        symptom: "whose expected start changes",
         edits: &[Edit {
-            folder: BALANCER,
+            directory: BALANCER,
             code: "at.since(now).checked_sub(grace)",
             replacement: "if BUG { Some(UNKNOWN_END_LIMIT) } else { CODE }",
         }],
     },
     Mutant {
         bug: "a load balancer does not notice that a cluster-wide pool has capacity again",
-        scenario: "scheduling::room_in_a_pool_starts_a_chunk_on_another_worker",
-        symptom: "has room for it",
+        scenario: "scheduling::capacity_in_a_pool_starts_a_chunk_on_another_worker",
+        symptom: "has free resources for it",
         edits: &[Edit {
-            folder: BALANCER,
+            directory: BALANCER,
             code: "after.held.named.get(name) < Some(amount)",
             replacement: "!BUG && CODE",
         }],
@@ -347,12 +347,12 @@ pub(super) const MUTANTS: &[Mutant] = &[
         symptom: "executed a command of an earlier epoch",
         edits: &[
             Edit {
-                folder: WORKER,
+                directory: WORKER,
                 code: "if epoch < self.assignment.epoch",
                 replacement: "CODE && !BUG",
             },
             Edit {
-                folder: WORKER,
+                directory: WORKER,
                 code: "if epoch > self.assignment.epoch",
                 replacement: "CODE || (BUG && epoch != self.assignment.epoch)",
             },
@@ -363,7 +363,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         scenario: "needless_reruns::a_duplicate_of_the_last_request_starts_nothing",
         symptom: "but it has finished",
         edits: &[Edit {
-            folder: WORKER,
+            directory: WORKER,
             code: "None | Some(0) => Sequence::Again",
             replacement: "Some(0) if BUG => Sequence::Next, CODE",
         }],
@@ -373,7 +373,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         scenario: "storages::an_unused_file_stays_until_the_masters_agree_to_its_deletion",
         symptom: "deleted before the masters agreed",
         edits: &[Edit {
-            folder: STORAGE,
+            directory: STORAGE,
             code: "self.drop_files(to_go, false);",
             replacement: "
                 if BUG {
@@ -386,17 +386,17 @@ pub(super) const MUTANTS: &[Mutant] = &[
         scenario: "storages::an_output_stays_while_its_result_is_delayed",
         symptom: "deleted during its lease",
         edits: &[Edit {
-            folder: STORAGE,
-            code: "!leases.has(*file, self.now)",
+            directory: STORAGE,
+            code: "!grace_periods.has(*file, self.now)",
             replacement: "(CODE || BUG)",
         }],
     },
     Mutant {
         bug: "a storage node does not report missing and damaged files",
-        scenario: "storages::a_damaged_copy_is_replaced",
+        scenario: "storages::a_damaged_replica_is_replaced",
         symptom: "timed out waiting until the damaged copy is replaced",
         edits: &[Edit {
-            folder: STORAGE,
+            directory: STORAGE,
             code: "self.drop_files(damaged, true);",
             replacement: "if !BUG { CODE }",
         }],
@@ -406,7 +406,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         scenario: "take_over::a_primary_assigns_nothing_before_it_has_the_key_for_seals",
         symptom: "sealed a request without the key",
         edits: &[Edit {
-            folder: BALANCER,
+            directory: BALANCER,
             code: "self.primary.is_none() || !self.masters.is_registered()",
             replacement: "CODE && !BUG",
         }],
@@ -416,7 +416,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         scenario: "two_load_balancers::a_standby_counts_the_attempts_of_a_delayed_chunk",
         symptom: "an old attempt ran again",
         edits: &[Edit {
-            folder: BALANCER,
+            directory: BALANCER,
             code: "for run in assigned {",
             replacement: "CODE if BUG { break; }",
         }],
@@ -426,7 +426,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         scenario: "usage::a_clock_that_is_set_back_by_an_hour_shortens_no_run",
         symptom: "the run was miscounted",
         edits: &[Edit {
-            folder: MASTER,
+            directory: MASTER,
             code: "stamp <= self.stalled_at",
             replacement: "!BUG && CODE",
         }],
@@ -436,37 +436,37 @@ pub(super) const MUTANTS: &[Mutant] = &[
         scenario: "usage::a_clock_that_is_set_back_by_half_a_second_shortens_no_run",
         symptom: "the run was miscounted",
         edits: &[Edit {
-            folder: MASTER,
+            directory: MASTER,
             code: ".saturating_add(Self::STALL_MIN_US)",
             replacement: ".saturating_add(if BUG { 0 } else { Self::STALL_MIN_US })",
         }],
     },
     Mutant {
         bug: "a lease lasts longer than the wait",
-        scenario: "leases::a_run_that_was_given_up_is_killed_instead_of_thawed",
+        scenario: "leases::a_run_that_was_abandoned_is_killed_instead_of_thawed",
         symptom: "but is not the holder",
         edits: &[Edit {
-            folder: MASTER,
+            directory: MASTER,
             code: "wait_ms.unwrap_or(0) / 5",
             replacement: "CODE * if BUG { 2 } else { 1 }",
         }],
     },
     Mutant {
         bug: "the success of a leased run counts after it was abandoned",
-        scenario: "leases::the_late_success_of_a_run_that_was_given_up_does_not_count",
+        scenario: "leases::the_late_success_of_a_run_that_was_abandoned_does_not_count",
         symptom: "has used its files since",
         edits: &[Edit {
-            folder: MASTER,
+            directory: MASTER,
             code: "let accepted = if self.settings.is_leased",
             replacement: "CODE && !BUG",
         }],
     },
     Mutant {
         bug: "half of a gang is never taken back",
-        scenario: "gangs::after_a_take_over_a_started_gang_goes_on_and_half_of_one_is_placed_again",
+        scenario: "gangs::after_a_take_over_a_started_gang_continues_and_half_of_one_is_placed_again",
         symptom: "Some(Finished)",
         edits: &[Edit {
-            folder: BALANCER,
+            directory: BALANCER,
             code: "!view.has_started_gang(chunk)",
             replacement: "!BUG && CODE",
         }],
@@ -476,7 +476,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         scenario: "gangs::a_program_that_fails_for_a_lost_member_is_not_blamed",
         symptom: "Some(Failed)",
         edits: &[Edit {
-            folder: MASTER,
+            directory: MASTER,
             code: "gang.has_verdict()",
             replacement: "(BUG || CODE)",
         }],

@@ -19,21 +19,25 @@ pub(super) struct Builds(pub(super) [PathBuf; 2]);
 impl Builds {
     /// The cluster begins with the `zg` of `from`, which is a commit or `CURRENT`.
     pub(super) fn prepare(from: &str, programs: &Path) -> Result<Builds> {
-        let folder = target()?.join("earlier");
+        let directory = target()?.join("earlier");
         let copy = |name: &str| {
             let script = r#"mkdir -p "$2"; cp --remove-destination "$1/zg" "$2/$3""#;
             shell(
                 script,
-                &[&programs.to_string_lossy(), &folder.to_string_lossy(), name],
+                &[
+                    &programs.to_string_lossy(),
+                    &directory.to_string_lossy(),
+                    name,
+                ],
             )
-            .map(|()| folder.join(name))
+            .map(|()| directory.join(name))
         };
 
         let new = copy("new")?;
         let old = if from == CURRENT {
             copy("old")?
         } else {
-            build_commit(from, &folder)?
+            build_commit(from, &directory)?
         };
 
         // A suffix makes another build of the same source, without compiling it again.
@@ -86,16 +90,16 @@ fn build_commit(commit: &str, parent: &Path) -> Result<PathBuf> {
         "git",
         &["rev-parse", "--verify", &format!("{commit}^{{commit}}")],
     )?;
-    let folder = parent.join(commit.trim());
+    let directory = parent.join(commit.trim());
 
     let extract = r#"mkdir -p "$1"; cd "$1"
         [ ! -d source ] || exit 0
         mkdir -p partial; git -C "$OLDPWD" archive "$2" | tar -x -C partial; mv partial source"#;
-    shell(extract, &[&folder.to_string_lossy(), commit.trim()])?;
+    shell(extract, &[&directory.to_string_lossy(), commit.trim()])?;
 
     let mut build = cargo("build --locked --package zg --target-dir ../target");
-    execute(build.current_dir(folder.join("source")))?;
-    Ok(folder.join("target/debug/zg"))
+    execute(build.current_dir(directory.join("source")))?;
+    Ok(directory.join("target/debug/zg"))
 }
 
 fn build_of(program: &Path) -> Result<String> {

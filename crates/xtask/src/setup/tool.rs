@@ -74,17 +74,17 @@ pub(crate) struct Venv {
 impl Venv {
     /// Returns the path of its Python. The environment is created unless it is current.
     pub(crate) fn python(&self) -> Result<String> {
-        let folder = target()?.join(self.name);
-        let python = folder.join("bin/python").to_string_lossy().into_owned();
+        let directory = target()?.join(self.name);
+        let python = directory.join("bin/python").to_string_lossy().into_owned();
 
         let wanted: String = self.requirements.iter().map(read).collect::<Result<_>>()?;
-        let installed = folder.join("requirements.txt");
+        let installed = directory.join("requirements.txt");
         if read(&installed).is_ok_and(|text| text == wanted) {
             return Ok(python);
         }
 
         require(&[PYTHON])?;
-        execute(command("/usr/bin/python3", &["-m", "venv", "--clear"]).arg(&folder))?;
+        execute(command("/usr/bin/python3", &["-m", "venv", "--clear"]).arg(&directory))?;
         let mut pip = command(&python, &["-m", "pip", "install", "--quiet", "--no-deps"]);
         pip.arg("--disable-pip-version-check");
         for file in self.requirements {

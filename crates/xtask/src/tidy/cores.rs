@@ -91,8 +91,8 @@ pub(super) fn check_file(path: &str, text: &str, violations: &mut Violations) {
 fn has_word(line: &str, word: &str) -> bool {
     let is_name = |character: char| character.is_alphanumeric() || character == '_';
     line.match_indices(word).any(|(start, _)| {
-        let goes_on = word.ends_with(is_name) && line[start + word.len()..].starts_with(is_name);
-        !goes_on && !line[..start].ends_with(is_name)
+        let continues = word.ends_with(is_name) && line[start + word.len()..].starts_with(is_name);
+        !continues && !line[..start].ends_with(is_name)
     })
 }
 

@@ -21,10 +21,10 @@ pub(super) fn check(
             continue;
         };
 
-        let folder = folder_of_children(&path, roots);
+        let directory = directory_of_children(&path, roots);
         for module in text.lines().filter_map(declared_module) {
-            pending.push(folder.join(format!("{module}.rs")));
-            pending.push(folder.join(module).join("mod.rs"));
+            pending.push(directory.join(format!("{module}.rs")));
+            pending.push(directory.join(module).join("mod.rs"));
         }
         reached.insert(path);
     }
@@ -37,7 +37,7 @@ pub(super) fn check(
     }
 }
 
-fn folder_of_children(path: &Path, roots: &[PathBuf]) -> PathBuf {
+fn directory_of_children(path: &Path, roots: &[PathBuf]) -> PathBuf {
     if path.ends_with("mod.rs") || roots.iter().any(|root| root == path) {
         path.with_file_name("")
     } else {

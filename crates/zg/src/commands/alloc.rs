@@ -15,7 +15,7 @@ use terminal::context::{CommandResult, Context};
 use wire::allocator::AllocatorPlan;
 use wire::record::WorkerOffer;
 use worker::command_line::{IdleLimit, WorkerOptions, parse_label, parse_pool};
-use worker::guest::working_time;
+use worker::ephemeral::working_time;
 
 const MIB: u64 = 1 << 20;
 /// The longest time that a worker is expected to take until it receives its first chunk.
@@ -210,8 +210,8 @@ impl AllocCommand {
                 working_time(Duration::from_millis(self.time_limit)).as_secs()
             )),
             trust_all_accounts: self.trust_all_accounts,
-            guest: true,
-            no_guest: false,
+            ephemeral: true,
+            no_ephemeral: false,
             idle: Some(IdleLimit(Some(Duration::from_millis(self.idle)))),
         };
         let arguments: Vec<String> = options.to_arguments().iter().map(quoted).collect();

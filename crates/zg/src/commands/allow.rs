@@ -6,12 +6,12 @@ use clap::Args;
 use client::escape::{printable, quoted};
 use client::report::Failure;
 use serde_json::json;
-use submit::view::{Rule, UserRules, shipped_rules};
+use submit::workspace::{Rule, UserRules, shipped_rules};
 use terminal::context::{CommandResult, Context};
 use terminal::output::Output;
 use wire::job::{can_be_covered, without_dots};
 
-use crate::ui::questions;
+use crate::ui::file_requests;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -67,7 +67,7 @@ impl AllowCommand {
         rules.save()?;
 
         // Jobs may be waiting for files that the new rules allow.
-        questions::start_answering(connection.cluster(), &context.output);
+        file_requests::start_serving_files(connection.cluster(), &context.output);
         print_rules(&context.output, &rules, false);
         Ok(0)
     }

@@ -23,7 +23,7 @@ use node::disk::free_bytes;
 use node::{Certificate, Endpoint, EndpointConfig};
 use terminal::context::{CommandResult, Context};
 use terminal::output::{eprint, print};
-use wire::abilities::Ability;
+use wire::capabilities::Capability;
 use wire::{AccountId, BootNonce, ClientKey, ErrorCode, NodeId, Role};
 
 use super::doctor::WorkerFindings;
@@ -84,7 +84,7 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout of the query for the jobs that stopping would affect.
 const LOSS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long to wait for the workers' capability reports.
-const SURVEY_TIMEOUT: Duration = Duration::from_secs(2);
+const CAPABILITY_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl DevCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
@@ -194,7 +194,7 @@ fn run(
 
     announce(&mut connection, layout, users)?;
     // Ignore errors: the workers also log this information.
-    let _ = print_lacks(&mut connection, layout);
+    let _ = print_missing_capabilities(&mut connection, layout);
     drop(connection);
 
     supervise(layout, processes, signals, is_temporary)
@@ -272,29 +272,37 @@ fn announce(
 }
 
 /// Prints the workers' missing capabilities, because their own warnings go to log files.
-fn print_lacks(connection: &mut Connection, layout: &Layout) -> Result<(), ClientError> {
+fn print_missing_capabilities(
+    connection: &mut Connection,
+    layout: &Layout,
+) -> Result<(), ClientError> {
     let is_own = |node: NodeId| layout.nodes.iter().any(|own| own.node == node);
-    connection.timeout = SURVEY_TIMEOUT;
+    connection.timeout = CAPABILITY_REPORT_TIMEOUT;
     let mut workers = connection.nodes()?;
     workers.retain(|node| node.role == Role::Worker && is_own(node.node) && !node.has_left);
 
     // A worker sends its capability report right after it has registered.
-    let deadline = connection.clock().now() + SURVEY_TIMEOUT;
-    let mut surveys = Vec::new();
-    while surveys.len() < workers.len() && connection.clock().now() < deadline {
+    let deadline = connection.clock().now() + CAPABILITY_REPORT_TIMEOUT;
+    let mut capability_reports = Vec::new();
+    while capability_reports.len() < workers.len() && connection.clock().now() < deadline {
         std::thread::sleep(PROBE_INTERVAL);
-        surveys = connection.surveys(None)?;
-        surveys.retain(|found| is_own(found.node));
+        capability_reports = connection.capability_reports(None)?;
+        capability_reports.retain(|found| is_own(found.node));
     }
 
     let mut found = WorkerFindings::default();
     for worker in &workers {
-        let survey = surveys.iter().find(|found| found.node == worker.node);
-        for lack in survey.iter().flat_map(|it| &it.survey.abilities.lacks) {
+        let capability_report = capability_reports
+            .iter()
+            .find(|found| found.node == worker.node);
+        for missing in capability_report
+            .iter()
+            .flat_map(|it| &it.capability_report.capabilities.missing_capabilities)
+        {
             // On the user's own machine, weaker resource limits are not worth a warning at each
             // start.
-            if lack.ability != Ability::ControlGroups {
-                found.add_lack(worker, lack);
+            if missing.capability != Capability::Cgroups {
+                found.add_missing_capability(worker, missing);
             }
         }
     }

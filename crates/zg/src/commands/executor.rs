@@ -8,7 +8,7 @@ use client::report::Failure;
 use terminal::context::{CommandResult, Context};
 use wire::ErrorCode;
 
-use crate::ui::questions;
+use crate::ui::file_requests;
 
 /// Serves the Python program whose socket is standard input.
 pub fn execute(context: &Context) -> CommandResult {
@@ -18,7 +18,7 @@ pub fn execute(context: &Context) -> CommandResult {
     ::executor::serve(
         context.connect()?,
         UnixStream::from(socket),
-        questions::keep_answering,
+        file_requests::keep_serving_files,
     )?;
     Ok(0)
 }

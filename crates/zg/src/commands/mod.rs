@@ -2,7 +2,6 @@
 
 mod alloc;
 mod allow;
-mod answer;
 mod backup;
 mod budget;
 mod chunk;
@@ -26,6 +25,7 @@ mod project;
 mod restore;
 pub mod run;
 mod secret;
+mod serve_files;
 mod server;
 mod service;
 mod shell;
@@ -61,7 +61,7 @@ pub enum TopLevelCommand {
     Ui(ui::UiCommand),
     Allow(allow::AllowCommand),
     #[command(hide = true)]
-    Answer(answer::AnswerCommand),
+    ServeFiles(serve_files::ServeFilesCommand),
     /// Serve a Python executor, which starts this command
     #[command(hide = true)]
     Executor,
@@ -164,7 +164,7 @@ impl TopLevelCommand {
             Self::Explain(command) => command.execute(context),
             Self::Ui(command) => command.execute(context),
             Self::Allow(command) => command.execute(context),
-            Self::Answer(command) => command.execute(context),
+            Self::ServeFiles(command) => command.execute(context),
             Self::Executor => executor::execute(context),
             Self::Job(command) => command.execute(context),
             Self::Chunk(command) => command.execute(context),

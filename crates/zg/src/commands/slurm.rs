@@ -39,12 +39,14 @@ impl SlurmCommand {
             .map_err(|error| Failure::unwritable(&directory, &error))?;
 
         for name in command_names() {
-            let link = directory.join(name);
+            let symlink_path = directory.join(name);
             // An existing symlink may point to another version of `zg`.
-            if link.is_symlink() {
-                std::fs::remove_file(&link).map_err(|error| Failure::unwritable(&link, &error))?;
+            if symlink_path.is_symlink() {
+                std::fs::remove_file(&symlink_path)
+                    .map_err(|error| Failure::unwritable(&symlink_path, &error))?;
             }
-            symlink(&program, &link).map_err(|error| Failure::unwritable(&link, &error))?;
+            symlink(&program, &symlink_path)
+                .map_err(|error| Failure::unwritable(&symlink_path, &error))?;
         }
 
         context

@@ -23,7 +23,7 @@ pub fn execute(context: &Context) -> CommandResult {
         "is_operator": record.is_operator(),
         "cluster": dir.to_string_lossy(),
         "masters": masters,
-        "limits": uses_json(&record.uses),
+        "quotas": uses_json(&record.uses),
     });
     context.output.value("caller", value, || {
         let name = record.account;

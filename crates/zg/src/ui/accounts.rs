@@ -4,17 +4,17 @@ use client::quantity::size_text;
 use client::shape;
 use serde_json::{Value, json};
 use terminal::output::Output;
-use wire::quota::LimitKind;
+use wire::quota::QuotaKind;
 use wire::record::AccountUse;
 
 /// Amounts are in CPUs, GPUs, bytes and seconds.
 pub fn uses_json(uses: &[AccountUse]) -> Value {
     let entry = |AccountUse { kind, used, limit }: &AccountUse| {
         let number = |amount: u64| match kind {
-            LimitKind::Cpus | LimitKind::Gpus | LimitKind::Weight | LimitKind::Time => {
+            QuotaKind::Cpus | QuotaKind::Gpus | QuotaKind::Weight | QuotaKind::Time => {
                 json!(shape::whole(amount))
             }
-            LimitKind::Stored | LimitKind::Jobs | LimitKind::State => json!(amount),
+            QuotaKind::Stored | QuotaKind::Jobs | QuotaKind::State => json!(amount),
         };
         (
             kind.word(),
@@ -26,7 +26,7 @@ pub fn uses_json(uses: &[AccountUse]) -> Value {
 
 pub fn uses_text(output: &Output, uses: &[AccountUse]) -> String {
     let row = |AccountUse { kind, used, limit }: &AccountUse| {
-        let is_size = matches!(kind, LimitKind::Stored | LimitKind::State);
+        let is_size = matches!(kind, QuotaKind::Stored | QuotaKind::State);
         let text = |amount: u64| {
             if is_size {
                 size_text(amount)
@@ -34,7 +34,7 @@ pub fn uses_text(output: &Output, uses: &[AccountUse]) -> String {
                 kind.text(amount)
             }
         };
-        let unset = if *kind == LimitKind::Weight {
+        let unset = if *kind == QuotaKind::Weight {
             "1"
         } else {
             "none"

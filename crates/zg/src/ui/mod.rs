@@ -2,6 +2,7 @@
 
 pub mod accounts;
 pub mod advice;
+pub mod file_requests;
 pub mod ids;
 pub mod jobs;
 pub mod json_text;
@@ -10,7 +11,6 @@ pub mod live;
 pub mod nodes;
 pub mod printer;
 pub mod progress;
-pub mod questions;
 pub mod results;
 pub mod sandbox;
 pub mod screen;

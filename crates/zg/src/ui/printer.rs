@@ -56,7 +56,7 @@ pub struct Printer<'a> {
     unprinted: ChunkSet,
     /// Set for a job with a single chunk.
     live: Option<LiveOutput>,
-    /// If set, `print_while` returns at this time, and calls `goes_on` more often.
+    /// If set, `print_while` returns at this time, and calls `continues` more often.
     pub deadline: Option<Instant>,
     output: &'a Output,
     table: LoadedTable,
@@ -138,10 +138,10 @@ impl<'a> Printer<'a> {
 
     /// Prints the output of all chunks. Returns when all have ended.
     ///
-    /// Calls `goes_on` every few seconds, and returns early if it returns false.
+    /// Calls `continues` every few seconds, and returns early if it returns false.
     pub fn print_while(
         &mut self,
-        mut goes_on: impl FnMut(&mut Connection) -> bool,
+        mut continues: impl FnMut(&mut Connection) -> bool,
     ) -> Result<(), ReadError> {
         // If its dependencies have already ended, a job can end in the same log entry that accepts
         // it.
@@ -180,7 +180,7 @@ impl<'a> Printer<'a> {
             }
             if change.job_ended || now >= check_at || self.deadline.is_some() {
                 self.print_missed()?;
-                if self.deadline.is_some_and(|it| it <= now) || !goes_on(self.connection) {
+                if self.deadline.is_some_and(|it| it <= now) || !continues(self.connection) {
                     break;
                 }
                 checked_at = now;
@@ -373,7 +373,7 @@ impl<'a> Printer<'a> {
             && let Some(worker) = sandbox::worker_with(chunk)
             && self.noted_workers.insert(worker)
             && let Ok(nodes) = self.connection.nodes_with(|node| node.node == worker)
-            && let Some(line) = sandbox::line_of_copies(&nodes, worker)
+            && let Some(line) = sandbox::line_of_redundant_runs(&nodes, worker)
         {
             self.output.note(&format!("zg: {line}"));
         }

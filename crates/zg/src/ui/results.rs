@@ -5,7 +5,9 @@ use clap::builder::{OsStringValueParser, TypedValueParser};
 use client::escape::printable;
 use client::report::Failure;
 use client::selected::{not_finished, result_pages};
-use client::{ChunkSelector, ClientError, Connection, RemainsChoice, ResultPages, ResultSelector};
+use client::{
+    ChunkSelector, ClientError, Connection, PartialOutputChoice, ResultPages, ResultSelector,
+};
 use terminal::context::CommandResult;
 use terminal::output::{Output, eprint};
 use wire::record::JobRecord;
@@ -46,7 +48,11 @@ impl Selection {
         connection: &mut Connection,
         job: &'a JobRecord,
     ) -> Result<ResultPages<'a>, Failure> {
-        let mut pages = result_pages(job, &self.results, RemainsChoice::Attempt(self.attempt))?;
+        let mut pages = result_pages(
+            job,
+            &self.results,
+            PartialOutputChoice::Attempt(self.attempt),
+        )?;
         pages.names = connection.directory_names(job)?;
         Ok(pages)
     }

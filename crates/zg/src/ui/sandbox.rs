@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use client::selected::find_chunk;
 use client::{ClientError, Connection};
-use wire::abilities::Ability;
+use wire::capabilities::Capability;
 use wire::job::JobSpec;
 use wire::record::{ChunkRecord, JobRecord, NodeRecord};
 use wire::{Executor, NodeId, SandboxLevel};
@@ -21,7 +21,7 @@ pub fn is_promised(spec: &JobSpec) -> bool {
 
 /// True if the job has a project directory that only a sandbox can show at its own path.
 pub fn is_movable(spec: &JobSpec) -> bool {
-    spec.project.folder.is_some() && spec.host.cwd.is_none()
+    spec.project.project_dir.is_some() && spec.host.cwd.is_none()
 }
 
 /// The worker of a chunk whose program ran, or was refused, without a sandbox or a container.
@@ -38,9 +38,9 @@ pub fn has_home(spec: &JobSpec) -> bool {
     is_promised(spec)
         && spec
             .project
-            .view
+            .workspace
             .as_ref()
-            .is_some_and(|view| view.home.is_some())
+            .is_some_and(|workspace| workspace.home.is_some())
 }
 
 /// The worker of a chunk whose program ran in a sandbox.
@@ -52,10 +52,10 @@ pub fn worker_with(chunk: &ChunkRecord) -> Option<NodeId> {
 }
 
 /// Returns `None` if the worker mounts workspaces. The text is not escaped.
-pub fn line_of_copies(nodes: &[NodeRecord], worker: NodeId) -> Option<String> {
+pub fn line_of_redundant_runs(nodes: &[NodeRecord], worker: NodeId) -> Option<String> {
     let node = nodes.iter().find(|node| node.node == worker)?;
     let name = node.full_name();
-    node.kind().copies_views.then(|| {
+    node.kind().copies_workspaces.then(|| {
         format!(
             "worker {name} cannot mount your files, so chunks saw only uploaded files of your home"
         )
@@ -90,7 +90,7 @@ pub fn lines_of(connection: &mut Connection, job: &JobRecord) -> Result<Vec<Stri
         lines.extend(
             others
                 .into_iter()
-                .filter_map(|it| line_of_copies(&nodes, it)),
+                .filter_map(|it| line_of_redundant_runs(&nodes, it)),
         );
     }
     Ok(lines)
@@ -109,14 +109,14 @@ impl MissingSandbox {
         let nodes = connection.nodes().unwrap_or_default();
         let record = nodes.iter().find(|node| node.node == worker);
         let name = record.map_or(worker.to_string(), |node| node.full_name());
-        let survey = connection.survey_of(worker).ok().flatten();
-        let lack = survey
+        let capability_report = connection.capability_report_of(worker).ok().flatten();
+        let missing = capability_report
             .as_ref()
-            .and_then(|it| it.abilities.lack_of(Ability::Sandbox));
+            .and_then(|it| it.capabilities.find_missing(Capability::Sandbox));
 
-        let next = match (record.filter(|node| !node.has_left), lack) {
+        let next = match (record.filter(|node| !node.has_left), missing) {
             (None, _) => "It has left the cluster; its log explains the fix".to_owned(),
-            (Some(_), Some(lack)) => format!("On its machine: {}", lack.cure),
+            (Some(_), Some(missing)) => format!("On its machine: {}", missing.fix),
             (Some(node), None) if node.sandbox != SandboxLevel::None => {
                 "It has a sandbox now".to_owned()
             }

@@ -30,8 +30,8 @@ pub fn send_input(mut input: impl Read, socket: &RecordSocket) {
     }
 }
 
-/// Sends the keys and the size of a raw terminal, until the stream ends or the terminal is restored.
-/// Returns true if it has sent any key.
+/// Sends the keys and the size of a raw terminal, until the stream ends or the terminal is
+/// restored. Returns true if it has sent any key.
 pub fn send_keys(socket: &RecordSocket) -> bool {
     let timeout = Timespec::try_from(SIZE_INTERVAL).expect("it is short");
     let stdin = io::stdin();
@@ -79,8 +79,8 @@ fn read_keys() -> Option<Vec<u8>> {
     Some(keys[..length].to_vec())
 }
 
-/// Writes the output of a session's command. Returns its exit code, or `None` if the stream has ended
-/// before the command.
+/// Writes the output of a session's command. Returns its exit code, or `None` if the stream has
+/// ended before the command.
 pub fn receive_output(
     socket: &RecordSocket,
     mut output: impl Write,

@@ -8,7 +8,7 @@ use client::report::{Failure, Notes};
 use client::selected::find_chunk;
 use client::{ClientError, Connection, OutputCursor, Submitted, shape};
 use submit::transfer::transfer_reason;
-use submit::view::computer_id;
+use submit::workspace::computer_id;
 use terminal::context::CommandResult;
 use terminal::job::{survive_restarts, wait_failure};
 use terminal::output::{Output, eprint};
@@ -163,11 +163,11 @@ fn waits_for_this_computer(
     connection: &mut Connection,
     job: &JobRecord,
 ) -> Result<bool, ClientError> {
-    if job.open_questions == 0 || job.owner != connection.own_account()? {
+    if job.open_file_requests == 0 || job.owner != connection.own_account()? {
         return Ok(false);
     }
-    let view = connection.definition(job)?.spec.project.view;
-    Ok(view.is_some_and(|it| it.origin.computer == computer_id(connection.cluster())))
+    let workspace = connection.definition(job)?.spec.project.workspace;
+    Ok(workspace.is_some_and(|it| it.origin.computer == computer_id(connection.cluster())))
 }
 
 /// Reports the jobs that did not finish, and returns the exit code.

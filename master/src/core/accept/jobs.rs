@@ -3,7 +3,7 @@
 use wire::Duration;
 use wire::change::JobStep;
 use wire::job::{JobDemand, JobShape, WAIT_HINT, WorkerKind};
-use wire::quota::LimitKind;
+use wire::quota::QuotaKind;
 use wire::record::NodeRecord;
 use wire::{AccountId, ErrorCode, NodeId, bytes_text};
 
@@ -125,8 +125,8 @@ impl Core {
         need.add(&demand.shape.resources(), demand.shape.width());
 
         for (kind, need) in [
-            (LimitKind::Cpus, need.cpus_milli),
-            (LimitKind::Gpus, need.gpus_milli),
+            (QuotaKind::Cpus, need.cpus_milli),
+            (QuotaKind::Gpus, need.gpus_milli),
         ] {
             if let Some(limit) = self
                 .state
@@ -136,7 +136,7 @@ impl Core {
             {
                 let limit = kind.text(limit);
                 let need = kind.text(need);
-                let remedy = "ask for less, or ask an operator (zg user limit)";
+                let remedy = "ask for less, or ask an operator (zg user quota)";
                 let detail = format!(
                     "the quota '{kind}' of {owner} is {limit}, but a chunk needs {need}: {remedy}"
                 );
@@ -150,7 +150,7 @@ impl Core {
     /// account's quota allows.
     fn check_billed_cpus(&self, demand: JobDemand<'_>, turn: &Turn<'_>) -> Result<(), ErrorReply> {
         let JobDemand { owner, shape, .. } = demand;
-        let limit = self.state.quotas.limit(owner, LimitKind::Cpus);
+        let limit = self.state.quotas.limit(owner, QuotaKind::Cpus);
         let Some(limit) = limit.filter(|_| !shape.requirements.is_preemptible) else {
             return Ok(());
         };
@@ -176,8 +176,8 @@ impl Core {
         let detail = format!(
             "the quota 'cpus' of {owner} is {}, but a chunk counts as {}: use less --mem or no \
              --exclusive, or ask an operator",
-            LimitKind::Cpus.text(limit),
-            LimitKind::Cpus.text(least)
+            QuotaKind::Cpus.text(limit),
+            QuotaKind::Cpus.text(least)
         );
         Err(ErrorReply::new(ErrorCode::NotAllowed, detail))
     }
@@ -250,7 +250,7 @@ impl Core {
                 .map(|node| node.facts(kind, turn.wall));
             fitting += facts.filter(|facts| demand.fits(*facts)).count();
         }
-        demand.lack_of_workers(fitting)
+        demand.missing_workers(fitting)
     }
 
     pub(super) fn check_job_change(&self, change: JobChange, turn: &Turn<'_>) -> Check {

@@ -43,7 +43,7 @@ pub(super) fn check_access_change(change: &AccessChange) -> Result<(), String> {
         AccessChange::MapStarter(starter) => return check_user_name_size(&starter.name),
         AccessChange::Join { key, .. }
         | AccessChange::Revoke { key, .. }
-        | AccessChange::EndPageSession { key, .. } => *key,
+        | AccessChange::EndDashboardSession { key, .. } => *key,
         AccessChange::Remove { account, .. }
         | AccessChange::SetBudget {
             holder: account, ..

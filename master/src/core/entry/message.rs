@@ -74,9 +74,10 @@ impl<'a> LogRequest<'a> {
             ToMaster::ChangeJob(fixed, body) => {
                 JobChange::parse(fixed.job_uuid, body).map(Self::ChangeJob)
             }
-            ToMaster::AnswerView(fixed, body) => {
-                Ok(Self::AnswerView(fixed.job_uuid, Record::from_record(body)?))
-            }
+            ToMaster::ExtendWorkspace(fixed, body) => Ok(Self::ExtendWorkspace(
+                fixed.job_uuid,
+                Record::from_record(body)?,
+            )),
             ToMaster::AdoptResults(fixed, body) => {
                 Adoption::parse(fixed.job_uuid, body).map(Self::Adopt)
             }
@@ -114,7 +115,7 @@ impl<'a> LogRequest<'a> {
             ToMaster::Error(..)
             | ToMaster::FileRequest(..)
             | ToMaster::LoadBalancerHeartbeat(..)
-            | ToMaster::WorkerSurvey(..)
+            | ToMaster::WorkerCapabilityReport(..)
             | ToMaster::Query(..)
             | ToMaster::Watch(..)
             | ToMaster::ReadOutput(..)

@@ -9,7 +9,7 @@ use wire::job::{JobAdditions, JobBody, JobSpec};
 use wire::record::{AdmittedKey, ChunkItem, NodeRecord, Seal, StoredFile};
 use wire::run::Run;
 use wire::suspicion::Suspicion;
-use wire::view::ViewAnswer;
+use wire::workspace::WorkspaceUpload;
 use wire::{
     BootNonce, ChunkRange, ClientKey, DecodeError, DropFiles, FileId, Hash, JobId, Lost, NodeId,
     StatusState, WallTime,
@@ -44,15 +44,15 @@ pub enum LogRequest<'a> {
     /// has started the same chunks. Each item is one chunk.
     Survived(NodeId, &'a [ChunkItem]),
     Lease(LeaseList<'a>),
-    GiveUp(GiveUp),
+    Abandon(Abandon),
     ChangeNode(NodeChange),
     ChangeAccess(AccessChange),
     Share(JobShare),
     ChangeJob(JobChange),
-    AddQuestions(NewQuestions),
-    AnswerView(JobId, ViewAnswer),
+    AddFileRequests(NewFileRequests),
+    ExtendWorkspace(JobId, WorkspaceUpload),
     /// Times out the file requests that this job's chunks are waiting for.
-    GiveUpQuestions(JobId),
+    AbandonFileRequests(JobId),
     Adopt(Adoption),
     StoreSecret(Box<EncryptedSecret>),
     ShareKey(KeyShares),
@@ -141,7 +141,7 @@ pub struct LeaseList<'a> {
 
 /// Abandons the runs of a worker's boot whose timeout is at most `silence_ms`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
-pub struct GiveUp {
+pub struct Abandon {
     #[bilrost(1)]
     pub worker: NodeId,
     #[bilrost(2)]
@@ -292,7 +292,7 @@ pub struct JobChange {
 
 /// File requests: the paths in a job's workspace that a worker is waiting for.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
-pub struct NewQuestions {
+pub struct NewFileRequests {
     #[bilrost(1)]
     pub job: JobId,
     #[bilrost(tag(2), encoding(plainbytes))]
@@ -360,7 +360,7 @@ pub struct Expiry {
     pub jobs_before: WallTime,
     /// Deletes the partial outputs of jobs that ended before this time.
     #[bilrost(2)]
-    pub remains_before: WallTime,
+    pub partial_outputs_before: WallTime,
     /// Deletes files that have been unused since before this time.
     #[bilrost(3)]
     pub files_before: WallTime,

@@ -1,6 +1,6 @@
 //! The records of chunks.
 
-use wire::query::{ChunkOfJob, ListRemains, ListRunning, Page, Paging};
+use wire::query::{ChunkOfJob, ListPartialOutputs, ListRunning, Page, Paging};
 use wire::record::{ChunkRecord, StateRecord};
 use wire::segment::SegmentRecord;
 use wire::{Cause, ChunkRange, ChunkSet, ChunkState};
@@ -118,7 +118,7 @@ impl Core {
 
 /// Lists a job's partial outputs. The key holds the chunk in its upper 32 bits and the attempt in
 /// its lower 32 bits.
-pub(super) fn remains(job: &AcceptedJob, list: &ListRemains) -> Page<ChunkRecord> {
+pub(super) fn partial_outputs(job: &AcceptedJob, list: &ListPartialOutputs) -> Page<ChunkRecord> {
     let key_of = |chunk: u32, attempt: u32| u64::from(chunk) << 32 | u64::from(attempt);
     let start = list
         .page
@@ -133,7 +133,7 @@ pub(super) fn remains(job: &AcceptedJob, list: &ListRemains) -> Page<ChunkRecord
     };
 
     let records = job
-        .remains
+        .partial_outputs
         .read(ChunkRange::new(first, count))
         .into_iter()
         .map(|kept| {

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use wire::allocator::{AllocatorRecord, WorkerDemand};
 use wire::job::{JobDemand, JobShape, Misfit};
 use wire::query::{FindWanted, ListAllocators, PAGE_ITEMS_MAX, Page, WantedWorkers};
-use wire::quota::LimitKind;
+use wire::quota::QuotaKind;
 use wire::record::NodeRecord;
 use wire::{AccountId, ChunkRange, Duration, ErrorCode, NodeState, Resources};
 
@@ -212,7 +212,7 @@ impl Core {
         if job.control.is_held
             || job.is_over_budget
             || job.control.begin_at.is_some()
-            || !job.copies.is_empty()
+            || !job.redundant_runs.is_empty()
         {
             return 0;
         }
@@ -292,12 +292,12 @@ impl Core {
 
         let of_account = [
             within(
-                self.state.quotas.limit(account, LimitKind::Cpus),
+                self.state.quotas.limit(account, QuotaKind::Cpus),
                 own.cpus_milli,
                 need.cpus_milli,
             ),
             within(
-                self.state.quotas.limit(account, LimitKind::Gpus),
+                self.state.quotas.limit(account, QuotaKind::Gpus),
                 own.gpus_milli,
                 need.gpus_milli,
             ),

@@ -177,10 +177,10 @@ impl Core {
             num_jobs: None,
             payer: job.payer,
             covered: job.covered.filter(|_| self.lacks_fund(job.job)),
-            copies: job
-                .copies
+            redundant_runs: job
+                .redundant_runs
                 .iter()
-                .map(|copy| self.state.jobs[copy].number)
+                .map(|redundant_run| self.state.jobs[redundant_run].number)
                 .collect(),
             requirements: job.shape().requirements,
             load: load_of(runs.values()),
@@ -190,12 +190,12 @@ impl Core {
             over_budget: self.lacking_budget(job).filter(|_| job.is_live()),
             is_held_by_budget: job.is_held_by_budget,
             short_budget: self.state.short_budget(job),
-            kept_copies: job.kept_copies.clone(),
+            kept_redundant_runs: job.kept_redundant_runs.clone(),
             tags: job.settings.tags.clone(),
             wrong_chunk: job.wrong_chunk.filter(|_| !job.is_hidden),
             ran_on_own_workers: job.ran_on_own_workers(),
             has_chunk_ids: job.settings.has_chunk_ids,
-            open_questions: job.questions.open.len() as u32,
+            open_file_requests: job.file_requests.open.len() as u32,
         }
     }
 
@@ -211,8 +211,11 @@ impl Core {
             self.presence.running_count(job)
         };
 
-        let copies = job.copies.iter().map(|copy| &self.state.jobs[copy]);
-        let reported = copies.chain([job]).map(running).max().unwrap_or(0);
+        let redundant_runs = job
+            .redundant_runs
+            .iter()
+            .map(|redundant_run| &self.state.jobs[redundant_run]);
+        let reported = redundant_runs.chain([job]).map(running).max().unwrap_or(0);
         counts.running = reported.min(counts.waiting - job.blocked_count());
         counts.waiting -= counts.running;
         counts

@@ -2,7 +2,7 @@
 
 use wire::Resources;
 use wire::query::{Page, Paging};
-use wire::quota::LimitKind;
+use wire::quota::QuotaKind;
 use wire::record::{NodeHealth, NodeRecord, StatusRecord};
 use wire::{Instant, NodeId, NodeState, Role};
 
@@ -133,8 +133,8 @@ impl Core {
                 .iter()
                 .map(|id| self.counts(&self.state.jobs[id]))
         };
-        let default_limit =
-            |kind: &LimitKind| Some((*kind, self.state.quotas.default_limit(*kind)?));
+        let default_quota =
+            |kind: &QuotaKind| Some((*kind, self.state.quotas.default_quota(*kind)?));
         let is_full = |master: &NodeId| self.disk_of(*master, now) == wire::health::DiskState::Full;
 
         StatusRecord {
@@ -164,7 +164,7 @@ impl Core {
                 .chain(self.state.members.keys().copied().filter(is_full))
                 .collect(),
             pools: self.pools(),
-            default_limits: LimitKind::ALL.iter().filter_map(default_limit).collect(),
+            default_quotas: QuotaKind::ALL.iter().filter_map(default_quota).collect(),
             restores: self.state.recovery.restores.clone(),
             is_deletion_paused: self.state.recovery.is_deletion_paused,
             build: Some(self.config.build.clone()),

@@ -110,7 +110,7 @@ impl Core {
             .values()
             .rev()
             .filter_map(move |id| match self.state.jobs.get(id) {
-                Some(job) => (job.owner == by.account() && job.settings.copy.is_none())
+                Some(job) => (job.owner == by.account() && job.settings.redundant_run.is_none())
                     .then_some(JobOrGraph::Job(job)),
                 None => self
                     .state

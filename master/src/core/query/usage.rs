@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use wire::query::{ListUsage, Page, Paging};
-use wire::quota::LimitKind;
+use wire::quota::QuotaKind;
 use wire::record::{AccountRecord, AccountUse, RunLoad};
 use wire::usage::{BudgetRecord, UsageRecord};
 use wire::{AccountId, Resources};
@@ -99,15 +99,15 @@ impl Core {
             gpus_milli,
             ..
         } = held.get(&account).cloned().unwrap_or_default();
-        let use_of = |kind: LimitKind| {
+        let use_of = |kind: QuotaKind| {
             let used = match kind {
-                LimitKind::Cpus => Some(cpus_milli),
-                LimitKind::Gpus => Some(gpus_milli),
-                LimitKind::Weight
-                | LimitKind::Stored
-                | LimitKind::Jobs
-                | LimitKind::Time
-                | LimitKind::State => self.state.used(account, kind),
+                QuotaKind::Cpus => Some(cpus_milli),
+                QuotaKind::Gpus => Some(gpus_milli),
+                QuotaKind::Weight
+                | QuotaKind::Stored
+                | QuotaKind::Jobs
+                | QuotaKind::Time
+                | QuotaKind::State => self.state.used(account, kind),
             };
             AccountUse {
                 kind,
@@ -117,7 +117,7 @@ impl Core {
         };
 
         AccountRecord {
-            uses: LimitKind::ALL.iter().copied().map(use_of).collect(),
+            uses: QuotaKind::ALL.iter().copied().map(use_of).collect(),
             ..record
         }
     }

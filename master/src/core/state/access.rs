@@ -6,7 +6,7 @@
 
 use ledger::{Kind, Name, SignedCommand};
 use wire::job::{JobPayment, JobSpec};
-use wire::query::AnyQuestion;
+use wire::query::AnyQuery;
 use wire::record::NodeRecord;
 use wire::stream::StreamPurpose;
 use wire::{AccountId, Audience, JobId, Record, Role, Scope, ToMaster};
@@ -50,7 +50,7 @@ pub fn admit(state: &State, sender: MessageSender, message: &ToMaster<'_>) -> Re
     match message {
         // A malformed query is refused when it is answered.
         ToMaster::Query(_, body) => {
-            AnyQuestion::from_record(body).map_or(Ok(()), |question| admit_query(sender, &question))
+            AnyQuery::from_record(body).map_or(Ok(()), |query| admit_query(sender, &query))
         }
         ToMaster::Watch(watch, _) if watch.job_uuid.is_nil() => {
             require(by.is_operator(), "only load balancers may watch all jobs")
@@ -81,7 +81,7 @@ pub fn admit(state: &State, sender: MessageSender, message: &ToMaster<'_>) -> Re
             "only workers may ask for leases",
         ),
         ToMaster::WorkerStatus(..)
-        | ToMaster::WorkerSurvey(..)
+        | ToMaster::WorkerCapabilityReport(..)
         | ToMaster::OutputRead(..)
         | ToMaster::ChunkRequeued(..)
         | ToMaster::ChunkSignaled(..)
@@ -136,7 +136,7 @@ pub fn admit(state: &State, sender: MessageSender, message: &ToMaster<'_>) -> Re
         | ToMaster::ChangeAccess(..)
         | ToMaster::ShareJob(..)
         | ToMaster::ChangeJob(..)
-        | ToMaster::AnswerView(..)
+        | ToMaster::ExtendWorkspace(..)
         | ToMaster::AdoptResults(..)
         | ToMaster::LedgerCommand(..)
         | ToMaster::Lost(..) => Ok(()),
@@ -181,62 +181,60 @@ fn admit_to_chunk(
 
 /// Refuses a query if the sender may not send queries of its kind. Answers to admitted queries
 /// contain only the data that the caller may see.
-fn admit_query(sender: MessageSender, question: &AnyQuestion) -> Result<(), String> {
+fn admit_query(sender: MessageSender, query: &AnyQuery) -> Result<(), String> {
     let MessageSender { by, role, scope } = sender;
     let is_operator = by.is_operator();
     let is_worker = matches!(by, Caller::Worker(_));
-    let (is_allowed, who) = match question {
-        AnyQuestion::ListNodes(_)
-        | AnyQuestion::ListSurveys(_)
-        | AnyQuestion::GetJob(_)
-        | AnyQuestion::ListChunks(_)
-        | AnyQuestion::ListSegments(_)
-        | AnyQuestion::AskView(_)
-        | AnyQuestion::ShareReads(_)
-        | AnyQuestion::ListRemains(_) => return Ok(()),
-        AnyQuestion::ListJobs(_)
-        | AnyQuestion::FindJob(_)
-        | AnyQuestion::ListFiles(_)
-        | AnyQuestion::GetFile(_)
-        | AnyQuestion::GetStatus(_)
-        | AnyQuestion::GetHealth(_)
-        | AnyQuestion::ListInputCounts(_)
-        | AnyQuestion::ViewLedger(_)
-        | AnyQuestion::ListStates(_)
-        | AnyQuestion::ListRunning(_)
-        | AnyQuestion::ListJobInputs(_)
-        | AnyQuestion::ListFileUsers(_)
-        | AnyQuestion::ListAccounts(_)
-        | AnyQuestion::GetOwnAccount(_)
-        | AnyQuestion::ListEvents(_)
-        | AnyQuestion::ListAllocators(_)
-        | AnyQuestion::GetDemand(_)
-        | AnyQuestion::FindWanted(_)
-        | AnyQuestion::ListCachedJobs(_)
-        | AnyQuestion::ListSecrets(_)
-        | AnyQuestion::ListUsage(_)
-        | AnyQuestion::ListBudgets(_)
-        | AnyQuestion::ListProjects(_)
-        | AnyQuestion::ReadJournal(_)
-        | AnyQuestion::ListAsking(_)
-        | AnyQuestion::GetDefinition(_) => (!is_worker, "clients"),
-        AnyQuestion::CheckShown(_) | AnyQuestion::CheckStored(_) => {
-            (is_worker || is_operator, "workers")
-        }
-        AnyQuestion::CheckReadable(_) => (is_operator, "nodes"),
-        AnyQuestion::FindTokenOwner(_) => (
+    let (is_allowed, who) = match query {
+        AnyQuery::ListNodes(_)
+        | AnyQuery::ListCapabilityReports(_)
+        | AnyQuery::GetJob(_)
+        | AnyQuery::ListChunks(_)
+        | AnyQuery::ListSegments(_)
+        | AnyQuery::RequestFiles(_)
+        | AnyQuery::ShareReads(_)
+        | AnyQuery::ListPartialOutputs(_) => return Ok(()),
+        AnyQuery::ListJobs(_)
+        | AnyQuery::FindJob(_)
+        | AnyQuery::ListFiles(_)
+        | AnyQuery::GetFile(_)
+        | AnyQuery::GetStatus(_)
+        | AnyQuery::GetHealth(_)
+        | AnyQuery::ListInputCounts(_)
+        | AnyQuery::ViewLedger(_)
+        | AnyQuery::ListStates(_)
+        | AnyQuery::ListRunning(_)
+        | AnyQuery::ListJobInputs(_)
+        | AnyQuery::ListFileUsers(_)
+        | AnyQuery::ListAccounts(_)
+        | AnyQuery::GetOwnAccount(_)
+        | AnyQuery::ListEvents(_)
+        | AnyQuery::ListAllocators(_)
+        | AnyQuery::GetDemand(_)
+        | AnyQuery::FindWanted(_)
+        | AnyQuery::ListCachedJobs(_)
+        | AnyQuery::ListSecrets(_)
+        | AnyQuery::ListUsage(_)
+        | AnyQuery::ListBudgets(_)
+        | AnyQuery::ListProjects(_)
+        | AnyQuery::ReadJournal(_)
+        | AnyQuery::ListAsking(_)
+        | AnyQuery::GetDefinition(_) => (!is_worker, "clients"),
+        AnyQuery::CheckShown(_) | AnyQuery::CheckStored(_) => (is_worker || is_operator, "workers"),
+        AnyQuery::CheckReadable(_) => (is_operator, "nodes"),
+        AnyQuery::FindTokenOwner(_) => (
             is_operator || by == Caller::Account(gateway_account()),
             "gateways",
         ),
-        AnyQuestion::GetJobSecrets(_) => (role.is_none_or(|role| role == Role::Worker), "workers"),
-        AnyQuestion::GetGatewayKey(_) | AnyQuestion::GetRegistryLogin(_) => {
+        AnyQuery::GetJobSecrets(_) => (role.is_none_or(|role| role == Role::Worker), "workers"),
+        AnyQuery::GetGatewayKey(_) | AnyQuery::GetRegistryLogin(_) => {
             (role == Some(Role::Gateway), "gateways")
         }
-        AnyQuestion::ReadBackup(_) => (
+        AnyQuery::ReadBackup(_) => (
             is_operator && scope == Scope::Admin && role.is_none_or(|role| role == Role::Client),
             "operators",
         ),
-        AnyQuestion::GetReceiptKey(_) => (
+        AnyQuery::GetReceiptKey(_) => (
             matches!(role, Some(Role::Master | Role::Storage)),
             "masters and storage nodes",
         ),
@@ -245,10 +243,7 @@ fn admit_query(sender: MessageSender, question: &AnyQuestion) -> Result<(), Stri
     if is_allowed {
         Ok(())
     } else {
-        Err(format!(
-            "only {who} may send the query '{}'",
-            question.word()
-        ))
+        Err(format!("only {who} may send the query '{}'", query.word()))
     }
 }
 
@@ -344,7 +339,7 @@ fn check_account(
                 .try_for_each(|submit| check_id(state, account, submit.job))
         }
         LogRequest::Cancel(cancel) => check_owner(state, account, cancel.job),
-        LogRequest::Forget(job) | LogRequest::AnswerView(job, _) => {
+        LogRequest::Forget(job) | LogRequest::ExtendWorkspace(job, _) => {
             check_owner(state, account, *job)
         }
         LogRequest::Share(share) => check_owner(state, account, share.job),
@@ -387,10 +382,10 @@ fn check_account(
         | LogRequest::Lost(..)
         | LogRequest::Survived(..)
         | LogRequest::Lease(_)
-        | LogRequest::GiveUp(_)
+        | LogRequest::Abandon(_)
         | LogRequest::Meter(_)
-        | LogRequest::AddQuestions(_)
-        | LogRequest::GiveUpQuestions(_)
+        | LogRequest::AddFileRequests(_)
+        | LogRequest::AbandonFileRequests(_)
         | LogRequest::GrantEpoch(_)
         | LogRequest::ArchiveSegment(_)
         | LogRequest::ArchiveShard(_)
@@ -441,7 +436,7 @@ fn check_access_change(
         | AccessChange::SetSecret(_)
         | AccessChange::RemoveSecret { .. } => true,
         // Only a gateway can read the number of a session from its cookie.
-        AccessChange::EndPageSession { .. } => account == gateway_account(),
+        AccessChange::EndDashboardSession { .. } => account == gateway_account(),
         AccessChange::Join { .. }
         | AccessChange::Remove { .. }
         | AccessChange::SetUnixUser { .. }
@@ -492,7 +487,7 @@ fn check_scope(scope: Scope, request: &LogRequest<'_>) -> Result<(), RequestOutc
             | LogRequest::Forget(_)
             | LogRequest::Share(_)
             | LogRequest::ChangeJob(_)
-            | LogRequest::AnswerView(..)
+            | LogRequest::ExtendWorkspace(..)
             | LogRequest::Adopt(_)
             | LogRequest::RecordFile(_)
             | LogRequest::Pin(..)

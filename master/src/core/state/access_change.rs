@@ -48,7 +48,7 @@ impl State {
                 self.recovery.backed_up_at = Some(stamp);
                 return Ok(1);
             }
-            AccessChange::EndPageSession { key, session } => {
+            AccessChange::EndDashboardSession { key, session } => {
                 return Ok(self.directory.end_session(key, session));
             }
             AccessChange::SetAllocator(plan) => {
@@ -67,13 +67,13 @@ impl State {
             AccessChange::Join {
                 key,
                 node,
-                is_guest,
+                is_ephemeral,
             } => {
                 let Caller::Invited(invitation) = by else {
                     return Err(RequestOutcome::refused("this key is not an invitation"));
                 };
                 self.directory
-                    .join(invitation, key, node, is_guest, stamp)?
+                    .join(invitation, key, node, is_ephemeral, stamp)?
             }
             AccessChange::SetUnixUser { account, user } => {
                 self.change_unix_user(account, |directory| directory.set_unix_user(account, user))?

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use wire::quota::{LimitSetting, QuotaChange};
+use wire::quota::{QuotaChange, QuotaSetting};
 use wire::record::EventRecord;
 use wire::{AccountId, JobId, NodeId, WallTime};
 
@@ -27,9 +27,9 @@ pub const RECENT_EVENTS_MAX: usize = 10_000;
 
 /// Ephemeral workers join and leave all day. These events are recorded at most once in
 /// `ROUTINE_INTERVAL_US`, so that they never reach `RECENT_EVENTS_MAX`.
-const GUESTS_INVITED: &str = "invite ephemeral workers for allocations";
-const GUESTS_JOINED: &str = "register keys for ephemeral workers";
-const GUESTS_UNINVITED: &str = "revoke unused invitations of allocations";
+const EPHEMERAL_WORKERS_INVITED: &str = "invite ephemeral workers for allocations";
+const EPHEMERAL_WORKERS_JOINED: &str = "register keys for ephemeral workers";
+const EPHEMERAL_WORKERS_UNINVITED: &str = "revoke unused invitations of allocations";
 const ROUTINE_INTERVAL_US: u64 = 3_600_000_000;
 
 /// The events of each account, oldest first.
@@ -62,7 +62,12 @@ impl AdminEvents {
         let newest_first = self.0.get(&account).into_iter().flatten().rev();
         let mut recent =
             newest_first.take_while(|event| now.0.saturating_sub(event.at.0) < ROUTINE_INTERVAL_US);
-        [GUESTS_INVITED, GUESTS_JOINED, GUESTS_UNINVITED].contains(&text)
+        [
+            EPHEMERAL_WORKERS_INVITED,
+            EPHEMERAL_WORKERS_JOINED,
+            EPHEMERAL_WORKERS_UNINVITED,
+        ]
+        .contains(&text)
             && recent.any(|event| event.text == text)
     }
 
@@ -83,13 +88,13 @@ impl AdminEvents {
 fn quota_text(change: &QuotaChange) -> String {
     match change {
         QuotaChange::Nothing => String::new(),
-        QuotaChange::Limit {
+        QuotaChange::Account {
             account,
             kind,
             setting,
         } => {
             let of = account.map_or("all accounts".into(), |account| account.to_string());
-            let value = |setting: LimitSetting| {
+            let value = |setting: QuotaSetting| {
                 setting
                     .amount
                     .map_or("none".into(), |amount| kind.text(amount))
@@ -137,15 +142,15 @@ pub fn describe(state: &State, account: AccountId, request: &LogRequest<'_>) -> 
             foreign_job_text(state, account, "rerun", earlier)
         }
         LogRequest::Share(_)
-        | LogRequest::AddQuestions(_)
-        | LogRequest::AnswerView(..)
-        | LogRequest::GiveUpQuestions(_)
+        | LogRequest::AddFileRequests(_)
+        | LogRequest::ExtendWorkspace(..)
+        | LogRequest::AbandonFileRequests(_)
         | LogRequest::Results(_)
         | LogRequest::Register(_)
         | LogRequest::Lost(..)
         | LogRequest::Survived(..)
         | LogRequest::Lease(_)
-        | LogRequest::GiveUp(_)
+        | LogRequest::Abandon(_)
         | LogRequest::Meter(_)
         | LogRequest::GrantEpoch(_)
         | LogRequest::RecordFile(_)
@@ -185,7 +190,7 @@ fn access_text(state: &State, change: &AccessChange) -> Option<String> {
     Some(match change {
         AccessChange::SetAllocator(_)
         | AccessChange::RemoveAllocator { .. }
-        | AccessChange::EndPageSession { .. }
+        | AccessChange::EndDashboardSession { .. }
         | AccessChange::SetSecret(_) => {
             return None;
         }
@@ -216,12 +221,16 @@ fn access_text(state: &State, change: &AccessChange) -> Option<String> {
         AccessChange::ResumeDeletion => "resume deletion".into(),
         AccessChange::NoteBackup => "write a backup".into(),
         AccessChange::RemoveSecret { name } => format!("remove the secret {name}"),
-        AccessChange::Invite(invited) if invited.allocation.is_some() => GUESTS_INVITED.into(),
-        AccessChange::Join { is_guest: true, .. } => GUESTS_JOINED.into(),
+        AccessChange::Invite(invited) if invited.allocation.is_some() => {
+            EPHEMERAL_WORKERS_INVITED.into()
+        }
+        AccessChange::Join {
+            is_ephemeral: true, ..
+        } => EPHEMERAL_WORKERS_JOINED.into(),
         AccessChange::Revoke {
             key,
             with_joined: false,
-        } if state.directory.is_for_allocation(*key) => GUESTS_UNINVITED.into(),
+        } if state.directory.is_for_allocation(*key) => EPHEMERAL_WORKERS_UNINVITED.into(),
         AccessChange::Invite(invited) if invited.role == wire::Role::Client => {
             format!("invite {}", invited.account)
         }

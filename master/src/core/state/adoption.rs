@@ -73,9 +73,9 @@ impl State {
             return refused("they have different owners");
         }
         let is_compared = job.settings.redundancy.is_some()
-            || job.settings.copy.is_some()
-            || !job.copies.is_empty();
-        if is_compared || earlier.settings.copy.is_some() || job.settings.port.is_some() {
+            || job.settings.redundant_run.is_some()
+            || !job.redundant_runs.is_empty();
+        if is_compared || earlier.settings.redundant_run.is_some() || job.settings.port.is_some() {
             return refused("results that are compared cannot be adopted");
         }
 

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use ledger::{AgreementCheck, CheckResult};
 use wire::event::LogEvent;
-use wire::job::{JobAdditions, JobBody, JobCopy, JobSpec};
+use wire::job::{JobAdditions, JobBody, JobSpec, RedundantRun};
 use wire::{AccountId, Cause, ChunkRange, FixedPart, Hash, JobId, NodeId, Record, SubmitJob};
 
 use super::super::entry::submit_of;
@@ -86,7 +86,7 @@ impl State {
         spec.start.is_urgent = true;
 
         let original = JobId(*check.seed.first_chunk().expect("a hash has 32 bytes"));
-        let copy = JobCopy {
+        let redundant_run = RedundantRun {
             original,
             original_number: 0,
             number: 1,
@@ -95,7 +95,7 @@ impl State {
             is_check: true,
         };
         let additions = JobAdditions {
-            copy: Some(copy),
+            redundant_run: Some(redundant_run),
             service: None,
         }
         .to_record();
@@ -165,7 +165,7 @@ impl State {
 /// The uuid of the job that runs a check on a node.
 fn job_of(check: &AgreementCheck, node: NodeId) -> JobId {
     let hash = content::hash_bytes(&[&check.seed[..], &node.0].concat());
-    JobId(ledger::copy_id(
+    JobId(ledger::redundant_run_id(
         *hash.0.first_chunk().expect("a hash has 32 bytes"),
         0,
     ))

@@ -107,9 +107,9 @@ impl State {
         };
         let original = job
             .settings
-            .copy
+            .redundant_run
             .as_ref()
-            .map_or(job.job, |copy| copy.original);
+            .map_or(job.job, |redundant_run| redundant_run.original);
 
         let before = job.dispatch_control();
         job.covered = cover.covered;

@@ -9,8 +9,8 @@ mod admission;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ledger::Name;
+use wire::dashboard_session::EndedSessions;
 use wire::owner::{JobOwner, NamedUser, USER_ID_COUNT, USER_ID_FIRST};
-use wire::page_session::EndedSessions;
 use wire::record::{AccountRecord, AdmittedKey, KeyRecord};
 use wire::{AccountId, Audience, ClientKey, KeyKind, NodeId, Role, Scope, WallTime};
 
@@ -122,7 +122,7 @@ struct ListedKey {
     /// True for the key of an ephemeral worker, and for an invitation that admits only ephemeral
     /// workers.
     #[bilrost(7)]
-    is_guest: bool,
+    is_ephemeral: bool,
     /// The name of the allocation that an invitation is for.
     #[bilrost(8)]
     allocation: Option<String>,
@@ -191,8 +191,8 @@ fn refuse<T>(detail: impl Into<String>) -> Changed<T> {
 }
 
 impl AccountDirectory {
-    /// Identifies the holder of a key. `key` is zero for the nodes of the cluster. `now` decides whether
-    /// a token has expired.
+    /// Identifies the holder of a key. `key` is zero for the nodes of the cluster. `now` decides
+    /// whether a token has expired.
     pub fn caller(&self, key: ClientKey, now: WallTime) -> Caller {
         match self.keys.get(&key) {
             None if key == ClientKey::default() => Caller::Operator(AccountId::First),
@@ -346,10 +346,10 @@ impl AccountDirectory {
     }
 
     /// The ephemeral workers that have keys. Some may not have registered yet.
-    pub fn guests(&self) -> impl Iterator<Item = NodeId> {
+    pub fn ephemeral_workers(&self) -> impl Iterator<Item = NodeId> {
         self.keys
             .values()
-            .filter(|key| key.is_guest)
+            .filter(|key| key.is_ephemeral)
             .filter_map(|key| match key.usage {
                 KeyUse::Holder { node } => Some(node),
                 KeyUse::Invitation { .. } | KeyUse::Token { .. } | KeyUse::Revoked => None,
@@ -365,8 +365,8 @@ impl AccountDirectory {
 
     /// Drops the key of an ephemeral worker, and the invitation of its allocation. Returns false if
     /// the node is not an ephemeral worker.
-    pub(super) fn drop_guest(&mut self, node: NodeId) -> bool {
-        let is_own = |key: &ListedKey| key.is_guest && key.usage == KeyUse::Holder { node };
+    pub(super) fn drop_ephemeral_worker(&mut self, node: NodeId) -> bool {
+        let is_own = |key: &ListedKey| key.is_ephemeral && key.usage == KeyUse::Holder { node };
         let Some(invitation) = self
             .keys
             .values()
@@ -377,7 +377,7 @@ impl AccountDirectory {
         };
 
         self.drop_keys(|id, key| {
-            is_own(key) || Some(*id) == invitation && key.is_guest && !key.is_usable()
+            is_own(key) || Some(*id) == invitation && key.is_ephemeral && !key.is_usable()
         });
         self.changed(1);
         true
@@ -701,7 +701,7 @@ impl ListedKey {
             invitation: None,
             made_by,
             added_at,
-            is_guest: false,
+            is_ephemeral: false,
             allocation: None,
             serves: None,
             inviter: AccountId::First,

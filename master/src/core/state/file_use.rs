@@ -66,14 +66,14 @@ impl State {
             .get(by)
             .is_some_and(|node| node.role == Role::Storage)
         {
-            return Ok(self.files.add_copies(file));
+            return Ok(self.files.add_replicas(file));
         }
 
         let is_new = self.files.store(file, parts, self.stamp)?;
         Ok(self.files.hold(file.file, account) || is_new)
     }
 
-    pub(super) fn drop_copies(&mut self, drop: &DropFiles, files: &[FileId]) -> Changed {
+    pub(super) fn drop_replicas(&mut self, drop: &DropFiles, files: &[FileId]) -> Changed {
         let node = drop.header.sender();
         if self
             .nodes
@@ -84,7 +84,7 @@ impl State {
                 format!("this boot of storage node {node} is not the one that is registered");
             return Err(RequestOutcome::refused(detail));
         }
-        self.files.drop_copies(node, files, drop.are_lost)
+        self.files.drop_replicas(node, files, drop.are_lost)
     }
 
     pub(super) fn pin(

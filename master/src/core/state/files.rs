@@ -53,7 +53,7 @@ pub struct TrackedFile {
     pub class: FileClass,
     /// Storage nodes that have a durable replica, sorted.
     #[bilrost(tag(5), encoding(packed))]
-    pub copies: Vec<NodeId>,
+    pub replicas: Vec<NodeId>,
     #[bilrost(6)]
     pub stored_at: WallTime,
     /// Number of references from jobs, trees and the ledger.
@@ -68,7 +68,8 @@ pub struct TrackedFile {
     /// True if the file was deleted on request, rather than by expiry.
     #[bilrost(9)]
     pub is_removed: bool,
-    /// The files that a tree contains, sorted. For results, their `ContentsFile` until it is dropped.
+    /// The files that a tree contains, sorted. For results, their `ContentsFile` until it is
+    /// dropped.
     #[bilrost(tag(10), encoding(packed))]
     pub parts: Vec<FileId>,
     /// The accounts that may use the file because they stored it, directly or through their jobs.
@@ -123,12 +124,12 @@ impl TrackedFile {
     }
 
     /// Records replicas on `nodes`. Returns false if all of the nodes already have a replica.
-    fn add_copies(&mut self, nodes: impl IntoIterator<Item = NodeId>) -> bool {
-        let before = self.copies.len();
-        self.copies.extend(nodes);
-        self.copies.sort_unstable();
-        self.copies.dedup();
-        self.copies.len() > before
+    fn add_replicas(&mut self, nodes: impl IntoIterator<Item = NodeId>) -> bool {
+        let before = self.replicas.len();
+        self.replicas.extend(nodes);
+        self.replicas.sort_unstable();
+        self.replicas.dedup();
+        self.replicas.len() > before
     }
 
     /// Returns the time since which the file has been neither referenced nor pinned, or `None` if
@@ -140,13 +141,13 @@ impl TrackedFile {
 
     /// True if the file is under-replicated, not counting replicas on drained nodes. False if it is
     /// condemned, or has no replica left to replicate from.
-    fn is_short(&self, leaving: &BTreeSet<NodeId>, copies_wanted: usize) -> bool {
+    fn is_short(&self, leaving: &BTreeSet<NodeId>, replicas_wanted: usize) -> bool {
         let staying = self
-            .copies
+            .replicas
             .iter()
             .filter(|node| !leaving.contains(node))
             .count();
-        !self.is_condemned && !self.copies.is_empty() && staying < copies_wanted
+        !self.is_condemned && !self.replicas.is_empty() && staying < replicas_wanted
     }
 }
 
@@ -170,8 +171,8 @@ pub struct FileTable {
     pub gone: BTreeSet<NodeId>,
     /// Required number of replicas of each file. This is a setting, not part of the log.
     #[bilrost(ignore)]
-    copies_wanted: usize,
-    /// Files with fewer than `copies_wanted` replicas.
+    replicas_wanted: usize,
+    /// Files with fewer than `replicas_wanted` replicas.
     #[bilrost(ignore)]
     pub short: BTreeSet<FileId>,
     /// Files without any replica. They stay until they are stored again or are no longer
@@ -205,7 +206,7 @@ impl FileTable {
     pub fn is_at(&self, id: FileId, node: NodeId) -> bool {
         self.by_id
             .get(&id)
-            .is_some_and(|file| file.copies.contains(&node))
+            .is_some_and(|file| file.replicas.contains(&node))
     }
 
     /// All files after `after`, including those that are being deleted.
@@ -216,15 +217,15 @@ impl FileTable {
     }
 
     /// Sets the required number of replicas of each file.
-    pub fn set_copies(&mut self, copies: usize) {
-        if self.copies_wanted != copies {
-            self.copies_wanted = copies;
+    pub fn set_replicas(&mut self, replicas: usize) {
+        if self.replicas_wanted != replicas {
+            self.replicas_wanted = replicas;
             self.find_short();
         }
     }
 
     fn find_short(&mut self) {
-        let is_short = |file: &TrackedFile| file.is_short(&self.leaving, self.copies_wanted);
+        let is_short = |file: &TrackedFile| file.is_short(&self.leaving, self.replicas_wanted);
         self.short = self
             .by_id
             .iter()
@@ -249,7 +250,7 @@ impl FileTable {
     pub fn count_only_at(&self, node: NodeId) -> usize {
         self.by_id
             .values()
-            .filter(|file| !file.is_condemned && file.copies[..] == [node])
+            .filter(|file| !file.is_condemned && file.replicas[..] == [node])
             .count()
     }
 
@@ -258,9 +259,9 @@ impl FileTable {
         let held = self
             .by_id
             .iter()
-            .filter(|(_, file)| file.copies.contains(&node));
+            .filter(|(_, file)| file.replicas.contains(&node));
         let held: Vec<FileId> = held.map(|(id, _)| *id).collect();
-        self.drop_copies(node, &held, true)
+        self.drop_replicas(node, &held, true)
             .expect("lost replicas can always be removed");
         self.set_leaving(node, false);
         self.gone.insert(node);
@@ -327,7 +328,7 @@ impl FileTable {
             hash: file.hash,
             length: file.length,
             class: file.class,
-            copies: file.copies.len() as u32,
+            replicas: file.replicas.len() as u32,
             stored_at: file.stored_at,
             needed_by: file.needed_by,
             pinned_until: seen().filter_map(|hold| hold.pinned_until).max(),
@@ -391,7 +392,7 @@ impl FileTable {
         for part in &new_parts {
             self.need(*part);
         }
-        let copies = self.add_copies(file);
+        let replicas = self.add_replicas(file);
         let is_saved = self.change(id, |known| {
             known.wanted_at = known.wanted_at.max(stamp);
             known.parts.extend(&new_parts);
@@ -402,7 +403,7 @@ impl FileTable {
             known.is_removed = false;
             std::mem::take(&mut known.is_condemned)
         });
-        Ok(is_new || copies || !new_parts.is_empty() || is_saved == Some(true))
+        Ok(is_new || replicas || !new_parts.is_empty() || is_saved == Some(true))
     }
 
     /// True if `store` would only renew the time of last use, and that time is already later than
@@ -413,7 +414,7 @@ impl FileTable {
                 && file
                     .receipts
                     .iter()
-                    .all(|receipt| known.copies.contains(&receipt.node))
+                    .all(|receipt| known.replicas.contains(&receipt.node))
                 && parts
                     .iter()
                     .all(|part| known.parts.binary_search(part).is_ok())
@@ -422,7 +423,7 @@ impl FileTable {
     }
 
     /// Records additional replicas of an existing file. Returns false if no replica is new.
-    pub fn add_copies(&mut self, file: &StoredFile) -> bool {
+    pub fn add_replicas(&mut self, file: &StoredFile) -> bool {
         if !self
             .by_id
             .get(&file.file)
@@ -432,7 +433,7 @@ impl FileTable {
         }
         let nodes = file.receipts.iter().map(|receipt| receipt.node);
         let nodes: Vec<NodeId> = nodes.filter(|node| !self.gone.contains(node)).collect();
-        self.change(file.file, |known| known.add_copies(nodes)) == Some(true)
+        self.change(file.file, |known| known.add_replicas(nodes)) == Some(true)
     }
 
     /// Adds a reference to the file.
@@ -481,7 +482,7 @@ impl FileTable {
     /// only condemned or unknown files. If any file is still in use, nothing is removed. Instead,
     /// the node is recorded as having a replica of each file in use, because these replicas may
     /// have been missing from the log.
-    pub fn drop_copies(&mut self, node: NodeId, files: &[FileId], are_lost: bool) -> Changed {
+    pub fn drop_replicas(&mut self, node: NodeId, files: &[FileId], are_lost: bool) -> Changed {
         let kept = files
             .iter()
             .copied()
@@ -489,12 +490,12 @@ impl FileTable {
         let kept: Vec<FileId> = kept.collect();
         if let Some(first) = kept.first() {
             for id in &kept {
-                self.change(*id, |file| file.add_copies([node]));
+                self.change(*id, |file| file.add_replicas([node]));
             }
             return Err(RequestOutcome::NeededFile { file: *first });
         }
         for id in files {
-            self.change(*id, |file| file.copies.retain(|copy| *copy != node));
+            self.change(*id, |file| file.replicas.retain(|copy| *copy != node));
             self.forget_if_gone(*id);
         }
         Ok(files.len() as u64)
@@ -504,7 +505,7 @@ impl FileTable {
         if self
             .by_id
             .get(&id)
-            .is_some_and(|file| file.is_condemned && file.copies.is_empty())
+            .is_some_and(|file| file.is_condemned && file.replicas.is_empty())
         {
             let file = self.by_id.remove(&id).expect("the file exists");
             self.note(id, &file, false);
@@ -688,14 +689,14 @@ impl FileTable {
 
     /// Adds the file to, or removes it from, the sets and tallies that apply to it.
     fn note(&mut self, id: FileId, file: &TrackedFile, is_added: bool) {
-        if file.is_short(&self.leaving, self.copies_wanted) {
+        if file.is_short(&self.leaving, self.replicas_wanted) {
             let _ = if is_added {
                 self.short.insert(id)
             } else {
                 self.short.remove(&id)
             };
         }
-        if file.copies.is_empty() && !file.is_condemned {
+        if file.replicas.is_empty() && !file.is_condemned {
             let _ = if is_added {
                 self.lost.insert(id)
             } else {
@@ -739,10 +740,10 @@ impl FileTable {
     pub fn restore(&mut self) -> Result<(), DecodeError> {
         for (id, file) in std::mem::take(&mut self.by_id) {
             let is_in_order = file.holders.is_sorted_by(|a, b| a.account < b.account)
-                && file.copies.is_sorted()
+                && file.replicas.is_sorted()
                 && file.parts.is_sorted_by(|a, b| a < b);
             let is_half_deleted =
-                file.is_condemned && (file.copies.is_empty() || !file.parts.is_empty());
+                file.is_condemned && (file.replicas.is_empty() || !file.parts.is_empty());
             require(
                 is_in_order && !is_half_deleted,
                 "the replicas or parts of a file are inconsistent",
@@ -784,7 +785,7 @@ impl FileTable {
 
         let mut again = Self {
             leaving: self.leaving.clone(),
-            copies_wanted: self.copies_wanted,
+            replicas_wanted: self.replicas_wanted,
             ..Self::default()
         };
         for (id, file) in &self.by_id {
@@ -799,7 +800,7 @@ impl FileTable {
                 "{id} is listed under its number"
             );
             assert!(
-                !file.is_condemned || (file.parts.is_empty() && !file.copies.is_empty()),
+                !file.is_condemned || (file.parts.is_empty() && !file.replicas.is_empty()),
                 "condemned file {id} has replicas and no parts"
             );
             again.note(*id, file, true);

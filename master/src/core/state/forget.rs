@@ -144,7 +144,8 @@ impl State {
         self.hide_files(id, job.references());
         self.definitions.remove(&job);
         self.jobs_ended.remove(&TimedJob::new(job.ended_at(), id));
-        self.with_remains.remove(&TimedJob::new(job.ended_at(), id));
+        self.with_partial_outputs
+            .remove(&TimedJob::new(job.ended_at(), id));
         self.tallies.remove(&job);
         self.record_bytes -= job.record_bytes();
         for file in job.references().iter() {
@@ -152,7 +153,7 @@ impl State {
         }
 
         // No client submits a redundant run, so its uuid need not be remembered.
-        if job.settings.copy.is_none() {
+        if job.settings.redundant_run.is_none() {
             self.forgotten.insert(id, job.owner);
         }
         self.forget_graph(&job);
@@ -214,49 +215,50 @@ impl State {
         for job in &old {
             self.forget(*job)?;
         }
-        let remains = self.drop_remains(expiry.remains_before);
+        let partial_outputs = self.drop_partial_outputs(expiry.partial_outputs_before);
         let written = if expiry.drops_written {
             self.drop_written()
         } else {
             0
         };
         Ok(old.len() as u64
-            + remains
+            + partial_outputs
             + written
             + self.files.condemn_idle(expiry.files_before, self.stamp))
     }
 
     /// Jobs that ended before this time and still have partial outputs.
-    pub fn jobs_with_remains(&self, before: WallTime) -> impl Iterator<Item = JobId> + '_ {
-        self.with_remains
+    pub fn jobs_with_partial_outputs(&self, before: WallTime) -> impl Iterator<Item = JobId> + '_ {
+        self.with_partial_outputs
             .iter()
             .take_while(move |ended| ended.at <= before)
             .map(|ended| ended.job)
     }
 
-    /// Updates `with_remains` after a job has ended, or its partial outputs have changed.
-    pub(super) fn note_remains(&mut self, id: JobId) {
+    /// Updates `with_partial_outputs` after a job has ended, or its partial outputs have changed.
+    pub(super) fn note_partial_outputs(&mut self, id: JobId) {
         let job = &self.jobs[&id];
         let Some(key) = job.finished_at.map(|ended_at| TimedJob::new(ended_at, id)) else {
             return;
         };
-        let _ = if job.remains.is_empty() {
-            self.with_remains.remove(&key)
+        let _ = if job.partial_outputs.is_empty() {
+            self.with_partial_outputs.remove(&key)
         } else {
-            self.with_remains.insert(key)
+            self.with_partial_outputs.insert(key)
         };
     }
 
     /// Deletes the partial outputs of jobs that ended before this time.
-    fn drop_remains(&mut self, before: WallTime) -> u64 {
+    fn drop_partial_outputs(&mut self, before: WallTime) -> u64 {
         let jobs: Vec<JobId> = self
-            .jobs_with_remains(before)
+            .jobs_with_partial_outputs(before)
             .take(EXPIRED_AT_ONCE_MAX)
             .collect();
         for job in &jobs {
-            let remains = std::mem::take(&mut self.jobs.get_mut(job).expect("found above").remains);
-            let files: Vec<FileId> = remains.files.into_iter().collect();
-            self.note_remains(*job);
+            let partial_outputs =
+                std::mem::take(&mut self.jobs.get_mut(job).expect("found above").partial_outputs);
+            let files: Vec<FileId> = partial_outputs.files.into_iter().collect();
+            self.note_partial_outputs(*job);
             self.release_files(*job, &files);
             self.delete_unused(files);
         }

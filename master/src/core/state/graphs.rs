@@ -113,7 +113,7 @@ impl State {
             self.wait_for_others(submit.job, applied);
         }
         for submit in &submits {
-            self.add_redundant_copies(submit.job, applied);
+            self.add_redundant_runs(submit.job, applied);
         }
         RequestOutcome::Accepted {
             job: id,

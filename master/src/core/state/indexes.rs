@@ -6,8 +6,8 @@ use ledger::ProtocolKey;
 use wire::{FileId, JobId};
 
 use super::definitions::Definitions;
-use super::limits::JobTallies;
 use super::node_index::NodeIndex;
+use super::quotas::JobTallies;
 use super::timed_job::TimedJob;
 use super::{AcceptedJob, State, WorkerBoot};
 
@@ -40,11 +40,11 @@ impl State {
             .collect()
     }
 
-    pub(super) fn find_remains(&self) -> BTreeSet<TimedJob> {
+    pub(super) fn find_partial_outputs(&self) -> BTreeSet<TimedJob> {
         self.jobs_ended
             .iter()
             .copied()
-            .filter(|ended| !self.jobs[&ended.job].remains.is_empty())
+            .filter(|ended| !self.jobs[&ended.job].partial_outputs.is_empty())
             .collect()
     }
 
@@ -165,7 +165,7 @@ impl State {
         assert_eq!(self.shared_files, self.find_shared_files());
         assert_eq!(self.paid, self.find_paid());
         assert_eq!(self.definitions, Definitions::of(self.jobs.values()));
-        assert_eq!(self.with_remains, self.find_remains());
+        assert_eq!(self.with_partial_outputs, self.find_partial_outputs());
         assert_eq!(self.redundant, self.find_redundant());
         assert_eq!(self.tallies, JobTallies::of(self.jobs.values()));
         assert_eq!(self.node_index, NodeIndex::of(self.nodes.values()));

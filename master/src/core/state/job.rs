@@ -6,7 +6,7 @@ mod dependencies;
 mod gang;
 mod holders;
 mod message;
-mod remains;
+mod partial_outputs;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,8 +25,8 @@ use wire::{
 use super::super::entry::Submit;
 use super::canceled::CanceledRuns;
 use super::consistency::require;
+use super::file_requests::FileRequests;
 use super::job_settings::JobSettings;
-use super::questions::ViewQuestions;
 use super::results::ResultRuns;
 use super::tries::TryMap;
 use changes::TERMINAL;
@@ -35,7 +35,7 @@ use dependencies::Dependencies;
 pub use dependencies::EndedChunks;
 pub use gang::{Gang, GangWorkers};
 pub use holders::{AGE_DIVISOR, Holder, Release};
-use remains::Remains;
+use partial_outputs::PartialOutputs;
 
 /// A job that the log has accepted.
 #[derive(Clone, PartialEq, Debug, bilrost::Message)]
@@ -121,11 +121,11 @@ pub struct AcceptedJob {
     #[bilrost(tag(25), encoding(packed))]
     pub files: BTreeSet<FileId>,
     #[bilrost(26)]
-    pub remains: Remains,
+    pub partial_outputs: PartialOutputs,
     /// Redundant runs that run in place of this job, and whose outputs are compared. See
-    /// `copies.rs`.
+    /// `redundant_runs.rs`.
     #[bilrost(tag(27), encoding(packed))]
-    pub copies: BTreeSet<JobId>,
+    pub redundant_runs: BTreeSet<JobId>,
     /// If this job is a redundant run: the output digests that await comparison.
     #[bilrost(28)]
     pub(super) digests: RangeMap<Hash>,
@@ -153,10 +153,10 @@ pub struct AcceptedJob {
     /// The number of redundant runs that were requested or bought. More than half of them must
     /// agree to decide a chunk.
     #[bilrost(36)]
-    pub(super) requested_copies: u32,
+    pub(super) requested_redundancy: u32,
     /// Numbers of the redundant runs that were kept after the job ended.
     #[bilrost(tag(37), encoding(packed))]
-    pub kept_copies: Vec<u64>,
+    pub kept_redundant_runs: Vec<u64>,
     /// The latest failed run of a reserved container.
     #[bilrost(38)]
     pub(super) last_failure: Option<FailedRun>,
@@ -171,7 +171,7 @@ pub struct AcceptedJob {
     #[bilrost(41)]
     pub holders: BTreeMap<u32, Holder>,
     #[bilrost(42)]
-    pub questions: ViewQuestions,
+    pub file_requests: FileRequests,
     /// True if the job is held because a budget has stopped its chunks.
     #[bilrost(43)]
     pub is_held_by_budget: bool,
@@ -256,8 +256,8 @@ impl AcceptedJob {
             killed: 0,
             segments: RangeMap::default(),
             files: BTreeSet::new(),
-            remains: Remains::default(),
-            copies: BTreeSet::new(),
+            partial_outputs: PartialOutputs::default(),
+            redundant_runs: BTreeSet::new(),
             digests: RangeMap::default(),
             is_hidden: false,
             has_differed: false,
@@ -268,14 +268,14 @@ impl AcceptedJob {
             used: MeteredUse::default(),
             is_over_budget: false,
             is_held_by_budget: false,
-            requested_copies: 0,
-            kept_copies: Vec::new(),
+            requested_redundancy: 0,
+            kept_redundant_runs: Vec::new(),
             last_failure: None,
             pinned_owner: None,
             holders: BTreeMap::new(),
             gangs: BTreeMap::new(),
             past_gangs: BTreeMap::new(),
-            questions: ViewQuestions::default(),
+            file_requests: FileRequests::default(),
         }
     }
 
@@ -289,7 +289,7 @@ impl AcceptedJob {
     /// being named in its placement. Each of these leaves a trace in the job even after the worker
     /// has left.
     pub fn ran_on_own_workers(&self) -> bool {
-        self.payer.is_none() && self.requested_copies == 0 && self.placement.is_none()
+        self.payer.is_none() && self.requested_redundancy == 0 && self.placement.is_none()
     }
 
     /// The protocol that pays for the job.
@@ -308,7 +308,7 @@ impl AcceptedJob {
     /// The files that the job's programs may read: its inputs, and the uploads for its workspace.
     pub fn readable_files(&self) -> impl Iterator<Item = FileId> {
         let inputs = self.input_files().iter();
-        inputs.chain(&self.questions.answers).copied()
+        inputs.chain(&self.file_requests.uploads).copied()
     }
 
     /// The files that the job references: `readable_files` until it ends, and its outputs, partial
@@ -327,13 +327,16 @@ impl AcceptedJob {
     }
 
     fn made(&self) -> impl Iterator<Item = FileId> {
-        self.files.iter().chain(&self.remains.files).copied()
+        self.files
+            .iter()
+            .chain(&self.partial_outputs.files)
+            .copied()
     }
 
     /// The settings for load balancers: the job's own, limited by budgets and by the fund that pays
     /// for it. A job with redundant runs starts no chunks itself.
     pub fn dispatch_control(&self) -> JobControl {
-        if !self.copies.is_empty() || self.is_over_budget {
+        if !self.redundant_runs.is_empty() || self.is_over_budget {
             return JobControl {
                 is_held: true,
                 ..self.control
@@ -435,7 +438,7 @@ impl AcceptedJob {
     /// The chunks that wait for other jobs, or for the upload of a workspace file.
     pub fn blocked(&self) -> ChunkSet {
         let mut blocked = self.dependencies.blocked();
-        blocked.union_with(&self.questions.held);
+        blocked.union_with(&self.file_requests.held);
         blocked
     }
 
@@ -473,7 +476,7 @@ impl AcceptedJob {
         }
 
         self.results.restore()?;
-        self.remains.restore()?;
+        self.partial_outputs.restore()?;
         let are_ranges_valid = self.tries.is_valid()
             && self.canceled.is_valid()
             && self.segments.is_valid()

@@ -46,10 +46,10 @@ impl State {
             control: job.dispatch_control(),
         });
 
-        for copy in job.copies.clone() {
+        for redundant_run in job.redundant_runs.clone() {
             self.change_job(
                 JobChange {
-                    job: copy,
+                    job: redundant_run,
                     step: change.step,
                 },
                 applied,

@@ -24,8 +24,8 @@ impl State {
         let mut open = VecDeque::from([(job, changes)]);
         let mut compared = BTreeSet::new();
         while let Some((job, changes)) = open.pop_front() {
-            open.extend(self.follow_copies(job, &changes, applied));
-            if !self.jobs[&job].copies.is_empty() {
+            open.extend(self.follow_redundant_runs(job, &changes, applied));
+            if !self.jobs[&job].redundant_runs.is_empty() {
                 compared.insert(job);
             }
 
@@ -47,8 +47,8 @@ impl State {
         for job in compared {
             let known = self.jobs.get_mut(&job).expect("found above");
             if !known.is_live() {
-                let copies = std::mem::take(&mut known.copies);
-                self.forget_copies(job, &copies, applied);
+                let redundant_runs = std::mem::take(&mut known.redundant_runs);
+                self.forget_redundant_runs(job, &redundant_runs, applied);
             }
         }
         changed
@@ -96,7 +96,7 @@ impl State {
         }
 
         self.release_files(job, &inputs);
-        self.note_remains(job);
+        self.note_partial_outputs(job);
         let ended = self.jobs.get_mut(&job).expect("the job exists");
         ended.close();
         self.definitions.insert(ended);

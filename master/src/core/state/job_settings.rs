@@ -1,11 +1,11 @@
 //! The settings that control a job's chunks, extracted from its definition.
 
 use wire::job::{
-    ChunkLimits, Dependency, JobAdditions, JobCache, JobCopy, JobPayment, JobShape, JobSpec,
+    ChunkLimits, Dependency, JobAdditions, JobCache, JobPayment, JobShape, JobSpec, RedundantRun,
     RetryPolicy, TRANSFER_NAME, Tags,
 };
 use wire::result::ChunkResult;
-use wire::view::ViewOrigin;
+use wire::workspace::WorkspaceOrigin;
 use wire::{ArraySpec, Cause, JobId};
 
 use super::tries::Tries;
@@ -55,11 +55,11 @@ pub struct JobSettings {
     /// Number of redundant runs to compare.
     pub redundancy: Option<u32>,
     /// Set if this job is a redundant run.
-    pub copy: Option<Box<JobCopy>>,
+    pub redundant_run: Option<Box<RedundantRun>>,
     /// Set if this job is a reserved container.
     pub port: Option<u32>,
     /// Set if this job has a workspace.
-    pub view: Option<Box<ViewOrigin>>,
+    pub workspace: Option<Box<WorkspaceOrigin>>,
 }
 
 impl JobSettings {
@@ -100,7 +100,7 @@ impl JobSettings {
     }
 
     pub fn new(spec: &JobSpec, additions: &JobAdditions, chunk_count: u32) -> Self {
-        let view = spec.project.view.as_ref();
+        let workspace = spec.project.workspace.as_ref();
         Self {
             chunk_count,
             name: spec.name.clone(),
@@ -128,9 +128,9 @@ impl JobSettings {
             needs_own_workers: spec.needs_own_workers(),
             after: spec.start.after.clone(),
             redundancy: spec.redundancy,
-            copy: additions.copy.clone().map(Box::new),
+            redundant_run: additions.redundant_run.clone().map(Box::new),
             port: additions.service.as_ref().map(|service| service.port),
-            view: view.map(|view| Box::new(view.origin.clone())),
+            workspace: workspace.map(|workspace| Box::new(workspace.origin.clone())),
         }
     }
 
@@ -142,7 +142,7 @@ impl JobSettings {
         };
         let is_cut_short = matches!(
             result.cause,
-            Cause::Requeued | Cause::Interrupted | Cause::WorkerEnded | Cause::Unanswered
+            Cause::Requeued | Cause::Interrupted | Cause::WorkerEnded | Cause::NotUploaded
         );
         if is_cut_short && self.runs_once() && result.duration_us > 0 {
             return None;
@@ -150,7 +150,7 @@ impl JobSettings {
 
         if matches!(
             result.cause,
-            Cause::Requeued | Cause::Interrupted | Cause::Unanswered
+            Cause::Requeued | Cause::Interrupted | Cause::NotUploaded
         ) {
             return Some(Tries {
                 stops: tries.stops + 1,

@@ -7,7 +7,7 @@ use wire::record::NodeRecord;
 use wire::record::holding;
 use wire::{BootNonce, ChunkSet, JobId, NodeId};
 
-use super::super::entry::{Cancel, GiveUp, LeaseList, ResultBatch};
+use super::super::entry::{Abandon, Cancel, LeaseList, ResultBatch};
 use super::job::Release;
 use super::{AcceptedJob, AppliedEntry, Holder, State};
 
@@ -101,9 +101,9 @@ impl State {
 
     /// The record of a worker whose boot may hold further chunks.
     pub(super) fn lessee(&self, of: WorkerBoot) -> Option<&NodeRecord> {
-        let has_room = self.held.get(&of).map_or(0, BTreeSet::len) < HELD_CHUNKS_MAX;
+        let has_capacity = self.held.get(&of).map_or(0, BTreeSet::len) < HELD_CHUNKS_MAX;
         let record = self.nodes.get(&of.worker);
-        record.filter(|record| record.boot == of.boot && has_room)
+        record.filter(|record| record.boot == of.boot && has_capacity)
     }
 
     /// The chunks that the request asks to start, and that its sender may start.
@@ -168,20 +168,20 @@ impl State {
     }
 
     /// Abandons the runs that have timed out. Returns the number of abandoned runs.
-    pub(super) fn give_up(&mut self, give_up: GiveUp, applied: &mut AppliedEntry<'_>) -> u64 {
+    pub(super) fn abandon(&mut self, abandon: Abandon, applied: &mut AppliedEntry<'_>) -> u64 {
         let of = WorkerBoot {
-            worker: give_up.worker,
-            boot: give_up.boot,
+            worker: abandon.worker,
+            boot: abandon.boot,
         };
         let due: Vec<(JobId, u32)> = self
             .held_by(of)
             .filter(|(job, chunk, holder)| {
-                job.is_overdue(*chunk, holder, give_up.silence_ms, self.stamp)
+                job.is_overdue(*chunk, holder, abandon.silence_ms, self.stamp)
             })
             .map(|(job, chunk, _)| (job.job, chunk))
             .collect();
 
-        self.release_all(of, &due, Release::GivenUp, applied);
+        self.release_all(of, &due, Release::Abandoned, applied);
         due.len() as u64
     }
 
@@ -218,7 +218,7 @@ impl State {
 
             // The masters end redundant runs and reserved containers themselves, and delete them at
             // once.
-            let is_plain = job.settings.copy.is_none() && job.settings.port.is_none();
+            let is_plain = job.settings.redundant_run.is_none() && job.settings.port.is_none();
             let chunk = run.range.first;
             let is_canceled = cancel.range.contains(chunk)
                 && job.open.contains(chunk)

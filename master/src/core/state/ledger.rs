@@ -12,8 +12,8 @@ use wire::record::NodeRecord;
 use wire::{AccountId, ClientKey, FileClass, FileId, Hash, JobId, NodeId, Role};
 
 use super::super::entry::{ArchivedShard, Submit};
-use super::copies::COMPARED_MAX;
 use super::directory::gateway_account;
+use super::redundant_runs::COMPARED_MAX;
 use super::{AppliedEntry, RequestOutcome, State};
 
 /// Interval at which the signing keys of expired tokens are revoked, in seconds.
@@ -148,9 +148,9 @@ impl State {
         let number = job.number;
         let why = match job {
             _ if job.open.is_empty() => "has ended",
-            _ if job.settings.copy.is_some() => "is a redundant run of another job",
+            _ if job.settings.redundant_run.is_some() => "is a redundant run of another job",
             _ if !job.control.is_held => "is not held: submit it with --hold",
-            _ if !job.copies.is_empty() => "already has redundant runs",
+            _ if !job.redundant_runs.is_empty() => "already has redundant runs",
             _ if job.open.len() > COMPARED_MAX => {
                 "has too many chunks to be compared: submit several jobs"
             }

@@ -254,8 +254,8 @@ impl JobMeter {
     fn count_progress(&mut self, run: &RunProgress, wall_max_us: u64) -> RunSums {
         let key = RunKey::new(run.worker, run.attempt, run.chunk);
         let mut sums = RunSums::default();
-        let has_room = self.marks.len() < MARKS_MAX || self.marks.contains_key(&key);
-        if has_room
+        let has_capacity = self.marks.len() < MARKS_MAX || self.marks.contains_key(&key);
+        if has_capacity
             && !self
                 .uncounted(run.worker, run.attempt, ChunkRange::one(run.chunk))
                 .is_empty()
@@ -290,11 +290,11 @@ impl JobMeter {
 impl Meter {
     /// Starts counting the runs of a new job.
     pub(super) fn open(&mut self, job: &AcceptedJob) {
-        let copy = job.settings.copy.as_ref();
+        let redundant_run = job.settings.redundant_run.as_ref();
         let shape = job.shape();
         let meter = JobMeter {
-            original: copy.map_or(job.job, |copy| copy.original),
-            number: copy.map_or(job.number, |copy| copy.original_number),
+            original: redundant_run.map_or(job.job, |redundant_run| redundant_run.original),
+            number: redundant_run.map_or(job.number, |redundant_run| redundant_run.original_number),
             owner: job.owner,
             project: job.project,
             protocol: job.protocol().map(StoredProtocol::new),

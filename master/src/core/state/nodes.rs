@@ -43,7 +43,7 @@ impl State {
         self.set_node(record.clone(), applied);
         if is_new_worker {
             for job in self.redundant.clone() {
-                self.place_copies(job, applied);
+                self.place_redundant_runs(job, applied);
             }
         }
         if record.role == Role::Worker {
@@ -107,19 +107,19 @@ impl State {
     /// Sets the number of replicas that each file should have, limited by the number of storage
     /// nodes that are not drained. The number comes from the configuration, so set it again after
     /// loading a snapshot.
-    pub fn set_copies(&mut self, copies: u32) {
-        self.copies = copies;
+    pub fn set_replicas(&mut self, replicas: u32) {
+        self.replicas = replicas;
         self.count_storage();
     }
 
     fn count_storage(&mut self) {
         let is_staying =
             |node: &&NodeRecord| node.role == Role::Storage && node.state != NodeState::Draining;
-        self.files.set_copies(
+        self.files.set_replicas(
             self.listed_nodes()
                 .filter(is_staying)
                 .count()
-                .min(self.copies as usize),
+                .min(self.replicas as usize),
         );
     }
 
@@ -137,7 +137,7 @@ impl State {
             NodeStep::Forget { .. } => true,
             NodeStep::Drain | NodeStep::Undrain | NodeStep::Restart { .. } => false,
         };
-        if is_final && self.directory.drop_guest(node) {
+        if is_final && self.directory.drop_ephemeral_worker(node) {
             self.keys_version += 1;
             if let Some(record) = record {
                 self.remove_node(record, applied);
@@ -231,7 +231,10 @@ impl State {
                 format!("{} is not a worker: restart it on its machine", record.name),
             ),
             (Some(record), NodeStep::Restart { .. })
-                if self.directory.guests().any(|guest| guest == node) =>
+                if self
+                    .directory
+                    .ephemeral_workers()
+                    .any(|ephemeral_worker| ephemeral_worker == node) =>
             {
                 rule(format!(
                     "{} is an ephemeral worker, whose key is revoked when it exits: drain it instead",

@@ -142,10 +142,11 @@ impl State {
     pub(super) fn place_paid_job(&mut self, id: JobId, applied: &mut AppliedEntry<'_>) {
         let job = &self.jobs[&id];
         let admitted = self.admitted_hosts(job);
-        if !job.copies.is_empty() {
-            return self.place_copies(id, applied);
+        if !job.redundant_runs.is_empty() {
+            return self.place_redundant_runs(id, applied);
         }
-        if job.settings.copy.is_none() && (job.placement.is_some() || !admitted.is_empty()) {
+        if job.settings.redundant_run.is_none() && (job.placement.is_some() || !admitted.is_empty())
+        {
             let serving = self
                 .nodes
                 .values()

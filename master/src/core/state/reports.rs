@@ -38,7 +38,7 @@ impl State {
 
         let stamp = self.stamp;
         let is_success = state == StatusState::Succeeded;
-        let is_copy = job.settings.copy.is_some();
+        let is_redundant_run = job.settings.redundant_run.is_some();
         let memory_max = if state == StatusState::Failed {
             self.memory_max(job.owner)
         } else {
@@ -53,7 +53,7 @@ impl State {
             self.apply_to_gangs(results, applied);
         }
 
-        if is_copy && results.changes_chunks() {
+        if is_redundant_run && results.changes_chunks() {
             self.jobs
                 .get_mut(&id)
                 .expect("found above")
@@ -87,15 +87,15 @@ impl State {
         });
 
         // Only results that changed nothing or led to a retry can become partial outputs (see
-        // `job/remains.rs`), but any result can replace existing partial outputs.
+        // `job/partial_outputs.rs`), but any result can replace existing partial outputs.
         let all: u64 = runs.iter().map(|run| u64::from(run.range().count)).sum();
         let may_remain = !is_success || changes.changed < all;
         let job = self
             .jobs
             .get_mut(&id)
-            .filter(|job| may_remain || !job.remains.is_empty());
-        let (remains, unused) = job
-            .map(|job| job.keep_remains(worker, attempt, is_success, own_runs))
+            .filter(|job| may_remain || !job.partial_outputs.is_empty());
+        let (partial_outputs, unused) = job
+            .map(|job| job.keep_partial_outputs(worker, attempt, is_success, own_runs))
             .unwrap_or_default();
 
         self.meter_results(results, changes.changed, applied);
@@ -103,19 +103,28 @@ impl State {
             self.count_attempts(id, results);
         }
 
-        self.keep_result_files(results, changes.changed > 0, remains > 0 || has_members);
+        self.keep_result_files(
+            results,
+            changes.changed > 0,
+            partial_outputs > 0 || has_members,
+        );
         self.release_files(id, &unused);
         self.release_member_files(id);
-        self.note_remains(id);
+        self.note_partial_outputs(id);
 
         let changed = self.finish_changes(id, changes, applied);
         self.release_all(sender, &stopped, Release::Reported, applied);
-        Ok(changed + remains)
+        Ok(changed + partial_outputs)
     }
 
     /// Records the files of a batch, and keeps the files that hold accepted results or partial
     /// outputs.
-    fn keep_result_files(&mut self, results: &ResultBatch, has_changed: bool, has_remains: bool) {
+    fn keep_result_files(
+        &mut self,
+        results: &ResultBatch,
+        has_changed: bool,
+        has_partial_outputs: bool,
+    ) {
         let id = results.job;
         let mut contents = None;
         for file in &results.files {
@@ -145,7 +154,7 @@ impl State {
             }
 
             let job = self.jobs.get_mut(&id).expect("the caller has found it");
-            if has_remains && job.remains.files.insert(file.file) {
+            if has_partial_outputs && job.partial_outputs.files.insert(file.file) {
                 self.files.need(file.file);
                 self.show_files(id, [file.file]);
             }

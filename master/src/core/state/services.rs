@@ -287,7 +287,7 @@ fn frame_of(
     let spec = spec_of(&service, container, hash, length);
 
     let additions = JobAdditions {
-        copy: None,
+        redundant_run: None,
         service: Some(service),
     }
     .to_record();

@@ -48,7 +48,7 @@ impl State {
             .get(file)
             .is_some_and(|it| it.class == FileClass::Contents);
         let has_made = |job: &AcceptedJob| {
-            job.remains.files.contains(&file)
+            job.partial_outputs.files.contains(&file)
                 || job.files.contains(&file) && job.definition_file != Some(file)
                 // Only the index of a result has the hash of its contents.
                 || is_contents && self.files.has_hold(file, job.owner)
@@ -56,7 +56,7 @@ impl State {
         self.served_jobs(audience).any(|job| {
             job.readable_files()
                 .any(|input| input == file || self.files.has_part(input, file))
-                || job.remains.files.contains(&file)
+                || job.partial_outputs.files.contains(&file)
                 || job
                     .settings
                     .uses

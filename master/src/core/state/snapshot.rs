@@ -9,8 +9,8 @@ use wire::{DecodeError, Hash, NodeState, Reader, Record, Writer};
 use super::State;
 use super::consistency::require;
 use super::definitions::Definitions;
-use super::limits::JobTallies;
 use super::node_index::NodeIndex;
+use super::quotas::JobTallies;
 use super::timed_job::TimedJob;
 
 /// Upper bound of all counters. No cluster reaches it, and it leaves enough headroom that
@@ -109,7 +109,7 @@ impl State {
         self.shared_files = self.find_shared_files();
         self.paid = self.find_paid();
         self.definitions = Definitions::of(self.jobs.values());
-        self.with_remains = self.find_remains();
+        self.with_partial_outputs = self.find_partial_outputs();
         self.redundant = self.find_redundant();
         self.tallies = JobTallies::of(self.jobs.values());
         self.node_index = NodeIndex::of(self.nodes.values());
@@ -148,13 +148,13 @@ impl State {
             )?;
         }
 
-        let mut copies = self
+        let mut redundant_runs = self
             .jobs
             .values()
-            .flat_map(|job| &job.copies)
+            .flat_map(|job| &job.redundant_runs)
             .chain(&self.checks);
         require(
-            copies.all(|copy| self.jobs.contains_key(copy)),
+            redundant_runs.all(|redundant_run| self.jobs.contains_key(redundant_run)),
             "a redundant run of a job is missing",
         )
     }

@@ -80,7 +80,7 @@ impl State {
         });
 
         self.wait_for_others(submit.job, applied);
-        self.add_redundant_copies(submit.job, applied);
+        self.add_redundant_runs(submit.job, applied);
         RequestOutcome::Accepted {
             job: submit.job,
             number,

@@ -61,8 +61,8 @@ impl State {
         files.len() as u64
     }
 
-    /// The jobs whose results are inputs of unfinished programs. For a cache, a dropped file is only
-    /// a miss.
+    /// The jobs whose results are inputs of unfinished programs. For a cache, a dropped file is
+    /// only a miss.
     fn jobs_being_read(&self) -> BTreeSet<JobId> {
         let mut read = BTreeSet::new();
         for job in &self.jobs_live {

@@ -32,8 +32,8 @@ type Files = BTreeMap<PathBuf, Vec<u8>>;
 
 fn files(dir: &Path) -> Files {
     let mut files = Files::new();
-    for folder in ["", LOG, "snapshots"] {
-        for entry in fs::read_dir(dir.join(folder)).unwrap() {
+    for directory in ["", LOG, "snapshots"] {
+        for entry in fs::read_dir(dir.join(directory)).unwrap() {
             let path = entry.unwrap().path();
             if path.is_file() && !path.ends_with("LOCK") {
                 files.insert(

@@ -201,10 +201,10 @@ class _Late(BaseException):
 
 
 def _ends_in_time(wait, *arguments):
-    def give_up(*_):
+    def abandon(*_):
         raise _Late
 
-    signal.signal(signal.SIGALRM, give_up)
+    signal.signal(signal.SIGALRM, abandon)
     signal.alarm(_LEFTOVER_SECONDS)
     try:
         wait(*arguments)

@@ -26,10 +26,10 @@ class FileExchange:
     def __init__(self, project, layers, send):
         self.project, self.send = project.rstrip("/"), send
         self.root = os.path.dirname(os.environ["ZG_OUTPUT_DIR"])
-        in_view = f"{self.root}/view{self.project}"
+        in_workspace = f"{self.root}/view{self.project}"
         # If the whole workspace is mounted, `work` is only another name for a part of it.
-        is_mounted = os.path.isdir(in_view) and not os.path.islink(in_view)
-        self.has_work = not is_mounted or not os.path.samefile(in_view, f"{self.root}/work")
+        is_mounted = os.path.isdir(in_workspace) and not os.path.islink(in_workspace)
+        self.has_work = not is_mounted or not os.path.samefile(in_workspace, f"{self.root}/work")
 
         home = os.path.realpath(os.environ.get("HOME", "/"))
         home = home[len(f"{self.root}/view") :] if home.startswith(f"{self.root}/view/") else home
@@ -166,7 +166,7 @@ class FileExchange:
         elif state.is_directory:
             self.send_header(frames.DIRECTORY_KIND, *about, os.lstat(path).st_mode)
         elif stat.S_ISLNK(state.mode):
-            self.send_header(frames.LINK, *about)
+            self.send_header(frames.SYMLINK, *about)
             self.send(frames.DATA, os.fsencode(os.readlink(path)))
         else:
             is_time_set = abs(os.lstat(path).st_ctime_ns - state.modified_ns) > _SET_TIME_NS
@@ -203,7 +203,7 @@ class FileExchange:
         if is_in_place:
             os.chmod(path, 0o600)
         else:
-            _make_room(path)
+            _make_space(path)
         file = open(os.open(path, os.O_WRONLY | os.O_CREAT, 0o600), "wb")
         file.seek(offset)
         return file
@@ -216,13 +216,13 @@ class FileExchange:
                 file.truncate()
             os.chmod(path, mode)
             os.utime(path, ns=(modified_ns, modified_ns))
-        elif kind == frames.LINK:
-            _make_room(path)
+        elif kind == frames.SYMLINK:
+            _make_space(path)
             os.symlink(self.content.getvalue(), os.fsencode(path))
         elif kind == frames.REMOVED:
             _remove(path)
         elif not os.path.isdir(path) or os.path.islink(path):
-            _make_room(path)
+            _make_space(path)
             os.mkdir(path)
 
         self.versions[place] = version
@@ -270,6 +270,6 @@ def _remove(path):
         os.remove(path)
 
 
-def _make_room(path):
+def _make_space(path):
     _remove(path)
     os.makedirs(os.path.dirname(path), exist_ok=True)

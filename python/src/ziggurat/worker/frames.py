@@ -51,7 +51,7 @@ FILE_END = 32  # only to a process
 # The kind, version, mode and time of the file, the offset of its first piece, and whether it is a
 # claim (`claims.py`).
 FILE_HEADER = struct.Struct("<cQIqQ?")
-REGULAR, DIRECTORY_KIND, LINK, REMOVED, SET_UP, TEMPORARY = b"f", b"d", b"l", b"x", b"s", b"t"
+REGULAR, DIRECTORY_KIND, SYMLINK, REMOVED, SET_UP, TEMPORARY = b"f", b"d", b"l", b"x", b"s", b"t"
 # The version of a file that its process has written itself.
 OWN_VERSION = 2**64 - 1
 

@@ -160,9 +160,9 @@ def _is_full(pipe):
     except OSError:
         return False
 
-    room = select.poll()
-    room.register(writer, select.POLLOUT)
-    is_full = not room.poll(0)
+    writable = select.poll()
+    writable.register(writer, select.POLLOUT)
+    is_full = not writable.poll(0)
     os.close(writer)
     return is_full
 

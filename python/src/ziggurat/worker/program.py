@@ -88,10 +88,10 @@ class ClientProgram:
 
     def moved(self, path):
         """Translates a client path, because the project directory may be elsewhere here."""
-        folder = self.setup["folder"].rstrip("/") + "/"
-        if not (path + "/").startswith(folder):
+        project_dir = self.setup["project_dir"].rstrip("/") + "/"
+        if not (path + "/").startswith(project_dir):
             return path
-        return os.path.join(os.getcwd(), path[len(folder) :]).rstrip("/")
+        return os.path.join(os.getcwd(), path[len(project_dir) :]).rstrip("/")
 
     def import_script(self):
         if not self.setup["imports_script"] or not hasattr(self.main, "__file__"):

@@ -2,7 +2,7 @@
 //! and the parts of an environment that they have read on other workers.
 
 use wire::FileId;
-use wire::view::LayerReads;
+use wire::workspace::LayerReads;
 
 use super::FileServer;
 use crate::lock;
@@ -32,9 +32,9 @@ impl<K: Kernel> FileServer<K> {
 
         let mut neighbours = lock(&input.neighbours);
         if neighbours.note_read(tree, entry, (offset, length), is_miss) {
-            let window = WINDOW_MAX.min(self.cache.room_ahead() / GUESS_DIVISOR);
+            let window = WINDOW_MAX.min(self.cache.space_ahead() / GUESS_DIVISOR);
             let guessed = neighbours.guess(tree, position, window).into_iter();
-            self.supplier
+            self.fetcher
                 .list(guessed.filter_map(|block| input.block(block)).collect());
         }
     }
@@ -45,17 +45,17 @@ impl<K: Kernel> FileServer<K> {
     }
 
     pub(in crate::mount) fn fetch_blocks(&self, layer: &InputTree, read: &LayerReads) {
-        let mut room = self.cache.room_ahead();
+        let mut space = self.cache.space_ahead();
 
         let mut ranges = Vec::new();
         for range in read.blocks.iter().filter_map(|block| layer.block(*block)) {
-            let Some(rest) = room.checked_sub(range.length) else {
+            let Some(rest) = space.checked_sub(range.length) else {
                 break;
             };
-            room = rest;
+            space = rest;
             ranges.push(range);
         }
-        self.supplier.list(ranges);
+        self.fetcher.list(ranges);
     }
 
     pub(in crate::mount) fn evictions(&self) -> u64 {

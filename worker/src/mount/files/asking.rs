@@ -10,17 +10,17 @@ use std::sync::{Arc, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use content::view::NodeContent;
+use content::workspace::NodeContent;
 use node::Clock;
 use sandbox::{Ancestry, origin_of};
 
 use super::{FileServer, Missed};
 use crate::core::Disturbance;
+use crate::fetcher::InputError;
 use crate::lock;
 use crate::mount::inodes::MissingEntry;
 use crate::mount::kernel::Kernel;
-use crate::mount::view::{Continuation, FetchedNews, MountedView, WaitingUse};
-use crate::supply::InputError;
+use crate::mount::workspace::{Continuation, FetchedNews, MountedWorkspace, WaitingUse};
 
 /// The pause between two queries is the shortest wait so far divided by `PAUSE_DIVISOR`, within the
 /// bounds below.
@@ -37,7 +37,9 @@ impl<K: Kernel> FileServer<K> {
         reader: u32,
         then: Continuation,
     ) {
-        let MissingEntry { view, path, .. } = missing;
+        let MissingEntry {
+            workspace, path, ..
+        } = missing;
         let waiting_use = WaitingUse {
             inode,
             path,
@@ -49,15 +51,15 @@ impl<K: Kernel> FileServer<K> {
             return;
         };
 
-        let mut waiting = lock(&view.waiting);
+        let mut waiting = lock(&workspace.waiting);
         waiting.new.push(waiting_use);
-        view.has_new.notify_one();
+        workspace.has_new.notify_one();
         if std::mem::replace(&mut waiting.has_thread, true) {
             return;
         }
 
         let server = self.clone();
-        let asked = view.clone();
+        let asked = workspace.clone();
         let started = thread::Builder::new()
             .name("asking".into())
             .spawn(move || server.ask_while_waiting(&asked));
@@ -65,17 +67,17 @@ impl<K: Kernel> FileServer<K> {
             waiting.has_thread = false;
             let error = InputError::temporary(error);
             for waiting_use in waiting.new.drain(..) {
-                self.refuse(&view, &waiting_use, error.clone());
+                self.refuse(&workspace, &waiting_use, error.clone());
             }
         }
     }
 
-    fn ask_while_waiting(&self, view: &MountedView) {
+    fn ask_while_waiting(&self, workspace: &MountedWorkspace) {
         let mut uses: Vec<WaitingUse> = Vec::new();
         let mut pause = Duration::ZERO;
         loop {
-            let waiting = lock(&view.waiting);
-            let (mut waiting, _) = view
+            let waiting = lock(&workspace.waiting);
+            let (mut waiting, _) = workspace
                 .has_new
                 .wait_timeout_while(waiting, pause, |waiting| waiting.new.is_empty())
                 .unwrap_or_else(PoisonError::into_inner);
@@ -87,7 +89,7 @@ impl<K: Kernel> FileServer<K> {
             }
             drop(waiting);
 
-            uses = self.ask_once(view, uses);
+            uses = self.ask_once(workspace, uses);
             let shortest = uses.iter().map(WaitingUse::waited).min();
             pause = shortest.map_or(Duration::ZERO, |wait| {
                 (wait / PAUSE_DIVISOR).clamp(PAUSE_MIN, PAUSE_MAX)
@@ -96,7 +98,7 @@ impl<K: Kernel> FileServer<K> {
     }
 
     /// Queries the masters once, and returns the accesses that must keep waiting.
-    fn ask_once(&self, view: &MountedView, mut uses: Vec<WaitingUse>) -> Vec<WaitingUse> {
+    fn ask_once(&self, workspace: &MountedWorkspace, mut uses: Vec<WaitingUse>) -> Vec<WaitingUse> {
         // The last response may already cover accesses that arrived after it was requested.
         uses = uses
             .into_iter()
@@ -108,16 +110,16 @@ impl<K: Kernel> FileServer<K> {
             .collect();
         let paths = paths.into_iter().map(<[u8]>::to_vec).collect();
 
-        let known = self.inodes().answer_count(view);
+        let known = self.inodes().upload_count(workspace);
         let asked = known
             .ok_or_else(|| InputError::temporary("the workspace is no longer mounted"))
-            .and_then(|known| view.source.ask(paths, known));
+            .and_then(|known| workspace.source.ask(paths, known));
         let fetched = match asked {
             Ok(fetched) => fetched,
             Err(error) => {
                 for waiting_use in &uses {
                     self.refuse(
-                        view,
+                        workspace,
                         waiting_use,
                         error.clone().about(waiting_use.path.display()),
                     );
@@ -127,7 +129,7 @@ impl<K: Kernel> FileServer<K> {
         };
 
         if !fetched.layers.is_empty() {
-            self.inodes_mut().add_answers(view, &fetched.layers);
+            self.inodes_mut().add_uploads(workspace, &fetched.layers);
         }
         let settle = |waiting_use| self.settle(waiting_use, Some(&fetched));
         uses.into_iter().filter_map(settle).collect()
@@ -137,7 +139,7 @@ impl<K: Kernel> FileServer<K> {
     fn settle(&self, waiting_use: WaitingUse, fetched: Option<&FetchedNews>) -> Option<WaitingUse> {
         let missing = self.inodes().missing(waiting_use.inode);
         let Some(MissingEntry {
-            view,
+            workspace,
             path,
             content,
         }) = missing
@@ -147,31 +149,31 @@ impl<K: Kernel> FileServer<K> {
         };
 
         let error = match content {
-            NodeContent::Denied => view.denied(&path),
-            NodeContent::Changed => view.changed(&path),
+            NodeContent::Denied => workspace.denied(&path),
+            NodeContent::Changed => workspace.changed(&path),
             NodeContent::Pending | NodeContent::Known(_) => {
-                if !fetched.is_some_and(|fetched| is_overdue(&view, &waiting_use, fetched)) {
+                if !fetched.is_some_and(|fetched| is_overdue(&workspace, &waiting_use, fetched)) {
                     return Some(waiting_use);
                 }
-                view.unanswered(&path)
+                workspace.not_uploaded(&path)
             }
         };
-        self.refuse(&view, &waiting_use, error);
+        self.refuse(&workspace, &waiting_use, error);
         None
     }
 
     /// Fails a request. The run is marked first, because its program may swallow the error.
-    fn refuse(&self, view: &MountedView, waiting_use: &WaitingUse, error: InputError) {
+    fn refuse(&self, workspace: &MountedWorkspace, waiting_use: &WaitingUse, error: InputError) {
         let Some(then) = waiting_use.then.take() else {
             return;
         };
 
         if error.kind != Disturbance::InputMissing {
-            tracing::info!(job = %view.job, %error, "a file request has failed");
+            tracing::info!(job = %workspace.job, %error, "a file request has failed");
         }
         let affected = match origin_of(waiting_use.reader) {
             Ancestry::Child(child) => Some(Missed::Process(child)),
-            Ancestry::Other => Some(Missed::Job(view.job)),
+            Ancestry::Other => Some(Missed::Job(workspace.job)),
             Ancestry::Ended => None,
         };
         self.note_missed(affected, &error);
@@ -179,7 +181,11 @@ impl<K: Kernel> FileServer<K> {
     }
 }
 
-fn is_overdue(view: &MountedView, waiting_use: &WaitingUse, fetched: &FetchedNews) -> bool {
+fn is_overdue(
+    workspace: &MountedWorkspace,
+    waiting_use: &WaitingUse,
+    fetched: &FetchedNews,
+) -> bool {
     let path = waiting_use.path.as_os_str().as_bytes();
     let silence = fetched.silence(path, waiting_use.waited());
     if silence < crate::mount::PATIENCE_MIN {
@@ -190,5 +196,5 @@ fn is_overdue(view: &MountedView, waiting_use: &WaitingUse, fetched: &FetchedNew
         Ancestry::Child(child) => Some(child),
         Ancestry::Other | Ancestry::Ended => None,
     };
-    silence >= view.patience(slot_process, waiting_use.since)
+    silence >= workspace.patience(slot_process, waiting_use.since)
 }

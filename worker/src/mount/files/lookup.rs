@@ -9,12 +9,12 @@ use content::{FetchError, NeededData, Wanted};
 use wire::{ChunkRange, FileId};
 
 use super::{FileServer, OPEN_TIMEOUT};
+use crate::fetcher::FetchedBytes;
 use crate::listing::PAGE_CHUNKS;
 use crate::lock;
 use crate::mount::inodes::Lookup;
 use crate::mount::input::{Content, InputTree, TreeBytes};
 use crate::mount::kernel::{Kernel, Validity};
-use crate::supply::Supplied;
 
 impl<K: Kernel> FileServer<K> {
     pub(in crate::mount) fn lookup(
@@ -105,7 +105,7 @@ impl<K: Kernel> FileServer<K> {
     /// Answers a lookup in `by-id` once the file's length is known.
     fn lookup_by_id(self: &Arc<Self>, file: FileId, reader: u32, reply: K::LookupReply) {
         let server = self.clone();
-        let then = move |answer: Result<Supplied<'_>, &FetchError>| match answer {
+        let then = move |answer: Result<FetchedBytes<'_>, &FetchError>| match answer {
             Ok(answer) => {
                 let attr = server
                     .inodes_mut()
@@ -123,7 +123,7 @@ impl<K: Kernel> FileServer<K> {
             hash: None,
             length: None,
         };
-        self.supplier
+        self.fetcher
             .request(wanted, NeededData::Length, OPEN_TIMEOUT, then);
     }
 }

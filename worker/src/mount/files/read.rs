@@ -7,10 +7,10 @@ use std::sync::Arc;
 use content::{Cached, FetchError, NeededData, Observation};
 
 use super::{Counts, FileServer, Pin, wanted};
+use crate::fetcher::{Block, CachePin, FetchedBytes, InputError};
 use crate::lock;
 use crate::mount::input::Content;
 use crate::mount::kernel::Kernel;
-use crate::supply::{Block, CachePin, InputError, Supplied};
 
 thread_local! {
     /// A read buffer for each thread.
@@ -111,7 +111,7 @@ impl<K: Kernel> FileServer<K> {
             match self.answer_read(&read, cached, observation, None, reply) {
                 Ok(()) => {
                     if !cached.is_whole() {
-                        self.supplier.touched(cached.file, read.offset, length);
+                        self.fetcher.touched(cached.file, read.offset, length);
                     }
                     return self.note_read(request.inode, request.offset, length, false);
                 }
@@ -143,7 +143,7 @@ impl<K: Kernel> FileServer<K> {
         let reply = self.waiting.add(request.reader, reply, fail);
 
         let server = self.clone();
-        let then = move |answer: Result<Supplied<'_>, &FetchError>| {
+        let then = move |answer: Result<FetchedBytes<'_>, &FetchError>| {
             let Some(reply) = reply.take() else { return };
             let newest = match answer {
                 Ok(answer) => answer.recent_block,
@@ -159,7 +159,7 @@ impl<K: Kernel> FileServer<K> {
                 server.fail_read(request, content, InputError::temporary(error), reply);
             }
         };
-        self.supplier
+        self.fetcher
             .request(wanted(&content), need, self.read_timeout, then);
     }
 
@@ -185,14 +185,14 @@ impl<K: Kernel> FileServer<K> {
     ) -> Result<(), (K::ReadReply, io::Error)> {
         let StoredRead { offset, size, .. } = *read;
         let newest = newest.filter(|block| block.file == cached.file).cloned();
-        let block = newest.or_else(|| self.supplier.recent_block(cached.file, offset));
+        let block = newest.or_else(|| self.fetcher.recent_block(cached.file, offset));
 
         if let Some(block) = &block
             && let Some(bytes) = block.covers(offset, size)
         {
             K::read(reply, bytes);
             if block.offset + block.bytes.len() as u64 == offset + size as u64 {
-                self.supplier.free_block(block);
+                self.fetcher.free_block(block);
             }
         } else {
             // The buffer is reused, and grows to at most 1 MiB, the kernel's largest request.

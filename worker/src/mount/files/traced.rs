@@ -55,7 +55,7 @@ impl<K: Kernel> FileServer<K> {
         }
 
         let attr = attr.map(|attr| {
-            let is_traced = is_alias(parent) && self.inodes().is_view_directory(attr.inode);
+            let is_traced = is_alias(parent) && self.inodes().is_workspace_directory(attr.inode);
             self.with_alias(parent, name, attr, is_traced)
         });
         K::found(reply, attr.as_ref(), validity);
@@ -83,7 +83,7 @@ impl<K: Kernel> FileServer<K> {
         }
 
         inodes.entries(inode, from, &mut |next, name, attr| {
-            let is_traced = is_alias(number) && inodes.is_view_directory(attr.inode);
+            let is_traced = is_alias(number) && inodes.is_workspace_directory(attr.inode);
             let attr = self.with_alias(number, name, *attr, is_traced);
             add(next, name, &attr, validity)
         })

@@ -18,7 +18,7 @@ use wire::job::as_path;
 use super::{
     HOLLOW_BIT, Inode, InodeTable, InputTree, JobInodes, Lookup, OWNER_SHIFT, parsed, split,
 };
-use crate::shell::directory::VIEW_PLACE;
+use crate::shell::directory::WORKSPACE_PLACE;
 
 /// The name of the hollow copy of `zg` in the directory of a job.
 pub const HOLLOW_NAME: &str = ".hollow";
@@ -26,11 +26,11 @@ pub const HOLLOW_NAME: &str = ".hollow";
 const ENVIRONMENTS_MAX: usize = 16;
 
 /// The layers that the quiet mount shows for a workspace at this path among the inputs.
-pub(super) fn of_view(layers: &[Arc<InputTree>], path: &[u8]) -> Vec<Arc<InputTree>> {
+pub(super) fn of_workspace(layers: &[Arc<InputTree>], path: &[u8]) -> Vec<Arc<InputTree>> {
     let mut environments: Vec<Arc<InputTree>> = Vec::new();
     for layer in layers.iter().filter(|layer| layer.is_environment()) {
         let is_new = environments.iter().all(|known| known.file != layer.file);
-        if path == VIEW_PLACE && is_new && environments.len() < ENVIRONMENTS_MAX {
+        if path == WORKSPACE_PLACE && is_new && environments.len() < ENVIRONMENTS_MAX {
             environments.push(layer.clone());
         }
     }
@@ -39,9 +39,9 @@ pub(super) fn of_view(layers: &[Arc<InputTree>], path: &[u8]) -> Vec<Arc<InputTr
 
 /// True if an input at this path replaces a part of an environment. An overlay would merge the two.
 pub(super) fn is_covered(environments: &[Arc<InputTree>], path: &[u8]) -> bool {
-    let view = as_path(VIEW_PLACE);
-    let Ok(inner) = as_path(path).strip_prefix(view) else {
-        return view.starts_with(as_path(path));
+    let workspace = as_path(WORKSPACE_PLACE);
+    let Ok(inner) = as_path(path).strip_prefix(workspace) else {
+        return workspace.starts_with(as_path(path));
     };
 
     let inner = inner.as_os_str().as_encoded_bytes();
@@ -66,15 +66,15 @@ impl InodeTable {
     /// Assigns inode numbers to the directories of a job's environments, and adds the hollow copy
     /// to the job's directory.
     pub(super) fn add_environments(&mut self, job: &JobInodes) {
-        let mut names = VIEW_PLACE.split(|byte| *byte == b'/');
-        let (Some(slot), Some(view)) = (names.next(), names.next()) else {
+        let mut names = WORKSPACE_PLACE.split(|byte| *byte == b'/');
+        let (Some(slot), Some(workspace)) = (names.next(), names.next()) else {
             unreachable!("the workspace is in the directory of the slot")
         };
 
         for layer in &job.environments {
             if !self.environments.contains_key(&layer.file) {
                 let directory = self.add(Inode::Directory {
-                    children: vec![(view.to_vec(), self.trees[&layer.file])],
+                    children: vec![(workspace.to_vec(), self.trees[&layer.file])],
                     mode: 0o755,
                     modified: self.modified,
                 });

@@ -185,7 +185,7 @@ fn files_keep_their_inodes_when_jobs_come_and_go() {
 }
 
 #[test]
-fn the_inputs_of_a_chunk_replace_those_of_its_job_without_changing_them() {
+fn the_inputs_of_a_chunk_replace_the_inputs_of_its_job_without_changing_them() {
     let mut inodes = InodeTable::new(0, 0);
     let run = JobId([2; 16]);
     let directory = |path: &[u8]| PublishedInput {
@@ -281,10 +281,10 @@ fn a_tree_is_shown_with_its_names_times_and_contents() {
         Some(0)
     );
     assert_eq!(
-        inodes.link_target(at(&inodes, "t/link").inode),
+        inodes.symlink_target(at(&inodes, "t/link").inode),
         Some(&b"d/small"[..])
     );
-    assert_eq!(inodes.link_target(small.inode), None);
+    assert_eq!(inodes.symlink_target(small.inode), None);
 
     let large = at(&inodes, "t/large");
     assert!(

@@ -16,10 +16,10 @@ use node::disk::free_bytes;
 use wire::limit::{BLOCK_SIZE, MIB};
 use wire::{FileId, Hash, JobId};
 
+use crate::fetcher::{CachePin, FileCache};
 use crate::lock;
 use crate::mount::AWAITED_SIZE_MAX;
 use crate::shell::disk::mebibytes;
-use crate::supply::{CachePin, FileCache};
 
 /// Bytes to evict at once when the disk is full.
 const EVICT_SIZE_MIN: u64 = 64 * MIB as u64;
@@ -182,7 +182,7 @@ impl Cache {
         let length = outline.length();
         if self.store.have(file)
             || self.store.can_borrow(file, length)
-            || !self.make_room_for_upload(length)
+            || !self.make_space_for_upload(length)
         {
             return Ok(());
         }
@@ -199,7 +199,7 @@ impl Cache {
 
     /// Evicts files so that an upload fits on the disk. Returns false if the upload does not fit,
     /// or would displace too much.
-    fn make_room_for_upload(&self, length: u64) -> bool {
+    fn make_space_for_upload(&self, length: u64) -> bool {
         let lacking = || {
             self.limits
                 .free_bytes_min
@@ -210,7 +210,7 @@ impl Cache {
         if length > self.limits.size_max / 2 || lacking() > state.quota.used() {
             return false;
         }
-        let gone = state.quota.make_room(lacking());
+        let gone = state.quota.make_space(lacking());
         self.remove_all(&mut state, gone);
         lacking() == 0
     }
@@ -315,7 +315,7 @@ impl Cache {
     /// if that is not possible.
     pub(crate) fn give_way(&self) -> bool {
         let mut state = self.state();
-        let gone = state.quota.make_room(EVICT_SIZE_MIN);
+        let gone = state.quota.make_space(EVICT_SIZE_MIN);
         let has_evicted = !gone.is_empty();
         self.remove_all(&mut state, gone);
         has_evicted || !self.drop_blocks(&mut state, EVICT_SIZE_MIN).is_empty()
@@ -333,7 +333,7 @@ impl Cache {
     fn evict(&self, state: &mut CacheState) {
         let gone = state.quota.evict();
         self.remove_all(state, gone);
-        let gone = state.quota.make_room(self.excess(state));
+        let gone = state.quota.make_space(self.excess(state));
         self.remove_all(state, gone);
     }
 
@@ -417,7 +417,7 @@ impl FileCache for Cache {
         self.state().evictions
     }
 
-    fn room_ahead(&self) -> u64 {
+    fn space_ahead(&self) -> u64 {
         (self.size_max() / 2).min(free_bytes(&self.limits.disk) / 4)
     }
 
@@ -442,7 +442,7 @@ impl FileCache for Cache {
         self.remove_all(&mut state, gone);
     }
 
-    fn make_room(&self, file: FileId) {
+    fn make_space(&self, file: FileId) {
         self.pin(file);
         self.give_way();
         self.state().quota.unpin(file);
@@ -649,7 +649,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let cache = open(dir.path(), 1 << 30);
         let (ended, waits, file) = (JobId([1; 16]), JobId([2; 16]), FileId([3; 16]));
-        let is_given_up = || {
+        let is_abandoned = || {
             let told = std::cell::Cell::new(false);
             cache.if_unneeded(file, &|| told.set(true));
             told.get()
@@ -657,12 +657,12 @@ mod tests {
         cache.need_for(ended, file);
         cache.need_for(waits, file);
         cache.release(ended);
-        assert!(!is_given_up());
+        assert!(!is_abandoned());
         cache.release(waits);
         cache.pin(file);
-        assert!(!is_given_up(), "a thread reads it");
+        assert!(!is_abandoned(), "a thread reads it");
         cache.unpin(file);
-        assert!(is_given_up());
+        assert!(is_abandoned());
     }
 
     #[test]
@@ -708,12 +708,12 @@ mod tests {
             fetch_large(&cache, 3),
         ];
         cache.keep_for(JobId([1; 16]), files[0]);
-        cache.make_room(files[1]);
+        cache.make_space(files[1]);
         assert_eq!(
             files.map(|file| cache.holds(file, None)),
             [true, true, false]
         );
-        cache.make_room(files[1]);
+        cache.make_space(files[1]);
         assert!(
             cache.holds(files[1], None) && cache.give_way() && !cache.give_way(),
             "only that one is left"

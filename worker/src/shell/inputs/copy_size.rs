@@ -4,8 +4,8 @@ use content::NeededData;
 
 use super::layout::InputLayout;
 use super::stage::{InputFile, StagedJob, Stager};
+use crate::fetcher::InputError;
 use crate::shell::runs::isolation::{Isolation, WorkLayer};
-use crate::supply::InputError;
 
 /// The unit in which most file systems allocate space, in bytes.
 const DISK_BLOCK_SIZE: u64 = 4096;
@@ -51,10 +51,10 @@ impl Stager {
     }
 
     /// Fails permanently if not even one copy of this size fits on the disk.
-    pub(super) fn check_room_for_copy(&self, size: u64) -> Result<(), InputError> {
+    pub(super) fn check_space_for_copy(&self, size: u64) -> Result<(), InputError> {
         if size == 0 {
             return Ok(());
         }
-        self.check_room("a copy of the inputs needs", size)
+        self.check_space("a copy of the inputs needs", size)
     }
 }

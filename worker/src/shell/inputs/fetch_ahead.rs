@@ -7,7 +7,7 @@ use wire::FileId;
 use wire::tree::Tree;
 
 use super::stage::{InputFile, Stager};
-use crate::supply::{FileCache, InputError};
+use crate::fetcher::{FileCache, InputError};
 
 /// Maximum number of files that have been requested but not yet reached by the copying.
 const FILES_MAX: usize = 4_096;
@@ -19,7 +19,7 @@ pub(super) struct FetchAhead<'a> {
     listed: VecDeque<WantedRange>,
     unlisted: VecDeque<WantedRange>,
     /// Bytes that may still be requested.
-    room: u64,
+    space: u64,
 }
 
 impl Stager {
@@ -44,13 +44,13 @@ impl Stager {
             unlisted.extend(files.map(|file| WantedRange::of_file(file.hash, file.length.get())));
         }
 
-        let room = self.context.cache.room_ahead();
-        unlisted.retain(|range| range.length <= room);
+        let space = self.context.cache.space_ahead();
+        unlisted.retain(|range| range.length <= space);
         let mut ahead = FetchAhead {
             stager: self,
             listed: VecDeque::new(),
             unlisted,
-            room,
+            space,
         };
         ahead.list_more();
         Ok(ahead)
@@ -63,7 +63,7 @@ impl FetchAhead<'_> {
     pub(super) fn reach(&mut self, file: FileId) {
         let position = self.listed.iter().position(|it| it.wanted.file == file);
         for passed in self.listed.drain(..position.unwrap_or(0)) {
-            self.room += passed.length;
+            self.space += passed.length;
         }
         self.list_more();
     }
@@ -73,16 +73,16 @@ impl FetchAhead<'_> {
 
         let mut ranges = Vec::new();
         while self.listed.len() < FILES_MAX
-            && let Some(&range) = self.unlisted.front().filter(|it| it.length <= self.room)
+            && let Some(&range) = self.unlisted.front().filter(|it| it.length <= self.space)
         {
             self.unlisted.pop_front();
             self.listed.push_back(range);
-            self.room -= range.length;
+            self.space -= range.length;
 
             context.cache.need_for(self.stager.job, range.wanted.file);
             ranges.push(range);
         }
-        context.supplier.list(ranges);
+        context.fetcher.list(ranges);
     }
 }
 

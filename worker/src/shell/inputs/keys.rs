@@ -8,20 +8,20 @@
 use std::collections::BTreeMap;
 
 use content::{Hasher, Wanted};
+use wire::environment_variables::is_ours;
 use wire::job::{JobSpec, MountKind, Project};
 use wire::stream::ClientStdin;
 use wire::tree::Tree;
-use wire::variables::is_ours;
-use wire::view::{Copying, JobView, ViewOrigin};
+use wire::workspace::{Copying, JobWorkspace, WorkspaceOrigin};
 use wire::{ChunkRange, EntryKind, Hash, Record};
 
 use super::layout::stored_input;
 use super::objects::{PlacedObject, objects_of};
 use super::stage::{InputFile, Stager};
 use crate::core::JobDetails;
+use crate::fetcher::InputError;
 use crate::listing::{Listing, PAGE_CHUNKS};
 use crate::shell::runs::chunk_run::ChunkRun;
-use crate::supply::InputError;
 
 #[derive(Default)]
 pub(super) struct KeyHasher(Hasher);
@@ -108,20 +108,20 @@ impl Stager {
         let mut mounts = project.mounts.clone();
         mounts.retain(|mount| match mount.kind {
             MountKind::ChunkFiles => false,
-            MountKind::Software => project.view.is_none(),
-            MountKind::Prefix | MountKind::Folder => true,
+            MountKind::Software => project.workspace.is_none(),
+            MountKind::Prefix | MountKind::ProjectDir => true,
         });
-        let view = project.view.clone().map(|view| JobView {
-            origin: ViewOrigin::default(),
+        let workspace = project.workspace.clone().map(|workspace| JobWorkspace {
+            origin: WorkspaceOrigin::default(),
             copying: Copying::default(),
-            ..view
+            ..workspace
         });
         key.add(
             "project",
             &[&Project {
                 mounts,
                 chunk_inputs: Vec::new(),
-                view,
+                workspace,
                 ..project.clone()
             }
             .to_record()],

@@ -13,19 +13,19 @@ use wire::limit::BLOCK_SIZE;
 use wire::tree::{Entry, EntryKind, EntryTime, Tree};
 use wire::{FileAddress, FileId, JobId, bytes_text};
 
-use super::copied_view::{ViewCopier, input_path};
+use super::copied_workspace::{WorkspaceCopier, input_path};
 use super::stage::{InputFile, StagedJob, Stager};
 use crate::core::JobDetails;
+use crate::fetcher::InputError;
 use crate::mount::PublishedInput;
-use crate::shell::directory::{VIEW_PLACE, WORK_PLACE, place_of};
+use crate::shell::directory::{WORK_PLACE, WORKSPACE_PLACE, place_of};
 use crate::shell::runs::chunk_run::ChunkRun;
-use crate::shell::runs::isolation::{Isolation, ViewMode};
-use crate::supply::InputError;
+use crate::shell::runs::isolation::{Isolation, WorkspaceMode};
 
 /// Inputs with their paths relative to `ChunkRun::job_files`.
 pub(super) struct InputLayout {
     /// The job's workspace, if it is mounted.
-    pub(super) view: Option<PublishedInput>,
+    pub(super) workspace: Option<PublishedInput>,
     pub(super) files: Vec<InputFile>,
     /// Directories that must exist, because something is mounted there or from there.
     pub(super) directories: Vec<Vec<u8>>,
@@ -35,11 +35,14 @@ impl InputLayout {
     fn new(job: &JobDetails, files: Vec<InputFile>, isolation: Isolation) -> Self {
         let project = &job.spec.project;
         let mut layout = Self {
-            view: None,
+            workspace: None,
             files,
             directories: vec![WORK_PLACE.to_vec()],
         };
-        if matches!(isolation.view, Some(ViewMode::Whole | ViewMode::Folder)) {
+        if matches!(
+            isolation.workspace,
+            Some(WorkspaceMode::Whole | WorkspaceMode::ProjectDir)
+        ) {
             return layout;
         }
 
@@ -54,14 +57,18 @@ impl InputLayout {
             .mounts
             .iter()
             .map(|mount| &mount.path)
-            .chain(&project.folder);
+            .chain(&project.project_dir);
         directories.extend(paths.map(|path| [ROOT_PATH, path].concat()));
 
-        if let Some(view) = project.view.as_ref().filter(|_| isolation.has_sandbox()) {
+        if let Some(workspace) = project
+            .workspace
+            .as_ref()
+            .filter(|_| isolation.has_sandbox())
+        {
             let built = project.mounts.iter();
             let built = built.filter(|it| it.kind == MountKind::Prefix);
-            let in_view = built.filter(|it| view.root_of(it.path()).is_some());
-            directories.extend(in_view.map(|it| input_path(view, it.path())));
+            let in_workspace = built.filter(|it| workspace.root_of(it.path()).is_some());
+            directories.extend(in_workspace.map(|it| input_path(workspace, it.path())));
         }
 
         // A mount may be a single file.
@@ -88,11 +95,11 @@ impl InputLayout {
     /// The inputs that a slot copies if it has no overlay. Inputs in the working directory have
     /// relative paths, and inputs in the rest of the workspace have absolute paths.
     pub(super) fn in_slot(&self) -> impl Iterator<Item = (&[u8], &InputFile)> {
-        let in_view = self.files.iter().filter_map(|input| {
-            let path = input.path.strip_prefix(VIEW_PLACE)?;
+        let in_workspace = self.files.iter().filter_map(|input| {
+            let path = input.path.strip_prefix(WORKSPACE_PLACE)?;
             Some((if path.is_empty() { b"/" } else { path }, input))
         });
-        self.in_work().chain(in_view)
+        self.in_work().chain(in_workspace)
     }
 }
 
@@ -146,24 +153,24 @@ impl Stager {
                 RowRepeats::find(&job.spec.table, |at| Ok::<_, String>(&factors[&at]))?;
         }
         staged.objects = self.object_list(job)?;
-        let Some(spec) = &job.spec.project.view else {
+        let Some(spec) = &job.spec.project.workspace else {
             return Ok((InputLayout::new(job, files, isolation), staged));
         };
 
-        let mut view = self.stage_view(job, spec, isolation)?;
-        view.place_all(job, isolation, &mut files)?;
-        if isolation.view == Some(ViewMode::Copied) {
-            let (inputs, copied) = ViewCopier::copy(&view, job, isolation)?;
+        let mut workspace = self.stage_workspace(job, spec, isolation)?;
+        workspace.place_all(job, isolation, &mut files)?;
+        if isolation.workspace == Some(WorkspaceMode::Copied) {
+            let (inputs, copied) = WorkspaceCopier::copy(&workspace, job, isolation)?;
             files.splice(..0, inputs);
-            view.copied = Some(copied);
+            workspace.copied = Some(copied);
         }
 
         let mut layout = InputLayout::new(job, files, isolation);
-        layout.view = view.published(isolation);
+        layout.workspace = workspace.published(isolation);
         staged.modified = just_after(EntryTime::of_nanoseconds(
             spec.origin.listed_at.0.saturating_mul(1_000),
         ));
-        staged.view = Some(view);
+        staged.workspace = Some(workspace);
         Ok((layout, staged))
     }
 
@@ -182,8 +189,8 @@ impl Stager {
         }
 
         let mut files = self.result_files(&run.job, Some(run.chunk))?;
-        files.extend(match &run.staged.view {
-            Some(view) => view.moved_row_inputs(run)?,
+        files.extend(match &run.staged.workspace {
+            Some(workspace) => workspace.moved_row_inputs(run)?,
             None => row_inputs(run)?,
         });
         Ok(files)
@@ -196,8 +203,8 @@ impl Stager {
         mut files: Vec<InputFile>,
         isolation: Isolation,
     ) -> Result<InputLayout, InputError> {
-        if let Some(view) = &run.staged.view {
-            view.add_row_inputs(run, isolation, &mut files)?;
+        if let Some(workspace) = &run.staged.workspace {
+            workspace.add_row_inputs(run, isolation, &mut files)?;
         }
 
         let mut layout = InputLayout::new(&run.job, files, isolation);

@@ -20,9 +20,9 @@ pub(crate) enum Unfit {
         "its file {} names {}, but this worker has no sandbox, so that is at another path. \
          Use paths relative to the project directory or to $HOME, or list that file in .zgignore",
         file.display(),
-        folder.display()
+        project_dir.display()
     )]
-    NamesFolder { file: PathBuf, folder: PathBuf },
+    NamesProjectDir { file: PathBuf, project_dir: PathBuf },
     #[error(
         "its command names a path in {}, but this worker has no sandbox, so your home is at another \
          path. Use paths relative to the project directory",

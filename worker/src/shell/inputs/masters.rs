@@ -8,8 +8,8 @@ use std::sync::mpsc;
 
 use node::channel::{Inbox, Outbox};
 use wire::query::{
-    AnyQuestion, CheckShown, CheckStored, FileVerdicts, GetJob, ListChunks, ListRemains,
-    ListSegments, Paging, Question,
+    AnyQuery, CheckShown, CheckStored, FileVerdicts, GetJob, ListChunks, ListPartialOutputs,
+    ListSegments, Paging, TypedQuery,
 };
 use wire::record::{ChunkRecord, JobRecord};
 use wire::result::Bundle;
@@ -17,7 +17,7 @@ use wire::segment::SegmentRecord;
 use wire::{DecodeError, ErrorCode, FileId, JobId};
 
 use crate::core::Refusal;
-use crate::supply::InputError;
+use crate::fetcher::InputError;
 
 /// Number of attempts to request in one query. It is small, because attempts of later chunks fill
 /// the rest of the page.
@@ -52,42 +52,40 @@ impl From<QueryError> for InputError {
 }
 
 /// A query and the channel for its answer.
-pub(crate) struct MasterQuestion {
+pub(crate) struct MasterQuery {
     pub request: u64,
-    pub question: AnyQuestion,
+    pub query: AnyQuery,
     pub answer: AnswerSender,
 }
 
 /// Unanswered queries, by number.
-pub(crate) type OpenQuestions = BTreeMap<u64, AnswerSender>;
+pub(crate) type OpenQueries = BTreeMap<u64, AnswerSender>;
 
 /// The handle through which a helper thread sends queries. Its methods wait until the masters have
 /// answered.
 #[derive(Clone)]
 pub(crate) struct MasterQueries {
-    questions: Outbox<MasterQuestion>,
+    queries: Outbox<MasterQuery>,
     last_request: Arc<AtomicU64>,
 }
 
 impl MasterQueries {
-    pub(crate) fn new(questions: Outbox<MasterQuestion>) -> Self {
+    pub(crate) fn new(queries: Outbox<MasterQuery>) -> Self {
         Self {
-            questions,
+            queries,
             last_request: Arc::default(),
         }
     }
 
-    pub(super) fn ask<Q: Question>(&self, question: Q) -> Result<Q::Answer, QueryError> {
+    pub(super) fn ask<Q: TypedQuery>(&self, query: Q) -> Result<Q::Answer, QueryError> {
         let (answer, answers) = mpsc::channel();
         let request = self.last_request.fetch_add(1, Ordering::Relaxed) + 1;
-        let question = MasterQuestion {
+        let query = MasterQuery {
             request,
-            question: question.into(),
+            query: query.into(),
             answer,
         };
-        self.questions
-            .send(question)
-            .map_err(|_| QueryError::Stopping)?;
+        self.queries.send(query).map_err(|_| QueryError::Stopping)?;
 
         let body = answers.recv().map_err(|_| QueryError::Stopping)??;
         Ok(Q::read_answer(&body)?)
@@ -189,7 +187,7 @@ impl MasterQueries {
         let mut bundles = Vec::new();
         let mut start = None;
         loop {
-            let page = self.ask(ListRemains {
+            let page = self.ask(ListPartialOutputs {
                 job,
                 first_chunk: chunk,
                 page: Paging {
@@ -215,4 +213,4 @@ impl MasterQueries {
 }
 
 /// The channel on which the main loop receives queries.
-pub(crate) type QuestionInbox = Inbox<MasterQuestion>;
+pub(crate) type QueryInbox = Inbox<MasterQuery>;

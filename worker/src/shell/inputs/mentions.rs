@@ -1,7 +1,8 @@
-//! Searches the files that a cached run gets outside its view for `$ZG_CHUNK` and `$ZG_CHUNK_COUNT`.
+//! Searches the files that a cached run gets outside its view for `$ZG_CHUNK` and
+//! `$ZG_CHUNK_COUNT`.
 //!
-//! The mount does not record which of them a run reads. So all programs among them are searched, and
-//! the beginning of each input that is a single file. `reads.rs` searches the view.
+//! The mount does not record which of them a run reads. So all programs among them are searched,
+//! and the beginning of each input that is a single file. `reads.rs` searches the view.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -21,9 +22,9 @@ use super::layout::part_of;
 use super::named_paths::MachineAccess;
 use super::stage::{InputFile, Stager};
 use super::stamps::is_executable;
+use crate::fetcher::InputError;
 use crate::lock;
 use crate::shell::runs::chunk_run::ChunkRun;
-use crate::supply::InputError;
 
 /// Number of programs that are fetched at the same time.
 const BATCH_SIZE: usize = 8;

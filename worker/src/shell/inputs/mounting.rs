@@ -8,13 +8,13 @@ use std::sync::Arc;
 
 use rustix::process::geteuid;
 use sandbox::SlotEvent;
-use wire::abilities::{Ability, Lack};
+use wire::capabilities::{Capability, MissingCapability};
 
 use super::cache::Cache;
 use crate::core::{Disturbance, Event, SlotIndex};
+use crate::fetcher::FetcherHandle;
 use crate::mount::{Missed, Mount, MountSettings};
-use crate::shell::{Shell, ShellError, Startup, lacks};
-use crate::supply::Supplier;
+use crate::shell::{Shell, ShellError, Startup, missing_capabilities};
 
 /// Where root mounts inputs, unless the settings say otherwise.
 const MOUNT_DIR: &str = "/run/ziggurat";
@@ -23,11 +23,11 @@ const MOUNT_DIR: &str = "/run/ziggurat";
 pub(super) fn mount(
     startup: &Startup<'_>,
     cache: &Arc<Cache>,
-    supplier: &Supplier,
-) -> Result<Arc<Mount>, Lack> {
+    fetcher: &FetcherHandle,
+) -> Result<Arc<Mount>, MissingCapability> {
     let config = startup.config;
     if !config.fuse {
-        return Err(lacks::turned_off(Ability::Mount, "fuse"));
+        return Err(missing_capabilities::turned_off(Capability::Mount, "fuse"));
     }
 
     let dir = match &config.mount_dir {
@@ -44,8 +44,8 @@ pub(super) fn mount(
         gate: startup.gate.clone(),
     };
 
-    let mount = Mount::open(settings, cache.clone(), supplier.clone())
-        .map_err(|error| lacks::failed(Ability::Mount, error))?;
+    let mount = Mount::open(settings, cache.clone(), fetcher.clone())
+        .map_err(|error| missing_capabilities::failed(Capability::Mount, error))?;
     tracing::info!(path = %mount.path().display(), "inputs are mounted");
     Ok(Arc::new(mount))
 }
@@ -106,14 +106,15 @@ impl Shell {
                     });
 
                     // The program may swallow the error, and then wait for one file after another.
-                    if current.isolation.view.is_some() && error.kind != Disturbance::Temporary {
+                    if current.isolation.workspace.is_some() && error.kind != Disturbance::Temporary
+                    {
                         missed.push(Event::Abandoned { run });
                     }
                 }
                 Missed::Job(job) => {
                     let by = error.kind;
                     let note = format!("cannot read an input: {error}");
-                    for current in self.runs.slots.runs_of_view(job) {
+                    for current in self.runs.slots.runs_of_workspace(job) {
                         current.note = Some(note.clone());
                     }
                     missed.push(match self.runs.slots.run_with_own_inputs(job) {

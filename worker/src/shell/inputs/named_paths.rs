@@ -9,7 +9,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
-use content::view::Found;
+use content::workspace::Found;
 use content::{SEARCHED_HEAD_SIZE, hash_bytes};
 use node::Clock;
 use sandbox::{AsUser, Credentials};
@@ -69,9 +69,9 @@ impl Stager {
         }
     }
 
-    /// The paths that inputs outside the view name. The mount does not record which of their files a
-    /// run reads, so of a directory only the programs and the small files at its top are searched, and
-    /// of an environment nothing.
+    /// The paths that inputs outside the view name. The mount does not record which of their files
+    /// a run reads, so of a directory only the programs and the small files at its top are
+    /// searched, and of an environment nothing.
     pub(super) fn named_in_inputs(
         &self,
         machine: &NamedPaths<'_>,
@@ -157,8 +157,8 @@ impl NamedPaths<'_> {
         Some(self.stamp(path)?.hash)
     }
 
-    /// Stamps these paths, and those that the small files among them name. If `paths` are unknown, the
-    /// run is not reused, and `zg job explain` names `source`.
+    /// Stamps these paths, and those that the small files among them name. If `paths` are unknown,
+    /// the run is not reused, and `zg job explain` names `source`.
     fn reads(&self, paths: Option<BTreeSet<PathBuf>>, source: &Path) -> Vec<Read> {
         let Some(mut open) = paths else {
             return vec![machine_read(source, None)];
@@ -226,8 +226,8 @@ impl NamedPaths<'_> {
         paths
     }
 
-    /// The named paths that exist on the machine, and the listings of its directories on `PATH`. Any
-    /// program may look there for another one, which may be installed later.
+    /// The named paths that exist on the machine, and the listings of its directories on `PATH`.
+    /// Any program may look there for another one, which may be installed later.
     fn find_in_command(&self) -> BTreeSet<PathBuf> {
         let spec = &self.run.job.spec;
         let mut texts = spec.command.arguments_with(&self.run.values());
@@ -292,7 +292,8 @@ impl NamedPaths<'_> {
         paths
     }
 
-    /// A missing path is cut after its first missing name, which counts because it may appear later.
+    /// A missing path is cut after its first missing name, which counts because it may appear
+    /// later.
     fn path_in_line(&self, word: &[u8], line: &[u8]) -> Option<PathBuf> {
         let word = before_wildcard(word);
         let is_path = word.starts_with(b"/") || word.starts_with(b"../");
@@ -338,7 +339,8 @@ impl NamedPaths<'_> {
         directories.map(|it| as_path(it).to_owned()).collect()
     }
 
-    /// The values of variables that are files, or paths that the command or a chunk gets by their names.
+    /// The values of variables that are files, or paths that the command or a chunk gets by their
+    /// names.
     fn paths_in_variables(&self, texts: &[Vec<u8>]) -> Vec<Vec<u8>> {
         let command = &self.run.job.spec.command;
         let values = self.run.values();
@@ -366,7 +368,8 @@ impl NamedPaths<'_> {
             .collect()
     }
 
-    /// The files with this name in `PATH`, up to the first that is executable or belongs to the view.
+    /// The files with this name in `PATH`, up to the first that is executable or belongs to the
+    /// view.
     fn programs_named(&self, name: &[u8]) -> Vec<PathBuf> {
         let mut files: Vec<PathBuf> = Vec::new();
         for directory in self.search_path() {
@@ -378,8 +381,8 @@ impl NamedPaths<'_> {
                 break;
             }
 
-            let view = self.run.staged.view.as_ref();
-            let found = view.map(|it| it.view.find(&it.resolve(&path)));
+            let workspace = self.run.staged.workspace.as_ref();
+            let found = workspace.map(|it| it.workspace.find(&it.resolve(&path)));
             if matches!(found, Some(Found::Node(_))) && self.access.isolation.is_confined() {
                 break;
             }
@@ -390,27 +393,28 @@ impl NamedPaths<'_> {
     /// `None` if the path leads to the job's own files.
     fn of_machine(&self, path: &Path) -> Option<PathBuf> {
         let spec = &self.run.job.spec;
-        let view = self.run.staged.view.as_ref();
+        let workspace = self.run.staged.workspace.as_ref();
 
-        let directory = view.and_then(|it| it.spec.directory());
-        let directory = directory.or_else(|| Some(as_path(spec.project.folder.as_ref()?).into()));
+        let directory = workspace.and_then(|it| it.spec.directory());
+        let directory =
+            directory.or_else(|| Some(as_path(spec.project.project_dir.as_ref()?).into()));
         let path = match directory {
             Some(directory) => directory.join(path),
             None => Some(path).filter(|it| it.is_absolute())?.to_owned(),
         };
-        let path = view.map_or_else(|| without_dots(&path), |it| it.resolve(&path));
+        let path = workspace.map_or_else(|| without_dots(&path), |it| it.resolve(&path));
 
         let is_in = |directories: &[&str]| directories.iter().any(|it| path.starts_with(it));
-        let is_covered = view.is_some_and(|it| it.spec.root_of(&path).is_some())
+        let is_covered = workspace.is_some_and(|it| it.spec.root_of(&path).is_some())
             || spec
                 .project
                 .mounts
                 .iter()
                 .any(|it| path.starts_with(it.path()))
             || is_in(&PRIVATE) && !spec.host.host_tmp;
-        let is_own = spec.project.in_folder(&path).is_some()
-            || view
-                .and_then(|it| it.spec.folder())
+        let is_own = spec.project.in_project_dir(&path).is_some()
+            || workspace
+                .and_then(|it| it.spec.project_dir())
                 .is_some_and(|it| path.starts_with(it))
             || is_covered && self.access.isolation.is_confined();
 

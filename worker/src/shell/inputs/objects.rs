@@ -25,10 +25,10 @@ use wire::{AccountId, FileAddress, FileId, Hash, JobId, Record, bytes_text};
 use super::layout::stored_input;
 use super::stage::{InputFile, Stager};
 use crate::core::JobDetails;
+use crate::fetcher::{FileCache, InputError};
 use crate::listing::cache_upload_number;
 use crate::shell::directory::place_of;
 use crate::shell::runs::chunk_run::ChunkRun;
-use crate::supply::{FileCache, InputError};
 use crate::{lock, subprocess};
 
 /// Maximum number of fetched objects that a worker remembers.
@@ -46,8 +46,8 @@ pub(super) struct PlacedObject {
     pub(super) object: RemoteObject,
 }
 
-/// The objects that this worker has fetched, by account, URL and version. Each is locked while it is
-/// being fetched.
+/// The objects that this worker has fetched, by account, URL and version. Each is locked while it
+/// is being fetched.
 #[derive(Debug, Default)]
 pub(crate) struct FetchedObjects(Mutex<BTreeMap<ObjectName, Arc<Mutex<Option<Fetched>>>>>);
 
@@ -155,7 +155,7 @@ impl Stager {
             }
         }
 
-        self.check_room("the object needs", object.size.unwrap_or(0))?;
+        self.check_space("the object needs", object.size.unwrap_or(0))?;
         let mut download = Download::start(self.download_command(run, object, stores)?, self, run)?;
         let (hash, length) = self.add_to_cache(&mut download)?;
         Ok(*known.insert(Fetched {

@@ -13,14 +13,14 @@ use content::Wanted;
 use sandbox::relocation::{TEXT_SIZE_MAX, is_text, names_path};
 use wire::job::{JobSpec, Project, STDIN_PATH, as_path};
 use wire::tree::Tree;
-use wire::view::JobView;
+use wire::workspace::JobWorkspace;
 
 use super::layout::InputLayout;
 use super::machine::Unfit;
 use super::stage::{InputFile, Stager};
 use super::unconfined::entries_of;
+use crate::fetcher::InputError;
 use crate::shell::runs::isolation::environments_in;
-use crate::supply::InputError;
 
 /// A regular file among the inputs.
 struct SentFile {
@@ -40,11 +40,11 @@ impl Stager {
         layout: &InputLayout,
     ) -> Result<Option<Unfit>, InputError> {
         let project = &spec.project;
-        if project.folder.is_none() {
+        if project.project_dir.is_none() {
             return Ok(None);
         }
 
-        let home = project.view.as_ref().and_then(JobView::home);
+        let home = project.workspace.as_ref().and_then(JobWorkspace::home);
         let absent_home = home.filter(|home| !home.is_dir());
         let mut arguments = spec.command.arguments.iter().skip(1);
         if let Some(home) = absent_home
@@ -75,12 +75,12 @@ impl Stager {
             let mut content = Vec::new();
             self.copy_range(file.stored, file.offset, file.length, &mut content)?;
 
-            let mut folders = project.folder_paths().chain(absent_home);
-            let named = folders.find(|it| names_path(&content, it.as_os_str().as_bytes()));
-            if let Some(folder) = named.filter(|_| is_text(&content)) {
-                return Ok(Some(Unfit::NamesFolder {
+            let mut project_dirs = project.project_dir_paths().chain(absent_home);
+            let named = project_dirs.find(|it| names_path(&content, it.as_os_str().as_bytes()));
+            if let Some(project_dir) = named.filter(|_| is_text(&content)) {
+                return Ok(Some(Unfit::NamesProjectDir {
                     file: file.path,
-                    folder: folder.to_owned(),
+                    project_dir: project_dir.to_owned(),
                 }));
             }
         }
@@ -101,9 +101,12 @@ impl Stager {
 
         for (entry, file) in entries_of(&tree, path) {
             let target = as_path(tree.target(entry));
-            if let Some(folder) = project.folder_paths().find(|it| target.starts_with(it)) {
-                let folder = folder.to_owned();
-                return Ok(Some(Unfit::NamesFolder { file, folder }));
+            if let Some(project_dir) = project
+                .project_dir_paths()
+                .find(|it| target.starts_with(it))
+            {
+                let project_dir = project_dir.to_owned();
+                return Ok(Some(Unfit::NamesProjectDir { file, project_dir }));
             }
         }
         Ok(None)

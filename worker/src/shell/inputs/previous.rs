@@ -20,11 +20,11 @@ use wire::result::OutputEntry;
 use wire::{EntryKind, FileAddress, Hash, bytes_text};
 
 use super::stage::Stager;
+use crate::fetcher::InputError;
 use crate::listing::{OutputScope, Placed, outputs_of_each};
 use crate::shell::runs::chunk_run::ChunkRun;
 use crate::shell::runs::user::give;
-use crate::supply::InputError;
-use checkpoint::{Checkpoint, Remains};
+use checkpoint::{Checkpoint, PartialOutputs};
 
 /// A shortened file with more than this many bytes of holes counts as truncated without a
 /// comparison, because a program can create holes at no cost.
@@ -46,7 +46,7 @@ impl Stager {
         let mut checkpoint = Checkpoint::new(width);
         let mut cut_off = None;
         for outputs in outputs_of_each(&bundles, OutputScope::All, &self.reader())? {
-            let attempt = Remains::of_each(outputs, width);
+            let attempt = PartialOutputs::of_each(outputs, width);
             cut_off = self.find_cut_off(&attempt, &checkpoint)?;
             if cut_off.is_none() {
                 checkpoint.add(attempt);
@@ -74,14 +74,14 @@ impl Stager {
     /// given. All members skip such an attempt, so that they continue from the same one.
     fn find_cut_off(
         &self,
-        attempt: &[Remains],
+        attempt: &[PartialOutputs],
         checkpoint: &Checkpoint,
     ) -> Result<Option<Vec<u8>>, InputError> {
-        for (rank, remains) in attempt.iter().enumerate() {
+        for (rank, partial_outputs) in attempt.iter().enumerate() {
             let given = checkpoint.files_for(rank).into_iter();
             let given: BTreeMap<&[u8], &Placed> = given.map(|it| (&it.0[..], it)).collect();
 
-            for output @ (name, ..) in &remains.files {
+            for output @ (name, ..) in &partial_outputs.files {
                 if let Some(original) = given.get(&name[..])
                     && self.is_cut_off(output, original)?
                 {
@@ -146,7 +146,7 @@ impl Stager {
             let written = match entry.kind {
                 EntryKind::Directory => to.create_directory().map(drop).map_err(InputError::from),
                 EntryKind::Symlink => to
-                    .create_link(&entry.target, entry.modified())
+                    .create_symlink(&entry.target, entry.modified())
                     .map_err(InputError::from),
                 EntryKind::File => self.write_output(entry, *place, &to),
             };
@@ -162,7 +162,7 @@ impl Stager {
         place: Option<FileAddress>,
         to: &DirectoryEntry,
     ) -> Result<(), InputError> {
-        self.check_room("it needs", entry.stored_length())?;
+        self.check_space("it needs", entry.stored_length())?;
         let mut to = to.create_file(0o600)?;
 
         if let Some((wanted, mut from)) = start_of(place) {

@@ -10,10 +10,10 @@ use wire::result::OutputEntry;
 use wire::{EntryKind, bytes_text};
 
 use super::stage::{InputFile, Stager};
+use crate::fetcher::InputError;
 use crate::listing::{OutputScope, PAGE_CHUNKS, Placed, outputs_of_each};
 use crate::shell::directory::place_of;
 use crate::shell::runs::chunk_run::ChunkRun;
-use crate::supply::InputError;
 
 /// The input with the files.
 const RESULTS_PATH: &str = "results";

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use node::channel::{self, Orders, Receiver, RecvTimeoutError};
 use wire::query::ShareReads;
-use wire::view::LayerReads;
+use wire::workspace::LayerReads;
 use wire::{FileId, Hash, JobId};
 
 use super::masters::MasterQueries;
@@ -44,7 +44,7 @@ struct SharedEnvironment {
     /// The command whose hint was fetched last, and the number of evictions before that.
     fetched: Option<(Hash, u64)>,
     /// Number of blocks that were reported to the masters.
-    told_count: usize,
+    reported_count: usize,
 }
 
 impl ReadHints {
@@ -117,8 +117,8 @@ impl SharedEnvironment {
         let has_ended = used.layer.strong_count() == 0;
 
         let read = mount.reads(used.owner, used.file);
-        if read.blocks.len() > self.told_count {
-            self.told_count = read.blocks.len();
+        if read.blocks.len() > self.reported_count {
+            self.reported_count = read.blocks.len();
             used.share(read, masters);
         }
         if has_ended {
@@ -130,12 +130,12 @@ impl SharedEnvironment {
 impl EnvironmentUse {
     /// Returns the hint from the masters, or an empty one if they do not respond.
     fn share(&self, read: LayerReads, masters: &MasterQueries) -> LayerReads {
-        let question = ShareReads {
+        let query = ShareReads {
             job: self.job,
             layer: self.file,
             command: self.command,
             read,
         };
-        masters.ask(question).unwrap_or_default()
+        masters.ask(query).unwrap_or_default()
     }
 }

@@ -9,7 +9,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
-use content::view::{Found, LayerEntry, NodeContent, View, ViewNode};
+use content::workspace::{Found, LayerEntry, NodeContent, Workspace, WorkspaceNode};
 use content::{SEARCHED_DATA_SIZE, SEARCHED_HEAD_SIZE, SearchedFile};
 use wire::job::{as_path, is_system_software};
 use wire::reads::{Access, BYTECODE_DIRECTORY, RECORD_SIZE_MAX, Read, ReadRecord};
@@ -20,7 +20,7 @@ use super::mentions::RangeReader;
 use super::named_paths::NamedPaths;
 use super::reuse::{CacheMiss, CachedJob};
 use super::stamps::is_listing;
-use super::view::StagedView;
+use super::workspace::StagedWorkspace;
 use crate::listing::StoredReader;
 use crate::lock;
 use crate::mount::{TreeBytes, UsedPaths};
@@ -39,9 +39,9 @@ pub(super) struct ReadMemory {
 
 /// The paths that a run has accessed, and its workspace when it ended.
 #[derive(Debug)]
-pub(crate) struct ViewTrace {
+pub(crate) struct WorkspaceTrace {
     pub(crate) used: UsedPaths,
-    pub(crate) view: View<TreeBytes>,
+    pub(crate) workspace: Workspace<TreeBytes>,
 }
 
 /// The workspace of one run.
@@ -50,27 +50,27 @@ pub(super) struct RunReads<'a> {
     cached: &'a CachedJob,
     /// The workspace as it was staged, and the same workspace with all later uploads. `None` if the
     /// job has no workspace.
-    views: Option<(&'a StagedView, View<TreeBytes>)>,
+    workspaces: Option<(&'a StagedWorkspace, Workspace<TreeBytes>)>,
 }
 
 /// The record to store with the result of a run. `None` if the run has no key. `trace` is `None`
 /// unless the run's workspace was mounted.
 pub(crate) fn record_of(
     run: &ChunkRun,
-    trace: Option<&ViewTrace>,
+    trace: Option<&WorkspaceTrace>,
     stored: &StoredReader<'_>,
 ) -> Option<ReadRecord> {
     let miss = run.miss.as_ref()?;
     let cached = run.staged.cached.as_ref()?;
 
-    let has_lost_trace = trace.is_none() && run.staged.mounted_view().is_some();
+    let has_lost_trace = trace.is_none() && run.staged.mounted_workspace().is_some();
     let reads = if run.has_previous {
         unknown_reads(Access::EarlierAttempt)
     } else if has_lost_trace {
         unknown_reads(Access::Tree)
     } else {
-        let view = RunReads::new(run, cached, trace.map(|it| it.view.clone()));
-        view.all_reads(miss, trace, stored)
+        let workspace = RunReads::new(run, cached, trace.map(|it| it.workspace.clone()));
+        workspace.all_reads(miss, trace, stored)
     };
 
     let cache = run.job.spec.cache.as_ref();
@@ -93,18 +93,18 @@ fn unknown_reads(access: Access) -> Vec<Read> {
 }
 
 impl<'a> RunReads<'a> {
-    /// Creates the state for comparing or recording one run's reads. `answered` is the mounted
+    /// Creates the state for comparing or recording one run's reads. `uploaded` is the mounted
     /// workspace including its uploads, if there is one.
     pub(super) fn new(
         run: &'a ChunkRun,
         cached: &'a CachedJob,
-        answered: Option<View<TreeBytes>>,
+        uploaded: Option<Workspace<TreeBytes>>,
     ) -> Self {
-        let staged = run.staged.view.as_ref();
+        let staged = run.staged.workspace.as_ref();
         Self {
             run,
             cached,
-            views: staged.map(|it| (it, answered.unwrap_or_else(|| it.view.clone()))),
+            workspaces: staged.map(|it| (it, uploaded.unwrap_or_else(|| it.workspace.clone()))),
         }
     }
 
@@ -112,7 +112,7 @@ impl<'a> RunReads<'a> {
     fn all_reads(
         &self,
         miss: &CacheMiss,
-        trace: Option<&ViewTrace>,
+        trace: Option<&WorkspaceTrace>,
         stored: &StoredReader<'_>,
     ) -> Vec<Read> {
         let everything = UsedPaths::from([(Access::Tree, "/".into())]);
@@ -179,13 +179,13 @@ impl<'a> RunReads<'a> {
 
     /// Returns the read for an access to a path, or `None` if the access is irrelevant to the key.
     fn read(&self, mut access: Access, path: &Path) -> Option<Read> {
-        let (_, view) = self.views.as_ref()?;
+        let (_, workspace) = self.workspaces.as_ref()?;
 
         // Bytecode that was found counts like any file, because it may be stale.
         let is_bytecode = path
             .parent()
             .is_some_and(|it| it.ends_with(BYTECODE_DIRECTORY));
-        let is_missing = is_bytecode && view.find(path) == Found::Absent;
+        let is_missing = is_bytecode && workspace.find(path) == Found::Absent;
         if access == Access::Entry && (is_missing || path.ends_with(BYTECODE_DIRECTORY)) {
             return None;
         }
@@ -216,12 +216,12 @@ impl<'a> RunReads<'a> {
     }
 
     /// Returns the node that a path resolves to. The outer `None` means that the node is unknown.
-    fn node_at(&self, path: &Path) -> Option<Option<ViewNode>> {
-        let (staged, view) = self.views.as_ref()?;
+    fn node_at(&self, path: &Path) -> Option<Option<WorkspaceNode>> {
+        let (staged, workspace) = self.workspaces.as_ref()?;
         let may_ask = path
             .parent()
             .is_some_and(|it| staged.spec.root_of(it).is_some());
-        match view.find(path) {
+        match workspace.find(path) {
             Found::Node(node) => Some(Some(node)),
             Found::Unlisted if may_ask => None,
             Found::Unlisted | Found::Absent | Found::Hidden => Some(None),
@@ -229,21 +229,25 @@ impl<'a> RunReads<'a> {
     }
 
     fn add_entry(&self, key: &mut KeyHasher, access: Access, path: &Path) -> Option<()> {
-        let (_, view) = self.views.as_ref()?;
+        let (_, workspace) = self.workspaces.as_ref()?;
         let Some(node) = self.node_at(path)? else {
             return Some(());
         };
 
-        let entry = view.entry(node.first);
+        let entry = workspace.entry(node.first);
         let content = match entry.kind() {
             EntryKind::Directory => Vec::new(),
-            EntryKind::Symlink => view.tree(node.first).target(entry).to_vec(),
+            EntryKind::Symlink => workspace.tree(node.first).target(entry).to_vec(),
             // If the hash is unknown, only the timestamp can show that a file has changed.
             EntryKind::File if access == Access::Attributes => {
                 let time = entry.modified();
                 format!("{} {}.{}", entry.length(), time.s, time.ns).into()
             }
-            EntryKind::File => view.entry(stored_entry(view, &node)?).hash().0.to_vec(),
+            EntryKind::File => workspace
+                .entry(stored_entry(workspace, &node)?)
+                .hash()
+                .0
+                .to_vec(),
         };
         key.add_entry(b"", entry.kind(), entry.mode(), &content);
         Some(())
@@ -268,18 +272,18 @@ impl<'a> RunReads<'a> {
     }
 
     fn add_listing(&self, key: &mut KeyHasher, path: &Path) -> Option<()> {
-        let (staged, view) = self.views.as_ref()?;
+        let (staged, workspace) = self.workspaces.as_ref()?;
         let Some(directory) = self.node_at(path)? else {
             return Some(());
         };
         if staged.spec.root_of(path).is_some() {
-            stored_entry(view, &directory)?;
+            stored_entry(workspace, &directory)?;
         }
 
         key.add("listing", &[]);
-        for (name, node) in sorted_children(view, &directory) {
+        for (name, node) in sorted_children(workspace, &directory) {
             if name != BYTECODE_DIRECTORY.as_bytes() {
-                key.add_entry(name, view.entry(node.first).kind(), 0, b"");
+                key.add_entry(name, workspace.entry(node.first).kind(), 0, b"");
             }
         }
         Some(())
@@ -287,18 +291,23 @@ impl<'a> RunReads<'a> {
 
     /// An entry that is not stored is hashed by name only, because a run that uses it fails.
     fn add_tree(&self, key: &mut KeyHasher, top: &Path) -> Option<()> {
-        let (staged, _) = self.views.as_ref()?;
-        let view = &staged.view;
+        let (staged, _) = self.workspaces.as_ref()?;
+        let workspace = &staged.workspace;
 
         walk(staged, top, &mut |path, node| {
             let path = path.as_os_str().as_bytes();
-            let Some(at) = stored_entry(view, node) else {
+            let Some(at) = stored_entry(workspace, node) else {
                 return key.add("not stored", &[path]);
             };
 
-            let entry = view.entry(at);
-            let content = [&entry.hash().0, view.tree(at).target(entry)].concat();
-            key.add_entry(path, entry.kind(), view.entry(node.first).mode(), &content);
+            let entry = workspace.entry(at);
+            let content = [&entry.hash().0, workspace.tree(at).target(entry)].concat();
+            key.add_entry(
+                path,
+                entry.kind(),
+                workspace.entry(node.first).mode(),
+                &content,
+            );
         });
         Some(())
     }
@@ -306,13 +315,13 @@ impl<'a> RunReads<'a> {
     /// The stored files that a run with these reads may have read, except for files of
     /// environments.
     fn files_among(&self, reads: &[Read]) -> Vec<(PathBuf, LayerEntry)> {
-        let Some((staged, view)) = &self.views else {
+        let Some((staged, workspace)) = &self.workspaces else {
             return Vec::new();
         };
 
         let mut files = Vec::new();
-        let mut add = |path: &Path, node: &ViewNode| {
-            let at = stored_entry(view, node).filter(|at| !staged.is_of_environment(*at));
+        let mut add = |path: &Path, node: &WorkspaceNode| {
+            let at = stored_entry(workspace, node).filter(|at| !staged.is_of_environment(*at));
             files.extend(at.map(|at| (path.to_owned(), at)));
         };
         for read in reads {
@@ -320,7 +329,7 @@ impl<'a> RunReads<'a> {
             if read.access == Access::Tree && path == Path::new("/") {
                 walk(staged, path, &mut add);
             } else if read.access == Access::Entry
-                && let Some(node) = view.find(path).node()
+                && let Some(node) = workspace.find(path).node()
             {
                 add(path, &node);
             }
@@ -334,11 +343,11 @@ impl<'a> RunReads<'a> {
         at: LayerEntry,
         stored: &StoredReader<'_>,
     ) -> Option<(Hash, impl io::Read + Seek)> {
-        let (staged, view) = self.views.as_ref()?;
+        let (staged, workspace) = self.workspaces.as_ref()?;
         let is_withheld = staged.rows_layer == Some(at.layer) && self.run.staged.withholds_rows();
-        let (file, start) = view.place(at).filter(|_| !is_withheld)?;
+        let (file, start) = workspace.place(at).filter(|_| !is_withheld)?;
 
-        let entry = view.entry(at);
+        let entry = workspace.entry(at);
         let content = RangeReader::new(entry.length(), move |offset, length| {
             let address = FileAddress {
                 file: file.file(),
@@ -358,7 +367,7 @@ impl<'a> RunReads<'a> {
         stored: &StoredReader<'_>,
     ) -> Vec<Read> {
         let spec = &self.run.job.spec;
-        if self.views.is_none() || spec.keys_chunk_count() {
+        if self.workspaces.is_none() || spec.keys_chunk_count() {
             return Vec::new();
         }
 
@@ -404,7 +413,7 @@ impl<'a> RunReads<'a> {
 
     /// The environment variables that a stored file mentions. `path` is its path in the workspace.
     fn mentions(&self, path: &Path, at: LayerEntry, stored: &StoredReader<'_>) -> BTreeSet<Access> {
-        let Some((staged, view)) = &self.views else {
+        let Some((staged, workspace)) = &self.workspaces else {
             return BTreeSet::new();
         };
 
@@ -418,7 +427,7 @@ impl<'a> RunReads<'a> {
 
         let searched = SearchedFile {
             path: path.as_os_str().as_bytes(),
-            is_executable: view.entry(at).is_executable(),
+            is_executable: workspace.entry(at).is_executable(),
         };
         let data_size = if staged.rows_layer == Some(at.layer) {
             SEARCHED_HEAD_SIZE
@@ -433,26 +442,31 @@ impl<'a> RunReads<'a> {
 }
 
 /// The entry that has the bytes of a file, or completes the listing of a directory.
-fn stored_entry(view: &View<TreeBytes>, node: &ViewNode) -> Option<LayerEntry> {
-    match view.content(node) {
+fn stored_entry(workspace: &Workspace<TreeBytes>, node: &WorkspaceNode) -> Option<LayerEntry> {
+    match workspace.content(node) {
         NodeContent::Known(at) => Some(at),
         NodeContent::Pending | NodeContent::Denied | NodeContent::Changed => None,
     }
 }
 
 fn sorted_children<'a>(
-    view: &'a View<TreeBytes>,
-    directory: &'a ViewNode,
-) -> BTreeMap<&'a [u8], ViewNode> {
-    let children = view.children(directory, 0);
+    workspace: &'a Workspace<TreeBytes>,
+    directory: &'a WorkspaceNode,
+) -> BTreeMap<&'a [u8], WorkspaceNode> {
+    let children = workspace.children(directory, 0);
     children.map(|(_, name, node)| (name, node)).collect()
 }
 
 /// Visits all entries of the job's own layers at and below `top`, except for the bytecode of
 /// environments.
-fn walk(staged: &StagedView, top: &Path, visit: &mut dyn FnMut(&Path, &ViewNode)) {
-    let view = &staged.view;
-    let mut open = Vec::from_iter(view.find(top).node().map(|node| (top.to_owned(), node)));
+fn walk(staged: &StagedWorkspace, top: &Path, visit: &mut dyn FnMut(&Path, &WorkspaceNode)) {
+    let workspace = &staged.workspace;
+    let mut open = Vec::from_iter(
+        workspace
+            .find(top)
+            .node()
+            .map(|node| (top.to_owned(), node)),
+    );
 
     while let Some((path, node)) = open.pop() {
         if path.ends_with(BYTECODE_DIRECTORY) && staged.is_of_environment(node.first) {
@@ -460,7 +474,7 @@ fn walk(staged: &StagedView, top: &Path, visit: &mut dyn FnMut(&Path, &ViewNode)
         }
         visit(&path, &node);
 
-        for (name, child) in sorted_children(view, &node) {
+        for (name, child) in sorted_children(workspace, &node) {
             open.push((path.join(as_path(name)), child));
         }
     }

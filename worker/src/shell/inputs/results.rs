@@ -16,12 +16,12 @@ use wire::{ChunkState, EntryKind, FileAddress, FileId, JobId, bytes_text};
 use super::masters::MasterQueries;
 use super::stage::{InputFile, Stager};
 use crate::core::JobDetails;
+use crate::fetcher::InputError;
 use crate::listing::{
     OutputScope, PAGE_CHUNKS, Placed, StoredReader, check_contents, compose, outputs_of_each,
     restore,
 };
 use crate::shell::directory::place_of;
-use crate::supply::InputError;
 
 /// Interval at which the masters are polled until they have archived the chunk records of an array.
 const SEAL_PAUSE: StdDuration = StdDuration::from_millis(50);
@@ -349,7 +349,7 @@ impl Stager {
     pub(crate) fn reader(&self) -> StoredReader<'_> {
         let context = &self.context;
         StoredReader {
-            supplier: &context.supplier,
+            fetcher: &context.fetcher,
             cache: &*context.cache,
             timeout: context.timeout,
         }

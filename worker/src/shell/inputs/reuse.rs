@@ -16,9 +16,9 @@ use super::named_paths::{MachineAccess, MachineMemory, NamedPaths};
 use super::reads::{ReadMemory, RunReads};
 use super::stage::{InputFile, Stager};
 use crate::core::{JobDetails, KeyedRun};
+use crate::fetcher::InputError;
 use crate::shell::runs::chunk_run::ChunkRun;
 use crate::shell::runs::isolation::Isolation;
-use crate::supply::InputError;
 
 /// Maximum number of results with the same key that are compared.
 const CANDIDATES_MAX: usize = 8;
@@ -123,7 +123,11 @@ impl Stager {
         let named = machine.of_command();
 
         let mount = self.context.mount.as_ref();
-        let reads = RunReads::new(run, cached, mount.and_then(|it| it.view_of(run.job.id)));
+        let reads = RunReads::new(
+            run,
+            cached,
+            mount.and_then(|it| it.workspace_of(run.job.id)),
+        );
         let mut found = None;
         let mut first_changed = None;
         for bundle in cached.earlier.get(&key).into_iter().flatten() {

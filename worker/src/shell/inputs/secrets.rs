@@ -9,9 +9,9 @@ use wire::secret::{SecretValues, SecretsAnswer};
 use wire::{Duration, Hash, Instant, JobId};
 
 use super::stage::Stager;
+use crate::fetcher::InputError;
 use crate::lock;
 use crate::shell::runs::chunk_run::ChunkRun;
-use crate::supply::InputError;
 
 /// How long a job's secrets are cached for further chunks. Changing or removing a secret takes
 /// effect after this time.
@@ -50,8 +50,8 @@ impl Stager {
             .proof
             .clone()
             .ok_or("the chunk was not assigned by a load balancer")?;
-        let question = GetJobSecrets { job, proof };
-        match self.masters()?.ask(question)? {
+        let query = GetJobSecrets { job, proof };
+        match self.masters()?.ask(query)? {
             SecretsAnswer::Values { values, digest } => {
                 let digest = (!spec.command.secrets.is_empty()).then_some(digest);
                 let secrets = JobSecrets { values, digest };

@@ -23,11 +23,11 @@ use wire::job::{JobTable, ObjectList, RowRepeats, TableRow, as_path, piece_of};
 use wire::limit::{BLOCK_SIZE, MIB};
 use wire::store::STORES_VARIABLE;
 use wire::tree::{EntryTime, SIZE_MAX, Tree, TreeFile};
-use wire::view::Copying;
+use wire::workspace::Copying;
 use wire::{Duration, FileAddress, FileId, Hash, JobId};
 
 use super::cache::Cache;
-use super::copied_view::{CopiedView, SparseFile};
+use super::copied_workspace::{CopiedWorkspace, SparseFile};
 use super::layout::InputLayout;
 use super::machine::{self, Unfit};
 use super::masters::MasterQueries;
@@ -35,23 +35,24 @@ use super::objects::{FetchedObjects, take_stores, urls_of};
 use super::read_hints::ReadHints;
 use super::reuse::CachedJob;
 use super::secrets::RecentSecrets;
-use super::view::StagedView;
 use super::volumes;
+use super::workspace::StagedWorkspace;
 use super::written::WrittenSoftware;
 use crate::core::{Disturbance, JobDetails};
+use crate::fetcher::{CachePin, FetcherHandle, InputError};
 use crate::listing::Listing;
 use crate::mount::{
-    AWAITED_SIZE_MAX, Content, InputKind, InputTree, Mount, MountedView, PublishedInput, TreeBytes,
+    AWAITED_SIZE_MAX, Content, InputKind, InputTree, Mount, MountedWorkspace, PublishedInput,
+    TreeBytes,
 };
 use crate::shell::directory::{Directory, HELD_ENTRIES_MAX, WORK_PLACE, held_by_tree};
 use crate::shell::disk::mebibytes;
 use crate::shell::runs::chunk_run::{ChunkRun, shows_inputs};
 use crate::shell::runs::images::Images;
-use crate::shell::runs::isolation::{Isolation, ViewMode, WorkLayer};
+use crate::shell::runs::isolation::{Isolation, WorkLayer, WorkspaceMode};
 use crate::shell::runs::program::program_name;
 use crate::shell::runs::user::UserRules;
 use crate::shell::storage::StorageList;
-use crate::supply::{CachePin, InputError, Supplier};
 
 /// Number of threads that stage jobs. One slow input must not delay all other jobs.
 pub(crate) const JOB_STAGERS: usize = 2;
@@ -110,7 +111,7 @@ pub(crate) struct StagedJob {
     pub(super) factors: BTreeMap<usize, Vec<u8>>,
     /// The files of individual chunks.
     pub(super) chunk_files: Option<Tree<Vec<u8>>>,
-    pub(super) view: Option<StagedView>,
+    pub(super) workspace: Option<StagedWorkspace>,
     /// The modification time of inputs that have none of their own.
     pub(crate) modified: EntryTime,
     /// Set if the job is cached.
@@ -124,16 +125,18 @@ pub(crate) struct StagedJob {
 }
 
 impl StagedJob {
-    pub(crate) fn mounted_view(&self) -> Option<&Arc<MountedView>> {
-        self.view.as_ref()?.mounted.as_ref()
+    pub(crate) fn mounted_workspace(&self) -> Option<&Arc<MountedWorkspace>> {
+        self.workspace.as_ref()?.mounted.as_ref()
     }
 
-    pub(crate) fn copied_view(&self) -> Option<&CopiedView> {
-        self.view.as_ref()?.copied.as_ref()
+    pub(crate) fn copied_workspace(&self) -> Option<&CopiedWorkspace> {
+        self.workspace.as_ref()?.copied.as_ref()
     }
 
     pub(crate) fn watched_directories(&self) -> &[String] {
-        self.view.as_ref().map_or(&[], |view| &view.watched)
+        self.workspace
+            .as_ref()
+            .map_or(&[], |workspace| &workspace.watched)
     }
 
     /// Returns the row of a chunk, unless that has to be fetched.
@@ -145,12 +148,13 @@ impl StagedJob {
 
     /// True if chunks do not get the files of other rows.
     pub(crate) fn withholds_rows(&self) -> bool {
-        self.copied_view().is_some_and(|it| !it.watched.is_empty())
+        self.copied_workspace()
+            .is_some_and(|it| !it.watched.is_empty())
     }
 
     /// Resolves the workspace's symlinks in an absolute path.
     pub(crate) fn real_path(&self, path: &Path) -> Option<PathBuf> {
-        Some(self.view.as_ref()?.resolve(path))
+        Some(self.workspace.as_ref()?.resolve(path))
     }
 
     fn unfit(why: Unfit) -> Self {
@@ -177,7 +181,7 @@ pub(crate) struct StagingContext {
     pub(crate) software: Arc<WrittenSoftware>,
     pub(crate) secrets: Arc<RecentSecrets>,
     pub(crate) objects: Arc<FetchedObjects>,
-    pub(crate) supplier: Supplier,
+    pub(crate) fetcher: FetcherHandle,
     /// The input mount; `None` if inputs are copied to the job's directory instead.
     pub(crate) mount: Option<Arc<Mount>>,
     pub(crate) storage: StorageList,
@@ -231,7 +235,8 @@ impl StagingContext {
             order => return done.send(stager.fulfil(order)).is_ok(),
         };
 
-        // A download may take hours. Its run holds a slot, which limits the number of these threads.
+        // A download may take hours. Its run holds a slot, which limits the number of these
+        // threads.
         let failed = StagingResult {
             job: run.job.id,
             inputs: run.inputs,
@@ -330,13 +335,20 @@ impl Stager {
             return Ok(StagedJob::unfit(why));
         }
 
-        let copying = job.spec.project.view.as_ref().map(|view| view.copying);
-        if isolation.view == Some(ViewMode::Copied) && copying == Some(Copying::Impossible) {
+        let copying = job
+            .spec
+            .project
+            .workspace
+            .as_ref()
+            .map(|workspace| workspace.copying);
+        if isolation.workspace == Some(WorkspaceMode::Copied)
+            && copying == Some(Copying::Impossible)
+        {
             return Ok(StagedJob::unfit(Unfit::NotCopyable));
         }
 
         // Submitting the job may have stored a damaged input again.
-        self.context.supplier.retry_damaged();
+        self.context.fetcher.retry_damaged();
         let (mut layout, mut staged) = self.job_layout(job, isolation)?;
         staged.factors = self.small_factors(job);
 
@@ -362,7 +374,7 @@ impl Stager {
         let shown = self.show(job, layout, &staged, isolation, None)?;
         staged.shared_inputs = shown.shared_inputs;
         staged.environments = shown.environments;
-        self.check_room_for_copy(staged.copy_size)?;
+        self.check_space_for_copy(staged.copy_size)?;
 
         self.write_program(job)
             .map_err(|error| error.about("the program"))?;
@@ -449,8 +461,8 @@ impl Stager {
 
     /// Makes the mount record which workspace paths a cached run accesses.
     fn trace(&self, run: &ChunkRun, isolation: Isolation) -> Result<(), InputError> {
-        let view = run.staged.view.as_ref().filter(|_| run.miss.is_some());
-        let place = view.and_then(|view| view.place_in_mount(isolation));
+        let workspace = run.staged.workspace.as_ref().filter(|_| run.miss.is_some());
+        let place = workspace.and_then(|workspace| workspace.place_in_mount(isolation));
 
         match self.context.mount.as_ref().zip(place) {
             Some((mount, place)) => mount
@@ -559,7 +571,7 @@ impl Stager {
         mount: &Mount,
     ) -> Result<Vec<String>, InputError> {
         let InputLayout {
-            view,
+            workspace,
             files,
             directories,
         } = layout;
@@ -581,12 +593,12 @@ impl Stager {
                 is_stored && (input.file_length.is_some() || input.address.piece.is_none());
             if is_whole && length <= AWAITED_SIZE_MAX && spend(&mut budget, length) {
                 // Request all files first, so that they are fetched in parallel.
-                self.context.supplier.want(input.wanted(), Fetching::Whole);
+                self.context.fetcher.want(input.wanted(), Fetching::Whole);
             }
         }
 
         // The other inputs are layered on top of the workspace.
-        let mut inputs: Vec<PublishedInput> = view.into_iter().collect();
+        let mut inputs: Vec<PublishedInput> = workspace.into_iter().collect();
         for (input, pin) in files.into_iter().zip(&pins) {
             let kind = self
                 .describe(&input, pin.is_some())
@@ -666,7 +678,7 @@ impl Stager {
 
     /// Checks that `needed` bytes of disk space are available. The error is permanent if even an
     /// idle worker could not provide them, and temporary if other runs are using the space.
-    pub(crate) fn check_room(&self, what: &str, needed: u64) -> Result<(), InputError> {
+    pub(crate) fn check_space(&self, what: &str, needed: u64) -> Result<(), InputError> {
         let StagingContext {
             directory,
             cache,
@@ -682,13 +694,13 @@ impl Stager {
             .software
             .give_way(|path| drop(remove_tree(path)));
         let held = held_by_tree(directory.root(), HELD_ENTRIES_MAX).bytes;
-        let room = free_bytes(directory.root())
+        let space = free_bytes(directory.root())
             .saturating_add(held)
             .saturating_sub(*free_bytes_min);
-        if needed > room {
-            let [needed, room] = [needed, room].map(mebibytes);
+        if needed > space {
+            let [needed, space] = [needed, space].map(mebibytes);
             return Err(format!(
-                "{what} {needed} on the disk of this worker, which has only {room} available"
+                "{what} {needed} on the disk of this worker, which has only {space} available"
             )
             .into());
         }
@@ -732,7 +744,7 @@ impl Stager {
         cache.with_all_blocks(file, || {
             if !cache.holds(file, hash) {
                 let length = self.length_of(wanted)?;
-                self.check_room(
+                self.check_space(
                     "the file needs",
                     length.saturating_sub(cache.store.size_on_disk(file)),
                 )?;
@@ -762,11 +774,10 @@ impl Stager {
             return Err("this worker has no storage node configured".into());
         }
         let _pin = CachePin::new(&*self.context.cache, file);
-        Ok(self.context.supplier.fetch(
-            Wanted { file, hash, length },
-            need,
-            self.context.timeout,
-        )?)
+        Ok(self
+            .context
+            .fetcher
+            .fetch(Wanted { file, hash, length }, need, self.context.timeout)?)
     }
 
     /// Copies a range of a stored file. The rest of the file need not be cached, nor all of the

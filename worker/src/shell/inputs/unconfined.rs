@@ -1,7 +1,8 @@
 //! The software and the outside files of a job whose programs run without a sandbox.
 //!
 //! Nothing can be mounted at its own path then. What lies inside the folder moves with the folder.
-//! For the rest, the program finds the worker's own files, so the job runs only if they are the same.
+//! For the rest, the program finds the worker's own files, so the job runs only if they are the
+//! same.
 
 use std::fs::{self, File};
 use std::io;
@@ -16,8 +17,8 @@ use wire::tree::{Entry, EntryKind, EntryTime, Tree};
 use super::layout::InputLayout;
 use super::machine::Unfit;
 use super::stage::{InputFile, Stager};
+use crate::fetcher::InputError;
 use crate::shell::directory::WORK_PLACE;
-use crate::supply::InputError;
 
 impl Stager {
     /// Moves the inputs for absolute paths into the working directory, or checks and drops them.
@@ -33,7 +34,7 @@ impl Stager {
                 continue;
             };
 
-            if let Some(inner) = project.in_folder(path) {
+            if let Some(inner) = project.in_project_dir(path) {
                 input.path = [WORK_PLACE, b"/", inner.as_os_str().as_bytes()].concat();
                 layout.files.push(input);
             } else if let Some(other) = self.first_difference(&input, path)? {

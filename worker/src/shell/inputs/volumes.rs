@@ -23,9 +23,9 @@ use wire::job::{Service, Volume};
 use wire::{JobId, JobState, WallTime};
 
 use super::masters::MasterQueries;
+use crate::fetcher::InputError;
 use crate::shell::directory::Directory;
 use crate::shell::runs::error::FileError;
-use crate::supply::InputError;
 
 /// How often to look for volumes that are no longer reserved.
 const SWEEP_PAUSE: Duration = Duration::from_secs(10);

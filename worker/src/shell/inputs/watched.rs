@@ -2,12 +2,12 @@
 
 use std::collections::VecDeque;
 
-use content::view::{View, ViewNode};
+use content::workspace::{Workspace, WorkspaceNode};
 use wire::EntryKind;
 use wire::job::as_path;
-use wire::view::JobView;
+use wire::workspace::JobWorkspace;
 
-use super::copied_view::place_of_copy;
+use super::copied_workspace::place_of_copy;
 use crate::mount::TreeBytes;
 
 /// Maximum total size of the names, in bytes. They are passed to the agent in an environment
@@ -19,16 +19,20 @@ const SOFTWARE_MARKS: [&[u8]; 2] = [b"pyvenv.cfg", b"conda-meta"];
 /// The directories that can be listed without a file request, except for software directories.
 /// Those in the project directory come first, and parents come before their children. See
 /// `gang::MemberFiles::listed`.
-pub(super) fn watched_directories(view: &View<TreeBytes>, spec: &JobView) -> Vec<String> {
-    let is_software = |node: &ViewNode| {
+pub(super) fn watched_directories(
+    workspace: &Workspace<TreeBytes>,
+    spec: &JobWorkspace,
+) -> Vec<String> {
+    let is_software = |node: &WorkspaceNode| {
         let mut marks = SOFTWARE_MARKS.iter();
-        marks.any(|mark| view.child(node, mark).node().is_some())
+        marks.any(|mark| workspace.child(node, mark).node().is_some())
     };
     let mut names = Vec::new();
     let mut size = 0;
 
-    for top in spec.folder().into_iter().chain([as_path(b"/")]) {
-        let mut open = VecDeque::from_iter(view.find(top).node().map(|it| (top.to_owned(), it)));
+    for top in spec.project_dir().into_iter().chain([as_path(b"/")]) {
+        let mut open =
+            VecDeque::from_iter(workspace.find(top).node().map(|it| (top.to_owned(), it)));
         while let Some((path, directory)) = open.pop_front() {
             let name = place_of_copy(spec, &path).to_string_lossy().into_owned();
             size += format!("{name:?},").len();
@@ -37,12 +41,13 @@ pub(super) fn watched_directories(view: &View<TreeBytes>, spec: &JobView) -> Vec
             }
             names.push(name);
 
-            for (_, name, node) in view.children(&directory, 0) {
-                if view.entry(node.first).kind() != EntryKind::Directory || is_software(&node) {
+            for (_, name, node) in workspace.children(&directory, 0) {
+                if workspace.entry(node.first).kind() != EntryKind::Directory || is_software(&node)
+                {
                     continue;
                 }
                 let path = path.join(as_path(name));
-                if Some(&*path) != spec.folder() && name != b".git" {
+                if Some(&*path) != spec.project_dir() && name != b".git" {
                     open.push_back((path, node));
                 }
             }

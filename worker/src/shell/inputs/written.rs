@@ -24,11 +24,11 @@ use super::input_tree::CacheReader;
 use super::layout::InputLayout;
 use super::stage::{InputFile, Stager};
 use crate::core::JobDetails;
+use crate::fetcher::{CachePin, InputError};
 use crate::listing::Listing;
 use crate::lock;
-use crate::shell::directory::{VIEW_PLACE, WORK_PLACE};
+use crate::shell::directory::{WORK_PLACE, WORKSPACE_PLACE};
 use crate::shell::runs::user::give;
-use crate::supply::{CachePin, InputError};
 
 /// Maximum number of software trees that are kept for later jobs.
 const SOFTWARE_KEPT_MAX: usize = 16;
@@ -66,7 +66,7 @@ impl Stager {
             fs::create_dir_all(staged.join("zg"))?;
             if let Some(base) = base {
                 let shared = self.context.directory.staged_files(base);
-                for place in [WORK_PLACE, VIEW_PLACE].map(as_path) {
+                for place in [WORK_PLACE, WORKSPACE_PLACE].map(as_path) {
                     if shared.join(place).is_dir() {
                         link_tree(&shared.join(place), &staged.join(place))?;
                     }
@@ -155,7 +155,7 @@ impl Stager {
             trees.push(tree);
         }
         // Each file passes through the cache.
-        self.check_room("the inputs need", total.saturating_add(largest))?;
+        self.check_space("the inputs need", total.saturating_add(largest))?;
         let mut ahead = self.fetch_ahead(files.iter().copied())?;
 
         let root = DirectoryHandle::open(staged)?;
@@ -357,7 +357,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_link_in_place_of_standard_input_changes_no_file_of_the_machine() {
+    fn a_symlink_in_place_of_standard_input_changes_no_file_of_the_machine() {
         let staged = tempfile::tempdir().expect("a directory");
         let private = tempfile::NamedTempFile::new().expect("a file");
         fs::create_dir(staged.path().join(".zg")).expect("created");

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use node::remove::metadata;
 use sandbox::directory_state::{DirState, directory_state};
-use sandbox::{NulByte, PackOrder, PackScope, SLOT, VIEW, WorkingDirectory, c_path, c_string};
+use sandbox::{NulByte, PackOrder, PackScope, SLOT, WORKSPACE, WorkingDirectory, c_path, c_string};
 
 use super::outbox::{Pack, Piece, READ_SIZE_MAX, RunOutputs};
 use crate::core::{Disturbance, Event, Parcel, SlotIndex, Take};
@@ -185,7 +185,7 @@ impl Shell {
         // same overlay would still show those files, and the next program would write into them.
         slot.changes += u64::from(packed.is_some() && !is_reset);
         let current = slot.current.take().expect("the slot has a run");
-        slot.view_kept_for = is_reset.then_some(current.run.inputs);
+        slot.workspace_kept_for = is_reset.then_some(current.run.inputs);
 
         let mut outputs = collect_streams(&slot.path, &current, read_size_max, &self.directory);
         match packed {
@@ -221,7 +221,7 @@ pub(crate) fn scope_of(
         _ if current.not_started.is_some() => return None,
         Take::Nothing | Take::Heads => return None,
         Take::Streams => PackScope::ErrorFile,
-        Take::Remains => PackScope::Remains,
+        Take::PartialOutputs => PackScope::PartialOutputs,
         Take::Everything => PackScope::Results,
     };
 
@@ -229,9 +229,9 @@ pub(crate) fn scope_of(
     let has_error_file = || !is_untouched && !matches!(metadata(&slot.join("zg/error")), Ok(None));
     let has_files = || {
         let directories = if current.foreign_directory.is_some() {
-            &["out", VIEW][..]
+            &["out", WORKSPACE][..]
         } else {
-            &["out", "work", VIEW]
+            &["out", "work", WORKSPACE]
         };
         let is_declared = !current.run.job.spec.outputs.patterns.is_empty();
         is_declared || !is_untouched && directories.iter().any(|name| has_something(slot, name))
@@ -276,8 +276,10 @@ pub(crate) fn pack_order(
     };
 
     let project = &current.run.job.spec.project;
-    let place = current.isolation.folder_place(project);
-    let in_view = place.starts_with(VIEW).then(|| Path::new(SLOT).join(place));
+    let place = current.isolation.project_dir_place(project);
+    let in_workspace = place
+        .starts_with(WORKSPACE)
+        .then(|| Path::new(SLOT).join(place));
 
     let overlay = current.isolation.machine_overlay(slot);
     let inputs = current
@@ -299,14 +301,14 @@ pub(crate) fn pack_order(
             .map(c_string)
             .collect::<Result<_, _>>()?,
         inputs: inputs.map(|files| c_path(&files.join("zg"))).transpose()?,
-        folders: project
-            .folder_paths()
-            .chain(in_view.as_deref())
+        project_dirs: project
+            .project_dir_paths()
+            .chain(in_workspace.as_deref())
             .map(c_path)
             .collect::<Result<_, _>>()?,
         has_copies: current.isolation.layer == WorkLayer::Copies,
         machine_overlay: overlay.as_deref().map(c_path).transpose()?,
-        view: current.view_areas.clone(),
+        workspace: current.workspace_areas.clone(),
         shared_inputs: current.run.shared_inputs.clone(),
         relocation: current.relocation(slot),
         size_max: limits.size_max.saturating_sub(stdout + stderr),

@@ -51,7 +51,7 @@ struct WrittenRun {
     #[bilrost(8)]
     has_copies: bool,
     #[bilrost(9)]
-    view_areas: Option<sandbox::ViewAreas>,
+    workspace_areas: Option<sandbox::WorkspaceAreas>,
 }
 
 impl RunRecord {
@@ -79,7 +79,7 @@ impl RunRecord {
             outputs,
             ids: current.ids.clone(),
             has_copies: current.isolation.layer == WorkLayer::Copies,
-            view_areas: current.view_areas.clone(),
+            workspace_areas: current.workspace_areas.clone(),
         };
         let mut to = Writer::new();
         to.raw(&[1]).string(&written.to_record());
@@ -109,7 +109,7 @@ fn read(slot: &Path, number: u64) -> Result<Option<(CurrentRun, WallTime)>, Deco
         outputs,
         ids,
         has_copies,
-        view_areas,
+        workspace_areas,
     } = Record::from_record(from.string()?)?;
     let take = Some(Take::of_failed(outputs.keep));
     let spec = JobSpec {
@@ -133,7 +133,7 @@ fn read(slot: &Path, number: u64) -> Result<Option<(CurrentRun, WallTime)>, Deco
             ids,
             take,
             note,
-            view_areas,
+            workspace_areas,
             ..CurrentRun::new(run, isolation)
         },
         started_at,

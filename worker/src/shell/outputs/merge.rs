@@ -23,8 +23,8 @@ use super::super::inputs::cache::Cache;
 use super::collect::OutputLimits;
 use super::merged_names::{MergedNames, Place, parents};
 use super::outbox::{Pack, Piece, RunOutputs};
+use crate::fetcher::{FetcherHandle, InputError};
 use crate::listing::{OutputScope, StoredReader, outputs_of_each};
-use crate::supply::{InputError, Supplier};
 
 /// Bytes that are fetched at once.
 const PIECE_SIZE: u64 = 16 << 20;
@@ -35,7 +35,7 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(300);
 pub(super) struct Merger {
     pub directory: Directory,
     pub cache: Arc<Cache>,
-    pub supplier: Supplier,
+    pub fetcher: FetcherHandle,
     pub limits: OutputLimits,
     pub done: Outbox<Merged>,
 }
@@ -194,7 +194,7 @@ impl Merger {
 
     fn reader(&self) -> StoredReader<'_> {
         StoredReader {
-            supplier: &self.supplier,
+            fetcher: &self.fetcher,
             cache: &*self.cache,
             timeout: FETCH_TIMEOUT,
         }

@@ -26,7 +26,7 @@ pub(super) enum Place {
 enum Content {
     Directory,
     File(Hash),
-    Link(Vec<u8>),
+    Symlink(Vec<u8>),
 }
 
 /// The names that are in use, with all directories above them.
@@ -64,7 +64,7 @@ impl MergedNames {
         let content = match entry.kind {
             EntryKind::Directory => Content::Directory,
             EntryKind::File => Content::File(entry.hash),
-            EntryKind::Symlink => Content::Link(entry.target.clone()),
+            EntryKind::Symlink => Content::Symlink(entry.target.clone()),
         };
         if let Some(known) = self.0.get(&entry.name) {
             return if *known == content {

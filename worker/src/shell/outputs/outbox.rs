@@ -16,7 +16,7 @@ use sandbox::{PackManifest, PackedFile};
 use wire::result::{Bundle, ContentsFile, OutputEntry, OutputIndex};
 use wire::{FileId, Hash};
 
-use crate::shell::inputs::reads::ViewTrace;
+use crate::shell::inputs::reads::WorkspaceTrace;
 use crate::shell::runs::chunk_run::ChunkRun;
 
 /// Bytes of standard output and error that are kept if storage has no disk space for more.
@@ -121,7 +121,7 @@ pub(crate) struct RunOutputs {
     /// True if the run's program has succeeded.
     pub(crate) is_result: bool,
     /// The workspace paths that a cached run has accessed, if its workspace was mounted.
-    pub(crate) trace: Option<ViewTrace>,
+    pub(crate) trace: Option<WorkspaceTrace>,
 }
 
 /// The parts of a bundle, with their lengths.
@@ -324,7 +324,7 @@ impl RunOutputs {
         let outputs: Vec<OutputEntry> = files.into_iter().map(|file| file.entry).collect();
         let is_needed = stdout.is_some() && (stdout_length > 0 || !outputs.is_empty());
         let index = OutputIndex { outputs, stdout };
-        let is_compared = is_needed && self.run.job.additions.copy.is_some();
+        let is_compared = is_needed && self.run.job.additions.redundant_run.is_some();
         let digest = if is_compared {
             content::hash_bytes(&index.comparable())
         } else {

@@ -164,9 +164,9 @@ mod tests {
             [10, 11, u64::MAX].map(|offset| read(offset, 4)),
             [(); 3].map(|()| (10, vec![]))
         );
-        let link = dir.path().join("link");
-        std::os::unix::fs::symlink("/etc/passwd", &link).expect("created");
-        read_spool(&link, 0, 4).expect_err("a link is not followed");
+        let symlink = dir.path().join("link");
+        std::os::unix::fs::symlink("/etc/passwd", &symlink).expect("created");
+        read_spool(&symlink, 0, 4).expect_err("a link is not followed");
         assert_eq!(
             read_spool(Path::new("/dev/zero"), 0, 4).expect("it opens"),
             (0, vec![])

@@ -18,7 +18,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::{fs, thread};
 
-use content::{HolderAddress, LocalIdentity, Outline, PutError, Source, SourcePart};
+use content::{LocalIdentity, Outline, PutError, ReplicaAddress, Source, SourcePart};
 use node::Clock;
 use node::channel::{self, Outbox, RecvTimeoutError};
 use node::disk::free_bytes;
@@ -29,11 +29,11 @@ use wire::{Duration, ErrorCode, FileClass, FileId, Hash, Instant, JobId};
 
 use super::outbox::{PackedOutputs, RunOutputs};
 use crate::core::Parcel;
+use crate::fetcher::FetcherHandle;
 use crate::listing::StoredReader;
 use crate::shell::inputs::cache::Cache;
 use crate::shell::inputs::reads::record_of;
 use crate::shell::storage::{Connections, StorageList};
-use crate::supply::Supplier;
 
 /// Maximum number of runs that are queued for the uploader. The shell keeps the rest.
 const ORDERS_MAX: usize = 1024;
@@ -98,7 +98,7 @@ pub(crate) struct Uploader {
     output_size_max: u64,
     disk: OutboxDisk,
     cache: Arc<Cache>,
-    supplier: Supplier,
+    fetcher: FetcherHandle,
     clock: Clock,
     /// Storage nodes that made no progress, by endpoint, with the time of the failure.
     slow: BTreeMap<String, Instant>,
@@ -106,7 +106,7 @@ pub(crate) struct Uploader {
     postponed: Vec<(Arc<RunOutputs>, u32)>,
     retry_at: Instant,
     /// True if storage has refused contents since the last retry began.
-    lacks_room: bool,
+    is_out_of_space: bool,
     done: Outbox<Uploaded>,
 }
 
@@ -121,10 +121,10 @@ pub(crate) struct OutboxDisk {
 impl OutboxDisk {
     /// Returns true if waiting outputs cannot be kept for long: this disk is almost full, or is
     /// shared with one of the storage `nodes`.
-    fn may_occupy_space(&self, nodes: &[HolderAddress]) -> bool {
+    fn may_occupy_space(&self, nodes: &[ReplicaAddress]) -> bool {
         let device = |path: &str| fs::metadata(path).map(|metadata| metadata.dev()).ok();
         let own = fs::metadata(&self.root).map(|metadata| metadata.dev()).ok();
-        let is_shared = |node: &HolderAddress| {
+        let is_shared = |node: &ReplicaAddress| {
             node.endpoint
                 .strip_prefix("ipc://")
                 .is_some_and(|it| device(it) == own)
@@ -140,7 +140,7 @@ impl Uploader {
         output_size_max: u64,
         disk: OutboxDisk,
         cache: Arc<Cache>,
-        supplier: Supplier,
+        fetcher: FetcherHandle,
         done: Outbox<Uploaded>,
     ) -> io::Result<channel::Orders<Arc<RunOutputs>>> {
         let (orders, waiting) = channel::to_helper::<Arc<RunOutputs>>(ORDERS_MAX);
@@ -158,12 +158,12 @@ impl Uploader {
                     output_size_max,
                     disk,
                     cache,
-                    supplier,
+                    fetcher,
                     clock,
                     slow,
                     postponed,
                     retry_at,
-                    lacks_room: false,
+                    is_out_of_space: false,
                     done,
                 };
 
@@ -234,7 +234,7 @@ impl Uploader {
         }
         // Contents that never fit must not hold up the others.
         self.postponed.rotate_left(1);
-        self.lacks_room = false;
+        self.is_out_of_space = false;
 
         for (outputs, tries) in std::mem::take(&mut self.postponed) {
             // If this is the last reference, the shell has released the outputs.
@@ -275,7 +275,7 @@ impl Uploader {
 
     fn add(&self, file: &mut ResultFile, outputs: &RunOutputs, contents: Option<ContentsFile>) {
         let stored = StoredReader {
-            supplier: &self.supplier,
+            fetcher: &self.fetcher,
             cache: &*self.cache,
             timeout: PUT_TIMEOUT,
         };
@@ -341,7 +341,7 @@ impl Uploader {
         };
 
         // Each attempt reads all bytes, and hundreds of chunks may wait.
-        if contents.is_some() && self.lacks_room {
+        if contents.is_some() && self.is_out_of_space {
             self.postponed.push((outputs, tries.saturating_add(1)));
             return Ok(());
         }
@@ -351,7 +351,7 @@ impl Uploader {
             Err(error) if is_full(&error) => {
                 let nodes = self.connections.endpoints();
                 if tries.saturating_add(1) < tries_max || !self.disk.may_occupy_space(&nodes) {
-                    self.lacks_room |= tries_max == CONTENTS_TRIES_MAX;
+                    self.is_out_of_space |= tries_max == CONTENTS_TRIES_MAX;
                     tracing::warn!(run, %error, tries, "cannot upload outputs yet: trying again");
                     self.postponed.push((outputs, tries.saturating_add(1)));
                     self.retry_at = self.clock.now() + FULL_PAUSE;
@@ -501,7 +501,7 @@ impl Uploader {
 
             for at in order {
                 let put = match self.connections.to(&nodes[at]) {
-                    Ok(holder) => holder.put_hashed(source, hash, class, timeout),
+                    Ok(replica) => replica.put_hashed(source, hash, class, timeout),
                     Err(error) => {
                         why = error.to_string();
                         continue;

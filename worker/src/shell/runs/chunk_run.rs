@@ -204,9 +204,9 @@ impl ChunkRun {
         let project = &self.job.spec.project;
         let checked = |path: &Path| c_path(path).expect("the path was checked");
 
-        let has_paths = project.folder.is_some() || environments_in(project).next().is_some();
+        let has_paths = project.project_dir.is_some() || environments_in(project).next().is_some();
         (has_paths && zg != Path::new(SLOT)).then(|| Relocation {
-            from: project.folder_paths().map(checked).collect(),
+            from: project.project_dir_paths().map(checked).collect(),
             to: checked(&zg.join("work")),
             environments: environments_in(project).map(checked).collect(),
         })
@@ -216,10 +216,14 @@ impl ChunkRun {
     pub(crate) fn places(&self) -> Option<Hash> {
         let spec = &self.job.spec;
         let mounts = spec.project.mounts.iter().map(|mount| &mount.path[..]);
-        let roots = spec.project.view.iter().flat_map(|view| &view.roots);
+        let roots = spec
+            .project
+            .workspace
+            .iter()
+            .flat_map(|workspace| &workspace.roots);
         let paths: Vec<&[u8]> = spec
             .project
-            .folder
+            .project_dir
             .as_deref()
             .into_iter()
             .chain(mounts)
@@ -235,7 +239,7 @@ impl ChunkRun {
     /// the project directory has a different path. `zg` is the slot's directory as the program sees
     /// it.
     pub(super) fn relocated(&self, path: &[u8], zg: &Path) -> Vec<u8> {
-        match self.job.spec.project.in_folder(as_path(path)) {
+        match self.job.spec.project.in_project_dir(as_path(path)) {
             Some(inner) if zg != Path::new(SLOT) => {
                 let work = zg.join("work");
                 let moved: PathBuf = work.iter().chain(inner).collect();
@@ -247,18 +251,18 @@ impl ChunkRun {
 
     /// The project directory, if it appears at the path that it has on the user's machine. `zg` is
     /// the slot's directory as the program sees it.
-    pub(crate) fn folder(&self, zg: &Path, image: Option<&UnpackedImage>) -> Option<&Path> {
+    pub(crate) fn project_dir(&self, zg: &Path, image: Option<&UnpackedImage>) -> Option<&Path> {
         self.job
             .spec
             .project
-            .folder
+            .project_dir
             .as_deref()
             .filter(|_| zg == Path::new(SLOT) && image.is_none())
             .map(as_path)
     }
 
     /// Where programs find the project directory as it was submitted.
-    pub(super) fn original_folder(&self, zg: &Path, directory: &Directory) -> PathBuf {
+    pub(super) fn original_project_dir(&self, zg: &Path, directory: &Directory) -> PathBuf {
         if zg == Path::new(SLOT) || !self.has_inputs() {
             zg.join("in")
         } else {
@@ -272,9 +276,9 @@ impl ChunkRun {
     }
 
     /// The working directory, given the path of the project directory.
-    pub(super) fn in_subdirectory(&self, folder: &Path) -> PathBuf {
+    pub(super) fn in_subdirectory(&self, project_dir: &Path) -> PathBuf {
         let inner = self.job.spec.project.subdirectory();
-        folder.iter().chain(inner).collect()
+        project_dir.iter().chain(inner).collect()
     }
 
     /// The line for the `--stderr` file that explains why the run is stopped, in Slurm's format.
@@ -381,8 +385,8 @@ pub(crate) fn shows_inputs(job: &JobDetails) -> bool {
     !spec.inputs.results.is_empty()
         || !spec.project.chunk_inputs.is_empty()
         || spec.has_objects()
-        || spec.project.folder.is_some()
-        || spec.project.view.is_some()
+        || spec.project.project_dir.is_some()
+        || spec.project.workspace.is_some()
         || !spec.project.mounts.is_empty()
         || (0..inputs.len()).any(is_visible)
 }
@@ -396,8 +400,8 @@ pub(crate) fn working_directory(
     if let Some(cwd) = &run.job.spec.host.cwd {
         return run.path_on_machine(cwd);
     }
-    if let Some(folder) = run.folder(zg, image) {
-        return Ok(run.in_subdirectory(folder));
+    if let Some(project_dir) = run.project_dir(zg, image) {
+        return Ok(run.in_subdirectory(project_dir));
     }
     let of_image = image
         .and_then(|image| image.image.as_ref().ok())

@@ -136,18 +136,18 @@ impl UnpackedImage {
     ) -> Result<Vec<BindMount>, ProgramError> {
         // With inputs, crun starts with an overlay mounted in the container's directory; see
         // `sandbox::container`.
-        let view = start
+        let workspace = start
             .machine_overlay
             .as_ref()
             .map(|path| as_path(path.as_bytes()));
-        let zg = match view {
-            Some(view) => view.to_owned(),
+        let zg = match workspace {
+            Some(workspace) => workspace.to_owned(),
             None if start.inputs.is_none() || start.copy.is_some() => slot.join("zg"),
             None => slot.join(CONTAINER).join("zg"),
         };
         // An engine that cannot see the overlay would silently use its empty mount point. This path
         // is missing there, so the engine fails instead.
-        let tmp = view.map_or_else(|| slot.join("zg/tmp"), |view| view.join("tmp"));
+        let tmp = workspace.map_or_else(|| slot.join("zg/tmp"), |workspace| workspace.join("tmp"));
 
         let mut mounts = vec![
             BindMount {

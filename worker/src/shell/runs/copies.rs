@@ -63,15 +63,15 @@ impl SlotCopy {
 
 impl Shell {
     /// Disk space available for the copies of all slots, in bytes. Some space is left for outputs.
-    pub(crate) fn room_for_copies(&self) -> u64 {
+    pub(crate) fn space_for_copies(&self) -> u64 {
         let cache = self.inputs.counts().cache_bytes;
         let free = free_bytes(self.directory.root());
-        let room = free.saturating_add(cache + self.runs.slots.copy_bytes());
-        room.saturating_sub(self.disk.free_bytes_min().saturating_mul(2))
+        let space = free.saturating_add(cache + self.runs.slots.copy_bytes());
+        space.saturating_sub(self.disk.free_bytes_min().saturating_mul(2))
     }
 
     /// Frees space for the copy of a slot's run. Returns false if the run has to wait for more.
-    pub(super) fn make_room_for_copy(&mut self, index: SlotIndex) -> bool {
+    pub(super) fn make_space_for_copy(&mut self, index: SlotIndex) -> bool {
         let slot = self.runs.slots.at(index);
         let run = &slot.current.as_ref().expect("the slot has a run").run;
         let missing = match slot.copy {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use image::Port;
 use sandbox::relocation::Relocation;
-use sandbox::{Credentials, UsedPlaceholder, ViewAreas};
+use sandbox::{Credentials, UsedPlaceholder, WorkspaceAreas};
 use wire::record::RunTotals;
 
 use super::chunk_run::ChunkRun;
@@ -46,7 +46,7 @@ pub(crate) struct CurrentRun {
     pub(crate) mount: Option<u64>,
     pub(crate) isolation: Isolation,
     /// The locations of the workspace's files in the slot, if the job has a workspace.
-    pub(crate) view_areas: Option<ViewAreas>,
+    pub(crate) workspace_areas: Option<WorkspaceAreas>,
     /// Number of bytes that the run's copier has to write. Applies only until the program has
     /// started.
     pub(crate) bytes_being_copied: u64,
@@ -64,9 +64,9 @@ pub(crate) struct CurrentRun {
 
 impl CurrentRun {
     pub(crate) fn new(run: ChunkRun, isolation: Isolation) -> Self {
-        let view_areas = run.view_areas(isolation);
+        let workspace_areas = run.workspace_areas(isolation);
         Self {
-            view_areas: view_areas.expect("the paths of a workspace were checked"),
+            workspace_areas: workspace_areas.expect("the paths of a workspace were checked"),
             run,
             ids: None,
             take: None,
@@ -94,8 +94,10 @@ impl CurrentRun {
     /// Adds a note that lists the hidden files that the job has looked for, because they may
     /// explain its failure.
     pub(super) fn note_hidden_paths(&mut self) {
-        let view = self.run.staged.mounted_view();
-        let hidden = view.map(|view| view.hidden_paths()).unwrap_or_default();
+        let workspace = self.run.staged.mounted_workspace();
+        let hidden = workspace
+            .map(|workspace| workspace.hidden_paths())
+            .unwrap_or_default();
         if hidden.is_empty() || self.note.is_some() {
             return;
         }
@@ -109,11 +111,12 @@ impl CurrentRun {
 
     /// Adds a note about the file that the program has used but this worker has not copied.
     pub(super) fn note_missed(&mut self, used: &UsedPlaceholder) {
-        let view = self.run.job.spec.project.view.as_ref();
-        let copied = self.run.staged.copied_view().zip(view);
-        self.note = copied.map(|(copied, view)| copied.explain(view, self.isolation, used));
+        let workspace = self.run.job.spec.project.workspace.as_ref();
+        let copied = self.run.staged.copied_workspace().zip(workspace);
+        self.note =
+            copied.map(|(copied, workspace)| copied.explain(workspace, self.isolation, used));
 
-        if let Some(areas) = &mut self.view_areas {
+        if let Some(areas) = &mut self.workspace_areas {
             areas.has_used_placeholder = true;
         }
     }

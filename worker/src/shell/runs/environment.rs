@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use sandbox::{CLUSTER_USER_HOME, SLOT, c_string};
 use wire::NodeId;
+use wire::environment_variables::POOL_VARIABLES;
 use wire::job::{LINE_COLUMN, MountKind, column_variable};
 use wire::resources::thousandths_text;
-use wire::variables::POOL_VARIABLES;
-use wire::view::JobView;
+use wire::workspace::JobWorkspace;
 
 use super::chunk_run::{ChunkRun, working_directory};
 use super::error::ProgramError;
@@ -105,7 +105,7 @@ impl BaseEnvironment {
             }
         }
 
-        let home = spec.project.view.as_ref().and_then(JobView::home);
+        let home = spec.project.workspace.as_ref().and_then(JobWorkspace::home);
         if let Some(home) = home.and_then(|home| run.moved(home, isolation, zg)) {
             variables.set(b"HOME", home.as_os_str().as_bytes());
         }
@@ -185,8 +185,8 @@ impl BaseEnvironment {
 
         // If the project is in `/tmp`, its sibling directories belong to its workspace, so `/tmp`
         // is not suitable for temporary files.
-        let view = run.job.spec.project.view.as_ref();
-        let parent = view.and_then(|view| view.folder()?.parent());
+        let workspace = run.job.spec.project.workspace.as_ref();
+        let parent = workspace.and_then(|workspace| workspace.project_dir()?.parent());
         let tmp = if zg == Path::new(SLOT) && parent != Some(Path::new("/tmp")) {
             "/tmp".into()
         } else {
@@ -206,7 +206,7 @@ impl BaseEnvironment {
     ) -> Result<[(&'static str, Vec<u8>); 15], ProgramError> {
         let spec = &run.job.spec;
         let in_sandbox = zg == Path::new(SLOT);
-        let inputs = run.original_folder(zg, directory);
+        let inputs = run.original_project_dir(zg, directory);
         let previous = if in_sandbox || !run.has_previous {
             zg.join("prev")
         } else {

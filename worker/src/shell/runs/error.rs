@@ -26,13 +26,13 @@ pub(crate) enum ProgramError {
          another path. Use paths relative to the project directory",
         .0.display()
     )]
-    NamesFolder(PathBuf),
+    NamesProjectDir(PathBuf),
     #[error(
         "its command has '..', but this worker has no sandbox, so the project directory is at \
          another path. Name the files in {} by their absolute paths",
         .0.display()
     )]
-    LeavesFolder(PathBuf),
+    LeavesProjectDir(PathBuf),
     #[error(transparent)]
     NoRuntime(#[from] NoRuntime),
     #[error("cannot use the image: {0}")]

@@ -13,8 +13,8 @@ use wire::{FileId, JobId};
 
 use super::error::{FileError, NoRuntime, UnusableImage};
 use super::runtime::ContainerRuntime;
+use crate::fetcher::InputError;
 use crate::lock;
-use crate::supply::InputError;
 
 /// Limits of an unpacked image.
 const LIMITS: UnpackLimits = UnpackLimits {
@@ -58,9 +58,9 @@ enum UnpackError {
     #[error(transparent)]
     Machine(ImageError),
     #[error(
-        "not enough disk space on this worker: an image may use {room} bytes, half of the free space"
+        "not enough disk space on this worker: an image may use {space} bytes, half of the free space"
     )]
-    NoRoom { room: u64 },
+    NoSpace { space: u64 },
     #[error(transparent)]
     Directory(#[from] FileError),
     #[error("{0}")]
@@ -174,9 +174,9 @@ impl Images {
 
         // Use at most half of the free space: the other stager may be unpacking too, and programs
         // write files.
-        let room = free_bytes(&self.directory).saturating_sub(self.free_bytes_min) / 2;
+        let space = free_bytes(&self.directory).saturating_sub(self.free_bytes_min) / 2;
         let limits = UnpackLimits {
-            bytes_max: LIMITS.bytes_max.min(room),
+            bytes_max: LIMITS.bytes_max.min(space),
             ..LIMITS
         };
         let image = match image::unpack(archive, &new, limits) {
@@ -184,8 +184,8 @@ impl Images {
             Err(error) => {
                 remove_tree(&new).map_err(FileError::at(&new))?;
                 return Err(match error {
-                    ImageError::TooLarge { what: "bytes", .. } if room < LIMITS.bytes_max => {
-                        UnpackError::NoRoom { room }
+                    ImageError::TooLarge { what: "bytes", .. } if space < LIMITS.bytes_max => {
+                        UnpackError::NoSpace { space }
                     }
                     error if error.is_of_machine() => UnpackError::Machine(error),
                     error => UnpackError::Invalid(error),

@@ -2,10 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use sandbox::{SLOT, VIEW};
+use sandbox::{SLOT, WORKSPACE};
 use wire::SandboxLevel;
 use wire::job::{MountKind, Project};
-use wire::view::JobView;
+use wire::workspace::JobWorkspace;
 
 use super::chunk_run::ChunkRun;
 
@@ -24,11 +24,11 @@ pub(crate) enum WorkLayer {
 
 /// How programs access their job's workspace.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum ViewMode {
+pub(crate) enum WorkspaceMode {
     /// The whole workspace is mounted below `/zg/view`.
     Whole,
     /// Only the project directory is mounted, as `/zg/work`. Used for jobs with an image.
-    Folder,
+    ProjectDir,
     /// The stored files become plain inputs, and no file requests are made later.
     Copied,
 }
@@ -41,7 +41,7 @@ pub(crate) struct Isolation {
     pub(crate) has_image: bool,
     pub(crate) layer: WorkLayer,
     /// How programs access the workspace; `None` if the job has no workspace.
-    pub(crate) view: Option<ViewMode>,
+    pub(crate) workspace: Option<WorkspaceMode>,
 }
 
 impl Isolation {
@@ -50,7 +50,7 @@ impl Isolation {
         level: SandboxLevel::None,
         has_image: false,
         layer: WorkLayer::Overlay,
-        view: None,
+        workspace: None,
     };
 
     pub(crate) fn has_sandbox(self) -> bool {
@@ -69,12 +69,15 @@ impl Isolation {
         // Without a sandbox, row files outside the project directory must exist on the machine.
         let mut mounts = project.mounts.iter();
         let checks_rows = !self.is_confined() && mounts.any(|it| it.kind == MountKind::ChunkFiles);
-        let has_all_rows = self.view.is_some() && !withholds_rows && !checks_rows;
+        let has_all_rows = self.workspace.is_some() && !withholds_rows && !checks_rows;
 
         let mut results = run.job.spec.inputs.results.iter();
         let mut inputs = project.chunk_inputs.iter();
         // The mount can only trace a run's reads if the run has its own directory there.
-        let is_mounted = matches!(self.view, Some(ViewMode::Whole | ViewMode::Folder));
+        let is_mounted = matches!(
+            self.workspace,
+            Some(WorkspaceMode::Whole | WorkspaceMode::ProjectDir)
+        );
         is_mounted && run.job.spec.cache.is_some()
             || run.job.spec.has_objects()
             || run.job.spec.write_order().is_some()
@@ -83,10 +86,12 @@ impl Isolation {
     }
 
     /// The project directory, relative to `/zg`.
-    pub(crate) fn folder_place(self, project: &Project) -> PathBuf {
-        let view = project.view.as_ref();
-        match view.and_then(JobView::folder) {
-            Some(folder) if self.view == Some(ViewMode::Whole) => place_in_view(folder),
+    pub(crate) fn project_dir_place(self, project: &Project) -> PathBuf {
+        let workspace = project.workspace.as_ref();
+        match workspace.and_then(JobWorkspace::project_dir) {
+            Some(project_dir) if self.workspace == Some(WorkspaceMode::Whole) => {
+                place_in_workspace(project_dir)
+            }
             Some(_) | None => "work".into(),
         }
     }
@@ -116,6 +121,9 @@ pub(crate) fn environments_in(project: &Project) -> impl Iterator<Item = &Path> 
 }
 
 /// The location of a path from the user's machine, relative to `/zg`.
-pub(crate) fn place_in_view(path: &Path) -> PathBuf {
-    Path::new(VIEW).iter().chain(path.iter().skip(1)).collect()
+pub(crate) fn place_in_workspace(path: &Path) -> PathBuf {
+    Path::new(WORKSPACE)
+        .iter()
+        .chain(path.iter().skip(1))
+        .collect()
 }

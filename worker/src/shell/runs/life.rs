@@ -19,11 +19,11 @@ use super::isolation::{Isolation, WorkLayer};
 use super::program::SlotPlace;
 use super::slots::{CommandError, SlotNeeds};
 use crate::core::{Disturbance, Event, RunEnd, SlotIndex, StartTrouble, Usage};
+use crate::fetcher::InputError;
 use crate::shell::inputs::stage::StageOrder;
 use crate::shell::outputs::left::RunRecord;
 use crate::shell::outputs::outbox::Pack;
 use crate::shell::{Pending, Shell, ShellError};
-use crate::supply::InputError;
 
 /// Interval at which the CPU time and memory of running programs are read.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(500);
@@ -50,11 +50,11 @@ impl Shell {
         // The worker may have been rented out before it was restarted with different settings.
         if run.job.is_foreign && !self.runs.isolates {
             slot.current = Some(CurrentRun::new(run, isolation));
-            return self.give_up(index, NOT_FOR_SALE.to_owned());
+            return self.abandon(index, NOT_FOR_SALE.to_owned());
         }
         if let Some(why) = self.inputs.stage_failures.get(&run.job.id).cloned() {
             slot.current = Some(CurrentRun::new(run, isolation));
-            return self.give_up(index, format!("cannot fetch the inputs: {why}"));
+            return self.abandon(index, format!("cannot fetch the inputs: {why}"));
         }
         if let Some(staged) = self.inputs.staged_jobs.get(&run.job.id) {
             run.staged = staged.clone();
@@ -62,7 +62,7 @@ impl Shell {
         }
         if let Some(why) = run.staged.unfit.clone() {
             slot.current = Some(CurrentRun::new(run, isolation));
-            return self.give_up(index, format!("cannot run the program: {why}"));
+            return self.abandon(index, format!("cannot run the program: {why}"));
         }
         if isolation.has_inputs_for_each(&run) {
             run.inputs = JobId::now();
@@ -149,7 +149,7 @@ impl Shell {
                 self.discard(&self.directory.previous(run));
                 self.pending
                     .push_back(Pending::Event(Event::Disturbed { run, by: kind }));
-                self.give_up(slot, format!("cannot fetch the inputs: {why}"));
+                self.abandon(slot, format!("cannot fetch the inputs: {why}"));
             }
         }
         self.settle()
@@ -211,8 +211,8 @@ impl Shell {
 
         let slot = self.runs.slots.at(index);
         let run = &slot.current.as_ref().expect("the slot has a run").run;
-        let has_other_view = slot.view_kept_for.is_some_and(|it| it != run.inputs);
-        if has_other_view || slot.copy.as_ref().is_some_and(|copy| !copy.serves(run)) {
+        let has_other_workspace = slot.workspace_kept_for.is_some_and(|it| it != run.inputs);
+        if has_other_workspace || slot.copy.as_ref().is_some_and(|copy| !copy.serves(run)) {
             slot.forget_copy();
         }
 
@@ -231,7 +231,7 @@ impl Shell {
         let job = self.runs.slots.current(index).run.job.clone();
         let user = match self.runs.user_of(&job) {
             Ok(user) => user,
-            Err(why) => return self.give_up(index, format!("cannot run the program: {why}")),
+            Err(why) => return self.abandon(index, format!("cannot run the program: {why}")),
         };
         self.runs.slots.current(index).run.user.clone_from(&user);
         let slot = self.runs.slots.at(index);
@@ -240,11 +240,11 @@ impl Shell {
             return self.slot_failed(index, &error);
         }
         if let Err(why) = slot.open_port(self.runs.host) {
-            return self.give_up(index, why.to_string());
+            return self.abandon(index, why.to_string());
         }
 
         let has_copies = self.runs.slots.current(index).isolation.layer == WorkLayer::Copies;
-        if has_copies && !self.make_room_for_copy(index) {
+        if has_copies && !self.make_space_for_copy(index) {
             let why = "the program was not started: not enough disk space for a copy of its inputs";
             return self.start_failed(index, StartTrouble::SlotNotReady, why.to_owned());
         }
@@ -278,7 +278,7 @@ impl Shell {
                 lease_end: current.lease_end,
                 ..start
             },
-            Err(why) => return self.give_up(index, format!("cannot run the program: {why}")),
+            Err(why) => return self.abandon(index, format!("cannot run the program: {why}")),
         };
 
         if let Some(copy) = copy {
@@ -291,8 +291,13 @@ impl Shell {
         }
 
         let current = slot.current.as_ref().expect("the slot has a run");
-        if let Some((view, link)) = current.run.staged.mounted_view().zip(slot.link.as_ref()) {
-            view.note_start(link.pid());
+        if let Some((workspace, link)) = current
+            .run
+            .staged
+            .mounted_workspace()
+            .zip(slot.link.as_ref())
+        {
+            workspace.note_start(link.pid());
         }
 
         let program = start.program.to_string_lossy().into_owned();
@@ -304,7 +309,7 @@ impl Shell {
             }
             Err(error) => format!("cannot run {program}: {error}"),
         };
-        self.give_up(index, why);
+        self.abandon(index, why);
     }
 
     fn slot_failed(&mut self, index: SlotIndex, error: &io::Error) {
@@ -332,7 +337,7 @@ impl Shell {
     }
 
     /// Reports that the slot's current run can never be started.
-    fn give_up(&mut self, index: SlotIndex, why: String) {
+    fn abandon(&mut self, index: SlotIndex, why: String) {
         self.end_unstarted(index, RunEnd::NOT_STARTABLE, why);
     }
 
@@ -730,7 +735,7 @@ fn foreign_directory(
     // A wrong path is reported when the program starts.
     let own = run.scratch_directory(&zg);
     let directory = working_directory(run, &zg, image).unwrap_or_else(|_| own.clone());
-    let is_own = directory == own || run.folder(&zg, image).is_some();
+    let is_own = directory == own || run.project_dir(&zg, image).is_some();
     (!is_own).then_some(directory)
 }
 

@@ -6,14 +6,16 @@ use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
 use node::users;
-use sandbox::{NulByte, OuterArea, SLOT, ShownDirectory, VIEW, ViewAreas, c_path, c_string};
+use sandbox::{
+    NulByte, OuterArea, SLOT, ShownDirectory, WORKSPACE, WorkspaceAreas, c_path, c_string,
+};
 use wire::job::{JobMount, MountKind, ROOT_PATH, WORK_DIRECTORY, as_path, can_be_covered};
-use wire::view::JobView;
+use wire::workspace::JobWorkspace;
 
 use super::chunk_run::ChunkRun;
-use super::isolation::{Isolation, ViewMode, place_in_view};
+use super::isolation::{Isolation, WorkspaceMode, place_in_workspace};
 use crate::shell::directory::Directory;
-use crate::shell::inputs::copied_view::place_of_copy;
+use crate::shell::inputs::copied_workspace::place_of_copy;
 
 /// Files that programs write to this subdirectory of the home directory are not kept.
 pub(crate) const CACHE: &str = ".cache";
@@ -45,8 +47,8 @@ fn shown_input(files: &Path, path: &Path, at: &Path) -> Result<ShownDirectory, N
 }
 
 impl ChunkRun {
-    fn view(&self) -> Option<&JobView> {
-        self.job.spec.project.view.as_ref()
+    fn workspace(&self) -> Option<&JobWorkspace> {
+        self.job.spec.project.workspace.as_ref()
     }
 
     /// The directories to mount in a sandbox, with parents before their children.
@@ -55,13 +57,15 @@ impl ChunkRun {
         directory: &Directory,
         isolation: Isolation,
     ) -> Result<Vec<ShownDirectory>, NulByte> {
-        let mut shown = match self.view() {
-            Some(view) if isolation.view == Some(ViewMode::Whole) => self.shown_of_view(view)?,
-            Some(view) => self.shown_of_copy(view, directory)?,
+        let mut shown = match self.workspace() {
+            Some(workspace) if isolation.workspace == Some(WorkspaceMode::Whole) => {
+                self.shown_of_workspace(workspace)?
+            }
+            Some(workspace) => self.shown_of_copy(workspace, directory)?,
             None => self.shown_inputs(directory)?,
         };
 
-        let folder = self.view().and_then(JobView::folder);
+        let project_dir = self.workspace().and_then(JobWorkspace::project_dir);
         for path in self
             .job
             .spec
@@ -70,7 +74,7 @@ impl ChunkRun {
             .iter()
             .map(|it| as_path(it))
         {
-            let inner = folder.and_then(|folder| path.strip_prefix(folder).ok());
+            let inner = project_dir.and_then(|project_dir| path.strip_prefix(project_dir).ok());
             let in_work = inner.map(|inner| Path::new(WORK_DIRECTORY).join(inner));
             for at in [path].into_iter().chain(in_work.as_deref()) {
                 shown.push(ShownDirectory {
@@ -88,8 +92,8 @@ impl ChunkRun {
     }
 
     /// The paths at which programs see the workspace, each with its real path.
-    fn roots<'a>(&'a self, view: &'a JobView) -> Vec<(&'a Path, &'a Path)> {
-        let roots = view.roots.iter();
+    fn roots<'a>(&'a self, workspace: &'a JobWorkspace) -> Vec<(&'a Path, &'a Path)> {
+        let roots = workspace.roots.iter();
         let mut roots: Vec<_> = roots
             .map(|root| (as_path(&root.path), as_path(&root.real)))
             .collect();
@@ -100,7 +104,9 @@ impl ChunkRun {
             Some(user) => Some(&user.home).filter(|_| !user.ids.is_of_cluster),
             None => OWN_HOME.as_ref(),
         };
-        let home = view.home().filter(|home| view.root_of(home).is_some());
+        let home = workspace
+            .home()
+            .filter(|home| workspace.root_of(home).is_some());
         if let Some((listed, home)) = listed.map(|path| as_path(path)).zip(home) {
             let mut paths = roots.iter().map(|(path, _)| path);
             let is_taken = paths.any(|path| path.starts_with(listed) || listed.starts_with(path));
@@ -111,12 +117,17 @@ impl ChunkRun {
         roots
     }
 
-    fn shown_of_view(&self, view: &JobView) -> Result<Vec<ShownDirectory>, NulByte> {
-        let work = view.folder().map(|it| (Path::new(WORK_DIRECTORY), it));
+    fn shown_of_workspace(&self, workspace: &JobWorkspace) -> Result<Vec<ShownDirectory>, NulByte> {
+        let work = workspace
+            .project_dir()
+            .map(|it| (Path::new(WORK_DIRECTORY), it));
 
         let mut shown = Vec::new();
-        for (path, real) in work.into_iter().chain(self.roots(view)) {
-            shown.push(again(&Path::new(SLOT).join(place_in_view(real)), path)?);
+        for (path, real) in work.into_iter().chain(self.roots(workspace)) {
+            shown.push(again(
+                &Path::new(SLOT).join(place_in_workspace(real)),
+                path,
+            )?);
         }
         Ok(shown)
     }
@@ -125,27 +136,35 @@ impl ChunkRun {
     /// the rest. Each root shows the part that contains it, and the parts that it contains.
     fn shown_of_copy(
         &self,
-        view: &JobView,
+        workspace: &JobWorkspace,
         directory: &Directory,
     ) -> Result<Vec<ShownDirectory>, NulByte> {
-        let software = self.staged.copied_view().map_or(&[][..], |it| &it.software);
+        let software = self
+            .staged
+            .copied_workspace()
+            .map_or(&[][..], |it| &it.software);
         let files = self.job_files(directory);
         let show = |real: &Path, at: &Path| {
             if software.iter().any(|it| real.starts_with(it)) {
                 shown_input(&files, real, at)
             } else {
-                again(&Path::new(SLOT).join(place_of_copy(view, real)), at)
+                again(&Path::new(SLOT).join(place_of_copy(workspace, real)), at)
             }
         };
 
-        let work = view.folder().map(|it| (Path::new(WORK_DIRECTORY), it));
+        let work = workspace
+            .project_dir()
+            .map(|it| (Path::new(WORK_DIRECTORY), it));
         let mut shown = Vec::new();
-        for (path, real) in work.into_iter().chain(self.roots(view)) {
+        for (path, real) in work.into_iter().chain(self.roots(workspace)) {
             if Some((path, real)) != work {
                 shown.push(show(real, path)?);
             }
 
-            let parts = software.iter().map(PathBuf::as_path).chain(view.folder());
+            let parts = software
+                .iter()
+                .map(PathBuf::as_path)
+                .chain(workspace.project_dir());
             for part in parts.filter(|part| *part != real) {
                 if let Ok(inner) = part.strip_prefix(real) {
                     shown.push(show(part, &path.join(inner))?);
@@ -167,15 +186,15 @@ impl ChunkRun {
         let mut shown = Vec::new();
         for mount in &project.mounts {
             let files = match mount.kind {
-                MountKind::Folder => continue,
+                MountKind::ProjectDir => continue,
                 MountKind::ChunkFiles => self.own_files(directory),
                 MountKind::Software | MountKind::Prefix => self.job_files(directory),
             };
             shown.push(self.shown_mount(mount, &files)?);
         }
 
-        for folder in project.folder_paths() {
-            shown.push(again(Path::new(WORK_DIRECTORY), folder)?);
+        for project_dir in project.project_dir_paths() {
+            shown.push(again(Path::new(WORK_DIRECTORY), project_dir)?);
         }
         Ok(shown)
     }
@@ -194,11 +213,13 @@ impl ChunkRun {
     /// slot's directory.
     pub(super) fn moved(&self, path: &Path, isolation: Isolation, zg: &Path) -> Option<PathBuf> {
         let has_moved = !isolation.is_confined() && !self.job.spec.host.no_sandbox;
-        let view = self.view().filter(|_| has_moved && path.is_absolute())?;
+        let workspace = self
+            .workspace()
+            .filter(|_| has_moved && path.is_absolute())?;
 
         let real = self.staged.real_path(path)?;
-        view.root_of(&real)?;
-        Some(zg.join(place_of_copy(view, &real)))
+        workspace.root_of(&real)?;
+        Some(zg.join(place_of_copy(workspace, &real)))
     }
 
     /// Translates a path in an environment variable to the path that the program needs. Software
@@ -210,7 +231,7 @@ impl ChunkRun {
             mount.kind != MountKind::ChunkFiles && as_path(path).starts_with(mount.path())
         });
 
-        let is_in_rest = !is_software && project.in_folder(as_path(path)).is_none();
+        let is_in_rest = !is_software && project.in_project_dir(as_path(path)).is_none();
         match self.moved(as_path(path), isolation, zg) {
             Some(moved) if is_in_rest => moved.into_os_string().into_encoded_bytes(),
             Some(_) | None => self.relocated(path, zg),
@@ -219,16 +240,19 @@ impl ChunkRun {
 
     /// The directory below `/zg` that receives the new files of the working directory.
     pub(super) fn work_place(&self, isolation: Isolation) -> PathBuf {
-        match self.view().and_then(JobView::directory) {
-            Some(_) => self.in_subdirectory(&isolation.folder_place(&self.job.spec.project)),
+        match self.workspace().and_then(JobWorkspace::directory) {
+            Some(_) => self.in_subdirectory(&isolation.project_dir_place(&self.job.spec.project)),
             None => "work".into(),
         }
     }
 
     /// Returns the locations of the workspace's files in the slot, or `None` if the job has no
     /// workspace.
-    pub(super) fn view_areas(&self, isolation: Isolation) -> Result<Option<ViewAreas>, NulByte> {
-        let Some(view) = self.view() else {
+    pub(super) fn workspace_areas(
+        &self,
+        isolation: Isolation,
+    ) -> Result<Option<WorkspaceAreas>, NulByte> {
+        let Some(workspace) = self.workspace() else {
             return Ok(None);
         };
         let project = &self.job.spec.project;
@@ -239,27 +263,31 @@ impl ChunkRun {
             })
         };
 
-        let folder_place = isolation.folder_place(project);
-        let work = match view.directory() {
+        let project_dir_place = isolation.project_dir_place(project);
+        let work = match workspace.directory() {
             Some(directory) => Some(area(&self.work_place(isolation), &directory)?),
             None => None,
         };
 
-        let mut outer = vec![area(Path::new(VIEW), Path::new("/"))?];
-        if let Some(folder) = view
-            .folder()
-            .filter(|_| isolation.view != Some(ViewMode::Whole))
+        let mut outer = vec![area(Path::new(WORKSPACE), Path::new("/"))?];
+        if let Some(project_dir) = workspace
+            .project_dir()
+            .filter(|_| isolation.workspace != Some(WorkspaceMode::Whole))
         {
-            outer.push(area(&folder_place, folder)?);
+            outer.push(area(&project_dir_place, project_dir)?);
         }
         outer.retain(|outer| Some(outer) != work.as_ref());
 
         // The sandbox has made mount points for the shared paths.
-        let mut dropped: Vec<PathBuf> = view.home().iter().map(|home| home.join(CACHE)).collect();
-        dropped.extend(view.shared.iter().map(|path| as_path(path).to_owned()));
+        let mut dropped: Vec<PathBuf> = workspace
+            .home()
+            .iter()
+            .map(|home| home.join(CACHE))
+            .collect();
+        dropped.extend(workspace.shared.iter().map(|path| as_path(path).to_owned()));
 
-        let roots = view.roots.iter().map(|root| as_path(&root.path));
-        Ok(Some(ViewAreas {
+        let roots = workspace.roots.iter().map(|root| as_path(&root.path));
+        Ok(Some(WorkspaceAreas {
             work,
             outer,
             dropped: c_paths(dropped.iter().map(PathBuf::as_path))?,

@@ -13,7 +13,7 @@ use sandbox::{
 use wire::job::{JobMount, JobSpec, STDIN_PATH, WORK_DIRECTORY, as_path};
 use wire::limit::NAME_SIZE_MAX;
 use wire::stream::{ClientStdin, SessionCommand};
-use wire::view::JobView;
+use wire::workspace::JobWorkspace;
 
 use super::chunk_run::{ChunkRun, machine_name, working_directory};
 use super::environment::{BaseEnvironment, path_bytes};
@@ -103,7 +103,7 @@ impl BaseEnvironment {
             && !slot.isolation.is_confined()
         {
             *first = run.relocated(first, &zg);
-            refuse_folder_paths(run, rest)?;
+            refuse_project_dir_paths(run, rest)?;
             refuse_paths_upwards(run, &arguments)?;
         }
 
@@ -114,8 +114,11 @@ impl BaseEnvironment {
             .has_inputs()
             .then(|| run.own_files(directory).join("zg"));
         let program_directory = has_program_file(job).then(|| directory.program(job.id));
-        let home = spec.project.view.as_ref().and_then(JobView::home);
-        let copied = run.staged.copied_view().zip(spec.project.view.as_ref());
+        let home = spec.project.workspace.as_ref().and_then(JobWorkspace::home);
+        let copied = run
+            .staged
+            .copied_workspace()
+            .zip(spec.project.workspace.as_ref());
         let copied = copied.filter(|_| image.is_none());
         let previous = run.has_previous.then(|| directory.previous(run.id));
 
@@ -128,10 +131,11 @@ impl BaseEnvironment {
                 .iter()
                 .map(|layer| c_path(layer))
                 .collect::<Result<_, _>>()?,
-            work_inputs: Some(c_path(&slot.isolation.folder_place(&spec.project))?),
+            work_inputs: Some(c_path(&slot.isolation.project_dir_place(&spec.project))?),
             work_place: c_path(&run.work_place(slot.isolation))?,
             home: home.map(c_path).transpose()?,
-            placeholders: copied.map(|(copied, view)| copied.order(view, slot.isolation, &zg)),
+            placeholders: copied
+                .map(|(copied, workspace)| copied.order(workspace, slot.isolation, &zg)),
             arguments: arguments
                 .into_iter()
                 .map(c_string)
@@ -290,11 +294,11 @@ fn host_file(run: &ChunkRun, pattern: Option<&[u8]>) -> Result<Option<CString>, 
 
 /// Rejects arguments that contain the absolute path of a relocated project directory. The program
 /// would not find its files, or would share the host's files with all other chunks.
-fn refuse_folder_paths(run: &ChunkRun, arguments: &[Vec<u8>]) -> Result<(), ProgramError> {
-    for folder in run.job.spec.project.folder_paths() {
-        let path = folder.as_os_str().as_bytes();
+fn refuse_project_dir_paths(run: &ChunkRun, arguments: &[Vec<u8>]) -> Result<(), ProgramError> {
+    for project_dir in run.job.spec.project.project_dir_paths() {
+        let path = project_dir.as_os_str().as_bytes();
         if arguments.iter().any(|argument| names_path(argument, path)) {
-            return Err(ProgramError::NamesFolder(folder.to_owned()));
+            return Err(ProgramError::NamesProjectDir(project_dir.to_owned()));
         }
     }
     Ok(())
@@ -304,17 +308,17 @@ fn refuse_folder_paths(run: &ChunkRun, arguments: &[Vec<u8>]) -> Result<(), Prog
 fn refuse_paths_upwards(run: &ChunkRun, arguments: &[Vec<u8>]) -> Result<(), ProgramError> {
     let project = &run.job.spec.project;
     let mut mounts = project.mounts.iter().map(JobMount::path);
-    let outside = mounts.find(|path| project.in_folder(path).is_none());
+    let outside = mounts.find(|path| project.in_project_dir(path).is_none());
     let parent = project
-        .view
+        .workspace
         .as_ref()
-        .and_then(|view| view.folder()?.parent());
+        .and_then(|workspace| workspace.project_dir()?.parent());
 
     // From a subdirectory, `..` stays in the project directory.
     let up = vec![".."; project.subdirectory().iter().count() + 1].join("/");
     match outside.or(parent) {
         Some(path) if arguments.iter().any(|it| names_path(it, up.as_bytes())) => {
-            Err(ProgramError::LeavesFolder(path.to_owned()))
+            Err(ProgramError::LeavesProjectDir(path.to_owned()))
         }
         Some(_) | None => Ok(()),
     }
@@ -374,7 +378,7 @@ fn with_agent(
     let files = (!run.job.spec.is_of_slurm()).then(|| gang::MemberFiles {
         current: path_bytes(&slot.isolation.zg_directory(slot.path)),
         written: path_bytes(&written),
-        folder: path_bytes(&slot.isolation.folder_place(&run.job.spec.project)),
+        project_dir: path_bytes(&slot.isolation.project_dir_place(&run.job.spec.project)),
         listed: run.staged.watched_directories().to_vec(),
     });
     let variable = format!("{}={}", gang::ROSTER_VARIABLE, roster.to_json(files));

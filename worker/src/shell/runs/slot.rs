@@ -13,7 +13,7 @@ use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_NOW, utimensat};
 use rustix::process::geteuid;
 use sandbox::Group;
 use sandbox::directory_state::{Snapshot, is_untouched};
-use sandbox::{SLOT_DIRECTORIES, STAMPS, SlotLink, VIEW};
+use sandbox::{SLOT_DIRECTORIES, STAMPS, SlotLink, WORKSPACE};
 use wire::Instant;
 use wire::{Hash, JobId, NodeId, WallTime};
 
@@ -81,7 +81,7 @@ pub(crate) struct Slot {
     pub(crate) copy: Option<SlotCopy>,
     /// Set while `/zg/view` has only the overlay's copies of directories of these inputs, which
     /// cleaning then leaves there. See `ChunkRun::inputs`.
-    pub(crate) view_kept_for: Option<JobId>,
+    pub(crate) workspace_kept_for: Option<JobId>,
 }
 
 impl Slot {
@@ -108,7 +108,7 @@ impl Slot {
             leftover_container: None,
             record: None,
             copy: None,
-            view_kept_for: None,
+            workspace_kept_for: None,
         }
     }
 
@@ -175,7 +175,7 @@ impl Slot {
     /// Makes the next cleaning empty the working directory.
     pub(crate) fn forget_copy(&mut self) {
         self.copy = None;
-        self.view_kept_for = None;
+        self.workspace_kept_for = None;
         self.clean_state = None;
         self.is_clean = false;
     }
@@ -314,13 +314,13 @@ impl Slot {
     /// must be cleaned.
     pub(crate) fn is_untouched(&mut self) -> bool {
         // A change inside the kept directories may not be visible in the top-level directories.
-        let snapshot = self.clean_state.take().filter(|_| !self.keeps_view());
+        let snapshot = self.clean_state.take().filter(|_| !self.keeps_workspace());
         self.clean_state = snapshot.filter(Snapshot::is_current);
         self.clean_state.is_some()
     }
 
-    fn keeps_view(&self) -> bool {
-        self.copy.is_some() || self.view_kept_for.is_some()
+    fn keeps_workspace(&self) -> bool {
+        self.copy.is_some() || self.workspace_kept_for.is_some()
     }
 
     /// Empties the slot's directories for the next program. A program may have done anything to
@@ -373,7 +373,7 @@ impl Slot {
             Ok(entries) => {
                 for entry in entries {
                     let name = entry?.file_name();
-                    let is_kept = name == VIEW && self.keeps_view();
+                    let is_kept = name == WORKSPACE && self.keeps_workspace();
                     if !is_kept && !SLOT_DIRECTORIES.iter().any(|known| name == *known) {
                         sweeper.discard(&zg.join(name))?;
                         is_changed = true;

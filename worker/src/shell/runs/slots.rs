@@ -227,12 +227,17 @@ impl SlotPool {
     }
 
     /// The runs that use this job's workspace.
-    pub(crate) fn runs_of_view(&mut self, job: JobId) -> impl Iterator<Item = &mut CurrentRun> {
+    pub(crate) fn runs_of_workspace(
+        &mut self,
+        job: JobId,
+    ) -> impl Iterator<Item = &mut CurrentRun> {
         let runs = self
             .slots
             .values_mut()
             .filter_map(|slot| slot.current.as_mut());
-        runs.filter(move |current| current.run.job.id == job && current.isolation.view.is_some())
+        runs.filter(move |current| {
+            current.run.job.id == job && current.isolation.workspace.is_some()
+        })
     }
 
     /// The run whose own inputs are published under this id.

@@ -1,5 +1,5 @@
-//! Simulated members. Member 0 waits for all others, and fails if one has ended before it. The others
-//! run until they are stopped.
+//! Simulated members. Member 0 waits for all others, and fails if one has ended before it. The
+//! others run until they are stopped.
 
 use wire::gang::MemberAddress;
 use wire::{Hash, JobId};

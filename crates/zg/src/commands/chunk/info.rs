@@ -13,7 +13,7 @@ use crate::ui::jobs::row_json;
 use crate::ui::json_text;
 
 /// Maximum number of earlier attempts that `zg chunk info` shows.
-const REMAINS_MAX: u32 = 10_000;
+const PARTIAL_OUTPUTS_MAX: u32 = 10_000;
 
 /// Show all details of chunks, including their output files
 #[derive(Args)]
@@ -32,9 +32,13 @@ impl InfoCommand {
         let table = connection.table_of(&job).unwrap_or_default();
 
         let first = chunks.first().map_or(0, |chunk| chunk.chunk);
-        let remains = connection.remains_from(job.job, first, REMAINS_MAX)?;
+        let partial_outputs =
+            connection.partial_outputs_from(job.job, first, PARTIAL_OUTPUTS_MAX)?;
         let mut earlier: BTreeMap<u32, Vec<Value>> = BTreeMap::new();
-        for (run, outputs) in remains.iter().zip(connection.outputs_of(&remains)?) {
+        for (run, outputs) in partial_outputs
+            .iter()
+            .zip(connection.outputs_of(&partial_outputs)?)
+        {
             earlier
                 .entry(run.chunk)
                 .or_default()

@@ -10,7 +10,7 @@ use wire::health::{DiskState, Upkeep, VERSION};
 use wire::record::{JobRecord, NodeRecord, StatusRecord};
 use wire::{NodeId, NodeState, Role, WallTime};
 
-use super::survey::Survey;
+use super::probe::ClusterProbe;
 
 /// Smallest difference between two clocks that is reported, in microseconds.
 const CLOCK_ERROR_MIN_US: i64 = 2_000_000;
@@ -60,32 +60,32 @@ impl Finding {
     }
 }
 
-pub fn of(survey: &Survey) -> Vec<Finding> {
+pub fn of(probe: &ClusterProbe) -> Vec<Finding> {
     let mut all = [
-        majority(survey),
-        addresses(survey),
-        disks(survey),
-        clocks(survey),
-        versions(survey),
+        majority(probe),
+        addresses(probe),
+        disks(probe),
+        clocks(probe),
+        versions(probe),
     ]
     .concat();
     all.extend(
-        survey
+        probe
             .leader
             .iter()
-            .flat_map(|(status, nodes)| of_leader(status, nodes, &start_hint(survey))),
+            .flat_map(|(status, nodes)| of_leader(status, nodes, &start_hint(probe))),
     );
 
     // Each master knows only its own daily backups.
-    let backed_up_at = survey
+    let backed_up_at = probe
         .answers()
         .filter_map(|it| it.health.upkeep.as_ref()?.backed_up_at)
         .max();
-    let newest = survey.newest().and_then(|health| health.upkeep.as_ref());
+    let newest = probe.newest().and_then(|health| health.upkeep.as_ref());
     all.extend(
         newest
             .into_iter()
-            .flat_map(|newest| upkeep(newest, backed_up_at, survey.now)),
+            .flat_map(|newest| upkeep(newest, backed_up_at, probe.now)),
     );
     all
 }
@@ -99,8 +99,8 @@ pub fn names<'a>(nodes: impl IntoIterator<Item = &'a NodeRecord>) -> String {
 }
 
 /// Suggests how to start a node that has stopped.
-fn start_hint(survey: &Survey) -> String {
-    match &survey.start_command {
+fn start_hint(probe: &ClusterProbe) -> String {
+    match &probe.start_command {
         Some(command) => format!("if the cluster or a machine has stopped: {command}"),
         None => {
             "start it on its machine. For the log of a service: journalctl -u 'ziggurat-*'".into()
@@ -108,23 +108,23 @@ fn start_hint(survey: &Survey) -> String {
     }
 }
 
-fn has_answered(survey: &Survey, node: NodeId) -> bool {
-    survey.answers().any(|answer| answer.health.node == node)
+fn has_answered(probe: &ClusterProbe, node: NodeId) -> bool {
+    probe.answers().any(|answer| answer.health.node == node)
 }
 
-fn majority(survey: &Survey) -> Vec<Finding> {
-    let how = match &survey.start_command {
+fn majority(probe: &ClusterProbe) -> Vec<Finding> {
+    let how = match &probe.start_command {
         Some(command) => format!(": {command}"),
         None => String::new(),
     };
-    if survey.newest().is_none() {
-        let silent = survey.masters.iter().map(|(master, answer)| {
+    if probe.newest().is_none() {
+        let silent = probe.masters.iter().map(|(master, answer)| {
             let why = answer.as_ref().err().cloned().unwrap_or_default();
-            dial_finding("a master", &master.endpoint, survey).unwrap_or_else(|| {
+            dial_finding("a master", &master.endpoint, probe).unwrap_or_else(|| {
                 let next = if why.contains("key") {
                     "with a new invitation: zg login FILE. Or on its machine: zg key recover".into()
                 } else {
-                    start_hint(survey)
+                    start_hint(probe)
                 };
                 let what = format!("a master at {} does not answer: {why}", master.endpoint);
                 Finding::problem(what, next)
@@ -138,16 +138,16 @@ fn majority(survey: &Survey) -> Vec<Finding> {
     }
 
     let masters = || {
-        survey
+        probe
             .listed()
             .iter()
             .filter(|node| node.role == Role::Master)
     };
     let voters = masters().filter(|node| !node.is_learner).count();
     let up = masters()
-        .filter(|node| !node.is_learner && has_answered(survey, node.node))
+        .filter(|node| !node.is_learner && has_answered(probe, node.node))
         .count();
-    let has_leader = survey.answers().any(|answer| answer.health.is_leader);
+    let has_leader = probe.answers().any(|answer| answer.health.is_leader);
 
     let mut all = Vec::new();
     if !has_leader && 2 * up <= voters {
@@ -166,10 +166,9 @@ fn majority(survey: &Survey) -> Vec<Finding> {
         ));
     }
 
-    let is_lost = |node: &NodeRecord| {
-        state_of(survey, node.node).is_none_or(|state| state == NodeState::Lost)
-    };
-    for dead in masters().filter(|node| !has_answered(survey, node.node) && is_lost(node)) {
+    let is_lost =
+        |node: &NodeRecord| state_of(probe, node.node).is_none_or(|state| state == NodeState::Lost);
+    for dead in masters().filter(|node| !has_answered(probe, node.node) && is_lost(node)) {
         let replace = if has_leader {
             format!(
                 ". If it will not come back: zg node remove-master {}",
@@ -180,11 +179,11 @@ fn majority(survey: &Survey) -> Vec<Finding> {
         };
         all.push(Finding::problem(
             format!("master {} does not answer at {}", dead.name, dead.endpoint),
-            start_hint(survey) + &replace,
+            start_hint(probe) + &replace,
         ));
     }
     for cut in masters().filter(|node| {
-        has_answered(survey, node.node) && state_of(survey, node.node) == Some(NodeState::Lost)
+        has_answered(probe, node.node) && state_of(probe, node.node) == Some(NodeState::Lost)
     }) {
         let what = format!(
             "master {} runs, but the leader receives no messages from it",
@@ -196,8 +195,8 @@ fn majority(survey: &Survey) -> Vec<Finding> {
 }
 
 /// The state of a node according to the leader.
-fn state_of(survey: &Survey, node: NodeId) -> Option<NodeState> {
-    survey
+fn state_of(probe: &ClusterProbe, node: NodeId) -> Option<NodeState> {
+    probe
         .leader
         .as_ref()?
         .1
@@ -206,16 +205,16 @@ fn state_of(survey: &Survey, node: NodeId) -> Option<NodeState> {
         .map(|known| known.state)
 }
 
-fn dial_finding(whose: &str, address: &str, survey: &Survey) -> Option<Finding> {
+fn dial_finding(whose: &str, address: &str, probe: &ClusterProbe) -> Option<Finding> {
     let readdress =
         "if it runs, set address in its settings.toml, or open the port in the firewall";
-    let start = start_hint(survey);
-    let why = survey.addresses.get(address)?;
+    let start = start_hint(probe);
+    let why = probe.addresses.get(address)?;
     let next = match why {
         Dialed::Open => return None,
         Dialed::DnsSilent => "check the servers in /etc/resolv.conf: getent hosts NAME",
         Dialed::NameUnknown => "add the name to the DNS, or set address in its settings.toml",
-        Dialed::Closed(_) if survey.newest().is_some() => readdress,
+        Dialed::Closed(_) if probe.newest().is_some() => readdress,
         Dialed::Closed(_) => &start,
     };
 
@@ -226,12 +225,12 @@ fn dial_finding(whose: &str, address: &str, survey: &Survey) -> Option<Finding> 
 }
 
 /// Reports nodes that are unreachable, although they are not known to be down.
-fn addresses(survey: &Survey) -> Vec<Finding> {
+fn addresses(probe: &ClusterProbe) -> Vec<Finding> {
     let of_node = |node: &NodeRecord| {
-        let is_alive = has_answered(survey, node.node)
-            || state_of(survey, node.node).is_some_and(|it| it != NodeState::Lost);
+        let is_alive = has_answered(probe, node.node)
+            || state_of(probe, node.node).is_some_and(|it| it != NodeState::Lost);
         let is_of_name =
-            |address: &&String| !matches!(survey.addresses.get(*address), Some(Dialed::Closed(_)));
+            |address: &&String| !matches!(probe.addresses.get(*address), Some(Dialed::Closed(_)));
         let mut own = [&node.endpoint, &node.bulk_endpoint]
             .into_iter()
             .filter(|it| is_alive || is_of_name(it));
@@ -239,21 +238,21 @@ fn addresses(survey: &Survey) -> Vec<Finding> {
             dial_finding(
                 &format!("{} {}", node.role, node.full_name()),
                 address,
-                survey,
+                probe,
             )
         })
     };
-    survey.listed().iter().filter_map(of_node).collect()
+    probe.listed().iter().filter_map(of_node).collect()
 }
 
-fn disks(survey: &Survey) -> Vec<Finding> {
-    let of_masters = survey.answers().map(|answer| {
+fn disks(probe: &ClusterProbe) -> Vec<Finding> {
+    let of_masters = probe.answers().map(|answer| {
         (
             answer.health.node,
             (answer.health.name.clone(), answer.health.disk),
         )
     });
-    let nodes = survey
+    let nodes = probe
         .leader
         .iter()
         .flat_map(|(_, nodes)| nodes)
@@ -302,8 +301,8 @@ pub fn largest_jobs(mut jobs: Vec<JobRecord>) -> Option<Finding> {
     ))
 }
 
-fn clocks(survey: &Survey) -> Vec<Finding> {
-    let ahead: BTreeMap<&str, i64> = survey
+fn clocks(probe: &ClusterProbe) -> Vec<Finding> {
+    let ahead: BTreeMap<&str, i64> = probe
         .answers()
         .map(|answer| (&*answer.health.name, answer.ahead_us))
         .collect();
@@ -339,11 +338,11 @@ fn clocks(survey: &Survey) -> Vec<Finding> {
     all.iter().copied().filter_map(finding).collect()
 }
 
-fn versions(survey: &Survey) -> Vec<Finding> {
-    let nodes = survey
+fn versions(probe: &ClusterProbe) -> Vec<Finding> {
+    let nodes = probe
         .leader
         .as_ref()
-        .map_or(survey.listed(), |(_, nodes)| nodes);
+        .map_or(probe.listed(), |(_, nodes)| nodes);
     let others: BTreeSet<&str> = nodes
         .iter()
         .map(|node| &*node.version)

@@ -1,9 +1,9 @@
-//! `zg doctor`: `survey` collects the facts, `findings` interprets them, and `workers` examines the
+//! `zg doctor`: `probe` collects the facts, `findings` interprets them, and `workers` examines the
 //! workers.
 
-mod checkup;
 mod findings;
-mod survey;
+mod probe;
+mod self_test;
 mod workers;
 
 use client::escape::printable;
@@ -13,7 +13,7 @@ use serde_json::json;
 use terminal::context::{CommandResult, Context};
 
 use findings::{Finding, Severity};
-use survey::Survey;
+use probe::ClusterProbe;
 use wire::Role;
 use wire::health::DiskState;
 use wire::record::NodeRecord;
@@ -25,11 +25,11 @@ pub fn execute(context: &Context) -> CommandResult {
     let mut workers = WorkerFindings::default();
     match context.connect() {
         Ok(mut connection) => {
-            let survey = Survey::take(connection.cluster());
+            let probe = ClusterProbe::take(connection.cluster());
             examined = "the cluster and this machine";
-            findings = findings::of(&survey);
+            findings = findings::of(&probe);
 
-            if let Some((_, nodes)) = &survey.leader {
+            if let Some((_, nodes)) = &probe.leader {
                 let is_full =
                     |it: &NodeRecord| it.role == Role::Storage && it.health.disk == DiskState::Full;
                 if nodes.iter().any(is_full) {
@@ -93,7 +93,7 @@ fn text(findings: &[Finding]) -> String {
 
 /// Extends a failure to reach the leader with the problems that the individual masters report.
 pub fn explain(failure: Failure, cluster: &Cluster) -> Failure {
-    let mut findings = findings::of(&Survey::take(cluster));
+    let mut findings = findings::of(&ClusterProbe::take(cluster));
     findings.retain(|finding| finding.severity == Severity::Problem);
     if findings.is_empty() {
         return failure;

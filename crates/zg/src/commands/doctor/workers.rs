@@ -1,17 +1,17 @@
-//! Examines workers: reads each worker's capability report, and runs a checkup on it.
+//! Examines workers: reads each worker's capability report, and runs a self-test on it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use client::{ClientError, Connection};
-use wire::abilities::Lack;
+use wire::capabilities::MissingCapability;
+use wire::capability_report::CapabilityReport;
 use wire::health::DiskState;
 use wire::record::NodeRecord;
-use wire::survey::Survey;
 use wire::{AccountId, Duration, NodeId, NodeState, Role};
 
-use super::checkup::{self, Verdict};
 use super::findings::{Finding, Severity, names};
+use super::self_test::{self, Verdict};
 use crate::ui::advice;
 use crate::ui::nodes::state_word;
 
@@ -25,7 +25,7 @@ const WORKERS: &str = "<workers>";
 #[derive(Default)]
 pub struct WorkerFindings {
     workers: BTreeMap<Finding, Vec<NodeRecord>>,
-    /// The workers on which the checkup has succeeded.
+    /// The workers on which the self-test has succeeded.
     pub passed: BTreeSet<NodeId>,
 }
 
@@ -39,10 +39,10 @@ impl WorkerFindings {
         connection.timeout = TIMEOUT;
         connection.query_timeout = TIMEOUT;
         let user = connection.own_account()?;
-        let surveys: BTreeMap<NodeId, Survey> = connection
-            .surveys(only)?
+        let capability_reports: BTreeMap<NodeId, CapabilityReport> = connection
+            .capability_reports(only)?
             .into_iter()
-            .map(|found| (found.node, found.survey))
+            .map(|found| (found.node, found.capability_report))
             .collect();
 
         let workers = nodes
@@ -54,29 +54,31 @@ impl WorkerFindings {
         for node in workers {
             // Ignore reports from other accounts' workers, which could otherwise suggest any
             // command to this user.
-            let survey = surveys.get(&node.node).filter(|_| node.serves(user));
-            if let Some(survey) = survey {
-                found.add_survey(node, survey, nodes);
+            let capability_report = capability_reports
+                .get(&node.node)
+                .filter(|_| node.serves(user));
+            if let Some(capability_report) = capability_report {
+                found.add_capability_report(node, capability_report, nodes);
             }
 
-            match obstacle(node, survey, nodes, user) {
+            match obstacle(node, capability_report, nodes, user) {
                 Some(why) => found.add_verdict(node, &Verdict::NotTried(why)),
                 None => candidates.push(node),
             }
         }
 
         if !candidates.is_empty() {
-            found.run_checkups(connection, &candidates)?;
+            found.run_self_tests(connection, &candidates)?;
         }
         Ok(found)
     }
 
-    fn run_checkups(
+    fn run_self_tests(
         &mut self,
         connection: &mut Connection,
         candidates: &[&NodeRecord],
     ) -> Result<(), ClientError> {
-        let verdicts = checkup::run(connection, candidates);
+        let verdicts = self_test::run(connection, candidates);
         for node in candidates {
             match &verdicts {
                 Ok(verdicts) => self.add_verdict(node, &verdicts[&node.node]),
@@ -91,18 +93,23 @@ impl WorkerFindings {
     }
 
     /// Adds a worker's missing capabilities, and the addresses of live nodes that it cannot reach.
-    pub fn add_survey(&mut self, worker: &NodeRecord, survey: &Survey, nodes: &[NodeRecord]) {
-        for lack in &survey.abilities.lacks {
-            self.add_lack(worker, lack);
+    pub fn add_capability_report(
+        &mut self,
+        worker: &NodeRecord,
+        capability_report: &CapabilityReport,
+        nodes: &[NodeRecord],
+    ) {
+        for missing in &capability_report.capabilities.missing_capabilities {
+            self.add_missing_capability(worker, missing);
         }
 
-        if let Some(failure) = &survey.health_failure {
+        if let Some(failure) = &capability_report.health_failure {
             let what = format!("worker {WORKERS} has not passed its health_command: {failure}");
             let next = "fix its machine; it accepts chunks again once the command passes";
             self.add(worker, Finding::problem(what, next));
         }
 
-        for unreachable in &survey.unreachable {
+        for unreachable in &capability_report.unreachable {
             let Some(node) = live_node(nodes, unreachable.node) else {
                 continue;
             };
@@ -121,16 +128,16 @@ impl WorkerFindings {
         }
     }
 
-    pub fn add_lack(&mut self, worker: &NodeRecord, lack: &Lack) {
+    pub fn add_missing_capability(&mut self, worker: &NodeRecord, missing: &MissingCapability) {
         let what = format!(
             "worker {WORKERS} has no {}, so {} ({})",
-            lack.ability.name(),
-            lack.ability.consequence(),
+            missing.capability.name(),
+            missing.capability.consequence(),
             // Workers with the same missing capability share a line, even if the reason has a path
             // with their IDs.
-            lack.why.replace(&worker.node.to_string(), "ID")
+            missing.why.replace(&worker.node.to_string(), "ID")
         );
-        self.add(worker, Finding::advice(what, &lack.cure));
+        self.add(worker, Finding::advice(what, &missing.fix));
     }
 
     fn add_verdict(&mut self, worker: &NodeRecord, verdict: &Verdict) {
@@ -208,7 +215,7 @@ fn live_node(nodes: &[NodeRecord], id: NodeId) -> Option<&NodeRecord> {
 /// Why a job of `user` could not run on this worker now, if that is known.
 fn obstacle(
     worker: &NodeRecord,
-    survey: Option<&Survey>,
+    capability_report: Option<&CapabilityReport>,
     nodes: &[NodeRecord],
     user: AccountId,
 ) -> Option<String> {
@@ -225,7 +232,8 @@ fn obstacle(
         return Some(format!("it is {}", state_word(worker)));
     }
 
-    let unreachable = survey.map_or(&[][..], |survey| &survey.unreachable);
+    let unreachable =
+        capability_report.map_or(&[][..], |capability_report| &capability_report.unreachable);
     for role in [Role::LoadBalancer, Role::Storage] {
         let is_usable = nodes
             .iter()

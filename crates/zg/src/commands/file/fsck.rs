@@ -41,7 +41,7 @@ impl FsckCommand {
         let damaged: Vec<&Checked> = check
             .files
             .iter()
-            .filter(|file| is_complete && file.right < file.record.copies.max(1))
+            .filter(|file| is_complete && file.right < file.record.replicas.max(1))
             .collect();
 
         let mut users = Vec::new();
@@ -58,7 +58,7 @@ impl FsckCommand {
         for (file, jobs) in damaged.iter().zip(&users) {
             damaged_json.push(json!({
                 "id": file.record.file.to_string(),
-                "copies": file.record.copies,
+                "replicas": file.record.replicas,
                 "right": file.right,
                 "jobs": jobs,
             }));
@@ -110,7 +110,7 @@ fn text(check: &FileCheck, damaged: &[&Checked], users: &[Vec<u64>], lost: usize
             }
             (right, _) => format!(
                 "{}: {right} of {} replicas are intact\n",
-                file.record.file, file.record.copies
+                file.record.file, file.record.replicas
             ),
         };
     }

@@ -37,7 +37,7 @@ impl InfoCommand {
             ),
             ("blake3", record.hash.to_string()),
             ("class", record.class.word().to_owned()),
-            ("replicas", record.copies.to_string()),
+            ("replicas", record.replicas.to_string()),
             ("stored", local_time(record.stored_at)),
             (
                 "used by",

@@ -35,7 +35,7 @@ impl ListCommand {
                     file.file.to_string(),
                     file.length.to_string(),
                     file.class.word().to_owned(),
-                    file.copies.to_string(),
+                    file.replicas.to_string(),
                     local_time(file.stored_at),
                     printable(&file.name),
                 ]
@@ -43,7 +43,7 @@ impl ListCommand {
             let rows: Vec<Vec<String>> = files.iter().map(row).collect();
             ids::or_table(
                 output,
-                &["FILE", ">BYTES", "CLASS", ">COPIES", "STORED", "NAME"],
+                &["FILE", ">BYTES", "CLASS", ">REPLICAS", "STORED", "NAME"],
                 &rows,
             )
         });

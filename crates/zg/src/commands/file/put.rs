@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use client::quantity::parse_duration_ms;
 use client::report::Failure;
-use client::{Connection, FileSet, HashIndex, LinkRule, LocalTree, Trust, WalkRules, shape};
+use client::{Connection, FileSet, HashIndex, LocalTree, SymlinkRule, Trust, WalkRules, shape};
 use submit::local::{TO_READ, refuse_url};
 use terminal::context::{CommandResult, Context};
 use terminal::output::Output;
@@ -48,14 +48,14 @@ impl PutCommand {
 
         refuse_url(&path, TO_READ)?;
         let name = name.unwrap_or_else(|| name_of(&path)).into_vec();
-        let links = if follow_symlinks {
-            LinkRule::Follow
+        let symlinks = if follow_symlinks {
+            SymlinkRule::Follow
         } else {
-            LinkRule::Keep
+            SymlinkRule::Keep
         };
         let rules = WalkRules {
             exclude: &exclude,
-            links,
+            symlinks,
             ..WalkRules::default()
         };
         let file = put(connection, output, &path, &rules)?;

@@ -9,12 +9,12 @@ use client::escape::printable;
 use client::quantity::{cpus_text, size_text};
 use client::{Connection, SentFiles};
 use client::{array_text, reason, shape};
-use content::view::LayerEntry;
+use content::workspace::LayerEntry;
 use serde_json::{Value, json};
 use terminal::context::{CommandResult, Context};
 use terminal::output::{Output, fields, local_time, shortened};
 use wire::record::{ChunkCounts, JobRecord};
-use wire::view::looks_private;
+use wire::workspace::looks_private;
 use wire::{EntryKind, FileId};
 
 use crate::ui::jobs::{Jobs, LIST_EXPENDABLE, LIST_HEADERS, list_row, one_or_all};
@@ -91,21 +91,23 @@ impl InfoCommand {
 /// each. Returns `None` if the job has no workspace, or if its files cannot be read now.
 fn sent_by_place(connection: &mut Connection, job: &JobRecord) -> Option<Vec<(PathBuf, u64, u64)>> {
     let timeout = std::mem::replace(&mut connection.timeout, STORAGE_TIMEOUT);
-    let sent = connection.answered_files(job);
+    let sent = connection.uploaded_files(job);
     connection.timeout = timeout;
 
-    let SentFiles { spec, view, .. } = sent.ok()??;
-    let spec = spec.project.view?;
+    let SentFiles {
+        spec, workspace, ..
+    } = sent.ok()??;
+    let spec = spec.project.workspace?;
 
     let mut places: BTreeMap<PathBuf, (u64, u64)> = BTreeMap::new();
-    for (layer, tree) in view.layers().enumerate() {
+    for (layer, tree) in workspace.layers().enumerate() {
         for (position, entry) in tree.entries().iter().enumerate() {
             if entry.kind() != EntryKind::File || entry.place().is_none() {
                 continue;
             }
-            let path = view.path(LayerEntry { layer, position });
-            let is_at_top = path.parent() == spec.folder() && !looks_private(&path);
-            let place = spec.folder().filter(|_| is_at_top);
+            let path = workspace.path(LayerEntry { layer, position });
+            let is_at_top = path.parent() == spec.project_dir() && !looks_private(&path);
+            let place = spec.project_dir().filter(|_| is_at_top);
             let place = place.unwrap_or_else(|| spec.path_to_allow(&path));
 
             let (count, bytes) = places.entry(place.to_owned()).or_default();

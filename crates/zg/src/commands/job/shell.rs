@@ -11,7 +11,7 @@ use client::records::RecordSocket;
 use client::report::Failure;
 use client::selected::select_chunks;
 use client::{
-    ChunkSelector, Connection, GraphDraft, Opened, ReadError, RemainsChoice, ResultEntry,
+    ChunkSelector, Connection, GraphDraft, Opened, PartialOutputChoice, ReadError, ResultEntry,
     ResultPages, ResultSelector, Streams,
 };
 use submit::draft::PreparedJobs;
@@ -166,20 +166,20 @@ fn in_place_of_chunk(
     words: Vec<Vec<u8>>,
 ) -> CommandResult {
     let name = format!("{}.{}", job.number, job.array.number(chunk.chunk));
-    let remains = list_remains(&mut connection, output, job, &name, attempt)?;
-    if remains.is_empty() && chunk.state == ChunkState::Waiting && attempt.is_none() {
+    let partial_outputs = list_partial_outputs(&mut connection, output, job, &name, attempt)?;
+    if partial_outputs.is_empty() && chunk.state == ChunkState::Waiting && attempt.is_none() {
         let message = format!("chunk {name} has not started");
         return Err(Failure::new(ErrorCode::NotStarted, message)
             .hint(format!("See: zg job info {}", job.number)));
     }
-    if let Some(attempt) = attempt.filter(|_| remains.is_empty()) {
+    if let Some(attempt) = attempt.filter(|_| partial_outputs.is_empty()) {
         let message = format!("attempt {attempt} of chunk {name} left no files");
         return Err(
             Failure::new(ErrorCode::NotFound, message).hint(format!("See: zg chunk info {name}"))
         );
     }
 
-    let (draft, left_out) = connection.job_in_place_of(job, chunk.chunk, words, remains)?;
+    let (draft, left_out) = connection.job_in_place_of(job, chunk.chunk, words, partial_outputs)?;
     if let Some(first) = left_out.first() {
         output.note(&format!(
             "zg: the shell is missing {} of the chunk's output files, such as {}. See: zg ls {name}",
@@ -196,7 +196,7 @@ fn in_place_of_chunk(
     PreparedRun::with_pty(is_interactive()).execute(connection, output, prepared)
 }
 
-fn list_remains(
+fn list_partial_outputs(
     connection: &mut Connection,
     output: &Output,
     job: &JobRecord,
@@ -204,15 +204,15 @@ fn list_remains(
     attempt: Option<u32>,
 ) -> Result<Vec<ResultEntry>, Failure> {
     let selector: ResultSelector = chunk.parse().expect("numbers select a chunk");
-    let mut pages = ResultPages::new(job, &selector, RemainsChoice::Attempt(attempt))
+    let mut pages = ResultPages::new(job, &selector, PartialOutputChoice::Attempt(attempt))
         .expect("the chunk exists");
 
-    let mut remains = Vec::new();
+    let mut partial_outputs = Vec::new();
     while let Some(page) = pages.next(connection)? {
-        remains.extend(page);
+        partial_outputs.extend(page);
     }
     if let Some(damaged) = pages.damaged.first() {
         output.note(&format!("zg: some files are missing: {damaged}"));
     }
-    Ok(remains)
+    Ok(partial_outputs)
 }

@@ -59,7 +59,7 @@ impl TableCommand {
             write_csv(&table).map_err(|error| ReadError::Output(error.into()))?;
         }
 
-        if table.lacks_fields {
+        if table.omits_fields {
             eprint(
                 "zg: the last lines have too many different fields, so some are only in last_line\n",
             );

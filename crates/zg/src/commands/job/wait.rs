@@ -10,8 +10,8 @@ use terminal::output::Output;
 use wire::Duration;
 use wire::record::JobRecord;
 
+use crate::ui::file_requests::{self, WithoutTerminal};
 use crate::ui::jobs::{Jobs, one_or_all};
-use crate::ui::questions::{self, WithoutTerminal};
 use crate::ui::wait;
 
 /// Wait for jobs and show their progress; fail if a chunk failed
@@ -37,7 +37,7 @@ impl WaitCommand {
             .timeout
             .map(|timeout| connection.clock().now() + Duration::from_millis(timeout));
         let jobs = connection.select_jobs(selector, false)?;
-        answer_for(connection, output, &jobs)?;
+        serve_files_for(connection, output, &jobs)?;
 
         let mut ended = Vec::new();
         for job in jobs {
@@ -57,7 +57,7 @@ impl WaitCommand {
 }
 
 /// Makes this computer serve the file requests of the unfinished jobs among these.
-fn answer_for(
+fn serve_files_for(
     connection: &mut Connection,
     output: &Output,
     jobs: &[JobRecord],
@@ -68,8 +68,8 @@ fn answer_for(
     }
 
     if !ids.is_empty() {
-        questions::start_answering(connection.cluster(), output);
-        questions::attend(connection.cluster(), ids, WithoutTerminal::Wait);
+        file_requests::start_serving_files(connection.cluster(), output);
+        file_requests::attend(connection.cluster(), ids, WithoutTerminal::Wait);
     }
     Ok(())
 }

@@ -34,7 +34,7 @@ pub struct JoinCommand {
     #[command(flatten)]
     place: PlaceArguments,
     /// Install and start a systemd unit instead of running in the foreground
-    #[arg(long, conflicts_with_all = ["guest", "idle", "until"])]
+    #[arg(long, conflicts_with_all = ["ephemeral", "idle", "until"])]
     service: bool,
     #[command(flatten)]
     worker: WorkerOptions,
@@ -64,7 +64,7 @@ impl JoinCommand {
             ),
             InvitationFile::Single(invitation) if self.service => self.install(context, invitation),
             InvitationFile::Single(invitation) => {
-                if is_worker && !self.worker.is_guest(false) {
+                if is_worker && !self.worker.is_ephemeral(false) {
                     newcomer::examine_later(context, &self.place.dir_of(Role::Worker));
                 }
                 Err(self.become_role(invitation))

@@ -1,7 +1,7 @@
 //! Waits until the node that `zg join` starts has registered, and examines a new worker.
 //!
 //! A worker's key may read the list of nodes and the worker's own capability report, but may not
-//! submit jobs. The checkup therefore runs only if the user is logged in to the same cluster on
+//! submit jobs. The self-test therefore runs only if the user is logged in to the same cluster on
 //! this machine.
 
 use std::fs;
@@ -19,15 +19,15 @@ use node::settings::Server;
 use rustix::process::{Signal, getpid, getppid, set_parent_process_death_signal};
 use terminal::context::{CommandResult, Context};
 use terminal::output::eprint;
+use wire::capability_report::CapabilityReport;
 use wire::query::ListNodes;
 use wire::record::NodeRecord;
-use wire::survey::Survey;
 use wire::{BootNonce, Duration, NodeId, NodeState, Role};
 
 use crate::commands::doctor::WorkerFindings;
 
 /// How long to wait for a worker to test the addresses of the cluster.
-const SURVEY_TIMEOUT: Duration = Duration::from_secs(20);
+const CAPABILITY_REPORT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout of a request to a cluster that has just answered.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -100,7 +100,7 @@ impl Newcomer {
 
     /// Prints what is wrong with a worker that is up. Returns 1 if there is a problem.
     pub fn examine(mut self, context: &Context) -> CommandResult {
-        let survey = wait_for_survey(&mut self.connection, self.node)?;
+        let capability_report = wait_for_capability_report(&mut self.connection, self.node)?;
         let nodes = self.connection.list(ListNodes::default())?;
 
         let mut found = WorkerFindings::default();
@@ -109,8 +109,8 @@ impl Newcomer {
             found = WorkerFindings::examine(&mut login, &nodes, Some(self.node))?;
         } else {
             let record = nodes.iter().find(|node| node.node == self.node);
-            if let Some((record, survey)) = record.zip(survey) {
-                found.add_survey(record, &survey, &nodes);
+            if let Some((record, capability_report)) = record.zip(capability_report) {
+                found.add_capability_report(record, &capability_report, &nodes);
             }
             next = "to run a test job on this worker, run zg doctor where you are logged in\n";
         }
@@ -178,7 +178,7 @@ fn examine_when_up(context: &Context, dir: &ProcessDir) -> Result<(), Failure> {
             is_new_boot(&record, None) && Duration::from_millis(record.health.silent_ms) < waited
         });
         if is_up {
-            wait_for_survey(&mut login, node)?;
+            wait_for_capability_report(&mut login, node)?;
             let nodes = login.nodes()?;
             eprint(&WorkerFindings::examine(&mut login, &nodes, Some(node))?.text());
             break;
@@ -198,19 +198,19 @@ fn is_new_boot(record: &NodeRecord, earlier_boot: Option<BootNonce>) -> bool {
 
 /// Waits until a worker has tested the addresses of the cluster and, unless one of them was
 /// unreachable, is ready for work.
-pub fn wait_for_survey(
+pub fn wait_for_capability_report(
     connection: &mut Connection,
     node: NodeId,
-) -> Result<Option<Survey>, ClientError> {
-    let deadline = connection.clock().now() + SURVEY_TIMEOUT;
+) -> Result<Option<CapabilityReport>, ClientError> {
+    let deadline = connection.clock().now() + CAPABILITY_REPORT_TIMEOUT;
     loop {
-        let survey = connection.survey_of(node)?;
+        let capability_report = connection.capability_report_of(node)?;
         let is_ready = record_of(connection, node).is_some_and(|it| it.state != NodeState::Unready);
-        let is_settled = survey
+        let is_settled = capability_report
             .as_ref()
             .is_some_and(|it| it.has_dialed && (is_ready || !it.unreachable.is_empty()));
         if is_settled || connection.clock().now() >= deadline {
-            return Ok(survey);
+            return Ok(capability_report);
         }
         thread::sleep(POLL_INTERVAL);
     }

@@ -9,10 +9,10 @@ use serde_json::{Value, json};
 use terminal::context::{CommandResult, Context};
 use terminal::output::{fields, local_time};
 use wire::Role;
-use wire::abilities::Ability;
+use wire::capabilities::Capability;
+use wire::capability_report::CapabilityReport;
 use wire::record::{InputCounts, NodeHealth, NodeRecord};
 use wire::resources::{WHOLE, thousandths_text};
-use wire::survey::Survey;
 
 use super::list;
 use crate::ui::nodes::{select_node, served, state_word};
@@ -46,11 +46,13 @@ impl InfoCommand {
             .into_iter()
             .find(|inputs| inputs.node == node.node)
             .map(|inputs| inputs.counts);
-        let survey = connection.survey_of(node.node)?;
+        let capability_report = connection.capability_report_of(node.node)?;
 
         let mut value = Value::from(shape::node(&node));
         value["inputs"] = inputs.as_ref().map_or(Value::Null, shape::inputs);
-        value["machine"] = survey.as_ref().map_or(Value::Null, survey_json);
+        value["machine"] = capability_report
+            .as_ref()
+            .map_or(Value::Null, capability_report_json);
         context.output.value("node", value, || {
             let mut rows = vec![
                 ("name", printable(node.full_name().as_bytes())),
@@ -72,8 +74,8 @@ impl InfoCommand {
                 rows.push(("serves", served(&node)));
                 rows.push(("sandbox", node.sandbox.word().to_owned()));
                 rows.extend(resource_rows(&node));
-                rows.extend(not_enforced_rows(&node, survey.as_ref()));
-                rows.extend(survey.iter().flat_map(survey_rows));
+                rows.extend(not_enforced_rows(&node, capability_report.as_ref()));
+                rows.extend(capability_report.iter().flat_map(capability_report_rows));
             }
             if matches!(node.role, Role::Master | Role::LoadBalancer) {
                 rows.push((
@@ -158,37 +160,46 @@ fn resource_rows(node: &NodeRecord) -> Vec<(&'static str, String)> {
 
 /// The restrictions that a worker cannot enforce, unless a missing capability already explains
 /// them.
-fn not_enforced_rows(node: &NodeRecord, survey: Option<&Survey>) -> Vec<(&'static str, String)> {
-    let lacks = survey.map_or(&[][..], |survey| &survey.abilities.lacks);
+fn not_enforced_rows(
+    node: &NodeRecord,
+    capability_report: Option<&CapabilityReport>,
+) -> Vec<(&'static str, String)> {
+    let missing_capabilities = capability_report.map_or(&[][..], |capability_report| {
+        &capability_report.capabilities.missing_capabilities
+    });
     shape::gaps(node)
         .into_iter()
-        .filter(|(cause, _)| lacks.iter().all(|lack| lack.ability != *cause))
+        .filter(|(cause, _)| {
+            missing_capabilities
+                .iter()
+                .all(|missing| missing.capability != *cause)
+        })
         .map(|(_, text)| ("not enforced", text.to_owned()))
         .collect()
 }
 
 /// The rows for a worker's capability report.
-fn survey_rows(survey: &Survey) -> Vec<(&'static str, String)> {
-    let abilities = &survey.abilities;
+fn capability_report_rows(capability_report: &CapabilityReport) -> Vec<(&'static str, String)> {
+    let capabilities = &capability_report.capabilities;
     let mut rows = Vec::new();
-    for lack in &abilities.lacks {
-        let ability = lack.ability;
+    for missing in &capabilities.missing_capabilities {
+        let capability = missing.capability;
         rows.push((
             "missing",
-            format!("{}: {}", ability.name(), ability.consequence()),
+            format!("{}: {}", capability.name(), capability.consequence()),
         ));
-        rows.push(("  why", lack.why.clone()));
-        rows.push(("  fix", lack.cure.clone()));
+        rows.push(("  why", missing.why.clone()));
+        rows.push(("  fix", missing.fix.clone()));
     }
-    for unreachable in &survey.unreachable {
+    for unreachable in &capability_report.unreachable {
         rows.push((
             "cannot reach",
             format!("{}: {}", unreachable.address, unreachable.why),
         ));
     }
 
-    rows.push(("scratch", abilities.scratch.clone()));
-    if let Some(mount) = &abilities.mount {
+    rows.push(("scratch", capabilities.scratch.clone()));
+    if let Some(mount) = &capabilities.mount {
         let jobs = quoted(format!("{mount}/job"));
         rows.push(("mount", format!("on its machine, as its user: ls {jobs}")));
     }
@@ -200,34 +211,34 @@ fn survey_rows(survey: &Survey) -> Vec<(&'static str, String)> {
         .collect()
 }
 
-fn survey_json(survey: &Survey) -> Value {
-    let mut lacks = Vec::new();
-    for lack in &survey.abilities.lacks {
-        let ability = match lack.ability {
-            Ability::Sandbox => "sandbox",
-            Ability::Mount => "mount",
-            Ability::Overlay => "overlay",
-            Ability::ControlGroups => "control_groups",
-            Ability::LocalDisk => "local_disk",
+fn capability_report_json(capability_report: &CapabilityReport) -> Value {
+    let mut missing_capabilities = Vec::new();
+    for missing in &capability_report.capabilities.missing_capabilities {
+        let capability = match missing.capability {
+            Capability::Sandbox => "sandbox",
+            Capability::Mount => "mount",
+            Capability::Overlay => "overlay",
+            Capability::Cgroups => "cgroups",
+            Capability::LocalDisk => "local_disk",
         };
-        lacks.push(json!({
-            "ability": ability,
-            "consequence": lack.ability.consequence(),
-            "why": lack.why,
-            "cure": lack.cure,
+        missing_capabilities.push(json!({
+            "capability": capability,
+            "consequence": missing.capability.consequence(),
+            "why": missing.why,
+            "fix": missing.fix,
         }));
     }
 
-    let unreachable: Vec<Value> = survey
+    let unreachable: Vec<Value> = capability_report
         .unreachable
         .iter()
         .map(|it| json!({ "node": it.node.to_string(), "address": it.address, "why": it.why }))
         .collect();
     json!({
-        "lacks": lacks,
+        "missing_capabilities": missing_capabilities,
         "unreachable": unreachable,
-        "scratch": survey.abilities.scratch,
-        "mount": survey.abilities.mount,
+        "scratch": capability_report.capabilities.scratch,
+        "mount": capability_report.capabilities.mount,
     })
 }
 

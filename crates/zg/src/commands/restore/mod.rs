@@ -32,7 +32,7 @@ use master_dir::{endpoints_of, invalid, load_master, master_in, no_master};
 
 /// The settings of a master that do not depend on its machine.
 const CARRIED_OVER: [&str; 6] = [
-    "copies",
+    "replicas",
     "free_bytes_min",
     "backup_dir",
     "timings",
@@ -273,7 +273,7 @@ impl RestoreCommand {
             .and_then(|old| old.endpoint.rsplit_once(':')?.1.parse().ok());
         let place = |role: Role| Place {
             name: free_name(&state, role),
-            folder: role.word().into(),
+            directory: role.word().into(),
             role,
             location: PlaceKind::Here {
                 address: self.address.clone(),

@@ -20,10 +20,10 @@ use super::submit::agreement::{AgreementOption, OpenAgreement, check_served};
 use super::submit::attend::{self, Attendance, HEADING};
 use super::submit::command_line::JobCommandLine;
 use crate::help;
+use crate::ui::file_requests::{self, WithoutTerminal};
 use crate::ui::printer::{self, PrintOptions, Printer};
 use crate::ui::progress;
 use crate::ui::progress::JobSummary;
-use crate::ui::questions::{self, WithoutTerminal};
 use crate::ui::screen::{RestoreTerminal, TerminalMode};
 use crate::ui::wait::{note_reuse, wait_for_transfers};
 use attachment::{AttachOptions, Interruption};
@@ -71,7 +71,7 @@ impl RunCommand {
         if self.job.dry_run {
             self.job.print_commands(&context.output)
         } else {
-            self.run(context, Defaults::AttendedView)
+            self.run(context, Defaults::AttendedWorkspace)
         }
     }
 
@@ -94,7 +94,7 @@ impl RunCommand {
             attach: self.attach,
             ignore_failures: self.ignore_failures,
             agreement,
-            may_summarize: defaults == Defaults::AttendedView,
+            may_summarize: defaults == Defaults::AttendedWorkspace,
         };
         run.execute(connection, &context.output, prepared)
     }
@@ -141,9 +141,9 @@ impl PreparedRun {
             Some(agreement) => agreement.submit(&mut connection, &graph)?,
             None => connection.submit_graph(&graph)?,
         };
-        if questions::start_for(connection.cluster(), output, &graph.jobs) {
+        if file_requests::start_for(connection.cluster(), output, &graph.jobs) {
             let jobs = graph.jobs.iter().map(|draft| draft.job).collect();
-            questions::attend(connection.cluster(), jobs, WithoutTerminal::Deny);
+            file_requests::attend(connection.cluster(), jobs, WithoutTerminal::Deny);
         }
 
         let number = submitted.number;

@@ -33,7 +33,7 @@ impl InitCommand {
         let Self { place, service } = self;
 
         let server = prepare_server(place.dir.as_deref(), service)?;
-        let is_new = !server.dir.is_founder() && !server.dir.has_joined();
+        let is_new = !server.dir.is_initial_master() && !server.dir.has_joined();
         if is_new {
             found(context, &server.dir, &place)?;
         }

@@ -175,7 +175,7 @@ impl RunCommand {
         };
         let found = offers
             .iter()
-            .filter(|offer| self.node.is_some() || self.has_room(offer))
+            .filter(|offer| self.node.is_some() || self.has_capacity(offer))
             .min_by_key(price);
         if let Some(offer) = found {
             return Ok(offer.clone());
@@ -239,7 +239,7 @@ impl RunCommand {
         self.volume.as_ref().map_or(0, |(size, _)| *size)
     }
 
-    fn has_room(&self, offer: &Value) -> bool {
+    fn has_capacity(&self, offer: &Value) -> bool {
         let number = |value: &Value| value.as_u64().unwrap_or(0);
         let needs = [
             ("cpus", "cpu", self.cpus),

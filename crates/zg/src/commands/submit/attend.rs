@@ -17,8 +17,8 @@ use wire::job::is_url;
 use super::agreement::{check_served, wait_served};
 use super::deliveries::Deliveries;
 use crate::commands::job::get::{GetOptions, GetReport};
+use crate::ui::file_requests::{self, WithoutTerminal};
 use crate::ui::printer::{PrintOptions, Printer};
-use crate::ui::questions::{self, WithoutTerminal};
 use crate::ui::wait::{self, note_reuse, wait_for_transfers};
 
 pub const HEADING: &str = "Waiting and results";
@@ -157,7 +157,7 @@ impl Attendance {
             imports,
             ..
         } = prepared;
-        let has_view = questions::start_for(connection.cluster(), output, &jobs);
+        let has_workspace = file_requests::start_for(connection.cluster(), output, &jobs);
         let puts = deliveries.submit_writes(connection, output, submitted)?;
         print_submitted(output, &submitted, jobs.len());
         if let Some(warning) = connection.budget_warning_for(submitted, &jobs) {
@@ -167,9 +167,9 @@ impl Attendance {
             return Ok(0);
         }
 
-        if has_view {
+        if has_workspace {
             let ids = jobs.iter().map(|draft| draft.job).collect();
-            questions::attend(connection.cluster(), ids, WithoutTerminal::Wait);
+            file_requests::attend(connection.cluster(), ids, WithoutTerminal::Wait);
         }
         survive_restarts(connection, output, submitted.number);
         let streams = Streams::new(connection.cluster());

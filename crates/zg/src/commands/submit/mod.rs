@@ -53,7 +53,7 @@ impl SubmitCommand {
         let defaults = if agreement.is_some() {
             OpenAgreement::adapt(&mut self.job)
         } else {
-            Defaults::View
+            Defaults::Workspace
         };
         self.attendance.add_target(&mut self.job.request);
         let mut prepared = self

@@ -18,11 +18,11 @@ use terminal::output::Output;
 use wire::ErrorCode;
 
 use crate::commands::ledger::contracts::signing_account::register_person;
-use crate::ui::questions;
+use crate::ui::file_requests;
 
 pub fn on_loopback(context: &Context, job: Option<&str>) -> CommandResult {
     let mut connection = context.connect()?;
-    let view = match job {
+    let workspace = match job {
         Some(job) => format!("#/jobs/{}", connection.job_or_graph(job)?.number),
         None => String::new(),
     };
@@ -35,7 +35,7 @@ pub fn on_loopback(context: &Context, job: Option<&str>) -> CommandResult {
     let launcher = private_dir(&env::temp_dir())?;
 
     let on_ready = |page: &str| {
-        let page = format!("{page}{view}");
+        let page = format!("{page}{workspace}");
         context
             .output
             .value("url", page.clone().into(), || page.clone());
@@ -43,7 +43,7 @@ pub fn on_loopback(context: &Context, job: Option<&str>) -> CommandResult {
     };
     // A resubmitted job may request files from this computer.
     let on_submitted =
-        move || questions::start_answering(&cluster, &Output::new(false, false, true));
+        move || file_requests::start_serving_files(&cluster, &Output::new(false, false, true));
 
     ignore(libc::SIGPIPE);
     stop_on_hangup();
@@ -146,7 +146,8 @@ fn ignore(signal: libc::c_int) {
     unsafe { libc::signal(signal, libc::SIG_IGN) };
 }
 
-/// Lets a closed terminal act like SIGTERM, so that the directories are deleted. `nohup` still works.
+/// Lets a closed terminal act like SIGTERM, so that the directories are deleted. `nohup` still
+/// works.
 fn stop_on_hangup() {
     extern "C" fn terminate(_: libc::c_int) {
         // SAFETY: a signal handler may call `raise`.

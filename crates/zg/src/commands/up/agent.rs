@@ -103,7 +103,7 @@ pub struct Inventory {
     /// True if the agent runs as root.
     pub is_root: bool,
     pub has_root_worker: bool,
-    pub is_founder: bool,
+    pub is_initial_master: bool,
     pub is_on_loopback: bool,
     pub running: Vec<Part>,
     /// The other servers of this user that the agent can see: the key of each master, and its
@@ -317,9 +317,10 @@ impl Site {
                 }
             }
 
-            let link = self.base.join("data");
-            if !link.is_symlink() {
-                symlink(&self.data, &link).map_err(|error| Failure::unwritable(&link, &error))?;
+            let symlink_path = self.base.join("data");
+            if !symlink_path.is_symlink() {
+                symlink(&self.data, &symlink_path)
+                    .map_err(|error| Failure::unwritable(&symlink_path, &error))?;
             }
         }
         data.write(CLUSTER, cluster)?;
@@ -384,7 +385,7 @@ impl Site {
             keys,
             is_root: rustix::process::geteuid().is_root(),
             has_root_worker: self.base.join(ROOT).exists(),
-            is_founder: server.is_founder(),
+            is_initial_master: server.is_initial_master(),
             is_on_loopback: master.is_ok_and(|it| it.address.as_deref() == Some(LOOPBACK)),
             running: parts
                 .filter(|part| self.background(*part).is_running())

@@ -60,7 +60,7 @@ impl Run<'_> {
         let usable = || self.hosts.iter().filter(|host| host.is_usable());
         let with_server = usable().find(|host| host.own.has_server());
         let member = with_server.or_else(|| usable().find(|host| host.is_foreign()));
-        let Some(member) = member.filter(|_| self.record.founder.is_none()) else {
+        let Some(member) = member.filter(|_| self.record.initial_master.is_none()) else {
             return Ok(());
         };
 
@@ -91,7 +91,7 @@ impl Run<'_> {
             if !self.hosts[position].is_usable() {
                 continue;
             }
-            self.record.founder = Some(self.hosts[position].name().to_owned());
+            self.record.initial_master = Some(self.hosts[position].name().to_owned());
             self.save()?;
 
             let host = &mut self.hosts[position];
@@ -104,10 +104,10 @@ impl Run<'_> {
             }
 
             // The machine may have created the cluster even though its response was lost.
-            if host.order(RunAs::User, Step::Inspect).is_err() || host.own.is_founder {
+            if host.order(RunAs::User, Step::Inspect).is_err() || host.own.is_initial_master {
                 break;
             }
-            self.record.founder = None;
+            self.record.initial_master = None;
             self.save()?;
         }
         Err(Failure::new(
@@ -122,9 +122,14 @@ impl Run<'_> {
                 .iter()
                 .any(|it| it.name() == name && it.is_usable())
         };
-        if let Some(founder) = self.record.founder.as_ref().filter(|name| !is_usable(name)) {
+        if let Some(initial_master) = self
+            .record
+            .initial_master
+            .as_ref()
+            .filter(|name| !is_usable(name))
+        {
             let message = format!(
-                "{founder} may have the cluster, so no new cluster is created on another machine"
+                "{initial_master} may have the cluster, so no new cluster is created on another machine"
             );
             return Err(Failure::new(ErrorCode::NoLeader, message).hint(self.purge_hint()));
         }
@@ -177,11 +182,11 @@ impl Run<'_> {
 
     /// Logs in with an invitation from the operator's key on the first server.
     fn accept_invitation(&mut self) -> Result<(), Failure> {
-        let founder = self
+        let initial_master = self
             .hosts
             .iter_mut()
-            .find(|it| it.is_usable() && it.own.is_founder);
-        let Some(founder) = founder else {
+            .find(|it| it.is_usable() && it.own.is_initial_master);
+        let Some(initial_master) = initial_master else {
             let message =
                 "these machines belong to a cluster, but its first server is needed to log you in";
             return Err(Failure::new(ErrorCode::NotAllowed, message)
@@ -190,11 +195,14 @@ impl Run<'_> {
             ));
         };
 
-        let text = match founder.order(RunAs::User, Step::InviteOperator) {
+        let text = match initial_master.order(RunAs::User, Step::InviteOperator) {
             Ok(text) => text,
             Err(why) => {
-                founder.failure =
-                    Some(log_end(founder, Part::Server, "its server does not answer"));
+                initial_master.failure = Some(log_end(
+                    initial_master,
+                    Part::Server,
+                    "its server does not answer",
+                ));
                 return Err(Failure::new(ErrorCode::NoLeader, why));
             }
         };

@@ -258,7 +258,7 @@ impl Run<'_> {
     /// If a run has neither created nor found a cluster, removes the program from the machines that
     /// have nothing else installed. The next run would otherwise add those machines.
     fn withdraw_unless_logged_in(&mut self) -> Result<(), Failure> {
-        if self.record.founder.is_some() || self.dir.join("cluster.toml").exists() {
+        if self.record.initial_master.is_some() || self.dir.join("cluster.toml").exists() {
             return Ok(());
         }
 

@@ -18,7 +18,7 @@ pub struct UpRecord {
     /// A random string that identifies the machines of this cluster.
     pub cluster: String,
     /// The machine on which creation of the cluster has begun. No other machine may create it.
-    pub founder: Option<String>,
+    pub initial_master: Option<String>,
     /// The last `--dir`.
     pub dir: Option<PathBuf>,
     pub machines: Vec<ListedMachine>,
@@ -44,7 +44,7 @@ impl UpRecord {
     pub fn new() -> Self {
         Self {
             cluster: NodeId::random().to_string(),
-            founder: None,
+            initial_master: None,
             dir: None,
             machines: Vec::new(),
             is_purged: false,

@@ -10,7 +10,7 @@ use super::Run;
 use super::agent::{INVITATION_LIFETIME, Part, Step};
 use super::host::{self, Host, RunAs};
 use super::servers::{POLL_INTERVAL, forget_stopped, wait_until_up};
-use crate::commands::join::newcomer::wait_for_survey;
+use crate::commands::join::newcomer::wait_for_capability_report;
 
 /// Time in which a running worker notices that a server has started to listen.
 const REDIAL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -50,12 +50,12 @@ impl Run<'_> {
             host.attempt(|host| wait_until_up(connection, host, Part::Worker));
         }
 
-        self.wait_for_surveys(connection)
+        self.wait_for_capability_reports(connection)
     }
 
     /// The doctor can report which addresses a worker cannot reach only after the worker has tested
     /// them.
-    fn wait_for_surveys(&self, connection: &mut Connection) -> Result<(), Failure> {
+    fn wait_for_capability_reports(&self, connection: &mut Connection) -> Result<(), Failure> {
         let is_ours = |key: ClientKey| {
             let mut usable = self.hosts.iter().filter(|host| host.is_usable());
             usable.any(|host| host.of_worker().key(Role::Worker) == Some(key))
@@ -65,8 +65,8 @@ impl Run<'_> {
 
         let deadline = connection.clock().now() + REDIAL_TIMEOUT;
         for node in nodes {
-            while let Some(survey) = wait_for_survey(connection, node.node)?
-                && !survey.unreachable.is_empty()
+            while let Some(capability_report) = wait_for_capability_report(connection, node.node)?
+                && !capability_report.unreachable.is_empty()
                 && connection.clock().now() < deadline
             {
                 std::thread::sleep(POLL_INTERVAL);

@@ -79,6 +79,6 @@ fn to_json(account: &AccountRecord) -> Value {
         "keys": of_kind(KeyKind::Connection).map(|key| wire::z85(&key.key.0)).collect::<Vec<_>>(),
         "tokens": of_kind(KeyKind::Token).count(),
         "open_invitations": of_kind(KeyKind::Invitation).count(),
-        "limits": uses_json(&account.uses),
+        "quotas": uses_json(&account.uses),
     })
 }

@@ -1,8 +1,8 @@
 //! `zg user`: the accounts of a cluster.
 
 pub mod add;
-mod limit;
 mod list;
+mod quota;
 mod remove;
 mod set_operator;
 mod set_unix_user;
@@ -14,7 +14,7 @@ use terminal::context::{CommandResult, Context};
 pub enum UserCommand {
     Add(add::AddCommand),
     List(list::ListCommand),
-    Limit(limit::LimitCommand),
+    Quota(quota::QuotaCommand),
     SetOperator(set_operator::SetOperatorCommand),
     SetUnixUser(set_unix_user::SetUnixUserCommand),
     Remove(remove::RemoveCommand),
@@ -25,7 +25,7 @@ impl UserCommand {
         match self {
             Self::Add(command) => command.execute(context),
             Self::List(command) => command.execute(context),
-            Self::Limit(command) => command.execute(context),
+            Self::Quota(command) => command.execute(context),
             Self::SetOperator(command) => command.execute(context),
             Self::SetUnixUser(command) => command.execute(context),
             Self::Remove(command) => command.execute(context),

@@ -2,7 +2,7 @@
 
 use ledger::Name;
 use wire::change::{NewInvitation, NewToken};
-use wire::page_session::EndedSessions;
+use wire::dashboard_session::EndedSessions;
 use wire::record::AdmittedKey;
 use wire::{AccountId, Audience, ClientKey, NodeId, Role, WallTime};
 
@@ -15,7 +15,7 @@ use super::{
 const KEYS_PER_ACCOUNT_MAX: usize = 100;
 /// Maximum number of keys of ephemeral workers and invitations of allocations per account. They are
 /// counted separately from other keys.
-const GUEST_KEYS_PER_ACCOUNT_MAX: usize = 2_000;
+const EPHEMERAL_KEYS_PER_ACCOUNT_MAX: usize = 2_000;
 
 impl AccountDirectory {
     /// True if any of the keys to import is unknown.
@@ -88,8 +88,8 @@ impl AccountDirectory {
             };
         }
 
-        let is_guest = allocation.is_some();
-        self.make_room(account, is_guest, stamp)?;
+        let is_ephemeral = allocation.is_some();
+        self.make_space(account, is_ephemeral, stamp)?;
         self.open(account, stamp)?;
 
         let usage = KeyUse::Invitation {
@@ -97,7 +97,7 @@ impl AccountDirectory {
             uses_left: uses,
         };
         let mut listed = ListedKey {
-            is_guest,
+            is_ephemeral,
             allocation: allocation.clone(),
             ..ListedKey::new(account, role, usage, made_by, stamp)
         };
@@ -139,7 +139,7 @@ impl AccountDirectory {
             };
         }
 
-        self.make_room(account, false, stamp)?;
+        self.make_space(account, false, stamp)?;
         self.open(account, stamp)?;
 
         let ends_at = seconds.map(|seconds| after(stamp, seconds));
@@ -205,7 +205,12 @@ impl AccountDirectory {
     }
 
     /// Fails if the account cannot have another key. Drops keys that are no longer usable.
-    fn make_room(&mut self, account: AccountId, is_guest: bool, stamp: WallTime) -> Changed<()> {
+    fn make_space(
+        &mut self,
+        account: AccountId,
+        is_ephemeral: bool,
+        stamp: WallTime,
+    ) -> Changed<()> {
         self.drop_keys(|_, key| match key.usage {
             KeyUse::Token { ends_at, .. } => has_ended(ends_at, stamp),
             KeyUse::Invitation { ends_at, .. } => ends_at <= stamp,
@@ -226,11 +231,11 @@ impl AccountDirectory {
         }
 
         let is_counted = |key: &&ListedKey| {
-            key.account == account && key.is_usable() && key.is_guest == is_guest
+            key.account == account && key.is_usable() && key.is_ephemeral == is_ephemeral
         };
-        let (max, what, remedy) = if is_guest {
+        let (max, what, remedy) = if is_ephemeral {
             (
-                GUEST_KEYS_PER_ACCOUNT_MAX,
+                EPHEMERAL_KEYS_PER_ACCOUNT_MAX,
                 "ephemeral workers and queued allocations",
                 "wait until some have ended",
             )
@@ -252,7 +257,7 @@ impl AccountDirectory {
         invitation: ClientKey,
         key: ClientKey,
         node: NodeId,
-        is_guest: bool,
+        is_ephemeral: bool,
         stamp: WallTime,
     ) -> Changed {
         let Some(known) = self.keys.get(&invitation).cloned() else {
@@ -281,11 +286,11 @@ impl AccountDirectory {
         if node.is_nil() || self.holds(node) {
             return refuse("the uuid of the invited node is missing, or belongs to another node");
         }
-        if is_guest && known.role != Role::Worker {
+        if is_ephemeral && known.role != Role::Worker {
             return refuse("only workers can be ephemeral");
         }
-        if known.is_guest && !is_guest {
-            return refuse("this invitation is for an ephemeral worker: add --guest");
+        if known.is_ephemeral && !is_ephemeral {
+            return refuse("this invitation is for an ephemeral worker: add --ephemeral");
         }
 
         let audience = self.audience_of_invitation(&known, stamp)?;
@@ -295,12 +300,12 @@ impl AccountDirectory {
         } else {
             known.account
         };
-        self.make_room(account, is_guest, stamp)?;
+        self.make_space(account, is_ephemeral, stamp)?;
 
         let usage = KeyUse::Holder { node };
         let mut holder = ListedKey {
             invitation: Some(invitation),
-            is_guest,
+            is_ephemeral,
             inviter: known.inviter,
             ..ListedKey::new(account, known.role, usage, Some(invitation), stamp)
         };

@@ -141,7 +141,7 @@ impl AcceptedJob {
         changes: &mut JobChanges,
     ) {
         let next_tries = |result: &ChunkResult| {
-            let is_final = result.cause == Cause::Unanswered && self.questions.is_given_up;
+            let is_final = result.cause == Cause::NotUploaded && self.file_requests.is_abandoned;
             self.settings
                 .next_tries(result, tries)
                 .filter(|_| !is_final)
@@ -169,7 +169,7 @@ impl AcceptedJob {
                     0
                 };
                 self.wait_again(range, again, wait_ms, changes);
-                self.hold_unanswered(range, run, changes);
+                self.hold_until_upload(range, run, changes);
             } else {
                 self.accept(worker, attempt, range, run);
                 self.end(range, ChunkState::Failed, changes);
@@ -178,9 +178,9 @@ impl AcceptedJob {
     }
 
     /// Holds the waiting chunks in `range` whose run had a file request that got no upload.
-    fn hold_unanswered(&mut self, range: ChunkRange, run: &Run, changes: &mut JobChanges) {
+    fn hold_until_upload(&mut self, range: ChunkRange, run: &Run, changes: &mut JobChanges) {
         for (part, result) in run.within(range) {
-            if result.cause == Cause::Unanswered && self.questions.hold(part) {
+            if result.cause == Cause::NotUploaded && self.file_requests.hold(part) {
                 changes.blocked.push(part);
             }
         }

@@ -93,7 +93,8 @@ impl AcceptedJob {
         self.gangs.get(&chunk).filter(|it| it.started_at.is_some())
     }
 
-    /// False if this worker's run of the chunk is a member other than 0, or of a gang that has ended.
+    /// False if this worker's run of the chunk is a member other than 0, or of a gang that has
+    /// ended.
     pub fn is_led_by(&self, chunk: u32, worker: NodeId) -> bool {
         let gang = self.started_gang(chunk);
         !self.has_members() || gang.is_some_and(|it| it.members[0].holder.of.worker == worker)
@@ -255,7 +256,7 @@ impl AcceptedJob {
         }
 
         let mut releases = gang.members.iter().map(|member| member.release);
-        let is_crash = releases.any(|why| why == Some(Release::GivenUp));
+        let is_crash = releases.any(|why| why == Some(Release::Abandoned));
         let attempt = gang.members[last].holder.attempt;
         self.lose(ChunkRange::one(chunk), attempt, is_crash, stamp)
     }

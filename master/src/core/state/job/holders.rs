@@ -42,7 +42,7 @@ pub enum Release {
     /// The run's worker no longer lists the run.
     Returned = 1,
     /// The run was abandoned, because its worker was silent for too long or has restarted.
-    GivenUp = 2,
+    Abandoned = 2,
 }
 
 impl AcceptedJob {
@@ -150,7 +150,7 @@ impl AcceptedJob {
         if !self.open.contains(chunk) {
             changes = self.end_stopping(chunk, stamp);
         } else if why != Release::Reported {
-            let is_crash = why == Release::GivenUp;
+            let is_crash = why == Release::Abandoned;
             changes = self.lose(ChunkRange::one(chunk), holder.attempt, is_crash, stamp);
             changes.holder = Some(ChunkHolder {
                 worker: holder.of.worker,

@@ -67,7 +67,7 @@ impl AcceptedJob {
     pub fn close(&mut self) {
         self.submit_hash = Some(Submit::hash(&self.frame));
         self.dependencies = Dependencies::default();
-        self.questions.close();
+        self.file_requests.close();
     }
 
     /// The `submit_job` message, if it was kept.

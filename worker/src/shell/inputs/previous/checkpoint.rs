@@ -10,19 +10,19 @@ use std::collections::BTreeMap;
 
 use wire::gang::rank_directory;
 use wire::result::OutputEntry;
-use wire::view::{DELETED_PREVIOUS, is_outside_result};
+use wire::workspace::{DELETED_PREVIOUS, is_outside_result};
 
 use crate::listing::Placed;
 
 /// The partial outputs of one member in one attempt.
 #[derive(Default)]
-pub(super) struct Remains {
+pub(super) struct PartialOutputs {
     pub files: Vec<Placed>,
     /// The files and directories of earlier attempts whose copies the member has deleted.
     deleted: Vec<Vec<u8>>,
 }
 
-impl Remains {
+impl PartialOutputs {
     /// Divides the outputs of an attempt among `width` members.
     pub fn of_each(outputs: Vec<Placed>, width: usize) -> Vec<Self> {
         let directories: BTreeMap<Vec<u8>, usize> = (1..width)
@@ -76,19 +76,19 @@ impl Checkpoint {
     }
 
     /// Adds the next attempt. `attempt` is indexed by rank.
-    pub fn add(&mut self, mut attempt: Vec<Remains>) {
+    pub fn add(&mut self, mut attempt: Vec<PartialOutputs>) {
         // Drop unchanged copies of another member's files, because they would hide that member's
         // newer versions.
-        for (rank, remains) in attempt.iter_mut().enumerate() {
+        for (rank, partial_outputs) in attempt.iter_mut().enumerate() {
             let given = self.versions_for(rank);
-            remains.files.retain(|(name, entry, _)| {
+            partial_outputs.files.retain(|(name, entry, _)| {
                 let version = given.get(&name[..]);
                 !version.is_some_and(|it| it.rank != rank && is_equal(&it.file.1, entry))
             });
         }
 
-        for (rank, remains) in attempt.into_iter().enumerate() {
-            self.members[rank].add(remains, rank, self.attempt_count);
+        for (rank, partial_outputs) in attempt.into_iter().enumerate() {
+            self.members[rank].add(partial_outputs, rank, self.attempt_count);
         }
         self.attempt_count += 1;
     }
@@ -128,14 +128,14 @@ impl Checkpoint {
 }
 
 impl Member {
-    fn add(&mut self, remains: Remains, rank: usize, attempt: usize) {
-        for name in remains.deleted {
+    fn add(&mut self, partial_outputs: PartialOutputs, rank: usize, attempt: usize) {
+        for name in partial_outputs.deleted {
             self.deleted.insert(name, attempt);
         }
         let mut written = std::mem::take(&mut self.written);
         written.retain(|_, version| !self.has_deleted(version));
 
-        for file in remains.files {
+        for file in partial_outputs.files {
             let name = file.0.clone();
             let version = Version {
                 rank,
@@ -185,7 +185,7 @@ mod tests {
         let mut checkpoint = Checkpoint::new(2);
         for attempt in attempts {
             let outputs = attempt.split(' ').map(output).collect();
-            checkpoint.add(Remains::of_each(outputs, 2));
+            checkpoint.add(PartialOutputs::of_each(outputs, 2));
         }
 
         [0, 1].map(|rank| {

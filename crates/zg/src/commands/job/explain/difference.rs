@@ -16,28 +16,28 @@ const PAGE_CHUNKS: u32 = 1_000;
 /// `None` if no redundant runs were kept.
 pub fn of_job(connection: &mut Connection, job: &JobRecord) -> Result<Option<String>, Failure> {
     // The owner may have deleted a redundant run.
-    let numbers = job.kept_copies.iter();
-    let copies: Vec<JobRecord> = numbers
+    let numbers = job.kept_redundant_runs.iter();
+    let redundant_runs: Vec<JobRecord> = numbers
         .filter_map(|number| connection.job(&number.to_string()).ok())
         .collect();
-    if copies.is_empty() {
+    if redundant_runs.is_empty() {
         return Ok(None);
     }
 
     let disputed = first_disputed(connection, job)?;
     let mut lines = Vec::new();
-    for copy in &copies {
-        if let Some(chunk) = copy.wrong_chunk {
-            lines.push(describe_wrong(connection, job, copy, chunk)?);
+    for redundant_run in &redundant_runs {
+        if let Some(chunk) = redundant_run.wrong_chunk {
+            lines.push(describe_wrong(connection, job, redundant_run, chunk)?);
         } else if disputed.is_none() {
             lines.push(format!(
                 "in one redundant run, a chunk differs from the majority. Its outputs are in job {}",
-                copy.number
+                redundant_run.number
             ));
         }
     }
     if let Some(chunk) = disputed {
-        lines.push(describe_dispute(connection, job, &copies, chunk)?);
+        lines.push(describe_dispute(connection, job, &redundant_runs, chunk)?);
     }
     Ok(Some(lines.join("\n")))
 }
@@ -46,10 +46,10 @@ pub fn of_job(connection: &mut Connection, job: &JobRecord) -> Result<Option<Str
 fn describe_wrong(
     connection: &mut Connection,
     job: &JobRecord,
-    copy: &JobRecord,
+    redundant_run: &JobRecord,
     chunk: u32,
 ) -> Result<String, Failure> {
-    let wrong = ended_run(connection, copy, chunk)?;
+    let wrong = ended_run(connection, redundant_run, chunk)?;
     let right = ended_run(connection, job, chunk)?;
 
     let worker = match wrong.as_ref().and_then(|run| run.node) {
@@ -67,7 +67,7 @@ fn describe_wrong(
     let what = differing_parts(connection, &runs)?.unwrap_or_else(|| "its output".into());
 
     let chunk = job.array.number(chunk);
-    let number = copy.number;
+    let number = redundant_run.number;
     Ok(format!(
         "the redundant run on {worker} was wrong: chunk {chunk} differs from the majority in {what}. Its outputs are in job {number}"
     ))
@@ -77,14 +77,14 @@ fn describe_wrong(
 fn describe_dispute(
     connection: &mut Connection,
     job: &JobRecord,
-    copies: &[JobRecord],
+    redundant_runs: &[JobRecord],
     chunk: u32,
 ) -> Result<String, Failure> {
     let mut numbers = Vec::new();
     let mut runs = Vec::new();
-    for copy in copies {
-        if let Some(run) = ended_run(connection, copy, chunk)? {
-            numbers.push(copy.number.to_string());
+    for redundant_run in redundant_runs {
+        if let Some(run) = ended_run(connection, redundant_run, chunk)? {
+            numbers.push(redundant_run.number.to_string());
             runs.push(run);
         }
     }

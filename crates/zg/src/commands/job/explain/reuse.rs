@@ -17,7 +17,7 @@ use wire::reads::{Access, Read, ReadRecord};
 use wire::record::JobRecord;
 use wire::result::ChunkResult;
 use wire::stream::ClientStdin;
-use wire::view::ViewRoot;
+use wire::workspace::WorkspaceRoot;
 
 /// Maximum number of chunks whose records are read. The remaining chunks are assumed to have the
 /// same reason as the last one read.
@@ -265,7 +265,7 @@ impl JobComparison {
             return (RunReason::Changed, Some(printable(path)));
         };
         let shown = printable(&now.shown(path));
-        let exists_in = |files: &SentFiles| files.view.find(as_path(path)).node().is_some();
+        let exists_in = |files: &SentFiles| files.workspace.find(as_path(path)).node().is_some();
 
         let (reason, name) = match read.access {
             Access::Dropped => {
@@ -380,8 +380,8 @@ fn changed_option(earlier: &JobDraft, new: &JobDraft) -> Option<String> {
         ),
         (before.outputs.patterns != now.outputs.patterns, "--output"),
         (
-            before.command.submit_dir != now.command.submit_dir && now.project.view.is_some()
-                || before.project.folder != now.project.folder,
+            before.command.submit_dir != now.command.submit_dir && now.project.workspace.is_some()
+                || before.project.project_dir != now.project.project_dir,
             "the path of the project directory",
         ),
         (
@@ -408,6 +408,6 @@ fn changed_option(earlier: &JobDraft, new: &JobDraft) -> Option<String> {
     part.or_else(|| changed_variables(earlier, new).into_iter().next())
 }
 
-fn places(spec: &JobSpec) -> Option<&[ViewRoot]> {
-    Some(&spec.project.view.as_ref()?.roots)
+fn places(spec: &JobSpec) -> Option<&[WorkspaceRoot]> {
+    Some(&spec.project.workspace.as_ref()?.roots)
 }

@@ -26,7 +26,7 @@ use submit::project::listed;
 use terminal::output::Output;
 use wire::job::{as_path, without_dots};
 use wire::record::JobRecord;
-use wire::view::{DELETED_PREVIOUS, DELETED_RESULTS, JobView, OUTSIDE_RESULTS};
+use wire::workspace::{DELETED_PREVIOUS, DELETED_RESULTS, JobWorkspace, OUTSIDE_RESULTS};
 use wire::{EntryKind, JobId};
 
 use super::{GetOptions, GetReport};
@@ -209,7 +209,7 @@ impl LocalResults {
             .is_none_or(|(known, _)| *known != job.job)
         {
             // If the job's files have been deleted, all local files count as the user's own.
-            let sent = (!is_new).then(|| connection.answered_files(job));
+            let sent = (!is_new).then(|| connection.uploaded_files(job));
             let sent = sent.transpose()?.flatten();
             self.sent = Some((job.job, sent.map(Arc::new)));
         }
@@ -219,12 +219,13 @@ impl LocalResults {
             result.entry.mode &= !self.masked;
             self.leftovers.remove(as_path(&result.path));
         }
-        let view = sent
+        let workspace = sent
             .as_ref()
-            .and_then(|sent| sent.spec.project.view.as_ref());
-        let view = view.filter(|view| self.is_own && view.directory().as_ref() == Some(&real));
+            .and_then(|sent| sent.spec.project.workspace.as_ref());
+        let workspace = workspace
+            .filter(|workspace| self.is_own && workspace.directory().as_ref() == Some(&real));
         let new = self.new_directories(&real, &page);
-        let sorted = self.sort(page, &real, view);
+        let sorted = self.sort(page, &real, workspace);
 
         let known = self
             .known
@@ -242,15 +243,15 @@ impl LocalResults {
         }
         written?;
 
-        if let Some(folder) = view
-            .and_then(JobView::folder)
+        if let Some(project_dir) = workspace
+            .and_then(JobWorkspace::project_dir)
             .filter(|_| !sorted.above.is_empty())
         {
-            let root =
-                DirectoryHandle::open(folder).map_err(|error| Failure::io(folder, &error))?;
+            let root = DirectoryHandle::open(project_dir)
+                .map_err(|error| Failure::io(project_dir, &error))?;
             let known = self
                 .known_above
-                .get_or_insert_with(|| Destination::open(folder, self.is_forced));
+                .get_or_insert_with(|| Destination::open(project_dir, self.is_forced));
             known.job = sent.clone().map(|sent| (job.number, sent));
             self.replaced.insert(known.replaced_directory());
             connection.fetch_results(&sorted.above, &root, known, &mut self.fetched)?;
@@ -278,15 +279,17 @@ impl LocalResults {
         paths.filter(|path| !path.exists()).collect()
     }
 
-    /// `view` is set if the job ran in the directory `real`.
+    /// `workspace` is set if the job ran in the directory `real`.
     fn sort(
         &mut self,
         page: Vec<ResultEntry>,
         real: &Path,
-        view: Option<&JobView>,
+        workspace: Option<&JobWorkspace>,
     ) -> SortedResults {
-        let is_root_made = view.is_none() && self.is_made(real);
-        let project = view.and_then(JobView::folder).unwrap_or(real);
+        let is_root_made = workspace.is_none() && self.is_made(real);
+        let project = workspace
+            .and_then(JobWorkspace::project_dir)
+            .unwrap_or(real);
         let mut last_top: Option<(PathBuf, bool)> = None;
 
         let mut sorted = SortedResults::default();
@@ -331,7 +334,7 @@ impl LocalResults {
             let inner = path
                 .strip_prefix(project)
                 .ok()
-                .filter(|_| !is_above || view.is_some());
+                .filter(|_| !is_above || workspace.is_some());
             match inner.filter(|inner| is_harmless(&result, inner, project)) {
                 Some(inner) if is_above => sorted.above.push(ResultEntry {
                     path: inner.as_os_str().as_bytes().to_vec(),

@@ -1,0 +1,114 @@
+// The chunks of a job: their results, a wall of bricks, and a timeline.
+
+import { request, urlOf } from './api.js';
+import { jobPath, numbersOf } from './chunk.js';
+import { errorBox, html, render } from './element.js';
+import { nodeNames, throttled } from './feed.js';
+import { results } from './results.js';
+import { count, plural } from './text.js';
+import { timeline } from './timeline.js';
+import { STATES, wall } from './wall.js';
+
+const { a, div, h2, p, section } = html;
+
+/** Maximum number of chunks in the table and the plot. A larger job has several pages. */
+const CHUNKS_MAX = 5000;
+const TIMELINE_CHUNKS = 1000;
+/** Maximum number of links to failed chunks below the wall. */
+const FAILED_LINKS = 12;
+
+/** An integer that a float would round, such as a seed of 64 bits, becomes a string. */
+async function getExactJson(path, signal) {
+  const isRounded = (value, source) => typeof value === 'number' && !Number.isSafeInteger(value) && /^-?\d+$/.test(source);
+  const text = await (await request('GET', path, { signal })).text();
+  return JSON.parse(text, (_, value, context) => (isRounded(value, context?.source) ? context.source : value));
+}
+
+function failedLinks(states, numbers, link) {
+  const found = [];
+  const next = (from) => states.indexOf(STATES.indexOf('failed'), from);
+  for (let at = next(0); at >= 0 && found.length <= FAILED_LINKS; at = next(at + 1)) found.push(numbers.number(at));
+  const links = found.slice(0, FAILED_LINKS).map((number) => [' ', a({ href: link(number) }, `${number}`)]);
+  return links.length > 0 && p({ class: 'note' }, 'Failed:', links, found.length > FAILED_LINKS && ' …');
+}
+
+function tableNotes(job, answer, offset) {
+  const { total } = job.chunks;
+  const end = offset + answer.rows.length;
+  const turn = (to) => () => {
+    const [path, query] = location.hash.split('?');
+    const choices = new URLSearchParams(query);
+    choices.set('offset', to);
+    location.hash = `${path}?${choices}`;
+  };
+  const pageButton = (label, to) => html.button({ type: 'button', class: 'small', onclick: turn(to) }, label);
+  return [
+    answer.rows.length < total &&
+      p(
+        { class: 'note' },
+        `Sorting uses all chunks. The filter and the plot use these rows: ${count(offset + 1)} to ${count(end)} of ${count(total)}. `,
+        offset > 0 && [pageButton('First', 0), ' '],
+        end < total && pageButton('Next', end),
+      ),
+    answer.unreadable.length > 0 &&
+      p({ class: 'problem' }, `The output of ${plural(answer.unreadable.length, 'chunk')} cannot be read, so their rows have no values.`),
+    answer.omits_fields && p({ class: 'note' }, 'The last lines have too many different fields, so some have no column.'),
+  ];
+}
+
+/** Shows the job's results in `top`, and its other views in `main`. Returns a function that updates them. */
+export async function showChunks(top, main, job, query, signal) {
+  const numbers = numbersOf(job);
+  const link = (number) => `#/jobs/${job.number}/${number}`;
+  const offset = Number(query.get('offset')) || 0;
+  const nameOf = await nodeNames(signal);
+
+  const bricks = wall(numbers, link, signal);
+  const list = results(query, link, nameOf, loadTable);
+  const [notes, failed, times] = [div(), div(), div()];
+  const download = a({ class: 'button', href: urlOf(`${jobPath(job.id)}/results`) }, 'Download all files');
+  top.append(h2({ class: 'unseen' }, 'Results'), notes, list.element);
+  main.append(
+    section(div({ class: 'head' }, h2('Chunks'), download), bricks.element, failed),
+    section(h2('Timeline'), times),
+  );
+
+  async function loadWall() {
+    const response = await request('GET', `${jobPath(job.id)}/states`, { signal });
+    const states = new Uint8Array(await response.arrayBuffer());
+    bricks.show(states);
+    render(failed, failedLinks(states, numbers, link));
+  }
+
+  /** The number of the newest request for the table. The response to an older one may have another order. */
+  let newest = 0;
+  async function loadTable() {
+    const own = ++newest;
+    const wanted = new URLSearchParams({ details: 1, offset, count: CHUNKS_MAX, ...list.sorting() });
+    let answer;
+    try {
+      answer = await getExactJson(`${jobPath(job.id)}/table?${wanted}`, signal);
+    } catch (error) {
+      if (error.name === 'AbortError') throw error;
+      // The address may name a column that this job does not have.
+      if (error.status !== 400 || !wanted.has('sort')) return render(notes, errorBox(error));
+      list.unsort();
+      return loadTable();
+    }
+    if (own !== newest) return;
+
+    render(notes, tableNotes(job, answer, offset));
+    list.show(answer, job.chunks.total);
+    const drawn = answer.chunks.toSorted((one, other) => one.chunk - other.chunk).slice(0, TIMELINE_CHUNKS);
+    const note = `Showing ${count(drawn.length)} of the chunks in the table.`;
+    const open = (number) => (location.hash = link(number));
+    render(times, drawn.length < job.chunks.total && p({ class: 'note' }, note), timeline(drawn, nameOf, open));
+  }
+
+  await Promise.all([loadWall(), loadTable()]);
+  const updateTable = throttled(loadTable, 2000);
+  return throttled(async () => {
+    await loadWall();
+    updateTable();
+  });
+}

@@ -1,0 +1,234 @@
+//! The process that serves file requests for one user and cluster, as long as jobs from this
+//! computer are unfinished.
+//!
+//! It listens on an abstract socket, whose name the kernel frees when the process exits. The name
+//! therefore serves both as a lock and as the way to wake the process.
+
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
+use std::time::Duration;
+
+use client::report::Failure;
+use client::{ClientError, Cluster, Connection};
+use wire::query::ListAsking;
+use wire::workspace::AskingJobs;
+use wire::{Hash, Instant, JobId};
+
+use super::records::{Wait, WaitCause, computer_id};
+use super::upload::ServedJob;
+
+/// The masters are polled after a twentieth of the time since the last activity, within these
+/// limits.
+const POLL_MIN: Duration = Duration::from_millis(10);
+const POLL_MAX: Duration = Duration::from_secs(1);
+/// Interval at which a file request that is waiting for the user's consent is checked again.
+const WAIT_INTERVAL: Duration = Duration::from_millis(200);
+/// How long the process stays alive without jobs, since the next command would start it again.
+const LINGER: Duration = Duration::from_secs(5);
+/// How long the process stays alive while the cluster is unreachable. By then its jobs have failed.
+const OUTAGE_MAX: Duration = Duration::from_secs(3 * 86_400);
+const UPLOAD_REPORT_INTERVAL: Duration = Duration::from_secs(5);
+/// A job's layers are dropped from memory if it has requested no files for this long.
+const JOB_IDLE_MAX: Duration = Duration::from_secs(600);
+
+fn address_of(computer: Hash) -> io::Result<SocketAddr> {
+    SocketAddr::from_abstract_name(format!("ziggurat-answers-{computer}"))
+}
+
+/// Wakes the process. Returns false if it has to be started. With `has_news`, it polls the masters
+/// immediately.
+pub fn wake(cluster: &Cluster, has_news: bool) -> bool {
+    let sent = UnixDatagram::unbound().and_then(|socket| {
+        socket.set_nonblocking(true)?;
+        socket.send_to_addr(&[has_news.into()], &address_of(computer_id(cluster))?)
+    });
+    sent.map_or_else(|error| error.kind() == ErrorKind::WouldBlock, |_| true)
+}
+
+struct Agent {
+    connection: Connection,
+    computer: Hash,
+    /// The jobs that have requested files, each with the time of its last request.
+    jobs: BTreeMap<JobId, (ServedJob, Instant)>,
+    waits: Option<Vec<Wait>>,
+    /// The time of the last new job or upload.
+    active_at: Instant,
+}
+
+/// Serves file requests until no job from this computer is unfinished. Returns immediately if
+/// another process is already serving them.
+pub fn serve(connection: Connection) -> Result<(), Failure> {
+    let mut agent = Agent::new(connection);
+    while let Ok(socket) = address_of(agent.computer).and_then(|it| UnixDatagram::bind_addr(&it)) {
+        let has_cluster = agent.serve(&socket);
+        drop(socket);
+
+        // A job may have been submitted just before the socket was closed.
+        if !has_cluster || agent.list()?.count == 0 {
+            break;
+        }
+    }
+    Ok(())
+}
+
+impl Agent {
+    fn new(connection: Connection) -> Self {
+        Self {
+            computer: computer_id(connection.cluster()),
+            jobs: BTreeMap::new(),
+            waits: None,
+            active_at: connection.clock().now(),
+            connection,
+        }
+    }
+
+    /// Opens a connection that also knows the masters which later commands have recorded, if there
+    /// are any.
+    fn reconnect(&self) -> Option<Connection> {
+        let mut cluster = self.connection.cluster().clone();
+        let recorded = Cluster::load(&cluster.dir).ok()?.masters;
+        if recorded.iter().all(|it| cluster.masters.contains(it)) {
+            return None;
+        }
+
+        cluster.masters = recorded;
+        Connection::open(cluster).ok()
+    }
+
+    fn list(&mut self) -> Result<AskingJobs, ClientError> {
+        self.connection.ask(&ListAsking {
+            computer: self.computer,
+            is_uploading: false,
+        })
+    }
+
+    fn since(&self, time: Instant) -> Duration {
+        let passed = self.connection.clock().now().since(time);
+        Duration::from_millis(passed.as_millis() as u64)
+    }
+
+    /// Returns false if it stopped because the cluster is unreachable.
+    fn serve(&mut self, socket: &UnixDatagram) -> bool {
+        let mut clock = self.connection.clock();
+        let mut seen_at = clock.now();
+        let mut has_jobs = true;
+
+        while self.connection.cluster().dir.exists() {
+            match self.list() {
+                Ok(jobs) => {
+                    seen_at = clock.now();
+                    has_jobs = jobs.count > 0;
+                    self.serve_all(&jobs.asking, has_jobs);
+                }
+                Err(_) if !has_jobs || self.connection.is_key_refused() => return false,
+                Err(_) if self.since(seen_at) > OUTAGE_MAX => return false,
+                Err(_) => {
+                    if let Some(connection) = self.reconnect() {
+                        *self = Self::new(connection);
+                        clock = self.connection.clock();
+                        seen_at = clock.now();
+                    }
+                }
+            }
+
+            let idle = self.since(self.active_at);
+            if !has_jobs && idle > LINGER {
+                return true;
+            }
+
+            let is_waiting = self.waits.iter().any(|waits| !waits.is_empty());
+            let pause = match idle / 20 {
+                _ if is_waiting => WAIT_INTERVAL,
+                pause => pause.clamp(POLL_MIN, POLL_MAX),
+            };
+            let woken = socket.set_read_timeout(Some(pause));
+            let mut has_news = [0];
+            if woken.and_then(|()| socket.recv(&mut has_news)).is_ok() && has_news != [0] {
+                self.active_at = clock.now();
+                has_jobs = true;
+            }
+        }
+        false
+    }
+
+    fn serve_all(&mut self, asking: &[JobId], has_jobs: bool) {
+        let now = self.connection.clock().now();
+        let idle_max = wire::Duration::from_secs(JOB_IDLE_MAX.as_secs());
+        self.jobs
+            .retain(|_, (_, asked_at)| has_jobs && now.since(*asked_at) < idle_max);
+
+        // File requests take priority over uploading the rest of a software environment.
+        let mut jobs = asking.to_vec();
+        let unfinished = self
+            .jobs
+            .iter()
+            .filter(|(_, (job, _))| job.has_more_to_send());
+        jobs.extend(
+            unfinished
+                .map(|(id, _)| id)
+                .filter(|id| !asking.contains(id)),
+        );
+
+        let mut waits = Vec::new();
+        for job in jobs {
+            let own = self.serve_job(job).unwrap_or_else(|failure| {
+                self.jobs.remove(&job);
+                let number = self.connection.job_by_id(job).map_or(0, |it| it.number);
+                vec![Wait {
+                    job: job.to_string(),
+                    number,
+                    cause: WaitCause::Failure(failure.message),
+                }]
+            });
+            if own.is_empty() {
+                self.active_at = self.connection.clock().now();
+            }
+            waits.extend(own);
+        }
+
+        if self.waits.as_ref() != Some(&waits) && Wait::save_all(self.computer, &waits).is_ok() {
+            self.waits = Some(waits);
+        }
+    }
+
+    fn serve_job(&mut self, id: JobId) -> Result<Vec<Wait>, Failure> {
+        let now = self.connection.clock().now();
+        let job = match self.jobs.remove(&id) {
+            Some((job, _)) => Some(job),
+            None => ServedJob::load(&mut self.connection, id)?,
+        };
+        let Some(mut job) = job else {
+            return Ok(Vec::new());
+        };
+
+        let cluster = self.connection.cluster().clone();
+        let computer = self.computer;
+        let waits = thread::scope(|scope| {
+            let (_until_done, done) = mpsc::channel();
+            scope.spawn(move || report_upload(&cluster, computer, &done));
+            job.serve(&mut self.connection)
+        })?;
+
+        self.jobs.insert(id, (job, now));
+        Ok(waits)
+    }
+}
+
+/// Reports to the masters that an upload is in progress, until `done` is closed.
+fn report_upload(cluster: &Cluster, computer: Hash, done: &mpsc::Receiver<()>) {
+    let mut connection = None;
+    while done.recv_timeout(UPLOAD_REPORT_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+        connection = connection.or_else(|| Connection::open(cluster.clone()).ok());
+        if let Some(connection) = &mut connection {
+            // If this fails, the runs are returned, and start again once the upload is complete.
+            let _ = connection.ask(&ListAsking {
+                computer,
+                is_uploading: true,
+            });
+        }
+    }
+}

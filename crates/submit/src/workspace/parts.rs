@@ -1,0 +1,213 @@
+//! Divides a project into the parts that are stored with a job if its budget allows.
+//!
+//! A tracked file is a part of its own. Otherwise a directory is stored whole or not at all, so
+//! that nothing is sent of a large data set that the job may not use.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use super::git;
+use super::rules::Rule;
+use super::scan::{EntryId, Scan};
+
+/// Maximum size of a small file, in bytes.
+pub(super) const SMALL_SIZE_MAX: u64 = 1 << 20;
+/// Minimum size that is counted for an entry, in bytes.
+const ENTRY_SIZE_MIN: u64 = 256;
+/// A part with more entries than this is not scanned completely.
+const ENTRIES_MAX: usize = 200_000;
+
+#[derive(Default)]
+pub(super) struct Part {
+    /// The part's first entry, after which it is named.
+    pub top: Option<EntryId>,
+    pub files: Vec<EntryId>,
+    pub directories: Vec<EntryId>,
+    pub bytes: u64,
+    /// True if the scan was cut short, so that the part has more entries than these.
+    pub is_cut: bool,
+}
+
+#[derive(Default)]
+pub(super) struct ProjectParts {
+    /// git's state, without its objects.
+    pub state: Vec<Part>,
+    /// The most important first: near the current directory, tracked, not ignored, small.
+    pub sources: Vec<Part>,
+    pub objects: Vec<Part>,
+    pub environments: Vec<EntryId>,
+    /// The files and directories that need the user's consent.
+    pub withheld: Vec<EntryId>,
+    pub symlinks: Vec<EntryId>,
+}
+
+struct Division<'a, 'b> {
+    scan: &'a mut Scan<'b>,
+    parts: ProjectParts,
+    /// A part with more bytes than this is not scanned completely.
+    bytes_max: u64,
+    /// The topmost of the ignored entries and of git's objects that were found so far.
+    ignored: Vec<EntryId>,
+    objects: Vec<EntryId>,
+}
+
+/// `directory` is the current one. Files that are stored already are left out.
+pub(super) fn divide(
+    scan: &mut Scan<'_>,
+    project: EntryId,
+    directory: &Path,
+    bytes_max: u64,
+) -> ProjectParts {
+    let mut division = Division {
+        scan,
+        parts: ProjectParts::default(),
+        bytes_max,
+        ignored: Vec::new(),
+        objects: Vec::new(),
+    };
+
+    let tracked = division.tracked();
+    let (git, others) = division.tops(project, directory);
+    division.parts.state = division.parts_of(git);
+
+    let is_near = |scan: &Scan<'_>, id: EntryId| scan[id].path.starts_with(directory);
+    for near in [true, false] {
+        for file in &tracked {
+            if is_near(division.scan, *file) == near {
+                division.parts.sources.push(Part {
+                    top: Some(*file),
+                    files: vec![*file],
+                    bytes: size_of_file(division.scan, *file),
+                    ..Part::default()
+                });
+            }
+        }
+
+        let tops = others
+            .iter()
+            .filter(|id| is_near(division.scan, **id) == near);
+        let untracked = division.parts_of(tops.copied().collect());
+        division.parts.sources.extend(untracked);
+    }
+
+    let ignored = std::mem::take(&mut division.ignored);
+    let ignored = division.parts_of(ignored);
+    division.parts.sources.extend(ignored);
+
+    let objects = std::mem::take(&mut division.objects);
+    division.parts.objects = division.parts_of(objects);
+    division.parts
+}
+
+pub(super) fn size_of_file(scan: &Scan<'_>, file: EntryId) -> u64 {
+    scan[file].metadata.len().max(ENTRY_SIZE_MIN)
+}
+
+impl Division<'_, '_> {
+    /// The tracked files, smallest first.
+    fn tracked(&mut self) -> Vec<EntryId> {
+        let policy = self.scan.policy;
+        let found = policy
+            .tracked()
+            .iter()
+            .filter_map(|path| self.scan.find(path));
+        let mut files: Vec<EntryId> = found.collect();
+
+        let scan = &*self.scan;
+        files.retain(|id| scan[*id].can_be_sent() && !scan[*id].is_present);
+        files.sort_by_key(|id| (scan[*id].metadata.len(), scan[*id].path.as_os_str()));
+        files
+    }
+
+    /// The entries of the directories from the project down to the current one: `.git`, and the
+    /// others that are not ignored.
+    fn tops(&mut self, project: EntryId, directory: &Path) -> (Vec<EntryId>, Vec<EntryId>) {
+        let mut git = Vec::new();
+        let mut others = Vec::new();
+
+        let mut open = vec![project];
+        while let Some(above) = open.pop() {
+            for id in self.scan.list(above).unwrap_or_default() {
+                let entry = &self.scan[id];
+                if directory.starts_with(&entry.path) {
+                    open.push(id);
+                } else if entry.path.ends_with(".git") {
+                    git.push(id);
+                } else if entry.verdict.is_ignored && !self.scan[above].verdict.is_ignored {
+                    self.ignored.push(id);
+                } else {
+                    others.push(id);
+                }
+            }
+        }
+        (git, others)
+    }
+
+    /// Makes a part for each entry, except that all small files of a directory share one part. The
+    /// smallest part is first.
+    fn parts_of(&mut self, tops: Vec<EntryId>) -> Vec<Part> {
+        let mut groups: BTreeMap<(EntryId, bool), Vec<EntryId>> = BTreeMap::new();
+        for id in tops {
+            let entry = &self.scan[id];
+            let is_small = !entry.metadata.is_dir() && entry.metadata.len() <= SMALL_SIZE_MAX;
+            let group = if is_small { entry.parent } else { id };
+            groups.entry((group, is_small)).or_default().push(id);
+        }
+
+        let mut parts: Vec<Part> = groups.into_values().map(|it| self.measure(it)).collect();
+        parts.retain(|part| part.top.is_some());
+        parts.sort_by_key(|part| (part.bytes, part.top.map(|id| &self.scan[id].path)));
+        parts
+    }
+
+    fn measure(&mut self, mut open: Vec<EntryId>) -> Part {
+        let mut part = Part::default();
+        let mut count = 0;
+        while let Some(id) = open.pop() {
+            count += 1;
+            if part.bytes > self.bytes_max || count > ENTRIES_MAX {
+                part.is_cut = true;
+                break;
+            }
+
+            let entry = &self.scan[id];
+            let is_in_software = self.scan[entry.parent].verdict.is_software;
+            if entry.is_hidden || entry.verdict.rule == Rule::Shared {
+                continue;
+            } else if entry.metadata.is_symlink() {
+                self.parts.symlinks.push(id);
+            } else if entry.verdict.is_software && !is_in_software && entry.metadata.is_dir() {
+                self.parts.environments.push(id);
+            } else if entry.metadata.is_dir() {
+                part.top.get_or_insert(id);
+                part.directories.push(id);
+                part.bytes += ENTRY_SIZE_MIN;
+                open.extend(self.own_children(id));
+            } else if entry.needs_consent() {
+                self.parts.withheld.push(id);
+            } else if !entry.is_present && !self.scan.policy.tracked().contains(&entry.path) {
+                part.top.get_or_insert(id);
+                part.files.push(id);
+                part.bytes += size_of_file(self.scan, id);
+            }
+        }
+        part
+    }
+
+    /// The entries of a directory that belong to its part.
+    fn own_children(&mut self, directory: EntryId) -> Vec<EntryId> {
+        let mut own = Vec::new();
+        let is_of_objects = git::is_in_objects(&self.scan[directory].path);
+        for id in self.scan.children(directory).unwrap_or_default() {
+            let entry = &self.scan[id];
+            if entry.metadata.is_dir() && !is_of_objects && git::is_in_objects(&entry.path) {
+                self.objects.push(id);
+            } else if entry.verdict.is_ignored && !self.scan[directory].verdict.is_ignored {
+                self.ignored.push(id);
+            } else {
+                own.push(id);
+            }
+        }
+        own
+    }
+}

@@ -1,0 +1,341 @@
+//! The upload policy: finds the rule that applies to a real path.
+//!
+//! The first of these that applies decides:
+//!
+//! 1. Ziggurat's own keys
+//! 2. a user's rule or an `--input` for exactly this path
+//! 3. a hidden ancestor directory
+//! 4. `.zgignore` and the built-in list of credentials
+//! 5. a name that looks private
+//! 6. a user's rule for an ancestor directory
+//! 7. the defaults
+//!
+//! Files in a project can therefore only restrict what is uploaded.
+
+use std::cell::OnceCell;
+use std::collections::{BTreeMap, HashSet};
+use std::fs::{File, Metadata};
+use std::io::Read;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use client::known_clusters::KnownClusters;
+use client::request::Text;
+use client::{ClientError, GIT_IGNORE, IgnoreFiles, ZG_IGNORE};
+use content::workspace::is_part_of_venv;
+use serde::{Deserialize, Serialize};
+use wire::workspace::looks_private;
+
+use super::git;
+use super::rules::{Rule, UserRules, shipped_rules};
+use super::software::is_environment;
+
+/// A directory with one of these belongs to a node, or to a client.
+const KEY_FILES: [&str; 3] = [
+    "own.key_secret",
+    "receipt.key",
+    node::directory::CLIENT_CERTIFICATE,
+];
+const KEY_ENDINGS: [&[u8]; 2] = [b".key_secret", b".invitation"];
+/// The first bytes of invitations and backups, which may have any name.
+const SECRET_BEGINNINGS: [&[u8]; 2] = [
+    b"# An invitation to a cluster",
+    wire::BACKUP_MAGIC.as_bytes(),
+];
+/// These are never files of the user.
+const KERNEL_DIRECTORIES: [&str; 3] = ["/proc", "/sys", "/dev"];
+
+/// The paths that the command line of one job allows, in addition to the user's rules. All paths
+/// are real.
+///
+/// This stays on this computer. Uploads depend on it, and never on what the cluster reports about a
+/// job.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Grants {
+    pub home: Option<Text>,
+    pub project: Option<Text>,
+    /// The directories of `PATH` and similar environment variables.
+    pub searched: Vec<Text>,
+    /// Installations that are treated like environments.
+    pub software: Vec<Text>,
+    /// The paths that `--input` names explicitly.
+    pub inputs: Vec<Text>,
+    /// The targets of the symlinks that `--input` names explicitly. A symlink never reveals a
+    /// hidden or private file.
+    #[serde(default)]
+    pub linked: Vec<Text>,
+    /// The paths that the command, the table and the patterns of `--input` name. These files are
+    /// stored with the job.
+    #[serde(skip)]
+    pub named: Vec<PathBuf>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Verdict {
+    pub rule: Rule,
+    /// True if the user has chosen the rule, for this path or for a directory above it.
+    pub is_chosen: bool,
+    /// True for Ziggurat's own keys and the files next to them.
+    pub is_ours: bool,
+    pub is_software: bool,
+    /// True for software that is part of an environment, as opposed to only being on the built-in
+    /// list.
+    pub is_in_environment: bool,
+    /// True if git ignores the path. This only affects which files are stored first.
+    pub is_ignored: bool,
+}
+
+/// The policy that the entries of a directory inherit.
+#[derive(Clone, Debug)]
+pub(super) struct Scope {
+    pub verdict: Verdict,
+    /// For a venv, the verdict inherited by entries that are not part of the venv.
+    beside_venv: Option<Verdict>,
+    hidden: IgnoreFiles,
+    ignored: IgnoreFiles,
+}
+
+/// The rules that apply to one specific path.
+#[derive(Clone, Copy, Default)]
+struct PathRules {
+    is_ours: bool,
+    chosen: Option<Rule>,
+    is_input: bool,
+    default: Option<Rule>,
+    is_software: bool,
+    is_environment: bool,
+}
+
+pub(crate) struct UploadPolicy {
+    paths: BTreeMap<Vec<u8>, PathRules>,
+    home: Option<PathBuf>,
+    project: Option<PathBuf>,
+    tracked: OnceCell<HashSet<PathBuf>>,
+}
+
+impl Scope {
+    /// The scope above the root directory.
+    pub(super) fn outermost() -> Self {
+        let verdict = Verdict {
+            rule: Rule::Ask,
+            is_chosen: false,
+            is_ours: false,
+            is_software: false,
+            is_in_environment: false,
+            is_ignored: false,
+        };
+        Self {
+            verdict,
+            beside_venv: None,
+            hidden: IgnoreFiles::default(),
+            ignored: IgnoreFiles::default(),
+        }
+    }
+}
+
+impl UploadPolicy {
+    pub(crate) fn new(rules: &UserRules, grants: &Grants) -> Self {
+        let path_of = |text: &Text| text.as_path().to_owned();
+        let mut policy = Self {
+            paths: BTreeMap::new(),
+            home: grants.home.as_ref().map(path_of),
+            project: grants.project.as_ref().map(path_of),
+            tracked: OnceCell::new(),
+        };
+
+        let directories = grants.project.iter().chain(&grants.searched);
+        let directories = directories.chain(&grants.linked);
+        let named = grants.named.iter().map(PathBuf::as_path);
+        for path in directories.map(Text::as_path).chain(named) {
+            policy.at(path).default = Some(Rule::Send);
+        }
+        for path in &grants.software {
+            policy.at(path.as_path()).is_environment = true;
+        }
+        policy.add_shipped_rules();
+
+        for path in &grants.inputs {
+            policy.at(path.as_path()).is_input = true;
+        }
+        for (path, rule) in &rules.paths {
+            policy.at(path).chosen = Some(*rule);
+        }
+
+        for path in own_directories() {
+            policy.at(&path.canonicalize().unwrap_or(path)).is_ours = true;
+        }
+        policy
+    }
+
+    fn add_shipped_rules(&mut self) {
+        let Some(home) = self.home.clone() else {
+            return;
+        };
+        for (rule, inner) in shipped_rules() {
+            let path = home.join(inner);
+            let Ok(real) = path.canonicalize() else {
+                continue;
+            };
+
+            if rule == Rule::Hide {
+                self.at(&path).default = Some(rule);
+                self.at(&real).default = Some(rule);
+            } else if !self.is_above_user(&real) {
+                self.at(&real).is_software = true;
+            }
+        }
+    }
+
+    fn at(&mut self, path: &Path) -> &mut PathRules {
+        let path = path.as_os_str().as_bytes();
+        self.paths.entry(path.to_vec()).or_default()
+    }
+
+    /// True for a directory that contains the home or project directory, and therefore more than
+    /// just software.
+    fn is_above_user(&self, path: &Path) -> bool {
+        let mut own = self.home.iter().chain(&self.project);
+        own.any(|own| own.starts_with(path))
+    }
+
+    /// The files of the project that git tracks.
+    pub(super) fn tracked(&self) -> &HashSet<PathBuf> {
+        let list = || self.project.as_deref().map(git::tracked_files);
+        self.tracked.get_or_init(|| list().unwrap_or_default())
+    }
+
+    pub(super) fn is_environment(&self, path: &Path) -> bool {
+        is_environment(path) && !self.is_above_user(path)
+    }
+
+    /// `metadata` describes the entry itself, and `above` is the scope of its directory.
+    pub(super) fn policy(&self, above: &Scope, path: &Path, metadata: &Metadata) -> Verdict {
+        let is_beside_venv = |_: &Verdict| !path.file_name().is_some_and(is_part_of_venv);
+        let inherited = above
+            .beside_venv
+            .filter(is_beside_venv)
+            .unwrap_or(above.verdict);
+        let own = self.paths.get(path.as_os_str().as_bytes());
+        let own = own.copied().unwrap_or_default();
+        let is_directory = metadata.is_dir();
+
+        // An environment has thousands of directories, so they are not examined.
+        let is_examined = is_directory && !inherited.is_software && inherited.rule != Rule::Shared;
+        let has_keys = is_examined && KEY_FILES.iter().any(|name| path.join(name).exists());
+        if inherited.is_ours || own.is_ours || has_keys || has_own_name(path) {
+            return Verdict {
+                rule: Rule::Hide,
+                is_ours: true,
+                ..inherited
+            };
+        }
+
+        let is_environment = own.is_environment || is_examined && self.is_environment(path);
+        let is_software = own.is_software || is_environment;
+        let verdict = Verdict {
+            is_in_environment: inherited.is_in_environment || is_environment,
+            is_software: inherited.is_software || is_software,
+            is_ignored: inherited.is_ignored
+                || above.ignored.decide(path, is_directory) == Some(true),
+            ..inherited
+        };
+        let is_hidden = own.default == Some(Rule::Hide)
+            || above.hidden.decide(path, is_directory) == Some(true);
+        // Software includes certificates and test keys, which are not private.
+        let is_dot_file = path
+            .file_name()
+            .is_some_and(|it| it.as_bytes().starts_with(b"."));
+        let is_private = metadata.is_file()
+            && !verdict.is_in_environment
+            && (!verdict.is_software || is_dot_file)
+            && looks_private(path)
+            && !self.tracked().contains(path);
+
+        let (rule, is_chosen) = match (own.chosen, inherited.rule) {
+            (_, Rule::Shared) => return verdict,
+            (Some(Rule::Ask), _) if own.is_input => (Rule::Send, true),
+            (Some(rule), _) => (rule, true),
+            (None, Rule::Hide) if inherited.is_chosen || !own.is_input => return verdict,
+            _ if own.is_input => (Rule::Send, true),
+            _ if is_hidden => (Rule::Hide, false),
+            _ if is_private => (Rule::Ask, false),
+            _ if inherited.is_chosen => return verdict,
+            _ if is_software || own.default == Some(Rule::Send) => (Rule::Send, false),
+            _ => return verdict,
+        };
+        Verdict {
+            rule,
+            is_chosen,
+            ..verdict
+        }
+    }
+
+    /// Reads the ignore files of a directory.
+    pub(super) fn enter(
+        &self,
+        above: &Scope,
+        path: &Path,
+        metadata: &Metadata,
+        verdict: Verdict,
+    ) -> Result<Scope, ClientError> {
+        let is_default = verdict.rule == Rule::Send && !verdict.is_chosen;
+        let is_venv = is_default
+            && verdict.is_in_environment
+            && !above.verdict.is_in_environment
+            && path.join("pyvenv.cfg").is_file();
+        let mut scope = Scope {
+            verdict,
+            beside_venv: is_venv.then_some(above.verdict),
+            ..above.clone()
+        };
+
+        let is_project = self.project.as_deref() == Some(path);
+        // Anybody can put a file into a directory like `/tmp`.
+        let is_public = metadata.mode() & 0o1002 == 0o1002 && !is_project;
+        if is_public || verdict.is_software && !is_project && !is_venv {
+            return Ok(scope);
+        }
+
+        scope.hidden = scope.hidden.with(&path.join(ZG_IGNORE))?;
+        if is_project {
+            scope.ignored = IgnoreFiles::of_repository(path);
+        }
+        if self.project.iter().any(|project| path.starts_with(project)) {
+            scope.ignored = scope.ignored.with(&path.join(GIT_IGNORE))?;
+        }
+        Ok(scope)
+    }
+
+    /// True if the user has made something in this directory visible.
+    pub(super) fn has_exception_below(&self, directory: &Path) -> bool {
+        let prefix = [directory.as_os_str().as_bytes(), b"/"].concat();
+        let after = self.paths.range(prefix.clone()..);
+        after
+            .take_while(|(path, _)| path.starts_with(&prefix))
+            .any(|(_, it)| it.is_input || it.chosen.is_some_and(|rule| rule != Rule::Hide))
+    }
+}
+
+fn own_directories() -> impl Iterator<Item = PathBuf> {
+    let settings = KnownClusters::of_user().map(|known| known.directory().to_owned());
+    let others = [node::directory::state_dir(), client::cluster::notes_dir()];
+    let kernel = KERNEL_DIRECTORIES.map(PathBuf::from);
+    let own = settings.into_iter().chain(client::cache_directory());
+    own.chain(others).chain(kernel)
+}
+
+fn has_own_name(path: &Path) -> bool {
+    let path = path.as_os_str().as_bytes();
+    path.ends_with(b"/.zg") || KEY_ENDINGS.iter().any(|ending| path.ends_with(ending))
+}
+
+/// True for an invitation or a backup. This has to read the file, so it is checked only just before
+/// the file is stored.
+pub(super) fn is_own_secret(path: &Path) -> bool {
+    let mut head = Vec::new();
+    let _ = File::open(path).and_then(|file| file.take(32).read_to_end(&mut head));
+    SECRET_BEGINNINGS
+        .iter()
+        .any(|start| head.starts_with(start))
+}

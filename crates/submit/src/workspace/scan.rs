@@ -1,0 +1,372 @@
+//! Reads local directories on demand, assigns each entry its rule, and turns the chosen entries
+//! into layers.
+//!
+//! The scan never follows a symlink, so the upload policy is always applied to an entry's real
+//! path. `Scan::store` is the only place that selects the content of a file for upload.
+
+use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
+use std::fs::{self, Metadata};
+use std::ops::Index;
+use std::path::{Component, Path, PathBuf};
+use std::rc::Rc;
+
+use client::report::Failure;
+use client::{ClientError, FileSet};
+use wire::tree::{DEPTH_MAX, EntryState};
+
+use super::git;
+use super::policy::{Scope, UploadPolicy, Verdict, is_own_secret};
+use super::rules::Rule;
+use super::software::is_apart_from_environment;
+
+/// Maximum number of symlinks that are followed in one path, as in Linux.
+const SYMLINKS_MAX: usize = 40;
+const ROOT: EntryId = EntryId(0);
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct EntryId(usize);
+
+pub(crate) struct LocalEntry {
+    pub path: PathBuf,
+    pub metadata: Metadata,
+    pub verdict: Verdict,
+    pub parent: EntryId,
+    /// True if the entry appears not to exist to programs.
+    pub is_hidden: bool,
+    /// True if the entry is included in a layer.
+    pub is_shown: bool,
+    /// True if the file is stored, or the directory is listed.
+    pub is_present: bool,
+    /// True if the file differs from what the job should see.
+    has_changed: bool,
+    /// The layer of this entry and its descendants, unless an earlier layer includes them.
+    layer: Option<usize>,
+    scope: Option<Rc<Scope>>,
+    children: BTreeMap<OsString, EntryId>,
+    has_all_children: bool,
+}
+
+pub(crate) struct Scan<'a> {
+    pub policy: &'a UploadPolicy,
+    /// Each entry comes after its parent directory.
+    entries: Vec<LocalEntry>,
+    /// Why a `.zgignore` could not be read. Nothing below it is sent.
+    pub error: Option<ClientError>,
+}
+
+impl Index<EntryId> for Scan<'_> {
+    type Output = LocalEntry;
+
+    fn index(&self, id: EntryId) -> &LocalEntry {
+        &self.entries[id.0]
+    }
+}
+
+impl LocalEntry {
+    /// True for a directory whose entries can be in a workspace.
+    pub(super) fn can_be_listed(&self) -> bool {
+        self.metadata.is_dir() && !self.is_hidden && self.verdict.rule != Rule::Shared
+    }
+
+    /// True for a file that may be stored without asking the user.
+    pub(super) fn can_be_sent(&self) -> bool {
+        self.metadata.is_file() && !self.is_hidden && self.verdict.rule == Rule::Send
+    }
+
+    /// True for a file that needs the user's consent.
+    pub(crate) fn needs_consent(&self) -> bool {
+        self.metadata.is_file() && self.metadata.len() > 0 && self.verdict.rule == Rule::Ask
+    }
+}
+
+impl<'a> Scan<'a> {
+    pub(crate) fn new(policy: &'a UploadPolicy) -> Result<Self, Failure> {
+        let root = Path::new("/");
+        let metadata = root.metadata().map_err(|error| Failure::io(root, &error))?;
+
+        let mut scan = Self {
+            policy,
+            entries: Vec::new(),
+            error: None,
+        };
+        scan.add(ROOT, &Scope::outermost(), root.to_owned(), metadata);
+        scan.entries[0].is_shown = true;
+        Ok(scan)
+    }
+
+    fn add(
+        &mut self,
+        parent: EntryId,
+        above: &Scope,
+        path: PathBuf,
+        metadata: Metadata,
+    ) -> EntryId {
+        let verdict = self.policy.policy(above, &path, &metadata);
+        let is_special = !metadata.is_file() && !metadata.is_dir() && !metadata.is_symlink();
+        let is_passed =
+            || metadata.is_dir() && !verdict.is_ours && self.policy.has_exception_below(&path);
+
+        self.entries.push(LocalEntry {
+            is_hidden: is_special || verdict.rule == Rule::Hide && !is_passed(),
+            path,
+            metadata,
+            verdict,
+            parent,
+            is_shown: false,
+            is_present: false,
+            has_changed: false,
+            layer: None,
+            scope: None,
+            children: BTreeMap::new(),
+            has_all_children: false,
+        });
+        EntryId(self.entries.len() - 1)
+    }
+
+    pub(super) fn ids(&self) -> impl Iterator<Item = EntryId> + use<> {
+        (0..self.entries.len()).map(EntryId)
+    }
+
+    fn scope(&mut self, directory: EntryId) -> Rc<Scope> {
+        if let Some(scope) = &self[directory].scope {
+            return scope.clone();
+        }
+
+        let above = match directory {
+            ROOT => Rc::new(Scope::outermost()),
+            _ => self.scope(self[directory].parent),
+        };
+        let entry = &self[directory];
+        let entered = self
+            .policy
+            .enter(&above, &entry.path, &entry.metadata, entry.verdict);
+        let scope = entered.unwrap_or_else(|error| {
+            self.error = Some(error);
+            let mut scope = Scope::outermost();
+            scope.verdict.is_chosen = true;
+            scope
+        });
+        let own = &mut self.entries[directory.0].scope;
+        own.insert(Rc::new(scope)).clone()
+    }
+
+    fn child(&mut self, directory: EntryId, name: &OsStr) -> Option<EntryId> {
+        let entry = &self[directory];
+        if entry.has_all_children || entry.children.contains_key(name) {
+            return entry.children.get(name).copied();
+        }
+
+        let path = entry.can_be_listed().then(|| entry.path.join(name))?;
+        let metadata = path.symlink_metadata().ok()?;
+        let scope = self.scope(directory);
+        let child = self.add(directory, &scope, path, metadata);
+        self.entries[directory.0]
+            .children
+            .insert(name.into(), child);
+        Some(child)
+    }
+
+    /// The entries of a directory, by name. `None` if it cannot be listed.
+    pub(super) fn children(&mut self, directory: EntryId) -> Option<Vec<EntryId>> {
+        let entry = &self[directory];
+        if !entry.can_be_listed() || entry.path.iter().count() >= DEPTH_MAX {
+            return None;
+        }
+
+        if !entry.has_all_children {
+            let found: Vec<fs::DirEntry> =
+                fs::read_dir(&entry.path).and_then(Iterator::collect).ok()?;
+            let scope = self.scope(directory);
+            for found in found {
+                let name = found.file_name();
+                let metadata = match found.metadata() {
+                    _ if self[directory].children.contains_key(&name) => continue,
+                    Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {
+                        return None;
+                    }
+                    // The entry was deleted in the meantime, or is a mount that has lost its
+                    // server.
+                    Err(_) => continue,
+                    Ok(metadata) => metadata,
+                };
+                let child = self.add(directory, &scope, found.path(), metadata);
+                self.entries[directory.0].children.insert(name, child);
+            }
+            self.entries[directory.0].has_all_children = true;
+        }
+        Some(self[directory].children.values().copied().collect())
+    }
+
+    /// Finds a real path. Also returns `None` for a path below a hidden or shared directory.
+    pub(crate) fn find(&mut self, path: &Path) -> Option<EntryId> {
+        let mut names = path.components().skip(1);
+        names.try_fold(ROOT, |directory, name| match name {
+            Component::Normal(name) => self.child(directory, name),
+            _ => None,
+        })
+    }
+
+    /// Finds a real path, or else the last directory above it that can be found.
+    pub(crate) fn nearest(&mut self, path: &Path) -> EntryId {
+        path.ancestors()
+            .find_map(|it| self.find(it))
+            .unwrap_or(ROOT)
+    }
+
+    /// Follows an absolute path as a program would, and shows every entry along the way. If the
+    /// path does not exist, the error is the last entry that does.
+    pub(super) fn follow(&mut self, path: &Path) -> Result<EntryId, EntryId> {
+        let mut at = ROOT;
+        let mut rest: Vec<OsString> = path.iter().rev().map(Into::into).collect();
+        let mut symlinks = 0;
+
+        while let Some(name) = rest.pop() {
+            at = match Path::new(&name).components().next() {
+                Some(Component::Normal(name)) => self.child(at, name).ok_or(at)?,
+                Some(Component::RootDir) => ROOT,
+                Some(Component::ParentDir) => self[at].parent,
+                Some(Component::CurDir | Component::Prefix(_)) | None => at,
+            };
+            self.show(at);
+
+            if self[at].metadata.is_symlink() && !self[at].is_hidden {
+                let target = self[at]
+                    .path
+                    .read_link()
+                    .ok()
+                    .filter(|_| symlinks < SYMLINKS_MAX);
+                rest.extend(target.ok_or(at)?.iter().rev().map(Into::into));
+                symlinks += 1;
+                at = self[at].parent;
+            }
+        }
+        Ok(at)
+    }
+
+    /// Includes an entry and its ancestors in a layer.
+    pub(super) fn show(&mut self, mut id: EntryId) {
+        while !self[id].is_shown {
+            self.entries[id.0].is_shown = true;
+            id = self[id].parent;
+        }
+    }
+
+    /// Shows all entries of a directory, and returns them.
+    pub(super) fn list(&mut self, directory: EntryId) -> Option<Vec<EntryId>> {
+        let children = self.children(directory)?;
+        self.show(directory);
+        self.entries[directory.0].is_present = true;
+        for child in &children {
+            self.entries[child.0].is_shown = true;
+        }
+        Some(children)
+    }
+
+    pub(super) fn mark_changed(&mut self, file: EntryId) {
+        self.entries[file.0].has_changed = true;
+    }
+
+    /// Stores a file if its rule allows that. Returns true if it is stored.
+    pub(super) fn store(&mut self, file: EntryId, layer: usize) -> bool {
+        if self[file].is_present || !self[file].can_be_sent() {
+            return self[file].is_present;
+        }
+
+        let entry = &mut self.entries[file.0];
+        if entry.is_own_secret() {
+            entry.is_hidden = true;
+            return false;
+        }
+        entry.is_present = true;
+        entry.layer = Some(layer);
+        self.show(file);
+        true
+    }
+
+    /// Stores a file, or all files of a directory that may be uploaded.
+    pub(super) fn store_all(&mut self, top: EntryId, layer: usize) {
+        self.entries[top.0].layer.get_or_insert(layer);
+
+        let mut open = vec![top];
+        while let Some(id) = open.pop() {
+            if self[id].metadata.is_file() {
+                self.store(id, layer);
+            } else if self[id].verdict.rule != Rule::Ask
+                && !is_apart_from_environment(&self[id].path)
+            {
+                open.extend(self.list(id).unwrap_or_default());
+            }
+        }
+    }
+
+    /// True if nothing in or below this entry would need a file request.
+    pub(super) fn is_complete(&self, id: EntryId) -> bool {
+        let entry = &self[id];
+        if entry.can_be_listed() {
+            entry.is_present && entry.children.values().all(|it| self.is_complete(*it))
+        } else {
+            let has_bytes = entry.metadata.is_file() && entry.metadata.len() > 0;
+            entry.is_present || entry.is_hidden || !has_bytes
+        }
+    }
+
+    /// Builds `count` layers. The last one has the entries that are in no other layer. `is_outside`
+    /// is true for a directory that is only an ancestor of the workspace.
+    pub(super) fn to_layers(
+        &self,
+        count: usize,
+        is_outside: &dyn Fn(&Path) -> bool,
+    ) -> Result<Vec<FileSet>, Failure> {
+        let mut sets: Vec<FileSet> = (0..count).map(|_| FileSet::layer()).collect();
+
+        // The first layer that lists a directory determines the names in it.
+        let mut layers = Vec::with_capacity(self.entries.len());
+        for entry in &self.entries {
+            let above = layers.get(entry.parent.0).copied().unwrap_or(count - 1);
+            let layer = entry.layer.map_or(above, |own| own.min(above));
+            layers.push(layer);
+
+            if !entry.is_shown {
+                continue;
+            }
+            if entry.can_be_listed() && !entry.is_present && is_outside(&entry.path) {
+                sets[layer].put_unknown(&entry.path, true, EntryState::Present);
+            } else {
+                entry.put_into(&mut sets[layer])?;
+            }
+        }
+        Ok(sets)
+    }
+}
+
+impl LocalEntry {
+    /// True for an invitation or a backup under any name.
+    pub(crate) fn is_own_secret(&self) -> bool {
+        // Ziggurat creates these files readable by their owner only.
+        let is_private = std::os::unix::fs::MetadataExt::mode(&self.metadata) & 0o177 == 0;
+        self.metadata.is_file() && is_private && is_own_secret(&self.path)
+    }
+
+    fn put_into(&self, set: &mut FileSet) -> Result<(), Failure> {
+        let is_empty = self.metadata.is_file() && self.metadata.len() == 0;
+        let is_mount_point = self.metadata.is_dir() && self.verdict.rule == Rule::Shared;
+        let state = match () {
+            () if self.is_hidden => EntryState::Hidden,
+            () if self.has_changed => EntryState::Changed,
+            () if self.is_present || is_empty || is_mount_point => EntryState::Present,
+            () => EntryState::Pending,
+        };
+        set.put(&self.path, &self.metadata, state);
+
+        if self.is_present && self.metadata.is_file() && git::is_configuration(&self.path) {
+            let text = fs::read(&self.path).unwrap_or_default();
+            let clean = git::without_credentials(&text);
+            if clean != text {
+                set.replace_content(&self.path, &clean)
+                    .map_err(|error| Failure::io(&self.path, &error))?;
+            }
+        }
+        Ok(())
+    }
+}

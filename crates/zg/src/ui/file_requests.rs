@@ -1,0 +1,246 @@
+//! File requests from workers. Starts the process that uploads the files, and asks the user for
+//! consent while waiting for a job.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, IsTerminal, Write};
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::thread;
+use std::time::Duration;
+
+use client::escape::{printable, quoted};
+use client::known_clusters::KnownClusters;
+use client::quantity::size_text;
+use client::report::Failure;
+use client::request::Text;
+use client::{Cluster, JobDraft};
+use submit::workspace::{
+    Decisions, Rule, UPLOADED_SIZE_MAX, UserRules, Wait, WaitCause, agent, computer_id,
+};
+use terminal::output::{Output, eprint};
+use terminal::status_line;
+use wire::JobId;
+
+use super::screen::TerminalMode;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Number of polls between checks that the upload process is still running.
+const POLLS_PER_CHECK: u32 = 20;
+
+/// How to handle a file request that needs consent if there is no terminal.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum WithoutTerminal {
+    Deny,
+    Wait,
+}
+
+/// Starts the upload process if one of these jobs has a workspace, and returns true if so.
+pub fn start_for(cluster: &Cluster, output: &Output, drafts: &[JobDraft]) -> bool {
+    let has_workspace = drafts
+        .iter()
+        .any(|draft| draft.spec.project.workspace.is_some());
+    if has_workspace {
+        start_serving_files(cluster, output);
+    }
+    has_workspace
+}
+
+pub fn start_serving_files(cluster: &Cluster, output: &Output) {
+    if !agent::wake(cluster, true)
+        && let Err(error) = spawn_agent(cluster)
+    {
+        output.note(&format!(
+            "zg: cannot start the process that uploads requested files: {error}"
+        ));
+    }
+}
+
+/// Restarts the upload process if it has exited.
+pub fn keep_serving_files(cluster: &Cluster) {
+    if !agent::wake(cluster, true) {
+        // The next call tries again.
+        let _ = spawn_agent(cluster);
+    }
+}
+
+fn spawn_agent(cluster: &Cluster) -> io::Result<()> {
+    let mut command = Command::new("/proc/self/exe");
+    command.arg0("zg").arg("--cluster");
+    command.arg(std::path::absolute(&cluster.dir)?);
+    command
+        .args(["serve-files", "--foreground"])
+        .current_dir("/");
+    command.stdin(Stdio::null());
+    command.stdout(Stdio::null()).stderr(Stdio::null());
+
+    // The process outlives the terminal, and must not keep the caller's pipes and locks open.
+    let detach = || {
+        // SAFETY: these system calls take no pointers.
+        unsafe {
+            libc::setsid();
+            libc::syscall(
+                libc::SYS_close_range,
+                3,
+                u32::MAX,
+                libc::CLOSE_RANGE_CLOEXEC,
+            );
+        }
+        Ok(())
+    };
+    // SAFETY: `detach` makes only system calls, which is allowed between fork and exec.
+    unsafe { command.pre_exec(detach) };
+
+    let mut child = command.spawn()?;
+    thread::spawn(move || child.wait());
+    Ok(())
+}
+
+/// Prompts the user for those file requests of these jobs that need consent, until this process
+/// exits.
+pub fn attend(cluster: &Cluster, jobs: Vec<JobId>, otherwise: WithoutTerminal) {
+    let cluster = cluster.clone();
+    let computer = computer_id(&cluster);
+
+    thread::spawn(move || {
+        let mut handled = BTreeSet::new();
+        for count in 1_u32.. {
+            thread::sleep(POLL_INTERVAL);
+            if count % POLLS_PER_CHECK == 0 && !agent::wake(&cluster, false) {
+                let _ = spawn_agent(&cluster);
+            }
+
+            for wait in Wait::load_all(computer) {
+                let job = wait.job.parse().ok().filter(|job| jobs.contains(job));
+                let key = match &wait.cause {
+                    WaitCause::Consent { subject, .. } => subject.clone(),
+                    WaitCause::Failure(why) => why.into(),
+                };
+                if let Some(job) = job.filter(|job| handled.insert((*job, key)))
+                    && let Err(failure) = handle(&cluster, job, &wait, otherwise)
+                {
+                    eprint(&failure.text(false));
+                }
+            }
+        }
+    });
+}
+
+fn handle(
+    cluster: &Cluster,
+    job: JobId,
+    wait: &Wait,
+    otherwise: WithoutTerminal,
+) -> Result<(), Failure> {
+    let number = wait.number;
+    let (file, subject, is_over_limit) = match &wait.cause {
+        WaitCause::Consent {
+            file,
+            subject,
+            is_over_limit,
+        } => (file, subject, *is_over_limit),
+        WaitCause::Failure(why) => {
+            let why = printable(why.as_bytes());
+            eprint(&format!(
+                "zg: job {number} waits for files that cannot be sent: {why}\n"
+            ));
+            return Ok(());
+        }
+    };
+
+    let amount = size_text(UPLOADED_SIZE_MAX);
+    let reason = match is_over_limit {
+        true => format!("job {number} has read {amount}, and reads {}", shown(file)),
+        false => format!("job {number} reads {}", shown(file)),
+    };
+
+    let mut decisions = Decisions::load(job);
+    let file_request = format!(
+        "{reason}. Send {} to cluster {}?",
+        shown(subject),
+        name_of(cluster)
+    );
+    match open_terminal().map(|terminal| ask(terminal, &file_request)) {
+        Some(Consent::Always) => {
+            let mut rules = UserRules::of_cluster(&cluster.dir)?;
+            rules.paths.insert(subject.as_path().to_owned(), Rule::Send);
+            return rules.save();
+        }
+        Some(Consent::ThisJob) => decisions.sent.push(subject.clone()),
+        None if otherwise == WithoutTerminal::Wait => {
+            let command = format!("zg allow {}", quoted(subject.as_path()));
+            eprint(&format!(
+                "zg: {reason}, and waits until you run: {command}\n"
+            ));
+            return Ok(());
+        }
+        Some(Consent::No) | None => decisions.denied.push(subject.clone()),
+    }
+    decisions.save(job)
+}
+
+enum Consent {
+    Always,
+    ThisJob,
+    No,
+}
+
+/// Returns `None` unless a user can see this process's messages and reply to them.
+fn open_terminal() -> Option<File> {
+    let terminal = File::options()
+        .read(true)
+        .write(true)
+        .open("/dev/tty")
+        .ok()?;
+    let is_foreground = rustix::termios::tcgetpgrp(&terminal) == Ok(rustix::process::getpgrp());
+    (is_foreground && io::stderr().is_terminal()).then_some(terminal)
+}
+
+/// Prompts the user, temporarily taking the terminal back from a remote program if necessary.
+fn ask(terminal: File, file_request: &str) -> Consent {
+    let mut mode = TerminalMode::lock();
+    let was_raw = mode.is_raw();
+    mode.set_raw(false);
+
+    let prompt = format!("{file_request} [always, this job, no]");
+    let consent = status_line::with_prompt(&prompt, || read_consent(terminal, &prompt));
+    mode.set_raw(was_raw);
+    consent
+}
+
+fn read_consent(mut terminal: File, prompt: &str) -> Consent {
+    // Discard input that was typed before the prompt, since it is not a reply.
+    let _ = rustix::termios::tcflush(&terminal, rustix::termios::QueueSelector::IFlush);
+
+    loop {
+        let mut reply = String::new();
+        let read = writeln!(terminal, "{prompt}")
+            .and_then(|()| BufReader::new(&terminal).read_line(&mut reply));
+        match reply.trim().to_lowercase().as_str() {
+            _ if read.unwrap_or(0) == 0 => return Consent::No,
+            "a" | "always" => return Consent::Always,
+            "t" | "this" | "this job" => return Consent::ThisJob,
+            "n" | "no" => return Consent::No,
+            _ => {}
+        }
+    }
+}
+
+/// Formats a path, abbreviating the home directory as `~`.
+fn shown(path: &Text) -> String {
+    let home = std::env::home_dir().and_then(|home| home.canonicalize().ok());
+    let inner = home.and_then(|home| path.as_path().strip_prefix(home).ok());
+    let short = inner.map(|inner| Text::from(Path::new("~").join(inner)));
+    printable(&short.as_ref().unwrap_or(path).0)
+}
+
+/// The name by which the user knows a cluster, or else its directory.
+fn name_of(cluster: &Cluster) -> String {
+    let real = cluster.dir.canonicalize().ok();
+    let name = KnownClusters::of_user().and_then(|known| {
+        let mut names = known.names().into_iter();
+        names.find(|name| known.find(name).and_then(|it| it.canonicalize().ok()) == real)
+    });
+    name.unwrap_or_else(|| cluster.dir.display().to_string())
+}

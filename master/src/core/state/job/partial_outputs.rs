@@ -1,0 +1,187 @@
+//! Partial outputs: outputs that are not the result of their chunk. They come from earlier
+//! attempts, from canceled runs, and from runs that have not ended.
+//!
+//! Partial outputs never change the state of a chunk. They may arrive after the chunk or its job
+//! has ended, and after its record has moved to a segment. They are deleted some time after the end
+//! of the job.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use wire::result::ChunkResult;
+use wire::run::{Alike, Run};
+use wire::{Cause, ChunkRange, ChunkState, DecodeError, FileId, NodeId};
+
+use super::super::results::{AcceptedResult, ResultRuns};
+use super::AcceptedJob;
+
+/// Maximum memory for the partial outputs of one job, in bytes. Further partial outputs are
+/// dropped.
+const BYTES_MAX: u64 = 16 << 20;
+
+/// The partial outputs of one job.
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct PartialOutputs {
+    /// The records, by attempt. Each attempt of a chunk has at most one record.
+    #[bilrost(1)]
+    by_attempt: BTreeMap<u32, ResultRuns>,
+    /// The files that contain the partial outputs, or the outputs that members have reported to
+    /// their gangs.
+    #[bilrost(tag(2), encoding(packed))]
+    pub files: BTreeSet<FileId>,
+}
+
+impl PartialOutputs {
+    pub fn is_empty(&self) -> bool {
+        self.by_attempt.is_empty()
+    }
+
+    fn bytes(&self) -> u64 {
+        self.by_attempt.values().map(ResultRuns::bytes).sum()
+    }
+
+    fn get(&self, chunk: u32, attempt: u32) -> Option<ChunkResult> {
+        Some(
+            self.by_attempt
+                .get(&attempt)?
+                .read(ChunkRange::one(chunk))
+                .first()?
+                .result,
+        )
+    }
+
+    /// Removes the partial outputs of one attempt. Returns false if there were none.
+    fn drop(&mut self, chunk: u32, attempt: u32) -> bool {
+        let Some(runs) = self
+            .by_attempt
+            .get_mut(&attempt)
+            .filter(|runs| runs.next(chunk) == Some(chunk))
+        else {
+            return false;
+        };
+        runs.remove(ChunkRange::one(chunk));
+        if runs.count() == 0 {
+            self.by_attempt.remove(&attempt);
+        }
+        true
+    }
+
+    /// The partial outputs of the chunks in `range`, by chunk and attempt.
+    pub fn read(&self, range: ChunkRange) -> Vec<AcceptedResult> {
+        let mut read: Vec<AcceptedResult> = self
+            .by_attempt
+            .values()
+            .flat_map(|runs| runs.read(range))
+            .collect();
+        read.sort_by_key(|partial_outputs| (partial_outputs.chunk, partial_outputs.attempt));
+        read
+    }
+
+    /// Checks partial outputs that were read from a snapshot.
+    pub fn restore(&mut self) -> Result<(), DecodeError> {
+        self.by_attempt
+            .values_mut()
+            .try_for_each(ResultRuns::restore)
+    }
+}
+
+/// True if `new` replaces the known record of the same attempt. The output of a running program is
+/// saved periodically, with the cause `WorkerLost`. A later save or the final record replaces it;
+/// the final record is never replaced.
+fn replaces(new: &ChunkResult, known: &ChunkResult) -> bool {
+    known.cause == Cause::WorkerLost
+        && (new.cause != Cause::WorkerLost || new.finished_at() > known.finished_at())
+}
+
+impl AcceptedJob {
+    /// Removes and returns the files that contain neither partial outputs nor the outputs of a
+    /// member.
+    pub fn drop_unused_files(&mut self) -> Vec<FileId> {
+        let attempts = self.partial_outputs.by_attempt.values();
+        let used: BTreeSet<FileId> = attempts
+            .flat_map(ResultRuns::files)
+            .chain(self.member_files())
+            .collect();
+
+        let files = &mut self.partial_outputs.files;
+        files.extract_if(.., |file| !used.contains(file)).collect()
+    }
+
+    /// True if the chunk has a result that makes this record redundant. `is_success` is true if
+    /// this run succeeded.
+    ///
+    /// This depends only on the chunk's state, because its record may have moved to a segment.
+    fn has_result(&self, chunk: u32, is_success: bool, result: &ChunkResult) -> bool {
+        match self.ended_state(chunk) {
+            // A periodic save may be the only record of its attempt, so keep it even if a later
+            // attempt has succeeded.
+            _ if result.cause == Cause::WorkerLost => false,
+            Some(ChunkState::Canceled | ChunkState::Aborted) => false,
+            Some(_) => true,
+            None => is_success,
+        }
+    }
+
+    fn is_partial_output(
+        &self,
+        chunk: u32,
+        attempt: u32,
+        is_success: bool,
+        result: &ChunkResult,
+    ) -> bool {
+        let known = self.partial_outputs.get(chunk, attempt);
+        // The file of a reused result belongs to another job.
+        !result.is_reused()
+            && !self.has_result(chunk, is_success, result)
+            && known.is_none_or(|known| replaces(result, &known))
+    }
+
+    /// True if `keep_partial_outputs` would keep the output of any of these runs.
+    pub fn wants_partial_outputs(&self, attempt: u32, is_success: bool, runs: &[Run]) -> bool {
+        let mut left = runs.iter().flat_map(|run| run.within(run.range()));
+        self.partial_outputs.bytes() < BYTES_MAX
+            && left.any(|(part, result)| {
+                result.bundle.is_some()
+                    && part
+                        .chunks()
+                        .any(|chunk| self.is_partial_output(chunk, attempt, is_success, &result))
+            })
+    }
+
+    /// Keeps the partial outputs of these runs, and drops the periodic saves that were made while
+    /// they ran. Call this after applying their results. Returns the number of changed chunks, and
+    /// the files that are no longer used.
+    pub fn keep_partial_outputs(
+        &mut self,
+        worker: NodeId,
+        attempt: u32,
+        is_success: bool,
+        runs: &[Run],
+    ) -> (u64, Vec<FileId>) {
+        let mut kept = 0;
+        let mut has_dropped = false;
+        for (part, result) in runs.iter().flat_map(|run| run.within(run.range())) {
+            for chunk in part.chunks() {
+                let is_kept = result.bundle.is_some()
+                    && self.is_partial_output(chunk, attempt, is_success, &result)
+                    && self.partial_outputs.bytes() < BYTES_MAX;
+                if is_kept || self.has_result(chunk, is_success, &result) {
+                    has_dropped |= self.partial_outputs.drop(chunk, attempt);
+                }
+                if is_kept {
+                    let runs = self.partial_outputs.by_attempt.entry(attempt).or_default();
+                    runs.keep(worker, attempt, chunk, &[Alike { count: 1, result }]);
+                    kept += 1;
+                }
+            }
+        }
+
+        (
+            kept,
+            if has_dropped {
+                self.drop_unused_files()
+            } else {
+                Vec::new()
+            },
+        )
+    }
+}

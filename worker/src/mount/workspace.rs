@@ -1,0 +1,158 @@
+//! A job's workspace as the mount shows it, and the programs that are waiting for its entries.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Condvar, Mutex};
+use std::time::Duration;
+
+use node::Clock;
+use wire::workspace::{JobWorkspace, WorkspaceUpdate};
+use wire::{Instant, JobId};
+
+use super::input::InputTree;
+use super::waiting::SharedReply;
+use crate::core::Disturbance;
+use crate::fetcher::InputError;
+use crate::lock;
+
+/// A run waits for an upload for as long as it has already run, but at least this long.
+pub const PATIENCE_MIN: Duration = Duration::from_secs(60);
+/// Maximum number of hidden paths that a note lists.
+const HIDDEN_MAX: usize = 8;
+
+/// Sends a workspace's file requests to the masters.
+pub trait WorkspaceSource: Send + Sync {
+    /// Requests `paths`, and fetches the uploads after the first `known` ones. Waits for the
+    /// masters and for storage, but not for the user's computer.
+    fn ask(&self, paths: Vec<Vec<u8>>, known: u32) -> Result<FetchedNews, InputError>;
+}
+
+pub struct FetchedNews {
+    pub news: WorkspaceUpdate,
+    /// The layers of the uploads in `news`.
+    pub layers: Vec<Arc<InputTree>>,
+}
+
+impl FetchedNews {
+    /// How long the file request for `path` has made no progress. `waited` is how long the run
+    /// itself has waited for it.
+    pub fn silence(&self, path: &[u8], waited: Duration) -> Duration {
+        let file_request = self.news.open.iter().find(|open| open.path == path);
+        let age = Duration::from_millis(file_request.map_or(0, |open| open.age_ms));
+        age.max(waited)
+            .min(Duration::from_millis(self.news.idle_ms))
+    }
+}
+
+/// Continues a kernel request, or fails it with an error number.
+pub(super) type Continuation = Box<dyn FnOnce(Result<(), i32>) + Send>;
+
+/// A kernel request that is waiting for a file to be uploaded, or for a directory to be listed.
+pub(super) struct WaitingUse {
+    pub(super) inode: u64,
+    pub(super) path: PathBuf,
+    /// The process id that the kernel has reported.
+    pub(super) reader: u32,
+    pub(super) since: Instant,
+    pub(super) then: Arc<SharedReply<Continuation>>,
+}
+
+impl WaitingUse {
+    pub(super) fn waited(&self) -> Duration {
+        between(self.since, Clock::new().now())
+    }
+}
+
+fn between(start: Instant, end: Instant) -> Duration {
+    Duration::from_micros(end.0.saturating_sub(start.0))
+}
+
+#[derive(Default)]
+pub(super) struct WaitingUses {
+    /// The accesses that the requesting thread has not seen yet.
+    pub(super) new: Vec<WaitingUse>,
+    pub(super) has_thread: bool,
+}
+
+pub struct MountedWorkspace {
+    pub(super) job: JobId,
+    pub(super) spec: JobWorkspace,
+    pub(super) source: Box<dyn WorkspaceSource>,
+    pub(super) waiting: Mutex<WaitingUses>,
+    pub(super) has_new: Condvar,
+    hidden: Mutex<BTreeSet<PathBuf>>,
+    /// When the current run of each slot process was started.
+    starts: Mutex<BTreeMap<u32, Instant>>,
+    mounted_at: Instant,
+}
+
+impl fmt::Debug for MountedWorkspace {
+    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(to, "the workspace of job {}", self.job)
+    }
+}
+
+impl MountedWorkspace {
+    pub fn new(job: JobId, spec: JobWorkspace, source: Box<dyn WorkspaceSource>) -> Self {
+        Self {
+            job,
+            spec,
+            source,
+            waiting: Mutex::default(),
+            has_new: Condvar::new(),
+            hidden: Mutex::default(),
+            starts: Mutex::default(),
+            mounted_at: Clock::new().now(),
+        }
+    }
+
+    /// Some of the hidden paths that the job's programs on this worker have looked for.
+    pub fn hidden_paths(&self) -> BTreeSet<PathBuf> {
+        lock(&self.hidden).clone()
+    }
+
+    pub(super) fn note_hidden(&self, path: PathBuf) {
+        let mut hidden = lock(&self.hidden);
+        if hidden.len() < HIDDEN_MAX {
+            hidden.insert(path);
+        }
+    }
+
+    pub fn note_start(&self, slot_process: u32) {
+        lock(&self.starts).insert(slot_process, Clock::new().now());
+    }
+
+    /// How long a run waits for an upload, starting at `since`. A program that a Docker Engine has
+    /// started has no slot process.
+    pub(super) fn patience(&self, slot_process: Option<u32>, since: Instant) -> Duration {
+        let started_at = slot_process.and_then(|process| lock(&self.starts).get(&process).copied());
+        let ran = between(started_at.unwrap_or(self.mounted_at), since);
+        ran.max(PATIENCE_MIN)
+    }
+
+    pub(super) fn denied(&self, path: &Path) -> InputError {
+        let command = self.spec.allow_command(path);
+        InputError::lasting(format_args!(
+            "{} was not sent, because you have not allowed it. To allow it: {command}",
+            path.display()
+        ))
+    }
+
+    pub(super) fn changed(&self, path: &Path) -> InputError {
+        InputError::lasting(format_args!(
+            "{} has changed on {} since the job was submitted, or cannot be read there. To send it \
+             with the job, add it with --input",
+            path.display(),
+            self.spec.origin.name
+        ))
+    }
+
+    pub(super) fn not_uploaded(&self, path: &Path) -> InputError {
+        let computer = &self.spec.origin.name;
+        InputError {
+            why: format!("{computer} has not sent {}", path.display()),
+            kind: Disturbance::NotUploaded,
+        }
+    }
+}
