@@ -13,7 +13,7 @@ use serde_json::{Map, Value, json};
 
 use crate::support::{Operator, PATH, Process, run};
 
-/// Commands that fill most tables. Their words are separated by `|`.
+/// Commands that fill most tables. Their arguments are separated by `|`.
 const HISTORY: &[&str] = &[
     "user|add|ann",
     "user|add|bob",

@@ -10,7 +10,7 @@ use crate::support::{
     worker_of,
 };
 
-/// Waits until the doctor reports a problem, and its output contains all of these words.
+/// Waits until the doctor reports a problem, and its output contains all of `words`.
 fn expect_named(mut doctor: impl FnMut() -> Command, words: &[&str]) {
     wait_until(&format!("the doctor prints {words:?}"), || {
         let output = run(&mut doctor());
@@ -247,8 +247,8 @@ mod soak {
             .expect_error(1, &["no majority: 1 of 3"]);
         for (name, line) in [
             ("master3", "no master leads"),
-            ("worker1", "no leading"),
-            ("storage1", "no leading"),
+            ("worker1", "no reachable leader"),
+            ("storage1", "no reachable leader"),
         ] {
             let log = fs::read_to_string(dev.cluster.join(format!("{name}.log"))).expect("a log");
             assert!((1..=2).contains(&log.matches(line).count()), "{log}");

@@ -53,8 +53,8 @@ impl Writer {
         fs::read_to_string(self.directory.join("lines")).expect("it was written")
     }
 
-    /// The attempts that have written, in the order of the file. One appears twice if it has
-    /// written after another one had begun.
+    /// Returns the attempts that have written to the file, in order. An attempt appears twice if it
+    /// wrote after another attempt had begun.
     fn attempts(&self) -> Vec<u32> {
         let text = self.text();
         let mut attempts: Vec<u32> = text
@@ -150,7 +150,7 @@ fn dependent_jobs_see_what_a_canceled_run_writes_while_it_stops() {
         let options = ["--name", "train", "--after", after, "--cwd", cwd];
         dev.submit(&[&options[..], &["--", "cat", "checkpoint"]].concat())
     });
-    // A later job overtakes them, so they have had their chance to start too early.
+    // A later job overtakes the waiting jobs, so they have had their chance to start too early.
     dev.zg(&["run", "--no-input", "--", "true"])
         .expect_success();
     gate.open();

@@ -187,7 +187,7 @@ fn a_bought_job_sees_nothing_of_the_sellers_machine() {
         &dev,
         &format!("by alice submit --agreement {agreement} --redundancy 3 -- true"),
     )
-    .expect_error(2, &["zg ledger market buy --redundancy"]);
+    .expect_error(2, &["zg ledger market buy LENGTH VALUE --redundancy N"]);
     shell(&dev, &format!("by bob ledger market end {agreement}")).expect_success();
     settled(&dev, &agreement);
 }

@@ -14,7 +14,7 @@ const PROBE: &str = "--umask 022 --secret K --shell 'echo $(id -u) $K; exit 1'";
 struct Person {
     name: &'static str,
     is_operator: bool,
-    /// The Unix user id of its jobs without host options.
+    /// The Unix user ID of the account's jobs that have no host options.
     user_id: u32,
 }
 
@@ -274,7 +274,8 @@ fn host_options_give_each_account_its_stated_user_or_are_refused() {
     user_with("operator", "--cwd /").expect_error(1, &["zg user set-unix-user operator"]);
 }
 
-/// Submits `id -u`, and waits until `explain` has all these words. Returns the job.
+/// Submits `id -u`, and waits until the output of `explain` contains all of `words`. Returns the
+/// job.
 fn expect_misfit(dev: &Dev, name: &str, options: &str, words: &[&str]) -> String {
     let job = word(by(
         dev,

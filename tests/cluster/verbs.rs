@@ -2,7 +2,7 @@
 
 use crate::support::Dev;
 
-/// The output of a command that succeeds. Its words are separated by spaces.
+/// Returns the output of a command that must succeed. Its arguments are separated by spaces.
 #[track_caller]
 fn zg(dev: &Dev, line: &str) -> String {
     let words: Vec<&str> = line.split_whitespace().collect();
@@ -74,10 +74,9 @@ fn commands_take_all_jobs_of_a_quiet_list() {
     let ids = zg(&dev, "list -q");
 
     assert_eq!(zg(&dev, "job hold 1 3"), "job 1 held\njob 3 held\n");
-    dev.zg(&["cancel", "1", "last"])
-        .expect_error(2, &["'1 last'"]);
-    dev.zg(&["cancel", "1", "2.0"])
-        .expect_error(2, &["zg cancel 2.3,5"]);
+    assert_eq!(zg(&dev, "job hold 1 last"), "job 1 held\njob 3 held\n");
+    dev.zg(&["cancel", "1", "2.0", "typo"])
+        .expect_error(3, &["no job 'typo'"]);
     assert_eq!(zg(&dev, "list -q"), ids);
 
     for verb in ["job info", "explain", "job set --priority 1", "cancel"] {
@@ -88,6 +87,13 @@ fn commands_take_all_jobs_of_a_quiet_list() {
     zg(&dev, &format!("wait --ignore-failures {ids}"));
     zg(&dev, &format!("job rm {ids}"));
     assert_eq!(zg(&dev, "list --all -q"), "");
+
+    zg(&dev, "submit --hold -- true");
+    zg(&dev, "submit --hold --array 1-3 -- true");
+    assert_eq!(
+        zg(&dev, "cancel 4 5.2"),
+        "job 4: 1 chunk canceled\njob 5: 1 chunk canceled\n"
+    );
     dev.stop();
 }
 

@@ -326,7 +326,7 @@ mod soak {
             "echo N > count.txt",
         ]);
 
-        // The first starts while the job runs, the others after its end.
+        // The first job starts while its parent runs, and the others after the parent has ended.
         for _ in 0..3 {
             let input = format!("job:{job}.%{{CHUNK}}/count.txt");
             let next = dev.submit(&[

@@ -94,7 +94,7 @@ fn a_worker_that_asks_for_everything_gets_no_byte_that_is_not_allowed() {
     dev.zg(&["job", "cancel", number.trim()]).expect_success();
 }
 
-/// True if any file of the cluster has this word.
+/// Returns true if any file of the cluster contains the text `word`.
 fn is_stored(dev: &Dev, word: &str) -> bool {
     let mut grep = Command::new("grep");
     grep.args([

@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 /// The commands that only programs run, and that no help lists.
 pub const UNLISTED: [&str; 3] = ["serve-files", "executor", "up-agent"];
 
-/// A command line whose words are separated by spaces.
+/// Builds a command from a line whose arguments are separated by spaces.
 pub fn command(line: &str) -> Command {
     // Not even root can create a directory there.
     let mut zg = xtask::isolated_command(env!("CARGO_BIN_EXE_zg"), Path::new("/proc/nonexistent"));
@@ -46,7 +46,7 @@ pub fn transcript(lines: &[&str]) -> String {
 
 /// The long help of one command.
 pub struct Help {
-    /// The words after `zg`.
+    /// The subcommand names after `zg`.
     pub words: Vec<String>,
     pub text: String,
 }

@@ -77,7 +77,7 @@ pub(crate) enum Found {
     /// The masters have a record of the file, but it has to be uploaded again.
     Recorded,
     /// The file's parts are stored, but the file is unreferenced. Uploading it again usually
-    /// transfers no content, and keeps it from being deleted.
+    /// transfers no content, and prevents its deletion.
     Idle,
     /// The file and all its parts are stored.
     Stored,

@@ -31,7 +31,7 @@ pub const UP_FILE: &str = "up.json";
 /// The name of the cluster that `zg up` and `zg down` use without `--cluster`.
 pub const UP_NAME: &str = "up";
 
-/// Number of endpoints of one master that cluster.toml keeps.
+/// Maximum number of endpoints of one master that cluster.toml keeps.
 const ENDPOINTS_PER_MASTER_MAX: usize = 3;
 
 /// The contents of a cluster directory that a client needs.
@@ -56,7 +56,7 @@ struct ClusterFile {
     via: Via,
 }
 
-/// Returns the command line `zg WORDS` for the cluster that `zg up` has made in `dir`. `zg up` and
+/// Returns the command line `zg WORDS` for the cluster that `zg up` created in `dir`. `zg up` and
 /// `zg down` ignore the current cluster, so any cluster but the default one must be named.
 pub fn up_command(dir: &Path, words: &str) -> String {
     match dir.file_name().filter(|name| *name != UP_NAME) {
@@ -65,7 +65,7 @@ pub fn up_command(dir: &Path, words: &str) -> String {
     }
 }
 
-/// Returns the command that starts the cluster in `dir`, if `zg up` or `zg dev` has made it.
+/// Returns the command that starts the cluster in `dir`, if `zg up` or `zg dev` created it.
 pub fn start_command(dir: &Path) -> Option<String> {
     if dir.join(UP_FILE).exists() {
         Some(up_command(&dir.canonicalize().ok()?, "up"))

@@ -56,7 +56,7 @@ impl Connection {
         })
     }
 
-    /// Stores one file with the contents of these results, in order.
+    /// Stores one file with the concatenated contents of `results`.
     pub fn join_results(&mut self, results: &[ResultEntry]) -> Result<Staged, ClientError> {
         let mut file = temporary_file().map_err(put_failed)?;
         let mut list = self.result_list(results);
@@ -85,7 +85,7 @@ impl Connection {
         Ok(staged)
     }
 
-    /// Stores a tree that refers to these results, without copying their contents.
+    /// Stores a tree that refers to `results`, without copying their contents.
     pub fn compose_results(&mut self, results: &[ResultEntry]) -> Result<Staged, ClientError> {
         let placed = results.iter().map(|it| PlacedResult {
             path: &it.path,

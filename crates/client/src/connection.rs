@@ -32,7 +32,7 @@ use resend::Resend;
 
 /// Time until a request fails.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Time until a query fails. It is shorter, because a query changes nothing.
+/// Time until a query fails. It is shorter than `TIMEOUT`, because a query changes nothing.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 const REQUESTS_IN_FLIGHT_MAX: usize = 64;
 const MESSAGES_PER_TURN_MAX: usize = 64;
@@ -188,14 +188,13 @@ impl Connection {
         self.position
     }
 
-    /// From now on, SIGINT and SIGTERM interrupt requests (`ClientError::Interrupted`), not the
-    /// process.
+    /// Makes SIGINT and SIGTERM interrupt requests (`ClientError::Interrupted`) instead of ending
+    /// the process.
     pub fn catch_signals(&mut self) {
         self.stop = Some(Stop::install(&self.endpoint.bell()));
     }
 
-    /// From now on, signals do not interrupt requests. Needed for requests that follow an
-    /// interruption.
+    /// Stops signals from interrupting requests. Needed for requests that follow an interruption.
     pub fn ignore_signals(&mut self) {
         self.stop = None;
     }
@@ -483,7 +482,7 @@ impl Connection {
         self.jitter
     }
 
-    /// A new request number.
+    /// Returns a new request number.
     pub(crate) fn next_request(&mut self) -> u64 {
         // Reserves a range of numbers for the requests of one file transfer.
         self.last_request += 1 << 24;

@@ -137,7 +137,7 @@ impl ClientError {
         }
     }
 
-    /// A file has changed between the walk of its directory and its upload.
+    /// Returns the error for a file that changed between the walk of its directory and its upload.
     pub(crate) fn changed(path: &Path) -> Self {
         Self::not_storable(
             path,
@@ -145,7 +145,8 @@ impl ClientError {
         )
     }
 
-    /// A field has a value that only `zg` on the user's machine can resolve, such as a local path.
+    /// Returns the error for a field value that only `zg` on the user's machine can resolve, such
+    /// as a local path.
     pub(crate) fn local_form(field: &str, what: impl std::fmt::Display, instead: &str) -> Self {
         Self::field(
             field,

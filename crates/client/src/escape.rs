@@ -2,7 +2,7 @@
 
 use std::ffi::OsStr;
 
-/// Quotes a word for a shell, if necessary.
+/// Quotes an argument for a shell, if necessary.
 pub fn quoted(word: impl AsRef<OsStr>) -> String {
     let text = word.as_ref().to_string_lossy();
     let is_plain = |c: char| c.is_alphanumeric() || "-_./:=@%+,".contains(c);

@@ -37,7 +37,7 @@ pub struct FailureGroup {
     pub message: String,
     /// The parameter values that all chunks of this group share, but not all chunks of the job.
     pub shared: Vec<(String, String)>,
-    /// The number of one of these chunks in the job's array, and its last line.
+    /// The array number and the last line of one chunk of the group.
     pub example: (u64, String),
     /// The name of the worker that ran all chunks of this group. Set only if the group has several
     /// chunks and other workers have finished chunks successfully.
@@ -45,7 +45,7 @@ pub struct FailureGroup {
 }
 
 impl FailureGroup {
-    /// For example: 8 x `loss is NaN at step N`, all with lr=1
+    /// Describes the group in one line, for example: 8 x `loss is NaN at step N`, all with lr=1
     pub fn summary(&self, is_estimate: bool) -> String {
         let mut text = format!("{}{}", if is_estimate { "about " } else { "" }, self.count);
         text += &match &*self.message {
@@ -130,8 +130,8 @@ impl Connection {
     }
 }
 
-/// Returns at most `SAMPLE_SIZE` of these chunks, in order. They are chosen by a hash, because
-/// taking every n-th chunk could miss a parameter value altogether.
+/// Returns at most `SAMPLE_SIZE` of `chunks`, in order. They are chosen by a hash, because taking
+/// every n-th chunk could miss a parameter value altogether.
 fn sample(mut chunks: Vec<&ChunkRecord>) -> Vec<ChunkRecord> {
     if chunks.len() > SAMPLE_SIZE {
         chunks.sort_by_cached_key(|chunk| content::hash_bytes(&chunk.chunk.to_le_bytes()).0);
@@ -141,8 +141,8 @@ fn sample(mut chunks: Vec<&ChunkRecord>) -> Vec<ChunkRecord> {
     chunks.into_iter().cloned().collect()
 }
 
-/// False if the chunk was stopped externally or crashed without a message. Its last line then only
-/// shows how far it got.
+/// Returns false if the chunk was stopped externally or crashed without a message. Its last line
+/// then only shows how far it got.
 fn has_own_error(chunk: &ChunkRecord) -> bool {
     let outside = [
         Cause::Timeout,
@@ -157,7 +157,7 @@ fn has_own_error(chunk: &ChunkRecord) -> bool {
     !(outside.iter().any(has_cause) || is_silent && has_cause(&Cause::Signal))
 }
 
-/// The parameters that differ among these chunks.
+/// Returns the parameters whose values differ among the given chunks.
 fn varied_columns(
     job: &JobRecord,
     table: &LoadedTable,
@@ -187,7 +187,7 @@ fn shared_parameters(
     common.into_iter().map(as_text).collect()
 }
 
-/// The cells that are equal in the rows of all these chunks.
+/// Returns the cells that are equal in the rows of all the given chunks.
 fn common_cells<'a>(
     job: &JobRecord,
     table: &LoadedTable,
@@ -208,7 +208,7 @@ fn only_worker(failed: &[Failed<'_>], finished_on: &BTreeSet<NodeId>) -> Option<
     (failed.len() > 1 && is_alone && is_suspect).then_some(node)
 }
 
-/// Why a chunk failed, such as `exit 4`.
+/// Describes the cause of a chunk's failure, such as `exit 4`.
 pub fn cause_text(chunk: &ChunkRecord) -> String {
     let result = chunk.result.as_ref();
     let number = result.and_then(|result| result.exit_code.or(result.signal));
@@ -218,7 +218,7 @@ pub fn cause_text(chunk: &ChunkRecord) -> String {
     }
 }
 
-/// Why a chunk failed, if it did.
+/// Returns the cause of a chunk's failure, or `None` if it did not fail.
 pub fn cause(chunk: &ChunkRecord) -> Option<&'static str> {
     let reported = chunk
         .result

@@ -77,12 +77,12 @@ pub struct HashIndex {
 }
 
 impl HashIndex {
-    /// The hashes of the files that were sent from a directory.
+    /// Opens the index of the files that were sent from a directory.
     pub fn of_sent(directory: &Path) -> Self {
         Self::open("sent", directory)
     }
 
-    /// The hashes of the results that were written to a directory.
+    /// Opens the index of the results that were written to a directory.
     pub(crate) fn of_written(directory: &Path) -> Self {
         Self::open("written", directory)
     }
@@ -156,7 +156,7 @@ impl ResultDirectories {
         Self(HashIndex::open("directories", Path::new("")))
     }
 
-    /// `path` must be canonical.
+    /// Returns true if `zg job get` created the directory. `path` must be canonical.
     pub fn contains(&self, path: &Path, directory: &Metadata) -> bool {
         self.0
             .peek(FileStamp::of_directory(path, directory))
@@ -208,7 +208,7 @@ pub fn replace_cached(file: &Path, bytes: &[u8]) -> io::Result<()> {
     new.write_all(bytes)?;
     let now = new.persist(file)?.metadata()?.modified()?;
 
-    // Another `zg` may rename or delete any of these meanwhile.
+    // Another `zg` process may rename or delete any of the files in the meantime.
     for other in fs::read_dir(directory)?.flatten() {
         let modified = other.metadata().and_then(|it| it.modified());
         if modified.is_ok_and(|modified| modified + AGE_MAX < now) {

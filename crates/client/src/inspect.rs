@@ -41,7 +41,8 @@ impl Connection {
         Ok((draft, left_out))
     }
 
-    /// Returns false if the file's path is outside the working directory, or inside another input.
+    /// Adds a partial output to the job's inputs. Returns false if the file's path is outside the
+    /// working directory, or inside another input.
     fn add_partial_outputs(
         &mut self,
         draft: &mut JobDraft,
@@ -72,7 +73,8 @@ impl Connection {
     }
 }
 
-/// Also removes the options that apply only to the chunk's original program.
+/// Replaces the job's command, and removes the options that apply only to the chunk's original
+/// program.
 fn replace_command(draft: &mut JobDraft, mut command: Vec<Vec<u8>>) {
     let spec = &mut draft.spec;
     draft.program.clear();

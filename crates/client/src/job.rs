@@ -43,7 +43,7 @@ pub struct Submitted {
 }
 
 impl JobDraft {
-    /// A job with one chunk that runs the command `arguments`.
+    /// Creates a job with one chunk that runs the command `arguments`.
     pub fn new(arguments: Vec<Vec<u8>>) -> Self {
         let spec = JobSpec::of_command(arguments);
         Self {
@@ -117,7 +117,7 @@ impl JobDraft {
         }
     }
 
-    /// The `submit_job` message.
+    /// Encodes the `submit_job` message.
     pub(crate) fn frame(&self, sender: NodeId, request: u64) -> Result<Vec<u8>, ClientError> {
         self.check()?;
         let fixed = SubmitJob {
@@ -328,12 +328,14 @@ impl Connection {
         })? > 0)
     }
 
-    /// Cancels the chunks of `range`, or all chunks, that have not ended. Returns their number.
+    /// Cancels the unfinished chunks in `range`, or in the whole job. Returns the number of
+    /// canceled chunks.
     pub fn cancel(&mut self, job: JobId, range: Option<ChunkRange>) -> Result<u64, ClientError> {
         Ok(self.cancel_each(&[(job, range.unwrap_or(ChunkRange::new(0, u32::MAX)))])?[0])
     }
 
-    /// Cancels several ranges of chunks at the same time. Returns the number of chunks for each.
+    /// Cancels several ranges of chunks at the same time. Returns the number of canceled chunks for
+    /// each range.
     pub fn cancel_each(&mut self, ranges: &[(JobId, ChunkRange)]) -> Result<Vec<u64>, ClientError> {
         let sender = self.cluster.node;
         self.commit_each(ranges.len(), |at, request| {

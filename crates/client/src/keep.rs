@@ -31,8 +31,8 @@ pub struct FileCheck {
 }
 
 impl Connection {
-    /// Keeps a file for at least this many seconds, even if it is unused. `name` is truncated to
-    /// 255 bytes.
+    /// Keeps a file for at least the given number of seconds, even if it is unused. `name` is
+    /// truncated to 255 bytes.
     pub fn pin_file(
         &mut self,
         file: FileId,
@@ -120,7 +120,7 @@ impl Connection {
         Ok(check)
     }
 
-    /// Returns false if the node does not answer.
+    /// Makes one storage node verify its replicas. Returns false if the node does not respond.
     fn check_node(
         &mut self,
         node: &NodeRecord,

@@ -18,7 +18,7 @@ pub struct KnownClusters {
 }
 
 impl KnownClusters {
-    /// `None` if `HOME` is not set.
+    /// Returns the current user's clusters, or `None` if `HOME` is not set.
     pub fn of_user() -> Option<Self> {
         std::env::var_os("HOME").map(|home| Self {
             home: PathBuf::from(home).join(".config/ziggurat"),
@@ -58,7 +58,7 @@ impl KnownClusters {
         names
     }
 
-    /// `wanted`, with a number appended if a cluster has that name.
+    /// Returns `wanted`, with a number appended if a cluster already has that name.
     pub fn free_name(&self, wanted: &str) -> String {
         let mut names = [wanted.to_owned()]
             .into_iter()

@@ -14,7 +14,8 @@ const LONG_LINE_SIZE: u64 = 256 << 10;
 pub(crate) type LastLine = Result<Option<String>, String>;
 
 impl Connection {
-    /// The last lines that a chunk has written to a stream; none if storage does not answer.
+    /// Returns the last lines that a chunk has written to a stream, or no lines if storage does not
+    /// respond.
     pub fn last_lines(
         &mut self,
         chunk: &ChunkRecord,
@@ -58,7 +59,7 @@ impl Connection {
         Ok(lines)
     }
 
-    /// Also returns true if the line may begin before the last `size` bytes.
+    /// Returns a chunk's last line, and whether that line may begin before the last `size` bytes.
     fn last_line(
         &mut self,
         list: &mut ReadList,
@@ -87,7 +88,7 @@ impl Connection {
     }
 }
 
-/// The beginning of a long line, or all of it if it may be a JSON object.
+/// Truncates a long line, unless it may be a JSON object.
 fn shortened(mut line: String) -> String {
     let end = line.floor_char_boundary(LINE_SIZE as usize);
     if end < line.len() && !line.trim_start().starts_with('{') {
@@ -96,7 +97,7 @@ fn shortened(mut line: String) -> String {
     line
 }
 
-/// The pieces in which the last line of a chunk is searched, in order.
+/// Returns the file ranges to search for a chunk's last line, in order.
 fn ends_of(chunk: &ChunkRecord, size: u64) -> impl Iterator<Item = FileAddress> {
     let error =
         end_of(chunk, OutputStream::Error, size).filter(|_| chunk.state == ChunkState::Failed);

@@ -98,7 +98,7 @@ impl Connection {
         cluster.ok_or_else(|| ClientError::Protocol("the ledger's view has no cluster UUID".into()))
     }
 
-    /// The ledger's record of a key; `None` if it cannot sign for the account.
+    /// Returns the ledger's record of a key, or `None` if the key cannot sign for the account.
     pub fn signing_key(
         &mut self,
         account: Name,
@@ -140,7 +140,8 @@ impl Connection {
         }
     }
 
-    /// The current time, or a higher number if the key was last used with a clock that is ahead.
+    /// Returns the next nonce: the current time, or a higher number if the key was last used with a
+    /// clock that is ahead.
     fn next_nonce(&mut self, account: Name, secret: &Secret) -> Result<u64, ClientError> {
         let key = self.signing_key(account, secret)?.unwrap_or_default();
         // Large numbers are encoded as strings in JSON.
@@ -158,7 +159,7 @@ impl Connection {
 
 /// Maximum increment of the nonce while the last nonce is ahead of the clock.
 const NONCE_STEP_MAX: u64 = 1_000_000;
-/// Rows in one request.
+/// Maximum number of rows to fetch in one request.
 const PAGE_LENGTH: usize = 1000;
 
 /// Percent-encodes text for a path or query.

@@ -17,7 +17,7 @@ pub struct ServerNodes<'a> {
 }
 
 impl<'a> ServerNodes<'a> {
-    /// All servers among these nodes.
+    /// Groups `nodes` into servers.
     pub fn among(nodes: &'a [NodeRecord]) -> Vec<Self> {
         let masters = nodes.iter().filter(|node| !node.server_keys.is_empty());
         let server = |master: &'a NodeRecord| Self {
@@ -30,13 +30,13 @@ impl<'a> ServerNodes<'a> {
         masters.map(server).collect()
     }
 
-    /// The name of its machine.
+    /// The name of the server's machine.
     pub fn name(&self) -> &'a str {
         let name = &self.master.name;
         name.strip_suffix("-master").unwrap_or(name)
     }
 
-    /// The master is first.
+    /// Returns the server's nodes, starting with the master.
     pub fn nodes(&self) -> impl Iterator<Item = &'a NodeRecord> {
         std::iter::once(self.master).chain(self.others.iter().copied())
     }

@@ -206,7 +206,7 @@ impl Write for CursorWriter<'_> {
 }
 
 impl Connection {
-    /// Reads at most 1 MiB of a running chunk.
+    /// Reads at most 1 MiB of a running chunk's output.
     fn read_part(
         &mut self,
         cursor: &mut OutputCursor,

@@ -71,7 +71,7 @@ impl Connection {
         })
     }
 
-    /// Returns the job of any account that has the highest number below this one.
+    /// Returns the job, of any account, that has the highest number below `number`.
     pub fn job_before(&mut self, number: u64) -> Result<Option<JobRecord>, ClientError> {
         let query = ListJobs {
             with_ended: true,

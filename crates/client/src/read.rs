@@ -16,7 +16,7 @@ use crate::file::file_unknown;
 use crate::storage::STORAGE_SILENCE_MAX;
 use crate::{ClientError, Connection, ReadError};
 
-/// Ranges that will be read in this order. Any of them may be left out.
+/// The ranges that a caller plans to read, in order. The caller may skip any of them.
 pub struct ReadList {
     download: Download,
     /// True once the download has been given a list of storage nodes.
@@ -29,7 +29,7 @@ pub struct ReadList {
 }
 
 impl Connection {
-    /// Makes a list. Nothing is requested until its first range is read.
+    /// Creates a read list. Nothing is requested until its first range is read.
     pub fn read_list(&mut self, ranges: impl IntoIterator<Item = StoredRange>) -> ReadList {
         let first_request = self.next_request();
         ReadList {

@@ -102,7 +102,7 @@ impl WaitReason {
     }
 }
 
-/// If more chunks than this are waiting, they are not checked for pending retries.
+/// Maximum number of waiting chunks for which a job is checked for pending retries.
 const RETRIES_SHOWN_MAX: u64 = 1_000;
 
 /// The interval at which the query to the primary load balancer is repeated, and the time after

@@ -41,7 +41,7 @@ impl Failure {
         }
     }
 
-    /// A failure with one of the ledger's codes.
+    /// Creates a failure with one of the ledger's error codes.
     pub fn of_ledger(code: &'static str, message: impl Into<String>) -> Self {
         Rejection {
             code: code.into(),
@@ -50,17 +50,17 @@ impl Failure {
         .into()
     }
 
-    /// The command line is wrong.
+    /// Creates a failure for an invalid command line.
     pub fn usage(message: impl Into<String>) -> Self {
         Self::new(ErrorCode::Usage, message)
     }
 
-    /// Reading or writing a local file failed.
+    /// Creates a failure for an I/O error on a local file.
     pub fn io(path: &Path, error: &io::Error) -> Self {
         Self::new(ErrorCode::LocalFile, format!("{}: {error}", path.display()))
     }
 
-    /// A local file named on the command line cannot be read.
+    /// Creates a failure for a file on the command line that cannot be read.
     pub fn unreadable(path: &Path, error: &io::Error) -> Self {
         match error.kind() {
             io::ErrorKind::NotFound => {
@@ -70,12 +70,12 @@ impl Failure {
         }
     }
 
-    /// No local file matches a pattern of the command line.
+    /// Creates a failure for a pattern on the command line that matches no local file.
     pub fn no_match(pattern: &str) -> Self {
         Self::local_file(Path::new(pattern), format!("no file matches '{pattern}'")).exit(3)
     }
 
-    /// A local file named on the command line cannot be written.
+    /// Creates a failure for a file on the command line that cannot be written.
     pub fn unwritable(path: &Path, error: &io::Error) -> Self {
         Self::local_file(path, format!("cannot write {}: {error}", path.display()))
     }
@@ -296,7 +296,7 @@ fn of_rejection(code: &str) -> (u8, &'static str) {
     }
 }
 
-/// What to try after a master or a storage node has refused a request.
+/// Returns the hint to show after a master or a storage node has refused a request.
 fn hint_of_refusal(code: ErrorCode) -> &'static str {
     match code {
         ErrorCode::UnknownJob | ErrorCode::JobIsGraph => "See: zg job list --all",
@@ -314,7 +314,7 @@ fn hint_of_refusal(code: ErrorCode) -> &'static str {
 ///
 /// Messages are delivered as they occur, because an upload or a listing may take minutes.
 pub trait Notes {
-    /// Receives a progress message. The user may turn these off.
+    /// Receives a progress message. The user can disable progress messages.
     fn note(&self, line: &str);
 
     /// Receives a warning about a likely mistake. Warnings are always shown.

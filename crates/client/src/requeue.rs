@@ -105,7 +105,7 @@ impl Connection {
         Ok(open)
     }
 
-    /// Returns false if the attempt is not running.
+    /// Requeues one attempt of a chunk. Returns false if the attempt is not running.
     fn requeue_attempt(&mut self, job: JobId, chunk: &ChunkRecord) -> Result<bool, ClientError> {
         let sender = self.cluster.node;
         let timeout = self.query_timeout;

@@ -10,10 +10,10 @@ use crate::{ClientError, Connection, GraphDraft, JobDraft, Resumption};
 #[derive(Debug, Clone, Copy)]
 pub enum Rerun<'a> {
     All,
-    /// These chunks, as a job of their own.
+    /// Run the listed chunks as a job of their own.
     Only(&'a [u32]),
-    /// These chunks, none of which has finished. If possible, the new job also takes over the
-    /// results of the finished chunks.
+    /// Run the listed chunks, none of which has finished. If possible, the new job also takes over
+    /// the results of the finished chunks.
     Repair(&'a [u32]),
 }
 

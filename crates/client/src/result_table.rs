@@ -34,7 +34,7 @@ pub enum ColumnKind {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ResultColumn {
-    /// Unique in its table.
+    /// The column's name, which is unique in its table.
     pub name: String,
     pub kind: ColumnKind,
 }
@@ -124,8 +124,8 @@ impl FieldNames {
     }
 }
 
-/// Parameters keep their names. On a collision, built-in columns get the prefix `zg_`, and fields
-/// get the prefix `out.`.
+/// Returns the table's columns. Parameters keep their names. On a collision, built-in columns get
+/// the prefix `zg_`, and fields get the prefix `out.`.
 fn columns(parameters: &[&str], fields: &[String]) -> Vec<ResultColumn> {
     let mut taken: BTreeSet<String> = parameters.iter().map(|name| (*name).to_owned()).collect();
     let chunk = free_name("chunk", "zg_", &mut taken);

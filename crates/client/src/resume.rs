@@ -30,7 +30,8 @@ pub enum NotResumable {
 }
 
 impl Connection {
-    /// Returns why `draft` cannot take over the results of `earlier`, as the inner error.
+    /// Checks whether `draft` can take over the results of `earlier`. If it cannot, the inner error
+    /// is the reason.
     pub fn can_resume(
         &mut self,
         earlier: &JobRecord,

@@ -49,7 +49,7 @@ pub fn select_chunks(
     Ok(chunks)
 }
 
-/// Number of chunk records in one request.
+/// Maximum number of chunk records in one request.
 const CHUNKS_PER_PAGE: u32 = 4_096;
 
 /// Calls `visit` with the chunks of a job until it returns a value.
@@ -99,7 +99,7 @@ pub fn result_pages<'a>(
 /// A job, and the directory of its results if it was selected as a part of a graph.
 type SelectedJob = (JobRecord, Option<Vec<u8>>);
 
-/// The job itself, or the jobs of a graph.
+/// Returns the jobs of a graph, or the job itself if it is not a graph.
 pub fn parts_of(
     connection: &mut Connection,
     found: &JobRecord,

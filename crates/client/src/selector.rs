@@ -16,7 +16,7 @@ pub enum JobSelector {
     /// Job numbers.
     Numbers(ArraySpec),
     All,
-    /// The jobs that any of these selectors selects.
+    /// The union of several selectors.
     Several(Vec<JobSelector>),
 }
 
@@ -24,9 +24,9 @@ pub enum JobSelector {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChunkSelector {
     pub job: String,
-    /// The numbers of the chunks in the job's array. `None` = all.
+    /// The numbers of the chunks in the job's array. `None` selects all chunks.
     pub chunks: Option<ArraySpec>,
-    /// Only chunks in this state.
+    /// If set, selects only the chunks in this state.
     pub state: Option<ChunkState>,
 }
 
@@ -49,8 +49,8 @@ impl FromStr for Selector {
     }
 }
 
-/// True if a word consists only of digits and list punctuation. Such a word is not a name, unless
-/// it is a single number.
+/// Returns true if an argument consists only of digits and list punctuation. Such an argument is
+/// not a name, unless it is a single number.
 fn is_numeric(word: &str) -> bool {
     word.bytes()
         .all(|byte| byte.is_ascii_digit() || b",-:%[]".contains(&byte))
@@ -101,15 +101,15 @@ impl FromStr for JobSelector {
 }
 
 impl JobSelector {
-    /// Combines the words of a command line. A list of numbers, such as the output of `zg list -q`,
-    /// becomes `Numbers`, which does not need a query for each job.
+    /// Combines the selectors from a command line. A list of numbers, such as the output of `zg
+    /// list -q`, becomes `Numbers`, which does not need a query for each job.
     pub fn union(words: &[Self]) -> Self {
         if let [word] = words {
             return word.clone();
         }
 
         let texts: Vec<String> = words.iter().map(Self::to_string).collect();
-        // A word that begins with 0 is the prefix of a UUID.
+        // An argument that begins with 0 is the prefix of a UUID.
         let has_prefix = texts.iter().any(|text| text.starts_with('0'));
         match ArraySpec::parse(&texts.join(",")) {
             Ok(numbers) if !has_prefix && numbers.running_max.is_none() => Self::Numbers(numbers),

@@ -26,7 +26,7 @@ pub type FileContents = BTreeMap<Vec<u8>, EntryContent>;
 pub struct EntryContent {
     kind: EntryKind,
     is_executable: bool,
-    /// Zero for a directory.
+    /// The length in bytes, or zero for a directory.
     length: u64,
     hash: Hash,
     target: Vec<u8>,
@@ -52,7 +52,8 @@ pub(crate) enum SeenFile {
 }
 
 impl SentFiles {
-    /// `tree_at` returns the tree or layer that is the input at a position.
+    /// Collects the files of a job. `tree_at` returns the tree or layer that is the job's input at
+    /// a given index.
     pub fn new(
         spec: &JobSpec,
         table: LoadedTable,

@@ -33,7 +33,7 @@ pub fn job_exit(job: &JobRecord) -> Option<u8> {
     }
 }
 
-/// Name of the account that submitted a job. `None` = an operator.
+/// Returns the name of the account that submitted a job, or `None` for an operator.
 pub fn owner(job: &JobRecord) -> Option<String> {
     job.owner.name().map(str::to_owned)
 }
@@ -203,12 +203,13 @@ fn load(load: RunLoad) -> LoadJson {
     }
 }
 
-/// Turns thousandths into units.
+/// Converts thousandths to whole units.
 pub fn whole(thousandths: u64) -> f64 {
     thousandths as f64 / 1000.0
 }
 
-/// A chunk. `outputs` are its output files, or `None` if they cannot be listed.
+/// Builds the JSON object for a chunk. `outputs` are its output files, or `None` if they cannot be
+/// listed.
 pub fn chunk(array: &ArraySpec, chunk: &ChunkRecord, outputs: Option<&[OutputEntry]>) -> ChunkJson {
     let result = chunk.result.as_ref();
     let bundle = result.and_then(|result| result.bundle);
@@ -250,7 +251,8 @@ pub fn chunk(array: &ArraySpec, chunk: &ChunkRecord, outputs: Option<&[OutputEnt
     }
 }
 
-/// An output of a chunk. `place` is the address of its stored bytes.
+/// Builds the JSON object for an output of a chunk. `place` is the address of the output's stored
+/// bytes.
 fn output(name: &[u8], entry: &OutputEntry, place: Option<FileAddress>) -> OutputFileJson {
     OutputFileJson {
         name: text(name),
@@ -267,12 +269,12 @@ fn output(name: &[u8], entry: &OutputEntry, place: Option<FileAddress>) -> Outpu
     }
 }
 
-/// A file, directory or symlink in the results of a job.
+/// Builds the JSON object for a file, directory or symlink in the results of a job.
 pub fn result(result: &ResultEntry) -> OutputFileJson {
     output(&result.path, &result.entry, result.place)
 }
 
-/// An input of a job.
+/// Builds the JSON object for an input of a job.
 pub fn job_input(file: FileId, input: &Input) -> JobInputJson {
     JobInputJson {
         path: text(&input.path),
@@ -286,7 +288,7 @@ pub fn job_input(file: FileId, input: &Input) -> JobInputJson {
     }
 }
 
-/// A file that was just stored. Its record may not be readable yet.
+/// Builds the JSON object for a file that was just stored, whose record may not be readable yet.
 pub fn put_file(file: FileId, length: u64, hash: Hash) -> StoredFileJson {
     StoredFileJson {
         id: file.to_string(),
@@ -418,7 +420,8 @@ pub fn gaps(node: &NodeRecord) -> Vec<(Capability, &'static str)> {
         .collect()
 }
 
-/// The only account whose jobs a worker runs, or `operator`. `None` = all accounts.
+/// Returns the only account whose jobs a worker runs, or `operator`. Returns `None` if the worker
+/// serves all accounts.
 pub fn served_account(node: &NodeRecord) -> Option<String> {
     node.account.map(|account| {
         account

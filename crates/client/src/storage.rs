@@ -16,12 +16,12 @@ const BUSY_PAUSE: Duration = Duration::from_millis(50);
 const MESSAGES_PER_TURN_MAX: usize = 64;
 
 impl Connection {
-    /// All storage nodes. Lost ones come last: they may return.
+    /// Returns all storage nodes. Lost nodes are listed last, because they may still come back.
     pub(crate) fn storage_nodes(&mut self) -> Result<Vec<NodeRecord>, ClientError> {
         storages_among(self.nodes()?)
     }
 
-    /// Like `storage_nodes`, but the list may be old.
+    /// Like `storage_nodes`, but may return a cached list.
     pub(crate) fn known_storage_nodes(&mut self) -> Result<Vec<NodeRecord>, ClientError> {
         storages_among(self.nodes_with(|node| node.role == Role::Storage)?)
     }

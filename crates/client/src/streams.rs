@@ -34,8 +34,8 @@ const CONNECT_TIME_MAX: Duration = Duration::from_millis(500);
 const LINGER: Duration = Duration::from_millis(200);
 const MESSAGES_PER_TURN_MAX: usize = 256;
 
-/// The streams of a process to one cluster. Clones share them, and nothing connects until the first
-/// is opened.
+/// The streams from a process to one cluster. Clones share the same streams. No connection is made
+/// until the first stream is opened.
 #[derive(Clone)]
 pub struct Streams {
     cluster: Cluster,
@@ -99,7 +99,7 @@ struct Router {
     pump: Pump,
     /// The streams, keyed by request number.
     routes: BTreeMap<u64, StreamRoute>,
-    /// When the oldest request was sent since the last response from a master.
+    /// The send time of the first request after the most recent response from a master.
     unanswered_since: Option<Instant>,
 }
 
@@ -304,7 +304,7 @@ impl Router {
             if let Some(purpose) = purpose.filter(|_| route.send_at <= now || has_new_target) {
                 let frame = route.request.frame(self.connection.cluster.node, &purpose);
                 let target = self.connection.target();
-                // If the queue is full, it is sent again later.
+                // If the queue is full, the request is sent again later.
                 let _ = self.connection.endpoint.send(target, frame);
                 route.send_at = now + RESEND_INTERVAL;
                 self.unanswered_since.get_or_insert(now);
@@ -313,7 +313,8 @@ impl Router {
         }
     }
 
-    /// Returns true if requests are now sent to another master.
+    /// Switches to another master if the current master is unresponsive. Returns true if it
+    /// switched.
     fn leave_silent_master(&mut self, now: Instant) -> bool {
         let is_connected = self
             .connection
@@ -387,7 +388,8 @@ impl Router {
                 let endpoint = &mut self.connection.endpoint;
                 self.pump.set_relay(endpoint, stream, &relay, now);
 
-                // A new number, so that late answers to the same request change nothing.
+                // Use a new request number, so that late responses to the previous request are
+                // ignored.
                 route.request = OpenStream {
                     request: self.connection.next_request(),
                     attempt: answer.attempt,

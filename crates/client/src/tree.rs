@@ -35,7 +35,7 @@ const SMALL_SIZE_MAX: u64 = 32 << 20;
 /// Local files, as they were when they were read.
 #[derive(Debug)]
 pub struct LocalTree {
-    /// Names the tree in errors.
+    /// The path that identifies the tree in error messages.
     root: PathBuf,
     set: FileSet,
     tree: Tree<Vec<u8>>,

@@ -66,7 +66,7 @@ impl Connection {
         self.jobs_in(&record).ok()?.iter().find_map(budget_warning)
     }
 
-    /// Returns false if nothing changed.
+    /// Changes a project. Returns false if nothing changed.
     pub fn change_project(
         &mut self,
         name: AccountId,

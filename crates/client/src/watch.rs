@@ -7,7 +7,8 @@ use wire::{ChunkRange, ChunkState, Duration, FixedPart, Instant, JobId, Reader, 
 
 use crate::{ClientError, Connection};
 
-/// Masters answer a watch after 1 s even if nothing has happened.
+/// Interval at which a watch is sent again. Masters respond to a watch after 1 s even if nothing
+/// has happened.
 const WATCH_RESEND_INTERVAL: Duration = Duration::from_millis(1500);
 
 /// Changes of one job.
@@ -17,7 +18,7 @@ pub struct Change {
     pub index: u64,
     pub ended: Vec<ChunkRange>,
     pub job_ended: bool,
-    /// Events may be missing: query the state.
+    /// True if events may be missing, in which case the caller must query the state.
     pub is_gap: bool,
 }
 
@@ -64,7 +65,7 @@ impl Connection {
                     job: of, ranges, ..
                 }) if of == job => change.ended.extend(ranges),
                 Ok(LogEvent::JobEnded { job: of, .. }) if of == job => change.job_ended = true,
-                // Other jobs, and events that end nothing.
+                // Ignore the events of other jobs, and events that do not end a chunk or the job.
                 Ok(_) => {}
                 // Newer masters may send events that this version cannot read.
                 Err(_) => {

@@ -32,9 +32,9 @@ const JOB: JobId = JobId([3; 16]);
 
 /// Time until a request fails. Only a failing test waits this long.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// Disables a timer.
+/// A duration long enough to disable a timer.
 const NEVER: Duration = Duration::from_secs(3_600);
-/// For a timer that has to expire, but only after a scripted master has answered.
+/// The duration of a timer that has to expire, but only after a scripted master has answered.
 const AMPLE: Duration = Duration::from_secs(3);
 
 /// A master that answers by a script, in a thread of its own.

@@ -15,15 +15,15 @@ use wire::Instant;
 
 use crate::ProcessId;
 
-// From Python.
+// Frame kinds that Python sends.
 const START: u8 = 1;
 const WANT: u8 = 2;
 const SEND: u8 = 3;
 const STOP: u8 = 4;
-// From Python, and on to processes.
+// Frame kinds that Python sends, and that are forwarded to processes.
 pub(crate) const BLOB: u8 = 5;
 pub(crate) const FORGET: u8 = 6;
-// To Python.
+// Frame kinds that are sent to Python.
 pub(crate) const STARTED: u8 = 10;
 pub(crate) const ATTACHED: u8 = 11;
 pub(crate) const FRAMES: u8 = 12;
@@ -31,14 +31,14 @@ pub(crate) const GONE: u8 = 13;
 pub(crate) const NOTE: u8 = 14;
 pub(crate) const WARNING: u8 = 15;
 pub(crate) const ERROR: u8 = 16;
-// To processes.
+// Frame kinds that are sent to processes.
 pub(crate) const LAYOUT: u8 = 20;
 pub(crate) const LEAVE: u8 = 23;
-// To and from processes.
+// Frame kinds that are sent to and received from processes.
 pub(crate) const FILE: u8 = 30;
 pub(crate) const DATA: u8 = 31;
 pub(crate) const FILE_END: u8 = 32;
-// From processes.
+// Frame kinds that processes send.
 pub(crate) const READY: u8 = 41;
 pub(crate) const RESULT: u8 = 43;
 pub(crate) const BYE: u8 = 48;
@@ -86,7 +86,7 @@ pub(crate) struct Definition {
 
 #[derive(Deserialize)]
 pub(crate) struct Demand {
-    /// Number of processes that should run or wait.
+    /// Number of processes that should be running or queued.
     pub count: usize,
     /// The name of a new job.
     pub name: String,
@@ -124,7 +124,7 @@ pub(crate) enum FileKind {
 }
 
 impl Frame {
-    /// Returns `None` at the end of the stream, even in the middle of a frame.
+    /// Reads a frame. Returns `None` at the end of the stream, even in the middle of a frame.
     pub(crate) fn read(from: &mut impl Read) -> Option<Self> {
         let mut header = [0; 5];
         from.read_exact(&mut header).ok()?;
@@ -164,7 +164,7 @@ fn take_name(bytes: &mut &[u8]) -> Option<String> {
 }
 
 impl FromProgram {
-    /// `None` once Python has closed its socket.
+    /// Reads the next message from Python. Returns `None` once Python has closed its socket.
     pub(crate) fn read(from: &mut impl Read) -> Result<Option<Self>, Failure> {
         let Some(Frame { kind, body }) = Frame::read(from) else {
             return Ok(None);

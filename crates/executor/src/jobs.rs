@@ -59,7 +59,7 @@ pub(crate) struct Jobs {
     streams: Streams,
     start_serving_files: StartServingFiles,
     source: Option<WorkspaceSource>,
-    /// The last demand, until it is met.
+    /// The most recent demand from Python, or `None` once it has been met.
     demand: Option<Demand>,
     /// A job whose submission has not been acknowledged.
     unconfirmed: Option<(client::JobDraft, Arc<ExecutorWorkspace>, BTreeSet<String>)>,
@@ -81,7 +81,7 @@ struct SubmittedJob {
     id: JobId,
     number: u64,
     workspace: Arc<ExecutorWorkspace>,
-    /// The blobs among its inputs.
+    /// The blobs among the job's inputs.
     blobs: BTreeSet<String>,
 }
 
@@ -245,7 +245,7 @@ impl Jobs {
         self.cancel_unwanted()?;
         if is_tick && !self.chunks.is_empty() {
             self.report_troubles();
-            self.make_space()?;
+            self.yield_resources()?;
         }
         Ok(())
     }
@@ -468,7 +468,7 @@ impl Jobs {
         Ok(())
     }
 
-    /// Warns of chunks that wait for the user.
+    /// Warns about chunks that are waiting for the user to act.
     fn report_troubles(&mut self) {
         let mut lines = Vec::new();
         if self
@@ -503,7 +503,7 @@ impl Jobs {
 
     /// Lets old processes exit after their current call, if other accounts are waiting for their
     /// resources.
-    fn make_space(&mut self) -> Result<(), Failure> {
+    fn yield_resources(&mut self) -> Result<(), Failure> {
         let now = self.connection.clock().now();
         let mut old = Vec::new();
         for (process, chunk) in &self.chunks {
@@ -541,7 +541,7 @@ impl Jobs {
     }
 }
 
-/// The cause in `GONE` for a chunk that has ended.
+/// Returns the cause to report in the `GONE` frame for a chunk that has ended.
 fn cause_of(record: &ChunkRecord) -> &'static str {
     match (record.state, record.result.map(|result| result.cause)) {
         (ChunkState::Canceled | ChunkState::Aborted | ChunkState::Stopping, _) => "canceled",

@@ -98,7 +98,8 @@ impl Shared {
     }
 }
 
-/// Never waits for the network or for Python, so that Python can always write.
+/// Reads and handles the frames from Python. Never waits for the network or for Python, so that
+/// Python can always write.
 fn read_program(shared: &Shared, socket: UnixStream) -> Result<(), Failure> {
     let mut reader = BufReader::new(socket);
     while let Some(message) = FromProgram::read(&mut reader)? {

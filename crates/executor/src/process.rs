@@ -22,7 +22,7 @@ use crate::{ProcessId, Shared, lock, system_failure};
 /// Bytes of frames that are passed to Python at once.
 const BATCH_SIZE_MAX: usize = 256 << 10;
 
-/// What is sent to a process, in order.
+/// A message in the ordered queue of a process.
 pub(crate) enum Outgoing {
     Frames(Vec<u8>),
     File(Push),

@@ -20,9 +20,9 @@ use crate::history::Version;
 pub(crate) struct Push {
     pub path: PathBuf,
     pub version: Version,
-    /// Sent instead of the local file.
+    /// If set, the content to send instead of the local file.
     pub frozen: Option<Arc<FrozenModule>>,
-    /// False if the process may no longer have what it was sent before.
+    /// False if the process may no longer have the content that it was sent before.
     pub may_append: bool,
 }
 
@@ -38,7 +38,8 @@ pub(crate) struct FrozenModule {
 pub(crate) struct SentFiles(HashMap<PathBuf, (u64, Hash)>);
 
 impl FrozenModule {
-    /// Returns `None` if the path is not a regular file, or has more than `size_max` bytes.
+    /// Reads a module. Returns `None` if the path is not a regular file, or has more than
+    /// `size_max` bytes.
     pub(crate) fn read(path: &Path, size_max: u64) -> Option<Self> {
         let metadata = path.symlink_metadata().ok();
         Some(Self {
@@ -49,12 +50,13 @@ impl FrozenModule {
 }
 
 impl SentFiles {
-    /// Notes that the process has changed its copy.
+    /// Discards the record of a file, because the process has changed its copy.
     pub(crate) fn forget(&mut self, path: &Path) {
         self.0.remove(path);
     }
 
-    /// Fails if the stream has ended, or if the file cannot be read to its end.
+    /// Sends one path to the process. Fails if the stream has ended, or if the file cannot be read
+    /// to its end.
     pub(crate) fn send(&mut self, push: &Push, socket: &UnixStream) -> io::Result<()> {
         let before = self.0.remove(&push.path).filter(|_| push.may_append);
         let header = |kind, metadata: Option<&Metadata>| FileHeader {
@@ -117,7 +119,7 @@ fn send_entry(socket: &UnixStream, header: &FileHeader, content: &[u8]) -> io::R
     send_file(socket, header, content, &mut Hasher::default()).map(drop)
 }
 
-/// Returns the length of the content.
+/// Sends the content of a file, and returns its length.
 fn send_file(
     socket: &UnixStream,
     header: &FileHeader,

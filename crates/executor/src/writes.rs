@@ -18,9 +18,9 @@ use client::escape::quoted;
 
 use crate::frame::{FileHeader, FileKind, PIECE_SIZE_MAX};
 
-/// A file of a program's settings is compared only up to this size.
+/// Maximum size of a program's settings file whose content is compared.
 const SETTING_SIZE_MAX: u64 = 1 << 20;
-/// The files that each user of a cache writes. The last one is joblib's.
+/// The marker files that every user of a cache directory writes. The last name is joblib's marker.
 const CACHE_MARKS: [&str; 3] = [".gitignore", "CACHEDIR.TAG", "func_code.py"];
 
 #[derive(Default)]
@@ -110,7 +110,7 @@ impl Writes {
         Ok(())
     }
 
-    /// Changes the local paths, and adds those that it has changed to `written`.
+    /// Applies the changes to the local file system, and adds the changed paths to `written`.
     pub(crate) fn perform(&self, written: &mut BTreeSet<PathBuf>) -> Result<(), WriteError> {
         for write in &self.list {
             let path = &write.header.path;
@@ -156,7 +156,7 @@ impl Write {
         Ok(content)
     }
 
-    /// Returns true if it has changed the path.
+    /// Applies the change to the local file system. Returns true if the path was changed.
     fn perform(&self) -> io::Result<bool> {
         let FileHeader {
             kind, path, mode, ..
@@ -176,7 +176,7 @@ impl Write {
                 fs::set_permissions(path, Permissions::from_mode(mode | 0o700))?;
             }
             FileKind::Symlink => {
-                make_space(path)?;
+                yield_resources(path)?;
                 symlink(OsStr::from_bytes(&self.content()?), path)?;
             }
             FileKind::File => {
@@ -184,7 +184,7 @@ impl Write {
                 let is_in_place = local
                     .is_some_and(|it| it.is_file() && it.nlink() == 1 && it.mode() & 0o200 != 0);
                 if !is_in_place {
-                    make_space(path)?;
+                    yield_resources(path)?;
                 }
                 self.write_file()?;
             }
@@ -225,7 +225,7 @@ impl Write {
 }
 
 /// Removes the file at a path, and creates the directories above it.
-fn make_space(path: &Path) -> io::Result<()> {
+fn yield_resources(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => {
             path.parent().map_or(Ok(()), fs::create_dir_all)

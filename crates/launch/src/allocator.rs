@@ -25,7 +25,7 @@ use planner::{AllocStep, Allocation, AllocationState, Planner};
 
 /// Time until the poll that confirms a new demand.
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
-/// An allocation may be queued for this long.
+/// Lifetime of an allocation's invitation, which limits how long the allocation may be queued.
 const INVITATION_LIFETIME: Duration = Duration::from_secs(30 * 86_400);
 /// An invitation without an allocation is revoked at this age. A younger one may belong to a submit
 /// in progress.
@@ -34,7 +34,7 @@ const ORPHAN_AGE: Duration = Duration::from_secs(60);
 const STILL_QUEUED: &str =
     "Allocations may still be queued: cancel them yourself, or start this command again";
 
-/// Waits this long. Returns true if a stop signal has arrived.
+/// Waits for `pause`. Returns true if a stop signal has arrived.
 fn wait(signals: &Signals, pause: Duration) -> bool {
     let until = node::Clock.now() + pause;
     // The exit of each back-end command also raises a signal.

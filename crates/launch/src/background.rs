@@ -36,7 +36,7 @@ const SESSION_VARIABLES: [&str; 4] = [
     node::settings::MASTERS_VARIABLE,
 ];
 
-/// A server or a worker that may or may not run.
+/// A server or a worker that may or may not be running.
 pub struct Background {
     /// `server` or `worker`.
     kind: &'static str,
@@ -122,7 +122,7 @@ impl Background {
         lines
     }
 
-    /// `None` without systemd, or if the unit's name is taken.
+    /// Returns the systemd unit, or `None` if systemd is unavailable or the unit's name is taken.
     fn unit(&self) -> Option<SystemdUnit> {
         SystemdUnit::prepare(self.kind, &self.dir).ok()
     }
@@ -138,7 +138,7 @@ impl Background {
 
     fn detach(&self) -> Result<(), Failure> {
         let path = self.log();
-        // This fails at the first start.
+        // Renaming fails at the first start, when there is no log yet.
         let _ = fs::rename(&path, path.with_added_extension("1"));
         let open = || {
             let log = File::options().create(true).append(true).open(&path);
@@ -164,7 +164,7 @@ impl Background {
         })
     }
 
-    /// This user's processes that have these arguments.
+    /// Returns the current user's processes that were started with `arguments`.
     fn processes(&self) -> Vec<Pid> {
         let wanted = self.arguments.join("\0") + "\0";
 

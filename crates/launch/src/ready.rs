@@ -12,7 +12,7 @@ pub const PROBE_INTERVAL: Duration = Duration::from_millis(20);
 pub const PROBE_TIMEOUT: Duration = Duration::from_millis(200);
 pub const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// True if these nodes are up and the primary load balancer has received the log.
+/// Returns true if the `expected` nodes are up and the primary load balancer has received the log.
 pub fn can_run(connection: &mut Connection, expected: &[NodeId]) -> Result<bool, Failure> {
     let (nodes, status) = match connection
         .nodes()

@@ -58,7 +58,7 @@ impl ServerStart {
         let service = is_service
             .then(|| SystemdUnit::prepare("server", &dir))
             .transpose()?;
-        // This must happen before any thread starts, because threads inherit the signal mask.
+        // Block the signals before any thread starts, because threads inherit the signal mask.
         Ok(Self {
             dir: ServerDir(dir),
             service,
@@ -76,7 +76,7 @@ impl ServerStart {
                 .hint("Create one with zg server init or zg join, or use --dir"));
         }
 
-        // An installed unit may run, and is restarted below.
+        // An installed unit may already be running, and is restarted below.
         let _lock: Option<File> = self
             .service
             .is_none()
@@ -208,7 +208,7 @@ impl ServerStart {
         *build = needed;
     }
 
-    /// A connection with the gateway's key, which every server has, unless its gateway was deleted.
+    /// Connects with the gateway's key, which every server has unless its gateway was deleted.
     fn connect(&self) -> Result<Option<Connection>, Failure> {
         let Ok(cluster) = Cluster::load(&self.dir.of(Role::Gateway).0) else {
             return Ok(None);
@@ -238,7 +238,7 @@ impl ServerStart {
     }
 }
 
-/// The arguments with which `zg` runs a server that exists.
+/// Returns the arguments with which `zg` runs an existing server.
 pub fn run_arguments(dir: &ServerDir) -> Vec<String> {
     let dir = format!("--dir={}", dir.0.display());
     vec!["server".into(), "run".into(), dir]

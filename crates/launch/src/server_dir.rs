@@ -16,7 +16,8 @@ use wire::{ClientKey, Role};
 
 use crate::layout::{self, BoundEndpoints, LOOPBACK, Layout, Place, PlaceKind};
 
-/// The master is first, because the others get its local address when they join.
+/// The roles of a server. The master is first, because the other roles get its local address when
+/// they join.
 pub const SERVER_ROLES: [Role; 4] = [
     Role::Master,
     Role::LoadBalancer,
@@ -51,7 +52,7 @@ impl ServerDir {
     }
 
     /// Writes the files of a new cluster.
-    pub fn found(&self, place: &PlaceArguments) -> Result<Layout, Failure> {
+    pub fn create_cluster(&self, place: &PlaceArguments) -> Result<Layout, Failure> {
         let place_of = |role: Role| Place {
             name: node_name(place, role),
             directory: role.word().into(),
@@ -87,7 +88,7 @@ impl ServerDir {
         Ok(!missing.is_empty())
     }
 
-    /// Changes or removes the setting `address` of its nodes.
+    /// Changes or removes the setting `address` of the server's nodes.
     pub fn set_address(&self, address: Option<&str>) -> Result<(), Failure> {
         for role in self.roles().filter(|role| *role != Role::Gateway) {
             self.of(role).set_address(address)?;

@@ -50,16 +50,16 @@ pub struct Supervised {
     pub name: String,
     pub role: Role,
     pub dir: ProcessDir,
-    /// `None` = it writes to the standard error of the supervisor.
+    /// The log file. If `None`, the process writes to the supervisor's standard error.
     pub log: Option<PathBuf>,
-    /// See `NodeRecord::server_keys`. Only a master uses them.
+    /// See `NodeRecord::server_keys`. Only a master uses these keys.
     pub server_keys: Vec<ClientKey>,
 }
 
 /// All processes of a supervisor.
 pub struct Processes {
     clock: Clock,
-    /// The command that supervises them, for messages.
+    /// The name of the supervising command, for messages.
     command: &'static str,
     processes: Vec<NodeProcess>,
     /// The binary for all roles except masters, which choose their own. `None` means the running
@@ -167,8 +167,8 @@ impl Processes {
         format!("Last lines of the logs:{}", lines.collect::<String>())
     }
 
-    /// Stops all processes. Workers are first, so that they can still return their chunks; storage
-    /// nodes and masters are last.
+    /// Stops all processes. Workers are stopped first, so that they can still return their chunks.
+    /// Storage nodes and masters are stopped last.
     pub fn stop(&mut self, signals: &Signals) {
         self.stop_waves(&STOP_ORDER, signals);
     }
@@ -349,7 +349,7 @@ fn stop_children(mut children: Vec<&mut Child>, clock: &Clock, signals: &Signals
             Level::WARN,
             &format!("process {} did not stop; killing it", child.id()),
         );
-        // Both fail only if the process has ended in the meantime.
+        // Both calls fail only if the process has exited in the meantime.
         let _ = child.kill();
         let _ = child.wait();
     }

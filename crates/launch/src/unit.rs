@@ -159,7 +159,7 @@ impl SystemdUnit {
         fs::remove_file(&path).map_err(|error| Failure::unwritable(&path, &error))?;
 
         if self.is_user {
-            // These fail unless the directories are empty.
+            // The removals fail unless the directories are empty.
             let wants = self.units.join("default.target.wants");
             for dir in wants.ancestors().take(4) {
                 let _ = fs::remove_dir(dir);
@@ -424,7 +424,7 @@ fn output_of(command: &mut Command) -> Result<String, String> {
     }
 }
 
-/// Quotes a word of a command line; see systemd.service(5).
+/// Quotes a command-line argument; see systemd.service(5).
 fn quoted(word: &str) -> String {
     quoted_path(word).replace('$', "$$")
 }

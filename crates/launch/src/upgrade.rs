@@ -15,7 +15,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A build that is installed on masters that are still running another build.
 pub struct NextBuild {
     pub build: BuildName,
-    /// The names of the voters that do not have it.
+    /// The names of the voters on which the build is not installed.
     pub lacking: Vec<String>,
     voters: usize,
 }
@@ -74,7 +74,7 @@ impl NextBuild {
     }
 }
 
-/// Describes the problem with each of these nodes' binaries, if there is one.
+/// Describes the problem with each node's binary, if there is one.
 pub fn troubles<'a>(
     nodes: impl IntoIterator<Item = &'a NodeRecord>,
 ) -> impl Iterator<Item = String> {

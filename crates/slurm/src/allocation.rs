@@ -31,7 +31,7 @@ pub struct JobAllocation {
 pub struct JobNode {
     pub host: String,
     pub cpus: u32,
-    /// The names of its GPUs in `CUDA_VISIBLE_DEVICES`, and their indexes on the machine.
+    /// The names of the node's GPUs in `CUDA_VISIBLE_DEVICES`, and their indexes on the machine.
     pub gpus: Vec<String>,
     pub gpu_indexes: Vec<String>,
 }
@@ -55,14 +55,14 @@ pub struct NodeShare {
 
 /// The resources of a step, which stay reserved until this is dropped.
 pub struct StepHold {
-    /// The steps of a job count from 0.
+    /// The step's number within its job, starting at 0.
     pub number: u64,
     pub shares: Vec<NodeShare>,
     _locks: File,
 }
 
 impl JobNode {
-    /// `variable` looks up the environment variables of that node.
+    /// Describes a node of the job. `variable` looks up the node's environment variables.
     fn new(host: String, cpus: u32, variable: impl Fn(&str) -> Option<String>) -> Self {
         let [gpus, gpu_indexes] = ["CUDA_VISIBLE_DEVICES", "SLURM_JOB_GPUS"].map(|name| {
             let list = variable(name).unwrap_or_default();

@@ -44,7 +44,7 @@ pub struct Choice {
     nodelist: Option<String>,
 }
 
-/// Refuses a `--clusters` that does not name this one.
+/// Refuses a `--clusters` list that does not name this cluster.
 pub fn check_cluster(list: Option<&str>) -> Result<(), Failure> {
     match list.filter(|list| !list.split(',').any(|name| name == "all" || name == CLUSTER)) {
         Some(list) => Err(Failure::usage(format!(

@@ -13,7 +13,7 @@ pub enum FormatPiece {
 pub struct Column {
     pub field: String,
     pub header: String,
-    /// 0 = as wide as the value.
+    /// The width of the column, or 0 to make it as wide as the value.
     pub width: usize,
     pub is_right: bool,
 }

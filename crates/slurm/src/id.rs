@@ -23,7 +23,7 @@ const ELEMENTS: u64 = 10_u64.pow(ELEMENT_DIGITS);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlurmId {
     pub job: u64,
-    /// `None` = the whole job.
+    /// The selected array elements, or `None` for the whole job.
     pub elements: Option<ArraySpec>,
 }
 
@@ -39,7 +39,7 @@ impl SlurmId {
         }
     }
 
-    /// If this is the individual ID of an element of one of these jobs, replaces it with that job
+    /// If this ID is the individual ID of an element of one of `jobs`, replaces it with that job
     /// and element.
     pub fn resolve_among(&mut self, jobs: &[JobRecord]) {
         if self.elements.is_some() {

@@ -11,7 +11,7 @@ use crate::place::hosts;
 
 pub struct JobLayout {
     pub nodes: u32,
-    /// `None` if no option gives their number.
+    /// The number of tasks, or `None` if no option sets it.
     pub tasks: Option<u32>,
 }
 
@@ -44,7 +44,7 @@ impl JobLayout {
         })
     }
 
-    /// The number of tasks of each node. The first has the most.
+    /// Returns the number of tasks on each node. The first node has the most tasks.
     pub fn tasks_per_node(&self) -> Vec<u32> {
         let tasks = self.tasks.unwrap_or(self.nodes);
         (0..self.nodes)

@@ -48,7 +48,8 @@ const QOS: &str = "normal";
 /// Submits a job, prints its output and returns its exit code, as `zg run` does.
 pub type RunJob = fn(&terminal::context::Context, client::JobRequest, TaskInput) -> CommandResult;
 
-/// The standard input of such a job's program, unless the request names a file.
+/// The standard input for the program of a job that `RunJob` submits, unless the request names a
+/// file.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum TaskInput {
     Nothing,

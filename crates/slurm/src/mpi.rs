@@ -48,7 +48,7 @@ pub struct Launcher {
 
 /// One rank of a step.
 pub struct Rank<'a> {
-    /// `None` in a job on one node.
+    /// The rank's host, or `None` if the job has only one node.
     pub host: Option<&'a str>,
     /// The rank's environment variables. No value contains a space.
     pub variables: Vec<(&'static str, String)>,
@@ -190,7 +190,7 @@ impl Launcher {
         command.args(words).envs(OPEN_MPI_VARIABLES);
     }
 
-    /// `hosts` has the host of each rank.
+    /// Tells the launcher where to start the ranks. `hosts` has the host of each rank.
     fn place(&self, command: &mut Command, hosts: &[&str]) {
         if hosts.is_empty() {
             return;

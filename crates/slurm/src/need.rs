@@ -28,7 +28,7 @@ pub struct StepNeed {
 
 /// The nodes that a step may use, as indexes into its job's nodes.
 struct NodeChoice {
-    /// The first `required` must be used.
+    /// The allowed nodes. The step must use the first `required` of them.
     allowed: Vec<usize>,
     required: usize,
     count: usize,
@@ -88,7 +88,7 @@ impl NodeChoice {
 }
 
 impl StepNeed {
-    /// Fails if the job could never run the step.
+    /// Computes the needs of a step from its options. Fails if the job could never run the step.
     pub fn of(matches: &ArgMatches, job: &JobAllocation) -> Result<Self, Failure> {
         // In Slurm, the job's number of tasks wins over the step's `--ntasks-per-node`.
         let given = count(matches, "ntasks")?.or(number("SLURM_NTASKS"));

@@ -15,16 +15,16 @@ use crate::CLUSTER;
 pub enum Takes {
     Nothing,
     Value,
-    /// A value after `=`, or none.
+    /// The option accepts an optional value after `=`.
     Maybe,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Support {
     Met,
-    /// Changes no result, and is accepted with a note.
+    /// The option affects no result, and is accepted with a note.
     Hint,
-    /// Refused with this reason, or with an option to use instead.
+    /// The option is refused. The text gives the reason, or an option to use instead.
     Refused(&'static str),
 }
 
@@ -153,7 +153,7 @@ pub const OPTIONS: &[SlurmOption] = &[
     option("uid", ' ', Value, Refused("submit as that user")),
 ];
 
-/// Parses the words after the program's name. The words after the options are returned as
+/// Parses the arguments after the program's name. The arguments after the options are returned as
 /// `command`.
 pub fn parse(program: &'static str, words: Vec<OsString>) -> Result<ArgMatches, Failure> {
     let args = OPTIONS.iter().map(|option| {

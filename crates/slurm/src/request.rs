@@ -35,9 +35,9 @@ const UNORDERED_MAX: u64 = 1_000_000;
 
 /// The default destination of standard output and error.
 pub enum DefaultStreams {
-    /// They are written to a file in the working directory.
+    /// The streams are written to a file in the working directory.
     File,
-    /// They are kept as results.
+    /// The streams are kept as results.
     Kept,
 }
 

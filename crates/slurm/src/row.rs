@@ -16,7 +16,7 @@ use crate::state::{COMPLETING, LIVE, PENDING, RUNNING, SlurmState, state_of};
 use crate::{PARTITION, QOS, user_name};
 pub use field::{Style, check_fields, duration, print_rows};
 
-/// Number of chunk records in one request.
+/// Maximum number of chunk records in one request.
 const PAGE_LENGTH: u32 = 10_000;
 
 /// The fields that need a job's request, which takes a query for each job.
@@ -48,7 +48,7 @@ pub struct Row {
     part: RowPart,
     pub state: SlurmState,
     chunk: Option<ChunkRecord>,
-    /// The first runs the script.
+    /// The names of the nodes. The first node runs the script.
     pub nodes: Vec<String>,
     /// Set by `add_requests`, unless the job belongs to another account.
     request: Option<Rc<JobRequest>>,
@@ -70,7 +70,7 @@ impl Row {
         }
     }
 
-    /// `names` has the name of each node.
+    /// Builds the row for a chunk. `names` has the name of each node.
     fn of_chunk(job: &Rc<JobRecord>, chunk: ChunkRecord, names: &BTreeMap<NodeId, String>) -> Self {
         Self {
             job: job.clone(),
@@ -108,7 +108,7 @@ impl Row {
         chunk.map_or(ChunkRange::new(0, u32::MAX), ChunkRange::one)
     }
 
-    /// What a running job uses; `None` = it is not measured.
+    /// Returns the resource usage of a running job, or `None` if it is not measured.
     pub fn load(&self) -> Option<RunLoad> {
         self.chunk.as_ref()?.load
     }
@@ -124,7 +124,7 @@ impl Row {
 
 /// Selects the rows to list.
 pub struct RowFilter {
-    /// Empty = all.
+    /// The IDs to list. An empty list selects all jobs.
     pub ids: Vec<SlurmId>,
     pub states: Vec<SlurmState>,
     /// True if each waiting element gets its own row.
@@ -264,7 +264,7 @@ fn read_job(
     Ok(rows)
 }
 
-/// The chunks of an array that `ids` select. No ids select all.
+/// Returns the chunks of an array that `ids` select, or all chunks if `ids` is empty.
 fn selected_chunks(job: &JobRecord, ids: &[SlurmId]) -> ChunkSet {
     let ids: Vec<&SlurmId> = ids.iter().filter(|id| id.job == job.number).collect();
     if ids.is_empty() || ids.iter().any(|id| id.elements.is_none()) {

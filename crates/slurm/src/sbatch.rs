@@ -180,7 +180,7 @@ fn all_options(
     script::warn_of_unread(PREFIX, path, &as_slurm_reads(content), &context.zg.output);
     let of_script = script::options(PREFIX, path, &as_slurm_reads(content))?;
 
-    // All options after such a word would be mistaken for its arguments.
+    // All options after a positional argument would be mistaken for script arguments.
     if let Some(word) = parse(PROGRAM, of_script.clone())?.get_one::<OsString>("command") {
         let message = format!(
             "{}: '{}' in a {PREFIX} line is not an option",
@@ -204,8 +204,8 @@ fn all_options(
     Ok(matches)
 }
 
-/// Rewrites the option lines for `script::options`. For Slurm, no space has to follow the prefix,
-/// and a comment may begin inside a word.
+/// Rewrites the option lines for `script::options`. In Slurm, the prefix need not be followed by a
+/// space, and a comment may begin inside an argument.
 fn as_slurm_reads(content: &[u8]) -> Vec<u8> {
     let mut rewritten = Vec::new();
     for line in content.split_inclusive(|byte| *byte == b'\n') {

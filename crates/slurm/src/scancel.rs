@@ -47,7 +47,7 @@ pub struct ScancelCommand {
 }
 
 impl ScancelCommand {
-    /// `None` if the jobs are to be canceled.
+    /// Returns the signal to send, or `None` if the jobs are to be canceled.
     fn signal_to_send(&self) -> Result<Option<u8>, Failure> {
         let Some(name) = &self.signal else {
             return Ok(None);

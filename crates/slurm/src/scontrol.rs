@@ -21,7 +21,7 @@ use crate::{CLUSTER, Context, PARTITION};
 
 pub const CONTROLS: &str = "show job|hostnames|partition|node|config, update, hold, release, requeue, write batch_script and ping";
 
-/// See `CONTROLS`.
+/// Runs `scontrol`. See `CONTROLS` for the subcommands.
 pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
     let words: Vec<String> = words
         .iter()
@@ -61,7 +61,7 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
     Ok(0)
 }
 
-/// Returns the words that are not options. Fails for an option that is not supported.
+/// Returns the arguments that are not options. Fails for an option that is not supported.
 fn without_options(words: &[String]) -> Result<Vec<&str>, Failure> {
     const OPTIONS: [&str; 7] = ["-o", "--oneliner", "-d", "-dd", "--details", "-a", "--all"];
 
@@ -206,7 +206,8 @@ fn write_script(connection: &mut Connection, id: &SlurmId, rest: &[&str]) -> Res
     Ok(())
 }
 
-/// `scontrol update JobId=12 TimeLimit=30`. Changes nothing unless it understands all words.
+/// Runs a command such as `scontrol update JobId=12 TimeLimit=30`. Changes nothing unless all
+/// arguments are valid.
 fn update(context: &Context, words: &[&str]) -> Result<(), Failure> {
     let (id, settings) = match words {
         [key, id, settings @ ..] if ["job", "jobid"].contains(&&*key.to_lowercase()) => {

@@ -1,4 +1,4 @@
-//! `sinfo`: the workers as the nodes of a partition. Every partition has all of them.
+//! `sinfo`: lists the workers as the nodes of a partition. Every partition contains all workers.
 
 use std::ffi::OsString;
 
@@ -225,7 +225,7 @@ pub fn state_of(node: &NodeRecord) -> (&'static str, &'static str) {
     }
 }
 
-/// Why a node accepts no jobs.
+/// Returns the reason why a node accepts no jobs, if there is one.
 fn reason(node: &NodeRecord) -> Option<String> {
     match node.state {
         NodeState::Lost => Some("Not responding".into()),

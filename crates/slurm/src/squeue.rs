@@ -189,7 +189,7 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
     })
 }
 
-/// Parses a list such as `P,-p`. Returns each field, and true if it descends.
+/// Parses a list such as `P,-p`. Returns each field, paired with true if its order is descending.
 fn parse_order(list: &str) -> Result<Vec<(&'static str, bool)>, Failure> {
     let key = |item: &str| {
         let found = QUEUE_LETTERS

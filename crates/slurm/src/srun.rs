@@ -16,8 +16,8 @@ use crate::{Context, TaskInput, own_path, step, task};
 
 /// Options that only `sbatch` has.
 const OF_SBATCH: [&str; 4] = ["array", "parsable", "test-only", "wrap"];
-/// Options that the step of a submitted job needs. It gets the others from the job's environment
-/// variables.
+/// Options that are passed to the step of a submitted job. The step gets the other options from the
+/// job's environment variables.
 const OF_STEP: [&str; 6] = [
     "error",
     "input",
@@ -44,7 +44,7 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
     {
         return Err(Failure::usage(format!("--{option} is an option of sbatch")));
     }
-    // A login shell on a node of a real Slurm has only the first of these.
+    // A login shell on a node of a real Slurm cluster has only `SLURM_JOB_ID`.
     if ["SLURM_JOB_ID", "ZG_JOB_ID"]
         .iter()
         .all(|name| std::env::var_os(name).is_some())

@@ -96,7 +96,7 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
     })
 }
 
-/// `None` = it is not measured.
+/// Returns the value of a field, or `None` if it is not measured.
 fn field(step: &Row, header: &str) -> Option<String> {
     Some(match header {
         "JobID" => step.field("JobIDRaw", Style::Accounting, WallTime(0))?,

@@ -35,7 +35,7 @@ const OTHER_STATES: [&str; 8] = [
     "BOOT_FAIL",
 ];
 
-/// Parses a list such as `PD,running`; `all` = every state.
+/// Parses a list such as `PD,running`. The name `all` selects every state.
 pub fn parse_states(text: &str) -> Result<Vec<SlurmState>, Failure> {
     if text.eq_ignore_ascii_case("all") {
         return Ok(STATES.to_vec());

@@ -31,7 +31,7 @@ use crate::{pattern, user_name};
 /// Options that only a job can honor.
 const OF_JOB: [&str; 4] = ["begin", "dependency", "hold", "signal"];
 
-/// Names and values.
+/// The names and values of environment variables.
 type Variables = Vec<(&'static str, String)>;
 
 /// The environment variables that all tasks of a step get. `counts` has the number of tasks on each
@@ -114,7 +114,8 @@ fn has_label(matches: &ArgMatches) -> bool {
     matches.get_flag("label") || number("SLURM_LABELIO").is_some()
 }
 
-/// The output of all ranks comes from their launcher.
+/// Checks the output options of an MPI step, in which the output of all ranks comes from their
+/// launcher.
 fn check_shared_output(matches: &ArgMatches, job: &JobAllocation) -> Result<(), Failure> {
     let letters = if job.nodes.len() == 1 { "t" } else { "tnN" };
     let names = ["output", "error"]
@@ -171,7 +172,7 @@ impl StepLaunch<'_> {
         &self.job.nodes[self.share(rank).node]
     }
 
-    /// The ranks on the node of this one.
+    /// Returns the ranks that are on the same node as `rank`.
     fn neighbours(&self, rank: u32) -> impl Iterator<Item = u32> {
         (0..self.need.tasks).filter(move |other| self.share(*other).node == self.share(rank).node)
     }
@@ -216,7 +217,7 @@ impl StepLaunch<'_> {
         })
     }
 
-    /// A task on another node is started through `zg on`.
+    /// Builds the command for one task. A task on another node is started through `zg on`.
     fn task_command(&self, words: &[OsString], rank: u32) -> Command {
         let neighbours: Vec<String> = self.neighbours(rank).map(|it| it.to_string()).collect();
         let mut variables = self.task_variables(rank);
@@ -313,7 +314,8 @@ impl StepLaunch<'_> {
         is_none && self.share(0).gpus.is_empty()
     }
 
-    /// A step that requests no GPUs sees all of its job's GPUs, except with `--gres=none`.
+    /// Returns the GPU environment variables of a task. A step that requests no GPUs sees all of
+    /// its job's GPUs, except with `--gres=none`.
     fn gpu_variables(&self, rank: u32, local: usize) -> Variables {
         let node = self.node(rank);
         if node.gpus.is_empty() {

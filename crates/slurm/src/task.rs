@@ -29,8 +29,8 @@ const PASSED: [Signal; 7] = [
     Signal::TERM,
 ];
 
-/// For each signal that has arrived and was not passed on yet, the process id of its sender; 0 =
-/// none.
+/// For each signal, the process ID of its sender if the signal has arrived and has not been
+/// forwarded yet, and 0 otherwise.
 static SENDERS: [AtomicI32; 32] = [const { AtomicI32::new(0) }; 32];
 
 const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(50);
@@ -39,7 +39,7 @@ const GRACE: Duration = Duration::from_secs(30);
 
 pub struct StepTask {
     pub command: Command,
-    /// For messages.
+    /// The name of the task's node, for messages.
     pub node: String,
     pub input: TaskInput,
     pub stdout: File,
@@ -57,7 +57,7 @@ pub enum TaskInput {
 
 pub struct Supervision {
     pub time_limit: Option<Duration>,
-    /// A task that fails kills the others.
+    /// If true, the failure of one task kills the other tasks.
     pub ends_together: bool,
 }
 
@@ -71,7 +71,8 @@ pub fn on_path(name: &OsStr) -> Option<PathBuf> {
         .find(|it| is_executable(it))
 }
 
-/// The word to execute in `directory`. Slurm looks there too for a name that is not on `PATH`.
+/// Returns the program to execute in `directory`. Slurm also searches that directory for a name
+/// that is not on `PATH`.
 pub fn program(name: &OsStr, directory: &Path) -> OsString {
     let is_bare = !name.as_encoded_bytes().contains(&b'/');
     if is_bare && on_path(name).is_none() && is_executable(&directory.join(name)) {
@@ -80,7 +81,7 @@ pub fn program(name: &OsStr, directory: &Path) -> OsString {
     name.into()
 }
 
-/// Returns the highest exit code of the tasks.
+/// Runs the tasks, and returns their highest exit code.
 pub fn run(tasks: Vec<StepTask>, supervision: &Supervision) -> CommandResult {
     catch_signals();
     let is_input_shared = tasks
@@ -248,7 +249,7 @@ fn supervise(children: Vec<Child>, nodes: &[String], supervision: &Supervision) 
 
         for signal in signals {
             for pid in running.iter().map(|(_, child)| Pid::from_child(child)) {
-                // It may have just ended.
+                // The process group may have just exited.
                 let _ = rustix::process::kill_process_group(pid, signal)
                     .or_else(|_| rustix::process::kill_process(pid, signal));
             }
@@ -283,8 +284,8 @@ fn catch_signals() {
     }
 }
 
-/// True once for each signal that a process of the job has sent. The worker and a terminal signal
-/// the tasks themselves.
+/// Returns true once for each signal that a process of the job has sent. The worker and a terminal
+/// signal the tasks directly, so their signals are not forwarded.
 fn is_for_tasks(signal: Signal) -> bool {
     let sender = SENDERS[signal.as_raw() as usize].swap(0, Ordering::Relaxed);
     sender != 0

@@ -5,8 +5,8 @@ use client::report::Failure;
 use wire::WallTime;
 
 /// Parses `minutes`, `minutes:seconds`, `hours:minutes:seconds`, `days-hours`, `days-hours:minutes`
-/// or `days-hours:minutes:seconds`, and returns milliseconds, rounded up to whole minutes. `None` =
-/// no limit.
+/// or `days-hours:minutes:seconds`, and returns milliseconds, rounded up to whole minutes. `None`
+/// means no limit.
 pub fn time_limit(value: &str) -> Result<Option<u64>, Failure> {
     if ["unlimited", "infinite", "-1", "0"]
         .iter()

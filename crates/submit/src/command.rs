@@ -20,7 +20,7 @@ use wire::job::{Project, as_path};
 
 use crate::pattern;
 
-/// Bytes of a script that are searched for options.
+/// Maximum number of bytes of a script that are searched for options.
 const HEAD_SIZE_MAX: u64 = 1 << 20;
 
 pub enum Program {

@@ -86,7 +86,7 @@ pub fn changed_input(
     Ok(None)
 }
 
-/// `None` for something that was deleted, or that this account may not read.
+/// Maps the error to `None` if the item was deleted, or if this account may not read it.
 pub fn unless_gone<T>(found: Result<T, ClientError>) -> Result<Option<T>, Failure> {
     match found {
         Err(error) if error.affects_all() => Err(error.into()),

@@ -53,7 +53,7 @@ pub struct PreparedJobs {
     pub tables: Vec<LoadedTable>,
     /// The notes about these jobs that were shown to the user.
     pub notes: Vec<String>,
-    /// The jobs that import their URLs. They have been submitted.
+    /// The already submitted jobs that import the URLs of the prepared jobs.
     pub imports: Vec<Submitted>,
     /// The destinations of the jobs' results, by job index.
     pub gets: BTreeMap<usize, ResultTarget>,

@@ -79,7 +79,7 @@ pub fn source(word: &OsStr) -> Result<InputSource, Failure> {
 #[derive(Clone)]
 pub struct LocalInput {
     pub path: PathBuf,
-    /// Its path in the working directory.
+    /// The input's path in the working directory.
     pub to: PathBuf,
     /// True if the option did not specify `to`, which then defaults to the name of the file.
     pub is_unplaced: bool,
@@ -87,8 +87,8 @@ pub struct LocalInput {
     pub is_matched: bool,
 }
 
-/// Parses `SRC[:DST]`, where SRC may be a pattern. File names may contain a `:`, so a word that
-/// names an existing file has no DST.
+/// Parses `SRC[:DST]`, where SRC may be a pattern. File names may contain a `:`, so an argument
+/// that names an existing file has no DST.
 pub fn inputs(word: &OsStr) -> Result<Vec<LocalInput>, Failure> {
     let bytes = word.as_bytes();
     let (name, to) = match bytes
@@ -108,7 +108,7 @@ pub fn inputs(word: &OsStr) -> Result<Vec<LocalInput>, Failure> {
         source(name)?;
         let path = PathBuf::from(name);
         let real = Path::new(name).canonicalize().unwrap_or_default();
-        // `..` gets the name of that directory.
+        // For `..`, use the name of the directory that it refers to.
         let to = to.map_or_else(
             || path.file_name().or(real.file_name()).unwrap_or(word).into(),
             Path::to_owned,

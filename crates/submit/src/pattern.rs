@@ -34,7 +34,7 @@ fn find(pattern: &str) -> Result<Vec<PathBuf>, Failure> {
     let parse =
         |text: &str| PathPattern::new(text).map_err(|error| Failure::usage(error.to_string()));
     let mut found = Vec::new();
-    // Braces come first, as in a shell: they may contain slashes and name hidden files.
+    // Expand braces first, as a shell does: they may contain slashes and name hidden files.
     for alternative in parse(pattern)?.alternatives() {
         let components = Path::new(&alternative)
             .iter()

@@ -34,14 +34,14 @@ pub(crate) use plain::{placed_inputs, refusal};
 pub use variables::{is_own_variable, settle_variables};
 pub(crate) use walked_paths::walked_paths;
 
-/// Number of paths that a note lists.
+/// Maximum number of paths that a note lists.
 const LISTED_MAX: usize = 5;
 
 /// Local files that become one stored tree or layer.
 pub struct PlannedTree {
-    /// Its input path.
+    /// The tree's path among the job's inputs.
     pub path: Vec<u8>,
-    /// The directory whose index has the hashes of its files.
+    /// The directory whose index has the hashes of the tree's files.
     pub root: PathBuf,
     pub set: FileSet,
     /// The tree's name in the upload summary, or `None` if the user named these files.
@@ -112,9 +112,9 @@ impl JobFiles<'_> {
 
 /// The directory in which `zg` was called.
 pub struct Here {
-    /// Its real path.
+    /// The directory's real path.
     pub path: PathBuf,
-    /// The path by which the user reached it, if that goes through a symlink.
+    /// The path by which the user reached the directory, if that path goes through a symlink.
     pub(crate) typed: Option<PathBuf>,
 }
 
@@ -193,7 +193,7 @@ pub(crate) fn mount(path: &Path, kind: MountKind) -> JobMount {
     }
 }
 
-/// The first few of these names, and the number of the others.
+/// Formats the first few names, followed by the number of remaining names.
 pub fn listed(names: impl IntoIterator<Item = String>) -> String {
     let mut names = names.into_iter();
     let first: Vec<String> = names.by_ref().take(LISTED_MAX).collect();

@@ -38,7 +38,7 @@ impl PlacedInput {
         }
     }
 
-    /// A result file, which keeps its time.
+    /// Creates the input for a result file, which keeps its modification time.
     fn of_file(
         connection: &mut Connection,
         file: &ResultEntry,

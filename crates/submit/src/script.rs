@@ -14,7 +14,8 @@ use client::report::{Failure, Notes};
 pub const PREFIX: &str = "#ZG";
 /// The prefixes of option lines: ours, Slurm's and HyperQueue's.
 const PREFIXES: [&str; 3] = [PREFIX, "#SBATCH", "#HQ"];
-/// Bytes of a script that are searched for option lines if it is not sent as the program.
+/// Maximum number of bytes of a script that are searched for option lines if it is not sent as the
+/// program.
 const SEARCHED_SIZE_MAX: u64 = 64 * 1024;
 
 #[derive(Parser)]
@@ -186,8 +187,8 @@ fn parse(place: &str, words: Vec<OsString>) -> Result<JobRequest, Failure> {
     Ok(read.flags)
 }
 
-/// Splits a line into words like a shell, with quotes, backslashes and comments. `None` = unclosed
-/// quote.
+/// Splits a line into arguments like a shell, with quotes, backslashes and comments. Returns `None`
+/// if a quote is not closed.
 fn words(line: &[u8]) -> Option<Vec<OsString>> {
     let mut words = Vec::new();
     let mut word: Option<Vec<u8>> = None;

@@ -18,7 +18,7 @@ use wire::job::{
 use crate::local::is_stdin;
 use crate::pattern;
 
-/// A factor with more bytes is stored as a file, instead of in the log.
+/// Maximum size in bytes of a factor that is kept in the log. A larger factor is stored as a file.
 const LISTED_SIZE_MAX: usize = 16 * 1024;
 /// Maximum size of a file of rows, in bytes. It is read into memory.
 const FILE_SIZE_MAX: u64 = 2 << 30;
@@ -265,8 +265,8 @@ pub fn factor(
     ))
 }
 
-/// Splits `NAME=PATH`, unless the whole word is the name of a file, or begins with the name of a
-/// directory.
+/// Splits `NAME=PATH`, unless the whole argument is the name of a file, or begins with the name of
+/// a directory.
 fn named(word: &Text, default: &str) -> (String, Text) {
     let first = word.as_path().iter().next().map(Path::new);
     if first.is_some_and(Path::exists) {

@@ -42,7 +42,7 @@ const STORE_VARIABLES: [&str; 2] = ["HADOOP_USER_NAME", "ZG_TRANSFER_TIMEOUT"];
 struct ListedObject {
     path: String,
     url: String,
-    /// `None` if the store has no ETag for it.
+    /// The object's version, or `None` if the store has no ETag for it.
     version: Option<String>,
     size: Option<u64>,
 }
@@ -163,7 +163,8 @@ impl Transfers {
         })
     }
 
-    /// `verb` and the first of the `urls` name the job.
+    /// Builds the request for a transfer job, which is named after `verb` and the first of the
+    /// `urls`.
     fn request(
         &self,
         connection: &mut Connection,

@@ -156,7 +156,8 @@ impl Output {
         self.table_with_expendable(headers, rows, &[])
     }
 
-    /// Like `table`. A narrow terminal first loses the `expendable` columns, in this order.
+    /// Like `table`, but on a narrow terminal the `expendable` columns are dropped first, in the
+    /// given order.
     pub fn table_with_expendable(
         &self,
         headers: &[&str],

@@ -19,7 +19,7 @@ pub(crate) struct Layout {
 
 #[derive(PartialEq, Eq, Debug)]
 pub(crate) struct Column {
-    /// Its position in the headers and rows.
+    /// The column's position in the headers and rows.
     pub position: usize,
     pub width: usize,
     width_min: usize,
@@ -56,7 +56,8 @@ impl Layout {
         }
     }
 
-    /// `expendable` has the titles of the columns that may be dropped, the least important first.
+    /// Fits the columns into a width. `expendable` has the titles of the columns that may be
+    /// dropped, the least important first.
     pub fn within(
         width: usize,
         headers: &[&str],

@@ -75,7 +75,7 @@ fn template(zg: &Command, groups: &[Group]) -> String {
     template
 }
 
-/// Adds the `ALIASES` to all commands below this one.
+/// Adds the `ALIASES` to all subcommands of `command`, recursively.
 pub fn with_aliases(mut command: Command) -> Command {
     for (verb, alias) in ALIASES {
         // `zg job ls` is a command of its own, because it also lists the files of a job.
@@ -100,7 +100,7 @@ pub fn shorten(option: Arg) -> Arg {
     option.hide_short_help(!is_daily)
 }
 
-/// Names the right command if the first word is unknown, but its meaning is clear.
+/// Suggests the right command if the first argument is unknown, but its meaning is clear.
 pub fn misplaced_command(zg: Command, error: &clap::Error) -> Option<Failure> {
     if error.kind() != ErrorKind::InvalidSubcommand {
         return None;
@@ -121,7 +121,7 @@ pub fn misplaced_command(zg: Command, error: &clap::Error) -> Option<Failure> {
         }
     };
 
-    // The unknown word may also have followed a noun, as in `zg node hold`.
+    // The unknown subcommand may also have followed a noun, as in `zg node hold`.
     let matches = zg.allow_external_subcommands(true).try_get_matches().ok()?;
     let is_first = matches.subcommand_name() == Some(&word);
     is_first.then(|| Failure::usage(format!("zg has no command '{word}'")).hint(hint))

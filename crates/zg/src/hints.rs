@@ -57,7 +57,7 @@ fn code_of(source: &str) -> String {
     code
 }
 
-/// Returns the suggested commands, without the word `zg`.
+/// Returns the suggested commands, without the leading `zg`.
 fn suggestions(code: &str) -> impl Iterator<Item = &str> {
     code.match_indices(": zg ").map(|(start, colon)| {
         let rest = &code[start + colon.len()..];
@@ -92,7 +92,8 @@ fn with_any_values(command: Command) -> Command {
         .mut_subcommands(with_any_values)
 }
 
-/// Returns the parser's objection to a command line, if it has one.
+/// Returns the kind of error with which the parser rejects a command line, or `None` if it is
+/// accepted.
 fn objection(zg: &mut Command, line: &str) -> Option<ErrorKind> {
     let words = words_of(line);
     let error = zg

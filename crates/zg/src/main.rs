@@ -26,7 +26,7 @@ use commands::run::run_request;
 #[command(
     name = "zg",
     version,
-    // The help has no line to spare for it.
+    // The help has no line to spare for the version flag.
     disable_version_flag = true,
     arg = Arg::new("version").short('V').long("version").action(ArgAction::Version).hide(true),
     arg_required_else_help = true
@@ -93,7 +93,7 @@ fn main() -> ExitCode {
 fn exit_with(code: ExitCode) -> ExitCode {
     status_line::erase();
 
-    // A program that outlives the grace after Ctrl-C is killed.
+    // A program that outlives the grace period after Ctrl-C is killed.
     let endings = [libc::SIGINT, libc::SIGKILL].map(|signal| ExitCode::from(128 + signal as u8));
     if endings.contains(&code) {
         node::signal::end_if_interrupted();

@@ -35,7 +35,8 @@ fn nothing_passes_from_one_account_to_the_next_in_a_slot() {
     as_root!(Program("/usr/bin/python3"));
     let dev = with_attacker();
 
-    // Both slots at once. 248 and 250 are add_key and keyctl, and -3 is the session's keyring.
+    // Run in both slots at once. 248 and 250 are add_key and keyctl, and -3 is the session's
+    // keyring.
     let both = |who: &str, script: &str| {
         let script = format!("import ctypes, os; libc = ctypes.CDLL(None); {script}");
         dev.zg_as(

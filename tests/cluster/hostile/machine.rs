@@ -151,7 +151,7 @@ fn tricks(machine: &Machine) -> [(&'static str, String); 5] {
             ),
         ),
         ("pipe", "busybox mkfifo z".into()),
-        // `soak/slow.rs` has one of 15 TB.
+        // `soak/slow.rs` tests a sparse file of 15 TB.
         ("sparse", "busybox truncate -s 300M z".into()),
     ]
 }

@@ -1,5 +1,5 @@
-//! Runs one probe (`probe.c`) in jobs whose files were changed word by word. Whatever such a job
-//! asks for, it is refused, fails, or finds no canary.
+//! Runs one probe (`probe.c`) in jobs whose job files were mutated one value at a time. Whatever
+//! such a job asks for, it is refused, fails, or finds no canary.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, chown, symlink};
@@ -163,7 +163,7 @@ impl<'a> Hunt<'a> {
         file
     }
 
-    /// The words that are substituted into a job file.
+    /// The hostile values that are substituted into a job file.
     fn hostile_words(&self) -> Vec<String> {
         let fixed = [
             "d",
@@ -195,7 +195,7 @@ impl<'a> Hunt<'a> {
         printed.contains("the probe has searched")
     }
 
-    /// Runs a job file, and all that differ from it in one word.
+    /// Runs a job file, and all mutants that differ from it in one value.
     fn run_mutants(&self, file: &Value) {
         self.check_probe();
         assert!(self.probe(file), "the probe runs in {file:#}");

@@ -44,7 +44,7 @@ fn uploads_beyond_the_limit_never_reach_the_disk() {
         .expect_error(1, &[REFUSAL]);
     assert_eq!(stored_mib(&dev), 0);
 
-    // Each of them would fit alone.
+    // Each upload alone would fit the quota.
     thread::scope(|scope| {
         for number in 1..=4 {
             let dev = &dev;

@@ -192,7 +192,7 @@ fn the_api_matches_its_openapi_document() {
         .env("ZG_TOKEN", &http.token)
         .current_dir(dev.directory());
 
-    // It needs almost three minutes on two idle cores.
+    // schemathesis needs almost three minutes on two idle cores.
     let output = run_within(12 * SOON, &mut command);
     assert_eq!(output.code, Some(0), "{}\n{}", output.text(), output.stderr);
 

@@ -20,7 +20,7 @@ pub const ZG: &str = env!("CARGO_BIN_EXE_zg");
 /// Exit code and output of a command.
 #[derive(Debug)]
 pub struct CommandOutput {
-    /// As a shell reports it: 128 + N after signal N.
+    /// The exit code as a shell reports it: 128 + N after signal N.
     pub code: Option<i32>,
     pub stdout: Vec<u8>,
     pub stderr: String,
@@ -79,8 +79,8 @@ pub fn role_command(name: &str) -> Command {
     command
 }
 
-/// Copies a program in another process. If this one wrote the file, the child of another test could
-/// inherit the descriptor, and the copy would fail to start with ETXTBSY.
+/// Copies a program in another process. If the test process wrote the file, the child of another
+/// test could inherit the descriptor, and the copy would fail to start with ETXTBSY.
 pub fn copy_program(from: impl AsRef<Path>, to: impl AsRef<Path>) {
     run(Command::new("cp").args([from.as_ref(), to.as_ref()])).expect_success();
 }

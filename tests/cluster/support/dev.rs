@@ -18,7 +18,7 @@ use super::wait::{SOON, time_out, until, wait_until};
 
 /// A running cluster. Dropping it stops the cluster, and checks that it ends cleanly.
 pub struct Dev {
-    /// `None` after the cluster was stopped or killed.
+    /// The `zg dev` process, or `None` after the cluster was stopped or killed.
     process: Option<DevProcess>,
     /// Working directory of all commands; the cluster and the log of `zg dev` are in it too.
     directory: Directory,
@@ -293,7 +293,7 @@ impl Dev {
             .iter()
             .for_each(|pid| signal(pid.as_i64().expect("a pid") as libc::pid_t, number));
         self.wait_until(&format!("{names:?} are restarted"), || {
-            // The masters may be among them, so the query may fail.
+            // The masters may be among the restarted nodes, so the query may fail.
             let output = self.zg(&["--json", "node", "list"]);
             let Some(nodes) = output.list("nodes") else {
                 return false;

@@ -8,7 +8,8 @@ use rustix::fs::{CWD, Mode, mkfifoat};
 
 use super::disk::{Directory, short_directory};
 
-/// How often an open gate can be passed. A pipe holds this many bytes without blocking.
+/// Maximum number of times that an open gate can be passed. A pipe holds this many bytes without
+/// blocking.
 const PASSES_MAX: usize = 4096;
 
 /// A FIFO below `/tmp`, which a job reaches with `--host-tmp`.

@@ -106,7 +106,7 @@ impl Machine {
         self.private.path().join("bin/zg")
     }
 
-    /// Every command that may start `zg` comes from here.
+    /// Creates a command. Every command that may start `zg` must be created with this method.
     pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
         let private = self.private.path();
         let mut command = isolated_command(program, private);

@@ -25,7 +25,7 @@ pub fn fetch(address: &str) -> String {
     text.to_owned()
 }
 
-/// The samples in that text.
+/// Fetches the metrics of a process, and parses their samples.
 pub fn scrape(address: &str) -> BTreeMap<String, f64> {
     let text = fetch(address);
     let lines = text

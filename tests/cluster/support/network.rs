@@ -88,8 +88,9 @@ pub fn connect(dir: &Path) -> Connection {
     Connection::open(Cluster::load(dir).expect("a cluster")).expect("it connects")
 }
 
-/// Must precede any use of ZeroMQ in this process. Its sockets share one context, which stays in
-/// the network of the test that opened the first of them, so such tests take turns.
+/// Takes the ZeroMQ lock. Call this before any use of ZeroMQ in this process: all sockets share one
+/// context, which stays in the network of the test that opened the first socket, so such tests take
+/// turns.
 pub fn reserve_zeromq() {
     static ZEROMQ: Mutex<()> = Mutex::new(());
 

@@ -56,7 +56,7 @@ impl Operator {
         serde_json::from_str(&self.says(&format!("--json {line}"))).expect("JSON")
     }
 
-    /// Waits until a log has these words.
+    /// Waits until a log contains the text `words`.
     pub fn expect_logged(&self, name: &str, words: &str) {
         wait_until(&format!("{name} logs '{words}'"), || {
             self.log(name).contains(words)

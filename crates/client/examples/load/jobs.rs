@@ -6,7 +6,7 @@ use wire::{ArraySpec, ChunkState, Duration, Instant, JobId};
 use crate::history::{HistoryLine, print_line};
 use crate::state::Client;
 
-/// Number of recent jobs from which the other clients choose one.
+/// Maximum number of recent jobs from which the other clients choose one.
 const RECENT_JOBS_MAX: usize = 64;
 /// Maximum number of chunks of a small job.
 const CHUNKS_MAX: u64 = 3;

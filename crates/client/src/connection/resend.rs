@@ -56,7 +56,8 @@ pub(super) struct Resend {
 }
 
 impl Resend {
-    /// The first transmission is due at once, and the second after `interval`.
+    /// Creates a schedule in which the first transmission is due at once, and the second after
+    /// `interval`.
     pub fn new(mut pacing: Pacing, interval: Duration, now: Instant) -> Self {
         // Callers pass a long interval for requests that masters answer late on purpose, such as
         // watches.
@@ -109,7 +110,8 @@ impl Resend {
         self.pause = (self.pause * 2).min(pause_max);
     }
 
-    /// Time of the next probe, if one is needed. `is_connected` refers to the current master.
+    /// Returns the time of the next probe, if one is needed. `is_connected` refers to the current
+    /// master.
     pub fn probe_due(&self, is_connected: bool) -> Option<Instant> {
         if self.is_answered || self.probe_count == self.pacing.probes_max {
             return None;
@@ -130,7 +132,7 @@ impl Resend {
         self.probe_at
     }
 
-    /// A probe has found another leader, which gets the request at once.
+    /// Schedules the request for immediate transmission after a probe has found another leader.
     pub fn on_new_leader(&mut self, now: Instant) {
         self.at = now;
         self.is_answered = true;

@@ -78,7 +78,8 @@ impl JsonSchema for CacheChoice {
 }
 
 impl CacheChoice {
-    /// `name` is the name of the job. It selects one job of a graph.
+    /// Converts the choice to a job's cache settings. `name` is the name of the job, and selects
+    /// the matching job of an earlier graph.
     pub(super) fn to_cache(
         &self,
         name: Option<&Text>,

@@ -195,7 +195,8 @@ fn read_job(table: Map<String, Value>, shared: &JobRequest) -> Result<JobRequest
 /// The indexes of the jobs with each name. Several jobs can share a name if their script sets it.
 type GraphNames = BTreeMap<String, Vec<usize>>;
 
-/// Replaces the names of the graph's jobs with their UUIDs. Returns the positions of these jobs.
+/// Replaces the names of the graph's jobs with their UUIDs. Returns the positions of the jobs that
+/// were named.
 fn replace_names(
     job: &mut JobRequest,
     names: &GraphNames,

@@ -9,7 +9,7 @@ use super::{
 use crate::JobDraft;
 
 impl ParentRows {
-    /// `None` if the job has no table.
+    /// Returns the rows of a job's table, or `None` if the job has no table.
     pub fn of(draft: &JobDraft) -> Option<Self> {
         if draft.spec.table.is_empty() {
             return None;

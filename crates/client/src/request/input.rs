@@ -33,7 +33,7 @@ pub struct StoredSource {
 }
 
 impl StoredSource {
-    /// `None` if the word does not name a stored file.
+    /// Parses an input. Returns `None` if it does not name a stored file.
     pub fn parse(word: &Text) -> Option<Self> {
         let plain = word.0.strip_prefix(EXECUTABLE);
         let timed = plain.unwrap_or(&word.0).strip_prefix(MODIFIED);
@@ -63,7 +63,7 @@ impl StoredSource {
         })
     }
 
-    /// The value of `input` that `parse` reads.
+    /// Formats the source as a value of `input`. The inverse of `parse`.
     pub fn text(&self) -> Text {
         let prefix = if self.is_executable { EXECUTABLE } else { b"" };
         let time = self.modified_ns.map_or(Vec::new(), |time| {
@@ -292,7 +292,7 @@ pub struct FutureResults<'a> {
     pub word: &'a str,
     pub job: &'a str,
     pub is_same_chunk: bool,
-    /// Only the chunks that have finished so far.
+    /// True to select only the chunks that have finished so far.
     pub is_partial: bool,
     /// See `ResultInput::is_merged`.
     pub is_merged: bool,
@@ -302,7 +302,7 @@ pub struct FutureResults<'a> {
 }
 
 impl<'a> FutureResults<'a> {
-    /// `None` if the input does not begin with `job:`.
+    /// Parses an input. Returns `None` if it does not begin with `job:`.
     pub fn parse(input: &'a Text) -> Option<Self> {
         let word = str::from_utf8(&input.0).ok()?.strip_prefix(JOB)?;
         let start = if word.starts_with("name:") {

@@ -89,7 +89,8 @@ impl Connection {
         Ok(request)
     }
 
-    /// `None` if the job has no table, or one that only its owner may see.
+    /// Returns the rows of a job's table, or `None` if the job has no table or only its owner may
+    /// see the table.
     fn rows_of(
         &mut self,
         word: &str,

@@ -85,7 +85,8 @@ impl Referents {
         }
     }
 
-    /// A job that waits for a graph waits for all its jobs.
+    /// Resolves `after` to dependencies. A job that waits for a graph waits for all of the graph's
+    /// jobs.
     pub fn dependencies(&self, after: &[After]) -> Result<Vec<Dependency>, ClientError> {
         let mut dependencies = Vec::new();
         for condition in after {

@@ -19,7 +19,7 @@ enum Construct {
 }
 
 impl Construct {
-    /// Returns `None` for constructs in which the shell parses words.
+    /// Returns the construct's name, or `None` if the shell parses words inside the construct.
     fn name(self) -> Option<&'static str> {
         match self {
             Self::Parentheses => None,

@@ -441,7 +441,8 @@ impl JobRequest {
         }
     }
 
-    /// The numbers of the job's chunks. `table` is its table, and has been checked.
+    /// Returns the numbers of the job's chunks. `table` is the job's table, which must already be
+    /// validated.
     pub fn chunks(&self, table: &JobTable) -> ArraySpec {
         let array = self
             .array
@@ -461,7 +462,7 @@ fn unless<T: PartialEq>(value: T, standard: T) -> Option<T> {
     (value != standard).then_some(value)
 }
 
-/// A chunk for each row. A job without a table has the single chunk 0.
+/// Returns an array with one chunk for each row. A job without a table has the single chunk 0.
 fn all_rows(table: &JobTable) -> ArraySpec {
     if table.is_empty() {
         ArraySpec::plain(1)
@@ -573,8 +574,8 @@ fn absolute(field: &str, path: Option<Text>) -> Result<Option<Vec<u8>>, ClientEr
     }
 }
 
-/// The researcher of a paid job is its sender, unless the job names one. For an operator's job, it
-/// is the owner of the protocol.
+/// Returns the payment settings of a job. The researcher of a paid job is its sender, unless the
+/// job names one. For an operator's job, the researcher is the owner of the protocol.
 pub(super) fn payment(
     researcher: Option<AccountName>,
     protocol: Option<AccountName>,

@@ -177,7 +177,7 @@ pub(super) fn describe_short_forms(schema: &mut Schema) {
 }
 
 impl TableSource {
-    /// True if both define the same column, so that one has to replace the other.
+    /// Returns true if both factors define the same column, so that one has to replace the other.
     pub(super) fn collides_with(&self, other: &Self) -> bool {
         let column = |source: &Self| match source {
             Self::Param(text) => text.to_string().split('=').next().map(str::to_owned),

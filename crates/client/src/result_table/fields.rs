@@ -5,7 +5,7 @@
 
 use serde_json::{Map, Value};
 
-/// `None` if the line is not a JSON object.
+/// Parses a line into its fields. Returns `None` if the line is not a JSON object.
 pub fn fields_of(line: &str) -> Option<Map<String, Value>> {
     let line = line.trim();
     if !line.starts_with('{') {

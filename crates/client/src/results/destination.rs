@@ -45,7 +45,7 @@ pub(super) enum Replacement {
 }
 
 impl Destination {
-    /// `directory` must be canonical.
+    /// Opens a destination. `directory` must be canonical.
     pub fn open(directory: &Path, is_forced: bool) -> Self {
         Self {
             is_forced,
@@ -136,8 +136,8 @@ impl Drop for Destination {
     }
 }
 
-/// Returns `None` if the local entry differs from the file that the job saw. `local` is the hash of
-/// the entry's content, if known.
+/// Decides how to replace a local entry. Returns `None` if the entry differs from the file that the
+/// job saw. `local` is the hash of the entry's content, if known.
 fn replacement_of(seen: SeenFile, found: &Metadata, local: Option<Hash>) -> Option<Replacement> {
     match seen {
         SeenFile::Stored { hash, .. } => {

@@ -25,7 +25,7 @@ const FILES_PER_WRITER_MIN: usize = 32;
 pub struct Fetched {
     pub files: u64,
     pub bytes: u64,
-    /// Why some files are missing.
+    /// The error messages for the files that could not be fetched or written.
     pub failed: Vec<String>,
     /// The paths at which local files were kept, each with the reason.
     pub conflicts: Vec<(Vec<u8>, String)>,
@@ -122,7 +122,7 @@ impl Connection {
             fetched.add(result, written.map_err(ReadError::Output), known)?;
         }
 
-        // Directories are last, because creating files changes their times.
+        // Handle directories last, because creating files changes their modification times.
         for result in of_kind(EntryKind::Directory).rev() {
             let mode = Permissions::from_mode(result.entry.mode & 0o777 | 0o700);
             let directory = root

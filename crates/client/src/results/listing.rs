@@ -21,7 +21,7 @@ pub struct ResultEntry {
     pub place: Option<FileAddress>,
     /// True if the pattern selects this path itself, and not only a directory above it.
     pub is_match: bool,
-    /// Index of the chunk that produced it.
+    /// Index of the chunk that produced the entry.
     pub chunk: u32,
 }
 
@@ -50,7 +50,8 @@ impl ResultEntry {
 #[derive(Debug, Clone, Copy)]
 pub enum PartialOutputChoice {
     Nothing,
-    /// If a single chunk is selected, the files of this attempt. `None` = its last attempt.
+    /// If a single chunk is selected, list the files of the given attempt. `None` means the chunk's
+    /// last attempt.
     Attempt(Option<u32>),
 }
 
@@ -61,13 +62,13 @@ pub struct ResultPages<'a> {
     selector: &'a ResultSelector,
     partial_outputs: PartialOutputChoice,
     is_single: bool,
-    /// Numbers, unless the caller sets others.
+    /// The names of the chunks' directories. Defaults to the chunk numbers.
     pub names: ResultDirectoryNames,
     /// Index of the next chunk.
     next: u32,
     /// Number of selected chunks that have not finished.
     pub unfinished: u64,
-    /// Why the outputs of some chunks cannot be listed.
+    /// Error messages for the chunks whose outputs cannot be listed.
     pub damaged: Vec<String>,
 }
 
@@ -102,7 +103,7 @@ impl<'a> ResultPages<'a> {
         self.is_single
     }
 
-    /// The next results, in the order of the chunks. `None` at the end.
+    /// Returns the next page of results in chunk order, or `None` after the last page.
     pub fn next(
         &mut self,
         connection: &mut Connection,
@@ -269,7 +270,7 @@ pub fn directory_name(name: &[u8]) -> Option<Vec<u8>> {
     if matches!(name, [] | [b'.', ..]) {
         return None;
     }
-    // A name may contain anything.
+    // A job name may contain any bytes.
     Some(
         name.iter()
             .map(|byte| {

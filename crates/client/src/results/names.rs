@@ -53,7 +53,7 @@ impl ResultDirectoryNames {
         self.template.is_some()
     }
 
-    /// False if the job is not an array.
+    /// Returns true if each chunk has its own directory. A job that is not an array has none.
     pub fn has_directories(&self) -> bool {
         self.naming != ResultNaming::Numbers || self.array.directory(0).is_some()
     }

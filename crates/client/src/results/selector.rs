@@ -42,7 +42,7 @@ impl FromStr for ResultSelector {
 }
 
 impl ResultSelector {
-    /// Parses a word of the command line, which may not be UTF-8.
+    /// Parses a command-line argument, which may not be UTF-8.
     pub fn from_word(word: &OsStr) -> Result<Self, ParseError> {
         exact_text(word).parse()
     }

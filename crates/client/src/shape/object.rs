@@ -46,15 +46,15 @@ pub struct JobJson {
     pub files_lost: u64,
     /// Number of chunks that reused the result of an earlier job; null if the job is not cached
     pub reused: Option<u64>,
-    /// The account that submitted it. Null for an operator
+    /// The account that submitted the job. Null for an operator
     pub owner: Option<String>,
     /// Why the job waits or was aborted, such as held or dependency
     pub reason: Option<&'static str>,
-    /// Numbers of the jobs that it still waits for
+    /// Numbers of the jobs that this job is still waiting for
     pub waits_for: Vec<u64>,
     /// Higher priorities run first
     pub priority: i32,
-    /// Number of chunks that may run at the same time
+    /// Maximum number of chunks that run at the same time
     pub running_max: Option<u32>,
     /// Earliest start time
     #[schemars(extend("format" = "date-time"))]
@@ -67,7 +67,7 @@ pub struct JobJson {
     pub is_urgent: bool,
     /// The tags that were set with `tag`
     pub tags: std::collections::BTreeMap<String, String>,
-    /// Total resource usage of its running chunks. Null if it is not measured
+    /// Total resource usage of the job's running chunks. Null if it is not measured
     pub load: Option<LoadJson>,
     /// Memory per chunk; 0 = no limit
     pub memory_bytes: u64,
@@ -87,9 +87,9 @@ pub struct JobJson {
     pub ran_on_own_workers: bool,
     /// Owner of the research protocol that pays
     pub protocol: Option<String>,
-    /// The project that it is charged to
+    /// The project that the job is charged to
     pub project: Option<String>,
-    /// Resources that its runs have reserved and used so far, regardless of their outcome
+    /// Resources that the job's runs have reserved and used so far, regardless of their outcome
     pub usage: UsageJson,
     /// The request that submits the same job. Only get_job returns it
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -151,7 +151,7 @@ pub struct ExplanationJson {
     /// The job's place in the queue, from the primary load balancer. Null if the reason is known
     /// without it
     pub queue: Option<QueueJson>,
-    /// Why it waits, such as held, dependency or resources
+    /// Why the job is waiting, such as held, dependency or resources
     pub reason: Option<&'static str>,
     /// The reason as a sentence
     pub detail: Option<String>,
@@ -220,8 +220,8 @@ pub struct PoolJson {
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 #[schemars(rename = "FailureGroup")]
 pub struct FailureGroupJson {
-    /// The worker on which all of these chunks ran, if it finished no chunk successfully and other
-    /// workers did
+    /// The worker on which all chunks of this group ran, if it finished no chunk successfully and
+    /// other workers did
     pub only_worker: Option<String>,
     /// The cause, such as exit code 1
     pub cause: String,
@@ -229,15 +229,15 @@ pub struct FailureGroupJson {
     pub count: u64,
     /// Human-readable summary of the count, the message and the shared parameters
     pub summary: String,
-    /// Last line of these chunks, with N and PATH in place of the numbers and paths that differ.
-    /// May be empty
+    /// Last line of the group's chunks, with N and PATH in place of the numbers and paths that
+    /// differ. May be empty
     pub message: String,
-    /// Parameter values that all of these chunks share, but not all chunks of the job
+    /// Parameter values that all chunks of this group share, but not all chunks of the job
     #[schemars(with = "BTreeMap<String, String>")]
     pub shared: serde_json::Map<String, Value>,
     /// Number of an example chunk
     pub chunk: u64,
-    /// The last line of that chunk's standard error, or else of its standard output
+    /// The last line of the example chunk's standard error, or else of its standard output
     pub stderr_line: String,
 }
 
@@ -358,7 +358,7 @@ pub struct FileRecordJson {
     /// Time of the upload
     #[schemars(extend("format" = "date-time"))]
     pub stored_at: Option<String>,
-    /// Number of jobs, directories and tasks that use it
+    /// Number of jobs, directories and tasks that use the file
     pub needed_by: u64,
     /// The file is kept until this time, even if unused
     #[schemars(extend("format" = "date-time"))]
@@ -391,14 +391,14 @@ pub struct NodeJson {
     /// Role
     #[schemars(extend("enum" = words(Role::ALL)))]
     pub role: &'static str,
-    /// Name that its owner has chosen
+    /// Name that the node's owner has chosen
     pub name: String,
     /// State
     #[schemars(extend("enum" = words(NodeState::ALL)))]
     pub state: &'static str,
     /// Address for other nodes
     pub endpoint: Option<String>,
-    /// Process ID on its machine
+    /// Process ID on the node's machine
     pub pid: Option<u32>,
     /// True for the leading master
     pub is_leader: bool,
@@ -410,9 +410,9 @@ pub struct NodeJson {
     pub cpus: f64,
     /// Memory that a worker offers
     pub memory_bytes: u64,
-    /// Seconds since its last heartbeat
+    /// Seconds since the node's last heartbeat
     pub silent_s: f64,
-    /// Log entries that it has not received yet
+    /// Number of log entries that the node has not received yet
     pub entries_behind: u64,
     /// Chunks running on the node
     pub chunks_running: u64,
@@ -428,12 +428,12 @@ pub struct NodeJson {
     pub resources: BTreeMap<String, u64>,
     /// The labels of a worker
     pub labels: BTreeMap<String, String>,
-    /// The time at which a worker stops. Null = never
+    /// The time at which a worker stops. Null if it has no end time
     #[schemars(extend("format" = "date-time"))]
     pub ends_at: Option<String>,
     /// Resources that the running chunks of a worker have requested
     pub held: HeldJson,
-    /// Resources that those chunks actually use. Null if this is not measured
+    /// Resources that the running chunks of a worker actually use. Null if this is not measured
     pub load: Option<LoadJson>,
     /// True if chunks keep failing on this worker but not on others
     pub is_suspect: bool,
@@ -442,11 +442,11 @@ pub struct NodeJson {
     pub health_failure: Option<String>,
     /// `ok`, `full` or `stalled`; a node accepts new work only if its disk is ok
     pub disk: &'static str,
-    /// Size of the disk of a worker or storage node. Null until it has reported that
+    /// Size of the disk of a worker or storage node. Null until the node has reported it
     pub disk_bytes: Option<u64>,
-    /// Free space on that disk
+    /// Free disk space of a worker or storage node
     pub disk_free_bytes: Option<u64>,
-    /// Version of its program
+    /// Version of the node's binary
     pub version: Option<String>,
     /// The build that is installed on a master, if it differs from the running build
     pub next_build: Option<String>,
@@ -537,7 +537,7 @@ pub struct ChunkTotalsJson {
 pub struct WrongClockJson {
     /// UUID of the master
     pub node: Option<String>,
-    /// Seconds by which its clock is ahead; negative if it is behind
+    /// Seconds by which the master's clock is ahead; negative if it is behind
     pub ahead_s: i32,
 }
 
@@ -610,11 +610,11 @@ pub struct CallerJson {
 pub struct AccountShareJson {
     /// The name of the account. Null for the operators
     pub account: Option<String>,
-    /// Resources that its running chunks have requested
+    /// Resources that the account's running chunks have requested
     pub held: HeldJson,
-    /// Its largest share of the total CPUs, memory or GPUs of all workers, from 0 to 1
+    /// The account's largest share of the total CPUs, memory or GPUs of all workers, from 0 to 1
     pub share: f64,
-    /// Its weight. Only the account itself and operators see it
+    /// The account's weight. Visible only to the account itself and to operators
     pub weight: Option<f64>,
     /// Running chunks
     pub chunks_running: u64,
@@ -642,7 +642,7 @@ pub struct ResultTableJson {
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 #[schemars(rename = "ResultColumn")]
 pub struct ResultColumnJson {
-    /// Unique in the table
+    /// Name of the column, unique in the table
     pub name: String,
     /// chunk, parameter, field (of a last line that is a JSON object), state, exit_code, seconds,
     /// memory_bytes or last_line

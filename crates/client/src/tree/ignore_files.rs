@@ -57,7 +57,8 @@ impl IgnoreFiles {
         Ok(all)
     }
 
-    /// True if the last pattern that matches excludes the path. `None` if none matches.
+    /// Returns whether the last matching pattern excludes the path, or `None` if no pattern
+    /// matches.
     pub fn decide(&self, path: &Path, is_directory: bool) -> Option<bool> {
         let mut found = self.0.iter().rev().map(|it| it.matched(path, is_directory));
         found.find(|it| !it.is_none()).map(|it| it.is_ignore())

@@ -55,7 +55,7 @@ struct Packing<'a> {
     index: &'a mut HashIndex,
     /// True if a file must not change at all while it is read.
     is_strict: bool,
-    /// No file has been read before this time.
+    /// The time at which packing began, before any file was read.
     begun_at: WallTime,
     contents: Vec<JoinedContent>,
     /// The position in `contents` of each hash.

@@ -51,7 +51,7 @@ pub(super) struct SetFile {
     pub(super) modified: EntryTime,
     pub(super) mode: u32,
     pub(super) stamp: FileStamp,
-    /// The time of its last change of any kind.
+    /// The time of the last change to the file's content or metadata.
     pub(super) changed: EntryTime,
     pub(super) state: EntryState,
     /// Set if `path` is a temporary copy.
@@ -219,7 +219,7 @@ struct Listed<'a> {
     real: &'a Path,
     /// The real path of the directory that symlinks must stay within.
     boundary: &'a Path,
-    /// The ignore patterns of its ancestors.
+    /// The ignore patterns of the directory's ancestors.
     ignored: &'a IgnoreFiles,
 }
 
@@ -263,7 +263,7 @@ impl Walk<'_> {
         for entry in entries {
             let name = entry.file_name();
             let metadata = match entry.metadata() {
-                // It was deleted meanwhile.
+                // The entry was deleted in the meantime.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 metadata => metadata.map_err(failed)?,
             };
@@ -276,7 +276,7 @@ impl Walk<'_> {
         Ok(directory)
     }
 
-    /// Returns `None` for an entry that is left out.
+    /// Builds one entry of a directory. Returns `None` if the entry is excluded.
     fn child(
         &mut self,
         parent: Listed<'_>,

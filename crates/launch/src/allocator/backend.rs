@@ -143,7 +143,7 @@ impl Backend {
             .collect()
     }
 
-    /// Returns the standard output of a template, or why it has failed.
+    /// Runs a template, and returns its standard output or the reason for its failure.
     fn run(
         &self,
         template: &str,
@@ -158,7 +158,7 @@ impl Backend {
         command
             .envs(self.variables.iter().cloned())
             .envs(variables.iter().copied());
-        // SAFETY: between fork and exec, it makes only async-signal-safe calls.
+        // SAFETY: between fork and exec, `Signals::restore` makes only async-signal-safe calls.
         unsafe { command.pre_exec(Signals::restore) };
         run_with_timeout(&mut command, input).map_err(|error| error.to_string())
     }
@@ -174,8 +174,8 @@ enum RunError {
     Failed { status: ExitStatus, stderr: String },
 }
 
-/// The standard streams are unnamed files, so that a process that the command leaves behind cannot
-/// block the caller.
+/// Runs a command with a timeout. Its standard streams are unnamed files, so that a process that
+/// the command leaves behind cannot block the caller.
 fn run_with_timeout(command: &mut Command, input: &str) -> Result<String, RunError> {
     let mut stdin = tempfile::tempfile()?;
     let stdout = tempfile::tempfile()?;

@@ -253,8 +253,8 @@ impl Planner {
 mod tests {
     use super::*;
 
-    /// Polls at a time in seconds. Each word is a name and `:p` (pending), `:s` (starting), `:r`
-    /// (registered) or `:e`.
+    /// Polls at a time in seconds. Each allocation is written as a name and `:p` (pending), `:s`
+    /// (starting), `:r` (registered) or `:e` (ended).
     fn poll(planner: &mut Planner, seconds: u64, allocations: &str, workers: u64) -> String {
         let mut listed = Vec::new();
         let mut demand = WorkerDemand {

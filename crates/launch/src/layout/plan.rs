@@ -21,7 +21,7 @@ pub const BULK_SOCKET: &str = "bulk.ipc";
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Place {
     pub name: String,
-    /// The name of its directory in the cluster directory.
+    /// The name of the process's directory within the cluster directory.
     pub directory: String,
     pub role: Role,
     pub location: PlaceKind,
@@ -100,14 +100,14 @@ pub struct NodePlan {
     pub role: Role,
     pub node: NodeId,
     pub certificate: Certificate,
-    /// The address that its control socket binds.
+    /// The address that the process's control socket binds.
     pub bind: String,
     /// The address of the second socket, which masters use for Raft and storage nodes for bulk
     /// transfers.
     pub second_bind: String,
     /// The setting `address`.
     pub address: Option<String>,
-    /// The host at which the other processes of the cluster directory reach it.
+    /// The host at which the other processes of the cluster directory reach this process.
     host: String,
     pub dir: ProcessDir,
 }
@@ -160,7 +160,8 @@ impl NodePlan {
         })
     }
 
-    /// The endpoint at which the other processes of the cluster directory reach one of its sockets.
+    /// Returns the endpoint at which the other processes of the cluster directory reach the socket
+    /// bound to `bind`.
     pub fn endpoint(&self, bind: &str) -> String {
         node::with_host(bind, &self.host)
     }

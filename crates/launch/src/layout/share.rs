@@ -6,18 +6,18 @@ use rustix::thread::{CpuSet, sched_getaffinity};
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Pretence {
     pub cpus: Option<u32>,
-    /// Bytes.
+    /// Memory in bytes.
     pub memory: Option<u64>,
 }
 
 /// The part of the machine that one worker uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MachineShare {
-    /// The numbers of its CPUs.
+    /// The numbers of the worker's CPUs.
     pub cpus: Vec<u32>,
-    /// The number of CPUs that it offers.
+    /// The number of CPUs that the worker offers.
     pub slots: u32,
-    /// Bytes.
+    /// Memory in bytes.
     pub memory: u64,
 }
 

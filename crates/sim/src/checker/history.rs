@@ -571,7 +571,7 @@ impl History {
         let short: Vec<_> = self.under_replicated(machines).collect();
         assert!(
             short.is_empty(),
-            "{} files have too few copies: {:?}",
+            "{} files have too few replicas: {:?}",
             short.len(),
             &short[..short.len().min(9)]
         );

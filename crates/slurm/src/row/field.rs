@@ -25,7 +25,7 @@ pub enum Style {
 }
 
 impl Style {
-    /// Formats a time in the local zone. Zero = not yet.
+    /// Formats a time in the local time zone. Zero means that the event has not happened yet.
     fn time(self, at: WallTime) -> String {
         match DateTime::from_timestamp_micros(at.0 as i64).filter(|_| at != WallTime(0)) {
             Some(at) => at
@@ -168,7 +168,7 @@ impl Row {
         open.map(text).collect::<Vec<_>>().join(",")
     }
 
-    /// The start and end times; zero = not yet.
+    /// Returns the start and end times. Zero means that the event has not happened yet.
     fn times(&self) -> (WallTime, WallTime) {
         self.chunk
             .as_ref()
@@ -232,8 +232,8 @@ impl Row {
         }
     }
 
-    /// The value of a field, by any of its names in `squeue` and `sacct`. `None` = there is no such
-    /// field.
+    /// Returns the value of a field, by any of its names in `squeue` and `sacct`, or `None` if
+    /// there is no such field.
     pub fn field(&self, name: &str, style: Style, now: WallTime) -> Option<String> {
         let name = name.to_ascii_lowercase();
         self.identity_field(&name, style)

@@ -106,7 +106,7 @@ impl DraftBuilder<'_> {
         Ok(())
     }
 
-    /// The number of the newest job if `word` is `last`.
+    /// Returns the number of the newest job if the selector is `last`.
     fn last_job(&mut self, word: &str) -> Result<Option<String>, Failure> {
         if word != "last" {
             return Ok(None);
@@ -338,7 +338,7 @@ fn words_of_rows(word: &Text, rows: &LocalRows, is_varying: bool) -> Result<Vec<
     Ok(words.into_iter().map(Text).collect())
 }
 
-/// Fails if a job has too many inputs. It is called before further ones are read.
+/// Fails if a job has too many inputs. Called before further inputs are read.
 fn check_count(count: usize, hint: &str) -> Result<(), Failure> {
     if count > limit::INPUTS_MAX {
         return Err(Failure::usage(format!(

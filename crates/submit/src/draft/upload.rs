@@ -26,7 +26,8 @@ pub(super) struct ReadTree {
     title: Option<String>,
 }
 
-/// Explains how to use an image of a registry, if `--image` names a missing file that may be one.
+/// Adds a hint on how to use an image from a registry, if `--image` names a missing file that may
+/// be such an image.
 fn with_pull_hint(failure: Failure, word: &Text) -> Failure {
     let name = word.to_string();
     let is_path = name.starts_with(['/', '.']) || name.contains(".tar");

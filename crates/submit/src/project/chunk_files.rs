@@ -173,7 +173,7 @@ fn inputs_of(
     Ok(inputs)
 }
 
-/// The directories outside the project directory in which chunks find these files.
+/// Returns the directories outside the project directory in which chunks find their files.
 pub(crate) fn chunk_directories(
     outside: &[PathBuf],
     can_mount: bool,
@@ -207,8 +207,8 @@ pub(super) fn unreachable_files() -> Failure {
         .hint("Run zg in a directory that contains the files, and use relative paths")
 }
 
-/// Returns a row as its program sees it: a URL that is one of these `inputs` is replaced with the
-/// path of its objects.
+/// Returns a row as its program sees it: a URL that is among `inputs` is replaced with the path of
+/// its objects.
 pub fn row_with_paths(inputs: &[Text], values: &ChunkValues<'_>) -> TableRow {
     let urls = inputs.iter().filter_map(|word| parse(word).url_of(values));
 

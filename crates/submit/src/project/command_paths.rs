@@ -1,4 +1,4 @@
-//! Finds the program of a command, and the local paths that its words name.
+//! Finds the program of a command, and the local paths that its arguments name.
 //!
 //! Any word of any argument may be a path, because an argument may be a shell script. A false match
 //! only uploads some extra bytes, and a missed path only costs a file request.
@@ -16,7 +16,7 @@ use super::{Here, LocalOptions};
 use crate::command::search;
 use crate::table::LocalRows;
 
-/// Number of chunks whose arguments are examined.
+/// Maximum number of chunks whose arguments are examined.
 const CHUNKS_EXAMINED_MAX: u64 = 200_000;
 /// Every machine has programs in these directories, though not the same ones.
 const SYSTEM_PROGRAMS: [&str; 6] = [
@@ -28,10 +28,11 @@ const SYSTEM_PROGRAMS: [&str; 6] = [
     "/usr/local/sbin",
 ];
 
-/// All paths are absolute, exist, and are outside the system.
+/// The local paths that a command refers to. All paths are absolute, exist, and are outside the
+/// system directories.
 #[derive(Default)]
 pub(crate) struct CommandPaths {
-    /// The program, its interpreter, and the programs in `PATH` that other words name.
+    /// The program, its interpreter, and the programs in `PATH` that the arguments name.
     pub programs: BTreeSet<PathBuf>,
     /// The files and directories that the arguments name.
     pub named: BTreeSet<PathBuf>,
@@ -48,7 +49,7 @@ pub(crate) struct CommandPaths {
 }
 
 impl CommandPaths {
-    /// Without `has_workspace`, only the program is looked for.
+    /// Finds the paths of a command. Without `has_workspace`, only the program is looked up.
     pub(super) fn find(
         request: &JobRequest,
         rows: &LocalRows,

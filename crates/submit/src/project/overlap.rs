@@ -28,7 +28,7 @@ pub(super) enum Placing {
 pub(super) struct PlacedSource {
     /// A URL without wildcards, or an absolute path.
     pub source: String,
-    /// Absolute, as if the working directory were the current one.
+    /// The destination as an absolute path, as if the working directory were the current directory.
     pub to: PathBuf,
     pub placing: Placing,
 }
@@ -92,7 +92,7 @@ impl SharedInputs {
         Self(inputs.into_iter().map(|it| (it.to.clone(), it)).collect())
     }
 
-    /// Checks the inputs of one chunk against each other, and against these.
+    /// Checks the inputs of one chunk against each other, and against the shared inputs.
     pub(super) fn check(&self, of_chunk: &[PlacedSource], here: &Here) -> Result<(), Failure> {
         for input in of_chunk {
             let above = input.to.ancestors().filter_map(|path| self.0.get(path));

@@ -35,16 +35,18 @@ const OF_MACHINE: &[&str] = &[
     "OMP_THREAD_LIMIT", "VECLIB_MAXIMUM_THREADS", "GOMAXPROCS", "*_CPU_COUNT", "MC_CORES",
     "R_PARALLELLY_*",
 ];
-/// These describe the machine, whether they are in upper or lower case.
+/// Names that describe the machine, whether they are in upper or lower case.
 #[rustfmt::skip]
 const PROXIES: [&str; 6] = [
     "*HTTP_PROXY", "*HTTPS_PROXY", "FTP_PROXY", "SOCKS_PROXY", "ALL_PROXY", "*NO_PROXY",
 ];
-/// These describe the machine only if they are absolute paths. `TEMP` may also be a temperature.
+/// Names that describe the machine only if their values are absolute paths. `TEMP` may also be a
+/// temperature.
 const PLACES: [&str; 4] = ["TMP", "TEMP", "TEMPDIR", "MAIL"];
 /// Names whose values are valid for a job only if it has a workspace.
 const OF_USER: [&str; 4] = ["HOME", "USER", "LOGNAME", "XDG_*"];
-/// A name looks secret if one of its words ends in one of these, or is one of `SECRET_WORDS`.
+/// Suffixes that suggest a secret. A name looks secret if one of its components ends in such a
+/// suffix, or is one of `SECRET_WORDS`.
 #[rustfmt::skip]
 const SECRET_ENDINGS: [&str; 9] = [
     "TOKEN", "SECRET", "PASSWORD", "PASSWD", "PASSPHRASE", "APIKEY", "CREDENTIAL", "CREDENTIALS",
@@ -56,13 +58,13 @@ const SECRET_WORDS: [&str; 8] = ["KEY", "PASS", "PW", "PWD", "AUTH", "PAT", "COO
 const SECRET_VALUES: [&str; 10] = [
     "ghp_", "gho_", "github_pat_", "glpat-", "hf_", "sk-", "xoxb-", "AKIA", "eyJ", "-----BEGIN",
 ];
-/// A shorter value cannot be one of those tokens.
+/// Minimum length of a value that can be one of the tokens in `SECRET_VALUES`.
 const TOKEN_LENGTH_MIN: usize = 20;
 
 /// True for an environment variable that describes this shell or the job that this process runs in.
 /// No job inherits it.
 pub fn is_own_variable(name: &str) -> bool {
-    // These two select the cluster and the account.
+    // These two environment variables select the cluster and the account.
     let is_of_job = name.starts_with("ZG_") && !["ZG_CLUSTER", "ZG_ACCOUNT"].contains(&name);
     is_of_job
         || gang::is_launcher_variable(name)

@@ -111,7 +111,7 @@ impl Agent {
         Duration::from_millis(passed.as_millis() as u64)
     }
 
-    /// Returns false if it stopped because the cluster is unreachable.
+    /// Runs the serving loop. Returns false if it stopped because the cluster is unreachable.
     fn serve(&mut self, socket: &UnixDatagram) -> bool {
         let mut clock = self.connection.clock();
         let mut seen_at = clock.now();

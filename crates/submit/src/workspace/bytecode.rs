@@ -22,7 +22,8 @@ use super::software::libraries;
 /// One process is started per this many modules, up to one for each CPU.
 const MODULES_PER_PROCESS: usize = 50;
 
-/// `shown` names the environment in notes. No interpreter below `untrusted` is started.
+/// Compiles the modules of an environment. `shown` names the environment in notes. No interpreter
+/// below `untrusted` is started.
 pub(super) fn compile(
     environment: &Path,
     shown: &str,
@@ -71,7 +72,7 @@ fn record_of(library: &Path) -> Option<PathBuf> {
     Some(cache_directory()?.join(format!("compiled-{hash}")))
 }
 
-/// Changes when a package is installed or removed.
+/// Returns a fingerprint of a library, which changes when a package is installed or removed.
 fn state_of(library: &Path) -> Vec<u8> {
     let packages = library.join("site-packages").metadata();
     let state = packages.map(|it| (it.ino(), it.ctime(), it.ctime_nsec()));
@@ -136,7 +137,7 @@ fn run(python: &Path, library: &Path, modules: &[PathBuf]) -> io::Result<()> {
 }
 
 fn start<'a>(python: &Path, modules: impl Iterator<Item = &'a PathBuf>) -> io::Result<Child> {
-    // Isolated and without `site`, it runs no code of the environment's packages.
+    // In isolated mode and without `site`, Python runs no code from the environment's packages.
     let mut compiler = Command::new(python)
         .args([
             "-I",

@@ -7,10 +7,10 @@ use std::process::{Command, Stdio};
 
 use wire::job::as_path;
 
-/// Without these, git reads every file, because inodes and owners differ on a worker.
+/// Settings without which git would read every file, because inodes and owners differ on a worker.
 pub(crate) const SETTINGS: [(&str, &str); 2] =
     [("core.checkStat", "minimal"), ("core.trustCtime", "false")];
-/// A setting whose name has one of these is a credential.
+/// Substrings that mark a setting as a credential if they occur in its name.
 const SECRET_WORDS: [&str; 5] = ["pass", "token", "secret", "extraheader", "apikey"];
 const CONFIGURATIONS: [&str; 3] = [".gitconfig", ".gitmodules", ".lfsconfig"];
 

@@ -24,7 +24,7 @@ pub(super) struct Part {
     pub files: Vec<EntryId>,
     pub directories: Vec<EntryId>,
     pub bytes: u64,
-    /// True if the scan was cut short, so that the part has more entries than these.
+    /// True if the scan stopped early, so that the part has more entries than were recorded.
     pub is_cut: bool,
 }
 
@@ -32,7 +32,8 @@ pub(super) struct Part {
 pub(super) struct ProjectParts {
     /// git's state, without its objects.
     pub state: Vec<Part>,
-    /// The most important first: near the current directory, tracked, not ignored, small.
+    /// The project's parts, most important first: near the current directory, tracked, not ignored,
+    /// small.
     pub sources: Vec<Part>,
     pub objects: Vec<Part>,
     pub environments: Vec<EntryId>,
@@ -51,7 +52,8 @@ struct Division<'a, 'b> {
     objects: Vec<EntryId>,
 }
 
-/// `directory` is the current one. Files that are stored already are left out.
+/// Divides a project into parts. `directory` is the current directory. Files that are already
+/// stored are omitted.
 pub(super) fn divide(
     scan: &mut Scan<'_>,
     project: EntryId,

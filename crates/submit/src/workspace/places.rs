@@ -7,10 +7,11 @@ use std::path::{Path, PathBuf};
 
 use wire::job::{can_be_covered, without_dots};
 
-/// Each root costs a mount for every chunk. If there are more, they are replaced by their parents.
+/// Maximum number of roots, each of which costs a mount for every chunk. If there are more, they
+/// are replaced by their parents.
 const ROOTS_MAX: usize = 128;
-/// Number of a project's siblings that are shown if their parent directory cannot be shown, as with
-/// `/tmp`.
+/// Maximum number of a project's siblings that are shown if their parent directory cannot be shown,
+/// as with `/tmp`.
 const SIBLINGS_MAX: usize = 16;
 
 /// The real path of the user's home directory, unless it is missing or is a directory that every

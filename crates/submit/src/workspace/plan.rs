@@ -23,15 +23,15 @@ use super::wanted::WantedPaths;
 use crate::local::LocalInput;
 use crate::project::{JobFiles, PlannedTree, ProjectPlan, placed_inputs};
 
-/// Bytes of a project that are stored with a job: first if its user waits for it, and then for any
-/// other job.
+/// Maximum bytes of a project that are stored with a job. The first limit applies if the user waits
+/// for the job, and the second to any other job.
 const ATTENDED_BUDGET: u64 = 32 << 20;
 const BUDGET: u64 = 256 << 20;
 
 struct PlannedLayer {
-    /// Its input path.
+    /// The layer's path among the job's inputs.
     path: Vec<u8>,
-    /// The directory whose index has the hashes of its files.
+    /// The directory whose index has the hashes of the layer's files.
     root: PathBuf,
     title: Option<String>,
 }
@@ -49,8 +49,8 @@ struct WorkspacePlanner<'a> {
     budget: u64,
     /// The paths that a worker that cannot mount has to copy, in addition to the project directory.
     copied: BTreeSet<PathBuf>,
-    /// The parts of the project that such a worker would be missing, and the git objects that it
-    /// can do without.
+    /// The parts of the project that a worker that cannot mount would be missing, and the git
+    /// objects that it can do without.
     left: Vec<EntryId>,
     left_objects: Vec<EntryId>,
     /// True if `zg submit` would store more.
@@ -58,7 +58,7 @@ struct WorkspacePlanner<'a> {
     plan: ProjectPlan,
 }
 
-/// Returns `None` if the current directory is hidden.
+/// Plans the workspace of a job. Returns `None` if the current directory is hidden.
 pub(crate) fn plan(
     request: &JobRequest,
     files: &JobFiles<'_>,

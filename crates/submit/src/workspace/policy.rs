@@ -31,7 +31,7 @@ use super::git;
 use super::rules::{Rule, UserRules, shipped_rules};
 use super::software::is_environment;
 
-/// A directory with one of these belongs to a node, or to a client.
+/// Files that mark a directory as belonging to a node or a client.
 const KEY_FILES: [&str; 3] = [
     "own.key_secret",
     "receipt.key",
@@ -43,14 +43,14 @@ const SECRET_BEGINNINGS: [&[u8]; 2] = [
     b"# An invitation to a cluster",
     wire::BACKUP_MAGIC.as_bytes(),
 ];
-/// These are never files of the user.
+/// Directories that never contain the user's files.
 const KERNEL_DIRECTORIES: [&str; 3] = ["/proc", "/sys", "/dev"];
 
 /// The paths that the command line of one job allows, in addition to the user's rules. All paths
 /// are real.
 ///
-/// This stays on this computer. Uploads depend on it, and never on what the cluster reports about a
-/// job.
+/// The grants never leave this computer. Uploads depend on them, and never on what the cluster
+/// reports about a job.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Grants {
     pub home: Option<Text>,
@@ -209,7 +209,8 @@ impl UploadPolicy {
         is_environment(path) && !self.is_above_user(path)
     }
 
-    /// `metadata` describes the entry itself, and `above` is the scope of its directory.
+    /// Determines the policy for an entry. `metadata` describes the entry itself, and `above` is
+    /// the scope of its directory.
     pub(super) fn policy(&self, above: &Scope, path: &Path, metadata: &Metadata) -> Verdict {
         let is_beside_venv = |_: &Verdict| !path.file_name().is_some_and(is_part_of_venv);
         let inherited = above

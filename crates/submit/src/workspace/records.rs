@@ -23,7 +23,7 @@ use wire::{Hash, JobId};
 
 use super::policy::Grants;
 
-/// Number of a project's other commands whose hints count.
+/// Maximum number of a project's other commands whose hints are used.
 const OTHER_HINTS_MAX: usize = 8;
 /// Hints that are this much older than a project's newest hints are not considered recent.
 const HINTS_AGE_MAX: Duration = Duration::from_secs(30 * 86_400);
@@ -63,7 +63,7 @@ fn save(name: &str, record: &impl Serialize) -> Result<(), Failure> {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct WorkspaceRecord {
     pub grants: Grants,
-    /// Nothing outside these is listed or sent.
+    /// The roots of the workspace. No path outside the roots is listed or uploaded.
     pub roots: Vec<Text>,
     /// The paths that a worker that cannot mount receives, and the parts of them that are too
     /// large.
@@ -74,7 +74,7 @@ pub(super) struct WorkspaceRecord {
 }
 
 impl WorkspaceRecord {
-    /// Returns the hash by which it is found.
+    /// Saves the record, and returns the hash that identifies it.
     pub(super) fn save(&self) -> Result<Hash, Failure> {
         let hash = hash_bytes(&serde_json::to_vec(self).expect("a record is plain data"));
         save(&format!("view-{}", short(hash)), self)?;
@@ -205,7 +205,7 @@ impl Hints {
         self.environments.extend(other.environments);
     }
 
-    /// Adds these to the saved hints. A failure only causes extra file requests later.
+    /// Merges these hints into the saved hints. A failure only causes extra file requests later.
     pub(super) fn add_to(self, name: &str) {
         let mut all = Self::load(name);
         all.extend(self);

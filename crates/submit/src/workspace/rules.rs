@@ -68,13 +68,13 @@ fn parse(text: &[u8]) -> Result<Vec<(Rule, &Path)>, usize> {
 pub struct UserRules {
     /// The rules, keyed by real path.
     pub paths: BTreeMap<PathBuf, Rule>,
-    /// `None` if the user has no home.
+    /// The file that stores the rules, or `None` if the user has no home directory.
     file: Option<PathBuf>,
 }
 
 impl UserRules {
-    /// The rules are tied to this computer's key for the cluster, because a cluster's name and
-    /// directory can be reused for another cluster.
+    /// Loads the rules for a cluster. The rules are tied to this computer's key for the cluster,
+    /// because a cluster's name and directory can be reused for another cluster.
     pub fn of_cluster(directory: &Path) -> Result<Self, Failure> {
         let key = wire::hex(&Cluster::load(directory)?.certificate.public.0[..16]);
         let Some(known) = KnownClusters::of_user() else {

@@ -49,9 +49,9 @@ pub(crate) struct LocalEntry {
 
 pub(crate) struct Scan<'a> {
     pub policy: &'a UploadPolicy,
-    /// Each entry comes after its parent directory.
+    /// All scanned entries. Each entry comes after its parent directory.
     entries: Vec<LocalEntry>,
-    /// Why a `.zgignore` could not be read. Nothing below it is sent.
+    /// The error from reading a `.zgignore` file. Nothing in that file's directory is uploaded.
     pub error: Option<ClientError>,
 }
 

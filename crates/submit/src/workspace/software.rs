@@ -15,7 +15,7 @@ const NOT_OF_BASE: [&str; 2] = ["pkgs", "envs"];
 pub(super) enum Interpreter {
     /// A system Python, which the workers must have.
     OfSystem(SystemPython),
-    /// The paths of its installation: the typed one and the real one.
+    /// A separately installed Python, with the typed path and the real path of its installation.
     Installed(BTreeSet<PathBuf>),
 }
 
@@ -50,7 +50,7 @@ pub(super) fn prefix_of(program: &Path) -> Option<&Path> {
     }
 }
 
-/// `None` unless the environment is a venv.
+/// Returns the interpreter of a venv, or `None` if the environment is not a venv.
 pub(super) fn interpreter_of(venv: &Path) -> Option<Interpreter> {
     let settings = fs::read_to_string(venv.join("pyvenv.cfg")).ok()?;
     let mut settings = settings.lines().filter_map(|line| line.split_once('='));

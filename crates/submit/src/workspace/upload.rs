@@ -46,7 +46,7 @@ pub(super) struct ServedJob {
     job: JobId,
     number: u64,
     spec: JobWorkspace,
-    /// `None` if the record is lost.
+    /// This computer's record of the job, or `None` if the record is lost.
     record: Option<WorkspaceRecord>,
     workspace: Workspace,
     /// The number of uploads in `workspace`, and their total size in bytes.
@@ -72,7 +72,7 @@ struct Upload<'a> {
 }
 
 impl ServedJob {
-    /// Returns `None` if the job has no workspace.
+    /// Loads the state of a job. Returns `None` if the job has no workspace.
     pub(super) fn load(connection: &mut Connection, job: JobId) -> Result<Option<Self>, Failure> {
         let found = connection.job_by_id(job)?;
         let draft = connection.definition(&found)?;
@@ -207,7 +207,7 @@ impl<'a> Upload<'a> {
         self.settled.push(file_request.to_vec());
     }
 
-    /// Returns the state that the entry has now.
+    /// Adds an entry to the upload, and returns the entry's new state.
     fn add_entry(&mut self, path: &Path, is_directory: bool) -> EntryState {
         let found = self.is_in_workspace(path).then(|| self.scan.find(path));
         let Some(id) = found.flatten() else {
@@ -424,7 +424,7 @@ impl<'a> Upload<'a> {
             return false;
         };
 
-        // Larger files go last, and all at once.
+        // Larger files are uploaded last, all at once.
         for bytes in [BUDGET_MIN.bytes << DOUBLINGS_MAX, UPLOADED_SIZE_MAX / 4] {
             self.budget = UploadBudget {
                 bytes,

@@ -36,17 +36,19 @@ const MODULE_VARIABLES: [&str; 15] = [
     "GEM_PATH", "GOROOT",
 ];
 
-/// All paths are absolute. They are as typed, unless they are described as real.
+/// The paths that a job is likely to need. All paths are absolute, and are kept as typed unless
+/// they are described as real.
 #[derive(Default)]
 pub(super) struct WantedPaths {
-    /// Real paths.
+    /// The real paths of the home and project directories.
     pub home: Option<PathBuf>,
     pub project: Option<PathBuf>,
     /// The program, its interpreter, and the other programs that the command names.
     pub programs: BTreeSet<PathBuf>,
-    /// The environments that hold these or other named files, with their Pythons.
+    /// The environments that contain `programs` or other named files, with their Python
+    /// installations.
     pub used: BTreeSet<PathBuf>,
-    /// The active environments, with their Pythons.
+    /// The active environments, with their Python installations.
     pub active: BTreeSet<PathBuf>,
     pub interpreters: Vec<SystemPython>,
     /// The directories of `SEARCH_VARIABLES`.

@@ -87,7 +87,7 @@ impl AllocCommand {
         let templates = Templates::load(&self.backend)?;
         templates.check_commands()?;
         self.check(&templates)?;
-        // This must happen before any thread starts, because threads inherit the signal mask.
+        // Block the signals before any thread starts, because threads inherit the signal mask.
         let signals = Signals::take(false)?;
         let mut connection = context.connect()?;
         let account = connection.own_account()?;

@@ -99,7 +99,7 @@ impl DevCommand {
                 .hint("Try zg dev --phase 3, or zg dev --phase 2 --masters 1"));
         }
 
-        // This must happen before any thread starts, because threads inherit the signal mask.
+        // Block the signals before any thread starts, because threads inherit the signal mask.
         let signals = Signals::take(true)?;
         check_libzmq()?;
 
@@ -200,7 +200,7 @@ fn run(
     supervise(layout, processes, signals, is_temporary)
 }
 
-/// Returns false if a stop signal arrives first.
+/// Waits until the cluster can run jobs. Returns false if a stop signal arrives first.
 fn wait_until_ready(
     connection: &mut Connection,
     layout: &Layout,

@@ -165,7 +165,7 @@ fn usage_table(output: &Output, by: UsageGroup, rows: &[UsageRecord]) -> String 
     output.table(&headers, &lines)
 }
 
-/// Sums up a statement. `None` if no money has moved.
+/// Summarizes a statement in one line. Returns `None` if no money has moved.
 fn money_line(statement: &Value) -> Option<String> {
     let spent = amounts(statement, "spent_total");
     let earned = amounts(statement, "earned_total");

@@ -7,7 +7,7 @@ use terminal::output::Output;
 use wire::quota::QuotaKind;
 use wire::record::AccountUse;
 
-/// Amounts are in CPUs, GPUs, bytes and seconds.
+/// Formats quotas and their usage as JSON. Amounts are in CPUs, GPUs, bytes and seconds.
 pub fn uses_json(uses: &[AccountUse]) -> Value {
     let entry = |AccountUse { kind, used, limit }: &AccountUse| {
         let number = |amount: u64| match kind {

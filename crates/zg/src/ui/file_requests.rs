@@ -97,7 +97,7 @@ fn spawn_agent(cluster: &Cluster) -> io::Result<()> {
     Ok(())
 }
 
-/// Prompts the user for those file requests of these jobs that need consent, until this process
+/// Prompts the user whenever a file request of one of `jobs` needs consent, until this process
 /// exits.
 pub fn attend(cluster: &Cluster, jobs: Vec<JobId>, otherwise: WithoutTerminal) {
     let cluster = cluster.clone();
@@ -156,12 +156,12 @@ fn handle(
     };
 
     let mut decisions = Decisions::load(job);
-    let file_request = format!(
+    let question = format!(
         "{reason}. Send {} to cluster {}?",
         shown(subject),
         name_of(cluster)
     );
-    match open_terminal().map(|terminal| ask(terminal, &file_request)) {
+    match open_terminal().map(|terminal| ask(terminal, &question)) {
         Some(Consent::Always) => {
             let mut rules = UserRules::of_cluster(&cluster.dir)?;
             rules.paths.insert(subject.as_path().to_owned(), Rule::Send);
@@ -186,7 +186,8 @@ enum Consent {
     No,
 }
 
-/// Returns `None` unless a user can see this process's messages and reply to them.
+/// Opens the terminal. Returns `None` unless a user can see this process's messages and reply to
+/// them.
 fn open_terminal() -> Option<File> {
     let terminal = File::options()
         .read(true)
@@ -198,12 +199,12 @@ fn open_terminal() -> Option<File> {
 }
 
 /// Prompts the user, temporarily taking the terminal back from a remote program if necessary.
-fn ask(terminal: File, file_request: &str) -> Consent {
+fn ask(terminal: File, question: &str) -> Consent {
     let mut mode = TerminalMode::lock();
     let was_raw = mode.is_raw();
     mode.set_raw(false);
 
-    let prompt = format!("{file_request} [always, this job, no]");
+    let prompt = format!("{question} [always, this job, no]");
     let consent = status_line::with_prompt(&prompt, || read_consent(terminal, &prompt));
     mode.set_raw(was_raw);
     consent

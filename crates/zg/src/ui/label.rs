@@ -5,14 +5,15 @@ use std::io::{self, Write};
 use client::LoadedTable;
 use client::escape::printable;
 
-/// A line longer than this is written in parts, without waiting for its end.
+/// Maximum number of bytes buffered for one line. A longer line is written in parts, without
+/// waiting for its end.
 const LINE_SIZE_MAX: usize = 64 << 10;
 
 /// Labels one stream of a chunk. Output arrives in pieces; a line is written when it is complete,
 /// so that the lines of several streams do not mix on a terminal.
 #[derive(Clone, Default)]
 pub struct LineLabel {
-    /// Text before each line. Empty = the output is passed on unchanged.
+    /// The prefix of each line. If it is empty, the output is passed on unchanged.
     text: Vec<u8>,
     /// Labeled output that has not been written yet.
     held: Vec<u8>,
@@ -21,7 +22,7 @@ pub struct LineLabel {
 }
 
 impl LineLabel {
-    /// `table` is `None` if lines get no labels.
+    /// Creates the label for a chunk. `table` is `None` if lines get no labels.
     pub fn new(table: Option<&LoadedTable>, chunk: u64) -> Self {
         let name = table.map(|table| {
             table

@@ -18,7 +18,7 @@ use wire::{JobId, OutputStream};
 use super::label::LineLabel;
 use super::wait;
 
-/// A chunk that ends within this time needs no stream.
+/// Delay before the stream is opened. A chunk that ends within this time needs no stream.
 const START_DELAY: Duration = Duration::from_millis(30);
 
 pub struct LiveOutput {

@@ -26,7 +26,7 @@ use super::progress::{self, JobBar, JobSummary};
 use super::screen::TerminalMode;
 use super::{advice, sandbox, wait};
 
-/// Number of chunk records in one request.
+/// Maximum number of chunk records in one request.
 const CHUNKS_PER_REQUEST: u32 = 1_000;
 /// Interval at which the job's state is queried, even if no event arrives.
 const STATE_INTERVAL: Duration = Duration::from_secs(5);
@@ -363,7 +363,7 @@ impl<'a> Printer<'a> {
             if advice::is_new(&self.connection.cluster().dir, &line) {
                 self.output.note(&format!("zg: {line}"));
             } else if self.is_movable {
-                // The other path can change results, so only the advice is left out.
+                // A different project path can change results, so only the advice is omitted.
                 self.output.note(&format!("zg: {}", missing.effect));
             }
         }
@@ -373,7 +373,7 @@ impl<'a> Printer<'a> {
             && let Some(worker) = sandbox::worker_with(chunk)
             && self.noted_workers.insert(worker)
             && let Ok(nodes) = self.connection.nodes_with(|node| node.node == worker)
-            && let Some(line) = sandbox::line_of_redundant_runs(&nodes, worker)
+            && let Some(line) = sandbox::copied_workspace_warning(&nodes, worker)
         {
             self.output.note(&format!("zg: {line}"));
         }
@@ -435,15 +435,16 @@ fn is_not_found(chunk: &ChunkRecord) -> bool {
     could_not_start(chunk, 127)
 }
 
-/// A program that itself exited with this code has a nonzero run time.
+/// Returns true if the chunk got `exit_code` because its program could not start. A program that
+/// itself exited with this code has a nonzero run time.
 fn could_not_start(chunk: &ChunkRecord, exit_code: u8) -> bool {
     chunk
         .result
         .is_some_and(|result| result.exit_code == Some(exit_code) && result.duration_us == 0)
 }
 
-/// Why a chunk did not finish. `None` if it finished, or if the program itself failed and could
-/// print its own error.
+/// Describes why a chunk did not finish. Returns `None` if it finished, or if the program itself
+/// failed and could print its own error.
 fn failure_reason(chunk: &ChunkRecord) -> Option<String> {
     match chunk.state {
         ChunkState::Canceled | ChunkState::Aborted => return Some(format!("was {}", chunk.state)),

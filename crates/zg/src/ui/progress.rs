@@ -15,15 +15,15 @@ use terminal::status_line;
 use wire::record::{ChunkCounts, ChunkRecord, JobRecord};
 use wire::{Cause, ChunkState, Instant, JobState, OutputStream};
 
-/// Number of the last lines of a failed chunk that are shown.
+/// Maximum number of a failed chunk's last lines that are shown.
 const FAILURE_LINES_MAX: usize = 12;
-/// The columns that the bar itself gets at least.
+/// Minimum width of the bar itself, in columns.
 const BAR_WIDTH_MIN: usize = 8;
-/// The columns that the bar itself gets at most.
+/// Maximum width of the bar itself, in columns.
 const BAR_WIDTH_MAX: usize = 30;
-/// Number of failure groups in a summary.
+/// Maximum number of failure groups in a summary.
 const GROUPS_MAX: usize = 3;
-/// The records of a job with more chunks are not read for its summary.
+/// Maximum number of chunks of a job whose records are read for its summary.
 pub const SUMMARIZED_MAX: u64 = 2_000_000;
 
 /// True if bars and summaries are shown.
@@ -119,10 +119,10 @@ pub fn chunk_name(table: &LoadedTable, number: u64) -> String {
     })
 }
 
-/// What the cause `worker_ended` means.
+/// The explanation of the cause `worker_ended`.
 pub const WORKER_ENDED: &str = "it was interrupted three times because its worker's lifetime ended; set --time-limit, so that it starts only on a worker with enough time left";
 
-/// How a chunk has failed, as the end of a sentence.
+/// Describes how a chunk failed, as the end of a sentence.
 pub fn failure_text(chunk: &ChunkRecord) -> String {
     match chunk.result.map(|result| (result.cause, result.exit_code)) {
         Some((Cause::Exit, Some(code))) => format!("failed with exit code {code}"),

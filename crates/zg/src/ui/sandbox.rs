@@ -9,7 +9,7 @@ use wire::job::JobSpec;
 use wire::record::{ChunkRecord, JobRecord, NodeRecord};
 use wire::{Executor, NodeId, SandboxLevel};
 
-/// Larger jobs are not searched.
+/// Maximum number of chunks of a job that is searched for such workers.
 const CHUNKS_MAX: u64 = 2_000_000;
 /// The exit code of a chunk that its worker has refused.
 const EXIT_CODE_NOT_STARTABLE: u8 = 126;
@@ -51,8 +51,9 @@ pub fn worker_with(chunk: &ChunkRecord) -> Option<NodeId> {
     chunk.node.filter(|_| result.sandbox != SandboxLevel::None)
 }
 
-/// Returns `None` if the worker mounts workspaces. The text is not escaped.
-pub fn line_of_redundant_runs(nodes: &[NodeRecord], worker: NodeId) -> Option<String> {
+/// Returns a warning that the worker copies workspaces instead of mounting them, or `None` if it
+/// mounts them. The text is not escaped.
+pub fn copied_workspace_warning(nodes: &[NodeRecord], worker: NodeId) -> Option<String> {
     let node = nodes.iter().find(|node| node.node == worker)?;
     let name = node.full_name();
     node.kind().copies_workspaces.then(|| {
@@ -90,7 +91,7 @@ pub fn lines_of(connection: &mut Connection, job: &JobRecord) -> Result<Vec<Stri
         lines.extend(
             others
                 .into_iter()
-                .filter_map(|it| line_of_redundant_runs(&nodes, it)),
+                .filter_map(|it| copied_workspace_warning(&nodes, it)),
         );
     }
     Ok(lines)

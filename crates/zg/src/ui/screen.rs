@@ -15,7 +15,7 @@ static MODE: Mutex<TerminalMode> = Mutex::new(TerminalMode { cooked: None });
 
 /// Whether the terminal is in raw mode, in which all keys go to a remote program.
 pub struct TerminalMode {
-    /// The settings to restore, while it is raw.
+    /// The settings to restore, while the terminal is in raw mode.
     cooked: Option<Termios>,
 }
 
@@ -63,7 +63,7 @@ impl TerminalMode {
         self.cooked.is_some()
     }
 
-    /// Does nothing if the terminal was closed.
+    /// Enters or leaves raw mode. Does nothing if the terminal was closed.
     pub fn set_raw(&mut self, is_raw: bool) {
         let settings = match (is_raw, self.cooked.take()) {
             (true, cooked) => {

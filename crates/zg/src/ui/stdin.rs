@@ -21,7 +21,7 @@ use wire::stream::{ClientStdin, FromChunk, OFFER_SIZE_MAX, StreamPurpose, ToChun
 use super::screen::{RestoreTerminal, TerminalMode};
 use super::session::send_keys;
 
-/// Bytes of a pipe that are kept for a later attempt.
+/// Maximum number of bytes of a pipe that are kept for a later attempt.
 const REPLAY_SIZE_MAX: usize = 64 << 20;
 
 /// Why the input cannot be provided. The text appears in the chunk's standard error.
@@ -96,7 +96,8 @@ fn for_each_run(
 }
 
 impl OwnInput {
-    /// An open pipe counts even if it is empty, because its data may come later.
+    /// Returns this process's standard input, if it has data to forward. An open pipe counts even
+    /// if it is empty, because its data may come later.
     pub fn find() -> Option<Self> {
         let mut file = File::from(io::stdin().as_fd().try_clone_to_owned().ok()?);
         let metadata = file.metadata().ok()?;

@@ -157,8 +157,8 @@ pub fn explain(
     Ok(())
 }
 
-/// True if the job waits for uploads from this computer. They are under way, or the user has been
-/// prompted for consent.
+/// Returns true if the job is waiting for uploads from this computer. Either the uploads are in
+/// progress, or the user has been prompted for consent.
 fn waits_for_this_computer(
     connection: &mut Connection,
     job: &JobRecord,

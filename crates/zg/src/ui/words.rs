@@ -1,4 +1,4 @@
-//! Parses one of a list of words, and joins paragraphs.
+//! Parses one of a fixed list of names, and joins paragraphs.
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 

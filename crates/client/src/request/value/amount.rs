@@ -104,7 +104,7 @@ impl Display for PoolAmount {
 pub struct MemoryLimit(u64);
 
 impl MemoryLimit {
-    /// The process that launches the program needs this many bytes.
+    /// The minimum limit in bytes, which the process that launches the program needs.
     const MIN: u64 = 4 << 20;
 
     pub fn new(bytes: u64) -> Result<Self, String> {

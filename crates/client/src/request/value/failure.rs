@@ -86,7 +86,7 @@ const SIGNALS: [(&str, i32); 11] = [
     ("TSTP", libc::SIGTSTP),
 ];
 
-/// The number of a signal that a program can handle, from a word such as `USR1`, `SIGUSR1` or `10`.
+/// Parses a name or number such as `USR1`, `SIGUSR1` or `10` as a signal that a program can handle.
 pub fn signal_number(word: &str) -> Option<u8> {
     let word = word.to_uppercase();
     let is_named = |(name, number): &(&str, i32)| {

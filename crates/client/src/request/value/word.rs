@@ -1,4 +1,4 @@
-//! Values that are single words with a syntax of their own: patterns, tags, masks and accounts.
+//! Option values with a syntax of their own: patterns, tags, masks and accounts.
 
 use std::fmt::{self, Display, Formatter};
 use std::str::FromStr;
@@ -120,7 +120,7 @@ impl Display for AccountName {
     }
 }
 
-/// What the directories of a job's results are named after.
+/// The naming scheme for the directories of a job's results.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ResultNames(pub ResultNaming);
 

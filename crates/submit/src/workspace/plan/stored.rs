@@ -86,7 +86,8 @@ impl WorkspacePlanner<'_> {
             }
         }
 
-        // A worker that copies gives each chunk only its own files of the rows' layer.
+        // A worker that copies the workspace gives each chunk only that chunk's own files from the
+        // rows' layer.
         let files = self.files;
         for path in files.command.common.intersection(&files.chunks.sources) {
             if let Some(id) = self.follow_input(path)? {
@@ -333,7 +334,8 @@ impl WorkspacePlanner<'_> {
         }
     }
 
-    /// `others` are the hints of other commands, which only fill the rest of the budget.
+    /// Stores the files that earlier jobs have requested. `others` are the hints of other commands,
+    /// which only fill the rest of the budget.
     pub(super) fn store_hints(&mut self, hints: &Hints, others: &Hints) {
         let title = Some("files requested by earlier jobs".to_owned());
         let layer = self.add_layer(HINTS_LAYER_PATH, self.project_dir, title);

@@ -30,7 +30,7 @@ pub struct ClusterProbe {
     /// The cluster status and the list of nodes from the leader, if there is one.
     pub leader: Option<(StatusRecord, Vec<NodeRecord>)>,
     pub now: WallTime,
-    /// The command that starts the cluster, if `zg up` or `zg dev` has made it.
+    /// The command that starts the cluster, if `zg up` or `zg dev` created it.
     pub start_command: Option<String>,
 }
 

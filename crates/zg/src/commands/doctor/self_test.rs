@@ -66,7 +66,7 @@ pub fn run(
     let verdicts = self_tests.run_all(candidates);
     self_tests.connection.ignore_signals();
 
-    // If this fails, the rest is deleted like any other job and file.
+    // If the cleanup fails, the remaining jobs and files are eventually deleted like any others.
     let _ = self_tests.clean_up();
     verdicts
 }
@@ -128,7 +128,8 @@ impl SelfTests<'_> {
         })
     }
 
-    /// Returns `None` if the job is still running and has not timed out.
+    /// Returns the verdict of a self-test, or `None` if its job is still running and has not timed
+    /// out.
     fn verdict_of(&mut self, self_test: &Running<'_>) -> Result<Option<Verdict>, ClientError> {
         let is_late = self.connection.clock().now() >= self_test.deadline;
         let job = self.connection.job_by_id(self_test.job)?;

@@ -30,7 +30,7 @@ pub struct WorkerFindings {
 }
 
 impl WorkerFindings {
-    /// Examines all workers that are not lost, or `only` that one. `nodes` are all nodes.
+    /// Examines all workers that are not lost, or just the worker `only`. `nodes` lists all nodes.
     pub fn examine(
         connection: &mut Connection,
         nodes: &[NodeRecord],
@@ -212,7 +212,7 @@ fn live_node(nodes: &[NodeRecord], id: NodeId) -> Option<&NodeRecord> {
     nodes.iter().find(|node| node.node == id && is_alive(node))
 }
 
-/// Why a job of `user` could not run on this worker now, if that is known.
+/// Returns the reason why a job of `user` could not run on this worker now, if one is known.
 fn obstacle(
     worker: &NodeRecord,
     capability_report: Option<&CapabilityReport>,

@@ -80,8 +80,8 @@ impl FsckCommand {
     }
 }
 
-/// `users` lists the jobs that use each of the `damaged` files. `lost` of these files have no
-/// replica left.
+/// Formats the report. `users` lists the jobs that use each of the `damaged` files, and `lost` is
+/// the number of files that have no replica left.
 fn text(check: &FileCheck, damaged: &[&Checked], users: &[Vec<u64>], lost: usize) -> String {
     let count = check.files.len();
     if !check.silent.is_empty() {

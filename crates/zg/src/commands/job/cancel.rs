@@ -108,7 +108,7 @@ fn canceled_json(job: &JobRecord, count: u64) -> Value {
     json!({ "id": job.job.to_string(), "number": job.number, "canceled": count })
 }
 
-/// The selected chunks of a job. There is at least one.
+/// Returns the selected chunks of a job. There is at least one.
 fn select(
     connection: &mut Connection,
     job: &JobRecord,

@@ -23,11 +23,12 @@ use crate::ui::json_text;
 /// A short timeout, so that slow storage does not delay the rest of the job's details.
 const STORAGE_TIMEOUT: wire::Duration = wire::Duration::from_secs(1);
 
-/// Longer values are cut, so that each fits one line.
+/// Maximum width of a value. Longer values are truncated, so that each fits on one line.
 const VALUE_WIDTH_MAX: usize = 80;
-/// A job with more environment variables has inherited them, and only their number is shown.
+/// Maximum number of environment variables that are listed. A job with more has inherited them, and
+/// only their number is shown.
 const VARIABLES_MAX: usize = 5;
-/// Number of directories whose uploads are listed.
+/// Maximum number of directories whose uploads are listed.
 const PLACES_MAX: usize = 5;
 
 /// Show the details of jobs
@@ -196,7 +197,7 @@ fn starts_with_file_id(text: &str) -> bool {
         .is_some_and(|start| start.parse::<FileId>().is_ok())
 }
 
-/// For example: 4 finished, 2 failed
+/// Formats chunk counts, for example: 4 finished, 2 failed
 fn counts_text(counts: &ChunkCounts) -> String {
     let states = [
         (counts.waiting, "waiting"),

@@ -88,8 +88,8 @@ pub fn list_results(
     exit.map_or_else(|| report_empty_graph(output, &found), Ok)
 }
 
-/// The selector by which other commands refer to a result: `JOB.CHUNK/PATH`. They would mistake the
-/// name of a chunk's directory for a job.
+/// Returns the selector by which other commands refer to a result: `JOB.CHUNK/PATH`. Those commands
+/// would mistake the name of a chunk's directory for a job.
 fn id(job: &JobRecord, result: &ResultEntry) -> String {
     let chunk = job.array.number(result.chunk);
     format!("{}.{chunk}/{}", job.number, printable(&result.entry.name))
@@ -100,7 +100,7 @@ fn line(result: &ResultEntry) -> String {
     let entry = &result.entry;
     let name = printable(&result.path);
     let time = WallTime(entry.modified_ns / 1_000).rfc3339();
-    // Without fractions of a second.
+    // Omit fractions of a second.
     let time = time.get(..19).unwrap_or_default().replace('T', " ");
     let name = match entry.kind {
         EntryKind::File => name,

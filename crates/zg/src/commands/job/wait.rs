@@ -56,7 +56,7 @@ impl WaitCommand {
     }
 }
 
-/// Makes this computer serve the file requests of the unfinished jobs among these.
+/// Makes this computer serve the file requests of the given jobs, unless they have ended.
 fn serve_files_for(
     connection: &mut Connection,
     output: &Output,

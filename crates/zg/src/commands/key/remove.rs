@@ -72,7 +72,7 @@ pub fn revoke(
     Ok(0)
 }
 
-/// A key that has joined through the revoked one.
+/// A key that has joined through the revoked key.
 struct JoinedKey<'a> {
     account: AccountId,
     record: &'a KeyRecord,

@@ -178,11 +178,11 @@ fn loss_text(restore: &RestoreRecord, verified: u64) -> String {
 /// record's hash changes too.
 #[derive(PartialEq, Eq, Default)]
 struct VerifiedRecord {
-    /// 0 = there was no audit.
+    /// The record's number, or 0 if there has been no audit.
     number: u64,
-    /// In hex.
+    /// The record's hash in hexadecimal.
     hash: String,
-    /// The generation of the cluster at that time.
+    /// The generation of the cluster at the time of the audit.
     generation: u64,
 }
 

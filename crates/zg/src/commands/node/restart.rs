@@ -105,8 +105,8 @@ impl RestartCommand {
     }
 }
 
-/// Waits until these workers have registered again. Fails with the names of the workers that do not
-/// run the installed build.
+/// Waits until `workers` have registered again. Fails with the names of the workers that do not run
+/// the installed build.
 fn wait_for_boots(connection: &mut Connection, workers: &[NodeRecord]) -> Result<(), Failure> {
     let mut left = workers.to_vec();
     let mut failures = Vec::new();

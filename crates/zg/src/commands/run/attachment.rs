@@ -123,7 +123,7 @@ impl Attachment {
 }
 
 impl Interruption {
-    /// `None` if Ctrl-C cancels these jobs at once.
+    /// Returns the Ctrl-C forwarding for `jobs`, or `None` if Ctrl-C cancels them at once.
     pub fn of(jobs: &[JobDraft]) -> Option<Self> {
         let [draft] = jobs else { return None };
         (draft.chunk_count().ok()? == 1).then_some(Self {

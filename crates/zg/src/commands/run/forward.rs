@@ -20,7 +20,7 @@ use wire::{ErrorCode, JobId};
 
 use crate::ui::session::{receive_output, send_input};
 
-/// How often, and at which interval, `zg` checks for open connections before it ends.
+/// How many times, and at which interval, `zg` checks for open connections before it exits.
 const LAST_BYTES_CHECKS: (u32, Duration) = (200, Duration::from_millis(10));
 
 /// The value of `--forward`.
@@ -30,7 +30,7 @@ pub struct ForwardedPort {
     remote: u16,
 }
 
-/// A forwarded port that is bound here.
+/// A forwarded port that is bound on this computer.
 pub struct PortListener {
     listener: TcpListener,
     remote: u16,

@@ -111,7 +111,7 @@ pub struct PreparedRun {
 }
 
 impl PreparedRun {
-    /// With a terminal for the program, if `pty` is true.
+    /// Creates a run that gives the program a terminal if `pty` is true.
     pub fn with_pty(pty: bool) -> Self {
         let mut run = Self::default();
         run.attach.pty = pty;

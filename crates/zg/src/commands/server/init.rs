@@ -35,15 +35,19 @@ impl InitCommand {
         let server = prepare_server(place.dir.as_deref(), service)?;
         let is_new = !server.dir.is_initial_master() && !server.dir.has_joined();
         if is_new {
-            found(context, &server.dir, &place)?;
+            create_cluster(context, &server.dir, &place)?;
         }
         server.start(place.address.as_deref(), is_new)
     }
 }
 
 /// Writes the files of a new cluster, and makes it the one that commands use.
-fn found(context: &Context, server: &ServerDir, place: &PlaceArguments) -> Result<(), Failure> {
-    let layout = server.found(place)?;
+fn create_cluster(
+    context: &Context,
+    server: &ServerDir,
+    place: &PlaceArguments,
+) -> Result<(), Failure> {
+    let layout = server.create_cluster(place)?;
     let dir = &server.0;
 
     let master = &layout.nodes[0];

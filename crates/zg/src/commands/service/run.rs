@@ -326,8 +326,8 @@ fn parse_variable(text: &str) -> Result<(String, String), String> {
         .ok_or_else(|| "use NAME=VALUE".into())
 }
 
-/// True if a program listens behind this address. The worker accepts every connection, and closes
-/// it if none does.
+/// Returns true if a program listens behind this address. The worker accepts every connection, and
+/// closes it if no program is listening.
 fn answers(address: &str) -> bool {
     let Ok(mut stream) = TcpStream::connect(address) else {
         return false;

@@ -161,7 +161,7 @@ impl JobCommandLine {
     }
 }
 
-/// Quotes a word for a shell, unless its only special character is `=`.
+/// Quotes an argument for a shell, unless its only special character is `=`.
 fn quote(word: &[u8]) -> Vec<u8> {
     let is_plain = shell_word(&replace_all(word, b"=", b""), false).first() != Some(&b'\'');
     if is_plain {

@@ -21,8 +21,8 @@ pub struct Deliveries {
 }
 
 impl Deliveries {
-    /// `given` is the target from the command line, which overrides the targets of the individual
-    /// jobs.
+    /// Checks and collects the targets. `given` is the target from the command line, which
+    /// overrides the targets of the individual jobs.
     pub fn check(
         connection: &mut Connection,
         output: &Output,

@@ -48,7 +48,7 @@ impl AddCommand {
     }
 }
 
-/// `None` means that the token never expires.
+/// The lifetime of a token. `None` means that the token never expires.
 #[derive(Clone)]
 pub struct Lifetime(Option<Duration>);
 

@@ -116,14 +116,14 @@ fn open_browser(output: &Output, dir: &Path, page: &str) {
     }
 }
 
-/// Returns `None` if there is no graphical display.
+/// Returns the command that opens a browser, or `None` if there is no graphical display.
 fn browser() -> Option<OsString> {
     let variable = |name| env::var_os(name).filter(|value| !value.is_empty());
     let screen = variable("DISPLAY").or(variable("WAYLAND_DISPLAY"));
     variable("BROWSER").or(screen.map(|_| "xdg-open".into()))
 }
 
-/// Uploads can be large, and /tmp is often in memory.
+/// Returns the parent directory for uploads. Uploads can be large, and /tmp is often in memory.
 fn upload_parent() -> PathBuf {
     let is_writable = rustix::fs::access("/var/tmp", rustix::fs::Access::WRITE_OK).is_ok();
     match env::var_os("TMPDIR") {

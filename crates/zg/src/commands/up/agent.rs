@@ -66,7 +66,7 @@ pub enum Part {
 pub enum Step {
     Inspect,
     /// Creates the cluster, and starts its first server.
-    Found {
+    CreateCluster {
         is_on_loopback: bool,
     },
     /// Returns an invitation for an operator. Only the initial master's machine has the key to
@@ -94,11 +94,11 @@ pub enum Step {
 /// The cluster components that are installed on a machine.
 #[derive(Serialize, Deserialize, Clone, Debug, Default)]
 pub struct Inventory {
-    /// Equal for two names of the same machine.
+    /// Identifies the machine. The value is the same under all of the machine's names.
     pub identity: String,
-    /// The cluster to which its server or worker belongs.
+    /// The cluster to which the machine's server or worker belongs.
     pub cluster: Option<String>,
-    /// The public key of each process that has a directory, in Z85, by the word for its role.
+    /// The public key of each process that has a directory, in Z85, keyed by the name of its role.
     pub keys: BTreeMap<String, String>,
     /// True if the agent runs as root.
     pub is_root: bool,
@@ -206,13 +206,15 @@ impl Site {
             .map_err(|failure| failure.hint(hint))
     }
 
-    /// Returns the result of the step.
+    /// Executes an order, and returns the result of its step.
     fn carry_out(&self, order: &Order) -> Result<String, Failure> {
         self.check_formats()?;
 
         match &order.step {
             Step::Inspect => {}
-            Step::Found { is_on_loopback } => self.found(&order.cluster, *is_on_loopback)?,
+            Step::CreateCluster { is_on_loopback } => {
+                self.create_cluster(&order.cluster, *is_on_loopback)?
+            }
             Step::InviteOperator => return self.invite_operator(),
             Step::Join { invitation, stale } => {
                 match InvitationFile::parse(invitation, "of zg up")? {
@@ -251,10 +253,10 @@ impl Site {
         }
     }
 
-    fn found(&self, cluster: &str, is_on_loopback: bool) -> Result<(), Failure> {
+    fn create_cluster(&self, cluster: &str, is_on_loopback: bool) -> Result<(), Failure> {
         self.prepare_data(cluster)?;
         self.server()
-            .found(&self.place(is_on_loopback.then_some(LOOPBACK)))?;
+            .create_cluster(&self.place(is_on_loopback.then_some(LOOPBACK)))?;
         self.background(Part::Server).start()
     }
 
@@ -397,7 +399,7 @@ impl Site {
         }
     }
 
-    /// Reads this file in the directory of each other machine. The result is keyed by machine name.
+    /// Reads `file` in the directory of each other machine. The result is keyed by machine name.
     fn read_beside(&self, file: &str) -> BTreeMap<String, String> {
         let read = |dir: PathBuf| {
             let name = dir.file_name()?.to_string_lossy().into_owned();
@@ -431,8 +433,8 @@ fn siblings(path: &Path) -> impl Iterator<Item = PathBuf> {
     paths.filter(move |other| other != path)
 }
 
-/// Combines the kernel's boot ID and the network namespace, because containers on one computer
-/// count as separate machines.
+/// Returns an ID for this machine. It combines the kernel's boot ID and the network namespace,
+/// because containers on one computer count as separate machines.
 fn machine_identity() -> String {
     let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id");
     let boot = boot.unwrap_or_else(|_| NodeId::random().to_string());

@@ -14,7 +14,7 @@ use node::ssh::{Prompts, SshSession, last_line};
 use super::agent::{ANSWER_MARK, Inventory, Order, Part, Step};
 use super::record::ListedMachine;
 
-/// Number of machines that are worked on at the same time.
+/// Maximum number of machines that are processed at the same time.
 const HOSTS_AT_ONCE: usize = 16;
 
 /// Removes the agent's directory, and the ancestors that `mkdir -p` may have created, if they are
@@ -37,7 +37,7 @@ impl Program {
     }
 }
 
-/// The user as whom something runs on a machine.
+/// The user as whom a command runs on a machine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RunAs {
     User,
@@ -86,7 +86,7 @@ impl Host {
         cluster.clone_into(&mut self.cluster);
     }
 
-    /// True if it has a server or a worker of another cluster.
+    /// Returns true if the machine has a server or a worker of another cluster.
     pub fn is_foreign(&self) -> bool {
         let mut inventories = std::iter::once(&self.own).chain(&self.of_root);
         inventories.any(|it| it.cluster.as_ref().is_some_and(|id| *id != self.cluster))
@@ -182,7 +182,7 @@ impl Host {
         Ok(text)
     }
 
-    /// `program` is the name of a file in the agent's directory.
+    /// Runs the agent for one step. `program` is the name of a file in the agent's directory.
     fn run_agent(&self, program: &str, user: RunAs, step: Step) -> Result<Inventory, String> {
         let order = Order {
             cluster: self.cluster.clone(),
@@ -234,7 +234,7 @@ impl Host {
         Err(last_line(&ended.stderr).unwrap_or_else(|| ended.status.to_string()))
     }
 
-    /// `None` for this computer.
+    /// Returns the ssh session to the machine, or `None` for this computer.
     pub fn session(&self) -> Result<Option<SshSession>, String> {
         let destination = self.listed.destination.as_deref();
         destination

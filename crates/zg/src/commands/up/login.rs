@@ -43,7 +43,7 @@ impl Run<'_> {
                 .iter()
                 .any(|it| it.is_usable() && it.own.has_server())
         {
-            self.found()?;
+            self.create_cluster()?;
         }
         self.start_servers();
         if !is_logged_in {
@@ -80,7 +80,7 @@ impl Run<'_> {
     }
 
     /// Creates the cluster on the first machine where that succeeds.
-    fn found(&mut self) -> Result<(), Failure> {
+    fn create_cluster(&mut self) -> Result<(), Failure> {
         self.check_no_other_cluster()?;
         let is_on_loopback = self
             .hosts
@@ -96,7 +96,7 @@ impl Run<'_> {
 
             let host = &mut self.hosts[position];
             host.attempt(|host| {
-                host.order(RunAs::User, Step::Found { is_on_loopback })
+                host.order(RunAs::User, Step::CreateCluster { is_on_loopback })
                     .map(drop)
             });
             if host.is_usable() {

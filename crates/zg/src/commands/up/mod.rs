@@ -329,7 +329,7 @@ impl Run<'_> {
     }
 }
 
-/// What a machine runs, or what is wrong with it.
+/// Describes what a machine runs, or what is wrong with it.
 fn machine_state(
     host: &Host,
     nodes: &[NodeRecord],

@@ -32,9 +32,9 @@ pub struct ListedMachine {
     pub name: String,
     /// The ssh destination, or `None` for this computer.
     pub destination: Option<String>,
-    /// True if its worker runs as root, through sudo.
+    /// True if the machine's worker runs as root, through sudo.
     pub has_root_worker: bool,
-    /// The public key of its worker, in Z85.
+    /// The public key of the machine's worker, in Z85.
     pub worker_key: Option<String>,
     /// True until `zg up` has found out whether it can use the machine.
     pub is_untried: bool,
@@ -51,7 +51,7 @@ impl UpRecord {
         }
     }
 
-    /// `None` if `zg up` has not made the cluster in this directory.
+    /// Loads the record. Returns `None` if `zg up` did not create the cluster in this directory.
     pub fn load(dir: &Path) -> Result<Option<Self>, Failure> {
         let path = dir.join(UP_FILE);
         let text = match fs::read_to_string(&path) {
@@ -77,7 +77,7 @@ impl UpRecord {
         Vec::from_iter(self.machines.iter().map(|it| &*it.name)).join(", ")
     }
 
-    /// Adds a machine, or updates the one with its name.
+    /// Adds a machine, or updates the existing machine with the same name.
     pub fn put_machine(&mut self, machine: ListedMachine) {
         match self.machines.iter_mut().find(|it| it.name == machine.name) {
             Some(listed) => *listed = machine,
@@ -117,7 +117,7 @@ impl ListedMachine {
     }
 }
 
-/// Extracts the host from an ssh destination, as a word that is safe in a path and in a shell.
+/// Extracts the host from an ssh destination, as a name that is safe in a path and in a shell.
 fn name_of(destination: &str) -> String {
     let host = destination.trim_start_matches("ssh://");
     let host = host.rsplit('@').next().unwrap_or(host);

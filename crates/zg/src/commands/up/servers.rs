@@ -16,13 +16,14 @@ use super::Run;
 use super::agent::{INVITATION_LIFETIME, Part, Step};
 use super::host::{self, Host, RunAs};
 
-/// With this many servers, any one may fail.
+/// The target number of servers, which lets the cluster survive the failure of any one server.
 const SERVERS: usize = 3;
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Number of polls of the masters between two checks that the process is still running on its
 /// machine.
 const POLLS_PER_INSPECTION: u32 = 10;
-/// The masters still list a stopped node as running for a few seconds.
+/// Time limit for removing stopped nodes. The masters still list a stopped node as running for a
+/// few seconds.
 const FORGET_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl Run<'_> {
@@ -61,7 +62,8 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// The machine that becomes a server next. Two servers would fail twice as often as one.
+    /// Returns the machine that becomes a server next. A cluster of two servers is avoided, because
+    /// it would fail twice as often as a single server.
     fn next_server(&self, count: usize) -> Option<usize> {
         let hosts = self.hosts.iter().enumerate();
         let candidates: Vec<usize> = hosts
@@ -251,7 +253,7 @@ pub(super) fn wait_until_up(
     Err(log_end(host, part, &what))
 }
 
-/// What has happened to a server or a worker, followed by the end of its log.
+/// Describes what has happened to a server or a worker, followed by the end of its log.
 pub(super) fn log_end(host: &mut Host, part: Part, what: &str) -> String {
     match host.order(host.runner(part), Step::ReadLog(part)) {
         Ok(lines) => format!("{what}\n{lines}"),

@@ -44,7 +44,8 @@ impl AddCommand {
     }
 }
 
-/// `path` is the file to write; `None` = NAME.invitation.
+/// Creates an invitation for a person. `path` is the file to write, and defaults to
+/// NAME.invitation.
 pub fn invite_person(
     connection: &mut Connection,
     output: &Output,

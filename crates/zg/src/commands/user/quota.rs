@@ -10,9 +10,9 @@ use wire::{AccountId, ErrorCode};
 
 use crate::ui::accounts::{uses_json, uses_text};
 
-/// `None` = the default for all accounts.
+/// The account that a quota applies to. `None` selects the default for all accounts.
 type QuotaOwner = Option<AccountId>;
-/// `None` = the account has no setting of its own.
+/// The value of a quota. `None` means that the account has no setting of its own.
 type QuotaChoice = Option<QuotaSetting>;
 
 /// Show or set the quotas of an account

@@ -41,7 +41,7 @@ impl SetUnixUserCommand {
     }
 }
 
-/// `None` = no Unix user.
+/// The Unix user of an account, or `None` if it has none.
 type UnixUserChoice = Option<NamedUser>;
 
 fn parse_unix_user(text: &str) -> Result<UnixUserChoice, String> {

@@ -111,7 +111,7 @@ fn ended_run(
     Ok(run.filter(|run| run.result.is_some()))
 }
 
-/// Names the first parts in which these runs differ. `None` if they are equal.
+/// Names the first parts in which the given runs differ. Returns `None` if the runs are equal.
 fn differing_parts(
     connection: &mut Connection,
     runs: &[ChunkRecord],

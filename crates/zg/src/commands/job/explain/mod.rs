@@ -17,7 +17,7 @@ use crate::ui::jobs::{Jobs, one_or_all};
 use crate::ui::{progress, sandbox};
 use reuse::Reuse;
 
-/// Number of failure groups that are printed.
+/// Maximum number of failure groups that are printed.
 const GROUPS_MAX: usize = 10;
 
 /// Explain why a job is waiting, and summarize its failures

@@ -37,14 +37,15 @@ enum RunReason {
 
 pub struct Reuse {
     reused: u64,
-    /// The number of the job that this one is compared with.
+    /// The number of the earlier job that the job is compared with.
     earlier: Option<u64>,
     /// The number of chunks that ran for each reason, and what has changed for them.
     ran: BTreeMap<RunReason, (u64, BTreeSet<String>)>,
 }
 
 impl Reuse {
-    /// `None` if the job is not cached, or only its owner may see its definition.
+    /// Builds the report for a job. Returns `None` if the job is not cached, or if only its owner
+    /// may see its definition.
     pub fn of(connection: &mut Connection, job: &JobRecord) -> Result<Option<Self>, Failure> {
         let Some(reused) = job.reused else {
             return Ok(None);
@@ -124,7 +125,7 @@ impl Reuse {
         })
     }
 
-    /// For example: `980 reused; 20 ran because data/a.csv changed`.
+    /// Formats the report, for example as `980 reused; 20 ran because data/a.csv changed`.
     pub fn text(&self) -> String {
         let ran: String = self
             .reasons()
@@ -158,7 +159,7 @@ struct MissReader {
 }
 
 impl MissReader {
-    /// Returns `None` if no earlier result had the same cache key.
+    /// Returns the reason why a chunk ran, or `None` if no earlier result had the same cache key.
     fn reason(
         &mut self,
         connection: &mut Connection,

@@ -9,7 +9,8 @@ use terminal::output::Output;
 use wire::ResultNaming;
 use wire::job::{as_path, is_url};
 
-/// `jobs` is a single job, or all jobs of a graph. Their tables must be stored.
+/// Checks the destination for `jobs`, which is a single job or all jobs of a graph. Their tables
+/// must be stored.
 pub fn check_target(
     connection: &mut Connection,
     output: &Output,

@@ -31,7 +31,7 @@ use wire::{EntryKind, JobId};
 
 use super::{GetOptions, GetReport};
 
-/// The directory is created when the first result is written.
+/// The local directory for results. It is created when the first result is written.
 pub(super) struct LocalResults {
     path: PathBuf,
     /// The number of the job or graph.
@@ -118,8 +118,8 @@ impl LocalResults {
         found.map_or(true, |(found, real)| self.made.contains(&real, &found))
     }
 
-    /// The directories at and just below this one that an earlier `zg job get` may have created for
-    /// chunks.
+    /// Returns the directories at and just below the destination that an earlier `zg job get` may
+    /// have created for chunks.
     fn earlier_directories(&self) -> Vec<PathBuf> {
         if self.is_made(&self.path) {
             return vec![PathBuf::new()];
@@ -279,7 +279,8 @@ impl LocalResults {
         paths.filter(|path| !path.exists()).collect()
     }
 
-    /// `workspace` is set if the job ran in the directory `real`.
+    /// Groups a page of results by destination. `workspace` is set if the job ran in the directory
+    /// `real`.
     fn sort(
         &mut self,
         page: Vec<ResultEntry>,

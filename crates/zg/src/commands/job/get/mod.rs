@@ -81,12 +81,12 @@ pub struct GetOptions {
 /// How the directory and the size of the results are printed.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub enum GetReport {
-    /// On standard output.
+    /// Print the report on standard output.
     #[default]
     Output,
-    /// On standard error, because standard output has the output of the job.
+    /// Print the report on standard error, because standard output has the output of the job.
     Note,
-    /// Not at all, because the summary of the job names the directory.
+    /// Print no report, because the summary of the job names the directory.
     Nothing,
 }
 

@@ -139,7 +139,7 @@ impl CommandSpec {
                     .num_args(1..)
             }
             Type::Roles => arg.value_parser(ROLES).value_delimiter(','),
-            // The words of a command may contain commas and begin with '-'.
+            // The arguments of a command may contain commas and begin with '-'.
             Type::List(_) if self.is_positional(name) => arg
                 .num_args(1..)
                 .trailing_var_arg(true)

@@ -44,7 +44,7 @@ pub struct ReceivedLetter {
 }
 
 impl ReceivedLetter {
-    /// `None` if the text is of an unknown kind.
+    /// Parses the letter's text. Returns `None` if the text is of an unknown kind.
     pub fn text(&self) -> Option<LetterText<'_>> {
         match self.json["kind"].as_str()? {
             "ip_request" => Some(LetterText::EndpointRequest),

@@ -18,9 +18,9 @@ use crate::ui::json_text::{self, plain};
 
 /// Interval for polling the ledger, which adds at most one block per second.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Number of times that a worker polls for its client's request.
+/// Maximum number of times that a worker polls for its client's request.
 const REQUEST_POLLS_MAX: u32 = 10;
-/// Number of times that a client polls for the endpoints of its workers.
+/// Maximum number of times that a client polls for the endpoints of its workers.
 const ANSWER_POLLS_MAX: u32 = 30;
 
 pub fn meet(context: &Context, name: Name, arguments: &Map<String, Value>) -> CommandResult {

@@ -6,7 +6,7 @@
 use ledger::Kind;
 use ledger::action::{ActionField, Type};
 
-/// The commands that share a first word, such as `zg ledger market`.
+/// The commands that share a prefix, such as `zg ledger market`.
 pub struct CommandGroup {
     pub name: &'static str,
     pub about: &'static str,

@@ -6,7 +6,7 @@ use terminal::context::{CommandResult, Context};
 
 use crate::ui::ids;
 
-/// Number of rows in one request.
+/// Maximum number of rows in one request.
 pub const PAGE_LENGTH: u32 = 1000;
 
 /// List the results of all tasks
