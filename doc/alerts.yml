@@ -34,7 +34,7 @@ groups:
         for: 5m
         annotations:
           summary: "{{ $value }} workers keep failing chunks. See `zg node list`."
-      - alert: ZigguratFilesShortOfCopies
+      - alert: ZigguratFilesUnderReplicated
         expr: max(ziggurat_master_files_short) > 0
         for: 1h
         annotations:

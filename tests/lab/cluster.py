@@ -70,11 +70,11 @@ class Cluster(AbstractContextManager):
 
     workers: the number of workers, which offer `cpus` each.
     rootless: Ann invites the workers, and runs them as an ordinary user. They serve only her.
-    lacks: missing capabilities: the keys of `REMOVALS`, and the words of `deny.py`.
+    missing_capabilities: the keys of `REMOVALS`, and the words of `deny.py`.
     delay: the seconds of a round trip to the server. Laptop and workers then have a `link`, which
         counts the traffic. With 0, it only counts.
     homes: the directory below which the laptop has its homes: /home or /tmp.
-    room: the MiB of files that the storage node can take; None = all of the disk.
+    space: the MiB of files that the storage node can take; None = all of the disk.
     """
 
     def __init__(
