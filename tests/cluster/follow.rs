@@ -97,7 +97,7 @@ fn followers_read_lines_as_they_are_written() {
         ])
         .expect_success();
     assert!(
-        submitted.text().ends_with(")\nend\n") && submitted.stderr.contains("told\n"),
+        submitted.text() == "job 2\nend\n" && submitted.stderr.contains("told\n"),
         "{submitted:?}"
     );
 }

@@ -53,8 +53,8 @@ pub fn quota_refusal(
     let max = kind.text(max);
     let used = kind.text(used);
     format!(
-        "the quota '{kind}' of {account} is {max}, and it uses {used}{needs}: {remedy}, or ask an operator (zg user \
-         limit)"
+        "the quota '{kind}' of {account} is {max}, and it uses {used}{needs}: {remedy}, or ask an operator \
+         (zg user quota)"
     )
 }
 

@@ -350,7 +350,7 @@ mod tests {
             })
         };
         assert!(broken(existing.path().to_owned()).contains("ls -la"));
-        assert!(broken(existing.path().join("none")).contains("zg up"));
+        assert!(broken(existing.path().join("none")).contains("zg cluster list"));
     }
 
     #[test]

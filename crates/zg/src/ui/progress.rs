@@ -191,7 +191,7 @@ impl JobSummary {
         }
 
         let mut next = format!("  See: zg explain {}", job.number);
-        if job.counts.finished > 0 {
+        if is_worth_resuming(job) {
             next += ". To run only the unfinished chunks, submit again with --resume";
         }
         output.note(&next);
@@ -229,6 +229,11 @@ impl JobSummary {
             _ => line,
         }
     }
+}
+
+/// True if `--resume` accepts this job, and would keep some of its chunks.
+pub fn is_worth_resuming(job: &JobRecord) -> bool {
+    job.graph.is_none() && job.redundant_runs.is_empty() && job.counts.finished > 0
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use client::quantity::{cpus_text, size_text};
 use client::{Connection, SentFiles};
 use client::{array_text, reason, shape};
 use content::workspace::LayerEntry;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use terminal::context::{CommandResult, Context};
 use terminal::output::{Output, fields, local_time, shortened};
 use wire::record::{ChunkCounts, JobRecord};
@@ -25,9 +25,6 @@ const STORAGE_TIMEOUT: wire::Duration = wire::Duration::from_secs(1);
 
 /// Maximum width of a value. Longer values are truncated, so that each fits on one line.
 const VALUE_WIDTH_MAX: usize = 80;
-/// Maximum number of environment variables that are listed. A job with more has inherited them, and
-/// only their number is shown.
-const VARIABLES_MAX: usize = 5;
 /// Maximum number of directories whose uploads are listed.
 const PLACES_MAX: usize = 5;
 
@@ -152,9 +149,7 @@ fn option_line<'a>((name, value): (&'a String, &Value)) -> Option<(&'a str, Stri
         )
         | ("places" | "uses" | "result_names" | "withholds_stdin", _)
         | ("ignores_chunk_numbers" | "ignores_chunk_count", _) => return None,
-        ("env", Value::Object(variables)) if variables.len() > VARIABLES_MAX => {
-            format!("{} variables, which --json lists", variables.len())
-        }
+        ("env", Value::Object(variables)) => environment_text(variables),
         ("input", Value::Array(inputs)) => {
             let paths = inputs.iter().filter_map(|it| input_path(it.as_str()?));
             printable(Vec::from_iter(paths).join(", ").as_bytes())
@@ -162,6 +157,25 @@ fn option_line<'a>((name, value): (&'a String, &Value)) -> Option<(&'a str, Stri
         _ => without_file_ids(&json_text::line(value)),
     };
     (!text.is_empty()).then(|| (name.as_str(), shortened(&text, VALUE_WIDTH_MAX)))
+}
+
+/// Lists the environment variables that differ from this shell's, and counts the others, which the
+/// job has usually inherited. The settings that `zg` adds for git are only counted too.
+fn environment_text(variables: &Map<String, Value>) -> String {
+    let mut listed = Vec::new();
+    for (name, value) in variables {
+        let is_inherited = std::env::var(name).is_ok_and(|own| *value == own);
+        if !is_inherited && !name.starts_with("GIT_") {
+            let name = printable(name.as_bytes());
+            listed.push(format!("{name}={}", json_text::line(value)));
+        }
+    }
+
+    let others = variables.len() - listed.len();
+    if others > 0 {
+        listed.push(format!("({others} inherited)"));
+    }
+    listed.join(" ")
 }
 
 /// The path at which a stored input appears. `None` for the inputs that `zg` has added itself.

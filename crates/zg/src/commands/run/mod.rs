@@ -189,21 +189,20 @@ impl PreparedRun {
 
         let mut missing = 0;
         let mut is_success = false;
+        let mut record = None;
         if is_graph || is_cached || deliveries.has_directories() || shows_summary {
             let ended = connection.job_by_id(submitted.job)?;
             note_reuse(output, &ended);
-            let report = if shows_summary && self.attendance.get.is_some() {
+            let is_finished = ended.state == JobState::Finished;
+            let report = if shows_summary && is_finished && self.attendance.get.is_some() {
                 GetReport::Nothing
             } else {
                 GetReport::Note
             };
             missing = deliveries.get(&mut connection, output, &ended, report)?;
-            if let Some(summary) = &printed.summary {
-                let fetched = self.attendance.get.as_deref();
-                summary.print(&mut connection, output, &ended, fetched);
-            }
             // A graph succeeds even if the jobs that depend on a failure never ran.
-            is_success = is_graph && ended.state == JobState::Finished;
+            is_success = is_graph && is_finished;
+            record = Some(ended);
         }
 
         if let Err(failure) = wait_for_transfers(&mut connection, output, &[imports, puts].concat())
@@ -212,6 +211,14 @@ impl PreparedRun {
                 Err(error) => printer::stop(&mut connection, error.into(), number, &ids),
                 Ok(()) => failure,
             });
+        }
+        if let Some((summary, ended)) = printed.summary.as_ref().zip(record) {
+            summary.print(
+                &mut connection,
+                output,
+                &ended,
+                self.attendance.get.as_deref(),
+            );
         }
         if is_success {
             if progress::is_shown_with_output(output) {

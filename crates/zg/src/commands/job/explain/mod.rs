@@ -107,8 +107,7 @@ fn rerun_text(job: &JobRecord, failures: &Failures) -> String {
         text += &format!("to rerun the failed chunks and their dependent jobs: {command}\n");
     }
 
-    let can_resume = job.graph.is_none() && job.redundant_runs.is_empty();
-    if can_resume && job.counts.finished > 0 {
+    if progress::is_worth_resuming(job) {
         text += "to keep the finished chunks after a change: add --resume to zg run or zg submit\n";
     }
     text
