@@ -135,7 +135,9 @@ def test_a_conda_environment(ann):
 
     ann.ok(f"mkdir {prefix}/pkgs; echo cached > {prefix}/pkgs/a")
     ann.ok(f"PATH={prefix}/bin:$PATH zg run -- python job.py")
-    assert not any("pkgs" in place["path"] for place in ann.json("job info last", "job")["sent"])
+    job = ann.json("job info last", "job")
+    del job["spec"]["env"]
+    assert "pkgs" not in str(job)
 
 
 def test_an_environment_that_a_job_has_built(ann):
