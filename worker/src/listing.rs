@@ -395,6 +395,10 @@ impl ComposeTree for WorkerComposer<'_> {
     }
 }
 
+/// Maximum number of pieces that one reader requests at once. The fetcher refuses requests if too
+/// many are waiting.
+const PARALLEL_READS_MAX: usize = 128;
+
 /// Reads parts of stored files through the cache. Its methods wait for storage.
 pub struct StoredReader<'a> {
     pub fetcher: &'a FetcherHandle,
@@ -409,7 +413,11 @@ impl StoredReader<'_> {
             .iter()
             .map(|address| CachePin::new(self.cache, address.file))
             .collect();
-        let lengths = self.fetch_all(addresses)?;
+
+        let mut lengths = Vec::new();
+        for batch in addresses.chunks(PARALLEL_READS_MAX) {
+            lengths.extend(self.fetch_all(batch)?);
+        }
         addresses
             .iter()
             .zip(lengths)
