@@ -96,7 +96,8 @@ def test_a_sample_is_named_and_covers_the_whole_job(ann):
     ann.fails(f"zg submit --wait --array 1-1600 --no-input --shell '{script}'")
 
     text = ann.ok("zg explain last")
-    assert "sample" in text and 0 < text.index("`late`") < text.index("`early`"), text
+    assert "estimated from 1000 of the 1600" in text, text
+    assert 0 < text.index("`late`") < text.index("`early`"), text
 
 
 def test_a_line_that_is_only_how_far_a_chunk_got_is_no_result(ann):

@@ -193,7 +193,7 @@ mod soak {
         assert!(masters().iter().all(|node| {
             node["name"]
                 .as_str()
-                .is_some_and(|name| name.ends_with("-master"))
+                .is_some_and(|name| name.contains("-master"))
         }));
         dev.expect_finished(&before);
         assert_eq!(

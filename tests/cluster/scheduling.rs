@@ -513,7 +513,7 @@ mod soak {
             (&chunk["attempt"], &chunk["cause"]),
             (&json!(3), &json!("worker_ended"))
         );
-        until_explained(&dev, &job, "longer");
+        until_explained(&dev, &job, "enough time left");
         assert_eq!(dev.job(&too_long)["state"], "waiting");
         cancel_all(&dev);
     }
