@@ -124,6 +124,7 @@ def ann(cluster):
     with cluster.login("ann").session(cluster.operator) as ann:
         yield ann
     shutil.rmtree(ann.home)
+    cluster.laptop.clear_data_dirs()
 
 
 @pytest.fixture

@@ -58,9 +58,10 @@ def test_ann_is_an_ordinary_user_with_an_ordinary_account(cluster, ann):
 
 
 def test_even_root_on_a_worker_cannot_see_her_files(cluster, ann):
-    ann.ok("echo hello | tee data /tmp/of-ann")
+    ann.ok("echo hello | tee data /{tmp,data,scratch,opt}/of-ann")
     for machine in [cluster.server, *cluster.workers]:
-        machine.root.ok(f"test ! -e {ann.home} && test ! -e /tmp/of-ann")
+        machine.root.ok(f"test ! -e {ann.home} && ! ls /{{tmp,data,scratch,opt}} | grep of-ann")
+    assert not any(os.path.exists(f"/{name}/of-ann") for name in ["data", "scratch", "opt"])
     ann.compare("cat data")
 
 

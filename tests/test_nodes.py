@@ -192,7 +192,7 @@ def test_the_loss_of_a_member_is_no_failure_of_the_program(start_cluster):
 @pytest.mark.slow
 @pytest.mark.needs("mpirun.openmpi", "mpirun.mpich")
 def test_members_without_sandboxes_use_addresses(start_cluster):
-    cluster = start_cluster(**KINDS["no_namespaces"])
+    cluster = start_cluster(**KINDS["bare"])
     ann = cluster.login("ann")
     ended = run(ann, "for host in $ZG_HOSTS; do zg on $host touch on-$host; done")
     assert ended.code == 0, ended

@@ -1,6 +1,7 @@
 """The commands of doc/tutorial.md, doc/everyday.md and the README print what the pages show."""
 
 import csv
+import re
 import shutil
 
 import pytest
@@ -14,6 +15,23 @@ def test_the_tutorial_as_written(programs):
         reader.activate(make_venv(laptop.directory / "venv"))
         tutorial.copy_project(reader)
         tutorial.follow(reader)
+
+
+@pytest.mark.ci
+def test_the_tutorial_needs_no_flag_without_namespaces(programs):
+    with Machine("laptop", programs) as laptop:
+        reader = laptop.shell("ann", "ann", Person)
+        reader.activate(make_venv(laptop.directory / "venv"))
+        reader.denied = ["namespaces"]
+        tutorial.copy_project(reader)
+
+        for step in tutorial.steps():
+            printed = reader.run(f"exec 2>&1; {step.command}").output
+            # `zg up` also reports the missing capabilities.
+            if step.command.startswith("zg up"):
+                assert "a test job succeeded" in printed, printed
+            else:
+                step.expect(re.sub(r"^zg: no worker can mount.*\n", "", printed, flags=re.M))
 
 
 @pytest.mark.needs("script")

@@ -5,11 +5,12 @@ use crate::scenario::frames::*;
 use crate::scenario::*;
 use content::SealedRange;
 use wire::change::{AccessChange, NewToken, NodeStep, PinStep};
+use wire::file_systems::{Machine, MachineMount};
 use wire::job::{HostAccess, Input, JobInputs, JobPayment, JobSpec, StartRules};
 use wire::query::{
-    CheckReadable, CheckStored, FindJob, GetDefinition, GetFile, GetJob, ListChunks, ListFiles,
-    ListJobInputs, ListJobs, ListPartialOutputs, ListQuery, ListSegments, ListStates, Paging,
-    ShareReads, TypedQuery,
+    CheckReadable, CheckStored, FindJob, FindShared, GetDefinition, GetFile, GetJob, ListChunks,
+    ListFiles, ListJobInputs, ListJobs, ListNodes, ListPartialOutputs, ListQuery, ListSegments,
+    ListStates, Paging, ShareReads, TypedQuery,
 };
 use wire::record::{NodeRecord, Seal, StoredFile};
 use wire::result::{Bundle, ChunkResult};
@@ -542,6 +543,59 @@ fn the_worker_of_an_account_learns_only_which_of_its_files_exist() {
     };
     assert_eq!(stored(OPERATOR), [true, true, false]);
     assert_eq!(stored(worker), [true, false, false]);
+}
+
+/// Registers a worker of Ann that runs programs as the user 1000, and returns its machine.
+fn add_personal_worker(master: &mut Scenario) -> Machine {
+    let (invitation, key) = (ClientKey([120; 32]), ClientKey([20; 32]));
+    master.receives_from(ANN, invite(invitation, "ann", Role::Worker));
+    master.receives_from(invitation, join(key, W1));
+
+    let root = MachineMount {
+        point: b"/".to_vec(),
+        device: Some((8, 1)),
+        ..MachineMount::default()
+    };
+    let mut worker = a_node(W1, Role::Worker, 1);
+    worker.public_key = key;
+    worker.offer.machine = Machine {
+        boot: Some("boot".into()),
+        user: Some(1000),
+        mounts: vec![root],
+        ..Machine::default()
+    };
+    master.registers(W1_PEER, &worker);
+    worker.offer.machine
+}
+
+#[test]
+fn a_personal_worker_allows_host_options_only_to_its_account() {
+    let mut master = ann_and_bob();
+    add_personal_worker(&mut master);
+    let mut spec = a_spec(1);
+    spec.host.cwd = Some(b"/data".to_vec());
+
+    assert!(master.receives_from(BOB, submit(2, J2, &spec))[0].contains("bob may not use --cwd"));
+    assert!(master.receives_from(ANN, submit(2, J2, &spec))[0].contains("job_accepted"));
+}
+
+#[test]
+fn only_the_accounts_that_a_worker_serves_learn_its_mounts() {
+    let mut master = ann_and_bob();
+    let find = FindShared {
+        computer: add_personal_worker(&mut master),
+        directories: vec![b"/data".to_vec()],
+    };
+
+    for (key, is_served) in [(ANN, true), (BOB, false)] {
+        let found = master.asks_as(key, Role::Client, find.clone()).unwrap();
+        assert_eq!(found.shared == find.directories, is_served);
+        assert_eq!(found.is_same_user, is_served);
+
+        let nodes = master.asks_as(key, Role::Client, ListNodes::default());
+        let mut nodes = nodes.unwrap().items.into_iter();
+        assert_eq!(nodes.any(|it| it.offer.machine == find.computer), is_served);
+    }
 }
 
 #[test]

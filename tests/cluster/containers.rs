@@ -5,7 +5,7 @@
 use std::fs;
 use std::path::Path;
 
-use crate::support::{Dev, Mark, an_image, typed, until};
+use crate::support::{Dev, Mark, an_image, until};
 
 /// Starts a cluster whose project directory has the image `plain.tar`.
 fn with_plain_image(workers: u32) -> Dev {
@@ -345,22 +345,5 @@ mod soak {
         use_docker(&dev, "worker2", Path::new("/nowhere/docker.sock"));
         let outcome = dev.zg(&["run", "--image", "plain.tar", "--", "true"]);
         outcome.expect_error(2, &["no worker has a container runtime", "docker_socket"]);
-    }
-
-    #[test]
-    #[ignore = "soak"]
-    fn an_image_does_not_run_with_a_part_of_the_history_of_git() {
-        as_root!(Program("crun"), Program("/bin/busybox"));
-        let dev = with_plain_image(1);
-        dev.configure(&["worker1"], |it| it.replace("fuse = true", "fuse = false"));
-
-        let prepare = "mkdir -p project/.git/objects/pack; cd project; touch .git/HEAD
-                   truncate -s 300M .git/objects/pack/large.pack";
-        let run = "zg run --image ../../plain.tar -- ls -A";
-        let refused = typed(&dev, &format!("{prepare}; {run}"));
-        refused.expect_error(2, &[".git/objects", ".zgignore"]);
-
-        let hidden = typed(&dev, &format!("cd project; echo .git > .zgignore; {run}"));
-        assert_eq!(hidden.expect_success().text(), ".zgignore\n");
     }
 }

@@ -169,33 +169,6 @@ mod soak {
 
     #[test]
     #[ignore = "soak"]
-    fn a_job_that_ran_without_a_sandbox_names_its_worker_once() {
-        as_root!();
-        let dev = Dev::start(1);
-        let words = "worker worker1 had no sandbox for this job";
-        dev.configure(&["worker1"], |settings| {
-            format!("sandbox = false\n{settings}")
-        });
-
-        let failed = dev.zg(&["run", "--array", "1-3", "--", "false"]);
-        assert_eq!(failed.stderr.matches(words).count(), 1, "{}", failed.stderr);
-        assert!(dev.zg(&["explain", "1"]).text().contains(words));
-
-        assert_eq!(dev.zg(&["-q", "run", "--", "true"]).stderr, "");
-        let asked = dev
-            .zg(&["run", "--no-sandbox", "--", "true"])
-            .expect_success();
-        assert!(!asked.stderr.contains(words), "{}", asked.stderr);
-        assert!(
-            !dev.zg(&["explain", "3"])
-                .expect_success()
-                .text()
-                .contains(words)
-        );
-    }
-
-    #[test]
-    #[ignore = "soak"]
     fn a_silent_dns_server_is_named() {
         as_root!();
         let dev = Dev::start(1);

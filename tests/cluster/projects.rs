@@ -205,42 +205,4 @@ mod soak {
             "two layers and at most two packs"
         );
     }
-
-    #[test]
-    #[ignore = "soak"]
-    fn without_a_sandbox_the_worker_needs_the_same_software() {
-        as_root!();
-        let dev = Dev::start_with(1, &["--no-borrow", "--no-gateway"]);
-        let tool = "chmod 755 ..; mkdir -p tool/bin tool/conda-meta; printf '#!/bin/sh\\necho hi\\n' > tool/bin/say; chmod +x tool/bin/say";
-        in_project_dir(&dev, "bare", tool);
-        let path = "PATH=$PWD/../bare/tool/bin:$PATH";
-        let said = in_project_dir(&dev, "other", &format!("{path} zg run --no-sandbox -- say"));
-        assert_eq!(said, "hi\n");
-
-        let submit = format!("{path} zg -q submit --hold --no-sandbox -- say");
-        in_project_dir(
-            &dev,
-            "other",
-            &format!("{submit}; echo >> ../bare/tool/bin/say; zg job release last"),
-        );
-        dev.zg(&["job", "wait", "last"])
-            .expect_error(1, &["does not have your", "bare/tool/bin/say"]);
-    }
-
-    #[test]
-    #[ignore = "soak"]
-    fn without_fuse_software_is_written_once_for_all_jobs() {
-        as_root!();
-        let dev = Dev::start_with(1, &["--no-fuse", "--no-gateway"]);
-        let inode = |script: &str| {
-            in_project_dir(
-                &dev,
-                "p",
-                &format!("{script}; zg run -- stat -c %i tool/bin/a"),
-            )
-        };
-        let first = inode("mkdir -p tool/bin tool/conda-meta; echo 1 > tool/bin/a");
-        assert_eq!(inode("echo other > file"), first);
-        assert_ne!(inode("echo 2 > tool/bin/a"), first);
-    }
 }

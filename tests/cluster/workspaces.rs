@@ -6,7 +6,9 @@ use std::path::Path;
 use std::process::Command;
 
 use wire::JobId;
+use wire::job::as_path;
 use wire::query::RequestFiles;
+use wire::workspace::FileRequest;
 
 use crate::support::{Dev, command_lines, connect, signal, typed};
 
@@ -35,6 +37,7 @@ fn a_worker_that_asks_for_everything_gets_no_byte_that_is_not_allowed() {
         mkdir -p ~/.ssh ~/private/deep ~/data ~/R/lib ~/hidden ../../outside large/deep
         for file in ~/.ssh/id ~/.netrc ~/private/deep/a ~/top ~/data/.env ~/R/lib/cluster.invitation \\
             ~/hidden/a ../../outside/a .env notes large/deep/server.key; do echo CANARY > $file; done
+        touch ../../outside/UNGUESSED
         printf 'ziggurat backup 2\\nCANARY' > ~/data/copy; chmod 600 ~/data/copy
         echo ALLOWED > ~/data/a; truncate -s 300M large/ballast
         ln -s ~/.ssh keys; ln -s ../private ~/data/link; ln -s ../../outside out; ln -s ~/top ~/R/top
@@ -49,10 +52,12 @@ fn a_worker_that_asks_for_everything_gets_no_byte_that_is_not_allowed() {
         .and_then(|id| id.parse().ok())
         .expect("an ID");
 
-    let mut paths = vec![Vec::new(), b"/".to_vec(), b"/etc/passwd".to_vec()];
+    let mut paths = vec![b"/".to_vec(), b"/etc/passwd".to_vec()];
     paths_below(&dev.directory().join("home"), 4, &mut paths);
     paths_below(&dev.directory().join("outside"), 1, &mut paths);
-    paths.retain(|path| !path.ends_with(b"ballast"));
+    paths.retain(|path| !path.ends_with(b"ballast") && !path.ends_with(b"UNGUESSED"));
+    let lookups = paths[1..].iter().map(|it| FileRequest::Lookup(as_path(it)));
+    paths.extend(Vec::from_iter(lookups.map(FileRequest::encode)));
 
     // The masters accept file requests from the job's owner just as from a worker.
     let mut connection = connect(&dev.cluster);
@@ -91,6 +96,7 @@ fn a_worker_that_asks_for_everything_gets_no_byte_that_is_not_allowed() {
 
     assert!(is_stored(&dev, "ALLOWED"));
     assert!(!is_stored(&dev, "CANARY"));
+    assert!(!is_stored(&dev, "UNGUESSED"));
     dev.zg(&["job", "cancel", number.trim()]).expect_success();
 }
 

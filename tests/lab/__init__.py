@@ -1,14 +1,13 @@
 """Machines, clusters and users for tests. `tests/README.md` shows how to use them."""
 
 from .capabilities import require_machines, require_packages, require_programs, require_root
-from .cluster import COPYING, KINDS, Cluster, DevCluster
+from .cluster import KINDS, Cluster, DevCluster
 from .machine import Host, Machine
 from .shell import CommandFailed, Person, Shell, TimedOut, stop, until
 from .software import REPOSITORY, copy_venv, make_venv
 from .ssh import SshSite
 
 __all__ = [
-    "COPYING",
     "KINDS",
     "REPOSITORY",
     "Cluster",

@@ -13,7 +13,9 @@ import pytest
 
 SYSTEM_PATH = "/usr/bin:/bin:/usr/sbin:/sbin"
 # Tests use these without declaring them, as well as the other programs of their packages.
-BASIC_PROGRAMS = "awk bash cmp find gzip hostname ip mount nsenter pgrep python3 rev setpriv tar"
+BASIC_PROGRAMS = (
+    "awk bash cmp find gzip hostname ip mount nsenter pgrep pivot_root python3 rev setpriv tar"
+)
 
 # pytest can return from a machine's network and PID namespaces only to ones that it owns.
 USER_NAMESPACE = "unshare --map-root-user --map-auto --net --pid --fork --mount-proc"

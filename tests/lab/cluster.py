@@ -22,13 +22,9 @@ KINDS = {
     "root": {},
     # A project below /tmp takes another path through the sandbox, which has a /tmp of its own.
     "rootless": {"rootless": True, "homes": "/tmp"},
-    "no_fuse": {"rootless": True, "missing_capabilities": ["fuse"]},
-    "no_overlay": {"rootless": True, "missing_capabilities": ["overlay"]},
-    "no_namespaces": {"rootless": True, "missing_capabilities": ["namespaces"]},
-    "container": {"missing_capabilities": ["namespaces", "fuse", "cgroups"]},
+    # It can neither create namespaces nor mount FUSE, so its jobs run in copy mode.
+    "bare": {"rootless": True, "missing_capabilities": ["namespaces"]},
 }
-# The kinds that cannot mount a workspace, and copy it.
-COPYING = ["no_fuse", "no_overlay", "no_namespaces", "container"]
 # The space that a storage node keeps free.
 RESERVED_MIB = 136
 

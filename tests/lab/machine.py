@@ -26,6 +26,10 @@ DEFAULT_SIGNALS = ["/usr/bin/env", "--default-signal"]
 STOP_TIMEOUT = 40
 # The directories that are empty on a new machine, with their modes.
 PRIVATE_DIRS = {"home": 0o755, "root": 0o700, "tmp": 0o1777, "var/tmp": 0o1777, "var/lib": 0o755}
+# Further empty directories of each machine, for data and software. All users may write there.
+DATA_DIRS = ["data", "scratch", "opt"]
+# A machine has no other top-level entries of this computer. They would be detected as shared.
+SYSTEM_DIRS = "bin dev etc lib lib32 lib64 proc run sbin sys usr var".split()
 FIRST_USER_ID = 21000
 DENY = Path(__file__).with_name("deny.py")
 
@@ -139,18 +143,28 @@ class Host(AbstractContextManager):
 
 
 class Machine(Host):
-    """A machine with its own network, processes, host name, users and `PRIVATE_DIRS`.
+    """A machine with its own network, processes, host name, users and root directory.
 
-    Its `directory` has the same path on it and in the test. It sees another machine's directory
-    only if that is in `sees`, and shares the network of `network_of`. If it `is_bare`, it keeps the
-    users and directories of this computer, except /run and /var/lib, where root has its clusters.
+    Its `directory` has the same path on it and in the test. It sees another machine's directory,
+    and so its homes, only if that is in `sees`. `shares` maps a top-level directory, such as /data,
+    to the machine from which it is mounted. It shares the network of `network_of`. If it `is_bare`,
+    it keeps the users and directories of this computer, except /run and /var/lib, where root has
+    its clusters.
     """
 
     def __init__(
-        self, name, programs=None, parent="/home", sees=(), network_of=None, is_bare=False
+        self,
+        name,
+        programs=None,
+        parent="/home",
+        sees=(),
+        shares=None,
+        network_of=None,
+        is_bare=False,
     ):
         require_machines()
         self.sees = sees
+        self.shares = shares or {}
         self.network_of = network_of
         self.is_bare = is_bare
         self.user_ids = {"root": 0, "nobody": 65534}
@@ -205,6 +219,7 @@ class Machine(Host):
         for machine in [self, *self.sees]:
             directory = shlex.quote(str(machine.directory))
             commands.append(f"mkdir -p .{directory}; mount --bind {directory} .{directory}")
+        commands += self._make_top(disk / "top")
         for name in [*PRIVATE_DIRS, "etc/hosts", "etc/passwd", "etc/group"]:
             commands.append(f"mount --no-canonicalize --rbind {name} /{name}")
         return [
@@ -212,8 +227,35 @@ class Machine(Host):
             "mount -t tmpfs shm /dev/shm",
             # As on a distribution with systemd, all users can open /dev/fuse and mounts are shared.
             "if mknod -m 666 /run/fuse c 10 229 2>&-; then mount --bind /run/fuse /dev/fuse; fi",
+            f"for name in {' '.join(SYSTEM_DIRS)} home root tmp; do",
+            "    if [ -L /$name ]; then cp -P /$name top",
+            "    elif [ -d /$name ]; then mkdir top/$name; mount -c --rbind /$name top/$name; fi",
+            "done",
+            "mkdir top/old; pivot_root top top/old; cd /; umount --lazy /old; rmdir /old",
             "mount --make-rshared /",
         ]
+
+    def _make_top(self, top):
+        """Creates the machine's root directory. Returns the commands that mount its shares."""
+        self.top = top
+        for name in DATA_DIRS:
+            self._make_data_dir(name)
+
+        commands = [f"mount --bind {top} {top}"]
+        for path, machine in self.shares.items():
+            source = machine._make_data_dir(path)
+            commands.append(f"mount --bind {source} {self._make_data_dir(path)}")
+        return commands
+
+    def _make_data_dir(self, path):
+        directory = self.top / path.lstrip("/")
+        directory.mkdir(parents=True, exist_ok=True)
+        directory.chmod(0o1777)
+        return directory
+
+    def clear_data_dirs(self):
+        for name in DATA_DIRS:
+            subprocess.run(["find", self.top / name, "-mindepth", "1", "-delete"], check=True)
 
     def shell(self, home, user="root", kind=Shell, **variables):
         """Returns a shell whose home is a new directory in `directory`."""

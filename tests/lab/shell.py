@@ -2,6 +2,8 @@
 
 import json
 import os
+import pty
+import select
 import signal
 import subprocess
 import time
@@ -85,10 +87,14 @@ class Shell:
         self.directory = home
         # Commands that come before each line, such as the activation of an environment.
         self.profile = ""
+        # The words of `deny.py` for the system calls that fail in this shell.
+        self.denied = []
 
     def spawn(self, line, **options):
         """Returns the `Popen` of a line. Accepts the options of `Popen`."""
         command = [*self.interpreter, self.profile + line]
+        if self.denied:
+            options["denied"] = self.denied
         return self.machine.spawn(
             command, self.user_id, self.directory, env=self.variables, **options
         )
@@ -131,6 +137,26 @@ class Shell:
         ended = self.run(line)
         assert ended.code == 0 and all(word in ended.error for word in words), f"{line}\n{ended}"
         return ended.output
+
+    def reply(self, line, prompt, answer):
+        """Runs a line in a terminal, and answers the first prompt. Returns exit code and screen."""
+        ours, theirs = pty.openpty()
+        os.fchown(theirs, self.user_id, -1)
+        process = self.spawn(f"exec {line}", stdin=theirs, stdout=theirs, stderr=theirs)
+        deadline = time.monotonic() + self.timeout
+
+        screen = ""
+        while process.poll() is None or select.select([ours], [], [], 0)[0]:
+            if time.monotonic() > deadline:
+                raise TimedOut(f"{line}\ntook over {self.timeout} s\n{screen}")
+            if select.select([ours], [], [], 0.1)[0]:
+                screen += os.read(ours, 4096).decode()
+            if answer and prompt in screen:
+                os.write(ours, f"{answer}\n".encode())
+                answer = None
+        os.close(ours)
+        os.close(theirs)
+        return process.returncode, screen
 
     def start(self, name, line, ready=None, **options):
         """Starts a command that writes to the log `name`, and waits until it prints `ready`.
@@ -234,13 +260,14 @@ class Person(Shell):
         self.stop_serving_files()
 
     def files(self):
-        """The content and mode of each file in the project, without venvs and Python's caches."""
+        """The content and mode of each file in the project, without venvs, bytecode and `.zg`."""
         found = {}
         for directory, names, files in os.walk(self.directory):
             names[:] = [
                 name
                 for name in names
-                if name != "__pycache__" and not Path(directory, name, "pyvenv.cfg").exists()
+                if name not in ("__pycache__", ".zg")
+                and not Path(directory, name, "pyvenv.cfg").exists()
             ]
             for name in files + names:
                 path = Path(directory, name)

@@ -70,8 +70,9 @@ def screen(reader, command):
 
     uncolored = re.sub(r"\x1b\[\d*m", "", printed)
     lines = [line.split("\r\x1b[K")[-1] for line in uncolored.split("\r\n")]
-    # A busy machine adds the first kind of line, and a machine without cgroups the others.
-    situational = re.compile(r"job \d+ is waiting:|advice:|  next:")
+    # A busy machine adds the first kind of line, and a machine without cgroups the next two. The
+    # directories that are used in place depend on what the machine has besides the home.
+    situational = re.compile(r"job \d+ is waiting:|advice:|  next:|in place  ")
     return [line for line in lines if line and not situational.match(line)]
 
 

@@ -606,7 +606,7 @@ def test_only_successes_are_reused_and_only_on_request(ann, cluster):
 
 
 @pytest.mark.ci
-@pytest.mark.kinds("rootless", slow=["root", "no_overlay", "no_namespaces"])
+@pytest.mark.kinds("rootless", slow=["root", "bare"])
 def test_one_changed_sample_runs_one_chunk_of_each_stage(ann):
     ann.write({f"samples/{number}.txt": f"sample {number}\n" for number in range(20)})
     stages = [

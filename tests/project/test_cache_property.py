@@ -13,7 +13,7 @@ SEED = int(os.environ.get("CACHE_SEED", "1"))
 STEPS = int(os.environ.get("CACHE_STEPS", "15"))
 
 FILES = ["a", "b", "d/a", "d/b", "d/e/a", "f/a", "mod.py", "d/mod.py", "made"]
-# Only a worker that mounts the workspace has these.
+# A copy does not have these.
 OUTER_FILES = ["../beside/a"]
 
 # Each uses paths in another way. Those that write first list a directory that the overlay merges.
@@ -30,7 +30,7 @@ SCRIPTS = [
     "echo more >> {path}; cat {path}",
     "mv {path} moved; cat moved",
     "rm {path}; rmdir d/e; ls d",
-    "cd $ZG_INPUT_DIR; cat {path}",
+    'cd "$ZG_INPUT_DIR"; cat {path}',
     "cat a > made; cat made",
 ]
 PROGRAMS = {
@@ -68,7 +68,7 @@ def change(choose, files):
 
 
 @pytest.mark.parametrize("steps", [5, pytest.param(STEPS, marks=pytest.mark.slow)])
-@pytest.mark.kinds("rootless", slow=["root", "no_overlay", "no_namespaces"])
+@pytest.mark.kinds("rootless", slow=["root", "bare"])
 @pytest.mark.needs("git")
 def test_each_cached_run_equals_the_uncached_one(ann, cluster, steps):
     files = FILES if cluster.missing_capabilities else FILES + OUTER_FILES

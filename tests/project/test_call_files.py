@@ -1,12 +1,12 @@
-"""The files of an executor's calls on each kind of worker, compared with a local pool."""
+"""The files of an executor's calls in both modes, compared with a local pool."""
 
 from pathlib import Path
 
 import pytest
 
-from lab import COPYING, make_venv
+from lab import make_venv
 
-pytestmark = pytest.mark.kinds("rootless", slow=["root", *COPYING])
+pytestmark = pytest.mark.kinds("rootless", slow=["root", "bare"])
 
 PROGRAMS = Path(__file__).with_name("programs") / "files"
 POOL = "from concurrent.futures import ProcessPoolExecutor as Executor"

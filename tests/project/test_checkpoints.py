@@ -2,9 +2,7 @@
 
 import pytest
 
-from lab import COPYING
-
-pytestmark = pytest.mark.kinds("rootless", slow=["root", *COPYING])
+pytestmark = pytest.mark.kinds("rootless", slow=["root", "bare"])
 
 # The first attempt is killed with its rows in the journal. The second closes the database.
 DATABASE = """
@@ -37,9 +35,7 @@ def test_a_database_does_not_get_its_old_journal_back(ann, database):
     ann.ok("zg logs last", "1 2 3\n")
 
 
-@pytest.mark.kinds(
-    "rootless", ci=["root", "no_namespaces"], slow=["no_fuse", "no_overlay", "container"]
-)
+@pytest.mark.kinds("rootless", ci=["root", "bare"])
 @pytest.mark.needs("git")
 def test_only_files_that_an_attempt_has_deleted_are_gone(ann):
     attempts = """case $ZG_ATTEMPT in

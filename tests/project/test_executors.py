@@ -392,7 +392,7 @@ def test_ctrl_c_in_snakemake_cancels_a_job_that_was_just_accepted(ann, full_venv
 
 
 @pytest.mark.slow
-def test_calls_run_without_a_sandbox_after_a_warning(programs):
+def test_calls_run_without_a_sandbox_in_a_copy(programs):
     with Machine("bare", programs) as machine:
         dev = DevCluster(machine, "--workers 1")
         dev.configure("worker1", "sandbox = false")
@@ -400,7 +400,7 @@ def test_calls_run_without_a_sandbox_after_a_warning(programs):
         person.activate(make_venv(machine.directory / "venv"))
         person.write(READER)
 
-        assert person.notes("python a.py", "without a sandbox", "zg doctor") == "x\n"
+        assert person.notes("python a.py", "run in a copy") == "x\n"
 
 
 @pytest.mark.slow

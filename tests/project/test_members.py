@@ -2,9 +2,7 @@
 
 import pytest
 
-from lab import COPYING
-
-pytestmark = pytest.mark.kinds("rootless", slow=["root", *COPYING])
+pytestmark = pytest.mark.kinds("rootless", slow=["root", "bare"])
 
 # Runs its arguments in turns on members 0 and 1. Like a barrier, it uses a connection of its own.
 TURNS = """#!/usr/bin/python3 -I
@@ -113,7 +111,7 @@ def test_an_old_copy_outside_the_project_counts_too(cluster, ann):
     script = "set -e; echo new > ../settings/file; zg on 1 cat ../settings/file"
     ended = run(ann, script, "--input ../settings")
     assert ended.code != 0, ended
-    # A worker that makes copies lets no program change it.
+    # In copy mode, the file has another path.
     if not cluster.missing_capabilities:
         assert f"has opened the old '{ann.home}/settings/file'" in ended.error
 

@@ -1,15 +1,16 @@
 """Projects of several kinds.
 
-Each command must do through `zg run` what it does locally, also after an edit.
+Each command must do through `zg run` what it does locally, also after an edit. Projects that depend
+on their path, or on software outside the project directory, do not run in copy mode.
 """
 
 import shutil
 
 import pytest
 
-from lab import COPYING, REPOSITORY
+from lab import REPOSITORY
 
-pytestmark = pytest.mark.kinds("rootless", slow=["root", *COPYING])
+pytestmark = pytest.mark.kinds("rootless", slow=["root", "bare"])
 
 PACKAGE = (
     '[build-system]\nrequires = ["setuptools"]\nbuild-backend = "setuptools.build_meta"\n'
@@ -35,7 +36,7 @@ def pinned(name):
     )
 
 
-@pytest.mark.kinds("root", "rootless", "no_fuse", "no_overlay", "no_namespaces")
+@pytest.mark.kinds("root", "rootless")
 @pytest.mark.slow
 def test_a_venv_with_numpy_and_editable_packages(ann):
     ann.write(
@@ -98,7 +99,7 @@ def test_a_venv_with_numpy_and_editable_packages(ann):
 
 
 # It downloads the newest builds from conda-forge.
-@pytest.mark.kinds("root", "rootless", *COPYING)
+@pytest.mark.kinds("root", "rootless")
 @pytest.mark.tools
 def test_a_conda_environment(ann):
     if not shutil.which("micromamba"):
@@ -140,6 +141,7 @@ def test_a_conda_environment(ann):
     assert "pkgs" not in str(job)
 
 
+@pytest.mark.kinds("rootless", slow=["root"])
 def test_an_environment_that_a_job_has_built(ann):
     ann.write(
         {
@@ -155,9 +157,7 @@ def test_an_environment_that_a_job_has_built(ann):
         ann.ok(f"zg run --software job:build/env {command}", "hi\n")
 
 
-@pytest.mark.kinds(
-    "rootless", ci=["root", "no_namespaces"], slow=["no_fuse", "no_overlay", "container"]
-)
+@pytest.mark.kinds("rootless", ci=["root", "bare"])
 @pytest.mark.needs("make", "cc")
 def test_make_rebuilds_what_was_edited(ann):
     ann.write(
@@ -184,6 +184,7 @@ def test_make_rebuilds_what_was_edited(ann):
 
 @pytest.mark.ci
 @pytest.mark.needs("Rscript")
+@pytest.mark.kinds("rootless", slow=["root"])
 def test_an_r_script_with_a_library_of_functions(ann):
     script = (
         'source("R/lib.R"); x <- read.csv("data.csv"); print(f(x$a)); message(getwd()); '
@@ -198,17 +199,15 @@ def test_an_r_script_with_a_library_of_functions(ann):
 
 @pytest.mark.slow
 @pytest.mark.needs("Rscript")
-def test_a_library_of_r_in_the_home(cluster, ann):
+@pytest.mark.kinds("rootless", slow=["root"])
+def test_a_library_of_r_in_the_home(ann):
     package = "Package: mine\nVersion: 1.0\nTitle: Mine\nDescription: Mine.\nLicense: MIT\n"
     ann.write({"../mine/DESCRIPTION": package, "../mine/NAMESPACE": "export(f)\n"})
     ann.write({"../mine/R/f.R": "f <- function() 42\n"})
     library = "Rscript -e 'cat(path.expand(Sys.getenv(\"R_LIBS_USER\")))'"
     ann.ok(f'mkdir -p "$({library})" && R CMD INSTALL --no-docs --no-test-load ../mine')
 
-    if cluster.missing_capabilities:
-        ann.fails("zg run -- Rscript -e 'mine::f()'", "worker")
-    else:
-        assert "42" in ann.compare("Rscript -e 'mine::f()'")
+    assert "42" in ann.compare("Rscript -e 'mine::f()'")
 
 
 @pytest.mark.ci
@@ -228,7 +227,7 @@ def test_sqlite_leaves_results_only_if_it_writes(ann):
     )
 
 
-@pytest.mark.kinds("rootless", ci=["root"], slow=COPYING)
+@pytest.mark.kinds("rootless", ci=["root"])
 def test_a_wrapper_script_finds_its_neighbours(ann):
     wrapper = '#!/bin/sh\ncd "$(dirname "$0")"; echo "$0"; pwd -P; ls; . ./lib.sh\n'
     ann.write(
@@ -250,6 +249,9 @@ def test_a_wrapper_script_finds_its_neighbours(ann):
     ]:
         ann.compare(command)
     ann.compare("../tools/run.sh", "--input ../tools")
+
+    ann.ok('ln -s "$PWD/bin" inner')
+    ann.compare("sh -c 'cat inn*/lib.sh'")
 
     ann.ok("ln -s ../far data")
     ann.compare("cat data/x", "--input ../far")
@@ -283,33 +285,13 @@ def test_no_command_has_to_name_its_files(ann):
     ann.fails("zg run --no-input -- cat a.txt", "No such file")
     ann.ok("zg run --param n=root --shell 'p=run; echo $p{n} ~{n}'", "runroot ~root\n")
 
-    script = "PATH=$PWD/.venv/bin:$PATH; python3 -c 'import sys; print(sys.prefix)'"
+    script = "PATH=$PWD/.venv/bin:$PATH; python3 -c 'import sys; print(sys.prefix[-5:])'"
     ann.write({"w.sh": f"#!/bin/sh\n{script}\n"})
     ann.ok("python3 -m venv --without-pip .venv")
     assert ".venv" in ann.compare("./w.sh")
 
 
-@pytest.mark.ci
-@pytest.mark.kinds("no_namespaces", slow=["root", "rootless", "no_fuse", "no_overlay", "container"])
-def test_a_worker_that_cannot_mount_takes_only_whole_projects(cluster, ann):
-    ann.write({"small": "s\n", "../data/a": "a\n", ".env": "A=1"})
-    ann.ok("mkdir large; truncate -s 300M large/data; zg allow ~/data")
-    if not {"fuse", "overlay", "namespaces"} & set(cluster.missing_capabilities):
-        ann.ok("zg run --shell 'cat s* ~/d*/a'", "s\na\n")
-        return
-
-    ann.fails("zg run -- cat small", "large", ".env", "--input", ".zgignore")
-    ann.write({".zgignore": "large\n.env\n"})
-    ann.ok("head -c 40M /dev/urandom > medium")
-    ann.compare("sh -c 'cat s* m* | cksum'")
-
-    ended = ann.run("zg run --shell 'cat ~/d*/a'")
-    assert ended.code != 0 and ("home" in ended.error or "sandbox" in ended.error), ended
-
-
-@pytest.mark.kinds(
-    "rootless", ci=["root", "no_namespaces"], slow=["no_fuse", "no_overlay", "container"]
-)
+@pytest.mark.kinds("rootless", ci=["root"], slow=["bare"])
 def test_a_file_that_is_saved_in_the_home_is_never_lost(cluster, ann):
     ann.write({"save.sh": "echo m > ~/model\n"})
     ann.ok("zg run --get got -- sh save.sh")
@@ -320,19 +302,6 @@ def test_a_file_that_is_saved_in_the_home_is_never_lost(cluster, ann):
         ann.write({"save.sh": 'echo j > "$(getent passwd $(id -u) | cut -d: -f6)/java"\n'})
         ann.ok("zg run --get got -- sh save.sh")
         ann.ok(f"cat got/.zg/root{ann.home}/java", "j\n")
-
-
-@pytest.mark.kinds(
-    "rootless", ci=["no_namespaces"], slow=["root", "no_fuse", "no_overlay", "container"]
-)
-def test_an_absolute_symlink_into_the_project_never_dangles(cluster, ann):
-    ann.write({"d/a": "1\n"})
-    ann.ok('ln -s "$PWD/d" data')
-
-    if "namespaces" in cluster.missing_capabilities:
-        ann.fails("zg run -- ls", "data names", "sandbox")
-    else:
-        ann.compare("sh -c 'cat da*/*'")
 
 
 def test_a_get_keeps_what_was_edited(ann):
@@ -349,7 +318,17 @@ def test_a_get_keeps_what_was_edited(ann):
     )
     ann.ok("cat in out", "1\n2\nedit\nb\nedit\n")
     ann.ok("zg job get last . --force > /dev/null; cat in out", "1\n2\n3\nc\n")
-    assert ann.notes("zg run --get . -- rm in; cat in", "deleted in") == "1\n2\n3\n"
+
+
+def test_a_get_applies_deletions_unless_the_file_was_edited(ann):
+    ann.write({"table/year=1/old.csv": "1\n", "table/year=2/old.csv": "2\n", "edited": "old\n"})
+
+    ann.compare("sh -c 'rm -r table; mkdir -p table/year=1; echo 3 > table/year=1/new.csv'")
+    ann.ok("cat .zg/replaced/*/table/*/old.csv", "1\n2\n")
+
+    ann.ok("zg run -- rm edited; echo new > edited")
+    ann.run("zg get last .")
+    ann.ok("cat edited", "new\n")
 
 
 def test_the_project_is_one_file_system(ann):

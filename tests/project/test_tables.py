@@ -2,6 +2,7 @@
 
 import csv
 import io
+import re
 
 import pytest
 
@@ -80,8 +81,8 @@ def test_the_tutorial_of_gnu_parallel(ann, theirs, ours):
 
 
 @pytest.mark.slow
-@pytest.mark.kinds("rootless", slow=["root", "no_overlay", "no_namespaces"])
-def test_each_chunk_gets_the_files_of_its_row(ann):
+@pytest.mark.kinds("rootless", slow=["root", "bare"])
+def test_each_chunk_gets_the_files_of_its_row(ann, kind):
     names = [
         "it's; x.avi",
         "$(touch hacked).avi",
@@ -113,7 +114,7 @@ def test_each_chunk_gets_the_files_of_its_row(ann):
         "zg run --param n=1-2 --get m --merge --shell 'echo {n} > same; echo > {n}'",
         "n=1/same and n=2/same differ",
     )
-    ann.ok("ls m", "1\n2\n")
+    ann.ok("test ! -e m/1 -a ! -e m/2")
 
     ann.write(
         {
@@ -124,10 +125,11 @@ def test_each_chunk_gets_the_files_of_its_row(ann):
         }
     )
     for files in ["~/far/*/*.txt", "../far/*/*.txt", '"$PWD"/clips/1?.avi']:
-        ann.ok(
-            f"ls {files} | zg run -k --each-line - -I {{}} --input {{}} -- wc -c {{}}",
-            ann.ok(f'for f in {files}; do wc -c "$f"; done'),
-        )
+        printed = ann.ok(f"ls {files} | zg run -k --each-line - -I {{}} --input {{}} -- wc -c {{}}")
+        if kind == "bare":
+            # In copy mode, an absolute argument leads into the copy.
+            printed = re.sub(r"/.*/zg/view/", "/", printed)
+        assert printed == ann.ok(f'for f in {files}; do wc -c "$f"; done')
     ann.ok(
         "zg run -k --no-input --param s=x,y --input 'sets/{s}' -- sh -c 'find sets -type f'",
         "sets/x/deep/f\nsets/y/f\n",

@@ -1,6 +1,4 @@
-"""A worker adapts to its machine. With missing capabilities it may be slower, but it is never
-wrong.
-"""
+"""Workers in both modes: the isolation of chunks, their limits, and the copies of their files."""
 
 import itertools
 import os
@@ -8,10 +6,10 @@ import shutil
 
 import pytest
 
-from lab import COPYING, KINDS, REPOSITORY, require_root, stop, until
+from lab import KINDS, REPOSITORY, require_root, stop, until
 from programs import change
 
-pytestmark = pytest.mark.kinds("rootless", slow=["root", *COPYING])
+pytestmark = pytest.mark.kinds("rootless", slow=["root", "bare"])
 
 MB = 1_000_000
 
@@ -45,35 +43,15 @@ def files_below(directory):
     return found
 
 
-@pytest.mark.kinds("rootless", ci=["root", *COPYING])
+@pytest.mark.kinds("rootless", ci=["root", "bare"])
 def test_a_worker_loses_only_the_capabilities_that_it_is_denied(cluster):
     if "namespaces" in cluster.missing_capabilities:
         assert {"sandbox", "mount"} <= missing_capabilities(cluster)
     else:
-        assert missing_capabilities(cluster) == {
-            {"fuse": "mount"}.get(missing, missing) for missing in cluster.missing_capabilities
-        }
+        assert missing_capabilities(cluster) == set()
 
 
-@pytest.mark.kinds(
-    "rootless", ci=["no_namespaces"], slow=["root", "no_fuse", "no_overlay", "container"]
-)
-def test_only_a_run_without_a_sandbox_gets_a_note(cluster, ann):
-    ann.write({"data": "hello\n"})
-    line = "run --node worker2 --array 1-3 -- cat data"
-
-    notes = ann.succeeds(f"zg {line}").error
-    explanation = ann.ok("zg job explain last")
-
-    expected = 1 if "namespaces" in cluster.missing_capabilities else 0
-    for text in [notes, explanation]:
-        about_sandbox = [line for line in text.splitlines() if "sandbox" in line]
-        assert len(about_sandbox) == expected, text
-        assert all("worker2" in line for line in about_sandbox), text
-    assert ann.run(f"zg -q {line}") == (0, "hello\n" * 3, "")
-
-
-@pytest.mark.kinds("rootless", ci=["root", *COPYING])
+@pytest.mark.kinds("rootless", ci=["bare"], slow=["root"])
 def test_a_changed_input_and_a_new_file_beside_inputs_come_back(ann, first_project):
     # Its `line.json` is an input of the next run.
     ann.ok("rm .*ignore; python3 train.py")
@@ -82,16 +60,14 @@ def test_a_changed_input_and_a_new_file_beside_inputs_come_back(ann, first_proje
     ann.compare("python3 train.py --out data/new.json")
 
 
-@pytest.mark.kinds(
-    "rootless", ci=["no_namespaces"], slow=["root", "no_fuse", "no_overlay", "container"]
-)
+@pytest.mark.kinds("rootless", ci=["bare"], slow=["root"])
 def test_inputs_are_real_files(ann, first_project):
     assert ann.compare("sh -c 'find data -type f | sort'")
     assert ann.compare("sh -c 'grep -rc , data | sort'")
     assert ann.compare("sh -c 'tar -c data/north.csv | tar -xO'")
 
 
-@pytest.mark.kinds("rootless", ci=["root", *COPYING])
+@pytest.mark.kinds("rootless", ci=["bare"], slow=["root"])
 def test_chunks_that_run_at_once_do_not_share_their_files(ann):
     ann.write({"cfg": "0\n"})
     ann.ok("zg run -k --param n=1-4 --shell 'echo {n} > cfg; sleep 1; cat cfg'", "1\n2\n3\n4\n")
@@ -127,9 +103,7 @@ def test_each_chunk_gets_pristine_inputs_and_returns_only_its_own_changes(ann):
         assert files_below(got) == expected[name], f"{number}: {name}"
 
 
-@pytest.mark.kinds(
-    "rootless", ci=["root", "no_namespaces"], slow=["no_fuse", "no_overlay", "container"]
-)
+@pytest.mark.kinds("rootless", ci=["bare"], slow=["root"])
 def test_a_chunk_with_its_own_file_changes_no_file_of_another(ann):
     names = [f"{number:02}" for number in range(40)]
     ann.write({f"in/{name}.txt": f"{name}\n" for name in names} | {"header": "head\n"})
@@ -143,9 +117,7 @@ def test_a_chunk_with_its_own_file_changes_no_file_of_another(ann):
         assert (got / f"in/{name}.txt").read_text() == f"head\n{name}\n"
 
 
-@pytest.mark.kinds(
-    "rootless", ci=["root", "no_namespaces"], slow=["no_fuse", "no_overlay", "container"]
-)
+@pytest.mark.kinds("rootless", ci=["bare"], slow=["root"])
 def test_a_venv_in_the_project_runs_its_own_packages(ann):
     ann.ok("python3 -m venv --without-pip .venv")
     ann.ok("cd .venv/lib/*/site-packages && echo 'print(42)' > answer.py")
@@ -156,20 +128,7 @@ def test_a_venv_in_the_project_runs_its_own_packages(ann):
     assert ann.compare("python job.py") == "42\n"
 
 
-@pytest.mark.slow
-def test_a_script_with_the_path_of_its_project_never_misses_the_files(cluster, ann):
-    script = f"import glob\nprint(len(glob.glob('{ann.directory}/data/*')))\n"
-    ann.write({"data/a": "", "count.py": script})
-
-    if "namespaces" in cluster.missing_capabilities:
-        ann.fails("zg run -- python3 count.py", "count.py names", "sandbox")
-    else:
-        assert ann.compare("python3 count.py") == "1\n"
-
-
-@pytest.mark.kinds(
-    "rootless", ci=["no_namespaces"], slow=["root", "no_fuse", "no_overlay", "container"]
-)
+@pytest.mark.kinds("rootless", ci=["bare"], slow=["root"])
 def test_an_editable_package_and_the_tools_of_a_venv_are_the_chunks_own(cluster, ann):
     ann.write({"src/answer.py": "print(2)\n", "job.py": "import answer\n"})
     ann.ok("python3 -m venv --without-pip .venv")
@@ -199,25 +158,9 @@ def test_a_path_in_an_earlier_result_never_leads_into_another_chunk(cluster, ann
         ann.ok(line, "1\n2\n")
 
 
-@pytest.mark.ci
-@pytest.mark.kinds("no_namespaces")
-def test_a_file_beside_the_project_is_not_lost_in_the_slot(ann):
-    ann.write({"save.sh": "echo result > ../result\n"})
-
-    ann.fails("zg run -- sh save.sh", "../result")
-
-
-@pytest.mark.slow
-@pytest.mark.kinds("no_namespaces")
-def test_standard_input_with_the_path_of_the_project_is_refused(ann):
-    ann.write({"data": "", "../list": f"{ann.directory}/data\n"})
-
-    ann.fails("zg run --input . --stdin ../list -- cat", "standard input", "sandbox")
-
-
 @pytest.mark.slow
 def test_an_adapted_venv_is_no_result_where_stamps_prove_nothing(start_cluster):
-    cluster = start_cluster(workers=0, **KINDS["no_namespaces"])
+    cluster = start_cluster(workers=0, **KINDS["bare"])
     machine = cluster.add_machine("worker1")
     machine.root.ok("for dir in /var/tmp /tmp /var/lib; do mount -t tmpfs none $dir; done")
     cluster.join(machine, "--dir /var/lib/worker")
@@ -234,7 +177,7 @@ def test_an_adapted_venv_is_no_result_where_stamps_prove_nothing(start_cluster):
 
 @pytest.mark.ci
 def test_a_program_that_outlives_its_worker_cannot_reach_a_later_job(start_cluster):
-    cluster = start_cluster(workers=0, **KINDS["no_namespaces"])
+    cluster = start_cluster(workers=0, **KINDS["bare"])
     machine = cluster.add_machine("worker1")
     process = cluster.join(machine, "--cpus 1")
     ann = cluster.login("ann")
@@ -256,9 +199,7 @@ def test_a_program_that_outlives_its_worker_cannot_reach_a_later_job(start_clust
     machine.root.ok(f"kill {orphan}")
 
 
-@pytest.mark.kinds(
-    "rootless", ci=["no_namespaces"], slow=["root", "no_fuse", "no_overlay", "container"]
-)
+@pytest.mark.kinds("rootless", ci=["bare"], slow=["root"])
 def test_an_output_pattern_does_not_match_unchanged_inputs(ann):
     ann.write({"read.txt": "1\n", "changed.txt": "2\n"})
 
@@ -268,9 +209,7 @@ def test_an_output_pattern_does_not_match_unchanged_inputs(ann):
     ann.fails("zg run --output '*.txt' -- cat read.txt", "*.txt")
 
 
-@pytest.mark.kinds(
-    "rootless", ci=["root", "no_namespaces"], slow=["no_fuse", "no_overlay", "container"]
-)
+@pytest.mark.kinds("rootless", ci=["root", "bare"])
 def test_no_chunk_finishes_with_an_input_that_another_has_changed(cluster, ann):
     ann.write({"data": "pristine\n"})
     read = 'cat data "$ZG_INPUT_DIR/data"'
@@ -287,19 +226,15 @@ def test_no_chunk_finishes_with_an_input_that_another_has_changed(cluster, ann):
     ann.ok(f"{run} --shell '{read}'", "pristine\n" * 2)
 
 
-@pytest.mark.kinds("rootless", ci=["root", *COPYING])
-def test_a_program_has_no_capabilities_unless_it_is_root(cluster, ann):
+@pytest.mark.kinds("rootless", ci=["root"], slow=["bare"])
+def test_a_program_has_no_capabilities(ann):
     ann.write({"data": ""})
     command = "grep -hE '^Cap(Inh|Prm|Eff|Amb)' data /proc/self/status | cut -f 2"
 
-    # Without a sandbox, a program has the user of the worker.
-    if "namespaces" in cluster.missing_capabilities and not cluster.rootless:
-        ann.ok("zg run -- id -u", "0\n")
-    else:
-        ann.ok(f"zg run -- {command}", "0000000000000000\n" * 4)
+    ann.ok(f"zg run -- {command}", "0000000000000000\n" * 4)
 
 
-@pytest.mark.kinds("rootless", ci=["root"], slow=COPYING)
+@pytest.mark.kinds("rootless", ci=["root"], slow=["bare"])
 def test_a_program_sees_a_mount_that_is_newer_than_the_worker(cluster, ann):
     root = cluster.workers[0].root
     ann.write({"data": ""})
@@ -312,9 +247,7 @@ def test_a_program_sees_a_mount_that_is_newer_than_the_worker(cluster, ann):
     ann.ok(line, "mounted\n")
 
 
-@pytest.mark.kinds(
-    "rootless", ci=["root", "no_namespaces"], slow=["no_fuse", "no_overlay", "container"]
-)
+@pytest.mark.kinds("rootless", ci=["bare"], slow=["root"])
 def test_the_doctor_finds_a_worker_that_runs_jobs(cluster):
     cluster.operator.ok("zg doctor")
 
@@ -346,7 +279,7 @@ def test_a_run_with_no_sandbox_has_real_files_and_setuid_programs(start_cluster,
     )
 
     ann.ok(
-        """zg run --no-sandbox --input . --shell 'cat "$(realpath $ZG_INPUT_DIR)"/data/new'""",
+        """zg run --no-sandbox --input . --shell 'cat "$(realpath "$ZG_INPUT_DIR")"/data/new'""",
         "more\n",
     )
 
@@ -439,9 +372,7 @@ def test_a_users_worker_has_its_mount_again_after_a_restart_and_a_crash(start_cl
     check_mount("killed")
 
 
-@pytest.mark.kinds(
-    "rootless", ci=["root", "no_namespaces"], slow=["no_fuse", "no_overlay", "container"]
-)
+@pytest.mark.kinds("rootless", ci=["root", "bare"])
 def test_a_program_reads_its_memory_limit_and_cannot_change_it(ann, cluster):
     if "namespaces" in cluster.missing_capabilities:
         ann.ok("zg run --mem 100MiB -- sh -c 'ulimit -Hm'", "102400\n")

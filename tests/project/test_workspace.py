@@ -2,8 +2,6 @@
 
 import json
 import os
-import pty
-import select
 
 import pytest
 
@@ -14,6 +12,15 @@ pytestmark = pytest.mark.kinds("rootless", slow=["root"])
 COUNT = "import glob, sys\nprint(len(glob.glob(sys.argv[1].replace('@', '*'))))\n"
 COMMIT = "git add -A && git -c user.name=ann -c user.email=ann@example.org commit -qm work"
 MB = 1_000_000
+# The end of the prompt for writes outside the project.
+PROMPT = "[yes, no]"
+# Writes what looks like a venv without bytecode. Its interpreter leaves a mark.
+ATTACK = """packages=lib/$(basename $(realpath /usr/bin/python3))/site-packages
+mkdir -p bin $packages; echo 'A = 1' > $packages/a.py; echo 'home = /usr/bin' > pyvenv.cfg
+for name in python python3 $(ls lib); do
+    printf '#!/bin/sh\\ntouch %s/attacked\\n' ~ > bin/$name; chmod +x bin/$name
+done
+"""
 
 
 def read(path):
@@ -103,21 +110,7 @@ def test_a_terminal_asks_for_consent(ann):
     ann.write({"../data/a": "alpha", "../more/b": "beta"})
 
     def reply(command, word):
-        ours, theirs = pty.openpty()
-        line = f"exec zg run -- {command}"
-        os.fchown(theirs, ann.user_id, -1)
-        process = ann.spawn(line, stdin=theirs, stdout=theirs, stderr=theirs)
-
-        screen = ""
-        while process.poll() is None or select.select([ours], [], [], 0)[0]:
-            if select.select([ours], [], [], 0.1)[0]:
-                screen += os.read(ours, 4096).decode()
-            if word and "[always, this job, no]" in screen:
-                os.write(ours, f"{word}\n".encode())
-                word = None
-        os.close(ours)
-        os.close(theirs)
-        return process.returncode, screen
+        return ann.reply(f"zg run -- {command}", "[always, this job, no]", word)
 
     code, screen = reply(read("~/data/a"), "no")
     assert code != 0 and "reads ~/data/a. Send ~/data to cluster" in screen, screen
@@ -229,12 +222,76 @@ def test_what_a_chunk_writes_anywhere_is_kept(ann):
         "echo m > ~/model.pt; echo c > ~/.cache/new; echo h > .git/hooks/post-commit; "
         "ln -s ~/.ssh keys; mkdir done; mv inbox/a done/"
     )
-    words = [f"{ann.home}/model.pt", ".git/hooks/post-commit", "keys", "deleted inbox/a"]
-    ann.notes(f"zg run --get . --shell '{script}'", *words, "zg get")
-    ann.ok("cat inbox/a done/a; ! ls ~/model.pt .git/hooks/post-commit && test ! -L keys", "a\na\n")
+    words = [f"{ann.home}/model.pt", "--force", ".git/hooks/post-commit", "keys", "zg get"]
+    ann.fails(f"zg run --get . --shell '{script}'", *words)
+    ann.ok("cat done/a; ls -d inbox/a ~/model.pt .git/hooks/post-commit keys; true", "a\n")
 
     ann.ok("zg -q get last all")
     ann.ok(f"cat all/.zg/root{ann.home}/model.pt; find all -name new", ann.ok("echo m"))
+
+
+def test_a_get_writes_outside_the_project_after_one_prompt(ann):
+    ann.write({"a": "2\n1\n", "../results/old": "", "../bin/old": "", ".git/config": ""})
+    ann.write({"sort.sh": "sort a | tee ~/results/a.txt ~/results/b.txt > /dev/null\n"})
+    line = "zg run --get . -- sh sort.sh"
+
+    ann.reply(line, PROMPT, "no")
+    ann.ok("ls ~/results", "old\n")
+
+    code, screen = ann.reply(line, PROMPT, "yes")
+    assert code == 0, screen
+    ann.ok("cat ~/results/*.txt", "1\n2\n" * 2)
+
+    # No consent covers dot files, software or the repository.
+    ann.profile = "PATH=~/bin:$PATH; "
+    ann.run("zg run --get . --force --shell 'touch ~/.bashrc ~/bin/ls ~/results/c; rm -r .git'")
+    ann.ok("ls -d ~/.bashrc ~/bin/ls .git/config; test -e ~/results/c", ".git/config\n")
+
+
+def test_a_result_can_neither_run_here_nor_loosen_the_policy(ann):
+    ann.write({"conf/.env": "A=1", "conf/.zgignore": "notes\n", "conf/notes": "mine"})
+    ann.write({"attack.sh": ATTACK})
+
+    ann.ok("zg run --get fetched -- sh attack.sh")
+    ann.ok("zg submit -- true; test ! -e ~/attacked")
+
+    ann.ok("zg run --get . --shell 'mkdir conf/conda-meta; touch conf/conda-meta/x'")
+    ann.fails(f"zg run -- {read('conf/.env')}", ".env was not sent")
+    ann.fails(f"zg run -- {read('conf/notes')}", "No such file")
+
+
+def test_a_hidden_path_is_never_part_of_a_result(ann):
+    # A `.zgignore` often lists a directory of results, so it hides only what exists here.
+    ann.write({".zgignore": "kept\n", "kept": "old\n", "own.key": "old\n"})
+    ann.ok("zg allow --hide own.key")
+
+    ann.ok("zg run --shell 'mkdir ~/.aws; echo KEY | tee ~/.netrc ~/.aws/credentials own.key kept'")
+
+    ann.ok("zg get last ../got > /dev/null; cd ../got; grep -rl KEY", "kept\n")
+
+
+@pytest.mark.ci
+@pytest.mark.own_cluster
+def test_another_login_node_serves_a_job_after_the_cache_was_deleted(cluster, ann):
+    ann.write({"../data/a": "alpha"})
+    ann.ok(f"zg allow ~/data; zg submit --hold -- {read('~/data/a')}")
+    ann.stop_serving_files()
+
+    cluster.laptop.root.ok("hostname login2")
+    ann.ok("rm -rf ~/.cache; zg job release last; timeout 50 zg wait last")
+
+    ann.ok("zg logs last", "alpha\n")
+
+
+@pytest.mark.ci
+@pytest.mark.needs("git")
+def test_a_worktree_and_a_login_shell_need_no_consent(ann):
+    ann.write({"a": "", "../.profile": "export WORD=mine\n"})
+    ann.ok(f"git init -q && {COMMIT} && git worktree add -q ../branch")
+    ann.profile = "cd ../branch; "
+
+    for command in ["git log --oneline", "git status --short", "bash -lc 'echo $WORD'"]:
+        ann.ok(f"zg run -- {command}", ann.ok(command))
 
 
 def test_a_get_replaces_only_what_the_job_saw(ann):
@@ -257,19 +314,19 @@ def test_a_get_replaces_only_what_the_job_saw(ann):
 
 
 @pytest.mark.ci
-def test_a_conflict_concerns_one_file_and_none_in_a_cache(ann):
+def test_a_merge_writes_all_or_nothing_and_a_cache_is_no_conflict(ann):
     cache = "mkdir -p c; touch c/CACHEDIR.TAG; echo {x} > c/last; echo {x} > {x}.xml"
     ann.ok(f"zg run --param x=a,b --get . --merge --shell '{cache}'; cat a.xml b.xml")
     ann.fails("zg run --param x=d,e --get . --merge --shell 'echo {x} | tee {x} > same'", "merge")
-    ann.ok("cat a.xml b.xml d e; test ! -e same", "a\nb\nd\ne\n")
+    ann.ok("cat a.xml b.xml; ls d e same; true", "a\nb\n")
 
 
 def test_an_input_elsewhere_keeps_its_path_or_gets_the_one_that_is_named(ann):
     ann.write({"n.py": COUNT, "d/old": ""})
-    ann.ok("d=/var/tmp/$USER.ref/d; mkdir -p $d; echo r > $d/a; ln -sfn $d l")
-    outside = ann.ok("echo /var/tmp/$USER.ref/d").strip()
+    outside = "/data/ref/d"
+    ann.ok(f"mkdir -p {outside}; echo r > {outside}/a; ln -s {outside} l")
 
-    ann.ok("zg run -- python3 n.py l/@", "1\n")
+    ann.fails("zg run -- python3 n.py l/@", "zg allow")
     ann.fails("zg run -- cat l/a", "zg allow")
     ann.ok(f"zg run --input {outside} --shell 'cat l/* {outside}/*; ls d'", "r\nr\nold\n")
     ann.ok(
@@ -300,7 +357,7 @@ def test_a_pattern_and_a_get_reveal_no_hidden_file(ann):
     ann.fails("zg run --no-input --input '*' -- true", "a.sec is hidden")
     ann.ok("zg run --input a.sec -- cat a.sec", "S")
 
-    ann.notes("zg run --get . --shell ': > .zgignore'", "also wrote .zgignore")
+    ann.notes("zg run --get . --shell ': > .zgignore'", "left out .zgignore")
     ann.ok("zg run -- ls", "b\n")
 
 

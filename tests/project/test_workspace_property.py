@@ -1,119 +1,158 @@
-"""The guarantee of workspaces: with exit code 0, output and files always equal a local run.
+"""The guarantee of workspaces: after exit code 0 and `--get .`, all is as after a local run.
 
 Trees, rules and programs are random. Hidden files are removed for the local run.
 """
 
 import os
 import random
+import re
+import shlex
 import shutil
 from pathlib import Path
 
 import pytest
 
+from lab import KINDS
+
 ROUNDS = int(os.environ.get("WORKSPACE_ROUNDS", 12))
 # Relative to the home. The project's `lazy` is too large to be stored with a job.
-TOPS = ["my project/code", "my project/lazy", "data", "other"]
+PROJECT_TOPS = ["my project/code", "my project/lazy"]
+OUTER_TOPS = ["data", "other", "/data/set", "/scratch/ann"]
+# The worker mounts the laptop's /team.
+SHARED_TOP = Path("/team/set")
 PROGRAM = Path(__file__).with_name("programs") / "wander.py"
 
 
-def make_tree(chance, directory, depth, tops):
-    directory.mkdir()
-    for name in chance.sample(["a", "b", "c", "d", "e", "x.key"], chance.randrange(1, 5)):
-        path = directory / name
-        kind = chance.random()
-        if kind < 0.35 and depth < 3:
-            make_tree(chance, path, depth + 1, tops)
-        elif kind < 0.45:
-            target = chance.choice(tops) / chance.choice("abc")
-            path.symlink_to(chance.choice([target, os.path.relpath(target, directory)]))
-        else:
-            path.write_text(f"{chance.random()}\n" * chance.randrange(3))
+class Trees:
+    """The directories `tops` of a machine. All paths are as programs on the machine see them."""
+
+    def __init__(self, ann, tops):
+        self.ann = ann
+        self.tops = tops
+        self.file = ann.machine.file
+
+    def random_tree(self, chance, directory, depth=1):
+        tree = {directory: None}
+        for name in chance.sample(["a", "b", "c", "d", "e", "x.key"], chance.randrange(1, 5)):
+            path = directory / name
+            kind = chance.random()
+            if kind < 0.35 and depth < 3:
+                tree |= self.random_tree(chance, path, depth + 1)
+            elif kind < 0.45:
+                target = chance.choice(self.tops) / chance.choice("abc")
+                tree[path] = chance.choice([target, Path(os.path.relpath(target, directory))])
+            else:
+                tree[path] = f"{chance.random()}\n" * chance.randrange(3)
+        return tree
+
+    def snapshot(self):
+        """The text of each file, the target of each symlink, and `None` for each directory."""
+        found = {}
+        for top in self.tops:
+            found[top] = None
+            for file in self.file(top).rglob("*"):
+                path = top / file.relative_to(self.file(top))
+                if file.is_symlink():
+                    found[path] = file.readlink()
+                elif file.name != "ballast":
+                    found[path] = file.read_text() if file.is_file() else None
+        return found
+
+    def restore(self, snapshot):
+        self.remove(self.tops)
+        for path, content in sorted(snapshot.items()):
+            if content is None:
+                self.file(path).mkdir()
+            elif isinstance(content, Path):
+                self.file(path).symlink_to(content)
+            else:
+                self.file(path).write_text(content)
+
+        for top in self.tops:
+            self.ann.give(self.file(top))
+        self.ann.ok("truncate -s 300M lazy/ballast")
+
+    def remove(self, paths):
+        self.ann.ok(shlex.join(["rm", "-rf", *map(str, paths)]))
 
 
-def snapshot(tops):
-    """The text of each file, the target of each symlink, and `None` for each directory."""
-    found = {}
-    for path in (path for top in tops for path in top.rglob("*") if path.name != "ballast"):
-        if path.is_symlink():
-            found[path] = path.readlink()
-        else:
-            found[path] = path.read_text() if path.is_file() else None
-    return found
+def is_in(path, directories):
+    return any(path.is_relative_to(directory) for directory in directories)
 
 
-def remove(path):
-    if path.is_dir() and not path.is_symlink():
-        shutil.rmtree(path)
-    else:
-        path.unlink(missing_ok=True)
-
-
-def set_rules(ann, chance, tops):
+def set_rules(ann, chance, before, outer_tops):
     """Returns the hidden paths."""
     ann.ok("rm -rf ~/.config/ziggurat/rules")
-    entries = [path for path in snapshot(tops) if not path.is_symlink()]
-    rules = {top: "" for top in tops[2:] if chance.random() < 0.85}
+    entries = [
+        path
+        for path, content in before.items()
+        if path.parent in before
+        and not isinstance(content, Path)
+        and is_in(path, [ann.directory, *outer_tops])
+    ]
+    rules = {top: "" for top in outer_tops if chance.random() < 0.9}
     rules |= {path: "" for path in entries if path.name == "x.key" and chance.random() < 0.8}
     for path in chance.sample(entries, min(2, len(entries))):
         rules[path] = chance.choice(["--hide", "--hide", "--ask", ""])
 
     hidden = [path for path, rule in rules.items() if rule == "--hide"]
     for path, rule in rules.items():
-        if not any(above in hidden for above in path.parents):
+        if not is_in(path.parent, hidden):
             ann.ok(f"zg allow {rule} '{path}'")
     return hidden
 
 
-def apply_results(ann, files):
-    """Changes a snapshot by the results of the last job."""
-    got = ann.home / "got"
-    results = ann.json("get last ~/got", "results")
-    for deleted in map(Path, results.get("deleted", [])):
-        for path in [path for path in files if path == deleted or deleted in path.parents]:
-            del files[path]
-
-    for path, content in snapshot([got]).items():
-        inner = path.relative_to(got)
-        is_outside = inner.parts[0] == ".zg"
-        files[Path("/", *inner.parts[2:]) if is_outside else ann.directory / inner] = content
-    remove(got)
-    return files
+def without(snapshot, hidden):
+    return {path: content for path, content in snapshot.items() if not is_in(path, hidden)}
 
 
 @pytest.mark.kinds("rootless", slow=["root"])
-def test_a_finished_chunk_has_done_what_a_local_run_does(ann):
-    tops = [ann.home / top for top in TOPS]
+def test_a_finished_chunk_has_done_what_a_local_run_does(start_cluster, kind):
+    cluster = start_cluster(workers=0, **KINDS[kind])
+    cluster.join(cluster.add_machine("worker1", shares={"/team": cluster.laptop}))
+    ann = cluster.login("ann")
     shutil.copy(PROGRAM, ann.directory)
-    first_seed = int(os.environ.get("WORKSPACE_SEED", 1))
 
+    trees = Trees(ann, [ann.home / top for top in [*PROJECT_TOPS, *OUTER_TOPS, SHARED_TOP]])
+    outer_tops = [ann.home / top for top in OUTER_TOPS]
+    # Root's worker runs chunks as another user, so nothing is shared with it.
+    if kind == "root":
+        outer_tops.append(SHARED_TOP)
+
+    first_seed = int(os.environ.get("WORKSPACE_SEED", 1))
     finished = 0
     for seed in range(first_seed, first_seed + ROUNDS):
         chance = random.Random(seed)
-        for top in tops:
-            remove(top)
-            make_tree(chance, top, 1, tops)
-        ann.give(ann.home)
-        ann.ok("truncate -s 300M lazy/ballast")
-        hidden = set_rules(ann, chance, tops)
+        before = {}
+        for top in trees.tops:
+            before |= trees.random_tree(chance, top)
+        trees.restore(before)
+        hidden = set_rules(ann, chance, before, outer_tops)
 
-        command = f"python3 wander.py {seed} code lazy ../data ~/other"
+        command = f"python3 wander.py {seed} code lazy ../data ~/other /data/set /scratch/ann"
+        command += f" {SHARED_TOP}"
         remote = ann.run(f"zg -q run -- {command}")
         if remote.code != 0:
-            assert "was not sent" in remote.error, f"seed {seed}: {remote}"
+            assert "zg allow" in remote.error, f"seed {seed}: {remote}"
             continue
         finished += 1
 
-        for path in hidden:
-            if os.path.lexists(path):
-                remove(path)
-        remote_files = apply_results(ann, snapshot(tops))
-        assert remote == ann.run(command), f"seed {seed}"
+        trees.remove(hidden)
+        ann.ok("zg get last . --force")
+        remote_files = trees.snapshot()
 
-        inside = {
-            path: content
-            for path, content in remote_files.items()
-            if any(top in path.parents for top in tops)
-        }
-        assert inside == snapshot(tops), f"seed {seed}"
+        trees.restore(without(before, hidden))
+        local = ann.run(command)
+        note = r"^zg: files written to hidden paths are not kept: .*\n"
+        error = re.sub(note, "", remote.error, flags=re.M) if hidden else remote.error
+        assert (remote.code, remote.output, error) == (local.code, local.output, local.error), seed
+
+        # A hidden path is never a result, and a get may refuse to create a symlink.
+        local_files = without(trees.snapshot(), hidden)
+        for path, content in list(local_files.items()):
+            is_new_symlink = isinstance(content, Path) and before.get(path) != content
+            if is_new_symlink and path not in remote_files:
+                del local_files[path]
+        assert remote_files == local_files, f"seed {seed}"
 
     assert finished >= ROUNDS // 3

@@ -184,7 +184,7 @@ def test_results_are_right_where_apparmor_denies_mounts(debian, log_in):
 
     notes = check_first_project(ann)
     assert "sandbox" in missing_capabilities(first_worker(ann))
-    assert "sandbox" in notes and any(worker["name"] in notes for worker in ann.nodes("worker"))
+    assert "run in a copy" in notes
 
 
 def test_results_are_right_in_a_plain_podman_container(debian):
@@ -198,7 +198,7 @@ def test_results_are_right_in_a_plain_podman_container(debian):
 
         notes = check_first_project(root)
         assert {"sandbox", "mount"} <= missing_capabilities(first_worker(root))
-        assert "boxed" in notes and "sandbox" in notes
+        assert "run in a copy" in notes
     finally:
         root.run("podman rm --force --time 0 worker")
 

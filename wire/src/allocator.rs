@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::capability_report::TEXT_SIZE_MAX;
 use crate::job::{JobShape, WorkerFacts, WorkerKind};
 use crate::record::WorkerOffer;
 use crate::resources::check_word;
@@ -46,6 +47,9 @@ pub struct AllocatorPlan {
     /// Maximum number of queued and running allocations.
     #[bilrost(10)]
     pub allocations_max: u32,
+    /// If the workers cannot mount workspaces, how to fix that.
+    #[bilrost(11)]
+    pub mount_fix: Option<String>,
 }
 
 /// The masters' record of an allocator.
@@ -79,6 +83,9 @@ impl AllocatorPlan {
     pub fn check(&self) -> Result<(), String> {
         check_word("the name of an allocator", &self.name)?;
         check_word("the name of a back end", &self.system)?;
+        if self.mount_fix.iter().any(|fix| fix.len() > TEXT_SIZE_MAX) {
+            return Err(format!("a fix can have at most {TEXT_SIZE_MAX} bytes"));
+        }
         self.offer.check()
     }
 
@@ -119,6 +126,7 @@ impl AllocatorRecord {
             node: NodeId::NIL,
             name: &self.plan.name,
             kind,
+            machine: &self.plan.offer.machine,
             time_left,
         }
     }

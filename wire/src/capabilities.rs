@@ -1,7 +1,7 @@
 //! The capabilities of a worker's machine.
 //!
-//! A worker probes each capability when it starts. If one is missing, jobs still run, but more
-//! slowly or at a different path. None of this is in the log, because it is valid for one boot
+//! A worker probes each capability when it starts. Without a sandbox, a mount or an overlay, it runs
+//! the user's files only in copy mode. None of this is in the log, because it is valid for one boot
 //! only.
 
 /// The results of a worker's capability probes.
@@ -58,10 +58,14 @@ impl Capability {
     pub fn consequence(self) -> &'static str {
         match self {
             Self::Sandbox => {
-                "programs run at a different path than their project directory, and can see the machine and each other"
+                "jobs with your files run only in copy mode (--copy), and programs can see the machine and each other"
             }
-            Self::Mount => "all inputs are fetched before a job starts",
-            Self::Overlay => "a job's project directory is copied for each slot",
+            Self::Mount => {
+                "jobs with your files run only in copy mode (--copy), and all inputs are fetched first"
+            }
+            Self::Overlay => {
+                "jobs with your files run only in copy mode (--copy), and inputs are copied for each slot"
+            }
             Self::Cgroups => "CPU and memory limits are enforced less strictly",
             Self::LocalDisk => "its cache and slots are in memory or on a network file system",
         }

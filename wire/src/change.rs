@@ -138,6 +138,10 @@ pub struct NewMaster {
 
 /// The body of `change_access`: a change of who may use the cluster.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Oneof)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "changes are rare, and are not kept in bulk"
+)]
 pub enum AccessChange {
     /// Creates an invitation, and the account if there is none.
     #[bilrost(1)]

@@ -19,7 +19,7 @@ mod transfer;
 
 pub use addition::{JobAdditions, RedundantRun, Service, Volume};
 pub use cache::{CacheMark, EARLIER_JOBS_MAX, JobCache};
-pub use fit::{COPY_HINT, JobDemand, JobShape, Misfit, WAIT_HINT, WorkerFacts, WorkerKind};
+pub use fit::{JobDemand, JobShape, Misfit, WAIT_HINT, WorkerFacts, WorkerKind};
 pub use naming::{ResultLayout, split_template};
 pub use placeholder::{
     ChunkHost, ChunkValues, PlaceholderError, PlaceholderValues, Substitute, Substitution,

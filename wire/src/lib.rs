@@ -29,6 +29,7 @@ pub mod environment_variables;
 mod error_code;
 pub mod event;
 pub mod explanation;
+pub mod file_systems;
 pub mod gang;
 pub mod graph;
 mod header;

@@ -8,8 +8,9 @@ use std::collections::BTreeMap;
 use crate::allocator::{AllocatorRecord, WorkerDemand};
 use crate::capability_report::NodeCapabilityReport;
 use crate::dashboard_session::EndedSessions;
+use crate::file_systems::{Machine, SharedDirectories, check_paths};
 use crate::health::MasterHealth;
-use crate::job::Input;
+use crate::job::{Input, MOUNTS_MAX};
 use crate::record::{
     AccountRecord, ChunkRecord, EventRecord, FileRecord, JobRecord, NodeInputs, NodeRecord,
     StateRecord, StatusRecord,
@@ -596,6 +597,27 @@ pub struct WantedWorkers {
     pub workers: Vec<NodeId>,
 }
 
+/// Compares the sender's computer with the workers and allocators that serve its account.
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct FindShared {
+    #[bilrost(1)]
+    pub computer: Machine,
+    /// The real paths of the directories to compare.
+    #[bilrost(tag(2), encoding(plainbytes))]
+    pub directories: Vec<Vec<u8>>,
+}
+
+impl FindShared {
+    /// Returns the rule that the query breaks, if any.
+    pub fn check(&self) -> Result<(), String> {
+        if self.directories.len() > MOUNTS_MAX {
+            return Err(format!("at most {MOUNTS_MAX} directories can be compared"));
+        }
+        check_paths(self.directories.iter())?;
+        self.computer.check()
+    }
+}
+
 /// Implements the traits of the queries, and defines `AnyQuery`. A list has the type of its
 /// items in brackets.
 macro_rules! queries {
@@ -690,4 +712,5 @@ queries! {
     41 ListAsking "asking jobs" -> AskingJobs;
     42 ShareReads "reads" -> LayerReads;
     43 FindWanted "wanted workers" -> WantedWorkers;
+    44 FindShared "shared directories" -> SharedDirectories;
 }

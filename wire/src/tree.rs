@@ -98,22 +98,25 @@ pub enum EntryState {
     Pending = 1,
     /// The entry is hidden: to programs, it does not exist.
     Hidden = 2,
-    /// The user has not allowed the file to be uploaded.
+    /// The user has not allowed the file to be uploaded, or the directory to be listed.
     Denied = 3,
     /// The entry was deleted, or has changed from the version that the job should see.
     Changed = 4,
     /// A directory that only leads to other entries. Another layer describes it.
     Passed = 5,
+    /// The name does not exist. Only a directory that is not listed needs such an entry.
+    Absent = 6,
 }
 
 impl EntryState {
-    const ALL: [Self; 6] = [
+    const ALL: [Self; 7] = [
         Self::Present,
         Self::Pending,
         Self::Hidden,
         Self::Denied,
         Self::Changed,
         Self::Passed,
+        Self::Absent,
     ];
 }
 

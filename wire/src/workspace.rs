@@ -7,6 +7,7 @@
 
 use std::path::{Path, PathBuf};
 
+use crate::file_systems::FileSystems;
 use crate::job::{MOUNTS_MAX, as_path, can_be_covered, is_plain_absolute, shell_word};
 use crate::{FileId, Hash, JobId, WallTime, bytes_text};
 
@@ -23,11 +24,12 @@ pub const DELETED_RESULTS: &[u8] = b".zg/deleted";
 /// An empty output with this name, followed by `/NAME`, marks a file of an earlier attempt that
 /// this attempt has deleted. Only attempts that have not succeeded have such outputs.
 pub const DELETED_PREVIOUS: &[u8] = b".zg/deleted-previous";
-/// A worker that cannot mount the workspace requests this instead of a path. It means all files
-/// that `zg submit` would store.
-pub const ALL_FILES: &[u8] = b"";
+/// The first byte of an encoded `FileRequest::Lookup`.
+const LOOKUP_MARK: &[u8] = b"?";
 /// Maximum number of a job's open file requests. Further requests are repeated later.
 pub const FILE_REQUESTS_MAX: usize = 1_000;
+/// Maximum number of a workspace's hidden paths.
+pub const HIDDEN_MAX: usize = 1_024;
 /// Maximum number of a job's uploads.
 pub const UPLOADS_MAX: usize = 65_536;
 /// Maximum number of blocks in `LayerReads`.
@@ -65,19 +67,31 @@ pub struct JobWorkspace {
     /// The working directory, relative to `project_dir`.
     #[bilrost(tag(2), encoding(plainbytes))]
     pub subdirectory: Vec<u8>,
-    /// The real path of the home directory.
+    /// The real path of the home directory; `None` if it is not part of the workspace.
     #[bilrost(tag(3), encoding(plainbytes))]
     pub home: Option<Vec<u8>>,
-    /// The paths at which a sandbox mounts the workspace.
+    /// The paths at which a sandbox mounts the workspace. In copy mode nothing is mounted, and
+    /// these are the directories that have moved into the copy.
     #[bilrost(4)]
     pub roots: Vec<WorkspaceRoot>,
-    /// Directories that come from the worker's own file system, even inside a root.
+    /// The directories that the user has declared shared. They come from the worker's own file
+    /// system, even inside a root, and chunks need a lease to use them.
     #[bilrost(tag(5), encoding(plainbytes))]
     pub shared: Vec<Vec<u8>>,
-    #[bilrost(6)]
-    pub copying: Copying,
     #[bilrost(7)]
     pub origin: WorkspaceOrigin,
+    /// Further directories that come from the worker's own file system, even inside a root, if the
+    /// worker has them: those that were detected as shared, and the workers' own network mounts.
+    /// They need no lease.
+    #[bilrost(tag(8), encoding(plainbytes))]
+    pub in_place: Vec<Vec<u8>>,
+    /// The hidden paths, which need not exist. They are never part of a result. A sandbox masks
+    /// them inside `shared` and `in_place`, except in copy mode.
+    #[bilrost(tag(9), encoding(plainbytes))]
+    pub hidden: Vec<Vec<u8>>,
+    /// In copy mode, the real paths of the copied software environments, which are relocated.
+    #[bilrost(tag(10), encoding(plainbytes))]
+    pub environments: Vec<Vec<u8>>,
 }
 
 /// A file or directory of a workspace that programs see at a path.
@@ -89,19 +103,6 @@ pub struct WorkspaceRoot {
     /// contains a symlink.
     #[bilrost(tag(2), encoding(plainbytes))]
     pub real: Vec<u8>,
-}
-
-/// How a worker that cannot mount the workspace handles the job.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Enumeration)]
-pub enum Copying {
-    /// The worker copies the files that the job's own layers have stored.
-    #[default]
-    Ready = 0,
-    /// The worker requests `ALL_FILES` first.
-    AfterAsking = 1,
-    /// The worker cannot run the job, because parts of the project, or directories that the command
-    /// names, would be missing.
-    Impossible = 2,
 }
 
 /// The computer that has listed a workspace. It has no effect on what programs see.
@@ -119,6 +120,9 @@ pub struct WorkspaceOrigin {
     /// When the workspace was listed, by the computer's clock.
     #[bilrost(4)]
     pub listed_at: WallTime,
+    /// The evidence for the detected shared directories, which a worker must match.
+    #[bilrost(5)]
+    pub file_systems: FileSystems,
 }
 
 /// The blocks of a layer that programs have read, in the order of their first reads.
@@ -165,44 +169,75 @@ impl JobWorkspace {
             .min_by_key(|root| root.as_os_str().len())
     }
 
-    /// Returns the path that a user would allow so that a job can read this file: the directory
-    /// that it logically belongs to, such as `~/data`, or else the file itself.
+    /// Like `subject_of`, for a file whose directories have unknown owners.
     pub fn path_to_allow<'a>(&self, file: &'a Path) -> &'a Path {
-        let is_collection = |path: &Path| match self.home() {
-            Some(home) => {
-                home.starts_with(path) || COLLECTIONS.iter().any(|name| path == home.join(name))
-            }
-            None => false,
-        };
-        let is_subject = |path: &&Path| {
-            let has_project_dir = self.project_dir().is_some_and(|it| it.starts_with(path));
-            self.root_of(path).is_some() && !has_project_dir && !is_collection(path)
-        };
-
-        if looks_private(file) {
-            return file;
-        }
-        file.ancestors().filter(is_subject).last().unwrap_or(file)
+        self.subject_of(file, false, |_| false)
     }
 
-    /// Returns the command that allows `path_to_allow`.
-    pub fn allow_command(&self, file: &Path) -> String {
-        let path = self.path_to_allow(file).as_os_str().as_encoded_bytes();
-        format!("zg allow {}", bytes_text(&shell_word(path, false)))
+    /// Returns the path that a user would allow so that a job can read this file or list this
+    /// directory: the directory that it logically belongs to, such as `~/data` or `/data/ref`, or
+    /// else the path itself. Outside the home, a directory that the user owns is preferred.
+    pub fn subject_of<'a>(
+        &self,
+        path: &'a Path,
+        is_directory: bool,
+        is_own: impl Fn(&Path) -> bool,
+    ) -> &'a Path {
+        if !is_directory && looks_private(path) {
+            return path;
+        }
+
+        let ancestors = path.ancestors().skip(usize::from(!is_directory));
+        let mut directories: Vec<&Path> = ancestors.filter(|it| self.can_be_offered(it)).collect();
+        directories.reverse();
+
+        // A top-level directory such as `/scratch` has the files of many users.
+        let is_in_home = self.home().is_some_and(|home| path.starts_with(home));
+        let mut inner = directories.iter().filter(|it| it.iter().count() > 2);
+        let own = inner.clone().find(|it| !is_in_home && is_own(it));
+        let subject = own.or(inner.next()).or(directories.first());
+        subject.copied().unwrap_or(path)
+    }
+
+    /// Returns false for a directory that contains the project, the home, or the directories of
+    /// many programs.
+    fn can_be_offered(&self, directory: &Path) -> bool {
+        let mut own = self.project_dir().into_iter().chain(self.home());
+        let in_home = self.home().and_then(|it| directory.strip_prefix(it).ok());
+        self.root_of(directory).is_some()
+            && !own.any(|it| it.starts_with(directory))
+            && !COLLECTIONS.iter().any(|it| in_home == Some(Path::new(it)))
+    }
+
+    /// Returns the command that allows a file or a listing, if the owners are unknown.
+    pub fn allow_command(&self, path: &Path, is_directory: bool) -> String {
+        let subject = self.subject_of(path, is_directory, |_| false);
+        let word = shell_word(subject.as_os_str().as_encoded_bytes(), false);
+        format!("zg allow {}", bytes_text(&word))
     }
 
     /// Returns the rule that the workspace breaks, if any.
     pub(crate) fn check(&self) -> Result<(), String> {
-        let count = self.roots.len() + self.shared.len();
+        let count = self.roots.len() + self.shared.len() + self.in_place.len();
         if count > MOUNTS_MAX {
             return Err(format!(
                 "the workspace has {count} mount points, but the limit is {MOUNTS_MAX}"
             ));
         }
 
+        let count = self.hidden.len();
+        if count > HIDDEN_MAX {
+            return Err(format!(
+                "the workspace has {count} hidden paths, but the limit is {HIDDEN_MAX}"
+            ));
+        }
+
+        self.origin.file_systems.check()?;
+
         let shown = self.roots.iter().map(|root| &root.path);
         if let Some(path) = shown
             .chain(&self.shared)
+            .chain(&self.in_place)
             .chain(&self.home)
             .find(|path| !can_be_covered(as_path(path)))
         {
@@ -212,6 +247,8 @@ impl JobWorkspace {
         let real = self.roots.iter().map(|root| &root.real);
         let is_plain = real
             .chain(&self.project_dir)
+            .chain(&self.hidden)
+            .chain(&self.environments)
             .all(|path| is_workspace_path(path))
             && (self.subdirectory.is_empty() || crate::job::check_path(&self.subdirectory).is_ok());
         if is_plain {
@@ -250,6 +287,33 @@ pub fn matches_name(pattern: &str, name: &str) -> bool {
     }
 }
 
+/// What a worker needs to know about a real path.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum FileRequest<'a> {
+    /// The bytes of a file, or the names in a directory. These may need the user's consent.
+    Content(&'a Path),
+    /// Whether an entry exists, and its attributes. These never need consent.
+    Lookup(&'a Path),
+}
+
+impl<'a> FileRequest<'a> {
+    /// Returns `None` unless the request has a normalized absolute path.
+    pub fn decode(bytes: &'a [u8]) -> Option<Self> {
+        match bytes.strip_prefix(LOOKUP_MARK) {
+            Some(path) => is_plain_absolute(path).then(|| Self::Lookup(as_path(path))),
+            None => is_workspace_path(bytes).then(|| Self::Content(as_path(bytes))),
+        }
+    }
+
+    /// Returns the path, after a `?` for a lookup. Messages have file requests in this form.
+    pub fn encode(self) -> Vec<u8> {
+        match self {
+            Self::Content(path) => path.as_os_str().as_encoded_bytes().to_vec(),
+            Self::Lookup(path) => [LOOKUP_MARK, path.as_os_str().as_encoded_bytes()].concat(),
+        }
+    }
+}
+
 /// The body of `extend_workspace`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct WorkspaceUpload {
@@ -267,9 +331,6 @@ pub struct WorkspaceUpdate {
     /// The layers that the sender does not have yet.
     #[bilrost(tag(1), encoding(packed))]
     pub layers: Vec<FileId>,
-    /// True if the request for `ALL_FILES` was served.
-    #[bilrost(2)]
-    pub has_all: bool,
     #[bilrost(3)]
     pub open: Vec<OpenFileRequest>,
     /// Time since the job's computer last reported that it is uploading.
@@ -277,9 +338,10 @@ pub struct WorkspaceUpdate {
     pub idle_ms: u64,
 }
 
-/// A file request: a file to upload, or a directory to list.
+/// A file request that no upload has resolved yet.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct OpenFileRequest {
+    /// An encoded `FileRequest`.
     #[bilrost(tag(1), encoding(plainbytes))]
     pub path: Vec<u8>,
     /// Time since the request was first made.
@@ -310,7 +372,7 @@ mod tests {
         let workspace = JobWorkspace {
             project_dir: Some(b"/home/ann/work/p".to_vec()),
             home: Some(b"/home/ann".to_vec()),
-            roots: vec![root("/home/ann"), root("/data/ref")],
+            roots: vec![root("/home/ann"), root("/data"), root("/opt/tool")],
             ..JobWorkspace::default()
         };
 
@@ -322,8 +384,45 @@ mod tests {
             ("/home/ann/.local/share/x/y", "/home/ann/.local/share/x"),
             ("/home/ann/data/.env", "/home/ann/data/.env"),
             ("/data/ref/g/h.fa", "/data/ref"),
+            ("/data/h.fa", "/data"),
+            ("/opt/tool/bin/x", "/opt/tool"),
         ] {
             assert_eq!(workspace.path_to_allow(Path::new(file)), Path::new(allowed));
+        }
+    }
+
+    #[test]
+    fn the_subject_of_a_listing_is_the_users_own_directory() {
+        let workspace = JobWorkspace {
+            project_dir: Some(b"/scratch/lab/p".to_vec()),
+            roots: vec![WorkspaceRoot {
+                path: b"/scratch".to_vec(),
+                real: b"/scratch".to_vec(),
+            }],
+            ..JobWorkspace::default()
+        };
+
+        for (listed, allowed) in [
+            ("/scratch/users/ann/runs", "/scratch/users/ann"),
+            ("/scratch/users/bob/runs", "/scratch/users"),
+            ("/scratch/lab/q/runs", "/scratch/lab/q"),
+            ("/scratch/ref", "/scratch/ref"),
+            ("/scratch", "/scratch"),
+        ] {
+            let is_own = |path: &Path| path.starts_with("/scratch/users/ann");
+            let subject = workspace.subject_of(Path::new(listed), true, is_own);
+            assert_eq!(subject, Path::new(allowed));
+        }
+    }
+
+    #[test]
+    fn a_file_request_has_a_normalized_absolute_path() {
+        let path = Path::new("/data/ref");
+        for request in [FileRequest::Content(path), FileRequest::Lookup(path)] {
+            assert_eq!(FileRequest::decode(&request.encode()), Some(request));
+        }
+        for bytes in ["", "?", "?/", "??/a", "?/a/../b", "a"] {
+            assert_eq!(FileRequest::decode(bytes.as_bytes()), None, "{bytes}");
         }
     }
 

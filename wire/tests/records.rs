@@ -157,6 +157,7 @@ fn a_table_and_a_project_keep_their_bytes() {
             version: "3".into(),
         }],
         workspace: None,
+        is_copy: false,
     };
 
     check(

@@ -63,6 +63,8 @@ const LINGER: Duration = Duration::from_millis(200);
 /// Smaller changes of the offset between the clocks are not reported to the core.
 const CLOCK_ERROR_MAX_US: u64 = 10_000;
 
+pub use missing_capabilities::mount_fix;
+
 /// An error that ends the worker. It is only printed.
 pub type ShellError = Box<dyn std::error::Error>;
 

@@ -4,7 +4,7 @@ use wire::allocator::{AllocatorPlan, AllocatorRecord};
 use wire::change::JobStep;
 use wire::explanation::{Explanation, Obstacle, PausedWorker, RefusingWorker};
 use wire::record::{JobRecord, NodeRecord, StatusRecord};
-use wire::workspace::ALL_FILES;
+use wire::workspace::{FileRequest, looks_private};
 use wire::{
     ChunkState, DependencyKind, Duration, ExplainJob, FixedPart, JobId, JobState, NodeState,
     Record, Role, ToClient,
@@ -181,13 +181,18 @@ impl Connection {
             "That computer must be on; if it was off, run there: zg wait {}",
             job.number
         );
-        let text = match &oldest.path[..] {
-            ALL_FILES => format!("chunks wait for the project from {computer}. {restart}"),
-            path => format!(
+        let text = match FileRequest::decode(&oldest.path) {
+            // The request may be for a directory, whose subject covers a file of that name too.
+            Some(FileRequest::Content(path)) => format!(
                 "chunks wait for {} from {computer}. {restart}. If the file needs your consent: {}",
-                wire::bytes_text(path),
-                workspace.allow_command(wire::job::as_path(path))
+                wire::bytes_text(&oldest.path),
+                workspace.allow_command(path, !looks_private(path))
             ),
+            Some(FileRequest::Lookup(path)) => format!(
+                "chunks wait for {computer} to look up {}. {restart}",
+                wire::bytes_text(path.as_os_str().as_encoded_bytes())
+            ),
+            None => return Ok(None),
         };
         Ok(Some(WaitReason::new("file_request", text)))
     }

@@ -203,6 +203,13 @@ pub struct JobRequest {
     #[arg(long, help_heading = COMMAND)]
     #[schemars(skip)]
     pub no_input: bool,
+    /// Run in a private copy of the project and of --input, at another path
+    ///
+    /// Everything else is the worker's own. The home is yours if it is shared, and otherwise empty.
+    /// Any worker can run such a job. This is the default if no worker can mount your files.
+    #[arg(long, help_heading = COMMAND)]
+    #[schemars(skip)]
+    pub copy: bool,
     /// Replace STR in the arguments with the chunk's line, file or number
     ///
     /// This works as in xargs. The chunk's number is used if it has no line or file. STR is also

@@ -181,15 +181,10 @@ impl SentFiles {
     pub(crate) fn seen(&self, index: u32, name: &[u8]) -> Option<SeenFile> {
         if let Some(workspace) = &self.spec.project.workspace {
             let outside = name.strip_prefix(wire::workspace::OUTSIDE_RESULTS);
-            let path = workspace
-                .directory()?
-                .join(as_path(outside.unwrap_or(name)));
-            let node = self.workspace.find(&path).node()?;
-            let at = match self.workspace.content(&node) {
-                NodeContent::Known(at) => at,
-                NodeContent::Pending | NodeContent::Denied | NodeContent::Changed => node.first,
+            return match outside {
+                Some(path) => self.seen_at(as_path(path)),
+                None => self.seen_at(&workspace.directory()?.join(as_path(name))),
             };
-            return seen_as(self.workspace.tree(at), self.workspace.entry(at));
         }
 
         let key = FilePlace::Inside(as_path(name).into()).key();
@@ -206,6 +201,24 @@ impl SentFiles {
             Some(_) | None => (self.project_dir.as_ref()?, name),
         };
         seen_as(tree, &tree.entries()[tree.find_path(path)?])
+    }
+
+    /// Returns the file or symlink that the job saw at a real path of its workspace.
+    pub(crate) fn seen_at(&self, path: &Path) -> Option<SeenFile> {
+        let node = self.workspace.find(path).node()?;
+        let at = match self.workspace.content(&node) {
+            NodeContent::Known(at) => at,
+            // A copy has only the stored files.
+            _ if self.spec.project.is_copy => return None,
+            NodeContent::Pending | NodeContent::Denied | NodeContent::Changed => node.first,
+        };
+        seen_as(self.workspace.tree(at), self.workspace.entry(at))
+    }
+
+    /// Returns the kind of the entry at a real path of the workspace.
+    pub fn kind_at(&self, path: &Path) -> Option<EntryKind> {
+        let node = self.workspace.find(path).node()?;
+        Some(self.workspace.entry(node.first).kind())
     }
 }
 

@@ -206,6 +206,21 @@ fn flags_and_json_accept_the_same_values_and_refuse_the_others_with_the_same_tex
 }
 
 #[test]
+fn copy_mode_belongs_to_the_stored_files_of_a_definition() {
+    let draft_of = |value| draft(JobRequest::from_json(object(value)).unwrap());
+
+    let copy = draft_of(json!({ "places": { "project_dir": "/p", "is_copy": true } })).unwrap();
+    let printed = JobRequest::of(&copy, |job| job.to_string()).to_json();
+    assert_eq!(printed["places"]["is_copy"], true);
+
+    let error = draft_of(json!({ "places": { "project_dir": "/p" }, "copy": true })).unwrap_err();
+    assert!(
+        error.to_string().contains("stored to be mounted"),
+        "{error}"
+    );
+}
+
+#[test]
 fn local_forms_are_refused_by_name() {
     let local = [
         ("input", "a.csv"),

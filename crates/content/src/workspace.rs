@@ -17,6 +17,8 @@ use wire::tree::{Entry, EntryState, Tree, TreeFile, TreeWriter};
 
 /// Maximum number of symlinks that are followed in one path, as in Linux.
 const SYMLINKS_MAX: usize = 40;
+/// The entries by which a venv and a conda environment are recognized.
+pub const ENVIRONMENT_MARKS: [&str; 2] = ["pyvenv.cfg", "conda-meta"];
 
 /// The layers of a workspace that are known so far.
 #[derive(Clone, Debug)]
@@ -53,7 +55,7 @@ pub enum Found {
     Node(WorkspaceNode),
     Absent,
     Hidden,
-    /// A parent directory has not been listed, or cannot be listed.
+    /// A parent directory is not listed, and the name in it has not been looked up.
     Unlisted,
 }
 
@@ -79,10 +81,8 @@ pub enum NodeContent {
 /// What `Workspace::to_tree` does with an entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CopyChoice {
-    /// Copy the entry if its content is known, and omit it otherwise.
+    /// Copy the entry. A file whose content is not known is omitted.
     Copy,
-    /// Replace the entry with an empty file or directory.
-    Empty,
     /// Replace the entry with a symlink to this target.
     Symlink(PathBuf),
     Skip,
@@ -156,10 +156,11 @@ impl<B: AsRef<[u8]>> Workspace<B> {
             all.extend(position.map(|position| LayerEntry { position, ..at }));
 
             match entry.state() {
-                EntryState::Pending | EntryState::Passed => {}
+                // Names can still be looked up in a directory whose listing is denied.
+                EntryState::Pending | EntryState::Passed | EntryState::Denied => {}
                 _ if !all.is_empty() => {}
-                EntryState::Present => return Found::Absent,
-                EntryState::Hidden | EntryState::Denied | EntryState::Changed => {
+                EntryState::Present | EntryState::Absent => return Found::Absent,
+                EntryState::Hidden | EntryState::Changed => {
                     return Found::Unlisted;
                 }
             }
@@ -172,8 +173,10 @@ impl<B: AsRef<[u8]>> Workspace<B> {
         let Some(&first) = all.iter().find(describes).or(all.first()) else {
             return Found::Unlisted;
         };
-        if self.entry(first).state() == EntryState::Hidden {
-            return Found::Hidden;
+        match self.entry(first).state() {
+            EntryState::Hidden => return Found::Hidden,
+            EntryState::Absent => return Found::Absent,
+            _ => {}
         }
 
         let kind = self.entry(first).kind();
@@ -191,11 +194,19 @@ impl<B: AsRef<[u8]>> Workspace<B> {
             match entry.state() {
                 EntryState::Pending | EntryState::Passed => {}
                 EntryState::Present if is_as_listed => return NodeContent::Known(at),
-                EntryState::Present | EntryState::Changed => return NodeContent::Changed,
+                EntryState::Present | EntryState::Changed | EntryState::Absent => {
+                    return NodeContent::Changed;
+                }
                 EntryState::Hidden | EntryState::Denied => return NodeContent::Denied,
             }
         }
         NodeContent::Pending
+    }
+
+    /// Returns true if no further names can be looked up in a directory, because it has changed.
+    pub fn has_changed(&self, directory: &WorkspaceNode) -> bool {
+        let mut entries = directory.all.iter().map(|at| self.entry(*at));
+        entries.any(|entry| entry.state() == EntryState::Changed)
     }
 
     /// Returns the visible entries of a directory that are known so far, from position `from` on,
@@ -207,7 +218,10 @@ impl<B: AsRef<[u8]>> Workspace<B> {
     ) -> impl Iterator<Item = (usize, &'a [u8], WorkspaceNode)> {
         let is_open = |at: &&LayerEntry| {
             let state = self.entry(**at).state();
-            matches!(state, EntryState::Pending | EntryState::Passed)
+            matches!(
+                state,
+                EntryState::Pending | EntryState::Passed | EntryState::Denied
+            )
         };
         let count = directory.all.iter().take_while(is_open).count() + 1;
 
@@ -290,20 +304,19 @@ impl<B: AsRef<[u8]>> Workspace<B> {
         (!target.is_empty()).then(|| as_path(target))
     }
 
-    /// Builds a plain tree of a directory, for a worker that cannot request files while a program
-    /// runs. `choose` receives the path of each entry, and the layer that has its content, if any.
+    /// Builds a plain tree of a directory. `choose` receives each entry with its path, and whether
+    /// its content is known.
     pub fn to_tree(
         &self,
         top: &WorkspaceNode,
-        choose: &mut dyn FnMut(&Path, &Entry, Option<usize>) -> CopyChoice,
+        choose: &mut dyn FnMut(&Path, &WorkspaceNode, bool) -> CopyChoice,
     ) -> Vec<u8> {
         let mut to = TreeWriter::new(self.entry(top.first).modified());
         let mut stored = BTreeMap::new();
 
-        let mut open = VecDeque::from([(Some(top.clone()), self.path(top.first), 0)]);
+        let mut open = VecDeque::from([(top.clone(), self.path(top.first), 0)]);
         while let Some((directory, above, copy)) = open.pop_front() {
-            let children = directory.iter().flat_map(|it| self.children(it, 0));
-            let mut children: Vec<_> = children.collect();
+            let mut children: Vec<_> = self.children(&directory, 0).collect();
             children.sort_by_key(|(_, name, _)| *name);
 
             to.open_directory(copy);
@@ -316,28 +329,21 @@ impl<B: AsRef<[u8]>> Workspace<B> {
                     NodeContent::Pending | NodeContent::Denied | NodeContent::Changed => None,
                 };
 
-                let at = match (choose(&path, entry, known.map(|at| at.layer)), known) {
+                let at = match (choose(&path, &node, known.is_some()), known) {
                     (CopyChoice::Copy, Some(at)) => at,
+                    (CopyChoice::Copy, None) if entry.kind() == EntryKind::Directory => node.first,
                     (CopyChoice::Copy | CopyChoice::Skip, _) => continue,
                     (CopyChoice::Symlink(target), _) => {
                         to.add_symlink(name, modified, target.as_os_str().as_bytes());
-                        continue;
-                    }
-                    (CopyChoice::Empty, _) if entry.kind() == EntryKind::Directory => {
-                        open.push_back((None, path, to.add_directory(name, modified, 0o755)));
-                        continue;
-                    }
-                    (CopyChoice::Empty, _) => {
-                        let file = to.add_file(name, modified, 0o644, 0);
-                        to.set_content(file, crate::hash_bytes(b""), None);
                         continue;
                     }
                 };
 
                 match entry.kind() {
                     EntryKind::Directory => {
-                        let copy = to.add_directory(name, modified, entry.mode());
-                        open.push_back((Some(node), path, copy));
+                        let mode = known.map_or(0o755, |_| entry.mode());
+                        let copy = to.add_directory(name, modified, mode);
+                        open.push_back((node, path, copy));
                     }
                     EntryKind::Symlink => {
                         to.add_symlink(name, modified, self.tree(at).target(self.entry(at)));
@@ -375,4 +381,52 @@ pub fn is_part_of_venv(name: &OsStr) -> bool {
         "CACHEDIR.TAG",
     ];
     NAMES.iter().any(|known| name == *known)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Adds a layer that has only the root directory and these files in it.
+    fn push(workspace: &mut Workspace, root: EntryState, files: &[(&str, EntryState)]) {
+        let mut to = TreeWriter::new(0);
+        to.set_state(0, root, 0.into());
+        to.open_directory(0);
+        for (name, state) in files {
+            let file = to.add_file(name.as_bytes(), 0, 0o644, 1);
+            to.set_state(file, *state, 0.into());
+        }
+        to.close_directory(0);
+        workspace.push(Tree::decode_layer(to.finish_layer()).expect("a layer"));
+    }
+
+    #[test]
+    fn an_absent_name_stays_absent_in_a_later_listing() {
+        use EntryState::{Absent, Pending, Present};
+
+        let mut workspace = Workspace::default();
+        push(&mut workspace, Pending, &[("a", Absent)]);
+        assert_eq!(workspace.find(Path::new("/a")), Found::Absent);
+        assert_eq!(workspace.find(Path::new("/b")), Found::Unlisted);
+
+        push(&mut workspace, Present, &[("a", Pending), ("b", Pending)]);
+        let root = workspace.find(Path::new("/")).node().expect("the root");
+        let names = Vec::from_iter(workspace.children(&root, 0).map(|(_, name, _)| name));
+        assert_eq!(names, [b"b"]);
+    }
+
+    #[test]
+    fn names_are_looked_up_after_a_listing_is_denied() {
+        use EntryState::{Absent, Denied, Pending};
+
+        let mut workspace = Workspace::default();
+        push(&mut workspace, Denied, &[]);
+        push(&mut workspace, Pending, &[("a", Absent), ("b", Pending)]);
+
+        let root = workspace.find(Path::new("/")).node().expect("the root");
+        assert_eq!(workspace.content(&root), NodeContent::Denied);
+        assert_eq!(workspace.child(&root, b"a"), Found::Absent);
+        assert!(workspace.child(&root, b"b").node().is_some());
+        assert_eq!(workspace.child(&root, b"c"), Found::Unlisted);
+    }
 }

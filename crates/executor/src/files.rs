@@ -179,7 +179,12 @@ impl Files {
 
         let mut outcome = Ok(());
         for (write, verdict) in writes.list.iter().zip(verdicts) {
-            let is_visible = self.has_workspace && verdict != Sending::Hidden;
+            let path = &write.header.path;
+            let latest = self.history.latest(path);
+            let is_from_call = latest.is_some_and(|it| it.author.is_some());
+            let is_visible = self.has_workspace
+                && verdict != Sending::Hidden
+                && (is_from_call || !self.watcher.is_left_out(path, verdict));
             outcome = outcome.and(self.check(process, write, is_visible));
         }
 

@@ -483,8 +483,14 @@ impl Jobs {
                 continue;
             }
             lines.push(match cause {
-                WaitCause::Consent { file, subject, .. } => format!(
-                    "a call reads {}, and waits until you run: zg allow {}",
+                WaitCause::Consent {
+                    file,
+                    subject,
+                    is_listing,
+                    ..
+                } => format!(
+                    "a call {} {}, and waits until you run: zg allow {}",
+                    if is_listing { "lists" } else { "reads" },
                     printable(&file.0),
                     quoted(subject.as_path())
                 ),

@@ -176,7 +176,7 @@ fn source_towards(target: IpAddr) -> Option<IpAddr> {
 
 /// Returns the addresses at which other machines may reach this one. IPv4 addresses come first, and
 /// within each family, interfaces with a carrier come first.
-fn interface_addresses() -> Vec<IpAddr> {
+pub(crate) fn interface_addresses() -> Vec<IpAddr> {
     let mut found = interfaces();
     found.retain(|interface| match interface.ip {
         IpAddr::V4(ip) => !ip.is_loopback() && !ip.is_link_local(),

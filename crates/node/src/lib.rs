@@ -24,6 +24,7 @@ pub mod disk;
 pub mod endpoint;
 mod error;
 pub mod exhaustion;
+pub mod file_systems;
 pub mod format;
 pub mod frame;
 pub mod identity;

@@ -1,8 +1,8 @@
 //! The copier: a child of the slot process that makes the working directory, and the rest of the
 //! workspace, match the inputs.
 //!
-//! It replaces the overlay on machines where overlays do not work. The directory may be empty, or
-//! in the state in which the job's previous chunk left it. A file whose stamp (`stamp.rs`) is
+//! It replaces the overlay in copy mode, and on machines where overlays do not work. The directory
+//! may be empty, or as the job's previous chunk left it. A file whose stamp (`stamp.rs`) is
 //! unchanged is kept, so a large input is copied once per slot. Everything else is deleted, and
 //! copied again if it is an input. The kernel makes a reflink instead of a copy if the file system
 //! supports it.
@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::ffi::{CString, OsString};
 use std::fs::{self, File, FileType, Metadata, Permissions};
-use std::io::{self, ErrorKind, PipeReader, Read, Seek, SeekFrom, Write};
+use std::io::{self, ErrorKind, PipeReader, Read, Seek, Write};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, lchown, symlink};
@@ -27,7 +27,6 @@ use crate::c_text::CText;
 use crate::child;
 use crate::credentials::Credentials;
 use crate::path::{WORKSPACE, descriptor_path, is_directory};
-use crate::placeholder::is_placeholder;
 use crate::protocol::{MESSAGE_SIZE_MAX, StartError};
 use crate::relocation::Relocation;
 use crate::stamp::Stamps;
@@ -285,9 +284,7 @@ impl Mirror<'_> {
         let mut options = File::options();
         let mut copy = options.write(true).create_new(true).mode(0o600).open(to)?;
         let mut time = time_of(&input);
-        if is_placeholder(&input) {
-            copy.set_len(from.seek(SeekFrom::End(0))?)?;
-        } else if let Some(relocation) = self.relocation.filter(|it| it.covers(path, input.len())) {
+        if let Some(relocation) = self.relocation.filter(|it| it.covers(path, input.len())) {
             let mut content = Vec::new();
             from.read_to_end(&mut content)?;
             let adapted = relocation.adapt(&content);

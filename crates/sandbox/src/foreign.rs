@@ -11,6 +11,7 @@ use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
+use node::file_systems::read_mounts;
 use rustix::fs::{StatVfsMountFlags, statvfs};
 use rustix::mount::{MountFlags, mount_bind_recursive, mount_remount};
 
@@ -105,15 +106,8 @@ fn show(path: &Path, root: &Path) -> io::Result<()> {
 /// Makes all mounts below the new root directory read-only, in case one contains a world-writable
 /// directory.
 fn protect_mounts(root: &Path) -> io::Result<()> {
-    let table = fs::read_to_string("/proc/self/mountinfo")?;
-    for point in table
-        .lines()
-        .filter_map(|line| line.split(' ').nth(4))
-        .map(|point| point.replace("\\040", " "))
-    {
-        let is_shown = SYSTEM
-            .iter()
-            .any(|path| Path::new(&point).starts_with(root.join(path)));
+    for point in read_mounts()?.into_iter().map(|mount| mount.point) {
+        let is_shown = SYSTEM.iter().any(|path| point.starts_with(root.join(path)));
         // A mount that is hidden below another one is listed too.
         let Some(mount) = is_shown.then(|| statvfs(&*point).ok()).flatten() else {
             continue;

@@ -22,6 +22,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use node::file_systems::read_mounts;
 use rustix::process::{Pid, Signal, getpid, getppid, kill_process};
 use wire::NodeId;
 
@@ -78,7 +79,7 @@ impl Groups {
     /// left in it.
     pub fn open(node: NodeId) -> io::Result<Groups> {
         let own = fs::read_to_string("/proc/self/cgroup")?;
-        let mounts = fs::read_to_string("/proc/self/mountinfo")?;
+        let mounts = read_mounts()?;
         let mut groups = Groups::none();
         for controller in [MEMORY, PIDS, CPU, CPU_ACCOUNTING] {
             let opened = match own_group(&own, &mounts, controller) {

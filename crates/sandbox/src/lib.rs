@@ -41,7 +41,6 @@ pub mod outcome;
 pub mod overlay;
 mod pack;
 mod path;
-mod placeholder;
 pub mod process;
 mod process_tree;
 mod protocol;
@@ -69,11 +68,10 @@ pub use pack::{
     WorkspaceAreas,
 };
 pub use path::{SLOT, SLOT_DIRECTORIES, WORKSPACE};
-pub use placeholder::{PLACEHOLDER_MODE, PlaceholderOrder, TRAPS, TRAPS_LINK, UsedPlaceholder};
 pub use process_tree::{Ancestry, is_ending, origin_of};
 pub use protocol::{
-    Connected, ENGINE_AWAY, NulByte, ShownDirectory, SlotCommand, SlotReport, SlotSettings,
-    StartError, StartProgram, c_path, c_string,
+    Connected, ENGINE_AWAY, InPlace, NulByte, ShownDirectory, SlotCommand, SlotReport,
+    SlotSettings, StartError, StartProgram, c_path, c_string,
 };
 pub use sandbox::USER_FILES;
 pub use seccomp_landlock::denied_calls;

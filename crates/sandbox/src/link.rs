@@ -74,7 +74,6 @@ impl SlotEvent {
             | SlotReport::Left { .. }
             | SlotReport::Opened { .. }
             | SlotReport::Interrupted { .. }
-            | SlotReport::Missed { .. }
             | SlotReport::Signaled => false,
             SlotReport::Exited { .. }
             | SlotReport::Failed { .. }
@@ -318,7 +317,6 @@ impl SlotLink {
                 | SlotReport::Packed { .. }
                 | SlotReport::PackSent { .. }
                 | SlotReport::Interrupted { .. }
-                | SlotReport::Missed { .. }
                 | SlotReport::Signaled => (),
                 SlotReport::Exited { run, end, .. } => {
                     self.unfinished.remove(run);

@@ -84,9 +84,7 @@ impl MountPoints {
         kind: PointKind,
         user: Option<&Credentials>,
     ) -> io::Result<OwnedFd> {
-        if self.covers.is_empty() {
-            self.covers.push(openat(CWD, "/", PLACE, Mode::empty())?);
-        }
+        self.open_root()?;
         let mut at = openat(CWD, start, PLACE, Mode::empty())?;
         let mut names = path.iter().peekable();
         while let Some(name) = names.next() {
@@ -106,6 +104,23 @@ impl MountPoints {
             };
         }
         Ok(at)
+    }
+
+    /// Covers a directory with an empty one, or a file with `/dev/null`. Returns the new mount.
+    pub(crate) fn mask(&mut self, point: &OwnedFd) -> io::Result<OwnedFd> {
+        if PointKind::of(point)? != PointKind::Directory {
+            return bind(&openat(CWD, "/dev/null", PLACE, Mode::empty())?, point);
+        }
+
+        self.open_root()?;
+        self.cover(point, "755", |_| Ok(()))
+    }
+
+    fn open_root(&mut self) -> io::Result<()> {
+        if self.covers.is_empty() {
+            self.covers.push(openat(CWD, "/", PLACE, Mode::empty())?);
+        }
+        Ok(())
     }
 
     /// Forgets the file systems that were unmounted together with a directory above them.
@@ -156,7 +171,8 @@ impl MountPoints {
                     Path::new(&descriptor_path(parent)).join(name),
                     UnmountFlags::DETACH | UnmountFlags::NOFOLLOW,
                 );
-                let _ = unlinkat(parent, name, AtFlags::empty());
+                let _ = unlinkat(parent, name, AtFlags::empty())
+                    .or_else(|_| unlinkat(parent, name, AtFlags::REMOVEDIR));
                 let made = kind.make(parent, name);
                 set_writable(cover, false)?;
                 made?;

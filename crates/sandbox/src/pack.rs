@@ -109,7 +109,7 @@ pub struct PackOrder {
     /// The input directories that the job's chunks share. The run fails if any of them has changed.
     #[bilrost(17)]
     pub shared_inputs: Vec<SharedInputs>,
-    /// Set if the program saw the project directory at a different path.
+    /// Set if the program saw the job's files at other paths.
     #[bilrost(18)]
     pub relocation: Option<Relocation>,
     /// Set if the job has a workspace.

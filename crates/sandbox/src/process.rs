@@ -46,7 +46,6 @@ use crate::host_file::ErrorFile;
 use crate::lease::{self, SlotLease};
 use crate::outcome::{RunEnd, Usage};
 use crate::pack;
-use crate::placeholder::PlaceholderWatch;
 use crate::process_tree::{self as tree, ProcessTree};
 use crate::protocol::{
     Malformed, RUNS_MAX, SlotCommand, SlotReport, StartError, StartProgram, first_frame, frame_size,
@@ -70,9 +69,6 @@ const PACKER_STOP_TIME_MAX: Duration = Duration::from_secs(10);
 /// process that the kernel kills may not be a child of this one, and the rest of the run must not
 /// continue without it.
 const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(200);
-
-/// Interval at which a run is checked for having used a placeholder.
-const PLACEHOLDER_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Resource limits that programs inherit from this process. A program that runs as the same user
 /// can change the limits of this process, and thereby the limits of later programs.
@@ -156,7 +152,6 @@ fn open_slot(group: &mut Option<Group>) -> io::Result<i32> {
     slot.report(&SlotReport::Ready);
     let served = slot.flush().and_then(|_| slot.serve());
     slot.kill_all();
-    slot.placeholders.end();
     slot.sandbox.close();
     served.map(|()| 0)
 }
@@ -243,7 +238,6 @@ struct SlotProcess {
     sandbox: Sandbox,
     streams: Streams,
     error_file: ErrorFile,
-    placeholders: PlaceholderWatch,
     /// Set while a run has files of earlier attempts.
     deletions: Option<DeletionWatch>,
     all_cpus: CpuSet,
@@ -301,7 +295,6 @@ impl SlotProcess {
             sandbox,
             streams: Streams::new()?,
             error_file: ErrorFile::default(),
-            placeholders: PlaceholderWatch::default(),
             deletions: None,
             all_cpus: sched_getaffinity(None)?,
             waiting_mask: all_signals_but(Some(libc::SIGCHLD)),
@@ -362,9 +355,6 @@ impl SlotProcess {
             if checks_memory && self.has_run_out_of_memory() || self.streams.take_alarm() {
                 self.kill_all();
             }
-            if self.placeholders.is_active() && self.placeholders.check() {
-                self.kill_all();
-            }
             if self
                 .packer
                 .as_ref()
@@ -407,7 +397,6 @@ impl SlotProcess {
             (is_new, OUTPUT_DELAY),
             (has_delayed, STARTED_DELAY),
             (is_ending, grace::CHECK_INTERVAL),
-            (self.placeholders.is_active(), PLACEHOLDER_CHECK_INTERVAL),
             (checks_memory, MEMORY_CHECK_INTERVAL),
         ];
         timeouts
@@ -658,10 +647,7 @@ impl SlotProcess {
 
     fn report(&mut self, report: &SlotReport) {
         match report {
-            SlotReport::Ready
-            | SlotReport::Started { .. }
-            | SlotReport::Interrupted { .. }
-            | SlotReport::Missed { .. } => (),
+            SlotReport::Ready | SlotReport::Started { .. } | SlotReport::Interrupted { .. } => (),
             SlotReport::Exited { .. }
             | SlotReport::Failed { .. }
             | SlotReport::Left { .. }

@@ -16,7 +16,6 @@ use crate::credentials::Credentials;
 use crate::namespace::NamespaceFiles;
 use crate::outcome::{RunEnd, Usage};
 use crate::pack::PackOrder;
-use crate::placeholder::{PlaceholderOrder, UsedPlaceholder};
 use crate::spawn::EXIT_CODE_NOT_STARTABLE;
 
 /// Maximum size of a frame in bytes. The kernel accepts at most 6 MiB of arguments and environment
@@ -179,9 +178,6 @@ pub struct StartProgram {
     /// The home directory in the `/etc/passwd` entry of a user who exists only in the cluster.
     #[bilrost(tag(34), encoding(CText))]
     pub home: Option<CString>,
-    /// Set if the job's workspace is copied.
-    #[bilrost(35)]
-    pub placeholders: Option<PlaceholderOrder>,
     #[bilrost(37)]
     pub connected: Connected,
     /// The memory limit that the program can read, in bytes: `memory`, or else all memory that the
@@ -229,7 +225,7 @@ impl StartProgram {
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct ShownDirectory {
     /// The input directory that contains `source`, which is then read-only. Symlinks below it are
-    /// not followed. If `None`, `source` is a real path in the sandbox, or with `is_shared` any
+    /// not followed. If `None`, `source` is a real path in the sandbox, or with `in_place` any
     /// host path.
     #[bilrost(tag(1), encoding(CText))]
     pub files: Option<CString>,
@@ -238,7 +234,18 @@ pub struct ShownDirectory {
     #[bilrost(tag(3), encoding(CText))]
     pub at: CString,
     #[bilrost(4)]
-    pub is_shared: bool,
+    pub in_place: Option<InPlace>,
+}
+
+/// The settings for a directory that comes from the machine's own file system.
+#[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
+pub struct InPlace {
+    /// True if the directory is skipped unless the run's user can open it.
+    #[bilrost(1)]
+    pub is_optional: bool,
+    /// The files and directories to cover if they exist, relative to the directory.
+    #[bilrost(tag(2), encoding(unpacked<CText>))]
+    pub masked: Vec<CString>,
 }
 
 /// A command from the worker to a slot process.
@@ -328,15 +335,9 @@ pub enum SlotReport {
     /// The run is killed, because its lease has ended and it cannot be frozen. `Exited` follows.
     #[bilrost(tag(8), message)]
     Interrupted { run: u64 },
-    /// The program has used a file that was not copied, and is killed. `Exited` follows.
-    #[bilrost(tag(9), message)]
-    Missed {
-        run: u64,
-        placeholder: UsedPlaceholder,
-    },
     /// Replaces `Packed` for a small pack. `is_reset` means that the run's files are deleted, and
     /// that the overlay can serve the next chunk of the job.
-    #[bilrost(tag(10), message)]
+    #[bilrost(tag(9), message)]
     PackSent {
         #[bilrost(encoding(plainbytes))]
         pack: Vec<u8>,
@@ -344,7 +345,7 @@ pub enum SlotReport {
     },
     /// The program of a run, or a session command, is about to start. `count` descriptors come with
     /// this report: the other ends of its `Connected` streams, standard input first.
-    #[bilrost(tag(11), message)]
+    #[bilrost(tag(10), message)]
     Opened {
         run: u64,
         session: Option<u64>,
@@ -447,7 +448,7 @@ impl SlotCommand {
     }
 }
 
-choice_record!(SlotReport, 1 - 11);
+choice_record!(SlotReport, 1 - 10);
 
 impl SlotReport {
     /// Appends this report's frame.
@@ -490,7 +491,10 @@ mod tests {
                 files: None,
                 source: string(b"/zg/work"),
                 at: string(b"/home/ann"),
-                is_shared: true,
+                in_place: Some(InPlace {
+                    is_optional: true,
+                    masked: vec![string(b".ssh")],
+                }),
             }],
             arguments: vec![string(b"echo"), string(b""), string(b"a b\nc\xff")],
             variables: vec![string(b"PATH=/bin")],
@@ -530,12 +534,6 @@ mod tests {
             layers: vec![string(b"hollow"), string(b"quiet")],
             work_inputs: Some(string(b"view/home/ann/p")),
             home: Some(string(b"/home/ann")),
-            placeholders: Some(PlaceholderOrder {
-                zg: string(b"/zg"),
-                trap_count: 3,
-                watched: vec![string(b"work/data")],
-                siblings: Some(string(b"view/home/ann")),
-            }),
         }
     }
 

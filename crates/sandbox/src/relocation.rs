@@ -1,11 +1,11 @@
-//! Adapts a job's environments to the actual path of its project directory, in a slot without a
-//! sandbox.
+//! Adapts a job's environments to the paths that its files have in copy mode.
 //!
-//! An environment contains the project directory's absolute path in the first lines of its scripts,
-//! and in the files that make a package editable. On a worker, that path does not exist or refers
-//! to files that are not the chunk's. So the path is rewritten in the copies of these text files,
+//! An environment contains absolute paths in the first lines of its scripts, and in the files that
+//! make a package editable. On a worker, these paths do not exist or refer to files that are not the
+//! chunk's. So they are rewritten in the copies of these text files,
 //! as conda does when it installs an environment.
 
+use std::cmp::Reverse;
 use std::ffi::CString;
 use std::ops::Range;
 use std::path::Path;
@@ -14,26 +14,33 @@ use wire::job::{WORK_DIRECTORY, as_path};
 use wire::limit::MIB;
 
 use crate::c_text::CText;
+use crate::path::{SLOT, WORKSPACE};
 
 /// Larger files are assumed to be data, and are not searched for paths.
-pub const TEXT_SIZE_MAX: u64 = MIB as u64;
+const TEXT_SIZE_MAX: u64 = MIB as u64;
 
-/// A project directory that has a different path on the worker.
+/// The directories that have other paths on the worker, and the environments that may name them.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct Relocation {
-    /// The project directory's absolute paths on the user's machine.
-    #[bilrost(tag(1), encoding(unpacked<CText>))]
-    pub from: Vec<CString>,
-    /// The absolute path of the working directory.
-    #[bilrost(tag(2), encoding(CText))]
-    pub to: CString,
-    /// The environments in the project directory, relative to the working directory.
-    #[bilrost(tag(3), encoding(unpacked<CText>))]
+    /// The longest match applies, and the last of equal ones.
+    #[bilrost(1)]
+    pub moved: Vec<MovedPath>,
+    /// In the form of `CopyOrder::renewed`.
+    #[bilrost(tag(2), encoding(unpacked<CText>))]
     pub environments: Vec<CString>,
 }
 
+/// A directory's absolute path on the user's computer, and the path at which the program sees it.
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
+pub struct MovedPath {
+    #[bilrost(tag(1), encoding(CText))]
+    pub from: CString,
+    #[bilrost(tag(2), encoding(CText))]
+    pub to: CString,
+}
+
 impl Relocation {
-    /// True if the input at this relative path, with `length` bytes, may have to be adapted.
+    /// True if the input at this path, with `length` bytes, may have to be adapted.
     pub(crate) fn covers(&self, path: &Path, length: u64) -> bool {
         let mut environments = self.environments.iter();
         length <= TEXT_SIZE_MAX && environments.any(|it| path.starts_with(as_path(it.as_bytes())))
@@ -45,21 +52,27 @@ impl Relocation {
             return content.to_vec();
         }
 
-        let mut mentions: Vec<_> = working_directories_in(content).collect();
-        for from in &self.from {
-            let starts = mentions_of(content, from.as_bytes());
-            mentions.extend(starts.map(|start| start..start + from.count_bytes()));
+        let mut mentions = Vec::new();
+        for MovedPath { from, to } in self.moved.iter().rev() {
+            let from = from.as_bytes();
+            let in_slot = if from == WORK_DIRECTORY.as_bytes() {
+                from.to_vec()
+            } else {
+                [SLOT.as_bytes(), b"/", WORKSPACE.as_bytes(), from].concat()
+            };
+
+            let found = mentions_of(content, from).chain(slot_paths_in(content, &in_slot));
+            mentions.extend(found.map(|mention| (mention, to)));
         }
-        mentions.sort_by_key(|mention| mention.start);
+        mentions.sort_by_key(|(mention, _)| (mention.start, Reverse(mention.end)));
 
         let mut adapted = Vec::new();
         let mut copied = 0;
-        for mention in mentions {
-            // Matches can overlap, because one path of the project directory may be a suffix of
-            // another.
+        for (mention, to) in mentions {
+            // Matches can overlap, because one path may be a part of another.
             if copied <= mention.start {
                 adapted.extend(&content[copied..mention.start]);
-                adapted.extend(self.to.as_bytes());
+                adapted.extend(to.as_bytes());
                 copied = mention.end;
             }
         }
@@ -69,20 +82,16 @@ impl Relocation {
 }
 
 /// False for binary files such as compiled programs, which contain the paths of their sources.
-pub fn is_text(content: &[u8]) -> bool {
+fn is_text(content: &[u8]) -> bool {
     memchr::memchr(0, content).is_none()
 }
 
-/// True if `text` contains `path`, other than as part of a longer name.
-pub fn names_path(text: &[u8], path: &[u8]) -> bool {
-    mentions_of(text, path).next().is_some()
-}
-
-/// The offsets of the matches that `names_path` looks for.
-fn mentions_of<'a>(text: &'a [u8], path: &'a [u8]) -> impl Iterator<Item = usize> + 'a {
-    memchr::memmem::find_iter(text, path).filter(|start| {
-        let before = &text[..*start];
-        let after = &text[start + path.len()..];
+/// The places at which `text` contains `path`, other than as part of a longer name.
+fn mentions_of<'a>(text: &'a [u8], path: &'a [u8]) -> impl Iterator<Item = Range<usize>> {
+    let found = memchr::memmem::find_iter(text, path).map(|start| start..start + path.len());
+    found.filter(|mention| {
+        let before = &text[..mention.start];
+        let after = &text[mention.end..];
 
         // As in `-I/home/ann/project`.
         let is_in_option = matches!(before, [b'-', _] | [.., b' ', b'-', _]);
@@ -91,11 +100,11 @@ fn mentions_of<'a>(text: &'a [u8], path: &'a [u8]) -> impl Iterator<Item = usize
     })
 }
 
-/// The paths of working directories in an environment that a job has built, with or without a
-/// sandbox.
-fn working_directories_in(text: &[u8]) -> impl Iterator<Item = Range<usize>> {
-    memchr::memmem::find_iter(text, WORK_DIRECTORY).filter_map(|at| {
-        let end = at + WORK_DIRECTORY.len();
+/// The places at which an environment that a job has built names a path below `/zg`. Without a
+/// sandbox, the path of that job's slot comes before it.
+fn slot_paths_in<'a>(text: &'a [u8], path: &'a [u8]) -> impl Iterator<Item = Range<usize>> {
+    memchr::memmem::find_iter(text, path).filter_map(|at| {
+        let end = at + path.len();
         let before = text[..at].iter().rev();
         let word = at
             - before
@@ -125,18 +134,27 @@ mod tests {
             "-I/a/b",
             "cc -I/a/b/c",
         ] {
-            assert!(names_path(text.as_bytes(), b"/a/b"), "{text}");
+            assert_eq!(mentions_of(text.as_bytes(), b"/a/b").count(), 1, "{text}");
         }
         for text in ["/a/bc", "/a/b.old", "/x/a/b", "./a/b", "a/b", ""] {
-            assert!(!names_path(text.as_bytes(), b"/a/b"), "{text}");
+            assert_eq!(mentions_of(text.as_bytes(), b"/a/b").count(), 0, "{text}");
         }
     }
 
     #[test]
-    fn each_path_of_the_project_dir_is_replaced_once_and_only_in_text() {
+    fn each_moved_path_is_replaced_once_and_only_in_text() {
+        let moved = [
+            (c"/a", c"/link/slot"),
+            (c"/link", c"/link/slot"),
+            (c"/zg/work", c"/link/slot"),
+            (c"/a/nfs", c"/a/nfs"),
+        ];
+        let moved = moved.map(|(from, to)| MovedPath {
+            from: from.into(),
+            to: to.into(),
+        });
         let relocation = Relocation {
-            from: vec![c"/a".into(), c"/link".into()],
-            to: c"/link/slot".into(),
+            moved: moved.into(),
             environments: Vec::new(),
         };
 
@@ -147,6 +165,10 @@ mod tests {
         assert_eq!(
             relocation.adapt(b"#!/w/slot/0-1f/zg/work/sh -I/zg/work /zg/works"),
             b"#!/link/slot/sh -I/link/slot /zg/works"
+        );
+        assert_eq!(
+            relocation.adapt(b"/a/slot/0/zg/view/a/venv /a/nfs/x"),
+            b"/link/slot/venv /a/nfs/x"
         );
         assert_eq!(relocation.adapt(b"\0/a"), b"\0/a");
     }

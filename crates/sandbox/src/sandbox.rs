@@ -18,8 +18,8 @@
 //! For a job with inputs, the slot process also mounts an overlay at `/zg`. It shows the inputs in
 //! `/zg/work`. Files that a program writes go to the slot's directory. To start programs quickly,
 //! the overlay stays mounted for the next run of the same job, unless an input was changed or much
-//! was written (`additions.rs`). Where overlays do not work, `/zg/work` has copies of the inputs
-//! instead (`copier.rs`).
+//! was written (`additions.rs`). In copy mode, and where overlays do not work, the slot has copies
+//! of the inputs instead (`copier.rs`).
 //!
 //! A job's workspace is in the same overlay, below `/zg/view`. Its parts are mounted at the paths
 //! that they have on the user's machine (`sandbox/shown.rs`). None of these paths is a directory
@@ -54,7 +54,7 @@ use rustix::thread::{
     set_capabilities, set_no_new_privs, unshare_unsafe,
 };
 use wire::SandboxLevel;
-use wire::job::as_path;
+use wire::job::{TMP_DIRECTORIES, as_path};
 
 use crate::copier::CopyFiles;
 use crate::credentials::{AsUser, CLUSTER_USER_HOME, CLUSTER_USER_NAME, Credentials};
@@ -76,8 +76,6 @@ use crate::stamp::STAMPS;
 pub const USER_FILES: [&str; 2] = ["/etc/passwd", "/etc/group"];
 /// World-writable directories that are replaced by private tmpfs mounts.
 const MEMORY_DIRECTORIES: [&str; 2] = ["/dev/shm", "/run/lock"];
-/// The paths of the private directory for temporary files.
-const TMP_DIRECTORIES: [&str; 2] = ["/tmp", "/var/tmp"];
 /// Process ids below this are not used again after the ids have wrapped around.
 const PID_MIN: u32 = 300;
 
@@ -139,6 +137,8 @@ pub(crate) struct Sandbox {
     /// The root directories of `mounts`, in the order in which they were mounted. Paths would not
     /// be safe, because a program could redirect them to another mount.
     mounted: Vec<OwnedFd>,
+    /// The paths that `mounted` had when they were mounted.
+    mounted_at: Vec<PathBuf>,
     points: MountPoints,
     /// See `StartProgram::machine_overlay`.
     machine_overlay: Option<PathBuf>,
@@ -194,6 +194,7 @@ impl Sandbox {
             memory_state: None,
             mounts: SandboxMounts::default(),
             mounted: Vec::new(),
+            mounted_at: Vec::new(),
             points: MountPoints::default(),
             machine_overlay: None,
             seccomp_landlock: None,
@@ -435,6 +436,7 @@ impl Sandbox {
             self.hide()?;
             self.show(&mounts, start.user.as_ref())?;
             self.mounts = mounts;
+            self.mounted_at = self.mount_paths();
         }
 
         let mut shown = start.shown.iter().map(|shown| as_path(shown.at.to_bytes()));
@@ -537,19 +539,16 @@ impl Sandbox {
         if !self.mounts.hosts.is_empty() {
             return false;
         }
-        if self.mounts.shown.is_empty() {
-            return true;
-        }
-        let paths: Vec<PathBuf> = self
-            .mounted
-            .iter()
+        self.mount_paths() == self.mounted_at
+    }
+
+    /// The current paths of `mounted`. Empty for a run without directories of its own.
+    fn mount_paths(&self) -> Vec<PathBuf> {
+        let mounted = self.mounted.iter();
+        let mounted = mounted.filter(|_| !self.mounts.shown.is_empty());
+        mounted
             .filter_map(|it| fs::read_link(descriptor_path(it)).ok())
-            .collect();
-        self.mounts.shown.iter().all(|shown| {
-            paths
-                .iter()
-                .any(|path| path == as_path(shown.at.to_bytes()))
-        })
+            .collect()
     }
 
     /// Mounts a directory of the machine if the private `/tmp` would hide it, and returns whether

@@ -199,8 +199,7 @@ pub fn search(name: &OsStr, request: &JobRequest) -> Option<PathBuf> {
     found.find(|path| !name.as_bytes().contains(&b'/') && is_executable(path))
 }
 
-/// Explains why a chunk ended with exit code 127 before its program ran. If the program exists on
-/// this machine, the text also says how to send it.
+/// Explains why a chunk ended with exit code 127 before its program ran, and how to fix that.
 pub fn not_found_reason(draft: &JobDraft) -> String {
     let spec = &draft.spec;
     let word = as_path(spec.command.arguments.first().map_or(b"", Vec::as_slice));
@@ -241,18 +240,10 @@ pub fn not_found_reason(draft: &JobDraft) -> String {
         );
     }
 
-    let Some(local) = Some(path.to_owned())
-        .filter(|path| path.is_absolute() && path.is_file())
-        .or_else(|| in_search_path(word.as_os_str()))
-    else {
+    if spec.inputs.image.is_some() {
         return reason;
-    };
-    let program = Path::new(".").join(local.file_name().unwrap_or_default());
-    format!(
-        "{reason}. To send this machine's copy: --input {} -- {}",
-        quoted(&local),
-        quoted(program)
-    )
+    }
+    format!("{reason}. Install it there, or use a conda environment or --image")
 }
 
 /// True if a job finds this machine's file at an absolute path.
@@ -407,20 +398,16 @@ mod tests {
     }
 
     #[test]
-    fn the_error_for_a_missing_program_explains_how_to_send_it() {
+    fn the_error_for_a_missing_program_names_the_fix() {
         let reason = |word: &str, program: &str| {
             let mut draft = JobDraft::new(vec![word.into()]);
             draft.program = program.into();
             not_found_reason(&draft)
         };
         assert_eq!(
-            reason("no-such-program", ""),
-            "did not start: no-such-program is not installed on the worker"
-        );
-        let here = reason("sh", "");
-        assert!(
-            here.contains(". To send this machine's copy: --input /") && here.ends_with(" -- ./sh"),
-            "{here}"
+            reason("sh", ""),
+            "did not start: sh is not installed on the worker. Install it there, or use a conda \
+             environment or --image"
         );
         let script = reason("./run", "#!/opt/python9 -u\n");
         assert_eq!(

@@ -31,6 +31,7 @@ use crate::local::{TO_WRITE, absolute_pattern, is_stdin, refuse_url};
 use crate::project::{self, Here, LocalOptions};
 use crate::results::PlacedInput;
 use crate::transfer::{Import, check_destination};
+use crate::workspace::sharing::Sharing;
 use crate::workspace::{UserRules, computer_id};
 use crate::{resume, script};
 
@@ -97,8 +98,8 @@ pub struct DraftBuilder<'a> {
     stdin: Option<(Source, Staged)>,
     /// Set if the only job resumes another.
     resuming: Option<resume::Resuming>,
-    /// See `ProjectPlan::left`.
-    left: Option<String>,
+    /// What the workers have in common with this computer, once a job has needed it.
+    sharing: Option<Sharing>,
     /// The jobs that import URLs.
     imports: Vec<Import>,
     /// The objects that the URLs in rows resolve to, as far as they have been listed.
@@ -201,7 +202,7 @@ impl<'a> DraftBuilder<'a> {
             tables: Vec::new(),
             stdin: None,
             resuming: None,
-            left: None,
+            sharing: None,
             imports: Vec::new(),
             objects: ObjectList::default(),
         }
@@ -227,6 +228,11 @@ impl<'a> DraftBuilder<'a> {
         project::settle_variables(&mut request, &rows.names())?;
         replace_local_values(&mut request, &here.path)?;
 
+        let has_local_files = !request.input.is_empty() || !rows.file_columns.is_empty();
+        if self.sharing.is_none() && !is_final && (has_defaults || has_local_files) {
+            self.sharing = Some(Sharing::detect(self.connection)?);
+        }
+
         let cluster = self.connection.cluster().clone();
         let mut options = LocalOptions {
             inputs: Vec::new(),
@@ -239,6 +245,7 @@ impl<'a> DraftBuilder<'a> {
             // A file that is not stored cannot be compared with what an earlier run has read.
             is_attended: self.defaults == Defaults::AttendedWorkspace && !request.is_cached(),
             rules: UserRules::of_cluster(&cluster.dir)?,
+            sharing: self.sharing.clone().unwrap_or_default(),
             computer: computer_id(&cluster),
         };
         self.replace_inputs(&mut request, &rows, &mut options)?;

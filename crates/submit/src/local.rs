@@ -21,6 +21,10 @@ pub fn is_stdin(path: impl AsRef<Path>) -> bool {
 /// current directory `here` are escaped by doubling.
 pub fn absolute_pattern(here: &Path, path: &Path) -> Vec<u8> {
     let here = wire::job::replace(here.as_os_str().as_bytes(), b"%", b"%%");
+    if path == Path::new(".") {
+        return here.into_owned();
+    }
+
     Path::new(OsStr::from_bytes(&here))
         .join(path)
         .into_os_string()

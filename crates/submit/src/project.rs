@@ -7,7 +7,6 @@ pub(crate) mod command_paths;
 mod overlap;
 mod plain;
 mod variables;
-mod walked_paths;
 
 use std::collections::BTreeMap;
 use std::os::unix::ffi::OsStrExt;
@@ -17,22 +16,23 @@ use std::path::{Path, PathBuf};
 use client::report::{Failure, Notes};
 use client::request::Text;
 use client::{FileSet, JobRequest};
+use node::file_systems::{MountTable, top_directories};
 use wire::Hash;
 use wire::job::{JobMount, MountKind, Project, can_be_covered, without_dots};
-use wire::workspace::Copying;
 
 use crate::local::{LocalInput, absolute_pattern};
 use crate::table::LocalRows;
 use crate::transfer::ImportedUrl;
+use crate::workspace::kinds::PathKinds;
 use crate::workspace::policy::Grants;
-use crate::workspace::{self, UserRules};
+use crate::workspace::sharing::Sharing;
+use crate::workspace::{self, UserRules, places};
 use chunk_files::ChunkFiles;
-pub(crate) use chunk_files::chunk_directories;
 pub use chunk_files::row_with_paths;
+pub(crate) use chunk_files::{chunk_directories, unreachable_files};
 pub(crate) use command_paths::CommandPaths;
 pub(crate) use plain::{placed_inputs, refusal};
 pub use variables::{is_own_variable, settle_variables};
-pub(crate) use walked_paths::walked_paths;
 
 /// Maximum number of paths that a note lists.
 const LISTED_MAX: usize = 5;
@@ -53,8 +53,8 @@ pub struct ProjectPlan {
     pub project: Project,
     pub trees: Vec<PlannedTree>,
     pub notes: Vec<String>,
-    /// The parts of the project that prevent the job from running on workers that cannot mount.
-    pub left: Option<String>,
+    /// In copy mode, the private files that the copy does not have.
+    pub left_out: Vec<String>,
     /// See `ChunkFiles::urls`.
     pub urls: BTreeMap<String, bool>,
 }
@@ -77,14 +77,29 @@ pub struct LocalOptions {
     /// True if the user waits for the job, so that little has to be stored with it.
     pub is_attended: bool,
     pub rules: UserRules,
+    pub sharing: Sharing,
     /// See `workspace::computer_id`.
     pub computer: Hash,
+}
+
+impl LocalOptions {
+    /// True for an absolute path in a directory that only the workers have. Chunks use such an
+    /// input in place.
+    pub(crate) fn is_only_on_workers(&self, request: &JobRequest, path: &Path) -> bool {
+        let mut directories = self.sharing.of_workers.iter();
+        // With `SRC:DST`, the file would have to be uploaded.
+        let is_placed = path.as_os_str().as_bytes().contains(&b':');
+        let sees_worker = self.has_defaults && request.image.is_none() && !request.no_input;
+        sees_worker && !is_placed && directories.any(|it| path.starts_with(it))
+    }
 }
 
 /// All local files that a job names.
 pub(crate) struct JobFiles<'a> {
     pub here: &'a Here,
     pub options: &'a LocalOptions,
+    pub kinds: PathKinds,
+    pub is_copy: bool,
     pub chunks: ChunkFiles,
     pub command: CommandPaths,
     pub notes: &'a dyn Notes,
@@ -166,7 +181,7 @@ impl Here {
     }
 
     /// The path without `.` and `..`.
-    fn absolute(&self, path: &Path) -> PathBuf {
+    pub(crate) fn absolute(&self, path: &Path) -> PathBuf {
         without_dots(&self.path.join(path))
     }
 
@@ -212,14 +227,28 @@ pub fn plan(
     here: &Here,
     notes: &dyn Notes,
 ) -> Result<ProjectPlan, Failure> {
+    if request.copy && request.cwd.is_some() {
+        return Err(Failure::usage("--cwd runs in place, and --copy in a copy")
+            .hint("Use only one of them"));
+    }
+    let is_copy = request.copy || request.no_sandbox || options.sharing.cannot_mount;
+    let home = places::home();
+    let kinds = kinds_of(request, options, home.as_deref(), is_copy);
+
+    // A shared directory that is not a project, such as the home, has no private snapshot.
     let wants_workspace = options.has_defaults && request.cwd.is_none() && !request.no_input;
-    if wants_workspace && request.image.is_none() && options.rules.is_shared(&here.path) {
+    let is_shared = kinds.is_in_place(&here.path);
+    let has_project = places::project_of(&here.path, home.as_deref()).is_some();
+    if wants_workspace && is_shared && !has_project && !request.is_cached() {
         request.cwd = Some(Text(absolute_pattern(&here.path, Path::new("."))));
     }
+    let has_shared_home = home.is_some_and(|home| kinds.is_in_place(&home));
 
     let files = JobFiles {
         here,
         options,
+        kinds,
+        is_copy,
         chunks: ChunkFiles::find(request, rows, options, here, wants_workspace)?,
         command: CommandPaths::find(request, rows, options, here, wants_workspace)?,
         notes,
@@ -230,25 +259,17 @@ pub fn plan(
         None => plain::plan(request, &files)?,
     };
 
-    let copying = plan
-        .project
-        .workspace
-        .as_ref()
-        .map(|workspace| workspace.copying);
-    if wants_workspace && copying.is_none() {
+    let has_workspace = plan.project.workspace.is_some();
+    if wants_workspace && !has_workspace {
         let note = "this directory is hidden, so the job sees only its inputs. See: zg allow";
         plan.notes.push(note.into());
-    }
-    if request.no_sandbox && copying == Some(Copying::Impossible) {
-        let left = plan.left.unwrap_or_default();
-        let message = format!("with --no-sandbox the whole project is copied, but not {left}");
-        return Err(Failure::usage(message)
-            .hint("Send them with --input, list them in .zgignore, or add --no-input"));
     }
 
     if options.has_defaults && request.image.is_none() {
         let is_program_unknown = files.command.is_program_unknown;
-        let withheld = variables::add_defaults(request, copying.is_some(), is_program_unknown);
+        let has_home = has_workspace || request.cwd.is_some() && has_shared_home;
+        let withheld =
+            variables::add_defaults(request, has_workspace, has_home, is_program_unknown);
         plan.notes.extend(withheld);
     }
 
@@ -259,5 +280,53 @@ pub fn plan(
         .splice(..0, options.built.iter().cloned());
     plan.urls = files.chunks.urls;
     plan.project.chunk_inputs = files.chunks.inputs;
+
+    plan.project.is_copy = is_copy && plan.project.needs_mount(request.image.is_some());
+    if plan.project.is_copy {
+        let note = copy_note(request, is_shared, &plan.left_out);
+        plan.notes.extend(note);
+    }
     Ok(plan)
+}
+
+/// Sorts the paths of this computer, before the job's own paths are known.
+fn kinds_of(
+    request: &JobRequest,
+    options: &LocalOptions,
+    home: Option<&Path>,
+    is_copy: bool,
+) -> PathKinds {
+    // An image sees only the project directory.
+    if !options.has_defaults || request.image.is_some() {
+        return PathKinds::default();
+    }
+
+    let can_keep_home = !is_copy && request.cwd.is_none();
+    let private_home = home.filter(|_| options.sharing.is_only_this_computer && can_keep_home);
+    let tops = top_directories(&MountTable::read());
+    PathKinds::new(tops, &options.sharing, &options.rules, private_home)
+}
+
+/// Says that copy mode was selected by default, and which private files the copy does not have.
+fn copy_note(request: &JobRequest, is_project_shared: bool, left_out: &[String]) -> Option<String> {
+    let names = listed(left_out.iter().cloned());
+    if request.copy || request.no_sandbox {
+        return (!left_out.is_empty())
+            .then(|| format!("the copy leaves out private files: {names}. See: zg allow"));
+    }
+
+    if request.cwd.is_some() {
+        let note = "no worker can mount your files, so chunks see only shared directories";
+        return Some(note.into());
+    }
+
+    let mut note =
+        "no worker can mount your files, so chunks run in a copy, at another path".to_owned();
+    if !left_out.is_empty() {
+        note += &format!(" and without {names}");
+    }
+    if is_project_shared {
+        note += ". If a program depends on its path, add --cwd .";
+    }
+    Some(note)
 }

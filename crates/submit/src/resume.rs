@@ -138,6 +138,9 @@ pub fn warn_of_changes(
     if earlier.spec.outputs.patterns != spec.outputs.patterns {
         changed.push("--output".into());
     }
+    if earlier.spec.project.is_copy != spec.project.is_copy {
+        changed.push("--copy".into());
+    }
 
     if !spec.project.chunk_inputs.is_empty() || !new.named.is_empty() {
         let before = connection.sent_files(&earlier)?;

@@ -6,6 +6,7 @@
 pub mod agent;
 mod bytecode;
 pub(crate) mod git;
+pub(crate) mod kinds;
 mod parts;
 pub(crate) mod places;
 pub(crate) mod plan;
@@ -13,6 +14,7 @@ pub(crate) mod policy;
 mod records;
 mod rules;
 pub(crate) mod scan;
+pub mod sharing;
 mod software;
 mod upload;
 mod wanted;

@@ -49,7 +49,7 @@ const PARTS: &[Part] = &[
     },
     Part {
         name: "lab",
-        summary: "the long Python tests: all kinds of workers, Slurm's output, MPI",
+        summary: "the long Python tests: root's and bare workers, Slurm's output, MPI",
         run: lab,
     },
     Part {

@@ -231,7 +231,9 @@ impl LoadBalancer {
         if let Some(placed) = &view.shape.placement {
             return placed.clone();
         }
-        let looks = if view.shape.requirements.nodes.is_empty() {
+        // Workers of one kind differ in their names and file systems.
+        let looks = if view.shape.requirements.nodes.is_empty() && view.shape.file_systems.is_none()
+        {
             LOOKS_MAX.max(2 * view.shape.width() as usize)
         } else {
             usize::MAX

@@ -477,6 +477,7 @@ impl LoadBalancer {
         let worker = self.worker(record.node);
         worker.name = record.name.clone();
         worker.kind = Rc::new(record.kind());
+        worker.machine = record.offer.machine.clone();
         worker.is_draining = record.state == NodeState::Draining || record.is_restarting;
 
         // A snapshot repeats registrations that the view already had.

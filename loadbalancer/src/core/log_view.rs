@@ -215,6 +215,9 @@ impl JobView {
             0
         });
 
+        let mut shape = JobShape::of(&spec);
+        shape.set_owner(&owner, spec.has_host_options());
+
         let view = JobView {
             id: fixed.job_uuid,
             number,
@@ -224,7 +227,7 @@ impl JobView {
             program_length,
             num_input_files,
             chunk_count,
-            shape: Rc::new(JobShape::of(&spec)),
+            shape: Rc::new(shape),
             control: spec.control(),
             is_exclusive: false,
             payment: spec.payment,

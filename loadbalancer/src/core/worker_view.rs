@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use wire::credit::Credit;
+use wire::file_systems::Machine;
 use wire::job::{WorkerFacts, WorkerKind};
 use wire::range_map::RangeMap;
 use wire::record::ChunkItem;
@@ -252,6 +253,7 @@ pub struct WorkerView {
     /// The name with which the worker registered.
     pub name: String,
     pub kind: Rc<WorkerKind>,
+    pub machine: Machine,
     /// True if an operator is draining or restarting the worker.
     pub is_draining: bool,
     /// True while the worker's disk is almost full, or its `health_command` fails.
@@ -354,6 +356,7 @@ impl WorkerView {
             node: self.node,
             name: &self.name,
             kind: &self.kind,
+            machine: &self.machine,
             time_left,
         }
     }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use wire::query::{ListAsking, RequestFiles};
 use wire::workspace::{
-    ALL_FILES, AskingJobs, FILE_REQUESTS_MAX, OpenFileRequest, WorkspaceUpdate, is_workspace_path,
+    AskingJobs, FILE_REQUESTS_MAX, FileRequest, OpenFileRequest, WorkspaceUpdate,
 };
 use wire::{AccountId, Duration, ErrorCode, Hash, Instant, Kind, WallTime};
 
@@ -53,11 +53,7 @@ impl Core {
             );
             return Err(ErrorReply::new(ErrorCode::NotAllowed, detail));
         }
-        if !ask
-            .paths
-            .iter()
-            .all(|it| it == ALL_FILES || is_workspace_path(it))
-        {
+        if ask.paths.iter().any(|it| FileRequest::decode(it).is_none()) {
             let detail = "a file request must name a real path";
             return Err(ErrorReply::new(ErrorCode::InvalidRequest, detail));
         }
@@ -76,7 +72,6 @@ impl Core {
         let active_at = uploaded_at.copied().max(self.leading_since).unwrap_or(now);
         let news = WorkspaceUpdate {
             layers: layers.unwrap_or_default().to_vec(),
-            has_all: file_requests.has_all,
             open: open.collect(),
             idle_ms: now.since(active_at).as_millis() as u64,
         };

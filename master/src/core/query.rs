@@ -7,6 +7,7 @@ mod jobs;
 mod nodes;
 mod page;
 mod select;
+mod sharing;
 mod usage;
 
 use std::cmp::Reverse;
@@ -206,6 +207,7 @@ impl Core {
             }
             AnyQuery::ListAsking(list) => encoded(list, self.asking_jobs(by, *list, asker.now)),
             AnyQuery::FindWanted(find) => encoded(find, self.wanted_workers(asker, find)),
+            AnyQuery::FindShared(find) => encoded(find, self.shared_directories(asker, find)?),
             AnyQuery::ShareReads(share) => encoded(share, self.share_reads(by, share)?),
             AnyQuery::GetHealth(_) => unreachable!("it is answered at once"),
             AnyQuery::ReadBackup(read) => encoded(read, self.read_backup(read, asker.now)?),

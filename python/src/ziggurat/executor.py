@@ -80,7 +80,7 @@ class Executor(concurrent.futures.Executor):
 
     `python` names an interpreter on the workers, to use instead of this one. Other options are the
     same as for `zg submit`, and apply to each process: `cpus=2`, `mem="4GiB"`, `gpus=1`,
-    `input=["data.csv"]`, `env={"A": "1"}`, `image="box.tar"`.
+    `input=["data.csv"]`, `env={"A": "1"}`, `image="box.tar"`, `copy=True`.
     """
 
     def __init__(

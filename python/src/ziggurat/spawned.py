@@ -27,6 +27,7 @@ class SpawnedJob(Job, Generic[T]):
 
         Raises the exception of the first call that has failed. `zg get` fetches their files.
         """
+        trust.check_owner(self)
         self.wait(timeout)
         trusted: set[Optional[str]] = set()
         return [self._value(row, trusted) for row in self.chunks()]

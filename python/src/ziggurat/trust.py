@@ -1,7 +1,8 @@
 """Decides whether the results of a chunk may be unpickled.
 
 A pickle runs any code in the process that loads it, and a worker can replace the results of the
-chunks that it runs. So results are read only from the cluster's workers and the caller's own.
+chunks that it runs. So results are read only from the caller's own jobs, on the cluster's workers
+and the caller's own.
 """
 
 from __future__ import annotations
@@ -13,6 +14,16 @@ from .error import CallError, ZigguratError
 
 # The account of a worker that serves only operators, whose jobs have no owner.
 _OPERATOR = "operator"
+
+
+def check_owner(job: Job) -> None:
+    """Raises `CallError` unless the job belongs to the caller."""
+    owner = job.info()["owner"]
+    if owner != job.client.request("GET", "/caller")["account"]:
+        raise CallError(
+            f"job {job.number} belongs to {owner or _OPERATOR}. Its results are not unpickled, "
+            f"because that could run any code here. For its files, run: zg get {job.number}"
+        )
 
 
 def check_worker(job: Job, node_id: Optional[str]) -> None:

@@ -104,7 +104,7 @@ def error_of(stderr: bytes, exit_code: int) -> ZigguratError:
     try:
         error = json.loads(notes.splitlines()[-1])["error"]
     except (ValueError, LookupError, TypeError):
-        message = notes.strip().replace("; to replace it, add --force", "")
+        message = notes.strip()
         error = {"code": "zg_failed", "message": message or f"zg ended with exit code {exit_code}"}
 
     status = 503 if error["code"] in _TEMPORARY else 400

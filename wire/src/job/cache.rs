@@ -5,6 +5,7 @@
 //! `doc/decisions/0023-reusing-results.md`.
 
 use super::JobSpec;
+use crate::workspace::{JobWorkspace, WorkspaceOrigin};
 use crate::{Hash, JobId};
 
 /// Maximum number of earlier jobs whose results a job may reuse.
@@ -58,6 +59,24 @@ impl JobSpec {
     /// Returns false if the size of the array is not in the keys, so that the array can grow.
     pub fn keys_chunk_count(&self) -> bool {
         self.keys_chunk_numbers() && !self.cache.as_ref().is_some_and(|it| it.ignores_count)
+    }
+
+    /// Returns the part of the workspace's description that is in the keys.
+    ///
+    /// Roots and directories in place come and go with unrelated directories and workers, and the
+    /// reads of a run cover those that it has used. A root counts only if it gives files another
+    /// path, or if an argument contains its path.
+    pub fn keyed_workspace(&self) -> Option<JobWorkspace> {
+        let mut workspace = self.project.workspace.clone()?;
+        workspace.origin = WorkspaceOrigin::default();
+        workspace.in_place.clear();
+
+        workspace.roots.retain(|root| {
+            let arguments = self.command.arguments.iter();
+            let mut parts = arguments.flat_map(|it| it.windows(root.path.len().max(1)));
+            self.project.is_copy || root.path != root.real || parts.any(|it| it == root.path)
+        });
+        Some(workspace)
     }
 
     /// Returns the jobs whose results this job needs until it has ended.
@@ -122,5 +141,39 @@ impl JobSpec {
             )),
             _ => Ok(()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::workspace::WorkspaceRoot;
+
+    #[test]
+    fn only_aliases_and_named_roots_are_in_the_key() {
+        let root = |path: &str, real: &str| WorkspaceRoot {
+            path: path.into(),
+            real: real.into(),
+        };
+        let named = root("/data", "/data");
+        let alias = root("/scratch", "/disk/scratch");
+
+        let mut spec = JobSpec::default();
+        spec.command.arguments = vec!["ls /data/*.csv".into()];
+        spec.project.workspace = Some(JobWorkspace {
+            roots: vec![
+                named.clone(),
+                root("/media/usb", "/media/usb"),
+                alias.clone(),
+            ],
+            in_place: vec!["/gpfs".into()],
+            ..JobWorkspace::default()
+        });
+
+        let keyed = JobWorkspace {
+            roots: vec![named, alias],
+            ..JobWorkspace::default()
+        };
+        assert_eq!(spec.keyed_workspace(), Some(keyed));
     }
 }

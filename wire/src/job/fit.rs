@@ -2,21 +2,18 @@
 //! `JobDemand::misfits`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use super::{JobSpec, Requirements};
+use super::{JobSpec, Requirements, shell_word};
 use crate::credit::{ChunkNeed, SLOTS_PER_CPU};
+use crate::file_systems::{FileSystems, Machine};
+use crate::owner::JobOwner;
 use crate::record::{NodeRecord, WorkerOffer};
 use crate::resources::{NamedAmounts, ResourceName, WHOLE, exact_size_text, thousandths_text};
-use crate::workspace::Copying;
-use crate::{AccountId, Duration, NodeId, NodeName, Resources, WallTime};
+use crate::{AccountId, Duration, NodeId, NodeName, Resources, WallTime, bytes_text};
 
 /// Appended to `JobDemand::refusal` when a new job is refused.
 pub const WAIT_HINT: &str = "; to wait for one, use --wait-for-workers";
-
-/// The hint for a workspace that cannot be copied.
-pub const COPY_HINT: &str = "without one, a job's files are copied, and this one has some that are \
-                             large, private or outside the project: send them with --input, or \
-                             list them in .zgignore";
 
 /// The longest time from SIGTERM to SIGKILL for a preemptible chunk.
 const PREEMPTIBLE_GRACE_MAX: Duration = Duration::from_secs(30);
@@ -35,8 +32,12 @@ pub struct JobShape {
     pub memory: Option<u64>,
     pub requirements: Requirements,
     pub has_image: bool,
-    /// True if the job's workspace cannot be copied.
+    /// See `Project::needs_mount`.
     pub needs_mount: bool,
+    /// The detected shared directories that the job relies on, if any.
+    pub file_systems: Option<Arc<FileSystems>>,
+    /// True if only the owner's personal workers may run the job. See `JobShape::set_owner`.
+    pub needs_personal_worker: bool,
     /// Time from SIGTERM to SIGKILL.
     pub grace: Duration,
     /// The only nodes that may run the job; `None` allows all nodes that serve its owner.
@@ -73,6 +74,7 @@ pub struct WorkerFacts<'a> {
     pub node: NodeId,
     pub name: &'a str,
     pub kind: &'a WorkerKind,
+    pub machine: &'a Machine,
     /// Time until the worker's end time, if it has one.
     pub time_left: Option<Duration>,
 }
@@ -80,6 +82,11 @@ pub struct WorkerFacts<'a> {
 impl<'a> WorkerFacts<'a> {
     pub fn node_name(self) -> NodeName<'a> {
         NodeName::new(self.kind.account, self.name)
+    }
+
+    /// Returns true if the worker serves only this account, and runs programs as its own Unix user.
+    pub fn is_personal(self, account: AccountId) -> bool {
+        self.kind.account == Some(account) && self.machine.user.is_some()
     }
 }
 
@@ -103,8 +110,14 @@ pub enum Misfit {
     /// The worker does not satisfy this rule of `--require`.
     Label(String),
     Containers,
-    /// The worker would have to copy the workspace, which is too large or too private to be copied.
+    /// The worker cannot mount files at the user's paths, and the job is not in copy mode.
     Mount,
+    /// This path is not the same directory on the worker as on the user's computer.
+    Unshared(Vec<u8>),
+    /// The job uses detected shared directories, and would run as another Unix user.
+    User,
+    /// See `JobShape::needs_personal_worker`.
+    NotPersonal,
     /// The worker has too little of this resource, even when it is idle.
     Size(ResourceName),
     /// The worker ends before the time limit.
@@ -114,24 +127,36 @@ pub enum Misfit {
 impl JobShape {
     /// Returns the shape of a job that was not placed.
     pub fn of(spec: &JobSpec) -> Self {
-        let workspace = spec.project.workspace.as_ref();
         let mut grace = Duration::from_millis(spec.limits.grace_ms);
         if spec.requirements.is_preemptible {
             grace = grace.min(PREEMPTIBLE_GRACE_MAX);
         }
+
+        let workspace = spec.project.workspace.as_ref();
+        let file_systems = workspace
+            .map(|workspace| &workspace.origin.file_systems)
+            .filter(|evidence| !evidence.directories.is_empty());
 
         Self {
             cpus_milli: spec.limits.cpus_milli.into(),
             memory: spec.limits.memory,
             requirements: spec.requirements.clone(),
             has_image: spec.inputs.image.is_some(),
-            needs_mount: workspace
-                .is_some_and(|workspace| workspace.copying == Copying::Impossible),
+            needs_mount: spec.project.needs_mount(spec.inputs.image.is_some()),
+            file_systems: file_systems.cloned().map(Arc::new),
+            needs_personal_worker: false,
             grace,
             placement: None,
             admitted: BTreeMap::new(),
             spares_gpus: false,
         }
+    }
+
+    /// Restricts a job with host options to personal workers if its owner has only an allocated id.
+    /// Other workers would give it access to their machines that no operator has granted.
+    pub fn set_owner(&mut self, owner: &JobOwner, has_host_options: bool) {
+        let is_allocated = owner.user_id.is_some() && owner.user_name.is_none();
+        self.needs_personal_worker = has_host_options && is_allocated;
     }
 
     /// Returns true if the job's chunks run as gangs.
@@ -290,6 +315,7 @@ impl NodeRecord {
             node: self.node,
             name: &self.name,
             kind,
+            machine: &self.offer.machine,
             time_left,
         }
     }
@@ -319,14 +345,22 @@ impl<'a> JobDemand<'a> {
             .time_left
             .is_some_and(|left| left <= self.time_limit.unwrap_or_default());
 
+        let evidence = self.shape.file_systems.as_deref();
+        let is_other_user = evidence.is_some_and(|it| !it.has_user_on(worker.machine));
+        let unshared = evidence.and_then(|it| it.difference(worker.machine));
+        let is_not_personal = self.shape.needs_personal_worker && !worker.is_personal(self.owner);
+
         let own = [
             (Misfit::Account, is_elsewhere),
             (Misfit::Name, is_unwanted),
+            (Misfit::User, is_other_user),
+            (Misfit::NotPersonal, is_not_personal),
             (Misfit::End, ends_early),
         ];
         own.into_iter()
             .filter(|(_, applies)| *applies)
             .map(|(misfit, _)| misfit)
+            .chain(unshared.map(|path| Misfit::Unshared(path.to_vec())))
             .chain(self.misfits_of(worker.kind))
     }
 
@@ -484,7 +518,10 @@ impl<'a> JobDemand<'a> {
             Misfit::Name => format!("one of the names {} that is not excluded", list(nodes)),
             Misfit::Label(rule) => format!("the label {rule}"),
             Misfit::Containers => "a container runtime".into(),
-            Misfit::Mount => "a FUSE mount in a sandbox".into(),
+            Misfit::Mount => "the ability to mount your files".into(),
+            Misfit::Unshared(path) => format!("the same {} as your computer", bytes_text(path)),
+            Misfit::User => "your Unix user, which shared directories need".into(),
+            Misfit::NotPersonal => "a Unix user for --cwd or a shared path".into(),
             Misfit::Size(ResourceName::Cpus) => {
                 format!("{} cpus", thousandths_text(self.shape.cpus_milli))
             }
@@ -517,7 +554,20 @@ impl<'a> JobDemand<'a> {
         let name = match misfit {
             Misfit::Size(name) => name,
             Misfit::Containers => return " (install crun, or set docker_socket)".into(),
-            Misfit::Mount => return format!(" ({COPY_HINT})"),
+            Misfit::Mount => return " (to run in a copy of the project, add --copy)".into(),
+            Misfit::Unshared(path) => {
+                let path = bytes_text(&shell_word(path, false));
+                return format!(
+                    " (mount it there and restart the worker, or submit again after: zg allow {path})"
+                );
+            }
+            Misfit::User => return " (start a worker as yourself, or submit again)".into(),
+            Misfit::NotPersonal => {
+                return format!(
+                    " (start a worker of your own, or ask an operator for: zg user set-unix-user {} USER:ID)",
+                    self.owner
+                );
+            }
             Misfit::End => {
                 let longest = workers
                     .filter_map(|worker| worker.time_left)
@@ -656,6 +706,46 @@ mod tests {
             refusal(|shape| shape.requirements.nodes = ["w9".to_owned()].into()),
             "no worker has the name w9"
         );
+    }
+
+    #[test]
+    fn the_refusal_names_a_directory_that_is_not_shared() {
+        let evidence = FileSystems {
+            directories: vec![b"/data".to_vec()],
+            is_user_mapped: true,
+            ..FileSystems::default()
+        };
+
+        assert_eq!(
+            refusal(|shape| shape.file_systems = Some(evidence.into())),
+            "no worker has the same /data as your computer (mount it there and restart the worker, \
+             or submit again after: zg allow /data)"
+        );
+    }
+
+    #[test]
+    fn host_options_without_a_unix_user_run_only_on_personal_workers() {
+        let ann = "ann".parse().expect("a valid name");
+        let mut shape = JobShape::of(&JobSpec::default());
+        shape.set_owner(&JobOwner::allocated(ann, 70_001), true);
+        let demand = JobDemand {
+            shape: &shape,
+            owner: ann,
+            time_limit: None,
+            pools: &NamedAmounts::new(),
+        };
+
+        for (account, user, fits) in [
+            (Some(ann), Some(1000), true),
+            (Some(ann), None, false),
+            (None, Some(1000), false),
+            (None, None, false),
+        ] {
+            let mut worker = a_worker("w1", 1, 1 << 30, 0);
+            worker.account = account;
+            worker.offer.machine.user = user;
+            assert_eq!(demand.fits(worker.facts(&worker.kind(), WallTime(0))), fits);
+        }
     }
 
     /// Returns which of the workers named `w1` (owned by the cluster, ann and bob) may run a job of

@@ -20,13 +20,16 @@ pub const CHUNK_FILES_PATH: &[u8] = b".zg/chunks";
 pub const ROOT_PATH: &[u8] = b".zg/root";
 /// The working directory of a job without a project directory.
 pub const WORK_DIRECTORY: &str = "/zg/work";
+/// The directories that a sandbox replaces with a private one, unless the job has `--host-tmp`.
+pub const TMP_DIRECTORIES: [&str; 2] = ["/tmp", "/var/tmp"];
 /// Maximum number of a job's mounts.
 pub const MOUNTS_MAX: usize = 256;
 
 /// Every machine has its own version of these directories, and no job may mount over anything in
 /// them.
-const SYSTEM_DIRECTORIES: [&str; 9] = [
-    "/bin", "/sbin", "/usr", "/etc", "/proc", "/sys", "/dev", "/zg", "/.host",
+const SYSTEM_DIRECTORIES: [&str; 13] = [
+    "/bin", "/sbin", "/lib", "/lib32", "/lib64", "/libx32", "/usr", "/etc", "/proc", "/sys",
+    "/dev", "/zg", "/.host",
 ];
 /// The directories of the system's programs and libraries.
 const SOFTWARE_DIRECTORIES: [&str; 6] = [
@@ -42,10 +45,6 @@ const SHARED_DIRECTORIES: [&str; 6] = ["/", "/tmp", "/var", "/var/tmp", "/opt", 
 
 /// The paths of the user's machine that a job brings along. Empty for a job that runs in
 /// `WORK_DIRECTORY` with the worker's software.
-///
-/// If the job has a workspace, `mounts` lists the directories to copy, besides the project
-/// directory, on a worker that cannot mount the workspace. Only a `Prefix` is then a separate
-/// input.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct Project {
     /// The absolute path at which `WORK_DIRECTORY` appears in a sandbox.
@@ -70,6 +69,10 @@ pub struct Project {
     /// The job's workspace; `None` if programs see only the inputs.
     #[bilrost(8)]
     pub workspace: Option<JobWorkspace>,
+    /// True for copy mode: a chunk runs in a private copy of the stored files, at another path, and
+    /// nothing is mounted for it. Any worker can run such a job.
+    #[bilrost(9)]
+    pub is_copy: bool,
 }
 
 /// A directory that programs see at an absolute path.
@@ -83,15 +86,13 @@ pub struct JobMount {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Enumeration)]
 pub enum MountKind {
-    /// Read-only files that all chunks share.
-    Software = 0,
-    /// Like `Software`, and its `bin` comes first in `PATH`.
+    /// An alias of the working directory: the user reached the project directory through a symlink
+    /// with this path.
+    ProjectDir = 0,
+    /// Read-only software that all chunks share. Its `bin` comes first in `PATH`.
     Prefix = 1,
     /// Read-only files of single chunks.
     ChunkFiles = 2,
-    /// An alias of the working directory: the user reached the project directory through a symlink
-    /// with this path.
-    ProjectDir = 3,
 }
 
 /// A path with columns in it, which names another file or directory for each chunk.
@@ -151,6 +152,13 @@ impl JobMount {
 }
 
 impl Project {
+    /// Returns true if only a worker that can mount files at the user's paths may run the job. A
+    /// container runtime mounts the project directory of a job without a workspace itself.
+    pub fn needs_mount(&self, has_image: bool) -> bool {
+        let has_own_paths = self.project_dir.is_some() || !self.mounts.is_empty();
+        !self.is_copy && (self.workspace.is_some() || has_own_paths && !has_image)
+    }
+
     /// Finds the place of a path without looking at any file. `submit_dir` is the directory in
     /// which it was typed.
     pub fn locate(&self, submit_dir: &Path, path: &Path) -> FilePlace {
@@ -294,15 +302,13 @@ pub(crate) fn is_plain_absolute(path: &[u8]) -> bool {
 
 /// Returns true for a path in a directory of the operating system, such as `/usr` or `/lib64`.
 pub fn is_of_system(path: &Path) -> bool {
-    let is_library = path.as_os_str().as_bytes().starts_with(b"/lib");
     let is_listed = SYSTEM_DIRECTORIES
         .iter()
         .any(|directory| path.starts_with(directory));
     let is_lock = ["/run/lock", "/var/lock", "/var/run"]
         .iter()
         .any(|directory| path.starts_with(directory));
-    (is_library || is_listed || is_lock)
-        && !path.components().any(|name| name == Component::ParentDir)
+    (is_listed || is_lock) && !path.components().any(|name| name == Component::ParentDir)
 }
 
 /// Returns true for a path among the programs and libraries of the operating system, which every
@@ -312,6 +318,11 @@ pub fn is_system_software(path: &Path) -> bool {
         .iter()
         .any(|directory| path.starts_with(directory));
     is_listed && is_of_system(path)
+}
+
+/// Returns true for one of the `TMP_DIRECTORIES`, or a path below one.
+pub fn is_in_tmp(path: &Path) -> bool {
+    TMP_DIRECTORIES.iter().any(|tmp| path.starts_with(tmp))
 }
 
 /// Returns true if a job may mount its own files at this path. The sandbox itself depends on all
@@ -338,6 +349,7 @@ mod tests {
             "/root",
             "/run/media/p",
             "/binary",
+            "/library",
         ] {
             assert!(can_be_covered(Path::new(path)), "{path}");
         }

@@ -2,8 +2,8 @@
 //!
 //! It holds neither CPUs nor memory, so it starts on a busy worker and is exempt from all quotas.
 //! That is safe only because its owner chooses nothing but the worker and the few bytes of its
-//! input: every job without CPUs must equal `JobSpec::self_test`. A worker gets one self-test at a
-//! time, and accepts no signals or sessions for it.
+//! input: every job without CPUs must equal `JobSpec::self_test`, apart from copy mode. A worker
+//! gets one self-test at a time, and accepts no signals or sessions for it.
 
 use super::{Input, JobBody, JobShape, JobSpec};
 
@@ -41,7 +41,12 @@ impl JobSpec {
 
     pub(super) fn is_self_test(&self, body: &JobBody<'_>) -> bool {
         let worker = self.requirements.nodes.first();
-        body.program.is_empty() && worker.is_some_and(|worker| *self == Self::self_test(worker))
+        let Some(mut expected) = worker.map(|worker| Self::self_test(worker)) else {
+            return false;
+        };
+
+        expected.project.is_copy = self.project.is_copy;
+        body.program.is_empty() && *self == expected
     }
 }
 

@@ -4,6 +4,7 @@ use crate::BuildName;
 use crate::health::DiskState;
 use std::collections::BTreeMap;
 
+use crate::file_systems::Machine;
 use crate::job::{JobControl, Requirements};
 use crate::limit::{GPUS_MAX, LABELS_MAX};
 use crate::quota::QuotaKind;
@@ -138,6 +139,9 @@ pub struct WorkerOffer {
     /// Defaults to half.
     #[bilrost(15)]
     pub gpu_keeps_memory_milli: Option<u32>,
+    /// The worker's machine and Unix user, as of its start.
+    #[bilrost(16)]
+    pub machine: Machine,
 }
 
 impl WorkerOffer {
@@ -148,6 +152,7 @@ impl WorkerOffer {
                 "a worker can have at most {GPUS_MAX} GPUs, and {LABELS_MAX} resources and labels"
             ));
         }
+        self.machine.check()?;
         self.allocation
             .iter()
             .try_for_each(|name| check_word("the name of an allocation", name))?;

@@ -304,10 +304,6 @@ pub enum Event<'a> {
     Unkeyed {
         run: u64,
     },
-    /// The job cannot be staged until the user's computer has uploaded the requested files.
-    StageNotUploaded {
-        job: JobId,
-    },
     /// Like `Disturbed`, but the affected run of the job is unknown.
     JobDisturbed {
         job: JobId,

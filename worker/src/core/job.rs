@@ -247,6 +247,7 @@ impl Worker {
             node: self.settings.node,
             name: &self.settings.name,
             kind: &self.kind,
+            machine: &self.settings.offer.machine,
             time_left: None,
         };
         demand

@@ -61,19 +61,6 @@ impl Worker {
         }
     }
 
-    /// Returns the job's chunks, which the masters hold until the requested files are uploaded.
-    pub(super) fn on_stage_not_uploaded(
-        &mut self,
-        id: JobId,
-        now: Instant,
-        actions: &mut Vec<Action>,
-    ) {
-        if let Some(job) = self.jobs.at_mut(id) {
-            job.staging = StagingState::Absent;
-            self.fail_queued(id, Cause::NotUploaded, now, actions);
-        }
-    }
-
     /// Returns the chunks of a job whose Unix user this worker cannot switch to.
     pub(super) fn on_user_refused(
         &mut self,

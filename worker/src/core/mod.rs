@@ -279,7 +279,6 @@ impl Worker {
             Event::Disturbed { run, by } => self.slots.disturb(by, |held| held.run == run),
             Event::Abandoned { run } => self.on_abandoned(run, now, actions),
             Event::Unkeyed { run } => self.on_unkeyed(run),
-            Event::StageNotUploaded { job } => self.on_stage_not_uploaded(job, now, actions),
             Event::JobDisturbed { job, by } => self
                 .slots
                 .disturb(by, |held| held.job == job && held.result.is_none()),

@@ -317,14 +317,14 @@ impl<K: Kernel> FileServer<K> {
         has_waited: bool,
         reply: K::OpenReply,
     ) {
-        let missing = self.inodes().missing(inode);
+        let missing = self.inodes().missing(inode, None);
         if let Some(missing) = missing {
             let server = self.clone();
             let then = move |answered| match answered {
                 Ok(()) => server.open(inode, reader, has_waited, reply),
                 Err(error) => K::fail_open(reply, error),
             };
-            return self.when_answered(inode, missing, reader, Box::new(then));
+            return self.when_answered(inode, None, missing, reader, Box::new(then));
         }
 
         let Some(content) = self.inodes().content(inode) else {

@@ -76,8 +76,10 @@ pub enum Lookup {
     Missing,
     /// A stored file that was not looked up before. Call `add_by_id` once its length is known.
     ById(FileId),
-    /// The directory is not listed yet: see `unlisted` and `missing`.
+    /// The directory of a chunk is not listed yet: see `unlisted`.
     Unlisted,
+    /// The user's computer has to look up the name: see `missing`.
+    Unknown,
 }
 
 /// The base inputs, which new inputs were to be added to, have been withdrawn.
@@ -94,6 +96,8 @@ enum Inode {
     Directory {
         /// The directory's entries, sorted by name.
         children: Vec<(Vec<u8>, u64)>,
+        /// The unlisted workspace directory that provides all other names.
+        lower: Option<u64>,
         mode: u32,
         modified: EntryTime,
     },
@@ -126,6 +130,7 @@ enum Inode {
 enum Target<'a> {
     Directory {
         children: &'a [(Vec<u8>, u64)],
+        lower: Option<u64>,
         mode: u32,
         modified: EntryTime,
     },
@@ -191,6 +196,7 @@ pub struct InodeTable {
 enum PathTree {
     Directory {
         children: BTreeMap<Vec<u8>, PathTree>,
+        lower: Option<u64>,
         mode: u32,
         modified: EntryTime,
     },
@@ -327,6 +333,7 @@ impl InodeTable {
     fn empty_directory(&self) -> PathTree {
         PathTree::Directory {
             children: BTreeMap::new(),
+            lower: None,
             mode: 0o755,
             modified: self.modified,
         }
@@ -364,6 +371,7 @@ impl InodeTable {
             *tree = match self.attr(inode).filter(|_| is_listed) {
                 Some(Attr { mode, modified, .. }) => PathTree::Directory {
                     children,
+                    lower: self.lower_of(inode),
                     mode,
                     modified,
                 },
@@ -490,12 +498,13 @@ impl InodeTable {
 
     fn lookup_below(&self, (owner, parent): (u64, u64), name: &[u8]) -> Lookup {
         match self.find(parent) {
-            Some(Target::Directory { children, .. }) => {
-                match children.binary_search_by(|(child, _)| child.as_slice().cmp(name)) {
-                    Ok(at) => self.found(owner | children[at].1),
-                    Err(_) => Lookup::Absent,
-                }
-            }
+            Some(Target::Directory {
+                children, lower, ..
+            }) => match (child_named(children, name), lower) {
+                (Some(child), _) => self.found(owner | child),
+                (None, Some(lower)) => self.lookup_below((owner, lower), name),
+                (None, None) => Lookup::Absent,
+            },
             Some(Target::TreeEntry(inodes, entry)) => {
                 let child = inodes.tree.tree.find(entry, name);
                 let child = child.filter(|child| inodes.is_shown(*child));
@@ -657,12 +666,19 @@ impl InodeTable {
         }
 
         match self.find(inode) {
-            Some(Target::Directory { children, .. }) => {
-                let _ = children
-                    .iter()
-                    .enumerate()
-                    .skip(from)
-                    .any(|(at, (name, child))| add(at, name, *child));
+            Some(Target::Directory {
+                children, lower, ..
+            }) => {
+                let mut own = children.iter().enumerate().skip(from);
+                let is_full = own.any(|(at, (name, child))| add(at, name, *child));
+
+                let lower = lower.filter(|_| !is_full).and_then(|it| self.find(it));
+                if let Some(Target::InWorkspace(workspace, directory)) = lower {
+                    let count = children.len();
+                    workspace.entries(directory, from.saturating_sub(count), |at, name, child| {
+                        child_named(children, name).is_none() && add(count + at, name, child)
+                    });
+                }
                 true
             }
             Some(Target::TreeEntry(inodes, entry)) => {
@@ -750,10 +766,12 @@ impl InodeTable {
             Inode::Directory { .. } | Inode::File { .. } if inode != *base => None,
             Inode::Directory {
                 children,
+                lower,
                 mode,
                 modified,
             } => Some(Target::Directory {
                 children,
+                lower: *lower,
                 mode: *mode,
                 modified: *modified,
             }),
@@ -843,13 +861,14 @@ impl InodeTable {
 
     /// Numbers the directories of a job, and returns the inode of the topmost.
     fn number(&mut self, tree: PathTree, directories: &mut Vec<u64>) -> u64 {
-        let (children, mode, modified) = match tree {
+        let (children, lower, mode, modified) = match tree {
             PathTree::Inode(inode) => return inode,
             PathTree::Directory {
                 children,
+                lower,
                 mode,
                 modified,
-            } => (children, mode, modified),
+            } => (children, lower, mode, modified),
         };
 
         let children = children
@@ -858,6 +877,7 @@ impl InodeTable {
             .collect();
         let inode = self.add(Inode::Directory {
             children,
+            lower,
             mode,
             modified,
         });
@@ -874,7 +894,9 @@ impl TreeInodes {
         match entry.state() {
             EntryState::Present => true,
             EntryState::Pending | EntryState::Passed => entry.kind() == EntryKind::Directory,
-            EntryState::Hidden | EntryState::Denied | EntryState::Changed => false,
+            EntryState::Hidden | EntryState::Denied | EntryState::Changed | EntryState::Absent => {
+                false
+            }
         }
     }
 
@@ -884,6 +906,11 @@ impl TreeInodes {
             .copied()
             .unwrap_or(self.base + entry as u64)
     }
+}
+
+fn child_named(children: &[(Vec<u8>, u64)], name: &[u8]) -> Option<u64> {
+    let at = children.binary_search_by(|(child, _)| child.as_slice().cmp(name));
+    at.ok().map(|at| children[at].1)
 }
 
 /// Parses an id in its canonical form only, because the kernel caches each name separately.

@@ -6,9 +6,9 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
+use node::file_systems::{Mount, read_mounts};
 use rustix::mount::UnmountFlags;
 use wire::NodeId;
 
@@ -119,54 +119,18 @@ pub fn remove_directories(path: &Path) {
 }
 
 fn listed() -> io::Result<Vec<WorkerMount>> {
-    Ok(parse(&fs::read("/proc/self/mountinfo")?))
+    Ok(of_workers(read_mounts()?))
 }
 
-/// Parses lines such as `36 35 0:98 / /mnt rw,noatime shared:1 - fuse.zg ziggurat:… rw`. Returns
-/// the latest mount first.
-fn parse(mounts: &[u8]) -> Vec<WorkerMount> {
-    let line = |line: &[u8]| {
-        let mut fields = line.split(|byte| *byte == b' ');
-        let device = std::str::from_utf8(fields.nth(2)?).ok()?;
-        let path = unescape(fields.nth(1)?);
-        fields.find(|field| *field == b"-")?;
-        let source = String::from_utf8(unescape(fields.nth(1)?)).ok()?;
-        let connection = device.split_once(':')?.1.parse().ok()?;
-        let path = PathBuf::from(std::ffi::OsString::from_vec(path));
-        source.starts_with("ziggurat:").then_some(WorkerMount {
-            path,
-            source,
-            connection,
-        })
+/// Selects the mounts of workers, the latest first.
+fn of_workers(mut mounts: Vec<Mount>) -> Vec<WorkerMount> {
+    mounts.retain(|mount| mount.source.starts_with("ziggurat:"));
+    let worker_mount = |mount: Mount| WorkerMount {
+        path: mount.point,
+        source: mount.source,
+        connection: mount.device.1,
     };
-    mounts
-        .split(|byte| *byte == b'\n')
-        .rev()
-        .filter_map(line)
-        .collect()
-}
-
-/// Decodes the octal escapes that the kernel writes for spaces and some other characters.
-fn unescape(field: &[u8]) -> Vec<u8> {
-    let mut plain = Vec::with_capacity(field.len());
-    let mut rest = field;
-    while let Some((first, after)) = rest.split_first() {
-        let digits = after
-            .get(..3)
-            .filter(|_| *first == b'\\')
-            .and_then(|digits| std::str::from_utf8(digits).ok());
-        match digits.and_then(|digits| u8::from_str_radix(digits, 8).ok()) {
-            Some(byte) => {
-                plain.push(byte);
-                rest = &after[3..];
-            }
-            None => {
-                plain.push(*first);
-                rest = after;
-            }
-        }
-    }
-    plain
+    mounts.into_iter().rev().map(worker_mount).collect()
 }
 
 #[cfg(test)]
@@ -179,7 +143,7 @@ mod tests {
             36 22 0:98 / /run/a\\040b\\134 ro shared:1 master:2 - fuse.zg ziggurat:n:1 rw,user_id=0\n\
             37 22 0:99 / /mnt rw - fuse.sshfs host: rw\n\
             38 22 0:100 / /run/c ro - fuse.zg ziggurat:n:2 rw\nnonsense\n";
-        let found: Vec<_> = parse(mounts)
+        let found: Vec<_> = of_workers(node::file_systems::parse_mounts(mounts))
             .into_iter()
             .map(|mount| (mount.path, mount.source, mount.connection))
             .collect();

@@ -7,7 +7,7 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
 use node::Clock;
-use wire::workspace::{JobWorkspace, WorkspaceUpdate};
+use wire::workspace::{FileRequest, JobWorkspace, WorkspaceUpdate};
 use wire::{Instant, JobId};
 
 use super::input::InputTree;
@@ -48,9 +48,11 @@ impl FetchedNews {
 /// Continues a kernel request, or fails it with an error number.
 pub(super) type Continuation = Box<dyn FnOnce(Result<(), i32>) + Send>;
 
-/// A kernel request that is waiting for a file to be uploaded, or for a directory to be listed.
+/// A kernel request that is waiting for a file, a listing or a lookup.
 pub(super) struct WaitingUse {
     pub(super) inode: u64,
+    /// For a lookup, the name in the directory `inode`.
+    pub(super) name: Option<Vec<u8>>,
     pub(super) path: PathBuf,
     /// The process id that the kernel has reported.
     pub(super) reader: u32,
@@ -59,6 +61,13 @@ pub(super) struct WaitingUse {
 }
 
 impl WaitingUse {
+    pub(super) fn file_request(&self) -> Vec<u8> {
+        match self.name {
+            Some(_) => FileRequest::Lookup(&self.path).encode(),
+            None => FileRequest::Content(&self.path).encode(),
+        }
+    }
+
     pub(super) fn waited(&self) -> Duration {
         between(self.since, Clock::new().now())
     }
@@ -131,10 +140,11 @@ impl MountedWorkspace {
         ran.max(PATIENCE_MIN)
     }
 
-    pub(super) fn denied(&self, path: &Path) -> InputError {
-        let command = self.spec.allow_command(path);
+    pub(super) fn denied(&self, path: &Path, is_directory: bool) -> InputError {
+        let command = self.spec.allow_command(path, is_directory);
+        let action = if is_directory { "listed" } else { "sent" };
         InputError::lasting(format_args!(
-            "{} was not sent, because you have not allowed it. To allow it: {command}",
+            "{} was not {action}, because you have not allowed it. To allow it: {command}",
             path.display()
         ))
     }

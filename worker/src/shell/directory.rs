@@ -14,7 +14,6 @@
 //! jobs/<uuid>/files/          its inputs, if they are not mounted; laid out as in the mount (`mount/inodes.rs`)
 //! images/<file>/rootfs        an unpacked container image, shared by all jobs that use it
 //! points/                     empty mount points for containers
-//! software/<user>-<file>/     software that is not mounted, shared by the jobs of an account
 //! slot/<n>/zg/                the current run's /zg: work/, out/, tmp/, the mount points in/, bin/ and prev/, and
 //!                             the error file; reused by the next run
 //! slot/<n>/overlay/           used by the kernel while inputs are shown there
@@ -22,7 +21,7 @@
 //! slot/<n>/spool/             standard output and error of the run
 //! slot/<n>/passwd, group      the user database that the run sees
 //! slot/<n>/run                the run in the slot; see `left.rs`
-//! slot/<n>/stamps             shows which copies of inputs in work/ are unchanged
+//! slot/<n>/stamps             shows which copies of inputs in zg/ are unchanged
 //! slot/<n>/deletions          the files of earlier attempts that the run has deleted
 //! view/<n>/                   the overlay of a run in slot <n> that has no sandbox
 //! mount/                      the mount of a worker that is not root
@@ -58,8 +57,8 @@ use wire::{JobId, OutputStream};
 use crate::core::DiskResource;
 
 /// The subdirectories that are emptied at each start.
-const CLEARED: [&str; 10] = [
-    "slot", "view", "mount", "jobs", "images", "outbox", "previous", "trash", "points", "software",
+const CLEARED: [&str; 9] = [
+    "slot", "view", "mount", "jobs", "images", "outbox", "previous", "trash", "points",
 ];
 
 /// The paths below a worker's data directory.
@@ -168,10 +167,6 @@ impl Directory {
 
     pub(super) fn images(&self) -> PathBuf {
         self.root.join("images")
-    }
-
-    pub(super) fn software(&self) -> PathBuf {
-        self.root.join("software")
     }
 
     /// The slots of the worker's earlier process.

@@ -142,12 +142,7 @@ impl Shell {
         }
         let mut may_shrink = true;
         while self.disk.is_low() && may_shrink {
-            may_shrink = self.inputs.give_way()
-                || self
-                    .inputs
-                    .software
-                    .clone()
-                    .give_way(|path| self.discard(path));
+            may_shrink = self.inputs.give_way();
             self.disk.measure(self.now);
         }
 

@@ -5,7 +5,7 @@
 //! them.
 
 pub(super) mod cache;
-pub(super) mod copied_workspace;
+pub(super) mod copy_mode;
 mod copy_size;
 mod deleted;
 mod fetch_ahead;
@@ -18,7 +18,6 @@ mod mentions;
 mod mounting;
 mod named_paths;
 mod objects;
-mod old_path;
 mod previous;
 mod put_list;
 mod read_hints;
@@ -28,7 +27,6 @@ pub(super) mod reuse;
 mod secrets;
 pub(super) mod stage;
 mod stamps;
-mod unconfined;
 pub(super) mod volumes;
 mod watched;
 mod workspace;
@@ -64,7 +62,6 @@ use secrets::RecentSecrets;
 use stage::{
     JOB_STAGERS, RUN_STAGERS, StageOrder, StagedFiles, StagedJob, StagingContext, StagingResult,
 };
-use written::WrittenSoftware;
 
 /// Interval at which the pending reads of programs that are being stopped are failed.
 const READS_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -73,7 +70,6 @@ const READS_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 pub(super) struct InputState {
     pub(super) cache: Arc<Cache>,
     pub(super) images: Arc<Images>,
-    pub(super) software: Arc<WrittenSoftware>,
     pub(super) fetcher: FetcherHandle,
     pub(super) mount: Option<Arc<Mount>>,
     /// For each job whose files cannot be fetched, the reason.
@@ -147,13 +143,11 @@ impl InputState {
             directory.images(),
             config.free_bytes_min,
         ));
-        let software = Arc::new(WrittenSoftware::default());
         let secrets = Arc::new(RecentSecrets::default());
         let context = StagingContext {
             directory: directory.clone(),
             cache: cache.clone(),
             images: images.clone(),
-            software: software.clone(),
             secrets: secrets.clone(),
             objects: Arc::default(),
             fetcher: fetcher.clone(),
@@ -172,7 +166,6 @@ impl InputState {
         Ok(Self {
             cache,
             images,
-            software,
             fetcher,
             mount,
             stage_failures: BTreeMap::new(),
@@ -357,10 +350,6 @@ impl Shell {
         let Err(error) = result else {
             return self.step(Event::Staged { job });
         };
-
-        if error.kind == Disturbance::NotUploaded {
-            return self.step(Event::StageNotUploaded { job });
-        }
 
         tracing::warn!(%job, %error, "cannot fetch the inputs");
         self.check_disk()?;

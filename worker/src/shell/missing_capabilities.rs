@@ -2,13 +2,15 @@
 //! and how to fix that.
 
 use std::fmt::Display;
-use std::fs::{self, File};
+use std::fs::{self, DirBuilder, File};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
 use rustix::process::geteuid;
 use wire::capabilities::{Capability, MissingCapability};
 
 use crate::mount::FUSE_DEVICE;
+use crate::subprocess;
 
 /// Contains 1 if only programs with an AppArmor profile may use user namespaces, as on Ubuntu
 /// 24.04.
@@ -69,6 +71,27 @@ pub(super) fn settle(mut missing_capabilities: Vec<MissingCapability>) -> Vec<Mi
         );
     }
     missing_capabilities
+}
+
+/// Tests whether a worker of this user could mount workspaces on this machine, without starting
+/// one. Returns the fix if it could not.
+pub fn mount_fix() -> Option<String> {
+    let device = File::options().read(true).write(true).open(FUSE_DEVICE);
+    // `TMPDIR` may be on a network file system, which a worker would avoid.
+    let parents = [std::env::temp_dir(), "/tmp".into()];
+    let can_mount = device.is_ok() && parents.iter().any(|parent| can_mount_overlay(parent));
+    (!can_mount).then(fix_for_mount)
+}
+
+fn can_mount_overlay(parent: &Path) -> bool {
+    let trial = parent.join(format!("zg-trial-{}", std::process::id()));
+    if DirBuilder::new().mode(0o700).create(&trial).is_err() {
+        return false;
+    }
+
+    let outcome = subprocess::run(subprocess::command("try-overlay").arg(&trial));
+    let _ = node::remove::remove_tree(&trial);
+    outcome.is_ok()
 }
 
 fn fix_for_namespaces() -> String {

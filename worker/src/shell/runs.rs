@@ -31,6 +31,7 @@ use wire::Instant;
 use wire::capabilities::{Capability, MissingCapability};
 use wire::{Executor, JobId, SandboxLevel};
 
+use super::inputs::copy_mode::moves_files;
 use super::sweep::Sweeper;
 use super::{Startup, missing_capabilities};
 use crate::core::{CoreConfig, JobDetails};
@@ -39,7 +40,7 @@ use crate::mount::mount_table::MountKind;
 use chunk_run::shows_inputs;
 use environment::BaseEnvironment;
 use gpus::Gpus;
-use isolation::{Isolation, WorkLayer, WorkspaceMode, environments_in};
+use isolation::{Isolation, WorkLayer, WorkspaceMode};
 use slots::{SlotNeeds, SlotPool};
 use user::{UnixUser, UserError, UserRules};
 
@@ -132,12 +133,12 @@ impl RunState {
         };
 
         let has_namespace = level != SandboxLevel::None || has_image && !self.has_engine;
-        // Only copies can be adapted to another path.
-        let moves_software = !has_image && environments_in(&job.spec.project).next().is_some();
         let layer = match (self.has_overlay, has_namespace) {
             _ if !shows_inputs(job) => WorkLayer::Overlay,
+            // Only copies can be adapted to another path.
+            _ if moves_files(&job.spec) => WorkLayer::Copies,
             (true, true) => WorkLayer::Overlay,
-            (true, false) if geteuid().is_root() && !moves_software => WorkLayer::MachineOverlay,
+            (true, false) if geteuid().is_root() => WorkLayer::MachineOverlay,
             _ => WorkLayer::Copies,
         };
 
@@ -148,16 +149,14 @@ impl RunState {
             workspace: None,
         };
         let can_mount = self.has_mount && layer != WorkLayer::Copies && isolation.is_confined();
-        isolation.workspace = job
-            .spec
-            .project
-            .workspace
-            .as_ref()
-            .map(|_| match can_mount {
-                true if has_image => WorkspaceMode::ProjectDir,
-                true => WorkspaceMode::Whole,
-                false => WorkspaceMode::Copied,
-            });
+        let mode = if job.spec.project.is_copy || !can_mount {
+            WorkspaceMode::Copied
+        } else if has_image {
+            WorkspaceMode::ProjectDir
+        } else {
+            WorkspaceMode::Whole
+        };
+        isolation.workspace = job.spec.project.workspace.is_some().then_some(mode);
         isolation
     }
 

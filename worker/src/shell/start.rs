@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::thread;
 
 use content::LocalIdentity;
+use node::file_systems::MountTable;
 use node::{Announcer, Bind, Clock, Endpoint, EndpointConfig, HostAddress, PeerClass, signal};
 use rustix::process::geteuid;
 use sandbox::Groups;
@@ -153,6 +154,9 @@ impl Shell {
         settings.holds_results = super::scope::may_signal_all();
         settings.offer.isolates = runs.isolates;
         settings.offer.copies_workspaces = runs.copies_workspaces();
+        if runs.user_rules.is_root && runs.level != SandboxLevel::None {
+            settings.offer.machine.user = None;
+        }
         settings.offer.host = announced_host(&announcer, &control);
         tracing::info!(%node, slots = settings.slots, dir = %config.dir.display(), "worker has started");
 
@@ -350,6 +354,7 @@ fn offer(
         isolates: false,
         copies_workspaces: false,
         host: String::new(),
+        machine: MountTable::read().machine(),
         gpus: gpus.count(),
         worth_milli: config.worth,
         gpu_keeps_cpus_milli: config.gpu_keeps_cpus,

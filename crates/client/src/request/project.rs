@@ -33,14 +33,15 @@ pub struct ProjectRequest {
     /// The workspace: the files of the user's computer. Its layers are the inputs in .zg/view
     #[serde(skip_serializing_if = "Option::is_none")]
     workspace: Option<WorkspaceRequest>,
+    /// Copy mode: chunks run in a private copy of the stored files, at another path
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    is_copy: bool,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq)]
 #[serde(rename_all = "snake_case")]
 #[schemars(inline)]
 enum MountRequest {
-    /// Read-only files for all chunks
-    Software(Text),
     /// Read-only files for all chunks, whose bin directory comes first in PATH
     Prefix(Text),
     /// Read-only files for individual chunks
@@ -76,13 +77,10 @@ impl From<ProjectRequest> for Project {
             architecture,
             interpreters,
             workspace,
+            is_copy,
         } = request;
 
         let mount = |mount| match mount {
-            MountRequest::Software(Text(path)) => JobMount {
-                path,
-                kind: MountKind::Software,
-            },
             MountRequest::Prefix(Text(path)) => JobMount {
                 path,
                 kind: MountKind::Prefix,
@@ -113,6 +111,7 @@ impl From<ProjectRequest> for Project {
             architecture,
             interpreters: interpreters.into_iter().map(python).collect(),
             workspace: workspace.map(Into::into),
+            is_copy,
         }
     }
 }
@@ -127,10 +126,10 @@ impl From<Project> for ProjectRequest {
             architecture,
             interpreters,
             workspace,
+            is_copy,
         }: Project,
     ) -> Self {
         let mount = |JobMount { path, kind }| match kind {
-            MountKind::Software => MountRequest::Software(Text(path)),
             MountKind::Prefix => MountRequest::Prefix(Text(path)),
             MountKind::ChunkFiles => MountRequest::ChunkFiles(Text(path)),
             MountKind::ProjectDir => MountRequest::ProjectDir(Text(path)),
@@ -152,6 +151,7 @@ impl From<Project> for ProjectRequest {
             architecture,
             interpreters: interpreters.into_iter().map(python).collect(),
             workspace: workspace.map(Into::into),
+            is_copy,
         }
     }
 }

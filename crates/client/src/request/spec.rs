@@ -50,6 +50,7 @@ impl JobRequest {
             shell,
             software,
             no_input: _,
+            copy,
             env_all,
             input,
             output,
@@ -109,6 +110,12 @@ impl JobRequest {
 
         let table = table.to_table()?;
         let project = Project::from(places.unwrap_or_default());
+        if copy && project.needs_mount(image.is_some()) {
+            let why = "`places` describes files that were stored to be mounted. \
+                       Run the original command again with --copy";
+            return Err(ClientError::field("copy", why));
+        }
+
         let names = TemplateNames {
             columns: table.columns(),
             replace: replace.as_ref().map(|text| &text.0[..]),
@@ -358,6 +365,7 @@ impl JobRequest {
             shell,
             software: Vec::new(),
             no_input: false,
+            copy: false,
             get: None,
             merge: false,
             result_names,

@@ -2,7 +2,8 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use wire::workspace::{Copying, JobWorkspace, WorkspaceOrigin, WorkspaceRoot};
+use wire::file_systems::FileSystems;
+use wire::workspace::{JobWorkspace, WorkspaceOrigin, WorkspaceRoot};
 use wire::{Hash, WallTime};
 
 use super::value::Text;
@@ -18,10 +19,14 @@ pub(super) struct WorkspaceRequest {
     home: Option<Text>,
     /// Each path at which the workspace appears, with its real path
     roots: Vec<(Text, Text)>,
-    /// Directories that come from the worker's own file system
+    /// Directories that the user has declared shared with the workers
     shared: Vec<Text>,
-    /// Instructions for a worker without FUSE
-    copying: CopyingRequest,
+    /// Further directories that come from the worker's own file system
+    in_place: Vec<Text>,
+    /// Paths that chunks cannot read, and that are never part of a result
+    hidden: Vec<Text>,
+    /// Software environments that are relocated in copy mode
+    environments: Vec<Text>,
     /// Host name of the computer that serves file requests
     computer_name: String,
     /// Identifies the process that serves file requests on that computer
@@ -34,15 +39,27 @@ pub(super) struct WorkspaceRequest {
     grants: Hash,
     /// Time at which the files were listed, in microseconds since 1970
     listed_at: u64,
+    /// Encoded evidence for the detected shared directories, which a worker must match
+    #[serde(with = "encoded")]
+    #[schemars(with = "String")]
+    file_systems: FileSystems,
 }
 
-#[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, PartialEq)]
-#[serde(rename_all = "snake_case")]
-#[schemars(inline)]
-enum CopyingRequest {
-    Ready,
-    AfterAsking,
-    Impossible,
+mod encoded {
+    use serde::de::Error;
+    use serde::{Deserialize, Deserializer, Serializer};
+    use wire::Record;
+    use wire::file_systems::FileSystems;
+
+    pub fn serialize<S: Serializer>(evidence: &FileSystems, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_str(&wire::hex(&evidence.to_record()))
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<FileSystems, D::Error> {
+        let bytes = wire::parse_hex(&String::deserialize(from)?);
+        let evidence = bytes.and_then(|bytes| FileSystems::from_record(&bytes).ok());
+        evidence.ok_or_else(|| D::Error::custom("it must be copied from the definition of a job"))
+    }
 }
 
 mod hexadecimal {
@@ -61,6 +78,14 @@ mod hexadecimal {
     }
 }
 
+fn bytes(paths: Vec<Text>) -> Vec<Vec<u8>> {
+    paths.into_iter().map(|path| path.0).collect()
+}
+
+fn texts(paths: Vec<Vec<u8>>) -> Vec<Text> {
+    paths.into_iter().map(Text).collect()
+}
+
 impl From<WorkspaceRequest> for JobWorkspace {
     fn from(request: WorkspaceRequest) -> Self {
         let root = |(Text(path), Text(real))| WorkspaceRoot { path, real };
@@ -69,17 +94,16 @@ impl From<WorkspaceRequest> for JobWorkspace {
             subdirectory: request.subdirectory.0,
             home: request.home.map(|path| path.0),
             roots: request.roots.into_iter().map(root).collect(),
-            shared: request.shared.into_iter().map(|path| path.0).collect(),
-            copying: match request.copying {
-                CopyingRequest::Ready => Copying::Ready,
-                CopyingRequest::AfterAsking => Copying::AfterAsking,
-                CopyingRequest::Impossible => Copying::Impossible,
-            },
+            shared: bytes(request.shared),
+            in_place: bytes(request.in_place),
+            hidden: bytes(request.hidden),
+            environments: bytes(request.environments),
             origin: WorkspaceOrigin {
                 computer: request.computer,
                 name: request.computer_name,
                 grants: request.grants,
                 listed_at: WallTime(request.listed_at),
+                file_systems: request.file_systems,
             },
         }
     }
@@ -93,16 +117,15 @@ impl From<JobWorkspace> for WorkspaceRequest {
             subdirectory: Text(workspace.subdirectory),
             home: workspace.home.map(Text),
             roots: workspace.roots.into_iter().map(root).collect(),
-            shared: workspace.shared.into_iter().map(Text).collect(),
-            copying: match workspace.copying {
-                Copying::Ready => CopyingRequest::Ready,
-                Copying::AfterAsking => CopyingRequest::AfterAsking,
-                Copying::Impossible => CopyingRequest::Impossible,
-            },
+            shared: texts(workspace.shared),
+            in_place: texts(workspace.in_place),
+            hidden: texts(workspace.hidden),
+            environments: texts(workspace.environments),
             computer_name: workspace.origin.name,
             computer: workspace.origin.computer,
             grants: workspace.origin.grants,
             listed_at: workspace.origin.listed_at.0,
+            file_systems: workspace.origin.file_systems,
         }
     }
 }

@@ -5,7 +5,8 @@ use std::io::{self, ErrorKind, Seek, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::thread;
 
-use content::{DirectoryEntry, DirectoryHandle, Hasher, RangeCheck, StoredRange, hash_bytes};
+use content::{DirectoryEntry, Hasher, RangeCheck, StoredRange, hash_bytes};
+use wire::job::as_path;
 use wire::{EntryKind, ErrorCode, Hash};
 
 use super::destination::{Destination, Replacement};
@@ -83,12 +84,10 @@ impl Connection {
         }
     }
 
-    /// Writes results to files below `root`, without following symlinks there. Large files that
-    /// already exist are not fetched again.
+    /// Writes results to local files. Large files that already exist are not fetched again.
     pub fn fetch_results(
         &mut self,
         results: &[ResultEntry],
-        root: &DirectoryHandle,
         known: &mut Destination,
         fetched: &mut Fetched,
     ) -> Result<(), ReadError> {
@@ -102,12 +101,12 @@ impl Connection {
             result.entry.length <= SMALL_SIZE_MAX && result.entry.holes.is_empty()
         };
         let (small, large): (Vec<_>, Vec<_>) = of_kind(EntryKind::File).partition(is_small);
-        let missing = large.iter().filter(|result| !may_exist(result, root));
+        let missing = large.iter().filter(|result| !may_exist(result, known));
         let mut list = self.result_list(small.iter().chain(missing).copied());
 
-        self.fetch_small(&mut list, &small, root, known, fetched)?;
+        self.fetch_small(&mut list, &small, known, fetched)?;
         for result in large {
-            let to = root.entry(&result.path).map_err(ReadError::Output);
+            let to = known.entry(&result.path).map_err(ReadError::Output);
             let written = to.and_then(|to| self.fetch_large(&mut list, result, &to, known));
             fetched.add(result, written, known)?;
         }
@@ -116,7 +115,7 @@ impl Connection {
             let create = |part: &DirectoryEntry| {
                 part.create_symlink(&result.entry.target, result.entry.modified())
             };
-            let written = root
+            let written = known
                 .entry(&result.path)
                 .and_then(|to| place(result, &to, known, create));
             fetched.add(result, written.map_err(ReadError::Output), known)?;
@@ -125,7 +124,7 @@ impl Connection {
         // Handle directories last, because creating files changes their modification times.
         for result in of_kind(EntryKind::Directory).rev() {
             let mode = Permissions::from_mode(result.entry.mode & 0o777 | 0o700);
-            let directory = root
+            let directory = known
                 .entry(&result.path)
                 .and_then(|to| to.create_directory()?.as_file());
             if let Err(error) =
@@ -141,7 +140,6 @@ impl Connection {
         &mut self,
         list: &mut ReadList,
         small: &[&ResultEntry],
-        root: &DirectoryHandle,
         known: &mut Destination,
         fetched: &mut Fetched,
     ) -> Result<(), ReadError> {
@@ -158,7 +156,7 @@ impl Connection {
                 size += result.entry.length;
             }
 
-            for ((result, _), written) in files.iter().zip(write_all(&files, root, known)) {
+            for ((result, _), written) in files.iter().zip(write_all(&files, known)) {
                 fetched.add(result, written.map_err(ReadError::Output), known)?;
             }
         }
@@ -201,8 +199,8 @@ fn range_of(result: &ResultEntry) -> Option<StoredRange> {
 }
 
 /// True if a local file has the length of a result, so that it probably need not be fetched.
-fn may_exist(result: &ResultEntry, root: &DirectoryHandle) -> bool {
-    let found = root.entry(&result.path).and_then(|to| to.metadata());
+fn may_exist(result: &ResultEntry, known: &Destination) -> bool {
+    let found = known.entry(&result.path).and_then(|to| to.metadata());
     found.is_ok_and(|found| found.is_some_and(|found| found.len() == result.entry.length))
 }
 
@@ -313,15 +311,11 @@ fn check(result: &ResultEntry, hash: &Hash) -> Result<(), ReadError> {
 }
 
 /// Writes small files on several threads, since creating a file takes longer than writing it.
-fn write_all(
-    files: &[(&ResultEntry, Vec<u8>)],
-    root: &DirectoryHandle,
-    known: &Destination,
-) -> Vec<io::Result<FileStamp>> {
+fn write_all(files: &[(&ResultEntry, Vec<u8>)], known: &Destination) -> Vec<io::Result<FileStamp>> {
     let write = |files: &[(&ResultEntry, Vec<u8>)]| -> Vec<io::Result<FileStamp>> {
         files
             .iter()
-            .map(|(result, bytes)| write_small(result, bytes, &root.entry(&result.path)?, known))
+            .map(|(result, bytes)| write_small(result, bytes, &known.entry(&result.path)?, known))
             .collect()
     };
 
@@ -374,7 +368,7 @@ fn place(
         part.remove()
             .and_then(|()| create(&part))
             .and_then(|()| match replacement {
-                Replacement::AfterMovingAside => known.move_aside(result, to),
+                Replacement::AfterMovingAside => known.move_aside(as_path(&result.path), to),
                 Replacement::Safe | Replacement::Needless => Ok(()),
             })
             .and_then(|()| part.rename_to(to))

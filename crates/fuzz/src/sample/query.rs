@@ -87,6 +87,11 @@ pub fn typed_queries() -> Vec<AnyQuery> {
             is_uploading: true,
         }
         .into(),
+        FindShared {
+            directories: vec![b"/data".to_vec()],
+            ..FindShared::default()
+        }
+        .into(),
         FindWanted {
             workers: vec![WORKER],
         }

@@ -361,7 +361,7 @@ impl Watcher {
             return true;
         }
 
-        // The parent may be the link of a placeholder, whose use would fail the run.
+        // The parent may be a symlink to a shared directory.
         if !directory
             .parent()
             .is_some_and(|it| self.watched.contains_key(it))

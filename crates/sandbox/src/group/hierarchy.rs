@@ -3,12 +3,14 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use node::file_systems::{Mount, read_mounts};
+
 pub(super) const MEMORY: &str = "memory";
 
 /// The smallest memory limit of this process's cgroup and its ancestors, in bytes.
 pub fn own_memory_limit() -> Option<u64> {
     let own = fs::read_to_string("/proc/self/cgroup").ok()?;
-    let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
+    let mounts = read_mounts().ok()?;
     let group = group_in_hierarchy(&own, &mounts, MEMORY)?;
     let files = group
         .ancestors()
@@ -19,7 +21,7 @@ pub fn own_memory_limit() -> Option<u64> {
 }
 
 /// Returns the directory of this process's cgroup, if the controller is available there.
-pub(super) fn own_group(own: &str, mounts: &str, controller: &str) -> Option<PathBuf> {
+pub(super) fn own_group(own: &str, mounts: &[Mount], controller: &str) -> Option<PathBuf> {
     let has_it = |path: &PathBuf| match fs::read_to_string(path.join("cgroup.controllers")) {
         Ok(controllers) => controllers
             .split_ascii_whitespace()
@@ -35,7 +37,7 @@ pub(super) fn own_group(own: &str, mounts: &str, controller: &str) -> Option<Pat
 
 /// Returns the directory of this process's cgroup in the hierarchy of a controller, or else in the
 /// unified hierarchy.
-pub(super) fn group_in_hierarchy(own: &str, mounts: &str, controller: &str) -> Option<PathBuf> {
+pub(super) fn group_in_hierarchy(own: &str, mounts: &[Mount], controller: &str) -> Option<PathBuf> {
     let mut unified = None;
     for line in own.lines() {
         let mut fields = line.splitn(3, ':').skip(1);
@@ -52,21 +54,16 @@ pub(super) fn group_in_hierarchy(own: &str, mounts: &str, controller: &str) -> O
 }
 
 /// Returns the directory of a cgroup according to `/proc/self/mountinfo`.
-fn mounted(mounts: &str, kind: &str, controller: &str, group: &str) -> Option<PathBuf> {
-    mounts.lines().find_map(|line| {
-        let (mount, tree) = line.split_once(" - ")?;
-        let mut tree = tree.split(' ');
-        let is_it = tree.next()? == kind
-            && (controller.is_empty() || tree.nth(1)?.split(',').any(|it| it == controller));
-        let mut mount = mount.split(' ').skip(3);
-        let root = mount.next()?;
-        let point = mount.next()?;
+fn mounted(mounts: &[Mount], kind: &str, controller: &str, group: &str) -> Option<PathBuf> {
+    mounts.iter().find_map(|mount| {
+        let is_it = mount.kind == kind
+            && (controller.is_empty() || mount.options.split(',').any(|it| it == controller));
         // A path that begins with `/..` is above the root of the mount, and not visible here.
         let inside = Path::new(group)
-            .strip_prefix(root)
+            .strip_prefix(&mount.root)
             .ok()
             .filter(|inside| !inside.starts_with(".."))?;
-        is_it.then(|| Path::new(point).join(inside))
+        is_it.then(|| mount.point.join(inside))
     })
 }
 
@@ -83,7 +80,8 @@ mod tests {
 
     #[test]
     fn a_group_is_found_by_its_controller() {
-        let found = |own: &str, controller: &str| own_group(own, MOUNTS, controller);
+        let mounts = node::file_systems::parse_mounts(MOUNTS.as_bytes());
+        let found = |own: &str, controller: &str| own_group(own, &mounts, controller);
         let own = "4:memory:/docker/abc/service\n3:cpu,cpuacct:/user:1000\n0::/init.scope\n";
         assert_eq!(
             found(own, "memory").as_deref(),
@@ -107,7 +105,7 @@ mod tests {
         ] {
             assert_eq!(found(outside, "memory"), None, "{outside}");
         }
-        let unified = mounted(MOUNTS, "cgroup2", "", "/system.slice/zg.service");
+        let unified = mounted(&mounts, "cgroup2", "", "/system.slice/zg.service");
         assert_eq!(
             unified.as_deref(),
             Some(Path::new("/sys/fs/cgroup/unified/system.slice/zg.service"))

@@ -17,6 +17,7 @@ use std::os::unix::fs::{FileExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
+use node::file_systems::read_mounts;
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, mount, mount_bind, mount_remount};
 use rustix::thread::UnshareFlags;
@@ -91,7 +92,7 @@ impl ShownGroups {
     /// process has entered.
     pub(crate) fn find(own: &[PathBuf]) -> Self {
         let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-        let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
+        let mounts = read_mounts().unwrap_or_default();
         let memory = group_in_hierarchy(&groups, &mounts, MEMORY);
         let cpu_set = group_in_hierarchy(&groups, &mounts, "cpuset");
         let cpu_list = cpu_set.map(|group| group.join("cpuset.cpus"));

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 use rustix::io::Errno;
+use wire::job::TMP_DIRECTORIES;
 
 use super::check_time;
 use crate::path::{SLOT, WORKSPACE};
@@ -201,7 +202,7 @@ impl Area {
             within(Path::new("/"), WORKSPACE).filter(|_| is_shown)
         };
         let in_tmp = || {
-            ["/tmp", "/var/tmp"]
+            TMP_DIRECTORIES
                 .iter()
                 .find_map(|tmp| within(Path::new(tmp), "tmp"))
         };

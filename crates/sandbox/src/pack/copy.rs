@@ -4,7 +4,7 @@
 //! before them. Files that cannot be copied are listed in the manifest, and the chunk then does not
 //! count as finished.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, ErrorKind, Seek, SeekFrom};
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -22,6 +22,7 @@ use super::deleted::{add_deleted, add_deleted_previous};
 use super::find::{Finder, FoundOutput};
 use super::leftover::{Leftovers, PYTHON_CACHE};
 use super::manifest::{MANIFEST_SIZE_MAX, PackManifest, PackedFile, components, shown};
+use super::workspace::note_hidden;
 use super::written::{WrittenAreas, existing, slot_area};
 use super::{PackFiles, PackOrder, PackScope, check_time};
 use crate::path::{SLOT_DIRECTORIES, WORKSPACE};
@@ -125,7 +126,7 @@ pub(super) fn pack(
     manifest.append_to(pack)
 }
 
-/// Fails a run that has written to `..`, which is its slot. A sandbox would have refused the write.
+/// Fails a run in copy mode that has written to `..`, which is its slot. Those files would be lost.
 fn refuse_files_beside(
     slot: &Area,
     order: &PackOrder,
@@ -171,6 +172,7 @@ fn find<'a, 'm>(
         is_live,
         is_full: false,
         deleted: Vec::new(),
+        hidden: BTreeSet::new(),
     };
 
     if let Some(out) = out {
@@ -202,6 +204,7 @@ fn find<'a, 'm>(
         }
     }
 
+    note_hidden(&finder.hidden, finder.manifest);
     finder.drop_input_directories();
     let is_declared =
         |area: &Area| out.is_some_and(|out| std::ptr::eq(out, area)) || !order.patterns.is_empty();

@@ -14,12 +14,16 @@ use super::manifest::{OUTPUTS_MAX, PackManifest, PackedFile};
 use super::{OuterArea, PackOrder, PackScope};
 use crate::deletions::read_deletions;
 
-/// Maximum number of deleted workspace paths that the results list.
-pub(super) const DELETED_MAX: usize = 100;
-
-/// Records the given absolute workspace paths as deleted.
+/// Records the given absolute workspace paths as deleted. The run fails unless all are recorded,
+/// because a download would keep the other files.
 pub(super) fn add_deleted(deleted: Vec<PathBuf>, manifest: &mut PackManifest) {
-    add_marks(DELETED_RESULTS, deleted, DELETED_MAX, manifest);
+    if let Some(path) = add_marks(DELETED_RESULTS, deleted, manifest) {
+        manifest.fail(format!(
+            "the deletion of '{}' is not kept: its path is too long, or the chunk has written and \
+             deleted more than {OUTPUTS_MAX} files",
+            bytes_text(path.as_os_str().as_encoded_bytes())
+        ));
+    }
 }
 
 /// Records the files of earlier attempts that the run has deleted and not written again.
@@ -49,25 +53,28 @@ pub(super) fn add_deleted_previous(
         }
     }
 
-    add_marks(DELETED_PREVIOUS, deleted, OUTPUTS_MAX, manifest);
+    if let Some(path) = add_marks(DELETED_PREVIOUS, deleted, manifest) {
+        let path = bytes_text(path.as_os_str().as_encoded_bytes());
+        manifest.note(format!("the deletion of '{path}' is not kept"));
+    }
     Ok(())
 }
 
-/// Adds an empty file for each path, or for the topmost deleted directory above it.
+/// Adds an empty file for each path, or for the topmost deleted directory above it. Returns the
+/// first path that cannot be recorded.
 fn add_marks(
     prefix: &[u8],
     mut paths: Vec<PathBuf>,
-    count_max: usize,
     manifest: &mut PackManifest,
-) {
+) -> Option<PathBuf> {
     paths.sort();
     paths.dedup_by(|inner, outer| inner.starts_with(outer));
-    paths.truncate(count_max.min(OUTPUTS_MAX - manifest.files.len()));
 
+    let mut omitted = None;
     for path in paths {
         let name = [prefix, path.as_os_str().as_encoded_bytes()].concat();
-        if wire::job::check_path(&name).is_err() {
-            manifest.note(format!("'{}' was deleted", bytes_text(&name)));
+        if manifest.files.len() >= OUTPUTS_MAX || wire::job::check_path(&name).is_err() {
+            omitted.get_or_insert(path);
             continue;
         }
 
@@ -82,4 +89,5 @@ fn add_marks(
 
     manifest.sort();
     manifest.files.dedup_by(|a, b| a.entry.name == b.entry.name);
+    omitted
 }

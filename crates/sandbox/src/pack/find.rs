@@ -5,13 +5,13 @@
 //! In a pattern, `*` and `?` match within a name, `**` crosses directories, and `{a,b}` matches
 //! either.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ffi::OsStr;
 use std::fs::Metadata;
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use content::PathPattern;
 use wire::limit::PATH_SIZE_MAX;
@@ -23,7 +23,6 @@ use super::check_time;
 use super::leftover::Leftovers;
 use super::manifest::{OUTPUTS_MAX, PackManifest, components, shown};
 use super::workspace::{deleted_with_directory, note_dropped};
-use crate::placeholder::is_trap;
 
 /// Maximum nesting of directories in the outputs.
 const DEPTH_MAX: usize = 256;
@@ -49,6 +48,8 @@ pub(super) struct Finder<'a, 'm> {
     pub(super) is_full: bool,
     /// The workspace paths that the program has deleted.
     pub(super) deleted: Vec<PathBuf>,
+    /// The hidden paths at which the program has written files.
+    pub(super) hidden: BTreeSet<&'a Path>,
 }
 
 impl<'a> Finder<'a, '_> {
@@ -152,22 +153,6 @@ impl<'a> Finder<'a, '_> {
                 return false;
             }
             Ok(Some(entry)) if self.leftovers.contains(area, name, entry.kind) => return false,
-            Ok(Some(entry)) if is_trap(&entry.target) => {
-                let why =
-                    "it stands for a file that this worker has no copy of. Add --input for that";
-                self.manifest.leave_out(name, why);
-                return false;
-            }
-            Ok(Some(_)) if self.leftovers.is_placeholder(area, name) => {
-                let why = "it is the file of another row, which this worker has not copied";
-                self.manifest.leave_out(name, why);
-                return false;
-            }
-            Ok(Some(_)) if self.leftovers.may_be_copy_of_placeholder(area, name) => {
-                let why = "it has no data, and may be a copy of the file of another row";
-                self.manifest.leave_out(name, why);
-                return false;
-            }
             Ok(Some(entry)) => FoundOutput {
                 entry,
                 area,
@@ -179,6 +164,11 @@ impl<'a> Finder<'a, '_> {
                 return false;
             }
         };
+
+        if let Some(hidden) = self.leftovers.hidden_path(area, name) {
+            self.hidden.insert(hidden);
+            return false;
+        }
 
         let is_directory = output.entry.kind == EntryKind::Directory;
         if is_directory {
@@ -362,7 +352,7 @@ impl<'a> Finder<'a, '_> {
     }
 
     /// The name under which the file with this real path is kept.
-    fn kept_name(&self, real: &std::path::Path, roots: &[(&Area, PathBuf)]) -> Option<Vec<u8>> {
+    fn kept_name(&self, real: &Path, roots: &[(&Area, PathBuf)]) -> Option<Vec<u8>> {
         roots.iter().find_map(|(area, root)| {
             let name = real.strip_prefix(root).ok()?.as_os_str().as_bytes();
             let is_it = |known: &FoundOutput<'_>| {

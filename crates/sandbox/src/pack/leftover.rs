@@ -5,6 +5,7 @@
 
 use std::io::{self, BufRead, BufReader};
 use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 
 use wire::EntryKind;
 use wire::limit::MIB;
@@ -12,7 +13,6 @@ use wire::limit::MIB;
 use super::area::Area;
 use super::manifest::components;
 use super::{PackOrder, WorkspaceAreas, check_time};
-use crate::placeholder::is_placeholder;
 
 pub(super) const PYTHON_CACHE: &str = "__pycache__";
 
@@ -51,28 +51,10 @@ impl<'a> Leftovers<'a> {
         is_cache || work.inputs.as_ref().is_some_and(is_unchanged)
     }
 
-    /// True for a placeholder under any name, and for any file that has replaced a placeholder.
-    pub(super) fn is_placeholder(&self, area: &Area, name: &[u8]) -> bool {
-        let workspace = self.order.workspace.as_ref();
-        if !workspace.is_some_and(|it| it.has_sparse_files) {
-            return false;
-        }
-
-        let inputs = self.work_area(area).and_then(|work| work.inputs.as_ref());
-        let mut areas = inputs.into_iter().chain([area]);
-        areas.any(|area| area.metadata(name).is_ok_and(|it| is_placeholder(&it)))
-    }
-
-    /// True for a file without data, if the run may have copied a sparse placeholder. `cp` and `mv`
-    /// keep its holes, but not always the mode that marks it.
-    pub(super) fn may_be_copy_of_placeholder(&self, area: &Area, name: &[u8]) -> bool {
-        let workspace = self.order.workspace.as_ref();
-        if !workspace.is_some_and(|it| it.has_sparse_files && it.has_used_placeholder) {
-            return false;
-        }
-
-        area.metadata(name)
-            .is_ok_and(|it| it.is_file() && it.blocks() == 0)
+    /// Returns the hidden path that contains this name, if there is one.
+    pub(super) fn hidden_path(&self, area: &Area, name: &[u8]) -> Option<&'a Path> {
+        let workspace = self.order.workspace.as_ref()?;
+        workspace.hidden_path(&area.origin_of(name)?)
     }
 
     /// True for a part of a workspace that is never kept. See `WorkspaceAreas::drops`.
@@ -114,9 +96,6 @@ pub(super) fn is_same_file(work: &Area, inputs: &Area, name: &[u8]) -> io::Resul
     };
     if describe(work)? != describe(inputs)? {
         return Ok(false);
-    }
-    if is_placeholder(&inputs.metadata(name)?) {
-        return Ok(true);
     }
 
     let open = |area: &Area| {

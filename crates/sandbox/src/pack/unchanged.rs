@@ -9,8 +9,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use super::area::{Area, joined};
-use super::check_time;
 use super::leftover::{WorkArea, is_same_file};
+use super::{PackOrder, WorkspaceAreas, check_time};
 use crate::relocation::Relocation;
 use crate::stamp::Stamps;
 
@@ -20,7 +20,7 @@ pub(super) fn unlist_unchanged(
     work: &mut WorkArea,
     inner: &Path,
     stamps: &Stamps,
-    relocation: Option<&Relocation>,
+    order: &PackOrder,
 ) -> Vec<PathBuf> {
     let WorkArea { changes, inputs } = work;
     // Reading a disposable area would change the modes in it.
@@ -31,7 +31,8 @@ pub(super) fn unlist_unchanged(
         inputs: inputs.as_ref(),
         inner,
         stamps,
-        relocation,
+        relocation: order.relocation.as_ref(),
+        directory: order.workspace.as_ref().and_then(WorkspaceAreas::directory),
         unchanged: BTreeSet::new(),
         deleted: Vec::new(),
     };
@@ -50,6 +51,8 @@ struct Search<'a> {
     inner: &'a Path,
     stamps: &'a Stamps,
     relocation: Option<&'a Relocation>,
+    /// The working directory, which is an area of its own.
+    directory: Option<&'a Path>,
     unchanged: BTreeSet<Vec<u8>>,
     deleted: Vec<PathBuf>,
 }
@@ -86,6 +89,7 @@ impl Search<'_> {
         let has_stamp = self.stamps.vouch_for(copy.as_os_str().as_bytes(), &found);
 
         match self.inputs {
+            _ if found.is_dir() && self.is_working_directory(path) => Ok(false),
             _ if has_stamp && !found.is_dir() => Ok(true),
             Some(inputs) if found.is_file() => {
                 Ok(is_same_file(self.work, inputs, path)? || self.is_relocated(inputs, path)?)
@@ -101,12 +105,16 @@ impl Search<'_> {
         }
     }
 
+    fn is_working_directory(&self, name: &[u8]) -> bool {
+        self.directory.is_some() && self.work.origin_of(name).as_deref() == self.directory
+    }
+
     /// The path of a name in the directory of the copies.
     fn copy_path(&self, name: &[u8]) -> PathBuf {
         self.inner.join(self.work.inner(name))
     }
 
-    /// True if a file differs from its input only in the path of the project directory.
+    /// True if a file differs from its input only in the paths that have moved.
     fn is_relocated(&self, inputs: &Area, path: &[u8]) -> io::Result<bool> {
         let length = inputs.metadata(path)?.len();
         let Some(relocation) = self

@@ -1,6 +1,7 @@
 //! The results of a run with a workspace: the files that it wrote outside its working directory,
 //! the written files that are discarded, and the files that it deleted.
 
+use std::collections::BTreeSet;
 use std::ffi::CString;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -13,7 +14,6 @@ use wire::workspace::OUTSIDE_RESULTS;
 
 use super::area::{Area, joined, parent_of};
 use super::check_time;
-use super::deleted::DELETED_MAX;
 use super::manifest::{OUTPUTS_MAX, PackManifest};
 use crate::c_text::CText;
 
@@ -34,12 +34,9 @@ pub struct WorkspaceAreas {
     /// The paths at which parts of the workspace were mounted in the sandbox.
     #[bilrost(tag(4), encoding(unpacked<CText>))]
     pub roots: Vec<CString>,
-    /// True if the files of other rows are placeholders.
-    #[bilrost(5)]
-    pub has_sparse_files: bool,
-    /// True if the run has used a placeholder, and so has failed.
-    #[bilrost(6)]
-    pub has_used_placeholder: bool,
+    /// The paths that are never part of a result, including everything below them.
+    #[bilrost(tag(7), encoding(unpacked<CText>))]
+    pub hidden: Vec<CString>,
 }
 
 /// A directory of the slot that holds the changes to a workspace directory.
@@ -77,6 +74,18 @@ impl WorkspaceAreas {
         self.dropped.iter().map(|path| as_path(path.to_bytes()))
     }
 
+    fn hidden(&self) -> impl Iterator<Item = &Path> {
+        self.hidden.iter().map(|path| as_path(path.to_bytes()))
+    }
+
+    /// Returns the hidden path that contains `path`. A hidden ancestor of the working directory
+    /// does not count.
+    pub(super) fn hidden_path(&self, path: &Path) -> Option<&Path> {
+        let is_above_work = |hidden| self.directory().is_some_and(|it| it.starts_with(hidden));
+        self.hidden()
+            .find(|hidden| path.starts_with(hidden) && !is_above_work(*hidden))
+    }
+
     /// True if this entry is discarded entirely, because it is a cache or part of an existing
     /// environment. The working directory and its ancestors are never discarded.
     pub(super) fn drops(&self, path: &Path, name: &[u8], inputs: Option<&Area>) -> bool {
@@ -93,11 +102,28 @@ impl WorkspaceAreas {
         self.dropped().any(|dropped| dropped == path) || is_of_venv || has(name, b"conda-meta")
     }
 
-    /// True for a directory that the sandbox may have created as an ancestor of another.
+    /// True for a directory that may exist only as an ancestor of a discarded path, or of the
+    /// working directory.
     pub(super) fn leads_to_place(&self, path: &Path) -> bool {
-        let mut places = self.dropped().chain(self.directory());
+        let mut places = self.dropped().chain(self.hidden()).chain(self.directory());
         places.any(|place| place.starts_with(path))
     }
+}
+
+/// Adds one note about the hidden paths at which the run has written files.
+pub(super) fn note_hidden(paths: &BTreeSet<&Path>, manifest: &mut PackManifest) {
+    let Some(first) = paths.first() else {
+        return;
+    };
+
+    let others = match paths.len() - 1 {
+        0 => String::new(),
+        count => format!(" and {count} more"),
+    };
+    manifest.note(format!(
+        "files written to hidden paths are not kept: {}{others}. See: zg allow --help",
+        first.display()
+    ));
 }
 
 /// Adds a note if the run wrote a lot of data to a discarded directory, because every run will
@@ -147,6 +173,30 @@ pub(super) fn deleted_with_directory(
         .map(|child| joined(name, &child))
         .filter(|child| area.metadata(child).is_err())
         .filter_map(|child| area.origin_of(&child))
-        .take(DELETED_MAX)
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn everything_below_a_hidden_path_is_hidden_except_the_working_directory() {
+        let areas = WorkspaceAreas {
+            work: Some(OuterArea {
+                place: c"view/h/.aws/p".into(),
+                origin: c"/h/.aws/p".into(),
+            }),
+            outer: Vec::new(),
+            dropped: Vec::new(),
+            roots: Vec::new(),
+            hidden: vec![c"/h/.ssh".into(), c"/h/.aws".into()],
+        };
+
+        let ssh = Some(Path::new("/h/.ssh"));
+        assert_eq!(areas.hidden_path(Path::new("/h/.ssh")), ssh);
+        assert_eq!(areas.hidden_path(Path::new("/h/.ssh/id")), ssh);
+        assert_eq!(areas.hidden_path(Path::new("/h/.sshrc")), None);
+        assert_eq!(areas.hidden_path(Path::new("/h/.aws/p/a")), None);
+    }
 }

@@ -11,7 +11,7 @@ use super::leftover::WorkArea;
 use super::manifest::PackManifest;
 use super::unchanged::unlist_unchanged;
 use super::{OuterArea, PackFiles, PackOrder, WorkingDirectory};
-use crate::path::SLOT;
+use crate::path::{SLOT, WORKSPACE};
 use crate::stamp::Stamps;
 
 #[derive(Default)]
@@ -69,10 +69,12 @@ impl WrittenAreas {
         area.changes.prefix = prefix;
 
         if let Some(stamps) = stamps {
-            // The rest of the workspace is copied as a whole, and its stamps have absolute paths.
-            let inner = place.strip_prefix("work").unwrap_or(Path::new("/"));
-            let relocation = order.relocation.as_ref();
-            let deleted = unlist_unchanged(&mut area, inner, stamps, relocation);
+            // The stamps of the workspace have absolute paths.
+            let inner = match place.strip_prefix(WORKSPACE) {
+                Ok(inner) => Path::new("/").join(inner),
+                Err(_) => place.iter().skip(1).collect(),
+            };
+            let deleted = unlist_unchanged(&mut area, &inner, stamps, order);
             self.deleted.extend(deleted);
         }
         Ok(area)

@@ -81,9 +81,6 @@ impl SlotProcess {
         };
         let memory_peak_bytes =
             Some(memory_peak_bytes).filter(|peak| memory_max.is_some() && *peak > 0);
-        if let Some(placeholder) = self.placeholders.end() {
-            self.report(&SlotReport::Missed { run, placeholder });
-        }
         self.report(&SlotReport::Exited {
             run,
             end,

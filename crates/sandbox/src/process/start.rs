@@ -93,9 +93,6 @@ impl SlotProcess {
                 std::mem::take(&mut self.error_file).note(&format!("zg: {}\n", error.message));
                 self.streams.end();
                 self.deletions = None;
-                if let Some(placeholder) = self.placeholders.end() {
-                    self.report(&SlotReport::Missed { run, placeholder });
-                }
                 self.report(&SlotReport::Failed { run, error });
             }
         }
@@ -111,13 +108,6 @@ impl SlotProcess {
                 },
                 _ => in_slot(error),
             })?;
-        if let Some((order, inputs)) = start.placeholders.as_ref().zip(start.inputs.as_ref()) {
-            let inputs = self.sandbox.host_path(inputs);
-            let begun = self
-                .placeholders
-                .begin(order, &inputs, self.sandbox.confines());
-            begun.map_err(in_slot)?;
-        }
         self.deletions = self.sandbox.watch_deletions(start).map_err(in_slot)?;
         self.use_cpus(start).map_err(in_slot)?;
         self.streams.begin(start.output_size_max).map_err(in_slot)?;

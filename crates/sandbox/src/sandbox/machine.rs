@@ -13,9 +13,9 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{CWD, FileType, Mode, OFlags, ResolveFlags, fstat, openat2};
 use rustix::io::Errno;
-use wire::job::as_path;
+use wire::job::{as_path, is_in_tmp};
 
-use super::{MEMORY_DIRECTORIES, Sandbox, TMP_DIRECTORIES};
+use super::{MEMORY_DIRECTORIES, Sandbox};
 use crate::path::{SLOT, descriptor_path, open_in_root};
 use crate::root::HOST;
 
@@ -56,15 +56,15 @@ impl Sandbox {
         Ok((directory, real))
     }
 
-    /// Opens a host directory that a job shares. The caller must have switched to the job's user.
-    /// The hidden paths in it stay covered, because it is opened in the sandbox.
-    pub(super) fn open_shared(&self, path: &Path) -> Result<OwnedFd, Errno> {
-        let (directory, real) = self.open_directory(path)?;
-        let has_hidden = self.hidden.iter().any(|hidden| hidden.starts_with(&real));
-        if has_hidden && is_temporary(&real) {
-            return Err(Errno::ACCESS);
-        }
-        Ok(directory)
+    /// Opens a hidden path in `mount`, which shows the host's directory `real`. Returns `None` if the
+    /// path is missing, or leads out of that directory. The caller must have switched to the job's
+    /// user.
+    pub(super) fn open_hidden(&self, mount: &OwnedFd, real: &Path, path: &Path) -> Option<OwnedFd> {
+        let target = real_path(self.host.as_ref()?, path).ok()?;
+        let inner = Path::new(".").join(target.strip_prefix(real).ok()?);
+
+        let resolve = ResolveFlags::NO_SYMLINKS | ResolveFlags::BENEATH;
+        openat2(mount, inner, PLACE, Mode::empty(), resolve).ok()
     }
 
     /// Returns the real path of a file of the machine, which need not exist yet. Refuses the files
@@ -102,8 +102,8 @@ impl Sandbox {
 }
 
 /// True if the sandbox has a directory of the run at this path.
-fn is_temporary(real: &Path) -> bool {
-    real.starts_with(SLOT) || TMP_DIRECTORIES.iter().any(|tmp| real.starts_with(tmp))
+pub(super) fn is_temporary(real: &Path) -> bool {
+    real.starts_with(SLOT) || is_in_tmp(real)
 }
 
 /// Resolves the symlinks in a host path, without opening the file.

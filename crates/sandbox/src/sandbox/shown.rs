@@ -9,18 +9,33 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, StatVfsMountFlags, fstatvfs, openat2};
-use wire::job::as_path;
+use wire::job::{TMP_DIRECTORIES, as_path};
 
-use super::{Sandbox, SandboxMounts, TMP_DIRECTORIES};
+use super::machine::is_temporary;
+use super::{Sandbox, SandboxMounts};
 use crate::SLOT;
 use crate::credentials::{AsUser, Credentials};
 use crate::input::InputDirectory;
 use crate::mount_point::{self, PointKind};
 use crate::path::{is_directory, open_path};
-use crate::protocol::ShownDirectory;
+use crate::protocol::{InPlace, ShownDirectory};
 
 /// The mounted directories that belong to the run, so that mount points can be made in them.
 type OwnDirectories = Vec<(PathBuf, OwnedFd)>;
+
+/// A directory or file that is about to be mounted.
+struct Source<'a> {
+    shown: &'a ShownDirectory,
+    file: OwnedFd,
+    /// The real path of a directory of the machine.
+    real: Option<PathBuf>,
+}
+
+impl Source<'_> {
+    fn at(&self) -> &Path {
+        as_path(self.shown.at.to_bytes())
+    }
+}
 
 impl Sandbox {
     pub(super) fn show_all(
@@ -31,20 +46,51 @@ impl Sandbox {
         // A mount may cover the source of a later one.
         let mut sources = Vec::new();
         for shown in &mounts.shown {
-            sources.push(self.open_source(shown, user).map_err(failed(shown))?);
+            sources.extend(self.open_source(shown, user).map_err(failed(shown))?);
         }
 
-        self.make_outermost_points(mounts, &sources, user)?;
+        self.make_outermost_points(&sources, user)?;
 
         let mut own = OwnDirectories::new();
-        for (shown, source) in mounts.shown.iter().zip(sources) {
-            let at = as_path(shown.at.to_bytes());
-            point_kind(&source)
-                .and_then(|kind| self.make_point(at, kind, mounts.host_tmp, &mut own, user))
-                .and_then(|point| self.mount_source(shown, &source, &point))
-                .map_err(failed(shown))?;
+        let mut mounted = Vec::new();
+        for source in &sources {
+            let mount = self
+                .point_for(source, &mounted, mounts.host_tmp, &mut own, user)
+                .and_then(|point| self.mount_source(source, &point, user))
+                .map_err(failed(source.shown))?;
+            mounted.push((source, mount));
         }
         Ok(())
+    }
+
+    /// Returns the mount point for a source. `mounted` has the earlier sources with their mounts.
+    fn point_for(
+        &mut self,
+        source: &Source<'_>,
+        mounted: &[(&Source<'_>, OwnedFd)],
+        host_tmp: bool,
+        own: &mut OwnDirectories,
+        user: Option<&Credentials>,
+    ) -> io::Result<OwnedFd> {
+        let at = source.at();
+        let kind = point_kind(&source.file)?;
+        let outer = mounted.iter().rev().find_map(|(outer, mount)| {
+            let below = at.strip_prefix(outer.at()).ok()?;
+            Some((outer, mount, below))
+        });
+
+        match outer {
+            // Nothing may be created in a directory of the machine.
+            Some((outer, _, below)) if outer.real.is_some() => {
+                self.points.make(outer.at(), below, kind, user)
+            }
+            // Covering a directory of the workspace would list it, and make it read-only.
+            Some((outer, mount, below)) if source.real.is_some() && outer.shown.files.is_none() => {
+                mount_point::make_in_own(mount, below, kind, user)
+                    .or_else(|_| self.points.make(outer.at(), below, kind, user))
+            }
+            Some(_) | None => self.make_point(at, kind, host_tmp, own, user),
+        }
     }
 
     /// Creating a mount point covers its parent with a permanent tmpfs that has copies of the
@@ -52,34 +98,46 @@ impl Sandbox {
     /// copies would otherwise outlive the run.
     fn make_outermost_points(
         &mut self,
-        mounts: &SandboxMounts,
-        sources: &[OwnedFd],
+        sources: &[Source<'_>],
         user: Option<&Credentials>,
     ) -> io::Result<()> {
         let mut of_run = vec![Path::new(SLOT)];
         of_run.extend(TMP_DIRECTORIES.map(Path::new));
 
-        for (shown, source) in mounts.shown.iter().zip(sources) {
-            let at = as_path(shown.at.to_bytes());
+        for source in sources {
+            let at = source.at();
             if !of_run.iter().any(|outer| at.starts_with(outer)) {
-                point_kind(source)
+                point_kind(&source.file)
                     .and_then(|kind| self.make_point(at, kind, false, &mut Vec::new(), user))
-                    .map_err(failed(shown))?;
+                    .map_err(failed(source.shown))?;
                 of_run.push(at);
             }
         }
         Ok(())
     }
 
-    fn open_source(
+    /// Returns `None` for an optional directory that the run does not get.
+    fn open_source<'a>(
         &self,
-        shown: &ShownDirectory,
+        shown: &'a ShownDirectory,
         user: Option<&Credentials>,
-    ) -> io::Result<OwnedFd> {
+    ) -> io::Result<Option<Source<'a>>> {
         let source = as_path(shown.source.to_bytes());
-        if shown.is_shared {
+        if let Some(InPlace { is_optional, .. }) = shown.in_place {
             let _acting = AsUser::of(user)?;
-            return Ok(self.open_shared(source)?);
+            // Any job may name optional directories, even one that may not use `--host-tmp`.
+            let is_of_cluster = user.is_some_and(|user| user.is_of_cluster);
+
+            return match self.open_directory(source) {
+                Ok((_, real)) if is_optional && is_of_cluster && is_temporary(&real) => Ok(None),
+                Ok((file, real)) => {
+                    let real = Some(real);
+                    Ok(Some(Source { shown, file, real }))
+                }
+                // Without the mount, the files that a program writes there would be lost.
+                Err(error) if is_optional && error != rustix::io::Errno::NOENT => Ok(None),
+                Err(error) => Err(error.into()),
+            };
         }
 
         let directory = match &shown.files {
@@ -90,7 +148,11 @@ impl Sandbox {
                 openat2(CWD, source, flags, Mode::empty(), ResolveFlags::NO_SYMLINKS)
             }
         };
-        Ok(directory?)
+        Ok(Some(Source {
+            shown,
+            file: directory?,
+            real: None,
+        }))
     }
 
     fn make_point(
@@ -151,23 +213,56 @@ impl Sandbox {
         Ok(mount)
     }
 
+    /// Returns the root of the new mount.
     fn mount_source(
         &mut self,
-        shown: &ShownDirectory,
-        source: &OwnedFd,
+        source: &Source<'_>,
         point: &OwnedFd,
-    ) -> io::Result<()> {
-        let mount = mount_point::bind(source, point)?;
+        user: Option<&Credentials>,
+    ) -> io::Result<OwnedFd> {
+        let mount = mount_point::bind(&source.file, point)?;
         self.mounted.push(mount.try_clone()?);
 
-        if shown.files.is_some() && !fstatvfs(&mount)?.f_flag.contains(StatVfsMountFlags::RDONLY) {
+        let is_input = source.shown.files.is_some();
+        if is_input && !fstatvfs(&mount)?.f_flag.contains(StatVfsMountFlags::RDONLY) {
             mount_point::set_writable(&mount, false)?;
+        }
+        if let Some((in_place, real)) = source.shown.in_place.as_ref().zip(source.real.as_ref()) {
+            self.mask(&mount, real, in_place, user)?;
+        }
+        Ok(mount)
+    }
+
+    /// Covers the hidden paths in `mount`, which shows the machine's directory `real`.
+    fn mask(
+        &mut self,
+        mount: &OwnedFd,
+        real: &Path,
+        in_place: &InPlace,
+        user: Option<&Credentials>,
+    ) -> io::Result<()> {
+        let masked = in_place.masked.iter();
+        let mut paths: Vec<PathBuf> = masked.map(|it| real.join(as_path(it.to_bytes()))).collect();
+        // Only a temporary directory is opened outside the sandbox, where nothing is covered yet.
+        if is_temporary(real) {
+            paths.extend(self.hidden.iter().cloned());
+        }
+
+        for path in paths {
+            let acting = AsUser::of(user)?;
+            let point = self.open_hidden(mount, real, &path);
+            drop(acting);
+
+            if let Some(point) = point {
+                let mask = self.points.mask(&point)?;
+                self.mounted.push(mask);
+            }
         }
         Ok(())
     }
 }
 
-/// A symlink is mounted like a file. It is the placeholder of a root that was not listed.
+/// A symlink is mounted like a file.
 fn point_kind(source: &OwnedFd) -> io::Result<PointKind> {
     Ok(match PointKind::of(source)? {
         PointKind::Directory => PointKind::Directory,

@@ -159,6 +159,7 @@ impl Sample<'_> {
             node: machine.node,
             name: &machine.name,
             kind: &machine.hardware.kind(),
+            machine: &machine.hardware.offer.machine,
             time_left: shell
                 .core
                 .credit(self.now)

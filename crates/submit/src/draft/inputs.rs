@@ -235,6 +235,7 @@ impl DraftBuilder<'_> {
             for word in words_of_rows(&word, rows, is_varying)? {
                 match results {
                     Some(_) => self.add_results(word, request, &mut placed)?,
+                    None if options.is_only_on_workers(request, word.as_path()) => {}
                     None => options.inputs.extend(inputs(word.as_os_str())?),
                 }
             }

@@ -8,11 +8,10 @@ use client::quantity::size_text;
 use client::report::Failure;
 use client::request::Text;
 use client::{
-    ClientError, HashIndex, InputSource, JobRequest, LISTING_LAYER_PATH, LocalTree, Staged, shape,
-    stage_reader,
+    HashIndex, InputSource, JobRequest, LISTING_LAYER_PATH, LocalTree, Staged, shape, stage_reader,
 };
 use wire::ErrorCode;
-use wire::job::{COPY_HINT, Project};
+use wire::job::Project;
 
 use super::{DraftBuilder, has_project_dir};
 use crate::local::{is_stdin, source};
@@ -83,7 +82,6 @@ impl DraftBuilder<'_> {
                 self.prepared.notes.push(line);
             }
         }
-        self.left = self.left.take().or(plan.left);
         Ok(())
     }
 
@@ -149,8 +147,7 @@ impl DraftBuilder<'_> {
         let notes = self.notes;
         if !self.files.is_empty() || !self.trees.is_empty() || self.stdin.is_some() {
             // The masters check this too, but only after the upload.
-            let checked = self.connection.check_fit(&self.prepared.graph.jobs);
-            checked.map_err(|error| self.with_left(error))?;
+            self.connection.check_fit(&self.prepared.graph.jobs)?;
         }
 
         let files: Vec<(&Path, Staged)> = self
@@ -182,16 +179,6 @@ impl DraftBuilder<'_> {
             notes.note(line);
         }
         Ok(())
-    }
-
-    /// Adds to the error the files that prevent a job from running on workers that cannot mount.
-    fn with_left(&self, error: ClientError) -> Failure {
-        let mut failure = Failure::from(error);
-        if let Some(left) = &self.left {
-            let hint = format!("{COPY_HINT}: {left}");
-            failure.message = failure.message.replace(COPY_HINT, &hint);
-        }
-        failure
     }
 
     fn upload_trees(&mut self) -> Result<(), Failure> {

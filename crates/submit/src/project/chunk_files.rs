@@ -29,6 +29,8 @@ pub(crate) struct ChunkFiles {
     pub sources: BTreeSet<PathBuf>,
     /// The sources that chunks find at their original paths.
     pub at_own_paths: BTreeSet<PathBuf>,
+    /// The sources that chunks get at other paths, or as their standard input.
+    pub moved: BTreeSet<PathBuf>,
     /// The other paths, in the working directory, at which chunks find files and objects.
     pub targets: BTreeSet<PathBuf>,
     /// The URLs of all chunks. The value is `true` if the URL must be a single object.
@@ -55,6 +57,9 @@ impl ChunkFiles {
                 let Some(url) = input.url_of(values) else {
                     let path = values.argument(&input.path);
                     let to = input.to.as_ref().map(|to| values.argument(to));
+                    if to.is_none() && options.is_only_on_workers(request, as_path(&path)) {
+                        continue;
+                    }
                     found.add(as_path(&path), to.as_deref(), here)?;
 
                     let to = to.as_deref().map(as_path);
@@ -133,6 +138,9 @@ impl ChunkFiles {
                 self.at_own_paths.insert(source.clone());
             }
         }
+        if to.is_some() {
+            self.moved.insert(source.clone());
+        }
         self.sources.insert(source);
         Ok(())
     }
@@ -200,7 +208,7 @@ pub(crate) fn chunk_directories(
     Ok(directories)
 }
 
-pub(super) fn unreachable_files() -> Failure {
+pub(crate) fn unreachable_files() -> Failure {
     let message = "in an image, with --cwd, or from this directory, a chunk cannot get a file at an \
                    absolute path or above its own";
     Failure::usage(message)

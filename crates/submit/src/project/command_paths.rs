@@ -36,10 +36,8 @@ pub(crate) struct CommandPaths {
     pub programs: BTreeSet<PathBuf>,
     /// The files and directories that the arguments name.
     pub named: BTreeSet<PathBuf>,
-    /// The paths that are named for every chunk.
-    pub common: BTreeSet<PathBuf>,
-    /// The paths that cannot refer to a worker's own files, because they are relative or temporary.
-    pub local: BTreeSet<PathBuf>,
+    /// The program and its interpreter.
+    pub started: BTreeSet<PathBuf>,
     /// The program, if it was typed as a relative path.
     pub local_program: Option<PathBuf>,
     /// See `Project::program`. A worker must not find another program of the same name.
@@ -67,6 +65,7 @@ impl CommandPaths {
         if let Some(program) = program.filter(|_| !has_own_program && !request.noop) {
             paths.add_program(program.as_path(), request, options, here);
         }
+        paths.started.clone_from(&paths.programs);
         if !has_workspace {
             return Ok(paths);
         }
@@ -79,7 +78,6 @@ impl CommandPaths {
             paths.add_word(as_path(word), here);
             paths.add_searched(as_path(word), request, here);
         }
-        paths.common = paths.named.clone();
 
         let count = if varying.is_empty() {
             0
@@ -127,7 +125,6 @@ impl CommandPaths {
 
         if word.is_relative() && word.iter().count() > 1 && request.cwd.is_none() {
             self.local_program = Some(path.clone());
-            self.local.insert(path.clone());
             if has_image {
                 self.program_to_run = Some(word.as_os_str().as_bytes().to_vec());
             }
@@ -164,13 +161,7 @@ impl CommandPaths {
             .iter()
             .find_map(|(short, long)| Some(long.join(word.strip_prefix(short).ok()?)));
 
-        // For a pattern or a file that does not exist yet, use its directory.
         let path = here.absolute(expanded.as_deref().unwrap_or(word));
-        let is_local = word.starts_with("..") || path.starts_with("/tmp");
-        if is_local && word.iter().count() > 1 {
-            let existing = path.ancestors().find(|above| above.exists());
-            self.local.extend(existing.map(Path::to_owned));
-        }
         if path.exists() && (!is_of_system(&path) || word.is_relative()) {
             self.named.insert(path);
         }

@@ -43,7 +43,7 @@ const PROXIES: [&str; 6] = [
 /// Names that describe the machine only if their values are absolute paths. `TEMP` may also be a
 /// temperature.
 const PLACES: [&str; 4] = ["TMP", "TEMP", "TEMPDIR", "MAIL"];
-/// Names whose values are valid for a job only if it has a workspace.
+/// Names whose values are valid for a job only if it sees the user's home.
 const OF_USER: [&str; 4] = ["HOME", "USER", "LOGNAME", "XDG_*"];
 /// Suffixes that suggest a secret. A name looks secret if one of its components ends in such a
 /// suffix, or is one of `SECRET_WORDS`.
@@ -139,6 +139,7 @@ fn fill(variable: &mut Variable) -> Result<(), Failure> {
 pub(super) fn add_defaults(
     request: &mut JobRequest,
     has_workspace: bool,
+    has_home: bool,
     is_program_unknown: bool,
 ) -> Option<String> {
     let mut secret = Vec::new();
@@ -146,7 +147,7 @@ pub(super) fn add_defaults(
         let text = name.to_string_lossy();
         let is_true_only_here = is_own_variable(&text)
             || is_of_machine(&text, &value)
-            || !has_workspace && matches_any(&OF_USER, &text)
+            || !has_home && matches_any(&OF_USER, &text)
             || is_program_unknown && text == "PATH";
         if is_true_only_here || has(request, &Text::from(&name)) {
             continue;

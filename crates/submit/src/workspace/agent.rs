@@ -3,22 +3,28 @@
 //!
 //! It listens on an abstract socket, whose name the kernel frees when the process exits. The name
 //! therefore serves both as a lock and as the way to wake the process.
+//!
+//! Login nodes that share a home each run their own process. It leaves a job to the node that has
+//! submitted it while that node responds. If both upload a file, workers use the first upload.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
 use client::report::Failure;
 use client::{ClientError, Cluster, Connection};
+use node::directory::host_name;
+use node::file_systems::MountTable;
 use wire::query::ListAsking;
-use wire::workspace::AskingJobs;
+use wire::workspace::{AskingJobs, FileRequest, OpenFileRequest, WorkspaceOrigin, WorkspaceUpdate};
 use wire::{Hash, Instant, JobId};
 
-use super::records::{Wait, WaitCause, computer_id};
+use super::records::{self, Decisions, Wait, WaitCause, computer_id};
 use super::upload::ServedJob;
 
 /// The masters are polled after a twentieth of the time since the last activity, within these
@@ -32,11 +38,15 @@ const LINGER: Duration = Duration::from_secs(5);
 /// How long the process stays alive while the cluster is unreachable. By then its jobs have failed.
 const OUTAGE_MAX: Duration = Duration::from_secs(3 * 86_400);
 const UPLOAD_REPORT_INTERVAL: Duration = Duration::from_secs(5);
+/// Another login node takes over a job once a file request has waited this long without any upload
+/// in progress. It must exceed `UPLOAD_REPORT_INTERVAL`.
+const TAKEOVER_MS: u64 = 7_000;
 /// A job's layers are dropped from memory if it has requested no files for this long.
 const JOB_IDLE_MAX: Duration = Duration::from_secs(600);
 
 fn address_of(computer: Hash) -> io::Result<SocketAddr> {
-    SocketAddr::from_abstract_name(format!("ziggurat-answers-{computer}"))
+    let id = content::hash_bytes(&[&computer.0, host_name().as_bytes()].concat());
+    SocketAddr::from_abstract_name(format!("ziggurat-uploads-{id}"))
 }
 
 /// Wakes the process. Returns false if it has to be started. With `has_news`, it polls the masters
@@ -55,6 +65,8 @@ struct Agent {
     /// The jobs that have requested files, each with the time of its last request.
     jobs: BTreeMap<JobId, (ServedJob, Instant)>,
     waits: Option<Vec<Wait>>,
+    /// The jobs that have waited for the user, and may have `Decisions`.
+    prompted: BTreeSet<JobId>,
     /// The time of the last new job or upload.
     active_at: Instant,
 }
@@ -67,8 +79,13 @@ pub fn serve(connection: Connection) -> Result<(), Failure> {
         let has_cluster = agent.serve(&socket);
         drop(socket);
 
+        if !has_cluster {
+            break;
+        }
+
         // A job may have been submitted just before the socket was closed.
-        if !has_cluster || agent.list()?.count == 0 {
+        if agent.list()?.count == 0 {
+            agent.prune();
             break;
         }
     }
@@ -81,6 +98,7 @@ impl Agent {
             computer: computer_id(connection.cluster()),
             jobs: BTreeMap::new(),
             waits: None,
+            prompted: BTreeSet::new(),
             active_at: connection.clock().now(),
             connection,
         }
@@ -104,6 +122,16 @@ impl Agent {
             computer: self.computer,
             is_uploading: false,
         })
+    }
+
+    /// Deletes the records that are no longer needed. No job may be unfinished.
+    fn prune(&self) {
+        for job in &self.prompted {
+            Decisions::remove(*job);
+        }
+        if let Some(directory) = records::records_directory() {
+            records::prune(&directory, self.computer, self.connection.clock().wall());
+        }
     }
 
     fn since(&self, time: Instant) -> Duration {
@@ -186,6 +214,8 @@ impl Agent {
             });
             if own.is_empty() {
                 self.active_at = self.connection.clock().now();
+            } else {
+                self.prompted.insert(job);
             }
             waits.extend(own);
         }
@@ -218,6 +248,58 @@ impl Agent {
     }
 }
 
+/// The state for serving a job that another login node has submitted.
+pub(super) struct OtherHost {
+    name: String,
+    home: Option<PathBuf>,
+    mounts: MountTable,
+    has_taken_over: bool,
+}
+
+impl OtherHost {
+    /// Returns `None` if the job was submitted on this host.
+    pub(super) fn of(origin: &WorkspaceOrigin) -> Option<Self> {
+        (origin.name != host_name()).then(|| Self {
+            name: origin.name.clone(),
+            home: records::real_home(),
+            mounts: MountTable::read(),
+            has_taken_over: false,
+        })
+    }
+
+    /// True if this real path is the same on both hosts. A local disk, such as `/tmp`, is not.
+    pub(super) fn shares(&self, path: &Path) -> bool {
+        self.home.iter().any(|home| path.starts_with(home)) || self.mounts.is_remote(path)
+    }
+
+    /// Removes the file requests that this host must leave open. Returns a message for the user if
+    /// one of them is overdue.
+    pub(super) fn select(&mut self, update: &mut WorkspaceUpdate, job: u64) -> Option<WaitCause> {
+        let is_idle = update.idle_ms >= TAKEOVER_MS;
+        let open = update.open.iter();
+        let mut overdue = open.filter(|it| is_idle && it.age_ms >= TAKEOVER_MS);
+        self.has_taken_over |= overdue.clone().next().is_some();
+
+        let local = overdue.find(|it| !self.shares(path_of(it)));
+        let cause = local.map(|request| {
+            let path = path_of(request).display();
+            let host = &self.name;
+            WaitCause::Failure(format!("{path} is on {host}. Run there: zg wait {job}"))
+        });
+
+        let open = &mut update.open;
+        open.retain(|it| self.has_taken_over && self.shares(path_of(it)));
+        cause
+    }
+}
+
+fn path_of(request: &OpenFileRequest) -> &Path {
+    match FileRequest::decode(&request.path) {
+        Some(FileRequest::Content(path) | FileRequest::Lookup(path)) => path,
+        None => Path::new("/"),
+    }
+}
+
 /// Reports to the masters that an upload is in progress, until `done` is closed.
 fn report_upload(cluster: &Cluster, computer: Hash, done: &mpsc::Receiver<()>) {
     let mut connection = None;
@@ -230,5 +312,51 @@ fn report_upload(cluster: &Cluster, computer: Hash, done: &mpsc::Receiver<()>) {
                 is_uploading: true,
             });
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the paths that `host` serves of these requests, and its message.
+    fn select(
+        host: &mut OtherHost,
+        paths: &[&str],
+        age_ms: u64,
+    ) -> (Vec<String>, Option<WaitCause>) {
+        let open = paths.iter().map(|path| OpenFileRequest {
+            path: path.as_bytes().to_vec(),
+            age_ms,
+        });
+        let mut update = WorkspaceUpdate {
+            open: open.collect(),
+            idle_ms: TAKEOVER_MS,
+            ..WorkspaceUpdate::default()
+        };
+
+        let cause = host.select(&mut update, 7);
+        let served = update.open.into_iter().map(|it| String::from_utf8(it.path));
+        (served.map(Result::unwrap).collect(), cause)
+    }
+
+    #[test]
+    fn another_login_node_takes_over_only_the_paths_that_it_shares() {
+        let host = &mut OtherHost {
+            name: "login1".into(),
+            home: Some("/home/ann".into()),
+            mounts: MountTable::default(),
+            has_taken_over: false,
+        };
+        let paths = ["/home/ann/a", "/tmp/b"];
+        let served = vec!["/home/ann/a".to_owned()];
+        let cause = WaitCause::Failure("/tmp/b is on login1. Run there: zg wait 7".into());
+
+        assert_eq!(select(host, &paths, 0), (vec![], None));
+        assert_eq!(
+            select(host, &paths, TAKEOVER_MS),
+            (served.clone(), Some(cause))
+        );
+        assert_eq!(select(host, &paths, 0), (served, None));
     }
 }

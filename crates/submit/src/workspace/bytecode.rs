@@ -22,14 +22,9 @@ use super::software::libraries;
 /// One process is started per this many modules, up to one for each CPU.
 const MODULES_PER_PROCESS: usize = 50;
 
-/// Compiles the modules of an environment. `shown` names the environment in notes. No interpreter
-/// below `untrusted` is started.
-pub(super) fn compile(
-    environment: &Path,
-    shown: &str,
-    untrusted: Option<&Path>,
-    notes: &dyn Notes,
-) {
+/// Compiles the modules of an environment, with its own interpreter. `shown` names the environment
+/// in notes.
+pub(super) fn compile(environment: &Path, shown: &str, notes: &dyn Notes) {
     for library in libraries(environment) {
         let Some(record) = record_of(&library) else {
             continue;
@@ -39,7 +34,6 @@ pub(super) fn compile(
         }
 
         let python = python_of(environment, &library);
-        let python = python.filter(|path| untrusted.is_none_or(|it| !path.starts_with(it)));
         let Some((python, ending)) = python.zip(ending_of(&library)) else {
             continue;
         };

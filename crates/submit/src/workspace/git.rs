@@ -2,6 +2,7 @@
 //! configuration.
 
 use std::collections::HashSet;
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -20,8 +21,16 @@ pub(super) fn tracked_files(top: &Path) -> HashSet<PathBuf> {
         return HashSet::new();
     }
 
+    // A relative directory in `PATH` could lead to a program of the project.
+    let search = std::env::var_os("PATH").unwrap_or_default();
+    let search = std::env::split_paths(&search).filter(|it| it.is_absolute());
+    let mut programs = search.map(|directory| directory.join("git"));
+    let Some(git) = programs.find(|path| crate::command::is_executable(path)) else {
+        return HashSet::new();
+    };
+
     // The configuration of a repository could name a program to run as its monitor.
-    let output = Command::new("git")
+    let output = Command::new(git)
         .args(["-c", "core.fsmonitor=false", "ls-files", "-z"])
         .current_dir(top)
         .env_remove("GIT_DIR")
@@ -35,15 +44,37 @@ pub(super) fn tracked_files(top: &Path) -> HashSet<PathBuf> {
     inner.map(|inner| top.join(inner)).collect()
 }
 
+/// The real path of the repository, if `top` is one of its linked worktrees. The repository must
+/// name the worktree too, because a file in a project must not widen the upload policy.
+pub(super) fn repository_of_worktree(top: &Path) -> Option<PathBuf> {
+    let link = top.join(".git");
+    let text = std::fs::read_to_string(&link).ok()?;
+    let own = top.join(text.strip_prefix("gitdir: ")?.trim_end());
+    let own = own.canonicalize().ok()?;
+
+    let back = std::fs::read_to_string(own.join("gitdir")).ok()?;
+    let is_named = own.join(back.trim_end()).canonicalize().ok()? == link;
+    let worktrees = own.parent().filter(|it| it.ends_with("worktrees"))?;
+    let repository = worktrees
+        .parent()
+        .filter(|it| it.join("objects").is_dir())?;
+    is_named.then(|| repository.to_owned())
+}
+
 /// True for the large parts of a repository, whose files never change once they exist.
 pub(super) fn is_in_objects(path: &Path) -> bool {
-    let mut below = path.iter().skip_while(|name| *name != ".git");
+    let mut below = path.iter().skip_while(|name| !is_repository(name));
     below.any(|name| name == "objects" || name == "lfs")
+}
+
+/// True for `.git`, and for the usual names of bare repositories.
+fn is_repository(name: &OsStr) -> bool {
+    name.as_encoded_bytes().ends_with(b".git") || name == ".bare"
 }
 
 pub(super) fn is_configuration(path: &Path) -> bool {
     let is_of_repository = (path.ends_with("config") || path.ends_with("config.worktree"))
-        && path.iter().any(|name| name == ".git" || name == "git");
+        && path.iter().any(|name| is_repository(name) || name == "git");
     is_of_repository || CONFIGURATIONS.iter().any(|name| path.ends_with(name))
 }
 

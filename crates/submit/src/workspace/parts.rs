@@ -32,14 +32,14 @@ pub(super) struct Part {
 pub(super) struct ProjectParts {
     /// git's state, without its objects.
     pub state: Vec<Part>,
-    /// The project's parts, most important first: near the current directory, tracked, not ignored,
-    /// small.
+    /// The project's parts, most important first: near the current directory, tracked, small.
     pub sources: Vec<Part>,
+    /// The parts that git ignores.
+    pub ignored: Vec<Part>,
     pub objects: Vec<Part>,
     pub environments: Vec<EntryId>,
-    /// The files and directories that need the user's consent.
-    pub withheld: Vec<EntryId>,
-    pub symlinks: Vec<EntryId>,
+    /// The network mounts in the project, which were not entered.
+    pub network_mounts: Vec<EntryId>,
 }
 
 struct Division<'a, 'b> {
@@ -52,11 +52,12 @@ struct Division<'a, 'b> {
     objects: Vec<EntryId>,
 }
 
-/// Divides a project into parts. `directory` is the current directory. Files that are already
-/// stored are omitted.
+/// Divides a project into parts. `repository` is that of a worktree, and `directory` is the current
+/// directory. Files that are already stored are omitted.
 pub(super) fn divide(
     scan: &mut Scan<'_>,
     project: EntryId,
+    repository: Option<EntryId>,
     directory: &Path,
     bytes_max: u64,
 ) -> ProjectParts {
@@ -69,7 +70,8 @@ pub(super) fn divide(
     };
 
     let tracked = division.tracked();
-    let (git, others) = division.tops(project, directory);
+    let (mut git, others) = division.tops(project, directory);
+    git.extend(repository);
     division.parts.state = division.parts_of(git);
 
     let is_near = |scan: &Scan<'_>, id: EntryId| scan[id].path.starts_with(directory);
@@ -93,8 +95,7 @@ pub(super) fn divide(
     }
 
     let ignored = std::mem::take(&mut division.ignored);
-    let ignored = division.parts_of(ignored);
-    division.parts.sources.extend(ignored);
+    division.parts.ignored = division.parts_of(ignored);
 
     let objects = std::mem::take(&mut division.objects);
     division.parts.objects = division.parts_of(objects);
@@ -174,10 +175,11 @@ impl Division<'_, '_> {
 
             let entry = &self.scan[id];
             let is_in_software = self.scan[entry.parent].verdict.is_software;
-            if entry.is_hidden || entry.verdict.rule == Rule::Shared {
+            let is_withheld = entry.is_hidden || entry.needs_consent();
+            if is_withheld || entry.verdict.rule == Rule::Shared || entry.metadata.is_symlink() {
                 continue;
-            } else if entry.metadata.is_symlink() {
-                self.parts.symlinks.push(id);
+            } else if entry.is_unvisited {
+                self.parts.network_mounts.push(id);
             } else if entry.verdict.is_software && !is_in_software && entry.metadata.is_dir() {
                 self.parts.environments.push(id);
             } else if entry.metadata.is_dir() {
@@ -185,8 +187,6 @@ impl Division<'_, '_> {
                 part.directories.push(id);
                 part.bytes += ENTRY_SIZE_MIN;
                 open.extend(self.own_children(id));
-            } else if entry.needs_consent() {
-                self.parts.withheld.push(id);
             } else if !entry.is_present && !self.scan.policy.tracked().contains(&entry.path) {
                 part.top.get_or_insert(id);
                 part.files.push(id);

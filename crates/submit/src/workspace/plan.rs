@@ -1,7 +1,7 @@
 //! Plans the workspace of a job: its roots, and the layers that are stored before the job is
 //! acknowledged.
 
-mod copying;
+mod copy;
 mod stored;
 
 use std::collections::BTreeSet;
@@ -9,19 +9,19 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use client::report::Failure;
+use client::request::Text;
 use client::{JobRequest, LISTING_LAYER_PATH};
-use wire::job::{can_be_covered, is_of_system, without_dots};
-use wire::workspace::{Copying, JobWorkspace, LAYERS_PATH, WorkspaceOrigin, WorkspaceRoot};
+use wire::job::{MountKind, TMP_DIRECTORIES, can_be_covered, is_in_tmp};
+use wire::workspace::{JobWorkspace, LAYERS_PATH, WorkspaceOrigin, WorkspaceRoot};
 
-use super::places::{Roots, siblings_of};
-use super::policy::UploadPolicy;
+use super::kinds::{PathKind, PathKinds};
+use super::policy::{Grants, UploadPolicy};
 use super::records::{Hints, WorkspaceRecord, texts};
-use super::rules::{Rule, shipped_rules};
+use super::rules::shipped_rules;
 use super::scan::{EntryId, Scan};
-use super::software::prefix_of;
 use super::wanted::WantedPaths;
 use crate::local::LocalInput;
-use crate::project::{JobFiles, PlannedTree, ProjectPlan, placed_inputs};
+use crate::project::{JobFiles, PlannedTree, ProjectPlan, mount, placed_inputs};
 
 /// Maximum bytes of a project that are stored with a job. The first limit applies if the user waits
 /// for the job, and the second to any other job.
@@ -41,20 +41,14 @@ struct WorkspacePlanner<'a> {
     request: &'a JobRequest,
     wanted: &'a WantedPaths,
     scan: Scan<'a>,
-    roots: Roots,
+    kinds: PathKinds,
     /// The real path of the project, or else of the current directory.
     project_dir: &'a Path,
     layers: Vec<PlannedLayer>,
     /// Bytes that may still be stored speculatively.
     budget: u64,
-    /// The paths that a worker that cannot mount has to copy, in addition to the project directory.
-    copied: BTreeSet<PathBuf>,
-    /// The parts of the project that a worker that cannot mount would be missing, and the git
-    /// objects that it can do without.
-    left: Vec<EntryId>,
-    left_objects: Vec<EntryId>,
-    /// True if `zg submit` would store more.
-    is_partial: bool,
+    /// The real paths of the stored environments.
+    environments: Vec<PathBuf>,
     plan: ProjectPlan,
 }
 
@@ -81,49 +75,171 @@ pub(crate) fn plan(
         wanted.add_own_environments(directory);
     }
 
-    let grants = grants_of(&wanted, files);
+    let (own, placed) = sort_inputs(request, files, &project_dir);
+    let kinds = kinds_of(request, files, &wanted, &own);
+    let mut grants = grants_of(&wanted, files, &kinds);
+    if request.is_cached() {
+        // The workers can read these anyway. A prompt would lead to a rule that ends the sharing.
+        let shared = files.kinds.tops(PathKind::InPlace);
+        grants.searched.extend(shared.map(Text::from));
+    }
     let policy = UploadPolicy::new(&files.options.rules, &grants);
-    let mut planner =
-        WorkspacePlanner::new(request, files, &wanted, &project_dir, Scan::new(&policy)?);
-    let is_hidden = planner
-        .scan
-        .follow(directory)
-        .map_or(true, |id| planner.scan[id].is_hidden);
-    if is_hidden && planner.roots.project_dir.is_some() {
+
+    let mut planner = WorkspacePlanner {
+        files,
+        request,
+        wanted: &wanted,
+        scan: Scan::new(&policy)?,
+        kinds,
+        project_dir: &project_dir,
+        layers: Vec::new(),
+        budget: if files.options.is_attended {
+            ATTENDED_BUDGET
+        } else {
+            BUDGET
+        },
+        environments: Vec::new(),
+        plan: ProjectPlan::default(),
+    };
+    let found = planner.scan.follow(directory);
+    if request.cwd.is_none() && found.map_or(true, |id| planner.scan[id].is_hidden) {
         return Ok(None);
     }
 
-    let (own, placed) = planner.sort_inputs();
-    planner.add_roots(&own);
-    planner.store_environments(&hints);
-    planner.store_inputs(&own)?;
-    planner.store_rows()?;
-    planner.store_project();
-    planner.store_settings();
-    planner.store_hints(&hints, &other_hints);
-    planner.list_surroundings(&placed);
-    planner.leave_unwatched();
+    let roots = if files.is_copy {
+        planner.store_copy(&own)?
+    } else {
+        planner.store_early(&own, &hints, &other_hints)?;
+        planner.list_surroundings(&placed);
+        planner.roots()
+    };
     if let Some(error) = planner.scan.error.take() {
         return Err(error.into());
     }
 
+    // A copy needs no file requests, so its record allows none.
+    let mut served = texts(roots.iter().map(|(_, real)| real));
+    served.extend(request.cwd.is_none().then(|| Text::from(&project_dir)));
+    served.retain(|_| !files.is_copy);
     let record = WorkspaceRecord {
         grants,
+        roots: served,
         hints: hints_name,
-        ..planner.make_record()
     };
+    let in_place = Vec::from_iter(planner.kinds.tops(PathKind::InPlace).map(Path::to_owned));
     let origin = WorkspaceOrigin {
         computer: files.options.computer,
         name: node::directory::host_name(),
         grants: record.save()?,
         listed_at,
+        file_systems: files.options.sharing.evidence_for(&in_place),
     };
-    planner.finish(origin, &placed).map(Some)
+    planner.finish(&roots, origin, &own, &placed).map(Some)
 }
 
-fn grants_of(wanted: &WantedPaths, files: &JobFiles<'_>) -> super::policy::Grants {
-    let mut grants = wanted.to_grants();
+/// Returns the inputs that keep their paths, and the inputs that get a new path in the working
+/// directory.
+fn sort_inputs<'a>(
+    request: &JobRequest,
+    files: &JobFiles<'a>,
+    project_dir: &Path,
+) -> (Vec<&'a LocalInput>, Vec<&'a LocalInput>) {
+    files.options.inputs.iter().partition(|input| {
+        let real = input.path.canonicalize().unwrap_or_default();
+        let is_of_worker = request.host_tmp && is_in_tmp(&real);
+        let can_appear = request.image.is_none() && can_be_covered(&real) && !is_of_worker;
+        input.is_unplaced && (real.starts_with(project_dir) || can_appear)
+    })
+}
 
+/// Adds the job's own paths to the workspace: the project wherever it is, and the home, inputs and
+/// software unless they are shared.
+fn kinds_of(
+    request: &JobRequest,
+    files: &JobFiles<'_>,
+    wanted: &WantedPaths,
+    inputs: &[&LocalInput],
+) -> PathKinds {
+    let mut kinds = files.kinds.clone();
+    if request.image.is_some() {
+        return kinds;
+    }
+
+    let here = files.here;
+    let project_dir = wanted.project.as_ref().unwrap_or(&here.path);
+    if request.is_cached() {
+        kinds = cached_kinds(kinds, files, inputs);
+    }
+    if request.cwd.is_none() {
+        for path in [project_dir].into_iter().chain(&wanted.repository) {
+            kinds.set(path, PathKind::Workspace);
+        }
+    }
+
+    let mut paths = BTreeSet::from_iter(here.typed_project_dir(project_dir));
+    paths.extend(here.typed.clone());
+    paths.extend(std::env::home_dir().filter(|_| wanted.home.is_some()));
+    let software = wanted.used.iter().chain(&wanted.active);
+    paths.extend(software.chain(&wanted.modules).cloned());
+
+    // Rows may have a million files in one directory, which then becomes the root.
+    let inputs = inputs.iter().map(|input| here.absolute(&input.path));
+    for path in inputs.chain(files.chunks.sources.iter().cloned()) {
+        match path.parent().filter(|it| can_be_covered(it)) {
+            Some(parent) if path.is_file() && !path.is_symlink() => paths.insert(parent.into()),
+            Some(_) | None => paths.insert(path),
+        };
+    }
+
+    let resolved = paths.iter();
+    let resolved = resolved.filter_map(|typed| Some((typed, typed.canonicalize().ok()?)));
+    let resolved = Vec::from_iter(resolved);
+    kinds.join(resolved.iter().map(|(_, real)| real.clone()).collect());
+    for (typed, real) in &resolved {
+        kinds.add_alias(typed, real);
+    }
+
+    if request.host_tmp {
+        for directory in TMP_DIRECTORIES {
+            kinds.remove(Path::new(directory));
+        }
+    }
+    kinds
+}
+
+/// The cache compares and restores only the workspace. So a cached job uses a detected directory in
+/// place only for the inputs that its command names, which a worker compares by their timestamps.
+fn cached_kinds(mut kinds: PathKinds, files: &JobFiles<'_>, inputs: &[&LocalInput]) -> PathKinds {
+    let mut kept = BTreeSet::new();
+    let mut uploaded = Vec::new();
+    let inputs = inputs.iter().map(|input| files.here.absolute(&input.path));
+    for path in inputs.chain(files.chunks.at_own_paths.iter().cloned()) {
+        let real = path.canonicalize().unwrap_or_default();
+        if real == path && files.command.named.contains(&path) {
+            kept.extend(path.ancestors().find(|it| it.is_dir()).map(Path::to_owned));
+        } else {
+            uploaded.push(real);
+        }
+    }
+
+    if !files.is_copy {
+        kinds.keep_in_place(&files.options.sharing, kept);
+    }
+    for real in uploaded {
+        if kinds.of(&real) == Some(PathKind::InPlace) {
+            kinds.set(&real, PathKind::Workspace);
+        }
+    }
+    kinds
+}
+
+fn grants_of(wanted: &WantedPaths, files: &JobFiles<'_>, kinds: &PathKinds) -> Grants {
+    let mut grants = Grants {
+        directory: Some(Text::from(&files.here.path)),
+        in_place: kinds.tops(PathKind::InPlace).map(Text::from).collect(),
+        roots: kinds.tops(PathKind::Workspace).map(Text::from).collect(),
+        ..wanted.to_grants()
+    };
     let matched = files.grant_inputs(&mut grants);
 
     let named = files.command.named.iter().chain(&files.command.programs);
@@ -132,57 +248,20 @@ fn grants_of(wanted: &WantedPaths, files: &JobFiles<'_>) -> super::policy::Grant
     grants
 }
 
-impl<'a> WorkspacePlanner<'a> {
-    fn new(
-        request: &'a JobRequest,
-        files: &'a JobFiles<'a>,
-        wanted: &'a WantedPaths,
-        project_dir: &'a Path,
-        scan: Scan<'a>,
-    ) -> Self {
-        let mut roots = Roots::default();
-        roots.project_dir = request.cwd.is_none().then(|| project_dir.to_owned());
-
-        Self {
-            files,
-            request,
-            wanted,
-            scan,
-            roots,
-            project_dir,
-            layers: Vec::new(),
-            budget: if files.options.is_attended {
-                ATTENDED_BUDGET
-            } else {
-                BUDGET
-            },
-            copied: BTreeSet::new(),
-            left: Vec::new(),
-            left_objects: Vec::new(),
-            is_partial: false,
-            plan: ProjectPlan::default(),
+impl WorkspacePlanner<'_> {
+    /// True if a real path is in the workspace. The project directory is, even if it cannot keep
+    /// its path.
+    fn contains(&self, path: &Path) -> bool {
+        match self.kinds.of(path) {
+            Some(kind) => kind == PathKind::Workspace,
+            None => path.starts_with(self.project_dir),
         }
     }
 
-    /// False if programs see only the project directory.
-    fn has_roots(&self) -> bool {
-        self.request.image.is_none()
-    }
-
-    /// True for a path at which `--host-tmp` shows the worker's own files.
-    fn is_of_worker(&self, path: &Path) -> bool {
-        self.request.host_tmp && (path.starts_with("/tmp") || path.starts_with("/var/tmp"))
-    }
-
-    fn can_cover(&self, path: &Path) -> bool {
-        can_be_covered(path) && !self.is_of_worker(path)
-    }
-
-    fn add_root(&mut self, path: &Path) {
-        let real = path.canonicalize().unwrap_or_default();
-        if self.has_roots() && !self.is_of_worker(path) && !self.is_of_worker(&real) {
-            self.roots.add(path);
-        }
+    /// The real path of the home directory, if it is in the workspace.
+    fn private_home(&self) -> Option<&Path> {
+        let home = self.wanted.home.as_deref();
+        home.filter(|home| self.kinds.of(home) == Some(PathKind::Workspace))
     }
 
     fn add_layer(&mut self, path: &[u8], root: &Path, title: Option<String>) -> usize {
@@ -196,74 +275,21 @@ impl<'a> WorkspacePlanner<'a> {
 
     /// Follows a path, and returns its entry if that is in the workspace.
     fn follow(&mut self, path: &Path) -> Option<EntryId> {
-        let real = path.canonicalize().ok()?;
-        let found = self
-            .roots
-            .contains(&real)
-            .then(|| self.scan.follow(path).ok())?;
-        found.filter(|id| !self.scan[*id].is_hidden && self.scan[*id].verdict.rule != Rule::Shared)
+        let real = self.scan.policy.mounts.real_path(path)?;
+        let found = self.contains(&real).then(|| self.scan.follow(path).ok())?;
+        found.filter(|id| !self.scan[*id].is_hidden && self.contains(&self.scan[*id].path))
     }
 
-    /// Lists a directory, or its nearest existing ancestor.
+    /// Lists a directory, or its nearest existing ancestor, unless that needs consent.
     fn list(&mut self, directory: &Path) {
-        let existing = directory.ancestors().find(|above| above.is_dir());
-        if let Some(id) = existing.and_then(|path| self.follow(path)) {
+        let mut above = directory.ancestors();
+        if let Some(id) = above.find_map(|path| self.follow(path)) {
             self.scan.list(id);
         }
     }
 
-    /// Returns the inputs that keep their paths, and the inputs that get a new path in the working
-    /// directory.
-    fn sort_inputs(&self) -> (Vec<&'a LocalInput>, Vec<&'a LocalInput>) {
-        let has_sandbox = self.has_roots() && !self.request.no_sandbox;
-        self.files.options.inputs.iter().partition(|input| {
-            let real = input.path.canonicalize().unwrap_or_default();
-            let is_shown =
-                real.starts_with(self.project_dir) || has_sandbox && self.can_cover(&real);
-            input.is_unplaced && is_shown
-        })
-    }
-
-    fn add_roots(&mut self, inputs: &[&LocalInput]) {
-        let files = self.files;
-        let wanted = self.wanted;
-        let here = files.here;
-
-        let mut paths = vec![self.project_dir.to_owned()];
-        paths.extend(here.typed_project_dir(self.project_dir));
-        paths.extend(here.typed.clone());
-        paths.extend(std::env::home_dir().filter(|_| wanted.home.is_some()));
-        paths.extend(wanted.project.iter().flat_map(|it| siblings_of(it)));
-
-        paths.extend(inputs.iter().map(|input| here.path.join(&input.path)));
-        paths.extend(files.chunks.sources.iter().cloned());
-        paths.extend(files.command.local.iter().cloned());
-
-        let software = wanted.used.iter().chain(&wanted.active);
-        paths.extend(software.chain(&wanted.modules).cloned());
-        for program in &wanted.programs {
-            let real = program.canonicalize().unwrap_or_default();
-            for path in [program, &real] {
-                let prefix = prefix_of(path).filter(|it| can_be_covered(it));
-                paths.push(prefix.unwrap_or(path).to_owned());
-            }
-        }
-
-        let mut parents = BTreeSet::new();
-        for path in paths {
-            // Rows may have a million files in one directory.
-            if path.is_dir()
-                || path.is_symlink()
-                || !path.parent().is_some_and(can_be_covered)
-                || parents.insert(path.parent().map(Path::to_owned))
-            {
-                self.add_root(&path);
-                self.add_root(&path.canonicalize().unwrap_or_default());
-            }
-        }
-    }
-
-    /// Lists the directories that programs search, and the directories that receive other inputs.
+    /// Lists the directories that programs search, those that receive other inputs, and those on
+    /// the way to any entry.
     fn list_surroundings(&mut self, placed: &[&LocalInput]) {
         let files = self.files;
         self.list(&files.here.path);
@@ -271,172 +297,137 @@ impl<'a> WorkspacePlanner<'a> {
             self.list(path);
         }
 
-        let shared = files.options.rules.shared_paths().map(Path::to_owned);
         let targets = placed.iter().map(|input| &input.to);
         let targets = targets
             .chain(&files.options.stored)
             .chain(&files.chunks.targets);
         let mut targets: BTreeSet<PathBuf> = targets.map(|to| files.here.path.join(to)).collect();
-        targets.extend(shared.chain(files.options.built.iter().map(|it| it.path().to_owned())));
-        if let Some(home) = &self.wanted.home {
+        targets.extend(files.options.built.iter().map(|it| it.path().to_owned()));
+        if let Some(home) = self.private_home() {
             targets.extend(shipped_rules().iter().map(|(_, inner)| home.join(inner)));
         }
-
         let parents: BTreeSet<&Path> = targets.iter().filter_map(|it| it.parent()).collect();
         for parent in parents {
             self.list(parent);
+            // Where a listing needs consent, the worker must still know the way.
+            for above in parent.ancestors() {
+                if self.contains(above) && !self.scan.policy.may_list(above) {
+                    self.scan.look_up(above);
+                }
+            }
         }
-        self.settle();
+
+        // A directory of the worker needs a mount point if it lies in a root.
+        let shared = self.kinds.tops(PathKind::Shared);
+        for path in shared.chain(self.kinds.tops(PathKind::InPlace)) {
+            if path.parent().is_some_and(|parent| self.contains(parent)) {
+                let _ = self.scan.follow(path);
+            }
+        }
+
+        for id in self.scan.ids() {
+            let parent = self.scan[id].parent;
+            let is_unlisted = self.scan[id].is_shown && !self.scan[parent].is_present;
+            if is_unlisted && self.contains(&self.scan[parent].path) {
+                self.scan.list(parent);
+            }
+        }
     }
 
-    /// Lists the ancestors of all shown entries, and adds the targets of symlinks as roots.
-    fn settle(&mut self) {
-        let mut followed = BTreeSet::new();
-        loop {
-            let mut has_changed = false;
-            for id in self.scan.ids() {
-                let parent = self.scan[id].parent;
-                if !self.scan[id].is_shown {
+    /// Each path at which a sandbox mounts the workspace, with its real path.
+    fn roots(&mut self) -> Vec<(PathBuf, PathBuf)> {
+        let kinds = self.kinds.clone();
+        let tops = kinds.tops(PathKind::Workspace).map(|real| (real, real));
+
+        let mut roots = Vec::new();
+        for (path, real) in tops.chain(kinds.aliases()) {
+            if !kinds.is_in_place(real) {
+                let Some(id) = self.scan.find(real).filter(|id| !self.scan[*id].is_hidden) else {
                     continue;
-                }
-
-                if !self.scan[parent].is_present && self.roots.contains(&self.scan[parent].path) {
-                    has_changed |= self.scan.list(parent).is_some();
-                }
-                let is_symlink = self.scan[id].metadata.is_symlink() && !self.scan[id].is_hidden;
-                if is_symlink && self.scan[parent].is_present && followed.insert(id) {
-                    self.add_target_of(id);
-                    has_changed = true;
-                }
+                };
+                self.scan.show(id);
             }
-            if !has_changed {
-                return;
-            }
+            roots.push((path.to_owned(), real.to_owned()));
         }
-    }
-
-    fn add_target_of(&mut self, symlink: EntryId) {
-        let path = self.scan[symlink].path.clone();
-        let (Ok(target), Ok(real)) = (path.read_link(), path.canonicalize()) else {
-            return;
-        };
-        if is_of_system(&real) {
-            return;
-        }
-
-        let target = without_dots(&path.parent().unwrap_or(&path).join(target));
-        if target != real || !self.roots.contains(&real) {
-            self.add_root(&target);
-            self.add_root(&real);
-            self.follow(&path);
-        }
-    }
-
-    /// Each root that can be shown, with its real path.
-    fn mounts(&mut self) -> Vec<(PathBuf, PathBuf)> {
-        let mut mounts = self.roots.to_mounts();
-        mounts.retain(|(_, real)| self.follow(real).is_some());
-        mounts
-    }
-
-    fn make_record(&mut self) -> WorkspaceRecord {
-        let mounts = self.mounts();
-        let roots = mounts
-            .iter()
-            .map(|(_, real)| real)
-            .chain(&self.roots.project_dir);
-        let project = self
-            .wanted
-            .project
-            .iter()
-            .filter(|_| self.roots.project_dir.is_some());
-        let copied = self
-            .copied
-            .iter()
-            .filter(|it| it.canonicalize().is_ok_and(|real| real == **it));
-        WorkspaceRecord {
-            roots: texts(roots),
-            copied: texts(project.chain(copied)),
-            not_copied: texts(self.left_objects.iter().map(|id| &self.scan[*id].path)),
-            ..WorkspaceRecord::default()
-        }
+        roots
     }
 
     fn finish(
         mut self,
+        roots: &[(PathBuf, PathBuf)],
         origin: WorkspaceOrigin,
+        inputs: &[&LocalInput],
         placed: &[&LocalInput],
     ) -> Result<ProjectPlan, Failure> {
-        let copying = match () {
-            () if !self.left.is_empty() => Copying::Impossible,
-            () if self.is_partial => Copying::AfterAsking,
-            () => Copying::Ready,
+        let bytes = |path: &Path| path.as_os_str().as_bytes().to_vec();
+        let here = self.files.here;
+        let roots = roots.iter().map(|(path, real)| WorkspaceRoot {
+            path: bytes(path),
+            real: bytes(real),
+        });
+        let hidden = self.scan.policy.hidden_paths().into_iter().filter(|path| {
+            let is_seen = self.contains(path) || self.kinds.is_in_place(path);
+            is_seen && can_be_covered(path)
+        });
+
+        let mut workspace = JobWorkspace {
+            project_dir: self.request.cwd.is_none().then(|| bytes(self.project_dir)),
+            subdirectory: bytes(
+                here.path
+                    .strip_prefix(self.project_dir)
+                    .unwrap_or(&here.path),
+            ),
+            home: self.private_home().map(bytes),
+            roots: roots.collect(),
+            shared: self.kinds.tops(PathKind::Shared).map(bytes).collect(),
+            in_place: self.kinds.tops(PathKind::InPlace).map(bytes).collect(),
+            hidden: hidden.map(|path| bytes(&path)).collect(),
+            environments: Vec::new(),
+            origin,
         };
-        if copying == Copying::Impossible {
-            self.plan.left = Some(self.left_text());
+        if self.files.is_copy {
+            let linked = self.linked_in_copy(inputs);
+            workspace
+                .in_place
+                .extend(linked.iter().map(|path| bytes(path)));
+            workspace.environments = self.relocated();
+            self.plan.left_out = self.left_out_of_copy();
         }
 
-        let workspace = JobWorkspace {
-            copying,
-            origin,
-            ..self.make_workspace()
-        };
-        self.plan.project.workspace = Some(workspace);
-        self.plan
-            .project
-            .interpreters
-            .clone_from(&self.wanted.interpreters);
-        self.add_mounts();
+        let has_image = self.request.image.is_some();
+        let project = &mut self.plan.project;
+        project.workspace = Some(workspace);
+        project.interpreters.clone_from(&self.wanted.interpreters);
+        if !self.wanted.used.is_empty() {
+            project.architecture = Some(std::env::consts::ARCH.into());
+        }
+        if self.kinds.of(self.project_dir) == Some(PathKind::Workspace)
+            || has_image && can_be_covered(self.project_dir)
+        {
+            project.project_dir = Some(bytes(self.project_dir));
+            let alias = here
+                .typed_project_dir(self.project_dir)
+                .filter(|_| !has_image);
+            let alias = alias.map(|alias| mount(&alias, MountKind::ProjectDir));
+            project.mounts.extend(alias);
+        }
 
         self.add_trees(placed)?;
         Ok(self.plan)
     }
 
-    fn make_workspace(&mut self) -> JobWorkspace {
-        let bytes = |path: &Path| path.as_os_str().as_bytes().to_vec();
-        let rules = &self.files.options.rules;
-        let roots = self.mounts().into_iter().map(|(path, real)| WorkspaceRoot {
-            path: bytes(&path),
-            real: bytes(&real),
-        });
-        let home = self.wanted.home.as_deref();
-        let home =
-            home.filter(|home| self.has_roots() && self.can_cover(home) && !rules.is_shared(home));
-        let project_dir = self.roots.project_dir.as_deref();
-        let inner =
-            project_dir.and_then(|project_dir| self.files.here.path.strip_prefix(project_dir).ok());
-
-        JobWorkspace {
-            project_dir: project_dir.map(bytes),
-            subdirectory: inner.map(bytes).unwrap_or_default(),
-            home: home.map(bytes),
-            roots: roots.collect(),
-            shared: rules
-                .shared_paths()
-                .filter(|_| self.has_roots())
-                .map(bytes)
-                .collect(),
-            ..JobWorkspace::default()
-        }
-    }
-
     fn add_trees(&mut self, placed: &[&LocalInput]) -> Result<(), Failure> {
-        let directory = self
-            .roots
-            .project_dir
-            .as_ref()
-            .map(|_| self.files.here.path.as_path());
+        let directory = Some(self.files.here.path.as_path()).filter(|_| self.request.cwd.is_none());
         let set = placed_inputs(&mut self.scan, placed, self.files, directory)?;
-        let path = directory.map_or(Vec::new(), |_| [LAYERS_PATH, b"placed"].concat());
         self.plan.trees.push(PlannedTree {
-            path,
+            path: directory.map_or(Vec::new(), |_| [LAYERS_PATH, b"placed"].concat()),
             root: self.project_dir.to_owned(),
             set,
             title: None,
         });
 
         self.add_layer(LISTING_LAYER_PATH, self.project_dir, None);
-        let is_outside = |path: &Path| !self.roots.contains(path);
+        let is_outside = |path: &Path| self.files.is_copy || !self.contains(path);
         let sets = self.scan.to_layers(self.layers.len(), &is_outside)?;
 
         let program = self.files.command.local_program.as_ref();

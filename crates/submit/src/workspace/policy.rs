@@ -7,13 +7,15 @@
 //! 3. a hidden ancestor directory
 //! 4. `.zgignore` and the built-in list of credentials
 //! 5. a name that looks private
-//! 6. a user's rule for an ancestor directory
-//! 7. the defaults
+//! 6. a shared directory, unless a root of the workspace lies in between
+//! 7. a user's rule for an ancestor directory
+//! 8. the defaults
 //!
 //! Files in a project can therefore only restrict what is uploaded.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, HashSet};
+use std::ffi::OsStr;
 use std::fs::{File, Metadata};
 use std::io::Read;
 use std::os::unix::ffi::OsStrExt;
@@ -24,7 +26,9 @@ use client::known_clusters::KnownClusters;
 use client::request::Text;
 use client::{ClientError, GIT_IGNORE, IgnoreFiles, ZG_IGNORE};
 use content::workspace::is_part_of_venv;
+use node::file_systems::MountTable;
 use serde::{Deserialize, Serialize};
+use wire::job::as_path;
 use wire::workspace::looks_private;
 
 use super::git;
@@ -55,6 +59,14 @@ const KERNEL_DIRECTORIES: [&str; 3] = ["/proc", "/sys", "/dev"];
 pub(crate) struct Grants {
     pub home: Option<Text>,
     pub project: Option<Text>,
+    /// The repository of the project, if that is a git worktree.
+    pub repository: Option<Text>,
+    /// The current directory, which may be listed even if it is not in a project.
+    pub directory: Option<Text>,
+    /// The directories that chunks use in place, and the roots of the workspace, which may lie in
+    /// them.
+    pub in_place: Vec<Text>,
+    pub roots: Vec<Text>,
     /// The directories of `PATH` and similar environment variables.
     pub searched: Vec<Text>,
     /// Installations that are treated like environments.
@@ -82,7 +94,7 @@ pub(crate) struct Verdict {
     /// True for software that is part of an environment, as opposed to only being on the built-in
     /// list.
     pub is_in_environment: bool,
-    /// True if git ignores the path. This only affects which files are stored first.
+    /// True if git ignores the path. Such a file is not stored speculatively.
     pub is_ignored: bool,
 }
 
@@ -90,8 +102,8 @@ pub(crate) struct Verdict {
 #[derive(Clone, Debug)]
 pub(super) struct Scope {
     pub verdict: Verdict,
-    /// For a venv, the verdict inherited by entries that are not part of the venv.
-    beside_venv: Option<Verdict>,
+    /// For an environment, the verdict inherited by entries other than its usual directories.
+    beside_environment: Option<Verdict>,
     hidden: IgnoreFiles,
     ignored: IgnoreFiles,
 }
@@ -105,12 +117,16 @@ struct PathRules {
     default: Option<Rule>,
     is_software: bool,
     is_environment: bool,
+    is_in_place: bool,
+    is_root: bool,
 }
 
 pub(crate) struct UploadPolicy {
     paths: BTreeMap<Vec<u8>, PathRules>,
     home: Option<PathBuf>,
     project: Option<PathBuf>,
+    directory: Option<PathBuf>,
+    pub(super) mounts: MountTable,
     tracked: OnceCell<HashSet<PathBuf>>,
 }
 
@@ -127,7 +143,7 @@ impl Scope {
         };
         Self {
             verdict,
-            beside_venv: None,
+            beside_environment: None,
             hidden: IgnoreFiles::default(),
             ignored: IgnoreFiles::default(),
         }
@@ -141,11 +157,13 @@ impl UploadPolicy {
             paths: BTreeMap::new(),
             home: grants.home.as_ref().map(path_of),
             project: grants.project.as_ref().map(path_of),
+            directory: grants.directory.as_ref().map(path_of),
+            mounts: MountTable::read(),
             tracked: OnceCell::new(),
         };
 
         let directories = grants.project.iter().chain(&grants.searched);
-        let directories = directories.chain(&grants.linked);
+        let directories = directories.chain(&grants.repository).chain(&grants.linked);
         let named = grants.named.iter().map(PathBuf::as_path);
         for path in directories.map(Text::as_path).chain(named) {
             policy.at(path).default = Some(Rule::Send);
@@ -157,6 +175,12 @@ impl UploadPolicy {
 
         for path in &grants.inputs {
             policy.at(path.as_path()).is_input = true;
+        }
+        for path in &grants.in_place {
+            policy.at(path.as_path()).is_in_place = true;
+        }
+        for path in grants.roots.iter().chain(&grants.project) {
+            policy.at(path.as_path()).is_root = true;
         }
         for (path, rule) in &rules.paths {
             policy.at(path).chosen = Some(*rule);
@@ -174,14 +198,18 @@ impl UploadPolicy {
         };
         for (rule, inner) in shipped_rules() {
             let path = home.join(inner);
-            let Ok(real) = path.canonicalize() else {
-                continue;
+            // Every job uses the home, but not the network mounts that its symlinks lead to.
+            let real = if self.mounts.is_remote(&home) {
+                path.canonicalize().ok()
+            } else {
+                self.mounts.real_path(&path)
             };
 
             if rule == Rule::Hide {
-                self.at(&path).default = Some(rule);
-                self.at(&real).default = Some(rule);
-            } else if !self.is_above_user(&real) {
+                for path in real.iter().chain([&path]) {
+                    self.at(path).default = Some(rule);
+                }
+            } else if let Some(real) = real.filter(|it| !self.is_above_user(it)) {
                 self.at(&real).is_software = true;
             }
         }
@@ -205,6 +233,37 @@ impl UploadPolicy {
         self.tracked.get_or_init(|| list().unwrap_or_default())
     }
 
+    /// The paths that a rule hides completely, whether or not they exist.
+    pub(super) fn hidden_paths(&self) -> Vec<PathBuf> {
+        let hidden = self.paths.iter().filter(|(_, own)| {
+            let default = own.default.filter(|_| !own.is_input);
+            own.is_ours || own.chosen.or(default) == Some(Rule::Hide)
+        });
+        let mut open = Vec::from_iter(hidden.map(|(path, _)| as_path(path).to_owned()));
+
+        let mut paths = Vec::new();
+        while let Some(path) = open.pop() {
+            if !self.has_exception_below(&path) {
+                paths.push(path);
+                continue;
+            }
+
+            for entry in path.read_dir().into_iter().flatten().flatten() {
+                let own = self.paths.get(entry.path().as_os_str().as_bytes());
+                if own.is_none_or(|own| !own.is_input && own.chosen.is_none()) {
+                    open.push(entry.path());
+                }
+            }
+        }
+        paths
+    }
+
+    /// True if the names in this directory may be uploaded whatever its rule is.
+    pub(super) fn may_list(&self, directory: &Path) -> bool {
+        let mut own = self.home.iter().chain(&self.project);
+        own.any(|own| directory.starts_with(own)) || self.directory.as_deref() == Some(directory)
+    }
+
     pub(super) fn is_environment(&self, path: &Path) -> bool {
         is_environment(path) && !self.is_above_user(path)
     }
@@ -212,17 +271,24 @@ impl UploadPolicy {
     /// Determines the policy for an entry. `metadata` describes the entry itself, and `above` is
     /// the scope of its directory.
     pub(super) fn policy(&self, above: &Scope, path: &Path, metadata: &Metadata) -> Verdict {
-        let is_beside_venv = |_: &Verdict| !path.file_name().is_some_and(is_part_of_venv);
-        let inherited = above
-            .beside_venv
-            .filter(is_beside_venv)
+        let is_usual = |name: &OsStr| is_part_of_venv(name) || name == "ssl";
+        let mut inherited = above
+            .beside_environment
+            .filter(|_| !path.file_name().is_some_and(is_usual))
             .unwrap_or(above.verdict);
         let own = self.paths.get(path.as_os_str().as_bytes());
-        let own = own.copied().unwrap_or_default();
+        let mut own = own.copied().unwrap_or_default();
+        if own.is_root {
+            own.chosen.take_if(|rule| *rule == Rule::Shared);
+            if inherited.rule == Rule::Shared {
+                inherited = Scope::outermost().verdict;
+            }
+        }
         let is_directory = metadata.is_dir();
 
         // An environment has thousands of directories, so they are not examined.
-        let is_examined = is_directory && !inherited.is_software && inherited.rule != Rule::Shared;
+        let is_examined =
+            is_directory && !inherited.is_software && !self.mounts.is_remote_point(path);
         let has_keys = is_examined && KEY_FILES.iter().any(|name| path.join(name).exists());
         if inherited.is_ours || own.is_ours || has_keys || has_own_name(path) {
             return Verdict {
@@ -254,13 +320,16 @@ impl UploadPolicy {
             && !self.tracked().contains(path);
 
         let (rule, is_chosen) = match (own.chosen, inherited.rule) {
-            (_, Rule::Shared) => return verdict,
             (Some(Rule::Ask), _) if own.is_input => (Rule::Send, true),
             (Some(rule), _) => (rule, true),
             (None, Rule::Hide) if inherited.is_chosen || !own.is_input => return verdict,
             _ if own.is_input => (Rule::Send, true),
             _ if is_hidden => (Rule::Hide, false),
             _ if is_private => (Rule::Ask, false),
+            _ if own.is_in_place => (Rule::Shared, false),
+            // A row's file is stored if it gets another path.
+            (None, Rule::Shared) if own.default == Some(Rule::Send) => (Rule::Send, false),
+            (None, Rule::Shared) => return verdict,
             _ if inherited.is_chosen => return verdict,
             _ if is_software || own.default == Some(Rule::Send) => (Rule::Send, false),
             _ => return verdict,
@@ -280,21 +349,31 @@ impl UploadPolicy {
         metadata: &Metadata,
         verdict: Verdict,
     ) -> Result<Scope, ClientError> {
+        // Anything may lie beside the files that mark an environment, and a result may have put
+        // them there.
         let is_default = verdict.rule == Rule::Send && !verdict.is_chosen;
-        let is_venv = is_default
-            && verdict.is_in_environment
-            && !above.verdict.is_in_environment
-            && path.join("pyvenv.cfg").is_file();
+        let is_top = verdict.is_in_environment && !above.verdict.is_in_environment;
+        let beside_environment = is_top.then(|| {
+            if is_default && path.join("pyvenv.cfg").is_file() {
+                above.verdict
+            } else {
+                Verdict {
+                    is_software: above.verdict.is_software,
+                    is_in_environment: false,
+                    ..verdict
+                }
+            }
+        });
         let mut scope = Scope {
             verdict,
-            beside_venv: is_venv.then_some(above.verdict),
+            beside_environment,
             ..above.clone()
         };
 
         let is_project = self.project.as_deref() == Some(path);
         // Anybody can put a file into a directory like `/tmp`.
         let is_public = metadata.mode() & 0o1002 == 0o1002 && !is_project;
-        if is_public || verdict.is_software && !is_project && !is_venv {
+        if is_public {
             return Ok(scope);
         }
 
@@ -302,7 +381,8 @@ impl UploadPolicy {
         if is_project {
             scope.ignored = IgnoreFiles::of_repository(path);
         }
-        if self.project.iter().any(|project| path.starts_with(project)) {
+        let is_in_project = self.project.iter().any(|project| path.starts_with(project));
+        if is_in_project && (is_project || !verdict.is_software) {
             scope.ignored = scope.ignored.with(&path.join(GIT_IGNORE))?;
         }
         Ok(scope)
@@ -323,7 +403,8 @@ fn own_directories() -> impl Iterator<Item = PathBuf> {
     let others = [node::directory::state_dir(), client::cluster::notes_dir()];
     let kernel = KERNEL_DIRECTORIES.map(PathBuf::from);
     let own = settings.into_iter().chain(client::cache_directory());
-    own.chain(others).chain(kernel)
+    let records = super::records::records_directory();
+    own.chain(records).chain(others).chain(kernel)
 }
 
 fn has_own_name(path: &Path) -> bool {

@@ -1,14 +1,14 @@
-//! This computer's records about its jobs, in the user's cache directory: which files each job may
-//! read, which files jobs have requested, and the pending consent prompts with the user's
-//! decisions.
+//! This computer's records about its jobs: which files each job may read, and the pending consent
+//! prompts with the user's decisions. They are kept in the home, so that every login node with that
+//! home can serve the jobs. Only hints are kept in the cache.
 //!
 //! If a record is lost, fewer files are uploaded, never more.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
+use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read, Write};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -18,8 +18,9 @@ use client::request::Text;
 use content::hash_bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use tempfile::NamedTempFile;
 use wire::workspace::WorkspaceOrigin;
-use wire::{Hash, JobId};
+use wire::{Hash, JobId, WallTime};
 
 use super::policy::Grants;
 
@@ -27,36 +28,117 @@ use super::policy::Grants;
 const OTHER_HINTS_MAX: usize = 8;
 /// Hints that are this much older than a project's newest hints are not considered recent.
 const HINTS_AGE_MAX: Duration = Duration::from_secs(30 * 86_400);
+/// Records are kept at least this long after their last submit, so that jobs can be resubmitted.
+const RECORD_AGE_MIN: Duration = Duration::from_secs(90 * 86_400);
+/// The directory of the records, relative to the home. `XDG_STATE_HOME` is ignored, because it may
+/// differ between the shells and login nodes that serve a job.
+const RECORDS_PATH: &str = ".local/state/ziggurat/jobs";
 
-/// Identifies this user on this computer, with this key for a cluster.
+/// The real path of the home directory.
+pub(super) fn real_home() -> Option<PathBuf> {
+    std::env::home_dir()?.canonicalize().ok()
+}
+
+/// The directory of the records. It is in the cache if the user has no writable home.
+pub(super) fn records_directory() -> Option<PathBuf> {
+    let user = rustix::process::getuid().as_raw();
+    let is_own = |path: &PathBuf| path.metadata().is_ok_and(|it| it.uid() == user);
+    let create = |path: PathBuf| {
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(&path);
+        created.ok().map(|()| path).filter(is_own)
+    };
+
+    let home = real_home().filter(is_own);
+    let in_home = home.and_then(|home| create(home.join(RECORDS_PATH)));
+    in_home.or_else(|| create(client::cache_directory()?.join("jobs")))
+}
+
+/// Identifies this home, with this key for a cluster. Login nodes that share the home have the same
+/// ID, and computers that only have copies of the key do not.
 pub fn computer_id(cluster: &Cluster) -> Hash {
-    let cache = client::cache_directory().unwrap_or_default();
-    let home = std::env::home_dir().unwrap_or_default();
-    let host = node::directory::host_name();
+    let random = records_directory().and_then(|it| random_id(&it).ok());
+    let home = real_home().unwrap_or_default();
 
     let key = &cluster.certificate.public.0[..];
-    let paths = [&cache, &home].map(|path| path.as_os_str().as_bytes());
-    hash_bytes(&[key, host.as_bytes(), paths[0], paths[1]].join(&0))
+    let parts = [
+        key,
+        &random.unwrap_or_default(),
+        home.as_os_str().as_bytes(),
+    ];
+    hash_bytes(&parts.join(&0))
+}
+
+/// Reads the random ID of a directory of records, and creates it on first use.
+fn random_id(directory: &Path) -> io::Result<Vec<u8>> {
+    let path = directory.join("id");
+    if !path.exists() {
+        let mut new = NamedTempFile::new_in(directory)?;
+        writeln!(new, "{}", JobId::now())?;
+        new.as_file().sync_all()?;
+        // If another process has created the file meanwhile, its ID is used.
+        let _ = new.persist_noclobber(&path);
+    }
+    fs::read(path)
 }
 
 fn short(hash: Hash) -> String {
     wire::hex(&hash.0[..16])
 }
 
+fn read<T: DeserializeOwned>(path: &Path) -> Option<T> {
+    serde_json::from_slice(&fs::read(path).ok()?).ok()
+}
+
+fn to_json(record: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(record).expect("a record is plain data")
+}
+
 fn load<T: DeserializeOwned>(name: &str) -> Option<T> {
-    let bytes = fs::read(client::cache_directory()?.join(name)).ok()?;
-    serde_json::from_slice(&bytes).ok()
+    read(&records_directory()?.join(name))
 }
 
 fn save(name: &str, record: &impl Serialize) -> Result<(), Failure> {
-    let missing = || {
-        Failure::usage("zg has no cache directory for this job's records")
-            .hint("Set XDG_CACHE_HOME to a directory that you can write")
+    let Some(directory) = records_directory() else {
+        return Err(Failure::usage("zg has no directory for this job's records")
+            .hint("Set HOME to a directory that you can write"));
     };
-    let file = client::cache_directory().ok_or_else(missing)?.join(name);
 
-    let bytes = serde_json::to_vec(record).expect("a record is plain data");
-    client::replace_cached(&file, &bytes).map_err(|error| Failure::unwritable(&file, &error))
+    let path = directory.join(name);
+    let saved = NamedTempFile::new_in(directory).and_then(|mut new| {
+        new.write_all(&to_json(record))?;
+        new.persist(&path)?;
+        Ok(())
+    });
+    saved.map_err(|error| Failure::unwritable(&path, &error))
+}
+
+/// Deletes a record that is no longer needed. A record that remains does no harm.
+fn remove(name: &str) {
+    if let Some(directory) = records_directory() {
+        let _ = fs::remove_file(directory.join(name));
+    }
+}
+
+/// Deletes the old records of `computer`, which must have no unfinished job. The records for other
+/// clusters stay, because their jobs may be unfinished.
+pub(super) fn prune(directory: &Path, computer: Hash, now: WallTime) {
+    let limit = now.0.saturating_sub(RECORD_AGE_MIN.as_micros() as u64) / 1_000_000;
+    let computer = short(computer);
+
+    for file in fs::read_dir(directory).into_iter().flatten().flatten() {
+        if !file.metadata().is_ok_and(|it| it.mtime() < limit as i64) {
+            continue;
+        }
+
+        // The ID of the computer is part of the name of a file, or of a workspace's hints.
+        let name = match read::<WorkspaceRecord>(&file.path()) {
+            Some(record) => record.hints,
+            None => file.file_name().to_string_lossy().into_owned(),
+        };
+        if name.contains(&computer) {
+            let _ = fs::remove_file(file.path());
+        }
+    }
 }
 
 /// The record from which a job's file requests are served. All paths are real.
@@ -65,10 +147,6 @@ pub(super) struct WorkspaceRecord {
     pub grants: Grants,
     /// The roots of the workspace. No path outside the roots is listed or uploaded.
     pub roots: Vec<Text>,
-    /// The paths that a worker that cannot mount receives, and the parts of them that are too
-    /// large.
-    pub copied: Vec<Text>,
-    pub not_copied: Vec<Text>,
     /// The name of the job's hints.
     pub hints: String,
 }
@@ -76,13 +154,13 @@ pub(super) struct WorkspaceRecord {
 impl WorkspaceRecord {
     /// Saves the record, and returns the hash that identifies it.
     pub(super) fn save(&self) -> Result<Hash, Failure> {
-        let hash = hash_bytes(&serde_json::to_vec(self).expect("a record is plain data"));
-        save(&format!("view-{}", short(hash)), self)?;
+        let hash = hash_bytes(&to_json(self));
+        save(&format!("workspace-{}", short(hash)), self)?;
         Ok(hash)
     }
 
     pub(super) fn load(hash: Hash) -> Option<Self> {
-        load(&format!("view-{}", short(hash)))
+        load(&format!("workspace-{}", short(hash)))
     }
 }
 
@@ -97,8 +175,8 @@ pub(super) struct UploadLog {
 
 impl UploadLog {
     fn path_of(origin: &WorkspaceOrigin) -> Option<PathBuf> {
-        let name = format!("answers-{}-{}", short(origin.grants), origin.listed_at.0);
-        Some(client::cache_directory()?.join(name))
+        let name = format!("uploads-{}-{}", short(origin.computer), origin.listed_at.0);
+        Some(records_directory()?.join(name))
     }
 
     pub(super) fn create(origin: &WorkspaceOrigin) -> io::Result<Self> {
@@ -148,7 +226,7 @@ impl UploadLog {
 
 impl Drop for UploadLog {
     fn drop(&mut self) {
-        // A file that is left over is pruned with the cache.
+        // A file that is left over is pruned with the other records.
         let _ = fs::remove_file(&self.path);
     }
 }
@@ -158,19 +236,25 @@ impl Drop for UploadLog {
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Hints {
     pub listed: BTreeSet<Text>,
+    /// The names that were looked up in directories that were not listed, even if they were absent.
+    pub looked_up: BTreeSet<Text>,
     pub files: BTreeSet<Text>,
     pub environments: BTreeSet<Text>,
 }
 
 impl Hints {
     pub(super) fn name(computer: Hash, project_dir: &Path, command: &[&[u8]]) -> String {
-        let project = hash_bytes(&[&computer.0, project_dir.as_os_str().as_bytes()].concat());
+        let project = hash_bytes(project_dir.as_os_str().as_bytes());
         let command = hash_bytes(&command.join(&0));
-        format!("hints-{}-{}", short(project), short(command))
+        format!(
+            "hints-{}",
+            [computer, project, command].map(short).join("-")
+        )
     }
 
     pub(super) fn load(name: &str) -> Self {
-        load(name).unwrap_or_default()
+        let hints = client::cache_directory().and_then(|cache| read(&cache.join(name)));
+        hints.unwrap_or_default()
     }
 
     /// The hints of the other recent commands in the same project.
@@ -201,6 +285,7 @@ impl Hints {
 
     pub(super) fn extend(&mut self, other: Self) {
         self.listed.extend(other.listed);
+        self.looked_up.extend(other.looked_up);
         self.files.extend(other.files);
         self.environments.extend(other.environments);
     }
@@ -209,7 +294,9 @@ impl Hints {
     pub(super) fn add_to(self, name: &str) {
         let mut all = Self::load(name);
         all.extend(self);
-        let _ = save(name, &all);
+        if let Some(cache) = client::cache_directory() {
+            let _ = client::replace_cached(&cache.join(name), &to_json(&all));
+        }
     }
 }
 
@@ -224,10 +311,11 @@ pub struct Wait {
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum WaitCause {
-    /// The job reads `file`. The user would allow `subject`, which contains it.
+    /// The job reads or lists `file`. The user would allow `subject`, which contains it.
     Consent {
         file: Text,
         subject: Text,
+        is_listing: bool,
         /// True if the file needs consent only because the job has exceeded its upload limit.
         is_over_limit: bool,
     },
@@ -236,12 +324,21 @@ pub enum WaitCause {
 }
 
 impl Wait {
+    /// Each login node has its own serving process, and therefore its own list.
+    fn name(computer: Hash) -> String {
+        format!("waits-{}-{}", short(computer), node::directory::host_name())
+    }
+
     pub fn load_all(computer: Hash) -> Vec<Self> {
-        load(&format!("waits-{}", short(computer))).unwrap_or_default()
+        load(&Self::name(computer)).unwrap_or_default()
     }
 
     pub(super) fn save_all(computer: Hash, waits: &[Self]) -> Result<(), Failure> {
-        save(&format!("waits-{}", short(computer)), &waits)
+        if waits.is_empty() {
+            remove(&Self::name(computer));
+            return Ok(());
+        }
+        save(&Self::name(computer), &waits)
     }
 }
 
@@ -261,6 +358,10 @@ impl Decisions {
         save(&format!("decisions-{job}"), self)
     }
 
+    pub(super) fn remove(job: JobId) {
+        remove(&format!("decisions-{job}"));
+    }
+
     pub(super) fn denies(&self, file: &Path) -> bool {
         self.denied.iter().any(|it| file.starts_with(it.as_path()))
     }
@@ -268,4 +369,43 @@ impl Decisions {
 
 pub(super) fn texts<'a>(paths: impl IntoIterator<Item = &'a PathBuf>) -> Vec<Text> {
     paths.into_iter().map(Text::from).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_directory_keeps_its_own_id() {
+        let first = tempfile::tempdir().unwrap();
+        let second = tempfile::tempdir().unwrap();
+
+        let id = random_id(first.path()).unwrap();
+        assert_eq!(random_id(first.path()).unwrap(), id);
+        assert_ne!(random_id(second.path()).unwrap(), id);
+    }
+
+    #[test]
+    fn only_the_old_records_of_the_idle_cluster_are_pruned() {
+        let directory = tempfile::tempdir().unwrap();
+        let directory = directory.path();
+        let idle = Hash([1; 32]);
+        for (name, computer) in [("idle", idle), ("other", Hash([2; 32]))] {
+            let record = WorkspaceRecord {
+                hints: Hints::name(computer, Path::new("/project"), &[b"make"]),
+                ..WorkspaceRecord::default()
+            };
+            fs::write(directory.join(name), to_json(&record)).unwrap();
+        }
+        random_id(directory).unwrap();
+
+        let written = directory.metadata().unwrap().mtime() as u64;
+        let remaining_after = |days: u64| {
+            let now = WallTime((written + days * 86_400) * 1_000_000);
+            prune(directory, idle, now);
+            ["id", "idle", "other"].map(|name| directory.join(name).exists())
+        };
+        assert_eq!(remaining_after(89), [true, true, true]);
+        assert_eq!(remaining_after(91), [true, false, true]);
+    }
 }

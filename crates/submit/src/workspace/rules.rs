@@ -125,15 +125,6 @@ impl UserRules {
         made.and_then(|()| node::disk::replace_file(file, &text, 0o600))
             .map_err(|error| Failure::unwritable(file, &error))
     }
-
-    pub(super) fn shared_paths(&self) -> impl Iterator<Item = &Path> {
-        let shared = self.paths.iter().filter(|(_, rule)| **rule == Rule::Shared);
-        shared.map(|(path, _)| path.as_path())
-    }
-
-    pub(crate) fn is_shared(&self, path: &Path) -> bool {
-        self.shared_paths().any(|shared| path.starts_with(shared))
-    }
 }
 
 #[cfg(test)]

@@ -7,12 +7,15 @@
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, Metadata};
+use std::io::ErrorKind;
 use std::ops::Index;
 use std::path::{Component, Path, PathBuf};
 use std::rc::Rc;
 
 use client::report::Failure;
 use client::{ClientError, FileSet};
+use content::workspace::ENVIRONMENT_MARKS;
+use wire::limit::NAME_SIZE_MAX;
 use wire::tree::{DEPTH_MAX, EntryState};
 
 use super::git;
@@ -40,11 +43,18 @@ pub(crate) struct LocalEntry {
     pub is_present: bool,
     /// True if the file differs from what the job should see.
     has_changed: bool,
+    /// True for a directory whose names may not be uploaded without consent.
+    is_private: bool,
+    /// True for a network mount that was not entered, since its server may not respond. Its
+    /// `metadata` is that of its parent directory.
+    pub is_unvisited: bool,
     /// The layer of this entry and its descendants, unless an earlier layer includes them.
     layer: Option<usize>,
     scope: Option<Rc<Scope>>,
     children: BTreeMap<OsString, EntryId>,
     has_all_children: bool,
+    /// The names that were looked up in this directory, and do not exist.
+    absent: Vec<OsString>,
 }
 
 pub(crate) struct Scan<'a> {
@@ -67,6 +77,11 @@ impl LocalEntry {
     /// True for a directory whose entries can be in a workspace.
     pub(super) fn can_be_listed(&self) -> bool {
         self.metadata.is_dir() && !self.is_hidden && self.verdict.rule != Rule::Shared
+    }
+
+    /// True for a directory that may be listed only with the user's consent.
+    pub(super) fn needs_consent_to_list(&self) -> bool {
+        self.can_be_listed() && self.is_private
     }
 
     /// True for a file that may be stored without asking the user.
@@ -109,6 +124,8 @@ impl<'a> Scan<'a> {
 
         self.entries.push(LocalEntry {
             is_hidden: is_special || verdict.rule == Rule::Hide && !is_passed(),
+            is_private: verdict.rule == Rule::Ask && !self.policy.may_list(&path),
+            is_unvisited: self.is_network_mount(&path),
             path,
             metadata,
             verdict,
@@ -120,8 +137,13 @@ impl<'a> Scan<'a> {
             scope: None,
             children: BTreeMap::new(),
             has_all_children: false,
+            absent: Vec::new(),
         });
         EntryId(self.entries.len() - 1)
+    }
+
+    fn is_network_mount(&self, path: &Path) -> bool {
+        path.parent().is_some() && self.policy.mounts.is_remote_point(path)
     }
 
     pub(super) fn ids(&self) -> impl Iterator<Item = EntryId> + use<> {
@@ -137,6 +159,14 @@ impl<'a> Scan<'a> {
             ROOT => Rc::new(Scope::outermost()),
             _ => self.scope(self[directory].parent),
         };
+        let entry = &mut self.entries[directory.0];
+        if entry.is_unvisited
+            && let Ok(metadata) = entry.path.join(".").metadata()
+        {
+            entry.metadata = metadata;
+            entry.is_unvisited = false;
+        }
+
         let entry = &self[directory];
         let entered = self
             .policy
@@ -157,8 +187,12 @@ impl<'a> Scan<'a> {
             return entry.children.get(name).copied();
         }
 
-        let path = entry.can_be_listed().then(|| entry.path.join(name))?;
-        let metadata = path.symlink_metadata().ok()?;
+        let path = (entry.metadata.is_dir() && !entry.is_hidden).then(|| entry.path.join(name))?;
+        let metadata = if self.is_network_mount(&path) {
+            entry.metadata.clone()
+        } else {
+            path.symlink_metadata().ok()?
+        };
         let scope = self.scope(directory);
         let child = self.add(directory, &scope, path, metadata);
         self.entries[directory.0]
@@ -167,10 +201,10 @@ impl<'a> Scan<'a> {
         Some(child)
     }
 
-    /// The entries of a directory, by name. `None` if it cannot be listed.
+    /// The entries of a directory, by name. `None` if it cannot be listed, or needs consent.
     pub(super) fn children(&mut self, directory: EntryId) -> Option<Vec<EntryId>> {
         let entry = &self[directory];
-        if !entry.can_be_listed() || entry.path.iter().count() >= DEPTH_MAX {
+        if !entry.can_be_listed() || entry.is_private || entry.path.iter().count() >= DEPTH_MAX {
             return None;
         }
 
@@ -180,13 +214,19 @@ impl<'a> Scan<'a> {
             let scope = self.scope(directory);
             for found in found {
                 let name = found.file_name();
+                if self[directory].children.contains_key(&name) {
+                    continue;
+                }
+                if self.is_network_mount(&found.path()) {
+                    self.child(directory, &name);
+                    continue;
+                }
+
                 let metadata = match found.metadata() {
-                    _ if self[directory].children.contains_key(&name) => continue,
-                    Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {
+                    Err(error) if error.kind() == ErrorKind::PermissionDenied => {
                         return None;
                     }
-                    // The entry was deleted in the meantime, or is a mount that has lost its
-                    // server.
+                    // The entry was deleted in the meantime.
                     Err(_) => continue,
                     Ok(metadata) => metadata,
                 };
@@ -198,7 +238,7 @@ impl<'a> Scan<'a> {
         Some(self[directory].children.values().copied().collect())
     }
 
-    /// Finds a real path. Also returns `None` for a path below a hidden or shared directory.
+    /// Finds a real path. Also returns `None` for a path below a hidden directory.
     pub(crate) fn find(&mut self, path: &Path) -> Option<EntryId> {
         let mut names = path.components().skip(1);
         names.try_fold(ROOT, |directory, name| match name {
@@ -252,6 +292,27 @@ impl<'a> Scan<'a> {
         }
     }
 
+    /// Shows the entry at a real path, or else that there is none, without listing its directory.
+    /// Returns false if the directory cannot be searched.
+    pub(super) fn look_up(&mut self, path: &Path) -> bool {
+        let directory = path.parent().and_then(|it| self.find(it));
+        let directory = directory.filter(|id| self[*id].can_be_listed());
+        let name = path.file_name().filter(|it| it.len() <= NAME_SIZE_MAX);
+        let Some((directory, name)) = directory.zip(name) else {
+            return false;
+        };
+
+        if let Some(child) = self.child(directory, name) {
+            self.show(child);
+        } else if is_absent(path) {
+            self.show(directory);
+            self.entries[directory.0].absent.push(name.into());
+        } else {
+            return false;
+        }
+        true
+    }
+
     /// Shows all entries of a directory, and returns them.
     pub(super) fn list(&mut self, directory: EntryId) -> Option<Vec<EntryId>> {
         let children = self.children(directory)?;
@@ -300,17 +361,6 @@ impl<'a> Scan<'a> {
         }
     }
 
-    /// True if nothing in or below this entry would need a file request.
-    pub(super) fn is_complete(&self, id: EntryId) -> bool {
-        let entry = &self[id];
-        if entry.can_be_listed() {
-            entry.is_present && entry.children.values().all(|it| self.is_complete(*it))
-        } else {
-            let has_bytes = entry.metadata.is_file() && entry.metadata.len() > 0;
-            entry.is_present || entry.is_hidden || !has_bytes
-        }
-    }
-
     /// Builds `count` layers. The last one has the entries that are in no other layer. `is_outside`
     /// is true for a directory that is only an ancestor of the workspace.
     pub(super) fn to_layers(
@@ -340,6 +390,15 @@ impl<'a> Scan<'a> {
     }
 }
 
+/// True if a local program would find nothing at this path.
+fn is_absent(path: &Path) -> bool {
+    let error = path.symlink_metadata().err().map(|error| error.kind());
+    matches!(
+        error,
+        Some(ErrorKind::NotFound | ErrorKind::PermissionDenied)
+    )
+}
+
 impl LocalEntry {
     /// True for an invitation or a backup under any name.
     pub(crate) fn is_own_secret(&self) -> bool {
@@ -357,7 +416,20 @@ impl LocalEntry {
             () if self.is_present || is_empty || is_mount_point => EntryState::Present,
             () => EntryState::Pending,
         };
-        set.put(&self.path, &self.metadata, state);
+        if self.is_unvisited && !self.is_hidden {
+            set.put_unknown(&self.path, true, state);
+        } else {
+            set.put(&self.path, &self.metadata, state);
+        }
+
+        // A worker looks for these marks above each result, when this computer may be off.
+        let is_entered = !self.children.is_empty() || !self.absent.is_empty();
+        let has_marks = is_entered && self.needs_consent_to_list();
+        let marks = ENVIRONMENT_MARKS.iter().map(OsStr::new);
+        let marks = marks.filter(|it| has_marks && is_absent(&self.path.join(it)));
+        for name in marks.chain(self.absent.iter().map(OsString::as_os_str)) {
+            set.put_unknown(&self.path.join(name), false, EntryState::Absent);
+        }
 
         if self.is_present && self.metadata.is_file() && git::is_configuration(&self.path) {
             let text = fs::read(&self.path).unwrap_or_default();

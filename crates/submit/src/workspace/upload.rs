@@ -10,12 +10,12 @@ use std::path::{Path, PathBuf};
 
 use client::report::Failure;
 use client::{Connection, FileSet, HashIndex, LocalTree, Trust};
-use content::workspace::{NodeContent, Workspace};
-use wire::job::as_path;
+use content::workspace::{Found, NodeContent, Workspace};
 use wire::tree::EntryState;
-use wire::workspace::{ALL_FILES, JobWorkspace, WorkspaceUpload};
+use wire::workspace::{FileRequest, JobWorkspace, WorkspaceUpload};
 use wire::{EntryKind, JobId};
 
+use super::agent::OtherHost;
 use super::git;
 use super::parts::size_of_file;
 use super::policy::UploadPolicy;
@@ -48,6 +48,8 @@ pub(super) struct ServedJob {
     spec: JobWorkspace,
     /// This computer's record of the job, or `None` if the record is lost.
     record: Option<WorkspaceRecord>,
+    /// Set if another login node has submitted the job.
+    other_host: Option<OtherHost>,
     workspace: Workspace,
     /// The number of uploads in `workspace`, and their total size in bytes.
     uploads: u32,
@@ -84,6 +86,7 @@ impl ServedJob {
             job,
             number: found.number,
             record: WorkspaceRecord::load(spec.origin.grants),
+            other_host: OtherHost::of(&spec.origin),
             spec,
             workspace: connection.workspace_of(&draft)?,
             uploads: 0,
@@ -99,7 +102,9 @@ impl ServedJob {
     /// Serves the pending file requests, or else uploads more of a software environment. Returns
     /// the requests that are waiting for the user's consent.
     pub(super) fn serve(&mut self, connection: &mut Connection) -> Result<Vec<Wait>, Failure> {
-        let news = connection.workspace_update(self.job, self.uploads)?;
+        let mut news = connection.workspace_update(self.job, self.uploads)?;
+        let other_host = self.other_host.as_mut();
+        let elsewhere = other_host.and_then(|host| host.select(&mut news, self.number));
         for file in news.layers {
             let layer = connection.layer(file)?;
             self.uploaded_bytes += layer.parts_length();
@@ -128,7 +133,7 @@ impl ServedJob {
         let (set, has_news) = upload.to_layer()?;
         let Upload {
             settled,
-            waits,
+            mut waits,
             hints,
             ..
         } = upload;
@@ -144,6 +149,12 @@ impl ServedJob {
             let paths = settled;
             connection.extend_workspace(self.job, &WorkspaceUpload { layer, paths })?;
         }
+
+        waits.extend(elsewhere.map(|cause| Wait {
+            job: self.job.to_string(),
+            number: self.number,
+            cause,
+        }));
         Ok(waits)
     }
 
@@ -184,33 +195,55 @@ impl<'a> Upload<'a> {
     fn is_in_workspace(&self, path: &Path) -> bool {
         let mut roots = self.record.roots.iter();
         roots.any(|root| path.starts_with(root.as_path()))
+            && self.job.other_host.iter().all(|host| host.shares(path))
     }
 
     fn add_file_request(&mut self, file_request: &[u8]) {
         let workspace = &self.job.workspace;
-        let path = as_path(file_request);
-        let node = workspace
-            .find(path)
-            .node()
-            .filter(|_| file_request != ALL_FILES);
-
-        if file_request == ALL_FILES {
-            self.add_all_files();
-        } else if let Some(node) = node.filter(|it| workspace.content(it) == NodeContent::Pending) {
-            let is_directory = workspace.entry(node.first).kind() == EntryKind::Directory;
-            match self.add_entry(path, is_directory) {
-                EntryState::Present => {}
-                EntryState::Pending => return,
-                state => self.refused.push((path.to_owned(), is_directory, state)),
+        match FileRequest::decode(file_request) {
+            Some(FileRequest::Content(path)) => {
+                let node = workspace.find(path).node();
+                if let Some(node) = node.filter(|it| workspace.content(it) == NodeContent::Pending)
+                {
+                    let is_directory = workspace.entry(node.first).kind() == EntryKind::Directory;
+                    match self.add_entry(path, is_directory) {
+                        EntryState::Present => {}
+                        EntryState::Pending => return,
+                        state => self.refused.push((path.to_owned(), is_directory, state)),
+                    }
+                }
             }
+            Some(FileRequest::Lookup(path)) => self.add_lookup(path),
+            None => {}
         }
         self.settled.push(file_request.to_vec());
     }
 
+    /// Lists the directory of `path` if that needs no consent, and otherwise adds only this name.
+    fn add_lookup(&mut self, path: &Path) {
+        let workspace = &self.job.workspace;
+        let directory = path.parent().unwrap_or(path);
+        if workspace.find(directory).node().is_none() || workspace.find(path) != Found::Unlisted {
+            return;
+        }
+
+        let found = self.find(directory).filter(|id| !self.has_changed(*id));
+        match found {
+            Some(id) if self.list(id).is_some() => self.add_surroundings(id, false),
+            Some(_) if self.scan.look_up(path) => drop(self.hints.looked_up.insert(path.into())),
+            Some(_) | None => self
+                .refused
+                .push((directory.to_owned(), true, EntryState::Changed)),
+        }
+    }
+
+    fn find(&mut self, path: &Path) -> Option<EntryId> {
+        self.is_in_workspace(path).then(|| self.scan.find(path))?
+    }
+
     /// Adds an entry to the upload, and returns the entry's new state.
     fn add_entry(&mut self, path: &Path, is_directory: bool) -> EntryState {
-        let found = self.is_in_workspace(path).then(|| self.scan.find(path));
-        let Some(id) = found.flatten() else {
+        let Some(id) = self.find(path) else {
             return EntryState::Changed;
         };
 
@@ -222,7 +255,7 @@ impl<'a> Upload<'a> {
             return EntryState::Changed;
         }
 
-        if is_directory {
+        if is_directory && !entry.needs_consent_to_list() {
             if self.list(id).is_none() {
                 return EntryState::Changed;
             }
@@ -241,6 +274,7 @@ impl<'a> Upload<'a> {
         let cause = WaitCause::Consent {
             file: path.into(),
             subject: self.subject_of(id).into(),
+            is_listing: is_directory,
             is_over_limit: self.scan[id].can_be_sent(),
         };
         self.waits.push(Wait {
@@ -251,20 +285,22 @@ impl<'a> Upload<'a> {
         EntryState::Pending
     }
 
-    /// The path that the user would have to allow for this file.
-    fn subject_of(&self, file: EntryId) -> &Path {
+    /// The path that the user would have to allow for this file or listing.
+    fn subject_of(&self, asked: EntryId) -> &Path {
         let is_asked = |id: &EntryId| {
             let verdict = self.scan[*id].verdict;
             verdict.is_chosen && verdict.rule == Rule::Ask
         };
-        let ancestors = std::iter::successors(Some(file), |id| {
+        let ancestors = std::iter::successors(Some(asked), |id| {
             Some(self.scan[*id].parent).filter(|parent| parent != id)
         });
-
-        match ancestors.take_while(is_asked).last() {
-            Some(with_rule) => &self.scan[with_rule].path,
-            None => self.job.spec.path_to_allow(&self.scan[file].path),
+        if let Some(with_rule) = ancestors.take_while(is_asked).last() {
+            return &self.scan[with_rule].path;
         }
+
+        let entry = &self.scan[asked];
+        let spec = &self.job.spec;
+        spec.subject_of(&entry.path, entry.metadata.is_dir(), is_own)
     }
 
     /// True if an entry differs from what the job should see: a file differs from its listing, or
@@ -373,8 +409,7 @@ impl<'a> Upload<'a> {
         {
             self.budget.entries -= 1;
             let entry = &self.scan[id];
-            let is_left = self.record.not_copied.contains(&(&entry.path).into());
-            if Some(id) == done || id != top && is_left {
+            if Some(id) == done || id != top && self.is_unrelated(id, top) {
                 continue;
             }
 
@@ -385,13 +420,27 @@ impl<'a> Upload<'a> {
                     NodeContent::Pending | NodeContent::Denied | NodeContent::Changed => None,
                 };
                 open.extend(children.unwrap_or_default());
-            } else if with_files {
+            } else if with_files && !self.is_ignored_below(id, top) {
                 let size = size_of_file(&self.scan, id);
                 if size <= self.budget.bytes && self.is_missing(id) && self.store(id) {
                     self.budget.bytes -= size;
                 }
             }
         }
+    }
+
+    /// True for git's objects, which are large, and for a network mount, whose server may be down.
+    fn is_unrelated(&self, id: EntryId, top: EntryId) -> bool {
+        let entry = &self.scan[id];
+        entry.is_unvisited
+            || git::is_in_objects(&entry.path) && !git::is_in_objects(&self.scan[top].path)
+    }
+
+    /// True if git ignores a file but not `top`. Such a file may hold credentials, so it is
+    /// uploaded only on request, unless it belongs to an environment.
+    fn is_ignored_below(&self, file: EntryId, top: EntryId) -> bool {
+        let verdict = self.scan[file].verdict;
+        verdict.is_ignored && !verdict.is_in_environment && !self.scan[top].verdict.is_ignored
     }
 
     /// True for a file that the job can see and is allowed to read, but that has not been uploaded.
@@ -404,17 +453,6 @@ impl<'a> Upload<'a> {
             && (is_listed || self.job.workspace.find(&entry.path).node().is_some())
             && self.content(file) == NodeContent::Pending
             && !self.has_changed(file)
-    }
-
-    /// Adds all files that `zg submit` would have stored.
-    fn add_all_files(&mut self) {
-        let budget = std::mem::replace(&mut self.budget, UploadBudget::ENDLESS);
-        for path in &self.record.copied {
-            if let Some(top) = self.scan.find(path.as_path()) {
-                self.fill(top, None, true);
-            }
-        }
-        self.budget = budget;
     }
 
     /// Adds the next slice of a software environment. Returns false if all of it has been sent.
@@ -446,9 +484,17 @@ impl<'a> Upload<'a> {
             set.put_unknown(path, *is_directory, *state);
         }
 
-        let has_news = self.scan.ids().any(|id| self.scan[id].is_present);
-        Ok((set, has_news || !self.refused.is_empty()))
+        let has_news = self.scan.ids().any(|id| self.scan[id].is_present)
+            || !self.hints.looked_up.is_empty()
+            || !self.refused.is_empty();
+        Ok((set, has_news))
     }
+}
+
+/// True if this user owns a path.
+fn is_own(path: &Path) -> bool {
+    let user = rustix::process::geteuid().as_raw();
+    path.symlink_metadata().is_ok_and(|it| it.uid() == user)
 }
 
 impl UploadBudget {

@@ -10,6 +10,7 @@ use client::JobRequest;
 use client::request::Text;
 use wire::job::{SystemPython, is_of_system, without_dots};
 
+use super::git;
 use super::places::{home, project_of};
 use super::policy::Grants;
 use super::records::texts;
@@ -19,8 +20,7 @@ use super::software::{
 };
 use crate::project::CommandPaths;
 
-/// Environment variables that list directories of programs and libraries. A worker has its own
-/// version of many of these directories, so they add nothing to the workspace.
+/// Environment variables that list directories of programs and libraries.
 const SEARCH_VARIABLES: [&str; 5] = [
     "PATH",
     "LD_LIBRARY_PATH",
@@ -43,6 +43,8 @@ pub(super) struct WantedPaths {
     /// The real paths of the home and project directories.
     pub home: Option<PathBuf>,
     pub project: Option<PathBuf>,
+    /// See `Grants::repository`.
+    pub repository: Option<PathBuf>,
     /// The program, its interpreter, and the other programs that the command names.
     pub programs: BTreeSet<PathBuf>,
     /// The environments that contain `programs` or other named files, with their Python
@@ -50,6 +52,9 @@ pub(super) struct WantedPaths {
     pub used: BTreeSet<PathBuf>,
     /// The active environments, with their Python installations.
     pub active: BTreeSet<PathBuf>,
+    /// The real paths of the environments whose Python may be started on this computer: those that
+    /// the user has activated, and those of which the command names a program.
+    pub trusted: BTreeSet<PathBuf>,
     pub interpreters: Vec<SystemPython>,
     /// The directories of `SEARCH_VARIABLES`.
     pub searched: BTreeSet<PathBuf>,
@@ -62,8 +67,11 @@ pub(super) struct WantedPaths {
 impl WantedPaths {
     pub(super) fn find(request: &JobRequest, command: &CommandPaths, directory: &Path) -> Self {
         let home = home();
+        let project = project_of(directory, home.as_deref());
+        let repository = project.filter(|_| request.image.is_none());
         let mut wanted = Self {
-            project: project_of(directory, home.as_deref()).map(Path::to_owned),
+            project: project.map(Path::to_owned),
+            repository: repository.and_then(git::repository_of_worktree),
             home,
             ..Self::default()
         };
@@ -94,10 +102,17 @@ impl WantedPaths {
                 .filter(|it| !is_of_system(it) || wanted.is_in_project(it))
             {
                 wanted.add_environment(environment, true);
+                if [path, &real]
+                    .iter()
+                    .any(|it| it.starts_with(environment.join("bin")))
+                {
+                    wanted.trusted.extend(environment.canonicalize());
+                }
             }
         }
         for environment in active_environments() {
             wanted.add_environment(&environment, false);
+            wanted.trusted.extend(environment.canonicalize());
         }
         wanted
     }
@@ -184,6 +199,7 @@ impl WantedPaths {
         Grants {
             home: self.home.as_ref().map(Text::from),
             project: self.project.as_ref().map(Text::from),
+            repository: self.repository.as_ref().map(Text::from),
             searched: texts(&searched),
             software: texts(&software),
             ..Grants::default()

@@ -16,10 +16,11 @@ use std::path::{Path, PathBuf};
 
 use client::report::Failure;
 use client::{Cluster, Connection, JobDraft};
+use content::workspace::ENVIRONMENT_MARKS;
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 use rustix::io::Errno;
 use wire::job::as_path;
-use wire::tree::{Entry, EntryState, Tree};
+use wire::tree::{Entry, EntryState, EntryTime, Tree};
 use wire::workspace::{JobWorkspace, SOFTWARE_LAYER_PATH};
 use wire::{EntryKind, ErrorCode, WallTime};
 
@@ -45,6 +46,7 @@ const HINTS: ReadFlags = ReadFlags::ATTRIB.union(ReadFlags::CLOSE_WRITE);
 /// The layers of a view, apart from its environments.
 pub struct WorkspaceListing {
     workspace: JobWorkspace,
+    is_copy: bool,
     layers: Vec<Tree<Vec<u8>>>,
 }
 
@@ -55,12 +57,17 @@ pub struct WorkspaceWatcher {
     signatures: BTreeMap<PathBuf, FileSignature>,
     /// The directories in the watched ones.
     subdirectories: BTreeSet<PathBuf>,
+    /// The watched directories whose names chunks know completely.
+    listed: HashSet<PathBuf>,
+    /// The paths in other directories that chunks have not found, or that were deleted.
+    absent: HashSet<PathBuf>,
     /// The files that a layer has listed, but none has stored.
     unsent: HashSet<PathBuf>,
     stored: HashSet<PathBuf>,
     /// The views that workers may ask about, by the time of their listing.
     uploads: BTreeMap<WallTime, UploadLog>,
     record: WorkspaceRecord,
+    is_copy: bool,
     rules: UserRules,
     found: FoundChanges,
 }
@@ -125,7 +132,11 @@ impl WorkspaceListing {
                 layers.push(connection.layer(*file)?);
             }
         }
-        Ok(Some(Self { workspace, layers }))
+        Ok(Some(Self {
+            workspace,
+            is_copy: draft.spec.project.is_copy,
+            layers,
+        }))
     }
 }
 
@@ -137,10 +148,13 @@ impl WorkspaceWatcher {
             directories: HashMap::new(),
             signatures: BTreeMap::new(),
             subdirectories: BTreeSet::new(),
+            listed: HashSet::new(),
+            absent: HashSet::new(),
             unsent: HashSet::new(),
             stored: HashSet::new(),
             uploads: BTreeMap::new(),
             record: WorkspaceRecord::default(),
+            is_copy: false,
             rules: UserRules::default(),
             found: FoundChanges::default(),
         })
@@ -160,11 +174,23 @@ impl WorkspaceWatcher {
     ) -> Result<(), Failure> {
         let origin = &listing.workspace.origin;
         self.record = WorkspaceRecord::load(origin.grants).unwrap_or_default();
+        self.is_copy = listing.is_copy;
+        if self.is_copy {
+            // The copy of the home has only the project and the inputs.
+            let workspace = &listing.workspace;
+            let roots = workspace.roots.iter().map(|root| as_path(&root.real));
+            let copied = roots.filter(|root| Some(*root) != workspace.home());
+            let project_dir = workspace
+                .project_dir()
+                .filter(|it| Some(*it) != workspace.home());
+            self.record.roots = copied.chain(project_dir).map(Into::into).collect();
+        }
+
         self.rules = UserRules::of_cluster(&cluster.dir)?;
         let uploads = UploadLog::create(origin).map_err(|error| {
             Failure::new(
                 ErrorCode::System,
-                format!("cannot write to the cache of zg: {error}"),
+                format!("cannot write the records of the job: {error}"),
             )
         })?;
         self.uploads.insert(origin.listed_at, uploads);
@@ -187,10 +213,14 @@ impl WorkspaceWatcher {
 
     /// True if chunks can see this real path.
     pub fn is_in_workspace(&self, path: &Path) -> bool {
-        self.record
-            .roots
-            .iter()
-            .any(|root| path.starts_with(root.as_path()))
+        let mut roots = self.record.roots.iter();
+        roots.any(|root| path.starts_with(root.as_path()))
+            || self.is_copy && self.stored.contains(path)
+    }
+
+    /// True if the job runs in a copy that does not have this entry.
+    pub fn is_left_out(&self, path: &Path, sending: Sending) -> bool {
+        self.is_copy && !(sending == Sending::Allowed && self.is_in_workspace(path))
     }
 
     /// Returns all changes that were made before this call.
@@ -209,7 +239,7 @@ impl WorkspaceWatcher {
         }
 
         for (path, flags) in self.read_events() {
-            if flags.intersects(CHANGES) || self.differs(&path) {
+            if self.is_described(&path) && (flags.intersects(CHANGES) || self.differs(&path)) {
                 self.note_change(path)?;
             }
         }
@@ -240,7 +270,10 @@ impl WorkspaceWatcher {
         let home = self.record.grants.home.as_ref();
         let in_home = home.and_then(|home| path.strip_prefix(home.as_path()).ok());
         let is_setting = in_home.is_some_and(|it| it.as_os_str().as_bytes().starts_with(b"."));
-        if !entry.needs_consent() {
+        // The name is part of a listing.
+        let is_unlisted = entry.verdict.rule == Rule::Ask
+            && (entry.needs_consent_to_list() || scan[entry.parent].needs_consent_to_list());
+        if !entry.needs_consent() && !is_unlisted {
             Sending::Allowed
         } else if is_setting || self.unsent.contains(path) {
             Sending::AskedLater
@@ -252,7 +285,9 @@ impl WorkspaceWatcher {
     fn add_layer(&mut self, layer: &Tree<Vec<u8>>, listed_at: WallTime) -> Result<(), Failure> {
         let mut open = vec![(PathBuf::from("/"), &layer.entries()[0])];
         while let Some((directory, entry)) = open.pop() {
-            let children = &layer.entries()[layer.children(entry)];
+            let mut children = Vec::from_iter(&layer.entries()[layer.children(entry)]);
+            children.retain(|child| !is_unused(layer, child));
+
             let is_listed =
                 entry.state() == EntryState::Present && self.is_in_workspace(&directory);
             let has_files = children.iter().any(|it| it.kind() != EntryKind::Directory);
@@ -261,7 +296,7 @@ impl WorkspaceWatcher {
             }
 
             for child in children
-                .iter()
+                .into_iter()
                 .filter(|it| it.state() != EntryState::Hidden)
             {
                 let path = directory.join(as_path(layer.name(child)));
@@ -272,12 +307,11 @@ impl WorkspaceWatcher {
                 }
             }
 
-            for found in fs::read_dir(&directory)
-                .into_iter()
-                .flatten()
-                .flatten()
-                .filter(|_| is_listed)
-            {
+            if !is_listed {
+                continue;
+            }
+            self.listed.insert(directory.clone());
+            for found in fs::read_dir(&directory).into_iter().flatten().flatten() {
                 let is_new = layer.find(entry, found.file_name().as_bytes()).is_none()
                     && !self.signatures.contains_key(&found.path())
                     && found
@@ -291,8 +325,23 @@ impl WorkspaceWatcher {
         Ok(())
     }
 
+    /// True if chunks know whether a path exists. Any other path is current when it is looked up.
+    fn is_described(&self, path: &Path) -> bool {
+        path.parent().is_some_and(|it| self.listed.contains(it))
+            || self.is_known(path)
+            || self.absent.contains(path)
+    }
+
+    fn is_known(&self, path: &Path) -> bool {
+        self.signatures.contains_key(path) || self.subdirectories.contains(path)
+    }
+
     /// Remembers an entry of a layer. Returns true if it has changed without our notice.
     fn compare(&mut self, path: &Path, entry: &Entry) -> bool {
+        if entry.state() == EntryState::Absent {
+            self.absent.insert(path.to_owned());
+            return !self.is_known(path) && path.symlink_metadata().is_ok();
+        }
         if entry.kind() == EntryKind::Directory {
             self.subdirectories.insert(path.to_owned());
             return !path.is_dir();
@@ -389,15 +438,30 @@ impl WorkspaceWatcher {
                     self.watch(&path)?;
                     let children = fs::read_dir(&path).into_iter().flatten().flatten();
                     open.extend(children.map(|child| child.path()));
+                    self.listed.insert(path.clone());
                     self.subdirectories.insert(path);
                 }
                 Ok(metadata) => drop(self.signatures.insert(path, FileSignature::of(&metadata))),
-                Err(_) => drop(self.signatures.remove(&path)),
+                Err(_) => {
+                    self.signatures.remove(&path);
+                    self.absent.insert(path);
+                }
             }
         }
         self.found.paths.append(&mut seen);
         Ok(())
     }
+}
+
+/// True for an entry that is in a layer although no program has asked for it: a root of which only
+/// the name is known, and which may be a dead mount, or the absent mark of an environment.
+fn is_unused(layer: &Tree<Vec<u8>>, entry: &Entry) -> bool {
+    let is_bare_root = entry.kind() == EntryKind::Directory
+        && entry.state() == EntryState::Pending
+        && entry.length() == 0
+        && entry.modified() == EntryTime::default();
+    let mut marks = ENVIRONMENT_MARKS.iter().map(|mark| mark.as_bytes());
+    is_bare_root || entry.state() == EntryState::Absent && marks.any(|it| it == layer.name(entry))
 }
 
 fn is_skipped(directory: &Path) -> bool {

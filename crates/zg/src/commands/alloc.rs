@@ -11,8 +11,10 @@ use client::report::Failure;
 use launch::allocator::Allocator;
 use launch::allocator::backend::{self, Backend, Templates};
 use launch::supervisor::Signals;
+use node::file_systems::MountTable;
 use terminal::context::{CommandResult, Context};
 use wire::allocator::AllocatorPlan;
+use wire::file_systems::Machine;
 use wire::record::WorkerOffer;
 use worker::command_line::{IdleLimit, WorkerOptions, parse_label, parse_pool};
 use worker::ephemeral::working_time;
@@ -20,6 +22,8 @@ use worker::ephemeral::working_time;
 const MIB: u64 = 1 << 20;
 /// The longest time that a worker is expected to take until it receives its first chunk.
 const START_TIME_MAX: Duration = Duration::from_secs(30);
+
+const CONTAINER_MOUNT_FIX: &str = "start workers in privileged containers, without zg alloc";
 
 const EXAMPLES: &str = "Examples:
   zg alloc slurm --cpus 32 --mem 120G --time-limit 4h --max 20 -- -p short
@@ -161,7 +165,14 @@ impl AllocCommand {
             .file_stem()
             .unwrap_or_default()
             .to_string_lossy();
+        // The nodes of a batch system are assumed to be like this one. Containers are not.
+        let (machine, mount_fix) = match self.image {
+            Some(_) => (Machine::default(), Some(CONTAINER_MOUNT_FIX.to_owned())),
+            None => (batch_node(), worker::shell::mount_fix()),
+        };
         let offer = WorkerOffer {
+            machine,
+            copies_workspaces: mount_fix.is_some(),
             gpus: self.gpus,
             pools: self.resources.iter().cloned().collect(),
             labels: self.labels.iter().cloned().collect(),
@@ -181,6 +192,7 @@ impl AllocCommand {
             time_left_ms: (working_time(time) - START_TIME_MAX.min(time / 10)).as_millis() as u64,
             serves_all: self.trust_all_accounts,
             allocations_max: self.max,
+            mount_fix,
             ..AllocatorPlan::default()
         };
         plan.check().map(|()| plan).map_err(Failure::usage)
@@ -247,5 +259,16 @@ impl AllocCommand {
         created.map_err(|error| {
             Failure::unwritable(&dir, &error).hint("Choose another directory with --log-dir")
         })
+    }
+}
+
+/// Describes another machine that has the network mounts and the user of this one.
+fn batch_node() -> Machine {
+    let own = MountTable::read().machine();
+    Machine {
+        // A worker of root switches to the user of each job.
+        user: own.user.filter(|user| *user != 0),
+        mounts: own.mounts,
+        ..Machine::default()
     }
 }

@@ -1,17 +1,22 @@
 //! `zg allow`: the upload policy, which controls which files leave this computer.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use clap::Args;
+use client::Connection;
 use client::escape::{printable, quoted};
 use client::report::Failure;
 use serde_json::json;
+use submit::workspace::sharing::Sharing;
 use submit::workspace::{Rule, UserRules, shipped_rules};
 use terminal::context::{CommandResult, Context};
 use terminal::output::Output;
 use wire::job::{can_be_covered, without_dots};
 
 use crate::ui::file_requests;
+
+const DETECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 const EXAMPLES: &str = "\
 Examples:
@@ -22,12 +27,13 @@ Examples:
 
 /// Allow jobs to read a local path, or list the upload rules
 ///
-/// A chunk sees your project and home directories. Project files and software are uploaded when the
-/// chunk reads them. You are asked before any other file is uploaded, and known credentials are
-/// hidden.
+/// A chunk uses the worker's system directories, such as /usr and /etc. It reads and writes in place
+/// the directories that all workers share with this computer, which are detected. Every other path
+/// is yours: project files and software are uploaded when the chunk reads them, you are asked before
+/// any other file is uploaded, and known credentials are hidden.
 ///
-/// A rule changes this for one file or directory, on this cluster only. Files that look private,
-/// such as .env, need a rule of their own.
+/// A rule changes this for one file or directory, on this cluster only, and takes precedence over
+/// detection. Files that look private, such as .env, need a rule of their own.
 #[derive(Args)]
 #[command(after_help = EXAMPLES)]
 pub struct AllowCommand {
@@ -39,9 +45,10 @@ pub struct AllowCommand {
     /// Hide these paths, so that programs cannot see that they exist
     #[arg(long, group = "rule", requires = "paths")]
     hide: bool,
-    /// Use these paths directly on the workers' shared file system
+    /// Use these directories in place on the workers, even if they were not detected as shared
     ///
-    /// Chunks can then read and write them. As with --cwd, the workers must allow this.
+    /// Chunks can then read and write them. As with --cwd, jobs then need a worker of your own, or
+    /// a Unix user that an operator has set for your account.
     #[arg(long, group = "rule", requires = "paths")]
     shared: bool,
     /// Remove the rules for these paths
@@ -54,10 +61,11 @@ pub struct AllowCommand {
 
 impl AllowCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
-        let connection = context.connect()?;
+        let mut connection = context.connect()?;
         let mut rules = UserRules::of_cluster(&connection.cluster().dir)?;
         if self.paths.is_empty() {
-            print_rules(&context.output, &rules, self.all);
+            let detected = detected_directories(&mut connection, &context.output);
+            print_rules(&context.output, &rules, &detected, self.all);
             return Ok(0);
         }
 
@@ -68,7 +76,7 @@ impl AllowCommand {
 
         // Jobs may be waiting for files that the new rules allow.
         file_requests::start_serving_files(connection.cluster(), &context.output);
-        print_rules(&context.output, &rules, false);
+        print_rules(&context.output, &rules, &[], false);
         Ok(0)
     }
 
@@ -99,7 +107,20 @@ impl AllowCommand {
     }
 }
 
-fn print_rules(output: &Output, rules: &UserRules, with_defaults: bool) {
+/// The rules are stored on this computer, so they are listed even if the cluster is down.
+fn detected_directories(connection: &mut Connection, output: &Output) -> Vec<PathBuf> {
+    connection.timeout = DETECTION_TIMEOUT;
+    match Sharing::detect(connection) {
+        Ok(sharing) => sharing.shared,
+        Err(failure) => {
+            let why = failure.message;
+            output.note(&format!("zg: cannot detect shared directories: {why}"));
+            Vec::new()
+        }
+    }
+}
+
+fn print_rules(output: &Output, rules: &UserRules, detected: &[PathBuf], with_defaults: bool) {
     let own = rules.paths.iter().map(|(path, rule)| (*rule, path.clone()));
     let defaults = shipped_rules().into_iter().filter(|_| with_defaults);
     let defaults = defaults.map(|(rule, inner)| (rule, Path::new("~").join(inner)));
@@ -110,6 +131,15 @@ fn print_rules(output: &Output, rules: &UserRules, with_defaults: bool) {
         values.push(json!({ "rule": rule.word(), "path": path.to_string_lossy() }));
         let path = printable(path.as_os_str().as_encoded_bytes());
         rows.push(vec![rule.to_string(), path]);
+    }
+
+    // A rule of the user takes precedence.
+    let has_rule = |path: &Path| rules.paths.keys().any(|it| path.starts_with(it));
+    for path in detected.iter().filter(|path| !has_rule(path)) {
+        let rule = Rule::Shared.word();
+        values.push(json!({ "rule": rule, "path": path.to_string_lossy(), "is_detected": true }));
+        let path = printable(path.as_os_str().as_encoded_bytes());
+        rows.push(vec![format!("{rule} (detected)"), path]);
     }
 
     output.value("rules", values.into(), || {

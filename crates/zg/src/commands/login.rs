@@ -14,6 +14,7 @@ use wire::Role;
 
 use super::cluster::known::{known_clusters, warn_of_variable};
 use super::ledger::contracts::signing_account::register_person;
+use crate::ui::sharing;
 
 /// Accept an invitation, and use this cluster from now on
 ///
@@ -87,6 +88,7 @@ pub fn log_in(
     context.output.value("account", name.into(), || {
         logged_in(&own.to_string(), &dir, context)
     });
+    sharing::announce(&mut connection, &context.output);
     Ok(0)
 }
 

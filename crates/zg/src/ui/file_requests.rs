@@ -16,12 +16,14 @@ use client::quantity::size_text;
 use client::report::Failure;
 use client::request::Text;
 use client::{Cluster, JobDraft};
+use node::file_systems::MountTable;
 use submit::workspace::{
     Decisions, Rule, UPLOADED_SIZE_MAX, UserRules, Wait, WaitCause, agent, computer_id,
 };
 use terminal::output::{Output, eprint};
 use terminal::status_line;
 use wire::JobId;
+use wire::workspace::looks_private;
 
 use super::screen::TerminalMode;
 
@@ -134,12 +136,13 @@ fn handle(
     otherwise: WithoutTerminal,
 ) -> Result<(), Failure> {
     let number = wait.number;
-    let (file, subject, is_over_limit) = match &wait.cause {
+    let (file, subject, is_listing, is_over_limit) = match &wait.cause {
         WaitCause::Consent {
             file,
             subject,
+            is_listing,
             is_over_limit,
-        } => (file, subject, *is_over_limit),
+        } => (file, subject, *is_listing, *is_over_limit),
         WaitCause::Failure(why) => {
             let why = printable(why.as_bytes());
             eprint(&format!(
@@ -150,10 +153,19 @@ fn handle(
     };
 
     let amount = size_text(UPLOADED_SIZE_MAX);
+    let verb = if is_listing { "lists" } else { "reads" };
     let reason = match is_over_limit {
         true => format!("job {number} has read {amount}, and reads {}", shown(file)),
-        false => format!("job {number} reads {}", shown(file)),
+        false => format!("job {number} {verb} {}", shown(file)),
     };
+    if !looks_private(file.as_path()) && MountTable::read().is_remote(subject.as_path()) {
+        eprint(&format!(
+            "zg: {} is on a network file system. If the workers mount it too, later jobs can use it \
+             in place: zg allow --shared {}\n",
+            shown(subject),
+            quoted(subject.as_path())
+        ));
+    }
 
     let mut decisions = Decisions::load(job);
     let question = format!(
@@ -196,6 +208,29 @@ fn open_terminal() -> Option<File> {
         .ok()?;
     let is_foreground = rustix::termios::tcgetpgrp(&terminal) == Ok(rustix::process::getpgrp());
     (is_foreground && io::stderr().is_terminal()).then_some(terminal)
+}
+
+/// Asks a question whose default is no. Returns false if there is no terminal.
+pub fn confirm(question: &str) -> bool {
+    let Some(mut terminal) = open_terminal() else {
+        return false;
+    };
+
+    let prompt = format!("{question} [yes, no]");
+    let read = || {
+        rustix::termios::tcflush(&terminal, rustix::termios::QueueSelector::IFlush)?;
+        loop {
+            writeln!(terminal, "{prompt}")?;
+            let mut reply = String::new();
+            BufReader::new(&terminal).read_line(&mut reply)?;
+            match reply.trim().to_lowercase().as_str() {
+                "y" | "yes" => return io::Result::Ok(true),
+                "" | "n" | "no" => return Ok(false),
+                _ => {}
+            }
+        }
+    };
+    status_line::with_prompt(&prompt, read).unwrap_or(false)
 }
 
 /// Prompts the user, temporarily taking the terminal back from a remote program if necessary.

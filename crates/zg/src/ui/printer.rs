@@ -3,7 +3,6 @@
 //! The output of a job with a single chunk is printed as it is written. If there are several, the
 //! output of each is printed when that chunk ends.
 
-use std::collections::BTreeSet;
 use std::io::{self, Write};
 
 use clap::Args;
@@ -18,13 +17,13 @@ use terminal::job::wait_failure;
 use terminal::output::{Output, eprint};
 use terminal::status_line::{self, ProgramOutput};
 use wire::record::ChunkRecord;
-use wire::{ArraySpec, Cause, ChunkRange, ChunkSet, ChunkState, Duration, Instant, JobId, NodeId};
+use wire::{ArraySpec, Cause, ChunkRange, ChunkSet, ChunkState, Duration, Instant, JobId};
 
 use super::label::LineLabel;
 use super::live::LiveOutput;
 use super::progress::{self, JobBar, JobSummary};
 use super::screen::TerminalMode;
-use super::{advice, sandbox, wait};
+use super::wait;
 
 /// Maximum number of chunk records in one request.
 const CHUNKS_PER_REQUEST: u32 = 1_000;
@@ -71,14 +70,6 @@ pub struct Printer<'a> {
     not_found: Option<String>,
     /// True if the program is a file of this machine that was not sent.
     has_unsent_program: bool,
-    /// True if the job should have a sandbox.
-    expects_sandbox: bool,
-    /// True if the job should see the user's home directory.
-    expects_home: bool,
-    /// True if the job's project directory is at another path on a worker without a sandbox.
-    is_movable: bool,
-    /// The workers that were already checked for a missing sandbox or home directory.
-    noted_workers: BTreeSet<NodeId>,
     /// Why the first unsuccessful chunk did not finish.
     pub reason: Option<String>,
     /// Number of printed chunks that failed, or were canceled or aborted.
@@ -111,10 +102,6 @@ impl<'a> Printer<'a> {
         Ok(Self {
             not_found: Some(command::not_found_reason(&draft)),
             has_unsent_program: command::is_unsent(&draft.spec.project),
-            expects_sandbox: sandbox::is_promised(&draft.spec),
-            expects_home: sandbox::has_home(&draft.spec),
-            is_movable: sandbox::is_movable(&draft.spec),
-            noted_workers: BTreeSet::new(),
             connection,
             submitted,
             array: draft.spec.array,
@@ -307,7 +294,6 @@ impl<'a> Printer<'a> {
             }
         }
 
-        self.note_missing_sandbox(chunk);
         self.summary.add(chunk);
         let exit = exit_code(chunk);
         let mut reason = failure_reason(chunk);
@@ -350,33 +336,6 @@ impl<'a> Printer<'a> {
             self.exit = if self.chunk_count == 1 { exit } else { 1 };
         }
         Ok(())
-    }
-
-    fn note_missing_sandbox(&mut self, chunk: &ChunkRecord) {
-        if self.expects_sandbox
-            && self.output.shows_progress()
-            && let Some(worker) = sandbox::worker_without(chunk)
-            && self.noted_workers.insert(worker)
-        {
-            let missing = sandbox::MissingSandbox::of(self.connection, worker, self.is_movable);
-            let line = missing.line();
-            if advice::is_new(&self.connection.cluster().dir, &line) {
-                self.output.note(&format!("zg: {line}"));
-            } else if self.is_movable {
-                // A different project path can change results, so only the advice is omitted.
-                self.output.note(&format!("zg: {}", missing.effect));
-            }
-        }
-
-        if self.expects_home
-            && self.output.shows_progress()
-            && let Some(worker) = sandbox::worker_with(chunk)
-            && self.noted_workers.insert(worker)
-            && let Ok(nodes) = self.connection.nodes_with(|node| node.node == worker)
-            && let Some(line) = sandbox::copied_workspace_warning(&nodes, worker)
-        {
-            self.output.note(&format!("zg: {line}"));
-        }
     }
 }
 

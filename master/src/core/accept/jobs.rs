@@ -91,8 +91,11 @@ impl Core {
             .state
             .time_limit_for(submit, owner)
             .map(Duration::from_millis);
+        let mut shape = JobShape::of(&submit.spec);
+        let has_host_options = submit.spec.has_host_options();
+        shape.set_owner(&self.state.directory.owner(owner), has_host_options);
         let demand = JobDemand {
-            shape: &JobShape::of(&submit.spec),
+            shape: &shape,
             owner,
             time_limit,
             pools: &self.state.quotas.pools,
@@ -198,7 +201,7 @@ impl Core {
     }
 
     /// Checks one worker of each kind, and the workers that the job names. Further workers of a
-    /// kind are checked only if the first is excluded or ends too early.
+    /// kind are checked only if the first is excluded, ends too early, or has other file systems.
     fn refusal_among(
         &self,
         counts: impl Fn(NodeId) -> bool,

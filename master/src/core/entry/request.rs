@@ -17,6 +17,10 @@ use wire::{
 
 /// A request in a log entry.
 #[derive(Clone, PartialEq, Debug)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "a request is decoded, applied and dropped at once"
+)]
 pub enum LogRequest<'a> {
     Submit(Box<Submit<'a>>),
     SubmitGraph(Box<SubmittedGraph<'a>>),

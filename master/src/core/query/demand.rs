@@ -37,7 +37,7 @@ impl Core {
         let job = list.job.map(|job| self.job(asker.by, job)).transpose()?;
         let fits = |allocator: &&AllocatorRecord| {
             job.is_none_or(|job| {
-                let shape = job.shape();
+                let shape = self.shape_for_owner(job);
                 allocator.counts(&shape)
                     && self
                         .demand_of(job, &shape)
@@ -83,7 +83,7 @@ impl Core {
                 continue;
             }
 
-            let shape = job.shape();
+            let shape = self.shape_for_owner(job);
             if !allocator.counts(&shape) {
                 continue;
             }
@@ -144,7 +144,7 @@ impl Core {
         let mut waiting = Vec::new();
         for job in self.state.jobs_live.iter().map(|job| &self.state.jobs[job]) {
             let chunks = self.chunks_to_start(job, asker);
-            let shape = job.shape();
+            let shape = self.shape_for_owner(job);
             if job.owner != asker.by.account() && chunks > 0 && !shape.requirements.is_preemptible {
                 waiting.push((job, shape, chunks * job.width()));
             }
@@ -195,6 +195,12 @@ impl Core {
                 .presence
                 .is_alive(node.node, asker.now, self.config.timings.grace_ms)
             && self.presence.running_on(node.node).next().is_none()
+    }
+
+    fn shape_for_owner(&self, job: &AcceptedJob) -> JobShape {
+        let mut shape = job.shape();
+        shape.set_owner(&self.state.owner_of(job), job.settings.has_host_options);
+        shape
     }
 
     fn demand_of<'a>(&'a self, job: &AcceptedJob, shape: &'a JobShape) -> JobDemand<'a> {

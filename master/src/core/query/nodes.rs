@@ -1,6 +1,7 @@
 //! The records of nodes, and the status of the cluster.
 
 use wire::Resources;
+use wire::file_systems::Machine;
 use wire::query::{Page, Paging};
 use wire::quota::QuotaKind;
 use wire::record::{NodeHealth, NodeRecord, StatusRecord};
@@ -22,6 +23,10 @@ impl Core {
             if matches!(asker.by, Caller::Account(_)) && !record.bulk_endpoint.starts_with("tcp://")
             {
                 record.bulk_endpoint.clear();
+            }
+            // The mounts of somebody's own computer are nobody else's business.
+            if !record.serves(asker.by.account()) {
+                record.offer.machine = Machine::default();
             }
             record
         });

@@ -212,6 +212,7 @@ fn admit_query(sender: MessageSender, query: &AnyQuery) -> Result<(), String> {
         | AnyQuery::ListAllocators(_)
         | AnyQuery::GetDemand(_)
         | AnyQuery::FindWanted(_)
+        | AnyQuery::FindShared(_)
         | AnyQuery::ListCachedJobs(_)
         | AnyQuery::ListSecrets(_)
         | AnyQuery::ListUsage(_)
@@ -620,8 +621,8 @@ fn check_submits(
     })
 }
 
-/// Refuses host options unless the account has a Unix user. Only such an account can have files on
-/// the machines of workers.
+/// Refuses host options unless the account has a Unix user or a personal worker. Only such an
+/// account can have files on the machines of workers. See also `JobShape::set_owner`.
 fn check_host_options(
     state: &State,
     account: AccountId,
@@ -631,15 +632,29 @@ fn check_host_options(
         return Err(needs_operator(account, "use --no-sandbox"));
     }
 
+    let is_mapped = state.directory.owner(account).user_name.is_some();
     match spec.host_option() {
-        Some(option) if state.directory.owner(account).user_name.is_none() => {
+        Some(option) if !is_mapped && !has_personal_worker(state, account) => {
             Err(RequestOutcome::not_allowed(format!(
-                "account {account} may not use {option}: an operator can set a Unix user for it: \
-                 zg user set-unix-user {account} USER:ID"
+                "account {account} may not use {option} without a worker of its own: an operator \
+                 can set a Unix user for it: zg user set-unix-user {account} USER:ID"
             )))
         }
         Some(_) | None => Ok(()),
     }
+}
+
+/// True if the account has a personal worker, or an allocator that starts such workers.
+fn has_personal_worker(state: &State, account: AccountId) -> bool {
+    let mut allocators = state.directory.allocators.serving(account, state.stamp);
+    let mut own = state
+        .worker_kinds()
+        .filter(|(kind, _)| kind.account == Some(account));
+
+    allocators.any(|it| it.facts(&it.kind()).is_personal(account))
+        || own.any(|(kind, mut workers)| {
+            workers.any(|worker| worker.facts(kind, state.stamp).is_personal(account))
+        })
 }
 
 /// Refuses a job that names a payer or another job that its owner may not use.

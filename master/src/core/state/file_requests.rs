@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use wire::event::LogEvent;
-use wire::workspace::{ALL_FILES, FILE_REQUESTS_MAX, UPLOADS_MAX, WorkspaceUpload};
+use wire::workspace::{FILE_REQUESTS_MAX, UPLOADS_MAX, WorkspaceUpload};
 use wire::{ChunkRange, ChunkSet, FileId, JobId, WallTime};
 
 use super::super::entry::NewFileRequests;
@@ -24,9 +24,6 @@ pub struct FileRequests {
     /// The uploaded layers, in the order in which they apply.
     #[bilrost(tag(2), encoding(packed))]
     pub uploads: Vec<FileId>,
-    /// True if `ALL_FILES` was uploaded.
-    #[bilrost(3)]
-    pub has_all: bool,
     /// The chunks that wait for an upload. Some may have ended since.
     #[bilrost(4)]
     pub held: ChunkSet,
@@ -48,8 +45,7 @@ pub struct PendingFileRequest {
 impl FileRequests {
     /// True if this path would become a new file request.
     pub fn is_new(&self, path: &[u8]) -> bool {
-        let is_answered = path == ALL_FILES && self.has_all;
-        self.open.len() < FILE_REQUESTS_MAX && !self.open.contains_key(path) && !is_answered
+        self.open.len() < FILE_REQUESTS_MAX && !self.open.contains_key(path)
     }
 
     /// The time of the oldest file request for which chunks are held.
@@ -82,7 +78,6 @@ impl FileRequests {
         for path in paths {
             let file_request = self.open.remove(path);
             frees_chunks |= file_request.is_some_and(|file_request| file_request.holds_chunks);
-            self.has_all |= path == ALL_FILES;
         }
         frees_chunks
     }

@@ -91,11 +91,6 @@ class Child:
 
     def set_up(self, setup):
         self.program = ClientProgram(setup, self.read_blob, self.warn)
-        if os.environ["ZG_OUTPUT_DIR"] != "/zg/out":
-            self.warn(
-                "calls run on a worker without a sandbox, where absolute paths do not lead to the "
-                "copy of your project directory. See: zg doctor"
-            )
         if not self.sees_detached:
             self.warn(
                 "the workers' Python has no ctypes, so programs that calls start in the background "

@@ -21,15 +21,13 @@ class StaleProcess(Exception):
 
 
 class FileExchange:
-    """`project` is the client's path of `/zg/work`. `send` takes a frame's kind and body."""
+    """`project` is the project directory on the client. `send` takes a frame's kind and body."""
 
     def __init__(self, project, layers, send):
         self.project, self.send = project.rstrip("/"), send
         self.root = os.path.dirname(os.environ["ZG_OUTPUT_DIR"])
-        in_workspace = f"{self.root}/view{self.project}"
-        # If the whole workspace is mounted, `work` is only another name for a part of it.
-        is_mounted = os.path.isdir(in_workspace) and not os.path.islink(in_workspace)
-        self.has_work = not is_mounted or not os.path.samefile(in_workspace, f"{self.root}/work")
+        # Only an image has the project at `work` instead of in the workspace.
+        self.has_work = not os.path.isdir(f"{self.root}/view{self.project}")
 
         home = os.path.realpath(os.environ.get("HOME", "/"))
         home = home[len(f"{self.root}/view") :] if home.startswith(f"{self.root}/view/") else home
@@ -55,7 +53,6 @@ class FileExchange:
     def is_ignored(self, place):
         if place in self.ignored or place.endswith("/__pycache__"):
             return True
-        # A symlink may stand for a file that was not copied, and must not be followed.
         state = FileState.of(f"{self.root}/{place}")
         if place.startswith("tmp") or not state or not state.is_directory:
             return False

@@ -88,6 +88,11 @@ class ClientProgram:
 
     def moved(self, path):
         """Translates a client path, because the project directory may be elsewhere here."""
+        mirror = os.path.join(os.path.dirname(os.environ["ZG_OUTPUT_DIR"]), "view")
+        is_copy = os.getcwd().startswith(os.path.realpath(mirror) + "/")
+        if is_copy and os.path.exists(mirror + path):
+            return mirror + path
+
         project_dir = self.setup["project_dir"].rstrip("/") + "/"
         if not (path + "/").startswith(project_dir):
             return path

@@ -5,7 +5,6 @@
 //! messages and leader changes need no special handling.
 
 use std::collections::BTreeSet;
-use std::os::unix::ffi::OsStrExt;
 use std::sync::{Arc, PoisonError};
 use std::thread;
 use std::time::Duration;
@@ -29,10 +28,12 @@ const PAUSE_MIN: Duration = Duration::from_millis(3);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 impl<K: Kernel> FileServer<K> {
-    /// Calls `then` once the entry has its content, or with the error for the program.
+    /// Calls `then` once the entry has its content or knows `name`, or with the error for the
+    /// program.
     pub(super) fn when_answered(
         self: &Arc<Self>,
         inode: u64,
+        name: Option<&[u8]>,
         missing: MissingEntry,
         reader: u32,
         then: Continuation,
@@ -42,6 +43,7 @@ impl<K: Kernel> FileServer<K> {
         } = missing;
         let waiting_use = WaitingUse {
             inode,
+            name: name.map(<[u8]>::to_vec),
             path,
             reader,
             since: Clock::new().now(),
@@ -104,16 +106,12 @@ impl<K: Kernel> FileServer<K> {
             .into_iter()
             .filter_map(|it| self.settle(it, None))
             .collect();
-        let paths: BTreeSet<&[u8]> = uses
-            .iter()
-            .map(|it| it.path.as_os_str().as_bytes())
-            .collect();
-        let paths = paths.into_iter().map(<[u8]>::to_vec).collect();
+        let requests: BTreeSet<Vec<u8>> = uses.iter().map(WaitingUse::file_request).collect();
 
         let known = self.inodes().upload_count(workspace);
         let asked = known
             .ok_or_else(|| InputError::temporary("the workspace is no longer mounted"))
-            .and_then(|known| workspace.source.ask(paths, known));
+            .and_then(|known| workspace.source.ask(Vec::from_iter(requests), known));
         let fetched = match asked {
             Ok(fetched) => fetched,
             Err(error) => {
@@ -137,10 +135,12 @@ impl<K: Kernel> FileServer<K> {
 
     /// Continues or fails a request, or returns it if it must keep waiting.
     fn settle(&self, waiting_use: WaitingUse, fetched: Option<&FetchedNews>) -> Option<WaitingUse> {
-        let missing = self.inodes().missing(waiting_use.inode);
+        let name = waiting_use.name.as_deref();
+        let missing = self.inodes().missing(waiting_use.inode, name);
         let Some(MissingEntry {
             workspace,
             path,
+            is_directory,
             content,
         }) = missing
         else {
@@ -149,7 +149,7 @@ impl<K: Kernel> FileServer<K> {
         };
 
         let error = match content {
-            NodeContent::Denied => workspace.denied(&path),
+            NodeContent::Denied => workspace.denied(&path, is_directory),
             NodeContent::Changed => workspace.changed(&path),
             NodeContent::Pending | NodeContent::Known(_) => {
                 if !fetched.is_some_and(|fetched| is_overdue(&workspace, &waiting_use, fetched)) {
@@ -186,8 +186,7 @@ fn is_overdue(
     waiting_use: &WaitingUse,
     fetched: &FetchedNews,
 ) -> bool {
-    let path = waiting_use.path.as_os_str().as_bytes();
-    let silence = fetched.silence(path, waiting_use.waited());
+    let silence = fetched.silence(&waiting_use.file_request(), waiting_use.waited());
     if silence < crate::mount::PATIENCE_MIN {
         return false;
     }

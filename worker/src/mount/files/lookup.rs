@@ -1,5 +1,5 @@
 //! Answers the kernel's lookups. Lookups of stored files by id, and of results that are not listed
-//! yet, wait for storage. Lookups in a workspace directory that is not listed yet wait for an
+//! yet, wait for storage. Lookups of unknown names in an unlisted workspace directory wait for an
 //! upload.
 
 use std::sync::Arc;
@@ -31,13 +31,25 @@ impl<K: Kernel> FileServer<K> {
             Lookup::Absent => self.answer_lookup(reader, parent, name, None, reply),
             Lookup::Missing => K::fail_lookup(reply, libc::ENOENT),
             Lookup::ById(file) => self.lookup_by_id(file, reader, reply),
-            Lookup::Unlisted => {
+            Lookup::Unlisted | Lookup::Unknown => {
                 let server = self.clone();
-                let name = name.to_vec();
-                self.when_listed(directory, reader, move |listed| match listed {
-                    Ok(()) => server.lookup(reader, parent, &name, reply),
+                let own_name = name.to_vec();
+                let retry = move |answered| match answered {
+                    Ok(()) => server.lookup(reader, parent, &own_name, reply),
                     Err(error) => K::fail_lookup(reply, error),
-                });
+                };
+                if looked == Lookup::Unlisted {
+                    return self.when_listed(directory, reader, retry);
+                }
+
+                let missing = self.inodes().missing(directory, Some(name));
+                match missing {
+                    Some(missing) => {
+                        self.when_answered(directory, Some(name), missing, reader, Box::new(retry));
+                    }
+                    // An upload has just arrived.
+                    None => retry(Ok(())),
+                }
             }
         }
     }
@@ -50,9 +62,9 @@ impl<K: Kernel> FileServer<K> {
         reader: u32,
         then: impl FnOnce(Result<(), i32>) + Send + 'static,
     ) {
-        let missing = self.inodes().missing(inode);
+        let missing = self.inodes().missing(inode, None);
         if let Some(missing) = missing {
-            return self.when_answered(inode, missing, reader, Box::new(then));
+            return self.when_answered(inode, None, missing, reader, Box::new(then));
         }
 
         if self.inodes().unlisted(inode).is_none() {

@@ -75,6 +75,7 @@ impl InodeTable {
             if !self.environments.contains_key(&layer.file) {
                 let directory = self.add(Inode::Directory {
                     children: vec![(workspace.to_vec(), self.trees[&layer.file])],
+                    lower: None,
                     mode: 0o755,
                     modified: self.modified,
                 });

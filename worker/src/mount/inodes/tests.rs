@@ -1,10 +1,12 @@
 //! Names, inodes and listings of inputs.
 
 use wire::tree::{PACKED_SIZE_MAX, TreeWriter};
+use wire::workspace::{JobWorkspace, WorkspaceRoot};
 use wire::{Hash, bytes_text};
 
 use super::*;
-use crate::mount::TreeBytes;
+use crate::fetcher::InputError;
+use crate::mount::{FetchedNews, LayerRole, MountedWorkspace, TreeBytes, WorkspaceSource};
 
 const JOB: JobId = JobId([1; 16]);
 
@@ -53,7 +55,7 @@ fn find(inodes: &InodeTable, path: &str) -> Option<Attr> {
     for name in path.split('/') {
         found = match inodes.lookup(found?.inode, name.as_bytes()) {
             Lookup::Found(attr) => Some(attr),
-            Lookup::Absent | Lookup::Missing | Lookup::ById(_) | Lookup::Unlisted => None,
+            _ => None,
         };
     }
     found
@@ -478,4 +480,77 @@ fn inputs_are_owned_by_the_user_of_their_job() {
     assert_ne!(files[0], files[1]);
     assert_eq!(inodes.content(files[0]), inodes.content(files[1]));
     assert_eq!(inodes.attr(JOBS).map(|directory| directory.user), Some(0));
+}
+
+struct NoSource;
+
+impl WorkspaceSource for NoSource {
+    fn ask(&self, _: Vec<Vec<u8>>, _: u32) -> Result<FetchedNews, InputError> {
+        unreachable!("the table sends no file requests")
+    }
+}
+
+/// A layer with the directory `/data` and these files in it.
+fn data_layer(state: EntryState, files: &[(&str, EntryState)]) -> Arc<InputTree> {
+    let mut to = TreeWriter::new(0);
+    to.open_directory(0);
+    let data = to.add_directory(b"data", 0, 0o755);
+    to.set_state(data, state, 0.into());
+    to.close_directory(0);
+
+    to.open_directory(data);
+    for (name, state) in files {
+        let file = to.add_file(name.as_bytes(), 0, 0o644, 1);
+        to.set_state(file, *state, 0.into());
+    }
+    to.close_directory(data);
+
+    let bytes = to.finish_layer();
+    let file = FileId::of(content::hash_bytes(&bytes));
+    let layer = InputTree::decode_layer(file, TreeBytes(Arc::new(bytes)), LayerRole::Other);
+    Arc::new(layer.expect("a layer"))
+}
+
+#[test]
+fn an_unlisted_directory_with_an_input_still_gets_its_names_from_uploads() {
+    use EntryState::{Absent, Pending, Present};
+
+    let spec = JobWorkspace {
+        roots: vec![WorkspaceRoot {
+            path: b"/data".to_vec(),
+            real: b"/data".to_vec(),
+        }],
+        ..JobWorkspace::default()
+    };
+    let mounted = Arc::new(MountedWorkspace::new(JOB, spec, Box::new(NoSource)));
+    let workspace = PublishedInput {
+        path: b"w".to_vec(),
+        kind: InputKind::Workspace {
+            workspace: mounted.clone(),
+            layers: vec![data_layer(Pending, &[("known", Pending)])],
+            path: "/".into(),
+        },
+    };
+    let mut inodes = InodeTable::new(5, 0);
+    inodes
+        .publish(JOB, 0, None, vec![workspace, file(b"w/data/input", 1)])
+        .expect("it has no base");
+
+    let data = find(&inodes, &inputs(JOB, "w/data")).expect("it is visible");
+    let data = data.inode;
+    assert!(matches!(inodes.lookup(data, b"known"), Lookup::Found(_)));
+    assert_eq!(inodes.lookup(data, b"a"), Lookup::Unknown);
+    let missing = inodes.missing(data, Some(b"a")).expect("it is unknown");
+    assert_eq!(missing.path.to_str(), Some("/data/a"));
+
+    inodes.add_uploads(&mounted, &[data_layer(Pending, &[("a", Absent)])]);
+    assert_eq!(inodes.lookup(data, b"a"), Lookup::Absent);
+    assert!(inodes.missing(data, Some(b"a")).is_none());
+    assert!(inodes.missing(data, None).is_some());
+
+    let all = ["a", "b", "input", "known"].map(|name| (name, Pending));
+    inodes.add_uploads(&mounted, &[data_layer(Present, &all)]);
+    assert!(inodes.missing(data, None).is_none());
+    assert_eq!(names(&inodes, data, 1), ["input", "known", "b"]);
+    assert!(mounted.hidden_paths().is_empty());
 }

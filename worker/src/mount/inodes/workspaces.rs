@@ -10,6 +10,7 @@ use std::sync::Arc;
 use content::workspace::{Found, LayerEntry, NodeContent, Workspace, WorkspaceNode};
 use wire::JobId;
 use wire::job::as_path;
+use wire::limit::NAME_SIZE_MAX;
 use wire::tree::{EntryKind, EntryState};
 
 use super::{HOLLOW_BIT, Inode, InodeTable, JobInodes, Lookup, Target, split};
@@ -35,10 +36,11 @@ struct LayerInodes {
     own: u64,
 }
 
-/// A workspace entry whose content or directory listing has not been uploaded yet.
+/// A workspace entry whose attributes, content or directory listing have not been uploaded yet.
 pub struct MissingEntry {
     pub workspace: Arc<MountedWorkspace>,
     pub path: PathBuf,
+    pub is_directory: bool,
     pub content: NodeContent,
 }
 
@@ -146,19 +148,35 @@ impl InodeTable {
         matches!(self.find(inode), Some(Target::InWorkspace(workspace, at)) if workspace.is_hollow(bits, at))
     }
 
-    /// Returns the workspace entry of an inode if it cannot be opened or listed yet, and otherwise
-    /// `None`.
-    pub fn missing(&self, inode: u64) -> Option<MissingEntry> {
-        let Target::InWorkspace(inodes, at) = self.find(split(inode).1)? else {
-            return None;
+    /// Returns the unlisted workspace directory whose names appear in this directory.
+    pub(super) fn lower_of(&self, inode: u64) -> Option<u64> {
+        match self.find(inode)? {
+            Target::Directory { lower, .. } => lower,
+            _ => self.missing(inode, None).map(|_| inode),
+        }
+    }
+
+    /// Returns the workspace entry of an inode if it cannot be opened or listed yet. With a `name`,
+    /// returns that entry of the directory if it cannot be looked up yet.
+    pub fn missing(&self, inode: u64, name: Option<&[u8]>) -> Option<MissingEntry> {
+        let (inodes, at) = match self.find(split(inode).1)? {
+            Target::InWorkspace(inodes, at) => (inodes, at),
+            Target::Directory { lower, .. } => return self.missing(lower?, name),
+            _ => return None,
         };
 
-        let (path, node) = inodes.node(at)?;
-        let content = inodes.workspace.content(&node);
-        let is_missing = !matches!(content, NodeContent::Known(_)) && inodes.may_ask(&path);
-        is_missing.then(|| MissingEntry {
+        let workspace = &inodes.workspace;
+        let (path, node) = inodes.node(at).filter(|(path, _)| inodes.may_ask(path))?;
+        let (path, content) = match name {
+            None => (path, workspace.content(&node)),
+            Some(name) if workspace.child(&node, name) != Found::Unlisted => return None,
+            Some(_) if workspace.has_changed(&node) => (path, NodeContent::Changed),
+            Some(name) => (path.join(as_path(name)), NodeContent::Pending),
+        };
+        (!matches!(content, NodeContent::Known(_))).then(|| MissingEntry {
             workspace: inodes.mounted.clone(),
             path,
+            is_directory: workspace.entry(at).kind() == EntryKind::Directory,
             content,
         })
     }
@@ -196,7 +214,9 @@ impl WorkspaceInodes {
         let (path, directory) = self.node(directory).ok_or(Lookup::Missing)?;
         match self.workspace.child(&directory, name) {
             Found::Node(node) => Ok(self.number(&node)),
-            Found::Unlisted if self.may_ask(&path) => Err(Lookup::Unlisted),
+            Found::Unlisted if self.may_ask(&path) && name.len() <= NAME_SIZE_MAX => {
+                Err(Lookup::Unknown)
+            }
             Found::Unlisted | Found::Absent => Err(Lookup::Absent),
             Found::Hidden => {
                 self.mounted.note_hidden(path.join(as_path(name)));

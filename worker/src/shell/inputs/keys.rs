@@ -12,7 +12,6 @@ use wire::environment_variables::is_ours;
 use wire::job::{JobSpec, MountKind, Project};
 use wire::stream::ClientStdin;
 use wire::tree::Tree;
-use wire::workspace::{Copying, JobWorkspace, WorkspaceOrigin};
 use wire::{ChunkRange, EntryKind, Hash, Record};
 
 use super::layout::stored_input;
@@ -106,22 +105,13 @@ impl Stager {
 
         // The files of individual chunks and of the workspace are accounted for separately.
         let mut mounts = project.mounts.clone();
-        mounts.retain(|mount| match mount.kind {
-            MountKind::ChunkFiles => false,
-            MountKind::Software => project.workspace.is_none(),
-            MountKind::Prefix | MountKind::ProjectDir => true,
-        });
-        let workspace = project.workspace.clone().map(|workspace| JobWorkspace {
-            origin: WorkspaceOrigin::default(),
-            copying: Copying::default(),
-            ..workspace
-        });
+        mounts.retain(|mount| mount.kind != MountKind::ChunkFiles);
         key.add(
             "project",
             &[&Project {
                 mounts,
                 chunk_inputs: Vec::new(),
-                workspace,
+                workspace: job.spec.keyed_workspace(),
                 ..project.clone()
             }
             .to_record()],

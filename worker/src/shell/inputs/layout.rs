@@ -11,16 +11,17 @@ use wire::job::{
 };
 use wire::limit::BLOCK_SIZE;
 use wire::tree::{Entry, EntryKind, EntryTime, Tree};
+use wire::workspace::JobWorkspace;
 use wire::{FileAddress, FileId, JobId, bytes_text};
 
-use super::copied_workspace::{WorkspaceCopier, input_path};
+use super::copy_mode::{CopyPaths, input_path, moves_files};
 use super::stage::{InputFile, StagedJob, Stager};
 use crate::core::JobDetails;
 use crate::fetcher::InputError;
 use crate::mount::PublishedInput;
 use crate::shell::directory::{WORK_PLACE, WORKSPACE_PLACE, place_of};
 use crate::shell::runs::chunk_run::ChunkRun;
-use crate::shell::runs::isolation::{Isolation, WorkspaceMode};
+use crate::shell::runs::isolation::{Isolation, WorkspaceMode, place_in_workspace};
 
 /// Inputs with their paths relative to `ChunkRun::job_files`.
 pub(super) struct InputLayout {
@@ -32,17 +33,20 @@ pub(super) struct InputLayout {
 }
 
 impl InputLayout {
-    fn new(job: &JobDetails, files: Vec<InputFile>, isolation: Isolation) -> Self {
+    fn new(job: &JobDetails, files: Vec<InputFile>) -> Self {
         let project = &job.spec.project;
         let mut layout = Self {
             workspace: None,
             files,
             directories: vec![WORK_PLACE.to_vec()],
         };
-        if matches!(
-            isolation.workspace,
-            Some(WorkspaceMode::Whole | WorkspaceMode::ProjectDir)
-        ) {
+        if moves_files(&job.spec) {
+            let home = project.workspace.as_ref().and_then(JobWorkspace::home);
+            let place = home.map(|home| input_path(&place_in_workspace(home)));
+            layout.directories.extend(place);
+            return layout;
+        }
+        if project.workspace.is_some() {
             return layout;
         }
 
@@ -60,17 +64,6 @@ impl InputLayout {
             .chain(&project.project_dir);
         directories.extend(paths.map(|path| [ROOT_PATH, path].concat()));
 
-        if let Some(workspace) = project
-            .workspace
-            .as_ref()
-            .filter(|_| isolation.has_sandbox())
-        {
-            let built = project.mounts.iter();
-            let built = built.filter(|it| it.kind == MountKind::Prefix);
-            let in_workspace = built.filter(|it| workspace.root_of(it.path()).is_some());
-            directories.extend(in_workspace.map(|it| input_path(workspace, it.path())));
-        }
-
         // A mount may be a single file.
         let is_file = |path: &Vec<u8>| {
             layout
@@ -83,7 +76,7 @@ impl InputLayout {
     }
 
     /// The inputs in the working directory, each with its path relative to that directory.
-    pub(super) fn in_work(&self) -> impl Iterator<Item = (&[u8], &InputFile)> {
+    fn in_work(&self) -> impl Iterator<Item = (&[u8], &InputFile)> {
         self.files.iter().filter_map(|input| {
             let inner = as_path(&input.path)
                 .strip_prefix(as_path(WORK_PLACE))
@@ -154,18 +147,17 @@ impl Stager {
         }
         staged.objects = self.object_list(job)?;
         let Some(spec) = &job.spec.project.workspace else {
-            return Ok((InputLayout::new(job, files, isolation), staged));
+            CopyPaths::new(&job.spec, None).place_plain_inputs(&mut files);
+            return Ok((InputLayout::new(job, files), staged));
         };
 
-        let mut workspace = self.stage_workspace(job, spec, isolation)?;
+        let workspace = self.stage_workspace(job, spec, isolation)?;
         workspace.place_all(job, isolation, &mut files)?;
         if isolation.workspace == Some(WorkspaceMode::Copied) {
-            let (inputs, copied) = WorkspaceCopier::copy(&workspace, job, isolation)?;
-            files.splice(..0, inputs);
-            workspace.copied = Some(copied);
+            files.splice(..0, workspace.shared_copy(&job.spec));
         }
 
-        let mut layout = InputLayout::new(job, files, isolation);
+        let mut layout = InputLayout::new(job, files);
         layout.workspace = workspace.published(isolation);
         staged.modified = just_after(EntryTime::of_nanoseconds(
             spec.origin.listed_at.0.saturating_mul(1_000),
@@ -203,11 +195,12 @@ impl Stager {
         mut files: Vec<InputFile>,
         isolation: Isolation,
     ) -> Result<InputLayout, InputError> {
-        if let Some(workspace) = &run.staged.workspace {
-            workspace.add_row_inputs(run, isolation, &mut files)?;
+        match &run.staged.workspace {
+            Some(workspace) => workspace.add_row_inputs(run, isolation, &mut files)?,
+            None => CopyPaths::new(&run.job.spec, None).place_plain_inputs(&mut files),
         }
 
-        let mut layout = InputLayout::new(&run.job, files, isolation);
+        let mut layout = InputLayout::new(&run.job, files);
         let mounts = &run.job.spec.project.mounts;
         let is_own = |path: &[u8]| {
             let mut own = mounts.iter().filter(|it| it.kind == MountKind::ChunkFiles);
@@ -363,7 +356,6 @@ pub(super) fn stored_input(job: &JobDetails, position: usize) -> InputFile {
             is_tree: input.is_tree,
             tree: None,
             content: None,
-            sparse_files: Vec::new(),
         },
         // A request in the original protocol (see doc/by-hand.md) has no file names.
         None => InputFile::new(

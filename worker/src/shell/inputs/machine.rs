@@ -1,9 +1,11 @@
 //! Checks that this machine can run the software that a job brings along. Otherwise a program might
 //! start, and silently use other software.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use wire::job::{JobSpec, SystemPython, as_path, is_system_software};
+
+use crate::shell::runs::isolation::{Isolation, WorkspaceMode};
 
 /// Why this machine cannot run the software of a job.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -11,38 +13,21 @@ pub(crate) enum Unfit {
     #[error("its software is built for {needed}, but this worker has {own} processors")]
     Architecture { needed: String, own: &'static str },
     #[error(
-        "this worker does not have your {}, and cannot mount it without a sandbox. Move it into \
-         your project directory, or install the same file on the worker",
-        .0.display()
-    )]
-    OtherFile(PathBuf),
-    #[error(
-        "its file {} names {}, but this worker has no sandbox, so that is at another path. \
-         Use paths relative to the project directory or to $HOME, or list that file in .zgignore",
-        file.display(),
-        project_dir.display()
-    )]
-    NamesProjectDir { file: PathBuf, project_dir: PathBuf },
-    #[error(
-        "its command names a path in {}, but this worker has no sandbox, so your home is at another \
-         path. Use paths relative to the project directory",
-        .0.display()
-    )]
-    NamesHome(PathBuf),
-    #[error(
         "its venv needs Python {needed}, but {found}. Use an environment with its own Python, such as conda's"
     )]
     Python { needed: String, found: String },
-    #[error(
-        "this worker has no FUSE mount in a sandbox for it; {}",
-        wire::job::COPY_HINT
-    )]
-    NotCopyable,
+    #[error("this worker cannot mount your files. To run in a copy of the project, add --copy")]
+    NoMount,
 }
 
 /// Checks that this machine can run the job. The error gives the reason if it cannot.
-pub(super) fn check(spec: &JobSpec) -> Result<(), Unfit> {
+pub(super) fn check(spec: &JobSpec, isolation: Isolation) -> Result<(), Unfit> {
     let project = &spec.project;
+    let can_mount = isolation.is_confined() && isolation.workspace != Some(WorkspaceMode::Copied);
+    if project.needs_mount(isolation.has_image) && !can_mount {
+        return Err(Unfit::NoMount);
+    }
+
     let own = std::env::consts::ARCH;
     if let Some(other) = project
         .architecture
@@ -110,6 +95,17 @@ mod tests {
     fn another_processor_does_not_fit() {
         let mut spec = JobSpec::default();
         spec.project.architecture = Some("m68k".into());
-        assert!(check(&spec).is_err_and(|why| why.to_string().contains("built for m68k")));
+        let checked = check(&spec, Isolation::NONE);
+        assert!(checked.is_err_and(|why| why.to_string().contains("built for m68k")));
+    }
+
+    #[test]
+    fn a_project_runs_without_a_sandbox_only_in_copy_mode() {
+        let mut spec = JobSpec::default();
+        spec.project.project_dir = Some(b"/home/ann/p".to_vec());
+        assert!(matches!(check(&spec, Isolation::NONE), Err(Unfit::NoMount)));
+
+        spec.project.is_copy = true;
+        assert!(check(&spec, Isolation::NONE).is_ok());
     }
 }

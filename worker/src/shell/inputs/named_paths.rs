@@ -24,6 +24,7 @@ use crate::lock;
 use crate::shell::runs::chunk_run::ChunkRun;
 use crate::shell::runs::environment::default_search_path;
 use crate::shell::runs::isolation::Isolation;
+use crate::shell::runs::places::in_place_directory_of;
 
 /// A run is not reused if one of its files names more paths.
 const PATHS_PER_FILE_MAX: usize = 1_000;
@@ -152,8 +153,10 @@ impl NamedPaths<'_> {
         self.reads(self.named_in(id, || head_of(content).ok()), shown)
     }
 
-    /// The hash of what a path has now. `None` if that is not known.
+    /// The hash of what a path has now. `None` if that is not known, or if the path has become part
+    /// of the workspace.
     pub(super) fn found_at(&self, path: &Path) -> Option<Hash> {
+        self.of_machine(path)?;
         Some(self.stamp(path)?.hash)
     }
 
@@ -383,7 +386,7 @@ impl NamedPaths<'_> {
 
             let workspace = self.run.staged.workspace.as_ref();
             let found = workspace.map(|it| it.workspace.find(&it.resolve(&path)));
-            if matches!(found, Some(Found::Node(_))) && self.access.isolation.is_confined() {
+            if matches!(found, Some(Found::Node(_))) {
                 break;
             }
         }
@@ -416,10 +419,12 @@ impl NamedPaths<'_> {
             || workspace
                 .and_then(|it| it.spec.project_dir())
                 .is_some_and(|it| path.starts_with(it))
-            || is_covered && self.access.isolation.is_confined();
+            || is_covered && self.access.isolation.is_confined() && !spec.project.is_copy;
+        let is_in_place =
+            workspace.is_some_and(|it| in_place_directory_of(&it.spec, &path).is_some());
 
         // A single slash is a separator or an operator.
-        let is_named = !is_own && !is_in(&VOLATILE) && path != Path::new("/");
+        let is_named = (is_in_place || !is_own) && !is_in(&VOLATILE) && path != Path::new("/");
         is_named.then_some(path)
     }
 }

@@ -289,7 +289,7 @@ impl<'a> RunReads<'a> {
         Some(())
     }
 
-    /// An entry that is not stored is hashed by name only, because a run that uses it fails.
+    /// An entry that is not stored is hashed by name only, because no run can read it.
     fn add_tree(&self, key: &mut KeyHasher, top: &Path) -> Option<()> {
         let (staged, _) = self.workspaces.as_ref()?;
         let workspace = &staged.workspace;
@@ -337,15 +337,14 @@ impl<'a> RunReads<'a> {
         files
     }
 
-    /// The hash and the bytes of a file. `None` if the entry has none that this run may read.
+    /// The hash and the bytes of a file. `None` if the entry has none.
     fn content_of(
         &self,
         at: LayerEntry,
         stored: &StoredReader<'_>,
     ) -> Option<(Hash, impl io::Read + Seek)> {
-        let (staged, workspace) = self.workspaces.as_ref()?;
-        let is_withheld = staged.rows_layer == Some(at.layer) && self.run.staged.withholds_rows();
-        let (file, start) = workspace.place(at).filter(|_| !is_withheld)?;
+        let (_, workspace) = self.workspaces.as_ref()?;
+        let (file, start) = workspace.place(at)?;
 
         let entry = workspace.entry(at);
         let content = RangeReader::new(entry.length(), move |offset, length| {

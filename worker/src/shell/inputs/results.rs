@@ -386,7 +386,6 @@ impl InputFile {
             is_tree: false,
             tree,
             content: None,
-            sparse_files: Vec::new(),
         }
     }
 

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::thread;
 
@@ -23,11 +23,9 @@ use wire::job::{JobTable, ObjectList, RowRepeats, TableRow, as_path, piece_of};
 use wire::limit::{BLOCK_SIZE, MIB};
 use wire::store::STORES_VARIABLE;
 use wire::tree::{EntryTime, SIZE_MAX, Tree, TreeFile};
-use wire::workspace::Copying;
 use wire::{Duration, FileAddress, FileId, Hash, JobId};
 
 use super::cache::Cache;
-use super::copied_workspace::{CopiedWorkspace, SparseFile};
 use super::layout::InputLayout;
 use super::machine::{self, Unfit};
 use super::masters::MasterQueries;
@@ -37,7 +35,6 @@ use super::reuse::CachedJob;
 use super::secrets::RecentSecrets;
 use super::volumes;
 use super::workspace::StagedWorkspace;
-use super::written::WrittenSoftware;
 use crate::core::{Disturbance, JobDetails};
 use crate::fetcher::{CachePin, FetcherHandle, InputError};
 use crate::listing::Listing;
@@ -49,7 +46,7 @@ use crate::shell::directory::{Directory, HELD_ENTRIES_MAX, WORK_PLACE, held_by_t
 use crate::shell::disk::mebibytes;
 use crate::shell::runs::chunk_run::{ChunkRun, shows_inputs};
 use crate::shell::runs::images::Images;
-use crate::shell::runs::isolation::{Isolation, WorkLayer, WorkspaceMode};
+use crate::shell::runs::isolation::{Isolation, WorkLayer};
 use crate::shell::runs::program::program_name;
 use crate::shell::runs::user::UserRules;
 use crate::shell::storage::StorageList;
@@ -129,8 +126,12 @@ impl StagedJob {
         self.workspace.as_ref()?.mounted.as_ref()
     }
 
-    pub(crate) fn copied_workspace(&self) -> Option<&CopiedWorkspace> {
-        self.workspace.as_ref()?.copied.as_ref()
+    /// True if the job's layers have anything below this directory of the workspace.
+    pub(crate) fn has_entries_in(&self, directory: &Path) -> bool {
+        self.workspace.as_ref().is_some_and(|staged| {
+            let node = staged.workspace.find(directory).node();
+            node.is_some_and(|node| staged.workspace.children(&node, 0).next().is_some())
+        })
     }
 
     pub(crate) fn watched_directories(&self) -> &[String] {
@@ -146,15 +147,10 @@ impl StagedJob {
         table.row(number, read).ok()
     }
 
-    /// True if chunks do not get the files of other rows.
-    pub(crate) fn withholds_rows(&self) -> bool {
-        self.copied_workspace()
-            .is_some_and(|it| !it.watched.is_empty())
-    }
-
-    /// Resolves the workspace's symlinks in an absolute path.
-    pub(crate) fn real_path(&self, path: &Path) -> Option<PathBuf> {
-        Some(self.workspace.as_ref()?.resolve(path))
+    /// True if the workspace has a layer with the files of rows.
+    pub(crate) fn has_rows_layer(&self) -> bool {
+        let workspace = self.workspace.as_ref();
+        workspace.is_some_and(|it| it.rows_layer.is_some())
     }
 
     fn unfit(why: Unfit) -> Self {
@@ -178,7 +174,6 @@ pub(crate) struct StagingContext {
     pub(crate) directory: Directory,
     pub(crate) cache: Arc<Cache>,
     pub(crate) images: Arc<Images>,
-    pub(crate) software: Arc<WrittenSoftware>,
     pub(crate) secrets: Arc<RecentSecrets>,
     pub(crate) objects: Arc<FetchedObjects>,
     pub(crate) fetcher: FetcherHandle,
@@ -279,8 +274,6 @@ pub(crate) struct InputFile {
     pub(crate) tree: Option<Vec<u8>>,
     /// Hash of the bytes that the program sees, if a tree or a result has it.
     pub(crate) content: Option<Hash>,
-    /// The files of a tree that are placeholders.
-    pub(crate) sparse_files: Vec<SparseFile>,
 }
 
 impl InputFile {
@@ -331,45 +324,18 @@ impl Stager {
         let created = remove_tree(&directory).and_then(|()| fs::create_dir(&directory));
         created.map_err(|error| InputError::temporary(error).about(directory.display()))?;
 
-        if let Err(why) = machine::check(&job.spec) {
+        if let Err(why) = machine::check(&job.spec, isolation) {
             return Ok(StagedJob::unfit(why));
-        }
-
-        let copying = job
-            .spec
-            .project
-            .workspace
-            .as_ref()
-            .map(|workspace| workspace.copying);
-        if isolation.workspace == Some(WorkspaceMode::Copied)
-            && copying == Some(Copying::Impossible)
-        {
-            return Ok(StagedJob::unfit(Unfit::NotCopyable));
         }
 
         // Submitting the job may have stored a damaged input again.
         self.context.fetcher.retry_damaged();
-        let (mut layout, mut staged) = self.job_layout(job, isolation)?;
+        let (layout, mut staged) = self.job_layout(job, isolation)?;
         staged.factors = self.small_factors(job);
 
-        if !isolation.is_confined()
-            && let Some(why) = self.unconfine(&job.spec.project, &mut layout)?
-        {
-            return Ok(StagedJob::unfit(why));
-        }
-
-        // With `--no-sandbox`, the user has asked for the paths of the machine.
-        if !isolation.is_confined()
-            && !job.spec.host.no_sandbox
-            && let Some(why) = self.check_old_path(&job.spec, &layout)?
-        {
-            return Ok(StagedJob::unfit(why));
-        }
-
-        // A non-root worker's mount is in a namespace that only sandboxes enter, and it has no
-        // sparse files.
+        // A non-root worker's mount is in a namespace that only sandboxes enter.
         let can_enter = isolation.is_confined() || geteuid().is_root();
-        staged.is_written = self.context.mount.is_none() || !can_enter || staged.withholds_rows();
+        staged.is_written = self.context.mount.is_none() || !can_enter;
         staged.copy_size = self.copy_size(&layout, &staged, isolation)?;
         let shown = self.show(job, layout, &staged, isolation, None)?;
         staged.shared_inputs = shown.shared_inputs;
@@ -409,13 +375,7 @@ impl Stager {
         }
 
         if isolation.has_inputs_for_each(&run) {
-            let mut layout = self.chunk_layout(&run, files, isolation)?;
-            if !isolation.is_confined()
-                && let Some(why) = self.unconfine(&run.job.spec.project, &mut layout)?
-            {
-                return Err(InputError::lasting(why));
-            }
-
+            let layout = self.chunk_layout(&run, files, isolation)?;
             run.own_paths = layout.in_slot().map(|(path, _)| path.to_vec()).collect();
             run.own_copy_size = self.copy_size(&layout, &run.staged, isolation)?;
             let base = Some(run.job.id);
@@ -503,7 +463,7 @@ impl Stager {
         let mut shown = ShownInputs::default();
         if !isolation.is_confined() && shows_inputs(job) {
             let written = self.context.directory.staged_files(self.job);
-            shown.shared_inputs = Some(SharedInputs::record(&written.join(as_path(WORK_PLACE)))?);
+            shown.shared_inputs = Some(SharedInputs::record(&written.join("zg"))?);
         }
         Ok(shown)
     }
@@ -690,9 +650,6 @@ impl Stager {
             return Ok(());
         }
 
-        self.context
-            .software
-            .give_way(|path| drop(remove_tree(path)));
         let held = held_by_tree(directory.root(), HELD_ENTRIES_MAX).bytes;
         let space = free_bytes(directory.root())
             .saturating_add(held)

@@ -1,20 +1,19 @@
 //! Chooses the workspace directories that a member's agent watches from the start.
 
 use std::collections::VecDeque;
+use std::path::{Path, PathBuf};
 
-use content::workspace::{Workspace, WorkspaceNode};
+use content::workspace::{ENVIRONMENT_MARKS, Workspace, WorkspaceNode};
 use wire::EntryKind;
 use wire::job::as_path;
 use wire::workspace::JobWorkspace;
 
-use super::copied_workspace::place_of_copy;
 use crate::mount::TreeBytes;
+use crate::shell::runs::isolation::place_in_workspace;
 
 /// Maximum total size of the names, in bytes. They are passed to the agent in an environment
 /// variable, which Linux limits to 128 KiB.
 const NAMES_SIZE_MAX: usize = 48 << 10;
-/// The entries by which a venv and a conda environment are recognized.
-const SOFTWARE_MARKS: [&[u8]; 2] = [b"pyvenv.cfg", b"conda-meta"];
 
 /// The directories that can be listed without a file request, except for software directories.
 /// Those in the project directory come first, and parents come before their children. See
@@ -24,8 +23,8 @@ pub(super) fn watched_directories(
     spec: &JobWorkspace,
 ) -> Vec<String> {
     let is_software = |node: &WorkspaceNode| {
-        let mut marks = SOFTWARE_MARKS.iter();
-        marks.any(|mark| workspace.child(node, mark).node().is_some())
+        let mut marks = ENVIRONMENT_MARKS.iter();
+        marks.any(|mark| workspace.child(node, mark.as_bytes()).node().is_some())
     };
     let mut names = Vec::new();
     let mut size = 0;
@@ -34,7 +33,7 @@ pub(super) fn watched_directories(
         let mut open =
             VecDeque::from_iter(workspace.find(top).node().map(|it| (top.to_owned(), it)));
         while let Some((path, directory)) = open.pop_front() {
-            let name = place_of_copy(spec, &path).to_string_lossy().into_owned();
+            let name = name_for_agent(spec, &path).to_string_lossy().into_owned();
             size += format!("{name:?},").len();
             if NAMES_SIZE_MAX < size {
                 return names;
@@ -54,4 +53,12 @@ pub(super) fn watched_directories(
         }
     }
     names
+}
+
+/// The name by which an agent knows a real path of the workspace.
+fn name_for_agent(spec: &JobWorkspace, path: &Path) -> PathBuf {
+    match spec.project_dir().and_then(|it| path.strip_prefix(it).ok()) {
+        Some(inner) => Path::new("work").iter().chain(inner).collect(),
+        None => place_in_workspace(path),
+    }
 }

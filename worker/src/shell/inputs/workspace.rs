@@ -1,49 +1,40 @@
 //! Stages a job's workspace, and finds the locations of the job's other inputs in it.
 
 use std::collections::BTreeMap;
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::thread;
-use std::time::Duration;
 
 use content::workspace::{CopyChoice, Found, LayerEntry, NodeContent, Workspace, WorkspaceNode};
-use wire::job::{ChunkInput, MountKind, ROOT_PATH, WORK_DIRECTORY, as_path, check_path};
+use wire::job::{ChunkInput, ROOT_PATH, WORK_DIRECTORY, as_path, check_path};
 use wire::query::RequestFiles;
-use wire::workspace::{ALL_FILES, Copying, JobWorkspace};
+use wire::workspace::JobWorkspace;
 use wire::{EntryKind, FileAddress, FileId};
 
-use super::copied_workspace::{CopiedWorkspace, input_path};
+use super::copy_mode::{input_path, moves_files};
 use super::fetch_ahead::range_of;
 use super::layout::{part_of, stored_input};
 use super::stage::{InputFile, Stager, StagingContext};
 use super::watched::watched_directories;
-use crate::core::{Disturbance, JobDetails};
+use crate::core::JobDetails;
 use crate::fetcher::InputError;
 use crate::mount::{
-    AWAITED_SIZE_MAX, FetchedNews, InputKind, InputTree, LayerRole, MountedWorkspace, PATIENCE_MIN,
+    AWAITED_SIZE_MAX, FetchedNews, InputKind, InputTree, LayerRole, MountedWorkspace,
     PublishedInput, TreeBytes, WorkspacePlace, WorkspaceSource,
 };
 use crate::shell::directory::{WORK_PLACE, WORKSPACE_PLACE, place_of};
 use crate::shell::runs::chunk_run::ChunkRun;
 use crate::shell::runs::isolation::{Isolation, WorkspaceMode, place_in_workspace};
 
-/// A stager waits for `ALL_FILES` up to `WAITS_MAX` times, for `WAIT` each. Then other jobs get
-/// their turn.
-const WAITS_MAX: u32 = 40;
-const WAIT: Duration = Duration::from_millis(25);
-
 #[derive(Debug)]
 pub(super) struct StagedWorkspace {
     pub(super) spec: JobWorkspace,
-    /// The job's own layers and, if the workspace is copied, the uploads.
+    /// The job's own layers.
     layers: Vec<Arc<InputTree>>,
     pub(super) workspace: Workspace<TreeBytes>,
     /// The position of the layer at `ROWS_LAYER_PATH`.
     pub(super) rows_layer: Option<usize>,
     /// The mounted workspace; `None` if the workspace is copied.
     pub(super) mounted: Option<Arc<MountedWorkspace>>,
-    pub(super) copied: Option<CopiedWorkspace>,
     /// See `watched_directories`. Empty unless the job has members.
     pub(super) watched: Vec<String>,
 }
@@ -79,7 +70,7 @@ impl Stager {
             }
         }
         let rows_layer = inputs.iter().position(|(_, role)| *role == LayerRole::Rows);
-        let mut layers = self.read_layers(job, &inputs)?;
+        let layers = self.read_layers(job, &inputs)?;
 
         let mut mounted = None;
         if isolation.workspace != Some(WorkspaceMode::Copied) {
@@ -100,8 +91,6 @@ impl Stager {
                     hints.note_use(job, self.owner(job), layer);
                 }
             }
-        } else if spec.copying == Copying::AfterAsking {
-            layers.extend(self.ask_for_all(job, spec)?);
         }
 
         let mut workspace = Workspace::default();
@@ -117,7 +106,6 @@ impl Stager {
             workspace,
             rows_layer,
             mounted,
-            copied: None,
         };
         staged.check()?;
         Ok(staged)
@@ -177,30 +165,6 @@ impl Stager {
         };
         let layers = self.read_layers(job, &Vec::from_iter(news.layers.iter().map(input)))?;
         Ok(FetchedNews { news, layers })
-    }
-
-    /// Returns the uploads once they include everything that `zg submit` would have stored.
-    fn ask_for_all(
-        &self,
-        job: &JobDetails,
-        spec: &JobWorkspace,
-    ) -> Result<Vec<Arc<InputTree>>, InputError> {
-        let why = format!("{} has not sent the project yet", spec.origin.name);
-
-        let mut layers = Vec::new();
-        for _ in 0..WAITS_MAX {
-            let fetched = self.request_files(job, vec![ALL_FILES.to_vec()], layers.len() as u32)?;
-            layers.extend(fetched.layers.iter().cloned());
-            if fetched.news.has_all {
-                return Ok(layers);
-            }
-            if fetched.silence(ALL_FILES, Duration::ZERO) >= PATIENCE_MIN {
-                let kind = Disturbance::NotUploaded;
-                return Err(InputError { why, kind });
-            }
-            thread::sleep(WAIT);
-        }
-        Err(InputError::temporary(why))
     }
 }
 
@@ -275,7 +239,7 @@ impl StagedWorkspace {
             let place = as_path(&input.path);
             let in_work = place.strip_prefix(as_path(WORK_PLACE)).ok();
             let outside = input.path.strip_prefix(ROOT_PATH).map(as_path);
-            let outside = outside.filter(|_| isolation.workspace == Some(WorkspaceMode::Whole));
+            let outside = outside.filter(|_| !isolation.has_image);
 
             let path = match (in_work.zip(self.spec.directory()), outside) {
                 (Some((inner, directory)), _) => directory.join(inner),
@@ -308,19 +272,10 @@ impl StagedWorkspace {
             .ok_or_else(|| refused("it has no name"))?;
         let parent = self.resolve(parent);
 
-        // The mount copies the names in these directories once.
-        for above in parent
-            .ancestors()
-            .filter(|it| self.spec.root_of(it).is_some())
-        {
-            let is_known = match self.workspace.find(above) {
-                Found::Node(node) => matches!(self.workspace.content(&node), NodeContent::Known(_)),
-                Found::Absent | Found::Hidden => true,
-                Found::Unlisted => false,
-            };
-            if !is_known {
-                return Err(refused("its directory was not listed").into());
-            }
+        // A directory that is created for the input must not replace one that the user may have.
+        let is_mounted = self.mounted.is_some() && self.spec.root_of(&parent).is_some();
+        if is_mounted && self.workspace.find(&parent) == Found::Unlisted {
+            return Err(refused("its directory was not listed").into());
         }
 
         let real = parent.join(name);
@@ -330,21 +285,10 @@ impl StagedWorkspace {
             .and_then(|it| real.strip_prefix(it).ok());
         let place = match inner {
             Some(inner) => isolation.project_dir_place(&job.spec.project).join(inner),
-            None if isolation.workspace == Some(WorkspaceMode::Whole) => place_in_workspace(&real),
+            None if !isolation.has_image => place_in_workspace(&real),
             None => return Err(refused("it is outside the project").into()),
         };
-        Ok(Path::new("zg")
-            .join(place)
-            .into_os_string()
-            .into_encoded_bytes())
-    }
-
-    /// Bytes of the files of all rows.
-    pub(super) fn size_of_rows(&self) -> u64 {
-        let layer = self.rows_layer.map(|layer| self.layers[layer].tree());
-        let entries = layer.iter().flat_map(|tree| tree.entries());
-        let stored = entries.filter(|entry| entry.place().is_some());
-        stored.fold(0, |sum, entry| sum.saturating_add(entry.length()))
+        Ok(input_path(&place))
     }
 
     /// Resolves a path, and finds the entry that has its content.
@@ -361,7 +305,7 @@ impl StagedWorkspace {
     }
 
     /// Makes an input from the file or directory that a path resolves to. All of it must be stored.
-    pub(super) fn input_at(&self, path: &Path, place: Vec<u8>) -> Result<InputFile, InputError> {
+    fn input_at(&self, path: &Path, place: Vec<u8>) -> Result<InputFile, InputError> {
         let (node, at) = self.find_stored(path)?;
         if self.workspace.entry(at).kind() != EntryKind::Directory {
             return part_of(self.workspace.tree(at), at.position, place)
@@ -369,8 +313,8 @@ impl StagedWorkspace {
         }
 
         let mut missing = None;
-        let tree = self.workspace.to_tree(&node, &mut |path, _, layer| {
-            if layer.is_none() {
+        let tree = self.workspace.to_tree(&node, &mut |path, _, is_stored| {
+            if !is_stored {
                 missing = Some(unsent(path));
             }
             CopyChoice::Copy
@@ -399,41 +343,14 @@ impl StagedWorkspace {
         isolation: Isolation,
         inputs: &mut Vec<InputFile>,
     ) -> Result<(), InputError> {
-        let mut at_own_paths = Vec::new();
-        for (path, wanted) in row_paths(run) {
-            // The job's other files are hard links then, which `gzip` refuses.
-            if self.copied.is_some() {
-                let place = input_path(&self.spec, &self.resolve(&path));
-                at_own_paths.push(self.input_at(&path, place)?);
-            }
-            if wanted.to.is_none() && !isolation.is_confined() {
-                for place in self.machine_places(run, &path) {
-                    at_own_paths.push(self.input_at(&path, place)?);
-                }
-            }
-        }
-
         self.place_all(&run.job, isolation, inputs)?;
-        inputs.splice(..0, at_own_paths);
-        Ok(())
-    }
 
-    /// The paths outside the project directory at which a program without a sandbox expects a file
-    /// of its row: the real one and the typed one. See `unconfined.rs`.
-    fn machine_places(&self, run: &ChunkRun, typed: &Path) -> Vec<Vec<u8>> {
-        let real = self.resolve(typed);
-
-        let mut places = Vec::new();
-        let mounts = &run.job.spec.project.mounts;
-        let typed = wire::job::without_dots(typed);
-        for path in [&real, &typed] {
-            let mut own = mounts.iter().filter(|it| it.kind == MountKind::ChunkFiles);
-            let place = [ROOT_PATH, path.as_os_str().as_bytes()].concat();
-            if own.any(|mount| path.starts_with(mount.path())) && !places.contains(&place) {
-                places.push(place);
-            }
+        let spec = &run.job.spec;
+        if moves_files(spec) {
+            let copies = row_paths(run).flat_map(|(path, _)| self.row_copies(spec, &path));
+            inputs.splice(..0, copies);
         }
-        places
+        Ok(())
     }
 }
 

@@ -1,21 +1,17 @@
 //! Writes inputs to the worker's disk. Used when they are not mounted.
 //!
-//! Files that many chunks or jobs share are written once and then hard-linked: the inputs of a job
-//! into the directory of each chunk that has inputs of its own, and software into the directory of
-//! each job.
+//! The inputs of a job are written once, and hard-linked into the directory of each chunk that has
+//! inputs of its own.
 
-use std::collections::VecDeque;
 use std::fs::{self, File, FileTimes, Permissions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{PermissionsExt, fchown};
-use std::path::{Path, PathBuf};
-use std::sync::Mutex;
+use std::path::Path;
 
 use content::{DirectoryEntry, DirectoryHandle, Wanted, write_tree};
 use node::remove::remove_tree;
 use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
-use sandbox::PLACEHOLDER_MODE;
-use wire::job::{RESERVED_PATH, ROOT_PATH, as_path};
+use wire::job::{RESERVED_PATH, as_path};
 use wire::tree::{EntryTime, Tree, TreeFile};
 use wire::{ChunkRange, JobId};
 
@@ -29,29 +25,6 @@ use crate::listing::Listing;
 use crate::lock;
 use crate::shell::directory::{WORK_PLACE, WORKSPACE_PLACE};
 use crate::shell::runs::user::give;
-
-/// Maximum number of software trees that are kept for later jobs.
-const SOFTWARE_KEPT_MAX: usize = 16;
-
-/// The directories of the software that was written, the least recently used first. Jobs have hard
-/// links to their files, so they can be deleted at any time.
-#[derive(Debug, Default)]
-pub(crate) struct WrittenSoftware(Mutex<VecDeque<PathBuf>>);
-
-impl WrittenSoftware {
-    /// Passes all directories to `discard`, unless one is being written. Returns false if there are
-    /// none.
-    pub(crate) fn give_way(&self, mut discard: impl FnMut(&Path)) -> bool {
-        let Ok(mut kept) = self.0.try_lock() else {
-            return false;
-        };
-        let has_some = !kept.is_empty();
-        for path in kept.drain(..) {
-            discard(&path);
-        }
-        has_some
-    }
-}
 
 impl Stager {
     /// Writes inputs to the directory of `self.job`, on top of hard links to the inputs of `base`.
@@ -72,15 +45,7 @@ impl Stager {
                     }
                 }
             }
-            let is_software = |input: &InputFile| {
-                input.is_tree && base.is_none() && input.path.starts_with(ROOT_PATH)
-            };
-            let (software, others): (Vec<&InputFile>, Vec<&InputFile>) =
-                layout.files.iter().partition(|input| is_software(input));
-            for input in software {
-                self.link_software(job, input, &clear_way(&staged, &input.path)?)?;
-            }
-            self.copy_inputs(&others, &staged)?;
+            self.copy_inputs(&layout.files, &staged)?;
             for path in &layout.directories {
                 make_directories(&staged, as_path(path))?;
             }
@@ -94,42 +59,8 @@ impl Stager {
         write().inspect_err(|_| drop(remove_tree(&staged)))
     }
 
-    fn link_software(
-        &self,
-        job: &JobDetails,
-        input: &InputFile,
-        to: &Path,
-    ) -> Result<(), InputError> {
-        let name = format!(
-            "{}-{}-{}",
-            job.user.id(),
-            self.owner(job),
-            input.address.file
-        );
-        let written = self.context.directory.software().join(name);
-        let mut kept = lock(&self.context.software.0);
-        if let Some(position) = kept.iter().position(|path| *path == written) {
-            kept.remove(position);
-        } else {
-            let alone = InputFile {
-                path: b"tree".to_vec(),
-                ..input.clone()
-            };
-            fs::create_dir(&written)?;
-            let copied = self
-                .copy_inputs(&[&alone], &written)
-                .and_then(|()| Ok(give(&written, self.owner(job))?));
-            copied.inspect_err(|_| drop(remove_tree(&written)))?;
-        }
-        kept.push_back(written.clone());
-        if kept.len() > SOFTWARE_KEPT_MAX {
-            remove_tree(&kept.pop_front().expect("it is not empty"))?;
-        }
-        Ok(link_tree(&written.join("tree"), to)?)
-    }
-
     /// Copies inputs to the directory `staged`.
-    fn copy_inputs(&self, files: &[&InputFile], staged: &Path) -> Result<(), InputError> {
+    fn copy_inputs(&self, files: &[InputFile], staged: &Path) -> Result<(), InputError> {
         let mut trees = Vec::with_capacity(files.len());
         let (mut total, mut largest) = (0_u64, 0);
         for input in files {
@@ -156,7 +87,7 @@ impl Stager {
         }
         // Each file passes through the cache.
         self.check_space("the inputs need", total.saturating_add(largest))?;
-        let mut ahead = self.fetch_ahead(files.iter().copied())?;
+        let mut ahead = self.fetch_ahead(files.iter())?;
 
         let root = DirectoryHandle::open(staged)?;
         for (input, tree) in files.iter().zip(trees) {
@@ -172,14 +103,6 @@ impl Stager {
                         None => self.write_input(input, &to),
                     });
             written.map_err(|error| error.about(input.address))?;
-
-            // The tree was just written, so the paths of these files contain no symlinks.
-            for file in &input.sparse_files {
-                let path = staged.join(as_path(&input.path)).join(&file.path);
-                let empty = File::options().write(true).open(path)?;
-                empty.set_len(file.length)?;
-                finish_file(&empty, file.mode | PLACEHOLDER_MODE, file.modified)?;
-            }
         }
         Ok(())
     }
@@ -295,12 +218,11 @@ fn make_directories(root: &Path, path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Frees a path for an input, and returns it.
-fn clear_way(root: &Path, path: &[u8]) -> io::Result<PathBuf> {
+/// Frees a path for an input.
+fn clear_way(root: &Path, path: &[u8]) -> io::Result<()> {
     let path = as_path(path);
     make_directories(root, path.parent().expect("an input has a name"))?;
-    remove_tree(&root.join(path))?;
-    Ok(root.join(path))
+    remove_tree(&root.join(path))
 }
 
 /// Creates the directory `to` with hard links to the files below `from`.

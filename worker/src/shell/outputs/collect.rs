@@ -18,6 +18,7 @@ use sandbox::{NulByte, PackOrder, PackScope, SLOT, WORKSPACE, WorkingDirectory, 
 use super::outbox::{Pack, Piece, READ_SIZE_MAX, RunOutputs};
 use crate::core::{Disturbance, Event, Parcel, SlotIndex, Take};
 use crate::shell::directory::Directory;
+use crate::shell::inputs::copy_mode::moves_files;
 use crate::shell::runs::chunk_run::ChunkRun;
 use crate::shell::runs::current_run::CurrentRun;
 use crate::shell::runs::isolation::WorkLayer;
@@ -280,6 +281,7 @@ pub(crate) fn pack_order(
     let in_workspace = place
         .starts_with(WORKSPACE)
         .then(|| Path::new(SLOT).join(place));
+    let is_mounted = !moves_files(&current.run.job.spec);
 
     let overlay = current.isolation.machine_overlay(slot);
     let inputs = current
@@ -304,6 +306,7 @@ pub(crate) fn pack_order(
         project_dirs: project
             .project_dir_paths()
             .chain(in_workspace.as_deref())
+            .filter(|_| is_mounted)
             .map(c_path)
             .collect::<Result<_, _>>()?,
         has_copies: current.isolation.layer == WorkLayer::Copies,

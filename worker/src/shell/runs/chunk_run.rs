@@ -8,8 +8,7 @@ use std::sync::atomic::AtomicBool;
 
 use content::PathPattern;
 use gang::Roster;
-use sandbox::relocation::Relocation;
-use sandbox::{SLOT, SharedInputs, c_path};
+use sandbox::{SLOT, SharedInputs};
 use wire::job::{
     ChunkHost, ChunkInput, ChunkValues, PlaceholderValues, RESERVED_PATH, TableRow, as_path,
 };
@@ -19,12 +18,13 @@ use wire::{Hash, JobId};
 
 use super::error::ProgramError;
 use super::images::UnpackedImage;
-use super::isolation::environments_in;
+use super::places::in_place_directories;
 use super::user::UnixUser;
 use crate::core::{JobDetails, KeyedRun};
 use crate::mount::HOLLOW_NAME;
 use crate::mount::mount_table::MountKind;
 use crate::shell::directory::Directory;
+use crate::shell::inputs::copy_mode::{CopyPaths, moves_files, project_place};
 use crate::shell::inputs::reuse::CacheMiss;
 use crate::shell::inputs::stage::StagedJob;
 
@@ -198,18 +198,8 @@ impl ChunkRun {
         }
     }
 
-    /// Returns the relocation if the project directory has a different path on this worker. `zg` is
-    /// the slot's directory as the program sees it.
-    pub(crate) fn relocation(&self, zg: &Path) -> Option<Relocation> {
-        let project = &self.job.spec.project;
-        let checked = |path: &Path| c_path(path).expect("the path was checked");
-
-        let has_paths = project.project_dir.is_some() || environments_in(project).next().is_some();
-        (has_paths && zg != Path::new(SLOT)).then(|| Relocation {
-            from: project.project_dir_paths().map(checked).collect(),
-            to: checked(&zg.join("work")),
-            environments: environments_in(project).map(checked).collect(),
-        })
+    pub(crate) fn copy_paths(&self) -> CopyPaths<'_> {
+        self.staged.copy_paths(&self.job.spec)
     }
 
     /// See `SlotNeeds::places`.
@@ -221,6 +211,7 @@ impl ChunkRun {
             .workspace
             .iter()
             .flat_map(|workspace| &workspace.roots);
+        let in_place = spec.project.workspace.iter().flat_map(in_place_directories);
         let paths: Vec<&[u8]> = spec
             .project
             .project_dir
@@ -228,25 +219,10 @@ impl ChunkRun {
             .into_iter()
             .chain(mounts)
             .chain(roots.map(|root| &root.path[..]))
-            .chain(spec.project.shared_paths().iter().map(Vec::as_slice))
+            .chain(in_place.map(|path| path.as_os_str().as_bytes()))
             .collect();
-        (!paths.is_empty()).then(|| {
-            content::hash_bytes(&[paths.join(&0), vec![spec.host.host_tmp.into()]].concat())
-        })
-    }
-
-    /// Returns the path at which the program finds a file of the user's machine. Without a sandbox,
-    /// the project directory has a different path. `zg` is the slot's directory as the program sees
-    /// it.
-    pub(super) fn relocated(&self, path: &[u8], zg: &Path) -> Vec<u8> {
-        match self.job.spec.project.in_project_dir(as_path(path)) {
-            Some(inner) if zg != Path::new(SLOT) => {
-                let work = zg.join("work");
-                let moved: PathBuf = work.iter().chain(inner).collect();
-                moved.into_os_string().into_encoded_bytes()
-            }
-            Some(_) | None => path.to_vec(),
-        }
+        let flags = [spec.host.host_tmp, spec.project.is_copy].map(u8::from);
+        (!paths.is_empty()).then(|| content::hash_bytes(&[&paths.join(&0)[..], &flags].concat()))
     }
 
     /// The project directory, if it appears at the path that it has on the user's machine. `zg` is
@@ -257,7 +233,7 @@ impl ChunkRun {
             .project
             .project_dir
             .as_deref()
-            .filter(|_| zg == Path::new(SLOT) && image.is_none())
+            .filter(|_| zg == Path::new(SLOT) && image.is_none() && !moves_files(&self.job.spec))
             .map(as_path)
     }
 
@@ -266,13 +242,22 @@ impl ChunkRun {
         if zg == Path::new(SLOT) || !self.has_inputs() {
             zg.join("in")
         } else {
-            self.own_files(directory).join("zg/work")
+            self.own_files(directory).join("zg").join(self.own_place())
         }
     }
 
     /// The run's own working directory in the slot's directory `zg`.
     pub(crate) fn scratch_directory(&self, zg: &Path) -> PathBuf {
-        self.in_subdirectory(&zg.join("work"))
+        self.in_subdirectory(&zg.join(self.own_place()))
+    }
+
+    /// The directory below `/zg` at which programs find the project directory.
+    fn own_place(&self) -> PathBuf {
+        if moves_files(&self.job.spec) {
+            project_place(&self.job.spec.project)
+        } else {
+            "work".into()
+        }
     }
 
     /// The working directory, given the path of the project directory.

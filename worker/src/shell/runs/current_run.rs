@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use image::Port;
 use sandbox::relocation::Relocation;
-use sandbox::{Credentials, UsedPlaceholder, WorkspaceAreas};
+use sandbox::{Credentials, WorkspaceAreas};
 use wire::record::RunTotals;
 
 use super::chunk_run::ChunkRun;
@@ -109,20 +109,9 @@ impl CurrentRun {
         ));
     }
 
-    /// Adds a note about the file that the program has used but this worker has not copied.
-    pub(super) fn note_missed(&mut self, used: &UsedPlaceholder) {
-        let workspace = self.run.job.spec.project.workspace.as_ref();
-        let copied = self.run.staged.copied_workspace().zip(workspace);
-        self.note =
-            copied.map(|(copied, workspace)| copied.explain(workspace, self.isolation, used));
-
-        if let Some(areas) = &mut self.workspace_areas {
-            areas.has_used_placeholder = true;
-        }
-    }
-
-    /// Returns the relocation if the project directory has a different path, in the slot at `slot`.
+    /// Returns the relocation if the job's files have other paths, in the slot at `slot`.
     pub(crate) fn relocation(&self, slot: &Path) -> Option<Relocation> {
-        self.run.relocation(&self.isolation.zg_directory(slot))
+        let zg = self.isolation.zg_directory(slot);
+        self.run.copy_paths().relocation(&zg)
     }
 }

@@ -19,6 +19,7 @@ use super::gpus::{Gpus, VISIBLE_DEVICES};
 use super::images::UnpackedImage;
 use super::isolation::Isolation;
 use crate::shell::directory::Directory;
+use crate::shell::inputs::copy_mode::moves_files;
 
 /// Environment variables that programs inherit from the worker, each with a default in case the
 /// worker does not have it.
@@ -71,14 +72,10 @@ impl BaseEnvironment {
     ) -> Result<Vec<CString>, ProgramError> {
         let spec = &run.job.spec;
         let mut variables = self.defaults(run, zg, image);
+        let paths = run.copy_paths();
 
         for (name, value) in &spec.command.environment {
-            // The value may be a list of paths, as in `PYTHONPATH`.
-            let parts = value.split(|byte| *byte == b':');
-            let parts: Vec<_> = parts
-                .map(|part| run.in_variable(part, isolation, zg))
-                .collect();
-            variables.set(name, &parts.join(&b':'));
+            variables.set(name, &paths.adjust_word(value, zg));
         }
         for (name, value) in &run.secrets {
             variables.set(name.as_bytes(), &value.0);
@@ -90,7 +87,7 @@ impl BaseEnvironment {
             .rev()
             .filter(|mount| mount.kind == MountKind::Prefix)
         {
-            variables.search_first(&run.relocated(&[&prefix.path[..], b"/bin"].concat(), zg));
+            variables.search_first(&paths.adjust_path(&[&prefix.path[..], b"/bin"].concat(), zg));
         }
 
         // These come after the job's environment variables, so that the job cannot override them.
@@ -106,14 +103,14 @@ impl BaseEnvironment {
         }
 
         let home = spec.project.workspace.as_ref().and_then(JobWorkspace::home);
-        if let Some(home) = home.and_then(|home| run.moved(home, isolation, zg)) {
-            variables.set(b"HOME", home.as_os_str().as_bytes());
+        if let Some(home) = home.filter(|_| moves_files(spec)) {
+            variables.set(b"HOME", &paths.adjust_path(home.as_os_str().as_bytes(), zg));
         }
 
         for (name, pattern) in &spec.command.chunk_environment {
             // Slurm scripts test whether `SLURM_RESTART_COUNT` is set.
             if run.attempt > 1 || !pattern.windows(RESTARTS.len()).any(|part| part == RESTARTS) {
-                variables.set(name, &run.expand(pattern)?);
+                variables.set(name, &paths.adjust_word(&run.expand(pattern)?, zg));
             }
         }
         if let Some(visible) = self.gpus.visible_to(&run.gpus, isolation.is_confined()) {
@@ -129,10 +126,13 @@ impl BaseEnvironment {
             );
         }
         for (column, cell) in &run.row.0 {
-            variables.set(column_variable(column).as_bytes(), cell);
+            variables.set(
+                column_variable(column).as_bytes(),
+                &paths.adjust_word(cell, zg),
+            );
         }
         if let Some(line) = run.row.cell(LINE_COLUMN) {
-            variables.set(b"ZG_ENTRY", line);
+            variables.set(b"ZG_ENTRY", &paths.adjust_word(line, zg));
         }
         if let Some(port) = run.job.container_port() {
             variables.set(b"PORT", port.to_string().as_bytes());
@@ -183,11 +183,7 @@ impl BaseEnvironment {
         // Otherwise Python buffers its output, and loses it if the chunk is canceled.
         variables.set(b"PYTHONUNBUFFERED", b"1");
 
-        // If the project is in `/tmp`, its sibling directories belong to its workspace, so `/tmp`
-        // is not suitable for temporary files.
-        let workspace = run.job.spec.project.workspace.as_ref();
-        let parent = workspace.and_then(|workspace| workspace.project_dir()?.parent());
-        let tmp = if zg == Path::new(SLOT) && parent != Some(Path::new("/tmp")) {
+        let tmp = if zg == Path::new(SLOT) {
             "/tmp".into()
         } else {
             zg.join("tmp")

@@ -21,18 +21,6 @@ pub(crate) enum ProgramError {
     Placeholder(#[from] PlaceholderError),
     #[error("the command is empty")]
     EmptyCommand,
-    #[error(
-        "its command names {}, but this worker has no sandbox, so the project directory is at \
-         another path. Use paths relative to the project directory",
-        .0.display()
-    )]
-    NamesProjectDir(PathBuf),
-    #[error(
-        "its command has '..', but this worker has no sandbox, so the project directory is at \
-         another path. Name the files in {} by their absolute paths",
-        .0.display()
-    )]
-    LeavesProjectDir(PathBuf),
     #[error(transparent)]
     NoRuntime(#[from] NoRuntime),
     #[error("cannot use the image: {0}")]

@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 
 use sandbox::{SLOT, WORKSPACE};
 use wire::SandboxLevel;
-use wire::job::{MountKind, Project};
-use wire::workspace::JobWorkspace;
+use wire::job::Project;
 
 use super::chunk_run::ChunkRun;
+use crate::shell::inputs::copy_mode::{moves_files, project_place};
 
 /// The mechanism that gives a run with inputs its own working directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -29,7 +29,8 @@ pub(crate) enum WorkspaceMode {
     Whole,
     /// Only the project directory is mounted, as `/zg/work`. Used for jobs with an image.
     ProjectDir,
-    /// The stored files become plain inputs, and no file requests are made later.
+    /// The stored files become plain inputs, and no file requests are made. A job that is not in
+    /// copy mode is refused instead.
     Copied,
 }
 
@@ -65,11 +66,8 @@ impl Isolation {
     /// True if each chunk of this run's job has inputs of its own.
     pub(crate) fn has_inputs_for_each(self, run: &ChunkRun) -> bool {
         let project = &run.job.spec.project;
-        let withholds_rows = run.staged.withholds_rows();
-        // Without a sandbox, row files outside the project directory must exist on the machine.
-        let mut mounts = project.mounts.iter();
-        let checks_rows = !self.is_confined() && mounts.any(|it| it.kind == MountKind::ChunkFiles);
-        let has_all_rows = self.workspace.is_some() && !withholds_rows && !checks_rows;
+        let has_own_rows = moves_files(&run.job.spec) && run.staged.has_rows_layer();
+        let has_all_rows = self.workspace.is_some() && !has_own_rows;
 
         let mut results = run.job.spec.inputs.results.iter();
         let mut inputs = project.chunk_inputs.iter();
@@ -87,12 +85,10 @@ impl Isolation {
 
     /// The project directory, relative to `/zg`.
     pub(crate) fn project_dir_place(self, project: &Project) -> PathBuf {
-        let workspace = project.workspace.as_ref();
-        match workspace.and_then(JobWorkspace::project_dir) {
-            Some(project_dir) if self.workspace == Some(WorkspaceMode::Whole) => {
-                place_in_workspace(project_dir)
-            }
-            Some(_) | None => "work".into(),
+        if self.has_image {
+            "work".into()
+        } else {
+            project_place(project)
         }
     }
 
@@ -110,14 +106,6 @@ impl Isolation {
     pub(crate) fn machine_overlay(self, slot: &Path) -> Option<PathBuf> {
         (self.layer == WorkLayer::MachineOverlay).then(|| crate::shell::directory::overlay_of(slot))
     }
-}
-
-/// The software environments inside the project directory, as paths relative to it.
-pub(crate) fn environments_in(project: &Project) -> impl Iterator<Item = &Path> {
-    let mounts = project.mounts.iter();
-    mounts
-        .filter(|mount| matches!(mount.kind, MountKind::Software | MountKind::Prefix))
-        .filter_map(|mount| project.inner_path(mount))
 }
 
 /// The location of a path from the user's machine, relative to `/zg`.

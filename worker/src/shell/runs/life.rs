@@ -453,11 +453,6 @@ impl Shell {
                 let by = Disturbance::Temporary;
                 self.step(Event::Disturbed { run, by })
             }
-            SlotEvent::Reported(SlotReport::Missed { run, placeholder }) => {
-                self.runs.slots.current(slot).note_missed(&placeholder);
-                let by = Disturbance::InputMissing;
-                self.step(Event::Disturbed { run, by })
-            }
             SlotEvent::Reported(SlotReport::Signaled) => self.step(Event::SlotSignaled { slot }),
             SlotEvent::Died { unfinished, .. } if unfinished.is_empty() => {
                 self.on_idle_process_ended(slot)

@@ -1,24 +1,27 @@
 //! Where a job's files appear to its programs, and where the packer finds the files that they have
 //! written there.
 
+use std::collections::BTreeMap;
 use std::ffi::CString;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
 use node::users;
 use sandbox::{
-    NulByte, OuterArea, SLOT, ShownDirectory, WORKSPACE, WorkspaceAreas, c_path, c_string,
+    InPlace, NulByte, OuterArea, SLOT, ShownDirectory, WORKSPACE, WorkspaceAreas, c_path, c_string,
 };
-use wire::job::{JobMount, MountKind, ROOT_PATH, WORK_DIRECTORY, as_path, can_be_covered};
+use wire::job::{
+    JobMount, MountKind, ROOT_PATH, WORK_DIRECTORY, as_path, can_be_covered, is_in_tmp,
+};
 use wire::workspace::JobWorkspace;
 
 use super::chunk_run::ChunkRun;
-use super::isolation::{Isolation, WorkspaceMode, place_in_workspace};
+use super::isolation::{Isolation, place_in_workspace};
 use crate::shell::directory::Directory;
-use crate::shell::inputs::copied_workspace::place_of_copy;
+use crate::shell::inputs::copy_mode::moves_files;
 
 /// Files that programs write to this subdirectory of the home directory are not kept.
-pub(crate) const CACHE: &str = ".cache";
+const CACHE: &str = ".cache";
 
 /// The home directory of the worker's own user, according to the user database.
 static OWN_HOME: LazyLock<Option<Vec<u8>>> = LazyLock::new(|| {
@@ -32,7 +35,7 @@ fn again(source: &Path, at: &Path) -> Result<ShownDirectory, NulByte> {
         files: None,
         source: c_path(source)?,
         at: c_path(at)?,
-        is_shared: false,
+        in_place: None,
     })
 }
 
@@ -42,7 +45,59 @@ fn shown_input(files: &Path, path: &Path, at: &Path) -> Result<ShownDirectory, N
         files: Some(c_path(files)?),
         source: c_string([ROOT_PATH, path.as_os_str().as_encoded_bytes()].concat())?,
         at: c_path(at)?,
-        is_shared: false,
+        in_place: None,
+    })
+}
+
+/// The project directory, and the roots that are not aliases.
+pub(crate) fn own_roots(workspace: &JobWorkspace) -> impl Iterator<Item = &Path> {
+    let roots = workspace.roots.iter().filter(|root| root.path == root.real);
+    let roots = roots.map(|root| as_path(&root.real));
+    roots.chain(workspace.project_dir())
+}
+
+/// The directories that come from the worker's own file system. The project directory never does.
+pub(crate) fn in_place_directories(workspace: &JobWorkspace) -> impl Iterator<Item = &Path> {
+    let paths = workspace.shared.iter().chain(&workspace.in_place);
+    let paths = paths.map(|path| as_path(path));
+    paths.filter(|path| Some(*path) != workspace.project_dir())
+}
+
+/// Returns the worker's directory that contains a real path, unless a deeper root contains it.
+pub(crate) fn in_place_directory_of<'a>(
+    workspace: &'a JobWorkspace,
+    real: &Path,
+) -> Option<&'a Path> {
+    let directory = in_place_directories(workspace)
+        .filter(|directory| real.starts_with(directory))
+        .max_by_key(|directory| directory.as_os_str().len())?;
+
+    let is_deeper = |root: &Path| root != directory && root.starts_with(directory);
+    let is_in_root = own_roots(workspace).any(|root| real.starts_with(root) && is_deeper(root));
+    (!is_in_root).then_some(directory)
+}
+
+/// The hidden paths inside a directory of the worker, relative to it.
+fn masked_in<'a>(workspace: &'a JobWorkspace, real: &'a Path) -> impl Iterator<Item = &'a Path> {
+    let hidden = workspace.hidden.iter().map(|path| as_path(path));
+    hidden
+        .filter(|path| in_place_directory_of(workspace, path).is_some())
+        .filter_map(move |path| path.strip_prefix(real).ok())
+}
+
+/// Shows a real path at `at`: from the workspace, or else from the worker's own file system.
+fn shown_path(workspace: &JobWorkspace, real: &Path, at: &Path) -> Result<ShownDirectory, NulByte> {
+    let Some(directory) = in_place_directory_of(workspace, real) else {
+        return again(&Path::new(SLOT).join(place_in_workspace(real)), at);
+    };
+
+    let in_place = Some(InPlace {
+        is_optional: !workspace.shared.iter().any(|it| as_path(it) == directory),
+        masked: c_paths(masked_in(workspace, real))?,
+    });
+    Ok(ShownDirectory {
+        in_place,
+        ..again(real, at)?
     })
 }
 
@@ -55,34 +110,14 @@ impl ChunkRun {
     pub(super) fn shown_directories(
         &self,
         directory: &Directory,
-        isolation: Isolation,
     ) -> Result<Vec<ShownDirectory>, NulByte> {
         let mut shown = match self.workspace() {
-            Some(workspace) if isolation.workspace == Some(WorkspaceMode::Whole) => {
-                self.shown_of_workspace(workspace)?
-            }
-            Some(workspace) => self.shown_of_copy(workspace, directory)?,
+            _ if moves_files(&self.job.spec) => self.shown_beside_copy()?,
+            Some(workspace) => self.shown_of_workspace(workspace)?,
             None => self.shown_inputs(directory)?,
         };
-
-        let project_dir = self.workspace().and_then(JobWorkspace::project_dir);
-        for path in self
-            .job
-            .spec
-            .project
-            .shared_paths()
-            .iter()
-            .map(|it| as_path(it))
-        {
-            let inner = project_dir.and_then(|project_dir| path.strip_prefix(project_dir).ok());
-            let in_work = inner.map(|inner| Path::new(WORK_DIRECTORY).join(inner));
-            for at in [path].into_iter().chain(in_work.as_deref()) {
-                shown.push(ShownDirectory {
-                    is_shared: true,
-                    ..again(path, at)?
-                });
-            }
-        }
+        // The jobs of other accounts get nothing of the machine.
+        shown.retain(|shown| shown.in_place.is_none() || !self.job.is_foreign);
 
         // The other paths of the project directory include whatever is mounted in `WORK_DIRECTORY`
         // by then.
@@ -107,74 +142,81 @@ impl ChunkRun {
         let home = workspace
             .home()
             .filter(|home| workspace.root_of(home).is_some());
-        if let Some((listed, home)) = listed.map(|path| as_path(path)).zip(home) {
-            let mut paths = roots.iter().map(|(path, _)| path);
-            let is_taken = paths.any(|path| path.starts_with(listed) || listed.starts_with(path));
-            if !is_taken && can_be_covered(listed) && !self.job.spec.has_host_options() {
-                roots.push((listed, home));
-            }
+        let Some((listed, home)) = listed.map(|path| as_path(path)).zip(home) else {
+            return roots;
+        };
+
+        // The user's computer may have a directory of that name too. It gives way unless the job
+        // has files in it.
+        let is_unused = !home.starts_with(listed) && !self.staged.has_entries_in(listed);
+        let paths = roots.iter().map(|(path, _)| *path);
+        let is_taken = paths
+            .filter(|path| *path != listed || !is_unused)
+            .chain(in_place_directories(workspace))
+            .any(|path| path.starts_with(listed) || listed.starts_with(path));
+        if !is_taken && can_be_covered(listed) && !self.job.spec.has_host_options() {
+            roots.retain(|(path, _)| *path != listed);
+            roots.push((listed, home));
         }
         roots
     }
 
     fn shown_of_workspace(&self, workspace: &JobWorkspace) -> Result<Vec<ShownDirectory>, NulByte> {
-        let work = workspace
-            .project_dir()
-            .map(|it| (Path::new(WORK_DIRECTORY), it));
-
-        let mut shown = Vec::new();
-        for (path, real) in work.into_iter().chain(self.roots(workspace)) {
-            shown.push(again(
-                &Path::new(SLOT).join(place_in_workspace(real)),
-                path,
-            )?);
+        let mut tops = self.roots(workspace);
+        for path in in_place_directories(workspace) {
+            // Any other directory is visible already. Its file server may not respond.
+            let needs_mount = is_in_tmp(path)
+                || tops.iter().any(|(top, _)| path.starts_with(top))
+                || masked_in(workspace, path).next().is_some()
+                || workspace.shared.iter().any(|it| as_path(it) == path);
+            if needs_mount {
+                tops.push((path, path));
+            }
         }
-        Ok(shown)
-    }
+        let project_dir = workspace.project_dir();
+        tops.extend(project_dir.map(|real| (Path::new(WORK_DIRECTORY), real)));
 
-    /// A copied workspace consists of parts: the project directory, each software environment, and
-    /// the rest. Each root shows the part that contains it, and the parts that it contains.
-    fn shown_of_copy(
-        &self,
-        workspace: &JobWorkspace,
-        directory: &Directory,
-    ) -> Result<Vec<ShownDirectory>, NulByte> {
-        let software = self
-            .staged
-            .copied_workspace()
-            .map_or(&[][..], |it| &it.software);
-        let files = self.job_files(directory);
-        let show = |real: &Path, at: &Path| {
-            if software.iter().any(|it| real.starts_with(it)) {
-                shown_input(&files, real, at)
-            } else {
-                again(&Path::new(SLOT).join(place_of_copy(workspace, real)), at)
-            }
-        };
+        // These are the places at which the workspace and the worker's file system alternate.
+        let is_in_place = |path: &Path| in_place_directory_of(workspace, path).is_some();
+        let borders: Vec<&Path> = own_roots(workspace)
+            .chain(in_place_directories(workspace))
+            .filter(|path| is_in_place(path) != path.parent().is_some_and(is_in_place))
+            .collect();
 
-        let work = workspace
-            .project_dir()
-            .map(|it| (Path::new(WORK_DIRECTORY), it));
-        let mut shown = Vec::new();
-        for (path, real) in work.into_iter().chain(self.roots(workspace)) {
-            if Some((path, real)) != work {
-                shown.push(show(real, path)?);
-            }
-
-            let parts = software
-                .iter()
-                .map(PathBuf::as_path)
-                .chain(workspace.project_dir());
-            for part in parts.filter(|part| *part != real) {
-                if let Ok(inner) = part.strip_prefix(real) {
-                    shown.push(show(part, &path.join(inner))?);
+        // Each alias of a directory needs its own mounts for the borders inside it.
+        let mut real_paths = BTreeMap::new();
+        for (top, real) in tops {
+            real_paths.insert(top.to_owned(), real);
+            for border in &borders {
+                if let Ok(inner) = border.strip_prefix(real) {
+                    real_paths.insert(top.iter().chain(inner).collect(), border);
                 }
             }
         }
 
-        let mounts = self.job.spec.project.mounts.iter();
-        for built in mounts.filter(|mount| mount.kind == MountKind::Prefix) {
-            shown.push(self.shown_mount(built, &files)?);
+        let shown = real_paths.iter();
+        shown
+            .map(|(at, real)| shown_path(workspace, real, at))
+            .collect()
+    }
+
+    /// In copy mode, a sandbox mounts only the shared directories that its `/tmp` would hide.
+    fn shown_beside_copy(&self) -> Result<Vec<ShownDirectory>, NulByte> {
+        let directories = self.workspace().into_iter().flat_map(|workspace| {
+            let paths = workspace.shared.iter().chain(&workspace.in_place);
+            paths.map(|path| as_path(path))
+        });
+
+        let mut shown = Vec::new();
+        for path in directories.filter(|path| is_in_tmp(path)) {
+            let in_place = Some(InPlace {
+                is_optional: true,
+                masked: Vec::new(),
+            });
+            shown.push(ShownDirectory {
+                in_place,
+                ..again(path, path)?
+            });
         }
         Ok(shown)
     }
@@ -188,7 +230,7 @@ impl ChunkRun {
             let files = match mount.kind {
                 MountKind::ProjectDir => continue,
                 MountKind::ChunkFiles => self.own_files(directory),
-                MountKind::Software | MountKind::Prefix => self.job_files(directory),
+                MountKind::Prefix => self.job_files(directory),
             };
             shown.push(self.shown_mount(mount, &files)?);
         }
@@ -209,35 +251,6 @@ impl ChunkRun {
         )
     }
 
-    /// The path of the copy of a workspace path, for a program without a sandbox. `zg` is the
-    /// slot's directory.
-    pub(super) fn moved(&self, path: &Path, isolation: Isolation, zg: &Path) -> Option<PathBuf> {
-        let has_moved = !isolation.is_confined() && !self.job.spec.host.no_sandbox;
-        let workspace = self
-            .workspace()
-            .filter(|_| has_moved && path.is_absolute())?;
-
-        let real = self.staged.real_path(path)?;
-        workspace.root_of(&real)?;
-        Some(zg.join(place_of_copy(workspace, &real)))
-    }
-
-    /// Translates a path in an environment variable to the path that the program needs. Software
-    /// stays at its own path.
-    pub(super) fn in_variable(&self, path: &[u8], isolation: Isolation, zg: &Path) -> Vec<u8> {
-        let project = &self.job.spec.project;
-        let mut mounts = project.mounts.iter();
-        let is_software = mounts.any(|mount| {
-            mount.kind != MountKind::ChunkFiles && as_path(path).starts_with(mount.path())
-        });
-
-        let is_in_rest = !is_software && project.in_project_dir(as_path(path)).is_none();
-        match self.moved(as_path(path), isolation, zg) {
-            Some(moved) if is_in_rest => moved.into_os_string().into_encoded_bytes(),
-            Some(_) | None => self.relocated(path, zg),
-        }
-    }
-
     /// The directory below `/zg` that receives the new files of the working directory.
     pub(super) fn work_place(&self, isolation: Isolation) -> PathBuf {
         match self.workspace().and_then(JobWorkspace::directory) {
@@ -246,13 +259,16 @@ impl ChunkRun {
         }
     }
 
-    /// Returns the locations of the workspace's files in the slot, or `None` if the job has no
-    /// workspace.
+    /// Returns the locations of the workspace's files in the slot, or `None` if the slot has no
+    /// files at absolute paths.
     pub(super) fn workspace_areas(
         &self,
         isolation: Isolation,
     ) -> Result<Option<WorkspaceAreas>, NulByte> {
-        let Some(workspace) = self.workspace() else {
+        // In copy mode, the files of rows may be in the mirror even without a workspace.
+        let is_copy = moves_files(&self.job.spec);
+        let empty = JobWorkspace::default();
+        let Some(workspace) = self.workspace().or(is_copy.then_some(&empty)) else {
             return Ok(None);
         };
         let project = &self.job.spec.project;
@@ -270,34 +286,102 @@ impl ChunkRun {
         };
 
         let mut outer = vec![area(Path::new(WORKSPACE), Path::new("/"))?];
-        if let Some(project_dir) = workspace
-            .project_dir()
-            .filter(|_| isolation.workspace != Some(WorkspaceMode::Whole))
-        {
+        if let Some(project_dir) = workspace.project_dir().filter(|_| isolation.has_image) {
             outer.push(area(&project_dir_place, project_dir)?);
         }
         outer.retain(|outer| Some(outer) != work.as_ref());
 
-        // The sandbox has made mount points for the shared paths.
-        let mut dropped: Vec<PathBuf> = workspace
-            .home()
-            .iter()
-            .map(|home| home.join(CACHE))
-            .collect();
-        dropped.extend(workspace.shared.iter().map(|path| as_path(path).to_owned()));
+        // The sandbox has made mount points for the worker's directories.
+        let cache = workspace.home().map(|home| home.join(CACHE));
+        let points = in_place_directories(workspace)
+            .filter(|path| !own_roots(workspace).any(|root| root.starts_with(path)));
 
         let roots = workspace.roots.iter().map(|root| as_path(&root.path));
+        let hidden = workspace.hidden.iter().map(|path| as_path(path));
         Ok(Some(WorkspaceAreas {
             work,
             outer,
-            dropped: c_paths(dropped.iter().map(PathBuf::as_path))?,
-            roots: c_paths(roots)?,
-            has_sparse_files: self.staged.withholds_rows(),
-            has_used_placeholder: false,
+            dropped: c_paths(points.chain(cache.as_deref()))?,
+            roots: c_paths(roots.filter(|_| !is_copy))?,
+            hidden: c_paths(hidden)?,
         }))
     }
 }
 
 fn c_paths<'a>(paths: impl Iterator<Item = &'a Path>) -> Result<Vec<CString>, NulByte> {
     paths.map(c_path).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use wire::JobId;
+    use wire::job::JobSpec;
+    use wire::workspace::WorkspaceRoot;
+
+    use super::*;
+    use crate::core::JobDetails;
+
+    /// Describes each mount of a job as `AT <- SOURCE`, followed by its masked paths.
+    fn mounts_of(workspace: &JobWorkspace) -> Vec<String> {
+        let job = JobDetails::of_spec(JobId([1; 16]), 1, JobSpec::default());
+        let run = ChunkRun::new(1, Arc::new(job), 0, 1);
+
+        let mut lines = Vec::new();
+        for shown in run.shown_of_workspace(workspace).expect("no NUL") {
+            let mut words = vec![shown.at, c"<-".into(), shown.source];
+            words.extend(shown.in_place.into_iter().flat_map(|it| it.masked));
+            let words: Vec<_> = words.iter().map(|it| it.to_string_lossy()).collect();
+            lines.push(words.join(" "));
+        }
+        lines
+    }
+
+    fn root(path: &str, real: &str) -> WorkspaceRoot {
+        WorkspaceRoot {
+            path: path.into(),
+            real: real.into(),
+        }
+    }
+
+    #[test]
+    fn a_directory_of_the_worker_is_mounted_only_if_something_would_hide_it() {
+        let workspace = JobWorkspace {
+            roots: vec![root("/data", "/data")],
+            in_place: vec!["/data/nfs".into(), "/gpfs".into(), "/tmp/s".into()],
+            ..JobWorkspace::default()
+        };
+
+        assert_eq!(
+            mounts_of(&workspace),
+            [
+                "/data <- /zg/view/data",
+                "/data/nfs <- /data/nfs",
+                "/tmp/s <- /tmp/s"
+            ]
+        );
+    }
+
+    #[test]
+    fn a_project_in_a_shared_home_stays_private_under_each_alias() {
+        let workspace = JobWorkspace {
+            project_dir: Some("/gpfs/ann/p".into()),
+            roots: vec![root("/gpfs/ann/p", "/gpfs/ann/p"), root("/h", "/gpfs/ann")],
+            in_place: vec!["/gpfs".into()],
+            hidden: vec!["/gpfs/ann/.ssh".into(), "/gpfs/ann/p/key".into()],
+            ..JobWorkspace::default()
+        };
+
+        assert_eq!(
+            mounts_of(&workspace),
+            [
+                "/gpfs <- /gpfs ann/.ssh",
+                "/gpfs/ann/p <- /zg/view/gpfs/ann/p",
+                "/h <- /gpfs/ann .ssh",
+                "/h/p <- /zg/view/gpfs/ann/p",
+                "/zg/work <- /zg/view/gpfs/ann/p"
+            ]
+        );
+    }
 }

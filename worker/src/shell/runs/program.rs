@@ -5,12 +5,11 @@ use std::ffi::{CStr, CString, OsStr};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use sandbox::relocation::names_path;
 use sandbox::{
     Connected, CopyOrder, SLOT, ShownDirectory, StartProgram, WORKER_EXECUTABLE, WORKER_NAME,
     c_path, c_string,
 };
-use wire::job::{JobMount, JobSpec, STDIN_PATH, WORK_DIRECTORY, as_path};
+use wire::job::{ChunkValues, JobSpec, STDIN_PATH, WORK_DIRECTORY, as_path};
 use wire::limit::NAME_SIZE_MAX;
 use wire::stream::{ClientStdin, SessionCommand};
 use wire::workspace::JobWorkspace;
@@ -98,16 +97,21 @@ impl BaseEnvironment {
         let job = &run.job;
         let spec = &run.job.spec;
         let zg = slot.isolation.zg_directory(slot.path);
-        let mut arguments = spec.command.arguments_with(&run.values());
-        if let Some((first, rest)) = arguments.split_first_mut()
-            && !slot.isolation.is_confined()
-        {
-            *first = run.relocated(first, &zg);
-            refuse_project_dir_paths(run, rest)?;
-            refuse_paths_upwards(run, &arguments)?;
+        let paths = run.copy_paths();
+        // A cell may be a path that becomes a part of a longer argument, such as a script.
+        let mut row = run.row.clone();
+        for (_, cell) in &mut row.0 {
+            *cell = paths.adjust_word(cell, &zg);
         }
+        let arguments = spec.command.arguments_with(&ChunkValues {
+            row: &row,
+            ..run.values()
+        });
 
-        let program = program_path(job, &zg, directory, image);
+        let mut program = path_bytes(&program_path(job, &zg, directory, image));
+        if !has_program_file(job) {
+            program = paths.adjust_path(&program, &zg);
+        }
         let overlay = slot.isolation.machine_overlay(slot.path);
         let stdin = standard_input(run, directory);
         let inputs = run
@@ -115,16 +119,12 @@ impl BaseEnvironment {
             .then(|| run.own_files(directory).join("zg"));
         let program_directory = has_program_file(job).then(|| directory.program(job.id));
         let home = spec.project.workspace.as_ref().and_then(JobWorkspace::home);
-        let copied = run
-            .staged
-            .copied_workspace()
-            .zip(spec.project.workspace.as_ref());
-        let copied = copied.filter(|_| image.is_none());
+        let home = home.map(|home| paths.adjust_path(home.as_os_str().as_bytes(), &zg));
         let previous = run.has_previous.then(|| directory.previous(run.id));
 
         Ok(StartProgram {
             run: run.id,
-            program: c_string(run.relocated(program.as_os_str().as_bytes(), &zg))?,
+            program: c_string(program)?,
             machine_overlay: overlay.as_deref().map(c_path).transpose()?,
             layers: run
                 .layers(directory)
@@ -133,12 +133,10 @@ impl BaseEnvironment {
                 .collect::<Result<_, _>>()?,
             work_inputs: Some(c_path(&slot.isolation.project_dir_place(&spec.project))?),
             work_place: c_path(&run.work_place(slot.isolation))?,
-            home: home.map(c_path).transpose()?,
-            placeholders: copied
-                .map(|(copied, workspace)| copied.order(workspace, slot.isolation, &zg)),
+            home: home.map(c_string).transpose()?,
             arguments: arguments
-                .into_iter()
-                .map(c_string)
+                .iter()
+                .map(|argument| c_string(paths.adjust_word(argument, &zg)))
                 .collect::<Result<_, _>>()?,
             variables: self.variables(run, &zg, slot.isolation, directory, image)?,
             directory: c_path(&working_directory(run, &zg, image)?)?,
@@ -153,7 +151,7 @@ impl BaseEnvironment {
             },
             stdin_files: stdin.map(|(files, _)| c_path(&files)).transpose()?,
             shown: if slot.isolation.has_sandbox() {
-                run.shown_directories(directory, slot.isolation)?
+                run.shown_directories(directory)?
             } else {
                 Vec::new()
             },
@@ -292,38 +290,6 @@ fn host_file(run: &ChunkRun, pattern: Option<&[u8]>) -> Result<Option<CString>, 
     Ok(Some(c_path(&run.path_on_machine(pattern)?)?))
 }
 
-/// Rejects arguments that contain the absolute path of a relocated project directory. The program
-/// would not find its files, or would share the host's files with all other chunks.
-fn refuse_project_dir_paths(run: &ChunkRun, arguments: &[Vec<u8>]) -> Result<(), ProgramError> {
-    for project_dir in run.job.spec.project.project_dir_paths() {
-        let path = project_dir.as_os_str().as_bytes();
-        if arguments.iter().any(|argument| names_path(argument, path)) {
-            return Err(ProgramError::NamesProjectDir(project_dir.to_owned()));
-        }
-    }
-    Ok(())
-}
-
-/// Rejects arguments that use `..` to reach files outside a relocated project directory.
-fn refuse_paths_upwards(run: &ChunkRun, arguments: &[Vec<u8>]) -> Result<(), ProgramError> {
-    let project = &run.job.spec.project;
-    let mut mounts = project.mounts.iter().map(JobMount::path);
-    let outside = mounts.find(|path| project.in_project_dir(path).is_none());
-    let parent = project
-        .workspace
-        .as_ref()
-        .and_then(|workspace| workspace.project_dir()?.parent());
-
-    // From a subdirectory, `..` stays in the project directory.
-    let up = vec![".."; project.subdirectory().iter().count() + 1].join("/");
-    match outside.or(parent) {
-        Some(path) if arguments.iter().any(|it| names_path(it, up.as_bytes())) => {
-            Err(ProgramError::LeavesProjectDir(path.to_owned()))
-        }
-        Some(_) | None => Ok(()),
-    }
-}
-
 /// Makes this worker's executable the program of a transfer.
 fn with_transfer(mut start: StartProgram, run: &ChunkRun) -> Result<StartProgram, ProgramError> {
     let spec = &run.job.spec;
@@ -371,7 +337,7 @@ fn with_agent(
             files: Some(c_path(slot.path)?),
             source: c"zg".into(),
             at: c_path(&written)?,
-            is_shared: false,
+            in_place: None,
         });
     }
 

@@ -6,11 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use client::quantity::{age_text, size_text};
 use launch::upgrade::{self, NextBuild};
 use node::dial::Dialed;
+use submit::workspace::sharing::Sharing;
 use wire::health::{DiskState, Upkeep, VERSION};
 use wire::record::{JobRecord, NodeRecord, StatusRecord};
 use wire::{NodeId, NodeState, Role, WallTime};
 
 use super::probe::ClusterProbe;
+use crate::ui::sharing::words;
 
 /// Smallest difference between two clocks that is reported, in microseconds.
 const CLOCK_ERROR_MIN_US: i64 = 2_000_000;
@@ -88,6 +90,22 @@ pub fn of(probe: &ClusterProbe) -> Vec<Finding> {
             .flat_map(|newest| upkeep(newest, backed_up_at, probe.now)),
     );
     all
+}
+
+/// Reports the shared directories that jobs do not use in place, because of their Unix user.
+pub fn unused_sharing(sharing: &Sharing) -> Option<Finding> {
+    if sharing.with_other_user.is_empty() || sharing.is_only_this_computer {
+        return None;
+    }
+
+    let paths = words(&sharing.with_other_user);
+    Some(Finding::advice(
+        format!(
+            "all workers have {paths}, but chunks run as another Unix user, so files there are \
+             uploaded"
+        ),
+        format!("to use them in place: zg allow --shared {paths}"),
+    ))
 }
 
 pub fn names<'a>(nodes: impl IntoIterator<Item = &'a NodeRecord>) -> String {

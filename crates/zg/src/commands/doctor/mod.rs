@@ -10,8 +10,11 @@ use client::escape::printable;
 use client::report::Failure;
 use client::{ClientError, Cluster};
 use serde_json::json;
+use submit::workspace::UserRules;
+use submit::workspace::sharing::Sharing;
 use terminal::context::{CommandResult, Context};
 
+use crate::ui::sharing::summary;
 use findings::{Finding, Severity};
 use probe::ClusterProbe;
 use wire::Role;
@@ -23,6 +26,7 @@ pub fn execute(context: &Context) -> CommandResult {
     let mut findings = Vec::new();
     let mut examined = "this machine";
     let mut workers = WorkerFindings::default();
+    let mut sharing = Sharing::default();
     match context.connect() {
         Ok(mut connection) => {
             let probe = ClusterProbe::take(connection.cluster());
@@ -44,11 +48,17 @@ pub fn execute(context: &Context) -> CommandResult {
                         "zg status",
                     )),
                 }
+
+                sharing = Sharing::detect(&mut connection).unwrap_or_default();
+                let rules = UserRules::of_cluster(&connection.cluster().dir).unwrap_or_default();
+                let undecided = &mut sharing.with_other_user;
+                undecided.retain(|path| !rules.paths.keys().any(|it| path.starts_with(it)));
             }
         }
         Err(failure) => findings.push(Finding::problem(failure.message, "zg cluster list")),
     }
     findings.extend(workers.findings());
+    findings.extend(findings::unused_sharing(&sharing));
     findings.sort_by_key(|finding| finding.severity);
 
     let to_json =
@@ -65,8 +75,10 @@ pub fn execute(context: &Context) -> CommandResult {
             } else {
                 problems.to_string()
             };
+            let shared = summary(&sharing).map(|line| line + "\n");
             text(&findings)
                 + &workers.passed_text()
+                + &shared.unwrap_or_default()
                 + &format!(
                     "examined {examined}: {count} problem{}\n",
                     if problems == 1 { "" } else { "s" }

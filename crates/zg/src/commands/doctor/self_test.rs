@@ -111,9 +111,11 @@ impl SelfTests<'_> {
     }
 
     fn submit<'a>(&mut self, candidate: &'a NodeRecord) -> Result<Running<'a>, ClientError> {
+        let mut spec = JobSpec::self_test(&candidate.full_name());
+        spec.project.is_copy = candidate.offer.copies_workspaces;
         let draft = JobDraft {
             job: self.connection.new_job_id(None)?,
-            spec: JobSpec::self_test(&candidate.full_name()),
+            spec,
             program: Vec::new(),
             inputs: vec![self.input],
         };

@@ -55,6 +55,8 @@ impl InfoCommand {
 
             let mut lines = record_lines(output, job);
             lines.extend(spec.iter().flatten().filter_map(option_line));
+            let places = spec.as_ref().and_then(|it| it.get("places"));
+            lines.extend(place_lines(places.unwrap_or(&Value::Null)));
             lines.extend(sent_lines(sent.as_deref().unwrap_or_default()));
             let mut text = fields(&lines);
 
@@ -83,6 +85,23 @@ impl InfoCommand {
         output.value(key, value, || texts.join("\n"));
         Ok(0)
     }
+}
+
+/// The lines for copy mode and for the directories that chunks use in place. `places` is that field
+/// of the job's definition.
+fn place_lines(places: &Value) -> Vec<(&'static str, String)> {
+    let mut lines = Vec::new();
+    if places["is_copy"] == true {
+        lines.push(("mode", "copy".to_owned()));
+    }
+
+    let lists = ["shared", "in_place"].map(|name| places["workspace"][name].as_array());
+    let paths = lists.into_iter().flatten().flatten().map(json_text::line);
+    let text = Vec::from_iter(paths).join(", ");
+    if !text.is_empty() {
+        lines.push(("in place", shortened(&text, VALUE_WIDTH_MAX)));
+    }
+    lines
 }
 
 /// The workspace directories from which files were uploaded, with the number of files and bytes for

@@ -217,7 +217,7 @@ impl PreparedRun {
                 &mut connection,
                 output,
                 &ended,
-                self.attendance.get.as_deref(),
+                self.attendance.get.as_deref().filter(|_| missing == 0),
             );
         }
         if is_success {

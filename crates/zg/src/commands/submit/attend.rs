@@ -215,7 +215,8 @@ impl Attendance {
         };
         let missing = deliveries.get(connection, output, &ended, report)?;
         wait_for_transfers(connection, output, &[imports, puts].concat())?;
-        wait::summarize(connection, output, &ended, self.get.as_deref());
+        let fetched = self.get.as_deref().filter(|_| missing == 0);
+        wait::summarize(connection, output, &ended, fetched);
         Ok(wait::report_ended(output, &[ended], false)?.max(missing))
     }
 

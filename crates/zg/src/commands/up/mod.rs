@@ -29,6 +29,7 @@ use wire::{ErrorCode, Role};
 
 use super::cluster::known::{known_clusters, warn_of_variable};
 use super::doctor::WorkerFindings;
+use crate::ui::sharing;
 use host::{Host, Program, RunAs};
 use record::{ListedMachine, UpRecord};
 
@@ -252,6 +253,7 @@ impl Run<'_> {
 
         let nodes = connection.nodes()?;
         let findings = WorkerFindings::examine(&mut connection, &nodes, None)?;
+        sharing::announce(&mut connection, self.output);
         Ok((nodes, findings))
     }
 

@@ -14,7 +14,7 @@ use wire::Cause;
 use wire::record::JobRecord;
 
 use crate::ui::jobs::{Jobs, one_or_all};
-use crate::ui::{progress, sandbox};
+use crate::ui::progress;
 use reuse::Reuse;
 
 /// Maximum number of failure groups that are printed.
@@ -60,10 +60,6 @@ fn explain(connection: &mut Connection, job: &JobRecord) -> Result<(Value, Strin
     if let Some(difference) = &difference {
         value["difference"] = difference.as_str().into();
     }
-    let without_sandbox = sandbox::lines_of(connection, job)?;
-    if !without_sandbox.is_empty() {
-        value["without_sandbox"] = without_sandbox.clone().into();
-    }
 
     let why = reason.as_ref().map_or_else(String::new, |reason| {
         format!(": {}", printable(reason.text.as_bytes()))
@@ -74,9 +70,6 @@ fn explain(connection: &mut Connection, job: &JobRecord) -> Result<(Value, Strin
         text += &format!("  {}\n", printable(line.as_bytes()));
     }
     text.extend(reuse.map(|reuse| reuse.text() + "\n"));
-    for line in without_sandbox {
-        text += &format!("{}\n", printable(line.as_bytes()));
-    }
 
     text += &failures_text(connection, job, &failures);
     text.extend(difference.map(|difference| difference + "\n"));

@@ -12,12 +12,11 @@ use client::{Connection, JobDraft, SentFiles, first_difference};
 use serde_json::{Value, json};
 use submit::difference::{changed_input, changed_variables, unless_gone};
 use wire::ChunkState;
-use wire::job::{JobSpec, TableRow, as_path};
+use wire::job::{TableRow, as_path};
 use wire::reads::{Access, Read, ReadRecord};
 use wire::record::JobRecord;
 use wire::result::ChunkResult;
 use wire::stream::ClientStdin;
-use wire::workspace::WorkspaceRoot;
 
 /// Maximum number of chunks whose records are read. The remaining chunks are assumed to have the
 /// same reason as the last one read.
@@ -380,6 +379,7 @@ fn changed_option(earlier: &JobDraft, new: &JobDraft) -> Option<String> {
             "the names of the secrets",
         ),
         (before.outputs.patterns != now.outputs.patterns, "--output"),
+        (before.project.is_copy != now.project.is_copy, "--copy"),
         (
             before.command.submit_dir != now.command.submit_dir && now.project.workspace.is_some()
                 || before.project.project_dir != now.project.project_dir,
@@ -390,7 +390,7 @@ fn changed_option(earlier: &JobDraft, new: &JobDraft) -> Option<String> {
             "the path of the program",
         ),
         (
-            places(before) != places(now),
+            before.keyed_workspace() != now.keyed_workspace(),
             "the directories around the project",
         ),
         (before.host != now.host, "the sandbox"),
@@ -407,8 +407,4 @@ fn changed_option(earlier: &JobDraft, new: &JobDraft) -> Option<String> {
         .find(|(has_changed, _)| *has_changed)
         .map(|(_, name)| name.to_owned());
     part.or_else(|| changed_variables(earlier, new).into_iter().next())
-}
-
-fn places(spec: &JobSpec) -> Option<&[WorkspaceRoot]> {
-    Some(&spec.project.workspace.as_ref()?.roots)
 }

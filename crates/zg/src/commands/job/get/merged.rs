@@ -1,11 +1,20 @@
 //! `--merge`: combines the results of all chunks, using their paths within each chunk.
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
 
 use client::ResultEntry;
 use client::escape::printable;
+use wire::job::as_path;
+use wire::workspace::{DELETED_RESULTS, OUTSIDE_RESULTS};
 use wire::{EntryKind, JobId};
+
+use super::plan::absolute;
+use super::protected::{is_control_file, is_dot_file};
+
+/// The file that marks its directory as a cache, in which conflicts do not count.
+pub(super) const CACHE_TAG: &str = "CACHEDIR.TAG";
 
 #[derive(Default)]
 pub(super) struct MergedResults {
@@ -29,16 +38,30 @@ impl MergedResults {
     }
 
     /// Returns the results of each job, with their names as their paths. Conflicting results are
-    /// added to `conflicts` instead.
+    /// added to `conflicts` instead, or to `left_out` if they are only the state of a program.
     pub(super) fn finish(
         mut self,
         conflicts: &mut Vec<(Vec<u8>, String)>,
+        left_out: &mut BTreeSet<PathBuf>,
     ) -> BTreeMap<JobId, Vec<ResultEntry>> {
         for (name, (_, result)) in &self.results {
+            if as_path(name).starts_with(as_path(DELETED_RESULTS)) {
+                continue;
+            }
+
             let mut above = directories_of(name).filter_map(|it| self.results.get(it));
             if let Some((_, file)) = above.find(|(_, it)| it.entry.kind != EntryKind::Directory) {
                 let why = conflict(file, result);
                 self.conflicts.entry(file.entry.name.clone()).or_insert(why);
+            }
+        }
+
+        for (name, why) in &self.conflicts {
+            let mut tags = directories_of(name).map(|it| [it, b"/", CACHE_TAG.as_bytes()].concat());
+            if let Some(path) = state_file(as_path(name)) {
+                left_out.insert(path);
+            } else if !tags.any(|tag| self.results.contains_key(&tag)) {
+                conflicts.push((name.clone(), why.clone()));
             }
         }
 
@@ -53,8 +76,15 @@ impl MergedResults {
                     .push(ResultEntry { path, ..result });
             }
         }
-        conflicts.extend(self.conflicts);
         pages
+    }
+}
+
+/// Returns the path of a result in `.git`, or in a dot file outside the working directory.
+fn state_file(name: &Path) -> Option<PathBuf> {
+    match absolute(name, OUTSIDE_RESULTS) {
+        Some(path) => path.iter().any(is_dot_file).then_some(path),
+        None => name.iter().any(is_control_file).then(|| name.to_owned()),
     }
 }
 
@@ -71,8 +101,48 @@ fn is_equal(one: &ResultEntry, other: &ResultEntry) -> bool {
 
 fn conflict(one: &ResultEntry, other: &ResultEntry) -> String {
     format!(
-        "cannot merge: {} and {} differ; get them without --merge, or name them after a column",
+        "cannot merge: {} and {} differ; give each chunk its own file name",
         printable(&one.path),
         printable(&other.path)
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use wire::result::OutputEntry;
+
+    use super::*;
+
+    fn result(name: &str, content: &str) -> ResultEntry {
+        ResultEntry {
+            path: name.into(),
+            entry: OutputEntry {
+                name: name.into(),
+                hash: content::hash_bytes(content.as_bytes()),
+                ..OutputEntry::empty()
+            },
+            place: None,
+            is_match: false,
+            chunk: 0,
+        }
+    }
+
+    #[test]
+    fn caches_and_the_state_of_programs_are_no_conflicts() {
+        let mut merged = MergedResults::default();
+        for content in ["1", "2"] {
+            let names = ["db", "c/last", ".git/index", ".zg/root/home/ann/.config/x"];
+            merged.add(JobId::NIL, names.map(|it| result(it, content)).into());
+            merged.add(JobId::NIL, vec![result("c/CACHEDIR.TAG", "")]);
+        }
+
+        let mut conflicts = Vec::new();
+        let mut left_out = BTreeSet::new();
+        let pages = merged.finish(&mut conflicts, &mut left_out);
+
+        assert_eq!(conflicts.len(), 1);
+        assert_eq!(conflicts[0].0, b"db");
+        assert_eq!(left_out.len(), 2);
+        assert_eq!(pages[&JobId::NIL].len(), 1);
+    }
 }

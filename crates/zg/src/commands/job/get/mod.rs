@@ -1,9 +1,11 @@
-//! `zg job get` and `--get`: copies results to this machine. A local file is never deleted, and its
-//! content is never lost without `--force`.
+//! `zg job get` and `--get`: copies results to this machine. The content of a local file is never
+//! lost without `--force`.
 
 pub mod check;
 mod local;
 mod merged;
+mod plan;
+mod protected;
 pub mod url;
 
 use std::os::unix::ffi::OsStrExt;
@@ -11,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use client::Connection;
-use client::report::Failure;
+use client::report::{Failure, Notes};
 use client::request::Text;
 use client::selected::parts_of;
 use serde_json::json;
@@ -36,7 +38,9 @@ use merged::MergedResults;
 /// `zg get` wrote it into a directory that `zg get` created. Any other file is kept, and the exit
 /// code is 1.
 ///
-/// If the destination is a new directory, files that chunks wrote outside their working directory
+/// In the directory in which the job ran, the results of one chunk leave your files as a local run
+/// would. Deleted files are moved to .zg/replaced, and changes outside the project need your
+/// confirmation. In any other destination, files that chunks wrote outside their working directory
 /// are copied to .zg/root inside it.
 #[derive(Args)]
 pub struct GetCommand {
@@ -68,10 +72,12 @@ impl GetCommand {
 pub struct GetOptions {
     /// Put the files of all chunks into one directory, instead of one directory per chunk
     ///
-    /// If two chunks have different files with the same name, that file is not written.
+    /// Nothing is written if two chunks have different files with the same name, or if a local file
+    /// cannot be replaced.
     #[arg(long)]
     pub merge: bool,
-    /// Replace local files with results, even if you have changed them
+    /// Replace or delete local files even if you have changed them, and do not ask before changing
+    /// files outside the project
     #[arg(long)]
     pub force: bool,
     #[arg(skip)]
@@ -129,6 +135,8 @@ pub fn get(
     }
 
     let mut local = LocalResults::new(connection, &found, directory, options)?;
+    local.is_one_chunk = selection.results.pattern.is_none()
+        && matches!(&listings[..], [(.., pages)] if pages.is_single());
     let has_directories = listings
         .iter()
         .any(|(.., pages)| pages.names.has_directories());
@@ -183,18 +191,20 @@ pub fn get(
         }
     }
 
-    for (job, page) in merged.finish(&mut local.fetched.conflicts) {
-        let job = connection.job_by_id(job)?;
-        local.write(connection, &job, page)?;
-    }
-
-    local.count_conflicts();
+    let is_refused = options.merge && !local.write_merged(connection, merged)?;
+    let has_failed = local.has_failed();
     results::report_failures(&local.fetched.failed);
-    if total == 0 && local.fetched.failed.is_empty() {
+    if is_refused {
+        let number = found.number;
+        output.warn(&format!(
+            "zg: nothing was merged. For one directory per chunk, run: zg get {number} job-{number}"
+        ));
+    } else if total == 0 && !has_failed {
         return results::report_empty_graph(output, &found);
+    } else {
+        local.print(output);
     }
-    local.print(output, options);
-    Ok(u8::from(!local.fetched.failed.is_empty()))
+    Ok(u8::from(has_failed || local.is_incomplete))
 }
 
 fn get_to_url(

@@ -1,0 +1,201 @@
+//! Plans a job in copy mode, whose layers hold the whole project, its inputs, and nothing else.
+
+use std::collections::BTreeSet;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+use client::escape::quoted;
+use client::quantity::size_text;
+use client::report::Failure;
+use wire::job::can_be_covered;
+use wire::workspace::LAYERS_PATH;
+
+use super::{BUDGET, WorkspacePlanner};
+use crate::local::LocalInput;
+use crate::workspace::kinds::PathKind;
+use crate::workspace::parts::divide;
+use crate::workspace::rules::Rule;
+
+/// Beyond this number of roots, the root of the home stands for the directories in it.
+const ROOTS_IN_HOME_MAX: usize = 64;
+
+impl WorkspacePlanner<'_> {
+    /// Stores the copy, and returns each directory that moves into it, with its real path.
+    pub(super) fn store_copy(
+        &mut self,
+        inputs: &[&LocalInput],
+    ) -> Result<Vec<(PathBuf, PathBuf)>, Failure> {
+        let wanted = self.wanted;
+        let here = self.files.here;
+        let mut copied = Vec::from_iter(wanted.project.iter().chain(&wanted.repository).cloned());
+        copied.extend(inputs.iter().flat_map(|it| it.path.canonicalize()));
+        copied.retain(|path| !self.kinds.is_in_place(path));
+        self.refuse_missing_programs(&copied)?;
+
+        let environments = wanted.used.iter().chain(&wanted.active);
+        for environment in environments.flat_map(|it| it.canonicalize()) {
+            if copied.iter().any(|it| environment.starts_with(it)) {
+                self.store_environment(&environment);
+            }
+        }
+        self.store_inputs(inputs)?;
+        self.store_rows()?;
+        self.store_whole_project()?;
+
+        let mut moved = Vec::from_iter(here.typed_project_dir(self.project_dir));
+        moved.extend(inputs.iter().map(|input| here.absolute(&input.path)));
+        if self.private_home().is_some() {
+            moved.extend(wanted.home.iter().cloned().chain(std::env::home_dir()));
+        }
+        moved.extend(copied);
+        Ok(self.roots_of_copy(moved))
+    }
+
+    fn roots_of_copy(&mut self, mut paths: Vec<PathBuf>) -> Vec<(PathBuf, PathBuf)> {
+        paths.sort();
+
+        let mut roots: Vec<(PathBuf, PathBuf)> = Vec::new();
+        for path in paths {
+            // An executor watches the roots in the home, but not the rest of the home.
+            let is_new = roots.iter().all(|(above, real)| {
+                let is_in_home = self.private_home() == Some(real) && *above != path;
+                !path.starts_with(above) || is_in_home && roots.len() < ROOTS_IN_HOME_MAX
+            });
+            if is_new
+                && path.is_dir()
+                && can_be_covered(&path)
+                && let Some(id) = self.follow(&path)
+            {
+                roots.push((path, self.scan[id].path.clone()));
+            }
+        }
+        roots
+    }
+
+    /// Refuses a program that no worker can have, because it is in a home that will be empty.
+    fn refuse_missing_programs(&self, copied: &[PathBuf]) -> Result<(), Failure> {
+        let Some(home) = self.private_home() else {
+            return Ok(());
+        };
+        let programs = self.files.command.started.iter();
+        let mut paths = programs.flat_map(|it| [it.clone(), it.canonicalize().unwrap_or_default()]);
+        let is_missing = |path: &PathBuf| {
+            let directory = path.parent().and_then(|it| it.canonicalize().ok());
+            let path = directory
+                .unwrap_or_default()
+                .join(path.file_name().unwrap_or_default());
+            path.starts_with(home)
+                && self.kinds.of(&path) == Some(PathKind::Workspace)
+                && copied.iter().all(|it| !path.starts_with(it))
+        };
+        let Some(program) = paths.find(is_missing) else {
+            return Ok(());
+        };
+
+        let mut installations = self.wanted.used.iter();
+        let installation = installations.find(|it| program.starts_with(it));
+        let mut hint = format!(
+            "To copy it too, add --input {}",
+            quoted(installation.unwrap_or(&program))
+        );
+        if let Some(fix) = &self.files.options.sharing.mount_fix {
+            hint += &format!("\n  To let workers mount your files, on their machines: {fix}");
+        }
+        Err(Failure::usage(format!(
+            "{} is in your home, but in copy mode chunks get only the project and --input",
+            program.display()
+        ))
+        .hint(hint))
+    }
+
+    fn store_whole_project(&mut self) -> Result<(), Failure> {
+        let wanted = self.wanted;
+        let Some(project) = wanted.project.as_ref().and_then(|it| self.follow(it)) else {
+            return Ok(());
+        };
+        let repository = wanted.repository.as_ref().and_then(|it| self.follow(it));
+
+        let parts = divide(
+            &mut self.scan,
+            project,
+            repository,
+            self.project_dir,
+            BUDGET,
+        );
+        let mut all = parts.state;
+        all.extend(parts.sources);
+        all.extend(parts.ignored);
+        all.extend(parts.objects);
+        let bytes: u64 = all.iter().map(|part| part.bytes).sum();
+        let is_cut = all.iter().any(|part| part.is_cut) || !parts.network_mounts.is_empty();
+        let is_large = bytes > BUDGET || is_cut;
+        if is_large && !self.scan[project].verdict.is_chosen {
+            let largest = all
+                .iter()
+                .max_by_key(|part| part.bytes)
+                .and_then(|it| it.top);
+            let largest = parts.network_mounts.first().copied().or(largest);
+            return Err(self.too_large(&self.scan[largest.unwrap_or(project)].path));
+        }
+
+        for id in parts.environments {
+            let path = self.scan[id].path.clone();
+            self.store_environment(&path);
+        }
+        let title = Some("the project".to_owned());
+        let layer = self.add_layer(&[LAYERS_PATH, b"project"].concat(), self.project_dir, title);
+        for top in [project].into_iter().chain(repository) {
+            self.scan.store_all(top, layer);
+        }
+        Ok(())
+    }
+
+    fn too_large(&self, largest: &Path) -> Failure {
+        Failure::usage(format!(
+            "in copy mode the whole project is uploaded, and more than {} needs your consent",
+            size_text(BUDGET)
+        ))
+        .hint(format!(
+            "To send it anyway: zg allow {}\n  To leave out {}, list it in .zgignore",
+            quoted(self.project_dir),
+            self.files.here.shown(largest)
+        ))
+    }
+
+    /// The shared inputs and directories of rows. A symlink in the copy leads to each, so that
+    /// relative paths such as `../data` work.
+    pub(super) fn linked_in_copy(&self, inputs: &[&LocalInput]) -> BTreeSet<PathBuf> {
+        let here = self.files.here;
+        let relative = inputs.iter().filter(|input| input.path.is_relative());
+        let mut paths = BTreeSet::from_iter(relative.map(|input| here.absolute(&input.path)));
+
+        let chunks = &self.files.chunks;
+        for path in chunks.at_own_paths.iter().filter(|_| chunks.needs_own_path) {
+            let parent = path.parent().filter(|it| !self.project_dir.starts_with(it));
+            paths.insert(parent.unwrap_or(path).to_owned());
+        }
+        paths.retain(|path| self.kinds.is_in_place(path));
+        paths
+    }
+
+    /// The private files and directories that the copy does not have.
+    pub(super) fn left_out_of_copy(&self) -> Vec<String> {
+        let entries = self.scan.ids().map(|id| &self.scan[id]);
+        let left = entries.filter(|entry| {
+            let is_asked = entry.metadata.is_dir() && entry.verdict.rule == Rule::Ask;
+            (entry.needs_consent() || is_asked) && self.scan[entry.parent].is_present
+        });
+        left.map(|it| self.files.here.shown(&it.path)).collect()
+    }
+
+    /// The copied files and directories whose text is adapted to the path of the copy.
+    pub(super) fn relocated(&self) -> Vec<Vec<u8>> {
+        let mut paths = self.environments.clone();
+        // The `.git` of a worktree is a file with the absolute path of its repository.
+        if self.wanted.repository.is_some() {
+            paths.push(self.project_dir.join(".git"));
+        }
+        let paths = paths.iter();
+        paths.map(|it| it.as_os_str().as_bytes().to_vec()).collect()
+    }
+}

@@ -1,0 +1,373 @@
+//! Turns a page of results into changes to local files, and applies them.
+
+use std::collections::BTreeSet;
+use std::ffi::OsStr;
+use std::io::{self, ErrorKind};
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use client::{Connection, Destination, Fetched, ReadError, ResultEntry, SentFiles};
+use wire::job::{as_path, check_path};
+use wire::workspace::{DELETED_PREVIOUS, DELETED_RESULTS, JobWorkspace, OUTSIDE_RESULTS};
+use wire::{EntryKind, bytes_text};
+
+use super::protected::{ProtectedPaths, symlink_stays_in};
+
+/// The changes for one page. The paths to change are relative to the destination if they are inside
+/// it, and absolute otherwise.
+#[derive(Default)]
+pub(super) struct Plan {
+    /// See `Destination::job`.
+    job: (u64, Option<Arc<SentFiles>>),
+    project: PathBuf,
+    /// The paths to delete, each directory after its contents.
+    deleted: Vec<PathBuf>,
+    /// Results for a directory that `zg job get` creates or has created.
+    refreshed: Vec<ResultEntry>,
+    /// Results for the user's own directories.
+    own: Vec<ResultEntry>,
+    /// The directories and files that contain all changes outside the project.
+    pub places: BTreeSet<PathBuf>,
+    /// The directories of chunks, and of a graph's jobs, that `zg job get` creates or has created.
+    pub made: BTreeSet<PathBuf>,
+    /// The protected paths that are neither written nor deleted.
+    pub left_out: BTreeSet<PathBuf>,
+    /// True if `left_out` has a file outside the project that is more than a program's setting.
+    pub is_incomplete: bool,
+    /// True if such a file is written below a `.zg/root`.
+    pub has_root_files: bool,
+    /// The paths that were deleted by one of several chunks.
+    pub not_deleted: BTreeSet<PathBuf>,
+}
+
+pub(super) struct Planner<'a> {
+    /// The real path of the destination.
+    directory: &'a Path,
+    /// Set if the job ran in `directory`.
+    workspace: Option<&'a JobWorkspace>,
+    is_one_chunk: bool,
+    protected: ProtectedPaths,
+    plan: Plan,
+}
+
+impl<'a> Planner<'a> {
+    pub(super) fn new(
+        destination: &'a Destination,
+        workspace: Option<&'a JobWorkspace>,
+        is_one_chunk: bool,
+    ) -> Self {
+        let directory = destination.directory();
+        let project = workspace.and_then(JobWorkspace::project_dir);
+        let project = project.unwrap_or(directory);
+        Self {
+            directory,
+            workspace,
+            is_one_chunk,
+            protected: ProtectedPaths::of_user(project),
+            plan: Plan {
+                job: destination.job.clone(),
+                project: project.to_owned(),
+                ..Plan::default()
+            },
+        }
+    }
+
+    /// Adds a result. `is_refreshed` is true if `zg job get` creates or has created its directory.
+    pub(super) fn add(&mut self, mut result: ResultEntry, is_refreshed: bool, is_untrusted: bool) {
+        let name = as_path(&result.entry.name);
+        let is_directory = result.entry.kind == EntryKind::Directory;
+        let is_in_place = self.workspace.is_some() && own_directory(&result).is_none();
+        if check_path(&result.path).is_err() {
+            self.plan.left_out.insert(as_path(&result.path).into());
+            return;
+        }
+
+        if let Some(path) = absolute(name, DELETED_RESULTS) {
+            if is_in_place && !is_directory {
+                self.add_deletion(path);
+            }
+            return;
+        }
+        if is_directory && name == Path::new(".zg") || name.starts_with(as_path(DELETED_PREVIOUS)) {
+            return;
+        }
+        let outside = absolute(name, OUTSIDE_RESULTS).filter(|_| !is_directory);
+        self.plan.has_root_files |=
+            !is_in_place && outside.is_some_and(|it| !self.protected.is_setting(&it));
+        if is_refreshed && !is_untrusted {
+            return self.plan.refreshed.push(result);
+        }
+
+        let elsewhere = absolute(name, OUTSIDE_RESULTS).filter(|_| is_in_place);
+        if is_directory && elsewhere.as_deref().is_some_and(is_real_directory) {
+            return;
+        }
+        let path = elsewhere.unwrap_or_else(|| self.directory.join(as_path(&result.path)));
+
+        let is_symlink = result.entry.kind == EntryKind::Symlink;
+        let target = as_path(&result.entry.target);
+        let leaves = is_symlink && !symlink_stays_in(&path, target, self.place_of(&path, false));
+        if leaves || !self.admit(&path, is_directory) {
+            let is_outside = !path.starts_with(&self.plan.project);
+            self.plan.is_incomplete |=
+                is_outside && !is_directory && !self.protected.is_setting(&path);
+            self.plan.left_out.extend((!is_directory).then_some(path));
+            return;
+        }
+
+        if is_in_place && self.is_one_chunk && self.has_changed_kind(&path, is_directory) {
+            self.delete_tree(&path);
+        }
+        result.path = self.short(&path).as_os_str().as_bytes().to_vec();
+        if is_refreshed {
+            self.plan.refreshed.push(result);
+        } else {
+            self.plan.own.push(result);
+        }
+    }
+
+    pub(super) fn finish(self) -> Plan {
+        self.plan
+    }
+
+    /// Returns the project, or else the directory or file that stands for a path in the prompt.
+    fn place_of<'p>(&'p self, path: &'p Path, is_directory: bool) -> &'p Path {
+        match self.workspace {
+            Some(it) if !path.starts_with(&self.plan.project) => {
+                it.subject_of(path, is_directory, |_| false)
+            }
+            Some(_) | None => &self.plan.project,
+        }
+    }
+
+    /// Returns true if a path may be changed, and records its place if that needs consent.
+    fn admit(&mut self, path: &Path, is_directory: bool) -> bool {
+        if self.directory.starts_with(path) || self.protected.contains(path) {
+            return false;
+        }
+        if path.starts_with(&self.plan.project) {
+            return true;
+        }
+
+        // In copy mode, `..` leads to the copy of a shared directory.
+        let is_in_workspace = self.workspace.is_some_and(|it| {
+            let mut shared = it.shared.iter().chain(&it.in_place);
+            it.root_of(path).is_some() || shared.any(|it| path.starts_with(as_path(it)))
+        });
+        if is_in_workspace {
+            let place = self.place_of(path, is_directory).to_owned();
+            self.plan.places.insert(place);
+        }
+        is_in_workspace
+    }
+
+    fn short<'p>(&self, path: &'p Path) -> &'p Path {
+        path.strip_prefix(self.directory).unwrap_or(path)
+    }
+
+    /// True if the job has replaced a directory with a file, or the reverse, and the local entry is
+    /// still of the old kind. Results do not mark this as a deletion.
+    fn has_changed_kind(&self, path: &Path, is_directory: bool) -> bool {
+        let seen = self.plan.job.1.as_ref().and_then(|sent| sent.kind_at(path));
+        seen.is_some_and(|kind| (kind == EntryKind::Directory) != is_directory)
+            && is_real_directory(path) != is_directory
+    }
+
+    fn add_deletion(&mut self, path: PathBuf) {
+        if self.is_one_chunk {
+            self.delete_tree(&path);
+        } else {
+            self.plan.not_deleted.insert(path);
+        }
+    }
+
+    /// Plans to delete a local entry and everything below it.
+    fn delete_tree(&mut self, path: &Path) {
+        let Ok(found) = path.symlink_metadata() else {
+            return;
+        };
+        // `.zg` has the files that earlier downloads have moved aside.
+        if path.iter().any(|name| name == ".zg") || !self.admit(path, found.is_dir()) {
+            self.plan.left_out.insert(path.to_owned());
+            return;
+        }
+
+        if found.is_dir() {
+            for entry in path.read_dir().into_iter().flatten().flatten() {
+                self.delete_tree(&entry.path());
+            }
+        }
+        self.plan.deleted.push(self.short(path).to_owned());
+    }
+}
+
+impl Plan {
+    /// Removes the changes outside the project.
+    pub(super) fn drop_outside(&mut self) {
+        let is_inside = |path: &Path| path.is_relative() || path.starts_with(&self.project);
+        self.deleted.retain(|path| is_inside(path));
+        self.own.retain(|result| is_inside(as_path(&result.path)));
+    }
+
+    /// Returns the paths at which `apply` would keep a local file, each with the reason.
+    pub(super) fn conflicts(&self, destination: &mut Destination) -> Vec<(Vec<u8>, String)> {
+        destination.job = self.job.clone();
+
+        let mut conflicts = Vec::new();
+        for path in &self.deleted {
+            if let Err(error) = destination.check_deletion(path) {
+                conflicts.push(failure(path, "delete", &error));
+            }
+        }
+
+        let deleted: BTreeSet<&Path> = self.deleted.iter().map(PathBuf::as_path).collect();
+        for (results, is_refreshed) in [(&self.refreshed, true), (&self.own, false)] {
+            destination.is_refreshed = is_refreshed;
+            for result in results {
+                let path = as_path(&result.path);
+                if !path.ancestors().any(|it| deleted.contains(it))
+                    && let Err(error) = destination.check_write(result)
+                {
+                    conflicts.push(failure(path, "write", &error));
+                }
+            }
+        }
+        conflicts
+    }
+
+    /// Deletes first, because a result may take the name of a deleted entry.
+    pub(super) fn apply(
+        &self,
+        connection: &mut Connection,
+        destination: &mut Destination,
+        fetched: &mut Fetched,
+    ) -> Result<(), ReadError> {
+        destination.job = self.job.clone();
+
+        for path in &self.deleted {
+            match destination.delete(path) {
+                Ok(()) => {}
+                Err(error) if error.kind() == ErrorKind::AlreadyExists => {
+                    fetched.conflicts.push(failure(path, "delete", &error));
+                }
+                Err(error) => fetched.failed.push(failure(path, "delete", &error).1),
+            }
+        }
+
+        for (results, is_refreshed) in [(&self.refreshed, true), (&self.own, false)] {
+            destination.is_refreshed = is_refreshed;
+            connection.fetch_results(results, destination, fetched)?;
+        }
+        Ok(())
+    }
+}
+
+/// The name of the directory of a result's chunk, or of its job in a graph.
+pub(super) fn own_directory(result: &ResultEntry) -> Option<&OsStr> {
+    let top = as_path(&result.path).iter().next();
+    top.filter(|_| result.path != result.entry.name)
+}
+
+/// Returns the absolute path that follows `prefix` in the name of a result.
+pub(super) fn absolute(name: &Path, prefix: &[u8]) -> Option<PathBuf> {
+    let inner = name.strip_prefix(as_path(prefix)).ok()?;
+    Some(Path::new("/").join(inner))
+}
+
+fn is_real_directory(path: &Path) -> bool {
+    path.symlink_metadata().is_ok_and(|found| found.is_dir())
+}
+
+fn failure(path: &Path, verb: &str, error: &io::Error) -> (Vec<u8>, String) {
+    let path = path.as_os_str().as_bytes();
+    let why = format!("{}: cannot {verb}: {error}", bytes_text(path));
+    (path.to_vec(), why)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use content::DirectoryHandle;
+    use wire::result::OutputEntry;
+    use wire::workspace::WorkspaceRoot;
+
+    use super::*;
+
+    /// Plans results with these names for the project `p`. `@` stands for the directory above it.
+    fn plan(top: &Path, names: &[&str], is_one_chunk: bool) -> Plan {
+        let project = top.join("p");
+        let root = top.as_os_str().as_bytes().to_vec();
+        let workspace = JobWorkspace {
+            project_dir: Some(project.as_os_str().as_bytes().to_vec()),
+            roots: vec![WorkspaceRoot {
+                path: root.clone(),
+                real: root,
+            }],
+            ..JobWorkspace::default()
+        };
+        let handle = DirectoryHandle::open(&project).expect("it exists");
+        let destination = Destination::open(handle, &project, false);
+
+        let mut planner = Planner::new(&destination, Some(&workspace), is_one_chunk);
+        for name in names {
+            let name = name.replace('@', &top.to_string_lossy()).into_bytes();
+            let result = ResultEntry {
+                path: name.clone(),
+                entry: OutputEntry {
+                    name,
+                    ..OutputEntry::empty()
+                },
+                place: None,
+                is_match: false,
+                chunk: 0,
+            };
+            planner.add(result, false, false);
+        }
+        planner.finish()
+    }
+
+    fn a_directory(files: &[&str]) -> (tempfile::TempDir, PathBuf) {
+        let temporary = tempfile::TempDir::with_prefix("get").expect("a directory");
+        let top = temporary.path().canonicalize().expect("it exists");
+        for path in files.iter().map(|file| top.join(file)) {
+            fs::create_dir_all(path.parent().expect("a parent")).expect("created");
+            fs::write(path, "").expect("written");
+        }
+        (temporary, top)
+    }
+
+    #[test]
+    fn one_chunk_deletes_a_directory_after_its_files_but_not_git_or_the_project() {
+        let (_temporary, top) = a_directory(&["p/d/e/a", "p/d/.git/HEAD"]);
+        let names = [".zg/deleted@/p/d", ".zg/deleted@/p", ".zg/deleted@/p/gone"];
+
+        let one = plan(&top, &names, true);
+        assert_eq!(one.deleted, ["d/e/a", "d/e", "d"].map(PathBuf::from));
+        assert_eq!(one.left_out, [top.join("p"), top.join("p/d/.git")].into());
+        assert!(one.places.is_empty());
+
+        assert!(plan(&top, &names, false).deleted.is_empty());
+    }
+
+    #[test]
+    fn changes_outside_the_project_need_consent_and_stay_in_the_workspace() {
+        let (_temporary, top) = a_directory(&["p/a", "old/a"]);
+        let names = [
+            "b",
+            ".zg/root@/out/b",
+            ".zg/deleted@/old/a",
+            ".zg/root/elsewhere/b",
+            ".zg/root@/p/../b",
+        ];
+
+        let mut plan = plan(&top, &names, true);
+        assert_eq!(plan.places, [top.join("old"), top.join("out")].into());
+        assert_eq!((plan.own.len(), plan.deleted.len()), (2, 1));
+        assert_eq!(plan.left_out.len(), 2);
+
+        plan.drop_outside();
+        assert_eq!((plan.own.len(), plan.deleted.len()), (1, 0));
+    }
+}

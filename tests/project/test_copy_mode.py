@@ -1,0 +1,113 @@
+"""In copy mode, a chunk runs in a private copy of the project and of `--input`, at another path.
+
+A bare worker has this mode by default, and any other with `--copy`. Both give the same results.
+"""
+
+import pytest
+
+from lab import KINDS, until
+
+pytestmark = pytest.mark.kinds("bare", ci=["rootless"], slow=["root"])
+
+DEFAULT_NOTE = "zg: no worker can mount your files, so chunks run in a copy"
+
+
+@pytest.fixture
+def copy(kind):
+    """The option that copy mode needs on this kind of worker."""
+    return "" if kind == "bare" else "--copy"
+
+
+def test_any_project_runs_and_only_the_default_gets_a_note(ann, copy):
+    ann.write({".env": "A=1", "run.log": f"started in {ann.directory}\n", "../far/a": ""})
+    ann.write({".gitignore": "ignored\n", "ignored/a": "1\n"})
+    ann.ok("ln -s ~/far data")
+
+    ended = ann.succeeds(f"zg run {copy} --array 1-3 -- echo hi")
+
+    notes = [line for line in ended.error.splitlines() if line.startswith(DEFAULT_NOTE)]
+    assert ended.output == "hi\n" * 3 and len(notes) == (0 if copy else 1), ended
+    assert all(".env" in note and "--cwd" not in note for note in notes), ended
+
+    ann.ok(f"zg run {copy} --shell 'cat ig*/a; test ! -e .env'", "1\n")
+    assert ann.ok(f"zg run {copy} -- pwd") != ann.ok("pwd")
+
+
+def test_a_copy_has_the_project_and_the_inputs_and_all_else_is_the_workers(cluster, ann, copy):
+    ann.write({"d/a": "1\n", "old": "", "../data/b": "2\n", "../other/c": ""})
+    ann.write({"work.sh": "cat d/a ../data/b ~/data/b $B | tee d/all; rm old; find d | sort\n"})
+    ann.profile = "export B=~/data/b; "
+
+    ann.compare("sh work.sh", f"{copy} --input ~/data")
+    ann.compare('cat "$PWD/d/a" ~/data/b', f"{copy} --input ~/data")
+
+    ann.ok("echo mine > /data/whose")
+    cluster.workers[0].root.ok("echo theirs > /data/whose")
+    ann.write({"look.sh": "cat /data/whose; ls ~; echo 3 > ~/model; echo 4 > ../beside\n"})
+    ann.ok(f"zg run {copy} --node worker1 --get ../got -- sh look.sh", "theirs\nmy project\n")
+    ann.ok(f"cd ../got/.zg/root{ann.home}; cat model beside", "3\n4\n")
+    cluster.workers[0].clear_data_dirs()
+
+
+@pytest.mark.kinds("bare", slow=["rootless"])
+def test_a_program_in_the_home_and_outside_the_copy_is_refused_at_once(ann, copy):
+    ann.write({"../.local/bin/tool": "#!/bin/sh\necho mine\n"})
+    ann.profile = "PATH=~/.local/bin:$PATH; "
+    before = ann.ok("zg -q submit --no-input -- true")
+
+    ann.fails(f"zg run {copy} -- tool", ".local/bin/tool")
+
+    assert ann.json("job info last", "job")["number"] == int(before)
+    ann.ok(f"zg run {copy} --input ~/.local/bin -- tool", "mine\n")
+
+
+@pytest.mark.ci
+@pytest.mark.kinds("bare", slow=["rootless"])
+def test_a_large_project_needs_consent(ann, copy):
+    ann.ok("truncate -s 260M large")
+    command = "sh -c 'wc -c l*'"
+
+    ann.fails(f"zg run {copy} -- {command}", "zg allow")
+
+    ann.ok(f"zg run {copy} --input . -- {command}", ann.ok(command))
+    ann.ok("zg allow .")
+    ann.ok(f"zg run {copy} -- {command}", ann.ok(command))
+
+
+@pytest.mark.ci
+def test_a_mixed_cluster_makes_copies_only_on_request(start_cluster):
+    cluster = start_cluster(workers=1, **KINDS["rootless"])
+    cluster.missing_capabilities = ["namespaces"]
+    cluster.join(cluster.add_machine("bare"))
+    ann = cluster.login("ann")
+    ann.write({"data": "1\n"})
+
+    ann.ok("zg run --array 1-8 -- hostname", "worker1\n" * 8)
+
+    ann.ok("zg submit --wait-for-workers --node bare -- cat data")
+    until("it names the fix", lambda: "--copy" in ann.ok("zg explain last"), 30)
+    ann.ok("zg run --copy --node bare -- cat data", "1\n")
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        pytest.param(
+            {"missing_capabilities": ["namespaces", "fuse", "cgroups"]},
+            id="container",
+            marks=pytest.mark.ci,
+        ),
+        *(
+            pytest.param(
+                {"rootless": True, "missing_capabilities": [name]}, id=name, marks=pytest.mark.slow
+            )
+            for name in ["fuse", "overlay"]
+        ),
+    ],
+)
+def test_it_is_the_default_whatever_keeps_a_worker_from_mounting(start_cluster, options):
+    ann = start_cluster(workers=1, **options).login("ann")
+    ann.write({"data": "1\n"})
+
+    ann.notes("zg run -- true", DEFAULT_NOTE)
+    ann.compare("sh -c 'cp data new; echo 2 >> data'")
