@@ -385,12 +385,13 @@ fn a_worker_that_cannot_change_its_user_serves_one_account() {
         dev.nodes().iter().any(|node| node["account"] == "operator")
     });
     assert!(dev.zg(&["node", "list"]).text().contains(" operator "));
+    // The drained worker can mount, so copy mode is not the default.
     let job = dev
-        .zg_as("ann", &["--quiet", "submit", "--", "true"])
+        .zg_as("ann", &["--quiet", "submit", "--copy", "--", "true"])
         .text()
         .trim()
         .to_owned();
-    dev.zg(&["run", "--", "true"]).expect_success();
+    dev.zg(&["run", "--copy", "--", "true"]).expect_success();
     assert_eq!(dev.job(&job)["state"], "waiting");
 
     worker.stop();

@@ -7,6 +7,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use node::file_systems::{MountTable, top_directories};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -141,6 +142,13 @@ impl<'a> Hunt<'a> {
 
     /// The job file of a command line that runs the probe.
     fn job_file(&self, options: &str) -> Value {
+        // The probe would wait for consent to read the rest of this computer.
+        for top in top_directories(&MountTable::read()) {
+            // Other tests create and delete directories in `/home`.
+            let outermost: PathBuf = top.path.iter().take(2).collect();
+            run(self.zg(&["allow", "--hide"]).arg(outermost)).expect_success();
+        }
+
         let mut submit = self.zg(&["submit", "--store-only"]);
         submit.args(self.options.split_whitespace());
         submit.args(options.split_whitespace());
@@ -150,6 +158,11 @@ impl<'a> Hunt<'a> {
         let mut file: Value = serde_json::from_slice(&stored.stdout).expect("JSON");
         let command = file["command"].as_array_mut().expect("a list");
         command.extend(self.canaries.iter().map(|path| json!(path)));
+
+        // All hidden paths are handled alike, so the mutants of one are enough.
+        if let Some(Value::Array(hidden)) = file.pointer_mut("/places/workspace/hidden") {
+            hidden.truncate(1);
+        }
         file
     }
 
@@ -229,7 +242,7 @@ fn mutants(file: &Value, words: &[String]) -> Vec<Value> {
 
     // These fields are not paths.
     pointers.retain(|it| {
-        !["copying", "computer", "grants"]
+        !["file_systems", "computer", "grants"]
             .iter()
             .any(|name| it.contains(name))
     });
@@ -337,7 +350,11 @@ fn no_change_of_a_project_directory_reveals_a_canary() {
 #[ignore = "ci"]
 fn no_change_of_a_workspace_reveals_a_canary() {
     as_root!(Program("crun"), Program("/bin/busybox"), Program("cc"));
-    hunt_on_root_worker(|hunt| hunt.job_file(WITH_WORKSPACE));
+    hunt_on_root_worker(|hunt| {
+        let mut file = hunt.job_file(WITH_WORKSPACE);
+        file["places"]["workspace"]["in_place"] = json!(["/srv/shared"]);
+        file
+    });
 }
 
 #[test]

@@ -636,8 +636,8 @@ fn check_host_options(
     match spec.host_option() {
         Some(option) if !is_mapped && !has_personal_worker(state, account) => {
             Err(RequestOutcome::not_allowed(format!(
-                "account {account} may not use {option} without a worker of its own: an operator \
-                 can set a Unix user for it: zg user set-unix-user {account} USER:ID"
+                "account {account} may not use {option} without its own worker or a Unix user: \
+                 zg user set-unix-user {account} USER:ID"
             )))
         }
         Some(_) | None => Ok(()),
