@@ -191,9 +191,10 @@ mod soak {
 
         // All masters listed in the other nodes' settings have been replaced.
         assert!(masters().iter().all(|node| {
-            node["name"]
-                .as_str()
-                .is_some_and(|name| name.contains("-master"))
+            // Further masters from one machine get a number.
+            let name = node["name"].as_str().expect("a name");
+            let name = name.trim_end_matches(|it: char| it.is_ascii_digit() || it == '-');
+            name.ends_with("-master")
         }));
         dev.expect_finished(&before);
         assert_eq!(

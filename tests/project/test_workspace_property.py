@@ -15,6 +15,7 @@ import pytest
 from lab import KINDS
 
 ROUNDS = int(os.environ.get("WORKSPACE_ROUNDS", 12))
+HIDDEN_NOTE = r"^zg: files written to hidden paths are not kept: (.*)\. See: .*\n"
 # Relative to the home. The project's `lazy` is too large to be stored with a job.
 PROJECT_TOPS = ["my project/code", "my project/lazy"]
 OUTER_TOPS = ["data", "other", "/data/set", "/scratch/ann"]
@@ -106,6 +107,17 @@ def without(snapshot, hidden):
     return {path: content for path, content in snapshot.items() if not is_in(path, hidden)}
 
 
+def symlink_in_results(ann, seed, path):
+    """The target of a symlink, from a download to a new directory."""
+    results = ann.home / f"results-{seed}"
+    if not results.exists():
+        ann.ok(f"zg get last '{results}'")
+
+    if path.is_relative_to(ann.directory):
+        return (results / path.relative_to(ann.directory)).readlink()
+    return (results / ".zg/root" / path.relative_to("/")).readlink()
+
+
 @pytest.mark.kinds("rootless", slow=["root"])
 def test_a_finished_chunk_has_done_what_a_local_run_does(start_cluster, kind):
     cluster = start_cluster(workers=0, **KINDS[kind])
@@ -133,7 +145,8 @@ def test_a_finished_chunk_has_done_what_a_local_run_does(start_cluster, kind):
         command += f" {SHARED_TOP}"
         remote = ann.run(f"zg -q run -- {command}")
         if remote.code != 0:
-            assert "zg allow" in remote.error, f"seed {seed}: {remote}"
+            refusal = r"was not (sent|listed), because you have not allowed it.*zg allow"
+            assert re.search(refusal, remote.error), f"seed {seed}: {remote}"
             continue
         finished += 1
 
@@ -143,16 +156,18 @@ def test_a_finished_chunk_has_done_what_a_local_run_does(start_cluster, kind):
 
         trees.restore(without(before, hidden))
         local = ann.run(command)
-        note = r"^zg: files written to hidden paths are not kept: .*\n"
-        error = re.sub(note, "", remote.error, flags=re.M) if hidden else remote.error
+        error = remote.error
+        if note := re.search(HIDDEN_NOTE, error, re.M):
+            named = [ann.directory / path for path in note[1].split(", ")]
+            assert all(is_in(path, hidden) for path in named), f"seed {seed}: {remote}"
+            error = error.replace(note[0], "")
         assert (remote.code, remote.output, error) == (local.code, local.output, local.error), seed
 
-        # A hidden path is never a result, and a get may refuse to create a symlink.
+        # A symlink that `zg get .` refuses to create must still be among the results.
         local_files = without(trees.snapshot(), hidden)
-        for path, content in list(local_files.items()):
-            is_new_symlink = isinstance(content, Path) and before.get(path) != content
-            if is_new_symlink and path not in remote_files:
-                del local_files[path]
+        for path, content in local_files.items():
+            if isinstance(content, Path) and remote_files.get(path) != content:
+                remote_files[path] = symlink_in_results(ann, seed, path)
         assert remote_files == local_files, f"seed {seed}"
 
     assert finished >= ROUNDS // 3
