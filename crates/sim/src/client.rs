@@ -263,7 +263,7 @@ impl Client {
         let mut frames = Vec::new();
         for mut plan in plans {
             if let Some(previous) = jobs.last() {
-                plan.spec.start.after = vec![self.dependency(*previous, &plan, context)];
+                plan.spec.start.after = self.dependencies(*previous, &plan, context);
             }
 
             let job = job_id(context);

@@ -20,6 +20,19 @@ fn a_follower(count: u32, after: &[(DependencyKind, JobId)]) -> JobSpec {
 }
 
 #[test]
+fn a_chunk_for_which_two_dependencies_fail_at_once_is_aborted_once() {
+    let mut replica = a_replica(a_spec(2));
+    let both = [(DependencyKind::Each, J1), (DependencyKind::Ok, J1)];
+    replica.one(submit(1, J2, &a_follower(2, &both)));
+
+    replica.one(succeeded(W1, J1, &[a_run(0, &[a_result()])]).frame());
+    replica.one(failed(W1, J1, 1, &[a_run(1, &[exit(1)])]).frame());
+
+    let counts = replica.state.jobs[&J2].counts();
+    assert_eq!((counts.aborted, counts.waiting), (2, 0));
+}
+
+#[test]
 fn chunks_are_released_when_their_dependencies_have_finished() {
     let mut replica = a_replica(a_spec(4));
     replica.apply(&[succeeded(W1, J1, &[a_run(3, &[a_result()])]).frame()]);

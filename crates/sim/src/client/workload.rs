@@ -186,18 +186,18 @@ impl Client {
             && let Some(job) = self.recent_job(context.random)
             && self.jobs[&job].accepted.is_some()
         {
-            plan.spec.start.after = vec![self.dependency(job, &plan, context)];
+            plan.spec.start.after = self.dependencies(job, &plan, context);
         }
         plan
     }
 
-    /// Returns a random dependency on a submitted job.
-    pub(super) fn dependency(
+    /// Returns random dependencies on a submitted job.
+    pub(super) fn dependencies(
         &self,
         job: JobId,
         plan: &JobPlan,
         context: &mut TurnContext<'_>,
-    ) -> Dependency {
+    ) -> Vec<Dependency> {
         let is_alike = self.jobs[&job].plan.chunk_count == plan.chunk_count;
         let kinds = [
             DependencyKind::Ok,
@@ -209,6 +209,12 @@ impl Client {
         } else {
             *context.random.pick(&kinds)
         };
-        Dependency::on(kind, job)
+
+        // A stage may need its own counterpart, and also all results of the same job.
+        let mut dependencies = vec![Dependency::on(kind, job)];
+        if is_alike && plan.chunk_count % 2 == 1 {
+            dependencies.push(Dependency::on(DependencyKind::Ok, job));
+        }
+        dependencies
     }
 }

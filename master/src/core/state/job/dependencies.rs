@@ -147,9 +147,9 @@ impl Dependencies {
 
     /// Updates the dependencies after chunks of another job have ended.
     pub fn settle(&mut self, job: JobId, ended: &EndedChunks) -> Settled {
-        let mut settled = Settled::default();
         let whole = ChunkRange::new(0, u32::MAX);
         let mut done = Vec::new();
+        let mut failed = Vec::new();
         for open in self.0.iter_mut().filter(|open| open.on.job == job) {
             let (met, unmet) = match (open.on.kind, ended.end_of(&open.on)) {
                 (DependencyKind::Each, _) => (ended.finished.clone(), ended.others.clone()),
@@ -168,19 +168,21 @@ impl Dependencies {
                 }
             };
             take(met, &mut done);
-            take(unmet, &mut settled.unmet);
+            take(unmet, &mut failed);
         }
         self.0.retain(|open| !open.waiting.is_empty());
 
+        // Several dependencies on this job may fail for the same chunk, which ends only once.
+        let unmet: ChunkSet = failed.into_iter().collect();
         let mut released: ChunkSet = done.into_iter().collect();
-        for range in &settled.unmet {
-            released.remove(*range);
-        }
+        released.subtract(&unmet);
         for open in &self.0 {
             released.subtract(&open.waiting);
         }
-        settled.released = released.ranges().collect();
-        settled
+        Settled {
+            released: released.ranges().collect(),
+            unmet: unmet.ranges().collect(),
+        }
     }
 }
 
