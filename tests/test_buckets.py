@@ -74,17 +74,6 @@ def test_a_sheet_of_pairs_runs_in_an_image_and_each_is_counted_once(ann, store, 
     assert sorted(found.splitlines()) == sorted(expected)
 
 
-def test_the_number_counts_if_an_image_or_an_object_reads_it(ann, store, cluster):
-    store.write({"scripts/b": "echo $ZG_CHUNK"})
-    ann.ok(MAKE_IMAGE.replace("tar -C", "echo 'echo $ZG_CHUNK' > root/bin/seed.sh; tar -C"))
-
-    lines = ["--param k=b --input s3://lab/scripts/{k} -- sh b"]
-    lines += [] if cluster.rootless else ["--image ../tools.tar -- sh /bin/seed.sh"]
-    for line in lines:
-        for values, expected in [("b", "1\n"), ("a,b", "1\n2\n")]:
-            ann.ok(f"zg run -k --cache --param x={values} {line}", expected)
-
-
 def test_the_inputs_of_a_row_may_be_parts_of_one_prefix(ann, store):
     store.write({"p/s/R1.fq": "1\n", "p/s/R2.fq": "2\n", "p/s/R1.fq.fai": "i\n"})
     each = "--each-file 's3://lab/p/*/R1.fq'"

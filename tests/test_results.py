@@ -68,7 +68,9 @@ def test_a_terminal_gets_aligned_columns(ann):
 
 
 def test_python_gets_the_same_table(ann):
-    print_lines(ann, ['{"loss": NaN}', '{"loss": 10}', '{"loss": 9.5}', "none"])
+    ann.write({"lines": '{"loss": NaN}\n{"loss": 10}\n{"loss": 9.5}\nnone\n'})
+    parameters = "--param n=1-4 --param lr=1e-3 --param sample=007"
+    ann.ok(f"zg submit --wait {parameters} -- sed -n {{n}}p lines")
     ann.activate(make_venv(ann.home / "venv"))
     number = ann.json("job info last", "job")["number"]
 
@@ -76,6 +78,22 @@ def test_python_gets_the_same_table(ann):
     program = f"import ziggurat; print([(row['chunk'], row['loss']) for row in {rows}])"
     ann.ok(f'python -c "{program}"', "[(3, 9.5), (2, 10), (1, nan), (4, None)]\n")
     assert [row["chunk"] for row in ann.json("table last --sort loss", "rows")] == [3, 2, 1, 4]
+
+    program = f"import ziggurat; print([{rows}[0][name] for name in ['n', 'lr', 'sample']])"
+    ann.ok(f'python -c "{program}"', "[3, 0.001, '007']\n")
+
+
+@pytest.mark.slow
+def test_several_jobs_share_one_table(ann):
+    ann.ok("zg submit --name adam --param lr=3,1 -- echo '{\"loss\": {lr}}'")
+    ann.ok('zg submit --name sgd --param decay=5 --param lr=2 -- echo \'{"loss": 2, "k": 7}\'')
+    ann.ok("zg wait adam sgd")
+    adam, sgd = (ann.json(f"job info {name}", "job")["number"] for name in ["adam", "sgd"])
+
+    lines = ["job,chunk,lr,decay,loss,k", f"{adam},2,1,,1,", f"{sgd},1,2,5,2,7", f"{adam},1,3,,3,"]
+    for jobs in ["adam sgd", f"{adam}-{sgd}", "last adam.2 adam.1-2 sgd.1"]:
+        ann.ok(f"zg table {jobs} --sort loss | cut -d, -f1-6", "\n".join(lines) + "\n")
+    ann.ok("zg table adam.1 adam.2 | cut -d, -f1-2", "chunk,lr\n1,3\n2,1\n")
 
 
 def test_the_commonest_error_comes_first_with_its_parameters(ann):

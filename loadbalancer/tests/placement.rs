@@ -74,11 +74,8 @@ impl JobBuilder {
     /// Makes each chunk read the results of its counterpart in `job`.
     fn reading(mut self, job: JobId) -> Self {
         self.spec.inputs.results.push(ResultInput {
-            job,
-            is_same_chunk: true,
-            path: Vec::new(),
-            to: b"in".to_vec(),
-            is_merged: false,
+            chunks: wire::job::ResultChunks::Same,
+            ..ResultInput::new(job, b"results")
         });
         self.spec.inputs.uses.push(job);
         self

@@ -94,7 +94,7 @@ fn a_graph_with_one_invalid_job_is_refused() {
         ..a_spec(3)
     };
     let mut with_ids = a_spec(2);
-    with_ids.command.chunk_environment = [(b"ID".to_vec(), b"%{CHUNK_ID}".to_vec())].into();
+    with_ids.command.chunk_environment = [(b"ID".to_vec(), b"{zg.chunk_id}".to_vec())].into();
     let wrong = [
         vec![(first, with_ids), (last, a_spec(1))],
         vec![(first, a_spec(1)), (last, after(DependencyKind::Ok, J1))],

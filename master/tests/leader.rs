@@ -54,14 +54,14 @@ fn the_error_for_an_invalid_job_contains_the_value() {
     let mut master = a_master().build();
     let spec = JobSpec {
         host: HostAccess {
-            stdout: Some(b"/logs/%{NOPE}".to_vec()),
+            stdout: Some(b"/logs/{zg.nope}".to_vec()),
             ..a_spec(1).host
         },
         ..a_spec(1)
     };
     let replies = master.receives(CLIENT_PEER, submit(1, J1, &spec));
     assert!(
-        replies[0].starts_with("1: error invalid_request #1: ") && replies[0].contains("NOPE"),
+        replies[0].starts_with("1: error invalid_request #1: ") && replies[0].contains("{zg.nope}"),
         "{replies:?}"
     );
     assert_eq!(replies.len(), 1);

@@ -18,8 +18,8 @@ fn arguments_reach_the_program_as_they_were_typed() {
         "/etc/passwd\n"
     );
 
-    let words = "'{a:{}}' '%{CHUNK}' '%{nothing}' '100%' '$ZG_CHUNK' '' 'a  b'";
-    let expected = "{a:{}}|%{CHUNK}|%{nothing}|100%|$ZG_CHUNK||a  b|";
+    let words = "'{a:{}}' '{{#}}' '${#}' '%{nothing}' '100%' '$ZG_CHUNK' '' 'a  b'";
+    let expected = "{a:{}}|{#}|${#}|%{nothing}|100%|$ZG_CHUNK||a  b|";
     assert_eq!(
         printed(&format!("zg run -- printf '%s|' {words}")),
         expected
@@ -176,7 +176,8 @@ fn a_command_that_cannot_work_is_refused_with_its_cause() {
 fn stdout_and_stderr_can_be_redirected_to_files_on_the_worker() {
     rootless!();
     let dev = Dev::start(1);
-    let line = "zg run --array 1-2 --stdout 'out-%{CHUNK}%%' --stderr err -- sh -c 'echo $ZG_CHUNK; echo e >&2'";
+    let line =
+        "zg run --array 1-2 --stdout 'out-{#}%' --stderr err -- sh -c 'echo $ZG_CHUNK; echo e >&2'";
     let output = typed(&dev, line).expect_success();
     assert_eq!(
         (output.text().as_str(), output.stderr.contains("e\n")),
@@ -190,8 +191,8 @@ fn stdout_and_stderr_can_be_redirected_to_files_on_the_worker() {
         [read("out-1%"), read("out-2%"), read("err")],
         ["1\n", "2\n", "e\ne\n"]
     );
-    typed(&dev, "zg run --stdout 'out-%{NUMBER}' -- true")
-        .expect_error(2, &["%{NUMBER}", "%{CHUNK}"]);
+    typed(&dev, "zg run --stdout 'out-{zg.number}' -- true")
+        .expect_error(2, &["{zg.number}", "{#}"]);
 }
 
 #[test]

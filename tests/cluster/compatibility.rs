@@ -27,7 +27,7 @@ const HISTORY: &[&str] = &[
     "--cluster|ann|run|--no-input|--cache|--resource|matlab=1|--mem|64M|--|echo|ann",
     "job|share|1|ann",
     "run|--no-input|--ignore-failures|--retries|1|--retry-wait|1ms|--shell|echo wrong >&2; exit 3",
-    "submit|--no-input|--hold|--array|1-4|--time-limit|1h|--input|job:1|--secret|WORD|--shell|cat sweep/*$ZG_CHUNK/out; echo $WORD",
+    "submit|--no-input|--hold|--array|1-4|--time-limit|1h|--input|job:1|--secret|WORD|--shell|cat sweep/x=$ZG_CHUNK/out; echo $WORD",
     "submit|--no-input|--after|ok:4|--array|1-3|--|true",
     "job|cancel|5.2",
     "ledger|account|issue|ann|7 ZIG",

@@ -129,7 +129,7 @@ fn failed_chunks_run_again_with_their_numbers_and_lines() {
     dev.write("names", "ann\nbob\neve\n");
     let marker = dev.directory().join("repaired");
     let script = format!(
-        "echo $ZG_CHUNK $ZG_ENTRY $GREETING; [ $ZG_ENTRY = ann ] || [ -e '{}' ]",
+        "echo {{#}} $ZG_ENTRY $GREETING; [ $ZG_ENTRY = ann ] || [ -e '{}' ]",
         marker.display()
     );
     let each = ["--each-line", "names", "--env", "GREETING=hi", "--host-tmp"];

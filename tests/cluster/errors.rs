@@ -47,8 +47,8 @@ fn a_refused_submission_leaves_no_job() {
 
     refused(
         2,
-        &["submit", "--cwd", "x/%{CHNUK}", "--", "true"],
-        &["%{CHNUK}", "%{CHUNK}"],
+        &["submit", "--cwd", "x/{zg.jbo}", "--", "true"],
+        &["{zg.jbo}", "{zg.job}"],
     );
     refused(
         2,

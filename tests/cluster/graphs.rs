@@ -33,7 +33,7 @@ command = ["sh", "-c", "sed -n ${ZG_CHUNK}p list | tr -d '\n' | wc -c > $ZG_OUTP
 [[job]]
 name = "next"
 array = "1-3"
-input = ["job:part.%{CHUNK}/length"]
+input = ["job:part.{#}/length"]
 
 [[job]]
 name = "split"
@@ -203,8 +203,7 @@ fn a_job_waits_for_the_one_that_makes_its_inputs() {
         "ls all; cat all/made all/empty",
     ]);
     let missing = dev.submit(&["--input", &format!("{input}/other"), "--", "true"]);
-    dev.zg(&["submit", "--input", &format!("{input}/*.txt"), "--", "true"])
-        .expect_error(2, &["pattern", "has not ended"]);
+    let matched = dev.submit(&["--input", &format!("{input}/m*"), "--", "cat", "made"]);
     assert_eq!(dev.job(&file)["reason"], "dependency");
 
     dev.zg(&["job", "release", &first]).expect_success();
@@ -212,6 +211,8 @@ fn a_job_waits_for_the_one_that_makes_its_inputs() {
     dev.expect_finished(&all);
     assert_eq!(dev.zg(&["job", "logs", &file]).text(), "yes\n");
     assert_eq!(dev.zg(&["job", "logs", &all]).text(), "empty\nmade\nyes\n");
+    dev.expect_finished(&matched);
+    assert_eq!(dev.zg(&["job", "logs", &matched]).text(), "yes\n");
     assert_eq!(dev.wait(&missing)["state"], "failed");
     assert_eq!(dev.chunks(&missing)[0]["cause"], "input_missing");
 }

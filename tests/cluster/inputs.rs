@@ -216,16 +216,17 @@ fn changing_a_directory_of_results_does_not_wait_for_storage() {
     let disk = SmallDisk::mount(512);
     let dev = Dev::start_on(&disk);
 
-    // The results of an array that has not ended yet are listed only when the program needs them.
-    let array = dev.submit(&["--hold", "--array=1-3", "--shell", "echo $ZG_CHUNK >part"]);
+    // The results of a large array are listed only when the program needs them.
+    let make = "test $ZG_CHUNK -gt 3 || echo $ZG_CHUNK >part";
+    let array = dev.submit(&["--no-input", "--array=1-1001", "--shell", make]);
+    dev.expect_finished(&array);
     let input = format!("job:{array}:parts");
     let script = format!(
         "touch {0}/started; until test -e {0}/go; do sleep 0.05; done
-        chmod 700 parts/2 && touch {0}/changed; ls parts/2; cat parts/*/part",
+        chmod 700 parts/0002 && touch {0}/changed; ls parts/0002; cat parts/*/part",
         dev.directory().display()
     );
     let job = dev.submit(&["--host-tmp", "--input", &input, "--shell", &script]);
-    dev.zg(&["job", "release", &array]).expect_success();
     let exists = |name: &str| dev.directory().join(name).exists();
     dev.wait_until("the program runs", || exists("started"));
 

@@ -234,7 +234,7 @@ fn lines_and_standard_input_reach_the_chunks() {
     let dev = Dev::start(1);
     let input = "one\ntwo words\n\nfour\n";
     dev.write("lines", input);
-    let script = "printf '%s:%s:' \"$ZG_CHUNK\" \"$ZG_ENTRY\"; cat";
+    let script = "printf '%s:%s:' {#} \"$ZG_ENTRY\"; cat";
     dev.zg(&[
         "run",
         "--each-line",

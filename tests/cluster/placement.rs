@@ -159,7 +159,7 @@ pub fn run_pipeline(dev: &Dev, ArraySize { chunks, length }: ArraySize) {
         "--array",
         &array,
         "--input",
-        &format!("job:{first}.%{{CHUNK}}/o"),
+        &format!("job:{first}.{{#}}/o"),
     ];
     let second = submit(dev, &options, "cksum o; sleep 0.1");
 

@@ -221,7 +221,7 @@ fn the_stronger_of_two_spellings_of_an_option_counts() {
     let dev = Dev::start(1);
     dev.write(
         "show.sh",
-        "#!/bin/sh\n#ZG --each-line shared --chunk-env A=script\necho $ZG_ENTRY $A\n",
+        "#!/bin/sh\n#ZG --each-line shared --env A=script\necho $ZG_ENTRY $A\n",
     );
     dev.write("shared", "one\ntwo\n");
     dev.write("show.toml", "entries = ['own']\ncommand = ['./show.sh']");

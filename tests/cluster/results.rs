@@ -151,7 +151,7 @@ fn results_are_inputs_without_being_copied() {
         "--",
         "true",
     ])
-    .expect_error(2, &["named 'part.txt'", ":DIR/"]);
+    .expect_error(126, &["named 'part.txt'", ":DIR/"]);
 
     dev.zg(&[
         "run",
@@ -559,14 +559,9 @@ fn an_output_that_is_a_symlink_resolves_to_its_target() {
         "echo w > real; ln -s real link; ln -s /etc/passwd away",
     ])
     .expect_success();
-    let ran = dev
-        .zg(&["run", "--input", "job:last:.", "--", "cat", "link"])
-        .expect_success();
-    assert!(
-        ran.text() == "w\n" && ran.stderr.contains("'away' is left out"),
-        "{}",
-        ran.stderr
-    );
+    let script = "cat link; test ! -L away";
+    let ran = dev.zg(&["run", "--input", "job:last:.", "--shell", script]);
+    assert_eq!(ran.expect_success().text(), "w\n");
     dev.zg(&["run", "--input", "job:last/*", "--", "true"]);
     let script = "echo w > real; ln -s real model.bin";
     dev.zg(&["run", "--output", "model.bin", "--", "sh", "-c", script])
@@ -782,7 +777,10 @@ fn a_damaged_result_does_not_hide_its_neighbours() {
     };
     assert_eq!(cat("/2/part").expect_success().text(), "result 2\n");
     assert_eq!(cat(".1-2").expect_success().text(), "result 1\nresult 2\n");
-    cat("").expect_error(1, &["3/part"]);
+    cat("").expect_error(
+        126,
+        &["the input from job 1", "no storage node has the file"],
+    );
 }
 
 mod soak {

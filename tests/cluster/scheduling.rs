@@ -333,13 +333,12 @@ fn a_chunk_gets_only_its_own_gpus() {
     };
 
     assert_eq!(sees("ann", "--gpus 2"), "[0,1] -uvm 1 3 ctl\n");
-    let line =
-        "run --gpus 2 --no-sandbox --chunk-env ALL=%{GPUS} -- printenv CUDA_VISIBLE_DEVICES ALL";
+    let line = "run --gpus 2 --no-sandbox --env ALL={zg.gpus} -- printenv CUDA_VISIBLE_DEVICES ALL";
     assert_eq!(
         dev.zg(&words(line)).expect_success().text(),
         "GPU-d,GPU-c\n4,5\n"
     );
-    assert_eq!(sees("ann", "--chunk-env CUDA_VISIBLE_DEVICES=0"), "[]\n");
+    assert_eq!(sees("ann", "--env CUDA_VISIBLE_DEVICES=0"), "[]\n");
 
     let quarter = submit_as(&dev, "ann", &words("--gpus 0.25 -- sleep 1000"));
     until_running(&dev, &quarter, 1);

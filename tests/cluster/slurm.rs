@@ -213,7 +213,7 @@ mod soak {
         text("scancel 4 5");
         assert_eq!(text("squeue -h -r -o %i=%A"), "1_5=2\n1_7=3\n");
 
-        let line = "submit --array 0-100000 --chunk-env ID=%{CHUNK_ID} -- true";
+        let line = "submit --array 0-100000 --env ID={zg.chunk_id} -- true";
         let refused = dev.zg(&line.split(' ').collect::<Vec<_>>());
         assert!(
             format!("{refused:?}").contains("at most 100000 chunks"),

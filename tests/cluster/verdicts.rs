@@ -328,7 +328,7 @@ mod soak {
 
         // The first job starts while its parent runs, and the others after the parent has ended.
         for _ in 0..3 {
-            let input = format!("job:{job}.%{{CHUNK}}/count.txt");
+            let input = format!("job:{job}.{{#}}/count.txt");
             let next = dev.submit(&[
                 "--array",
                 "1-200",

@@ -71,6 +71,8 @@ class Cluster(AbstractContextManager):
         counts the traffic. With 0, it only counts.
     homes: the directory below which the laptop has its homes: /home or /tmp.
     space: the MiB of files that the storage node can take; None = all of the disk.
+    shared: the top-level directories that the laptop and the workers have in common. Ann's chunks
+        then run as her own Unix user.
     """
 
     def __init__(
@@ -83,6 +85,7 @@ class Cluster(AbstractContextManager):
         delay=None,
         homes="/home",
         space=None,
+        shared=(),
     ):
         if REMOVALS.keys() & set(missing_capabilities):
             require_root()
@@ -103,8 +106,11 @@ class Cluster(AbstractContextManager):
             if space:
                 self._limit_storage(space)
             self.laptop = self.add_machine("laptop", parent=homes)
+            shares = dict.fromkeys(shared, self.laptop)
             for number in range(1, workers + 1):
-                self.join(self.add_machine(f"worker{number}"), f"--cpus {cpus}")
+                self.join(self.add_machine(f"worker{number}", shares=shares), f"--cpus {cpus}")
+            if shared and not rootless:
+                self._set_unix_user("ann")
         except BaseException:
             self.close()
             raise
@@ -131,6 +137,12 @@ class Cluster(AbstractContextManager):
             "cp -a ~/store/. $store"
         )
         self.servers[self.server] = self.operator.start("server-again", "zg server run", "ready:")
+
+    def _set_unix_user(self, name):
+        user_id = self.login(name).user_id
+        for machine in self.workers:
+            assert machine.shell(name, name).user_id == user_id
+        self.operator.ok(f"zg user set-unix-user {name} {name}:{user_id}")
 
     def set_timing(self, name, value):
         """Restarts the master with one setting in its table `[timings]`."""

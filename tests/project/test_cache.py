@@ -1,36 +1,16 @@
 """`--cache`. Programs print a random word, so the output itself shows which chunks have run.
 
-`test_cache_property.py` compares cached runs with uncached ones.
+`test_cache_worker_files.py` has the files outside the workspace, and `test_cache_property.py`
+compares cached runs with uncached ones after random edits.
 """
+
+import re
 
 import pytest
 
-from lab import until
+from lab.runs import RANDOM, Runs
 
 pytestmark = pytest.mark.kinds("rootless", slow=["root"])
-
-RANDOM = "cat /proc/sys/kernel/random/uuid"
-
-
-class Runs:
-    """Counts the chunks that run, by the words that no earlier command has printed."""
-
-    def __init__(self, ann):
-        self.ann = ann
-        self.seen = set()
-
-    def expect(self, count, line):
-        words = {word for word in self.ann.ok(line).split() if len(word) == 36}
-        new = words - self.seen
-        assert len(new) == count, (
-            f"{line}\n{len(new)} of {len(words)} ran, not {count}\n"
-            f"{self.ann.ok('zg job explain last')}"
-        )
-        self.seen |= words
-
-    def explains(self, text):
-        said = self.ann.ok("zg job explain last")
-        assert text in said, said
 
 
 @pytest.mark.slow
@@ -114,7 +94,10 @@ def test_each_part_of_a_key_runs_the_chunks_that_have_it(ann):
     change(1, "chmod +x in/c", "in/c changed")
     change(1, "sed -i s/c,3/c,4/ rows.csv")
     change(0, "(head -1 rows.csv; tail -n +2 rows.csv | tac) > ../rows && cp ../rows rows.csv")
+    # The first column no longer identifies the rows, so all of them get another `$ZG_CHUNK`.
+    change(4, "echo a,1 >> rows.csv")
     change(1, "echo a,1 >> rows.csv")
+    change(0, "sed -i '$d' rows.csv")
 
     change(4, "echo 2 > lib/shared", "4 ran because lib/shared changed")
     change(4, "mv lib/shared lib/renamed")
@@ -128,7 +111,7 @@ def test_each_part_of_a_key_runs_the_chunks_that_have_it(ann):
     runs.explains("because the command changed")
     for first, second in [
         ("--env A=1", "--env A=2"),
-        ("--chunk-env A={size}x", "--chunk-env A={size}y"),
+        ("--env A={size}x", "--env A={size}y"),
         ("--secret ONE", "--secret TWO"),
         ("--output x.a", "--output x.b"),
     ]:
@@ -215,188 +198,21 @@ def test_python_depends_on_the_names_beside_its_script_and_on_its_environment(an
 
 
 @pytest.mark.slow
-def test_programs_and_files_outside_the_project_count(ann, cluster):
-    ann.write({"../tools/bin/tool": f"#!/bin/sh\n{RANDOM}\n", "../common/module": "1"})
-    ann.profile = "PATH=~/tools/bin:/var/lib/lab/bin:$PATH; "
+def test_a_failed_lookup_on_path_depends_on_that_name_only(ann):
+    ann.ok("python3 -m venv --without-pip .venv")
+    ann.profile = ". .venv/bin/activate; "
+    packages = ann.ok("echo .venv/lib/*/site-packages").strip()
+    ann.write({"align.sh": f"#!/bin/sh\nfaster 2> /dev/null || seq 2 | sort -r\n{RANDOM}\n"})
     runs = Runs(ann)
-    script = (
-        "tool; cat ../common/module /var/lib/lab/ref/g.fa /var/lib/lab/index/*; "
-        "theirs --prefix=/var/lib/lab/db"
-    )
-    line = f"zg run --cache --name outside --shell '({script}) 2> /dev/null'"
 
-    def on_workers(command):
-        for machine in cluster.workers:
-            machine.root.ok(command)
-
-    on_workers(
-        "mkdir -p /var/lib/lab; cd /var/lib/lab; mkdir -p ref index/deep bin; "
-        "echo 1 | tee ref/g.fa index/a db.1; "
-        "echo '#!/bin/sh' > bin/theirs; chmod +x bin/theirs; "
-        "find ref index bin db.1 -exec touch -d 2020-01-01 {} +"
-    )
-    runs.expect(1, line)
-    for name in ["ref/g.fa", "index/deep/b", "bin/theirs", "db.1"]:
-        runs.expect(0, line)
-        on_workers(f"echo '#' >> /var/lib/lab/{name}; touch -d 2021-01-01 /var/lib/lab/{name}")
-        runs.expect(1, line)
-        runs.explains(f"the worker's /var/lib/lab/{name.removesuffix('/deep/b')} changed")
-
-    for name in ["tools/bin/tool", "common/module"]:
-        runs.expect(1, f"echo '#' >> ../{name}; {line}")
-        runs.explains(f"{name} changed")
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    "options",
-    [
-        "-- ./main.sh",
-        "-- python3 main.py",
-        "--no-input -- ./work.sh",
-        "--no-input --input job:copier/made.sh -- sh made.sh",
-        "--no-input --input job:copier -- sh copier/made.sh",
-        "--stdin work.sh -- sh",
-    ],
-)
-def test_files_of_the_worker_count_if_only_a_script_names_them(ann, cluster, options):
-    script = (
-        'cat "/var/lib/named/ref/g 1.fa" /var/lib/named/index/* /var/lib/named/later/x; theirs\n'
-        "curl --version https://example.org/var/lib/named/other 1/2/2020"
-    )
-    ann.write({"work.sh": f"#!/bin/sh\n(\n{script}\n) > /dev/null 2>&1\n{RANDOM}\n"})
-    ann.write(
-        {"main.sh": "#!/bin/sh\n. ./work.sh\n", "main.py": "import os; os.system('./work.sh')"}
-    )
-    ann.ok("zg run --name copier -- cp work.sh made.sh")
-    ann.profile = "PATH=/var/lib/named/first:/var/lib/named/bin:$PATH; "
-
-    def change(*names):
-        for machine in cluster.workers:
-            for name in names:
-                path = f"'/var/lib/named/{name}'"
-                machine.root.ok(
-                    f"mkdir -p $(dirname {path}); echo '#' >> {path}; chmod +x {path}; "
-                    f"touch -d 2020-01-01 {path}"
-                )
-
-    for machine in cluster.workers:
-        machine.root.ok("rm -rf /var/lib/named")
-    change("ref/g 1.fa", "index/a", "bin/theirs", "bin/other")
-    runs = Runs(ann)
-    line = f"zg run --cache {options}"
-    runs.expect(1, line)
-
-    change("other", "ref/other", "bin/other")
-    for name, shown in [
-        ("ref/g 1.fa", "ref/g 1.fa"),
-        ("ref/g 1.fa.fai", "ref/g 1.fa"),
-        ("ref/g 1.dict", "ref/g 1.fa"),
-        ("index/b", "index"),
-        ("bin/theirs", "bin/theirs"),
-        ("first/theirs", "first/*"),
-        ("later/x", "later"),
+    for count, files in [
+        (1, {}),
+        (0, {f"{packages}/six.py": "", ".venv/bin/other": "#!/bin/sh\n"}),
+        (1, {".venv/bin/sort": "#!/bin/sh\necho another sort\n"}),
+        (1, {".venv/bin/faster": "#!/bin/sh\necho fast\n"}),
     ]:
-        runs.expect(0, line)
-        change(name)
-        runs.expect(1, line)
-        runs.explains(f"the worker's /var/lib/named/{shown} changed")
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("options", "script"),
-    [
-        ("--", "cat ${REF:-/var/lib/ways/ref/g.fa}"),
-        ("--", "D=/var/lib/ways/ref/g.fa; cat $D"),
-        ("--", 'cat /var/lib/ways/ref/g.fa\nB=.; : "$B"/var ${B}/var + "/var"'),
-        ("--", ". /var/lib/ways/site.env; cat $REF"),
-        ("--env DIRECTORY=/var/lib/ways/ref --", "cat $DIRECTORY/g.fa"),
-        ("--param x=ref --chunk-env 'DIRECTORY=/var/lib/ways/{x}' --", "cat $DIRECTORY/g.fa"),
-        ("--no-input --input list --", "xargs cat < list"),
-    ],
-)
-def test_a_script_names_a_file_of_the_worker_and_no_other(ann, cluster, options, script):
-    def on_workers(command):
-        for machine in cluster.workers:
-            machine.root.ok(f"mkdir -p /var/lib/ways/ref; cd /var/lib/ways; {command}")
-
-    ann.write({"read.sh": f"#!/bin/sh\n{script}\n{RANDOM}\n", "list": "/var/lib/ways/ref/g.fa\n"})
-    on_workers(
-        "echo REF=/var/lib/ways/ref/g.fa > site.env; echo >> ref/g.fa; "
-        "touch -d @1 site.env ref/g.fa"
-    )
-    runs = Runs(ann)
-    for count, event in [(1, "true"), (0, "echo >> log"), (1, "echo >> ref/g.fa")]:
-        on_workers(event)
-        runs.expect(count, f"zg run --cache {options} ./read.sh")
-
-
-@pytest.mark.slow
-def test_a_script_finds_what_is_new_on_the_worker(ann, cluster):
-    def on_workers(command):
-        for machine in cluster.workers:
-            machine.root.ok(
-                f"mkdir -p /var/lib/new/bin /var/lib/new/v1; cd /var/lib/new; {command}"
-            )
-
-    on_workers("touch -d @1 v1/genome.fa; ln -s v1/genome.fa ref")
-    ann.profile = "PATH=/var/lib/new/bin:$PATH; "
-    script = "faster 2> /dev/null || echo plain; cat $(realpath /var/lib/new/ref).fai 2> /dev/null"
-    ann.write({"find.sh": f"#!/bin/sh\n{script}\ntrue\n"})
-
-    for event, expected in [
-        ("true", "plain\n"),
-        ("echo 'echo fast' > bin/faster; touch -d @1 bin/faster", "plain\n"),
-        ("chmod +x bin/faster", "fast\n"),
-        ("echo index > v1/genome.fa.fai", "fast\nindex\n"),
-        ("chmod -x bin/faster", "plain\nindex\n"),
-    ]:
-        on_workers(event)
-        ann.ok("zg run --cache -- ./find.sh", expected)
-
-
-@pytest.mark.slow
-def test_of_hundreds_of_samples_on_the_worker_only_the_changed_ones_run(ann, cluster):
-    def on_workers(command):
-        for machine in cluster.workers:
-            machine.root.ok(f"mkdir -p /var/lib/samples; cd /var/lib/samples; {command}")
-
-    # In so large a directory, an index must still be found.
-    on_workers("touch -d @1 $(seq -f %g.bam 5000) $(seq -f %g.bam.bai 300)")
-    ann.write({"rows": "".join(f"/var/lib/samples/{number}.bam\n" for number in range(1, 301))})
-    runs = Runs(ann)
-    line = f"zg run --cache --each-line rows --shell ': {{line}}; {RANDOM}'"
-
-    runs.expect(300, line)
-    on_workers("touch -d @2 $(seq -f %g.bam.bai 20) 21.bam.csi 301.bam")
-    runs.expect(21, line)
-
-
-@pytest.mark.slow
-def test_a_file_of_the_worker_that_changes_during_a_run_is_read_again(ann, cluster):
-    def install(text):
-        for machine in cluster.workers:
-            machine.root.ok(f"echo {text} > /var/lib/changing; touch -d @1 /var/lib/changing")
-
-    install("old")
-    wait = "until grep -q newer /var/lib/changing; do sleep 0.1; done"
-    ann.write({"read.sh": f"#!/bin/sh\ncat /var/lib/changing; {wait}\n"})
-    job = ann.ok("zg -q submit --cache -- ./read.sh").strip()
-    until("it has read the file", lambda: "old" in ann.run(f"zg logs {job}").output)
-    install("newer")
-    ann.ok(f"zg wait {job}")
-
-    ann.ok("zg run --cache -- ./read.sh", "newer\n")
-
-
-@pytest.mark.slow
-def test_a_run_is_not_reused_if_a_file_names_too_many_paths_of_the_worker(ann):
-    ann.write({"sheet.csv": "".join(f"{n},/var/lib/sample-{n}\n" for n in range(1001))})
-    runs = Runs(ann)
-    for _ in range(2):
-        runs.expect(1, f"zg run --cache --shell 'wc -l sheet.csv; {RANDOM}'")
-    runs.explains("sheet.csv could not be compared")
+        ann.write(files)
+        runs.compare(count, "zg run --cache -- ./align.sh")
 
 
 def test_a_run_that_has_asked_for_a_file_is_reused(ann):
@@ -429,117 +245,6 @@ def test_small_runs_and_a_refresh_do_not_hide_a_large_run(ann):
     ann.ok("zg logs last.2", refreshed)
 
 
-@pytest.mark.ci
-def test_a_file_that_was_read_puts_the_variables_that_it_mentions_into_the_key(ann):
-    ann.write({"seed.sh": "echo $ZG_CHUNK", "share.sh": "echo $ZG_CHUNK/$ZG_CHUNK_COUNT"})
-    for values, expected in [("b", "1\n"), ("a,b", "1\n2\n")]:
-        ann.ok(f"zg run -k --cache --param x={values} -- sh seed.sh", expected)
-    for array, expected in [("1-2", "1/2\n2/2\n"), ("1-3", "1/3\n2/3\n3/3\n")]:
-        ann.ok(f"zg run -k --cache --array {array} -- sh share.sh", expected)
-
-    runs = Runs(ann)
-    for count, values in [(1, "b"), (1, "a,b")]:
-        runs.expect(count, f"zg run --cache --param x={values} --shell ': unread; {RANDOM}'")
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    "options",
-    [
-        "--stdin seed.sh -- sh -c sh",
-        "--shell 'tail -n 1 large | sh'",
-        "--input job:maker -- sh maker/made.sh",
-        "--no-input --input job:maker/made.sh -- sh made.sh",
-        "-- python -c 'import installed'",
-        "-- sh /var/lib/lab/seed.sh",
-        "-- sh call.sh",
-    ],
-)
-def test_the_number_counts_wherever_a_program_that_reads_it_comes_from(ann, cluster, options):
-    ann.write({"seed.sh": "echo $ZG_CHUNK", "large": "\n" * (17 << 20) + "echo $ZG_CHUNK"})
-    ann.write({"call.sh": "sh /var/lib/lab/seed.sh"})
-    ann.ok("zg run --name maker -- cp seed.sh made.sh")
-    for machine in cluster.workers:
-        machine.root.ok("mkdir -p /var/lib/lab; echo 'echo $ZG_CHUNK' > /var/lib/lab/seed.sh")
-
-    if "python" in options:
-        ann.ok("python3 -m venv --without-pip .venv")
-        ann.activate(".venv")
-        packages = ann.ok("echo .venv/lib/*/site-packages").strip()
-        ann.write({f"{packages}/installed.py": "import os; print(os.environ['ZG_CHUNK'])"})
-
-    for values, expected in [("b", "1\n"), ("a,b", "1\n2\n")]:
-        ann.ok(f"zg run -k --cache --param x={values} {options}", expected)
-
-
-PACK = """set -e; mkdir ../code; cd ../code
-yes 'import os; number = os.environ["ZG_CHUNK"]' | head -n 99 > __main__.py
-echo 'print(number)' >> __main__.py
-python3 -m zipapp --compress --python /usr/bin/python3 . -o "$OLDPWD/app.pyz"
-tar -czf "$OLDPWD/code.tar.gz" .; tar -cJf "$OLDPWD/code.tar.xz" .
-cd -; ! grep -q ZG_CHUNK app.pyz code.tar.*"""
-
-
-@pytest.mark.needs("xz")
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    "options",
-    [
-        "-- ./app.pyz",
-        "--no-input --input app.pyz -- python3 app.pyz",
-        "--shell 'tar -xOf code.tar.gz | python3'",
-        "--shell 'tar -xOf code.tar.xz | python3'",
-        "--input job:packer -- python3 packer/made.pyz",
-        "-- python3 .venv/share/app.pyz",
-    ],
-)
-def test_the_number_counts_if_the_program_that_reads_it_is_compressed(ann, options):
-    ann.ok(PACK)
-    ann.ok("zg run --name packer -- cp app.pyz made.pyz")
-    if ".venv" in options:
-        ann.ok("python3 -m venv --without-pip .venv && mkdir .venv/share && mv app.pyz .venv/share")
-        ann.activate(".venv")
-
-    for values, expected in [("b", "1\n"), ("a,b", "1\n2\n")]:
-        ann.ok(f"zg run -k --cache --param x={values} {options}", expected)
-
-
-@pytest.mark.slow
-def test_resuming_refuses_moved_rows_if_a_compressed_program_reads_the_number(ann):
-    ann.ok(PACK)
-    ann.ok("zg run --param x=b -- ./app.pyz")
-
-    ann.fails("zg run --resume --param x=a,b -- ./app.pyz", "different numbers now")
-
-
-@pytest.mark.slow
-def test_compressed_files_without_the_word_let_rows_move(ann):
-    ann.write({"code/__main__.py": "import uuid; print(uuid.uuid4())"})
-    ann.ok("python3 -m zipapp --compress code && seq 99999 | gzip > numbers.gz")
-
-    runs = Runs(ann)
-    script = "gzip -t numbers.gz && python3 code.pyz"
-    for values in ["b", "a,b"]:
-        runs.expect(1, f"zg run --cache --param x={values} --shell '{script}'")
-
-
-@pytest.mark.slow
-def test_a_path_of_the_worker_counts_however_it_is_named(ann, cluster):
-    for content in ["1", "22"]:
-        for machine in cluster.workers:
-            machine.root.ok(f"mkdir -p /var/lib/lab; cd /var/lib/lab; echo {content} | tee 'a b' c")
-
-        for options in [
-            """--shell 'cat "/var/lib/lab/a b"'""",
-            r"--shell 'cat /var/lib/lab/a\ b'",
-            "--shell 'seq 30 | grep -x -f/var/lib/lab/c'",
-            "--env REF=/var/lib/lab/c --shell 'cat $(printenv REF)'",
-            "--env REF=/var/lib/lab --shell 'cat ${REF}/c'",
-            "-- bash -c 'cat /var/lib/lab/a{\\ b,\\ b} | uniq'",
-        ]:
-            ann.ok(f"zg run --cache {options}", f"{content}\n")
-
-
 def test_a_result_that_was_made_from_a_checkpoint_is_not_reused(ann):
     script = "cat $ZG_PREVIOUS_DIR/state 2> /dev/null || { cp in state; exit 1; }"
     for content in ["1\n", "2\n"]:
@@ -550,26 +255,55 @@ def test_a_result_that_was_made_from_a_checkpoint_is_not_reused(ann):
 
 
 @pytest.mark.ci
-def test_a_symlink_on_the_worker_counts_by_its_target(ann, cluster):
-    for version in ["1", "2"]:
-        for machine in cluster.workers:
-            machine.root.ok(
-                f"mkdir -p /var/lib/lab; cd /var/lib/lab; echo {version} > v{version}; "
-                f"touch -d @0 v{version}; ln -sfn v{version} current"
-            )
-        ann.ok("zg run --cache -- cat /var/lib/lab/current", f"{version}\n")
-
-
-@pytest.mark.ci
-def test_numbers_are_in_the_key_of_a_row_only_if_they_are_used(ann):
-    ann.profile = "PATH=/var/lib/unused/bin:$PATH; "
+def test_a_row_keeps_its_result_when_it_moves_unless_the_command_has_its_number(ann):
+    ann.write({"id.sh": f"echo $1 $ZG_CHUNK ${{ZG_CHUNK_COUNT-unset}}; {RANDOM}"})
     runs = Runs(ann)
-    for count, array in [(3, "1-3"), (0, "1-3"), (1, "1-4"), (1, "2-5")]:
-        runs.expect(count, f"zg run --cache --array {array} --shell ': numbers; {RANDOM}'")
-    for values, expected in [("b", "b 1\n"), ("a,b", "a 1\nb 2\n")]:
-        ann.ok(f"zg run -k --cache --param x={values} --shell 'echo {{x}} $ZG_CHUNK'", expected)
+
+    ids = {}
+    for count, values in [(2, "b,c"), (1, "a,b,c"), (0, "c,a")]:
+        output = runs.compare(count, f"zg run -k --cache --param x={values} -- sh id.sh {{x}}")
+        for value, line in zip(values.split(","), output.splitlines(), strict=True):
+            assert re.fullmatch(rf"{value} \d+_row unset", line)
+            assert ids.setdefault(value, line.split()[1]) == line.split()[1]
+    assert len(set(ids.values())) == 3
+
     for count, values in [(3, "7,7,7"), (1, "6,7,7"), (2, "7,5-7,7,7")]:
-        runs.expect(count, f"zg run --cache --param x={values} --shell ': equal {{x}}; {RANDOM}'")
+        runs.compare(count, f"zg run -k --cache --param x={values} -- sh id.sh {{x}}")
+
+    for options in [
+        f"--shell 'echo {{x}} {{#}}; {RANDOM}'",
+        f"--env 'N={{#}}' --shell 'echo {{x}} $N; {RANDOM}'",
+    ]:
+        for count, values, expected in [
+            (1, "b", "b 1\n"),
+            (2, "a,b", "a 1\nb 2\n"),
+            (1, "a,b,c", "a 1\nb 2\nc 3\n"),
+        ]:
+            line = f"zg run -k --cache --param x={values} {options}"
+            assert runs.compare(count, line) == expected
+
+
+@pytest.mark.slow
+def test_a_plain_array_has_its_number_and_its_size_in_the_key(ann):
+    # The names of the environment variables appear in no file.
+    script = f"printenv | grep -E '^ZG_C.UNK(_C.UNT)?=' | sort | cut -d= -f2 | xargs; {RANDOM}"
+    ann.write({"share.sh": script})
+    runs = Runs(ann)
+
+    for count, first, last in [(3, 1, 3), (0, 1, 3), (4, 1, 4), (1, 2, 5)]:
+        output = runs.compare(count, f"zg run -k --cache --array {first}-{last} -- sh share.sh")
+        found = [sorted(map(int, line.split())) for line in output.splitlines()]
+        assert found == [sorted([it, last - first + 1]) for it in range(first, last + 1)]
+
+
+@pytest.mark.slow
+def test_a_dry_run_says_that_it_cannot_know_what_will_be_reused(ann):
+    line = "--param x=a,b --dry-run -- echo {x}"
+    cached = ann.succeeds(f"zg run --cache {line}")
+    uncached = ann.succeeds(f"zg run {line}")
+
+    assert cached.output == uncached.output
+    assert "reuse" in cached.error and "reuse" not in uncached.error
 
 
 def test_only_successes_are_reused_and_only_on_request(ann, cluster):
@@ -590,8 +324,8 @@ def test_only_successes_are_reused_and_only_on_request(ann, cluster):
         ann.ok("zg job logs last.1", expected)
 
     # A refresh that fails does not bring older results back.
-    # The name of its file is built at run time, so the file does not count.
-    flaky = "--param x=1 --shell 'word=$(cat $(echo drow/bil/rav/ | rev)); echo $word; $word'"
+    # Its file belongs to the operating system, so it is not compared.
+    flaky = "--param x=1 --shell 'word=$(cat /var/lib/word); echo $word; $word'"
     for word, option in [("true", "--cache"), ("false", "--cache=refresh"), (":", "--cache")]:
         for machine in cluster.workers:
             machine.root.ok(f"echo {word} > /var/lib/word")
@@ -611,8 +345,8 @@ def test_one_changed_sample_runs_one_chunk_of_each_stage(ann):
     ann.write({f"samples/{number}.txt": f"sample {number}\n" for number in range(20)})
     stages = [
         ("--each-file 'samples/*.txt'", "tr a-z A-Z < {file} > upper"),
-        ("--input 'job:one.%{CHUNK}/upper'", "rev upper > reversed"),
-        ("--input 'job:two.%{CHUNK}/reversed'", "cat reversed reversed > {file.stem}.twice"),
+        ("--input 'job:one.{#}/upper'", "rev upper > reversed"),
+        ("--input 'job:two.{#}/reversed'", "cat reversed reversed > {file.stem}.twice"),
     ]
     runs = Runs(ann)
     submit = "zg submit --cache --no-input"

@@ -3,6 +3,7 @@
 import pytest
 
 from lab import KINDS, Cluster, stop, until
+from lab.runs import Runs
 
 pytestmark = pytest.mark.kinds("rootless", ci=["bare"])
 
@@ -45,6 +46,35 @@ def test_inputs_and_rows_in_a_shared_directory_are_found_by_relative_paths(ann):
     ann.ok("zg run --get . --force --shell 'echo 4 > ../d.csv'; cat ../d.csv", "4\n")
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("options", ["", "--cwd ."])
+def test_a_resumed_job_notices_a_replaced_file_that_is_used_in_place(ann, options):
+    ann.ok("mkdir /data/rows; echo 1 > /data/rows/a; echo 2 > /data/rows/b")
+    line = f"zg run -k {options} --each-file '/data/rows/*' --shell 'cat {{file}}'"
+    ann.ok(line, "1\n2\n")
+
+    ann.ok("echo 3 > /data/rows/b")
+    assert ann.notes(f"{line} --resume", "1 of 2", "/data/rows/b has changed") == "1\n3\n"
+    assert ann.notes(f"{line} --resume", "2 of 2") == "1\n3\n"
+
+
+@pytest.mark.slow
+def test_a_moved_row_runs_again_if_its_standard_input_has_its_number(ann):
+    line = "zg run -k --host-stdin '/data/in{#}' --shell cat --param"
+    ann.ok(f"echo one > /data/in1; echo two > /data/in2; {line} s=a", "one\n")
+    assert ann.notes(f"{line} s=b,a --resume", "0 of 2") == "one\ntwo\n"
+
+
+@pytest.mark.slow
+def test_a_resumed_job_warns_if_an_input_that_is_used_in_place_has_changed(ann):
+    line = "zg run --param a=x --input /data/ref.txt -- cat /data/ref.txt"
+    ann.ok(f"echo 1 > /data/ref.txt; {line}", "1\n")
+    resume = line.replace("run", "run --resume")
+    assert "warning" not in ann.succeeds(resume).error
+
+    ann.notes(f"echo 22 > /data/ref.txt; {resume}", "1 of 1", "before /data/ref.txt changed")
+
+
 def test_a_job_from_the_shared_home_runs_in_place(ann, kind):
     ann.write({"../count.sh": "ls /scratch/ref | wc -l | tee count\n"})
     ann.ok("mkdir -p /scratch/ref; touch /scratch/ref/a")
@@ -73,10 +103,35 @@ def test_a_cached_job_notices_changes_in_a_shared_directory(ann):
         ann.ok(f"echo changed > /data/{name}/a")
         ann.ok(run, ann.ok("cat /data/{linked,input,named}/a"))
 
-    # A reused result restores what the chunk has written.
-    for _ in range(3):
-        ann.ok("mkdir -p /data/to; zg run --cache --get . --force -- cp /data/linked/a /data/to")
-        ann.ok("cat /data/to/a; rm /data/to/a", "changed\n")
+    # A reused result could not repeat a write.
+    ann.fails("zg run --cache -- cp /data/linked/a /data/copy", "/data/copy", "--cache")
+    ann.ok("test ! -e /data/copy")
+
+
+@pytest.mark.slow
+@pytest.mark.kinds("rootless")
+def test_a_cached_program_may_write_its_own_caches_in_a_shared_home(ann):
+    ann.write({"../lib/helper.py": "A = 1\n", "../.cache/other": ""})
+    ann.write(
+        {
+            "work.py": (
+                "import os, uuid, helper\n"
+                "cache = os.path.expanduser('~/.cache/tool')\n"
+                "os.makedirs(cache, exist_ok=True)\n"
+                "open(f'{cache}/fonts', 'w').write('x')\n"
+                "print(helper.A, uuid.uuid4(), sep='\\n')\n"
+            )
+        }
+    )
+    runs = Runs(ann)
+    line = "PYTHONPATH=~/lib zg run --cache -- python3 work.py"
+
+    assert runs.expect(1, line) == "1\n"
+    assert runs.expect(0, line) == "1\n"
+    ann.ok("test ! -e ~/.cache/tool -a ! -e ~/lib/__pycache__")
+
+    ann.write({"../lib/helper.py": "A = 2\n"})
+    assert runs.compare(1, line) == "2\n"
 
 
 def test_cwd_runs_in_place_with_the_users_variables_and_home(ann, kind):

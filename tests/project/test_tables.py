@@ -27,7 +27,7 @@ TUTORIAL = [
     ("echo {.} ::: A/B.C", "--param f=A/B.C -- echo {f.dir}/{f.stem}"),
     ("echo {//} ::: A/B.C B.C", "--param f=A/B.C,B.C -- echo {f.dir}"),
     ("echo {/.} ::: A/B.C A/B.C.D", "--param f=A/B.C,A/B.C.D -- echo {f.stem}"),
-    ("echo {#} ::: A B C", "--param x=A,B,C --shell 'echo $ZG_CHUNK'"),
+    ("echo {#} ::: A B C", "--param x=A,B,C -- echo {#}"),
     ("-I ,, echo ,, :::: abc-file", "--each-line abc-file -I ,, -- echo ,,"),
     (
         "echo /={1/} //={1//} /.={1/.} {2} ::: A/B.C D/E.F ::: x y",
@@ -65,7 +65,7 @@ TUTORIAL = [
 @pytest.mark.needs("parallel", "perl")
 @pytest.mark.parametrize("theirs, ours", TUTORIAL, ids=[theirs for theirs, _ in TUTORIAL])
 def test_the_tutorial_of_gnu_parallel(ann, theirs, ours):
-    odd = 'a  b\nit\'s; "x" $(false) `false` *\n\n\\n {line} %{CHUNK}\n'
+    odd = 'a  b\nit\'s; "x" $(false) `false` *\n\n\\n {line} {#}\n'
     ann.write(
         {
             "abc-file": "A\nB\nC\n",
@@ -185,7 +185,7 @@ def test_fix_the_script_and_continue(ann):
         "zg job forget $(zg --json job list --all | grep -o '\"number\":[0-9]*' | cut -d: -f2 "
         "| tail -3 | head -2 | paste -sd,)"
     )
-    ann.ok("zg run --input job:whole -- sh -c 'cat whole/*/o'", expected)
+    ann.ok("zg run --input job:whole -- sh -c 'cat whole/*/o | sort -n'", expected)
 
     rows = list(csv.DictReader(io.StringIO(ann.ok("zg job table whole"))))
     assert [row["last_line"] for row in rows] == expected.splitlines()
@@ -195,12 +195,15 @@ def test_fix_the_script_and_continue(ann):
     assert "7 xxx" in ann.ok("zg chunk list whole.7")
 
 
-def test_a_resumed_job_names_the_inputs_that_have_changed(ann):
-    ann.write({"in/a": "1\n", "in/b": "bad\n"})
-    command = "-k --each-file 'in/*' -- grep '[0-9]' {file}"
+def test_a_resumed_job_reruns_the_rows_whose_files_have_changed(ann):
+    ann.write({"in/a": "1\n", "in/b": "bad\n", "in/c": "3\n", "code": "old"})
+    command = "-k --each-file 'in/*' --shell 'grep [0-9] {file} && cat code'"
     ann.fails(f"zg run {command}")
-    ann.write({"in/a": "100\n", "in/b": "2\n"})
-    assert ann.notes(f"zg run --resume {command}", "were made before in/a changed") == "1\n2\n"
+
+    ann.write({"in/0": "0\n", "in/a": "100\n", "in/b": "2\n", "in/c": "3\n", "code": "new"})
+    expected = "0\nnew100\nnew2\nnew3\nold"
+    assert ann.notes(f"zg run --resume {command}", "1 of 4", "in/a has changed") == expected
+    assert ann.notes(f"zg run --resume {command}", "4 of 4") == expected
 
 
 @pytest.mark.slow
@@ -231,42 +234,45 @@ def test_a_resumed_job_warns_of_changes_that_concern_all_chunks(ann, before, now
 
 
 @pytest.mark.slow
-@pytest.mark.needs("make")
-@pytest.mark.parametrize("command", ["sh large", "make -s -f all.mk"])
-def test_a_resumed_job_names_the_file_that_uses_the_number_whatever_it_is_called(ann, command):
-    name = "large" if "large" in command else "seed.mk"
-    content = "\n" * (2 << 20) + "echo $ZG_CHUNK" if "large" in command else "a:; echo $(ZG_CHUNK)"
-    ann.write({name: content, "all.mk": "include seed.mk", "README.md": "$ZG_CHUNK"})
+@pytest.mark.parametrize("options", ["", "--no-input", "--copy", "--cache"])
+def test_a_resumed_job_compares_the_contents_of_a_rows_directory(ann, options):
+    ann.write({"in/a/deep/x": "1\n", "in/b/deep/x": "2\n", "in/c/deep/x": "3\n"})
+    line = f"zg run -k {options} --param s=a,b,c --input 'in/{{s}}' --shell 'cat in/{{s}}/deep/*'"
+    ann.ok(line)
 
-    ann.ok(f"zg run --param a=y -- {command}")
-    ann.fails(f"zg run --resume --param a=x,y -- {command}", f"and {name} may use")
-
-    ann.write({name: "a:;" if "make" in command else ":"})
-    ann.ok(f"zg run --resume --param a=x,y -- {command}")
+    ann.write({"in/a/deep/x": "9\n", "in/b/deep/x": "2\n", "in/c/deep/y": "4\n"})
+    assert ann.notes(f"{line} --resume", "1 of 3", "in/a has changed") == "9\n2\n3\n4\n"
+    assert ann.notes(f"{line} --resume", "3 of 3") == "9\n2\n3\n4\n"
+    ann.ok(line, "9\n2\n3\n4\n")
 
 
 @pytest.mark.slow
-def test_a_resumed_job_warns_of_a_program_that_it_cannot_search(ann):
-    ann.ok("zg run --name maker --shell 'echo echo > made.sh'")
-    options = "--input job:maker -- sh maker/made.sh"
-    ann.ok(f"zg run --param a=y {options}")
+@pytest.mark.parametrize("form", ["job:maker/o", "job:maker.{#}/o", "job:maker.merged/o"])
+def test_a_resumed_job_compares_the_selected_results_of_another_job(ann, form):
+    maker = "zg run --name maker --param a=x --shell 'date +%N > log; cat value > o'"
+    reader = f"zg run --param a=x --input '{form}:in' --shell 'find -L in -type f | xargs cat'"
+    ann.ok(f"echo 1 > value; {maker}; {reader}", "1\n")
 
-    ann.notes(f"zg run --resume --param a=x,y {options}", "a different $ZG_CHUNK.", "another job")
+    assert ann.notes(f"{maker}; {reader} --resume", "1 of 1") == "1\n"
+    ann.write({"value": "2\n"})
+    assert ann.notes(f"{maker}; {reader} --resume", "0 of 1", "its input in") == "2\n"
 
 
 @pytest.mark.slow
-def test_a_resumed_job_keeps_no_result_that_depends_on_the_size_of_the_array(ann):
-    ann.write({"share.sh": "seq 6 | split -n r/$ZG_CHUNK/$ZG_CHUNK_COUNT"})
-    for before, now in [("--array 1-2", "--array 1-3"), ("--param a=x,y", "--param a=x,y,z")]:
-        ann.ok(f"zg run {before} -- sh share.sh && zg run --resume {before} -- sh share.sh")
-        ann.fails(f"zg run --resume {now} -- sh share.sh", "had 2 chunks", "$ZG_CHUNK_COUNT")
+def test_a_resumed_array_warns_if_its_size_has_changed(ann):
+    ann.ok("zg run --array 1-2 -- true")
+
+    assert "warning" not in ann.succeeds("zg run --resume --array 1-2 -- true").error
+    ann.notes("zg run --resume --array 1-3 -- true", "2 of 3", "before $ZG_CHUNK_COUNT changed")
 
 
 @pytest.mark.ci
-@pytest.mark.parametrize("options", ["-I @ -- echo {a} @", "--chunk-env 'S=%{CHUNK}' -- true"])
-def test_a_resumed_job_refuses_moved_rows_if_an_option_uses_their_numbers(ann, options):
-    ann.ok(f"zg run --param a=y {options}")
-    ann.fails(f"zg run --resume --param a=x,y {options}", "different numbers")
+@pytest.mark.parametrize("options", ["-I @ -- echo @", "--env 'S={#}' -- printenv S"])
+def test_a_resumed_job_reruns_moved_rows_if_an_option_uses_their_numbers(ann, options):
+    ann.ok(f"zg run --param a=w,y {options}")
+
+    line = f"zg run -k --resume --param a=w,x,y {options}"
+    assert ann.notes(line, "1 of 3", "a=y runs again because it uses {#}") == "1\n2\n3\n"
 
 
 @pytest.mark.ci
@@ -290,24 +296,81 @@ def test_a_resumed_job_finds_its_rows_by_their_values(ann):
     assert ann.notes(line, "4 of 8 chunks have finished") == expected
     ann.fails(f"zg run --resume --param other=1 {script}", "its columns are [k, s]")
 
+    # `$ZG_CHUNK` stays the same when a row moves.
     ann.ok("zg run --param s=2-3 --shell 'echo $ZG_CHUNK'")
-    ann.fails("zg run --resume --param s=1-3 --shell 'echo $ZG_CHUNK'", "different numbers")
+    options = "-k --param s=1-3 --shell 'echo $ZG_CHUNK'"
+    assert ann.notes(f"zg run --resume {options}", "2 of 3") == ann.ok(f"zg run {options}")
+
+
+PIPELINE = """
+[[job]]
+name = "copy"
+each_row = "sheet.csv"
+input = ["{reads}"]
+shell = "echo $(cat {reads}) {label} $(cat code) > a"
+
+[[job]]
+name = "append"
+input = ["job:copy.{#}/a"]
+shell = "echo $(cat a code) > b"
+
+[[job]]
+name = "sum"
+input = ["job:append"]
+shell = "cat append/*/b > all"
+"""
 
 
 @pytest.mark.ci
-def test_a_resumed_job_keeps_no_result_that_belongs_to_another_row(ann):
-    ann.write({"seed.sh": "echo $ZG_CHUNK"})
-    ann.ok("zg run --param s=b,c -- sh seed.sh")
-    ann.fails("zg run --resume --param s=a,b,c -- sh seed.sh", "different numbers")
-    ann.ok("zg run -k --resume --param s=b,c,a -- sh seed.sh; rm seed.sh", "1\n2\n3\n")
+def test_a_resumed_graph_reruns_one_chunk_of_each_stage_for_a_changed_sample(ann):
+    def resume(code, *kept):
+        ann.write({"code": f"{code}\n"})
+        error = ann.succeeds("zg run --file pipeline.toml --resume --get out --force").error
+        assert tuple(re.findall(r"\d+ of \d+(?= chunks have)", error)) == kept, error
+        return ann.ok("cat out/sum/all").splitlines()
 
+    sheet = "sample,reads,label\n{}b,in/b,x\nc,in/c,{}\n"
+    ann.write({"pipeline.toml": PIPELINE, "sheet.csv": sheet.format("", "x"), "code": "0\n"})
+    ann.write({"in/a": "A\n", "in/b": "B\n", "in/c": "C\n"})
+    ann.fails("zg run --file pipeline.toml --resume", "no graph 'pipeline'")
+    ann.ok("zg run --file pipeline.toml")
+
+    # A sample is added in front, then one is replaced, and then a cell is corrected.
+    ann.write({"sheet.csv": sheet.format("a,in/a,x\n", "x")})
+    assert resume(1, "2 of 3", "2 of 3", "0 of 1") == ["A x 1 1", "B x 0 0", "C x 0 0"]
+    ann.write({"in/b": "D\n"})
+    assert resume(2, "2 of 3", "2 of 3", "0 of 1") == ["A x 1 1", "D x 2 2", "C x 0 0"]
+    ann.write({"sheet.csv": sheet.format("a,in/a,x\n", "y")})
+    assert resume(3, "2 of 3", "2 of 3", "0 of 1") == ["A x 1 1", "D x 2 2", "C y 3 3"]
+
+    ann.ok("rm -r out")
+    assert resume(4, "3 of 3", "3 of 3", "1 of 1") == ["A x 1 1", "D x 2 2", "C y 3 3"]
+    ann.ok("cat out/copy/*/a", "A x 1\nD x 2\nC y 3\n")
+
+    ann.write({"pipeline.toml": PIPELINE.replace("cat a code", "cat code a")})
+    assert resume(5, "3 of 3", "0 of 1") == ["5 A x 1", "5 D x 2", "5 C y 3"]
+
+
+@pytest.mark.slow
+def test_a_resumed_job_follows_its_row_in_another_job(ann):
     first = "zg run --name first --shell 'echo {s} > o' --param"
-    second = "zg run -k --input 'job:first.%{CHUNK}/o' --shell 'cat o'"
-    ann.ok(f"{first} s=b,c; {second} --array 1-2", "b\nc\n")
-    ann.fails(f"{first} s=a,b,c; {second} --resume --array 1-3", "a different row")
+    second = "zg run -k --input 'job:first.{#}/o' --shell 'cat o'"
+    ann.ok(f"{first} s=b,c; {second}", "b\nc\n")
 
-    line = f"{first} s=b,c,a; {second} --resume --array 1-3"
-    assert ann.notes(line, "before the input from job") == "b\nc\na\n"
+    assert ann.notes(f"{first} s=a,b,c; {second} --resume", "2 of 3") == "a\nb\nc\n"
+
+
+@pytest.mark.slow
+def test_a_resumed_graph_reruns_the_jobs_that_wait_for_a_changed_chunk(ann):
+    stages = '[[job]]\neach_file = "in/*"\nshell = "true"\nname = "first"\n'
+    stages += '[[job]]\nafter = ["each:first"]\nshell = "true"\n'
+    stages += '[[job]]\nafter = ["first"]\nshell = "true"\n'
+    ann.write({"g.toml": stages, "in/a": "1", "in/b": "2"})
+    ann.ok("zg run --file g.toml")
+
+    ann.write({"in/b": "3"})
+    error = ann.succeeds("zg run --file g.toml --resume").error
+    assert re.findall(r"\d of \d(?= chunks have)", error) == ["1 of 2", "1 of 2", "0 of 1"]
 
 
 def test_results_are_named_by_their_row(ann):
@@ -320,8 +383,9 @@ def test_results_are_named_by_their_row(ann):
     names = [f"lr={lr}/seed={seed}/r" for lr in ["0.1", "a%2Fb"] for seed in ["3", "3~2"]]
     assert files("sweep") == names
     assert [line.split()[-1] for line in ann.ok("zg job ls last").splitlines()] == names
-    ann.ok("zg get 'last/lr=0.1/*' some && zg run --input job:last:all -- ls all")
-    assert files("some") == names[:2] and ann.ok("zg logs last") == "1\n2\n3\n4\n"
+    ann.ok("zg get 'last/lr=0.1/*' some && zg run --input job:last:all --shell 'ls all/*/*/r'")
+    assert files("some") == names[:2]
+    assert ann.ok("zg logs last").split() == [f"all/{name}" for name in names]
 
     line = "zg run --each-file 'data/*' --get out -- cp {file} copy"
     for name in ["b", "c", "a"]:
@@ -335,3 +399,26 @@ def test_results_are_named_by_their_row(ann):
     assert files("by") == ["a/copy", "c/copy"]
     ann.fails("zg run --param a=1,2 --param b=1,2 --get 'by/{a}' -- true", "would both be in 1")
     ann.fails("zg run --param a=..,x --get 'by/{a}' -- true", "refused")
+
+
+@pytest.mark.slow
+def test_placeholders_work_wherever_a_value_can_stand(ann):
+    ann.ok("echo one > part01.txt; echo two > part02.txt; echo in1 > in1; echo in2 > in2")
+    options = "--input 'part{#:2}.txt' --stdin 'in{#}' --env 'S=7{#}' --output 'r{#}'"
+    script = 'cat - part* > r{#}; echo "$S {#} {zg.attempt}" >> r{#}; touch other'
+    ann.ok(f"zg run --no-input --array 1-2 {options} --get 'out/n{{#}}' --shell '{script}'")
+    assert ann.ok("ls out/*/*; cat out/n2/r2") == "out/n1/r1\nout/n2/r2\nin2\ntwo\n72 2 1\n"
+
+    for option in ["--input", "--stdin", "--get"]:
+        ann.fails(f"zg run {option} 'a{{zg.job}}' -- true", "{zg.job} is not known before")
+    ann.fails("zg run -- echo {zg.jbo}", "{zg.jbo}", "{zg.job}")
+    ann.notes("zg run --param seed=1-2 -- echo {sed}", "{sed}", "did you mean {seed}?")
+    assert ann.ok("zg run --dry-run --array 3 -- echo {#} {zg.job}") == "echo 3 '{zg.job}'\n"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("option", ["", "--env ODD", "--env 'OD*'", "--env-all"])
+def test_inherited_variables_are_never_expanded(ann, option):
+    odd = "{#} {{#}} {x} {zg.job} {zg.none} ${x}"
+    line = f"ODD='{odd}' zg run --param x=1 {option} -- printenv ODD"
+    assert ann.ok(line) == odd + "\n"

@@ -305,7 +305,7 @@ def test_a_job_whose_object_was_overwritten_can_be_resumed(ann, origin):
     ann.fails("zg job release last; zg wait last", "has changed since it was listed")
 
     origin.files["/a"] = b"too\n"
-    assert ann.notes(f"zg run -k --resume {options}", "/a changed") == "a\nnew\n"
+    assert ann.notes(f"zg run -k --resume {options}", "/a has changed") == "too\nnew\n"
 
 
 @pytest.mark.ci

@@ -339,14 +339,14 @@ def test_the_cache_is_never_wrong_about_a_file_of_the_workspace(ann):
     ann.write(
         {"../data/a": "1", "ignored/b": "1", ".gitignore": "ignored", "rows/1": "", "rows/2": ""}
     )
-    ann.write({"job.sh": "cat ~/d*/a i*/b; ls rows | wc -l; echo $ZG_CHUNK $1"})
+    ann.write({"job.sh": "cat ~/d*/a i*/b; ls rows | wc -l; echo $1 $2"})
     ann.ok("zg allow ~/data")
     for change in ["true", "true", "printf 2 > ~/data/a", "printf 2 > ignored/b", "touch rows/0"]:
         ann.ok(change)
-        local = ann.ok("n=0; for f in rows/*; do ZG_CHUNK=$((n += 1)) sh job.sh $f; done")
-        ann.ok("zg run --cache --keep-order --each-file 'rows/*' -- sh job.sh {file}", local)
+        local = ann.ok("n=0; for f in rows/*; do sh job.sh $((n += 1)) $f; done")
+        ann.ok("zg run --cache --keep-order --each-file 'rows/*' -- sh job.sh {#} {file}", local)
 
-    ann.ok("zg run --cache --each-file 'rows/*' -- sh job.sh {file}")
+    ann.ok("zg run --cache --each-file 'rows/*' -- sh job.sh {#} {file}")
     assert "3 reused" in ann.ok("zg explain last")
 
 

@@ -7,8 +7,9 @@ pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
     ("Set for every chunk", &[
         ("ZG_JOB_NUMBER", "The number of the job."),
         ("ZG_JOB_ID", "The uuid of the job."),
-        ("ZG_CHUNK", "The number of the chunk in the job's array."),
-        ("ZG_CHUNK_COUNT", "The number of chunks that the job has."),
+        ("ZG_CHUNK", "The number of the chunk in the job's array. With a table, it is instead an id that follows from the \
+            chunk's row, such as `827145301958420617_row`."),
+        ("ZG_CHUNK_COUNT", "The number of chunks that the job has. Unset if the job has a table."),
         ("ZG_ATTEMPT", "The number of this attempt, from 1. It rises after a failure, and after the loss of a worker."),
         ("ZG_CPUS", "The CPUs of the chunk; may be a fraction."),
         ("ZG_MEM", "The chunk's memory limit in bytes; 0 = no limit."),

@@ -13,7 +13,6 @@
 mod account;
 pub mod allocator;
 mod array;
-pub mod array_results;
 mod bits;
 mod build;
 pub mod capabilities;

@@ -23,7 +23,7 @@ pub const REPLICAS_MAX: u32 = 8;
 
 /// Maximum number of chunks in a job. Both the count and every index fit in a u32.
 pub const CHUNKS_MAX: u64 = u32::MAX as u64;
-/// Maximum number of chunks in a job with `%{CHUNK_ID}`. Each takes a job number, and those should
+/// Maximum number of chunks in a job with `{zg.chunk_id}`. Each takes a job number, and those should
 /// stay small.
 pub const CHUNK_IDS_MAX: u64 = 100_000;
 /// The largest program that is sent in a request. A larger one is sent as a stored file.

@@ -17,11 +17,6 @@ pub const RECORD_SIZE_MAX: usize = 64 << 20;
 /// its contents are derived from the sources, which are tracked.
 pub const BYTECODE_DIRECTORY: &str = "__pycache__";
 
-/// There is no way to observe which environment variables a program reads, so its files are
-/// searched for these names.
-pub const NUMBER_WORD: &str = "ZG_CHUNK";
-pub const COUNT_WORD: &str = "ZG_CHUNK_COUNT";
-
 const LENGTH_SIZE: u64 = 4;
 
 /// How a run has used a path.
@@ -35,12 +30,13 @@ pub enum Access {
     Listing = 2,
     /// The run may have read anything below a directory of the workspace.
     Tree = 3,
-    /// The run's command names this path on the worker's machine.
+    /// The run may have read anything at or below a path of the worker: an input that is used in
+    /// place, or the command's program.
     Machine = 4,
-    /// The run may have read `$ZG_CHUNK`. The path names a file that mentions this variable.
-    ChunkNumber = 5,
-    /// Like `ChunkNumber`, for `$ZG_CHUNK_COUNT`.
-    ChunkCount = 6,
+    /// The run looked up a path in a directory of the worker, and may have read the file.
+    MachineEntry = 5,
+    /// The run listed a directory of the worker.
+    MachineListing = 6,
     /// Used only as the reason for a cache miss: the files of the earlier result were dropped.
     Dropped = 7,
     /// The run received files from an earlier attempt, whose reads are unknown.
@@ -51,7 +47,7 @@ pub enum Access {
 pub struct Read {
     #[bilrost(1)]
     pub access: Access,
-    /// The path that was read: absolute, and without symlinks.
+    /// The absolute path that was read. Only `Access::Machine` follows symlinks in it.
     #[bilrost(tag(2), encoding(plainbytes))]
     pub path: Vec<u8>,
     /// Hash of what the run found at the path. `None` means unknown, which never matches.

@@ -34,7 +34,7 @@ fn a_full_spec() -> JobSpec {
     spec.name = b"n".to_vec();
     spec.array = ArraySpec::parse("1-4:3%2").unwrap();
     spec.command.environment = [(b"K".to_vec(), b"V".to_vec())].into();
-    spec.command.chunk_environment = [(b"C".to_vec(), b"%{CHUNK}".to_vec())].into();
+    spec.command.chunk_environment = [(b"C".to_vec(), b"{#}".to_vec())].into();
     spec.command.replace = Some(b"{}".to_vec());
     spec.command.submit_dir = Some(b"/s".to_vec());
     spec.command.is_noop = true;
@@ -55,11 +55,9 @@ fn a_full_spec() -> JobSpec {
     spec.inputs.program = Some(1);
     spec.inputs.image = Some(2);
     spec.inputs.results = vec![ResultInput {
-        job: JOB,
-        is_same_chunk: true,
+        chunks: wire::job::ResultChunks::Same,
         path: b"p".to_vec(),
-        to: b"t".to_vec(),
-        is_merged: false,
+        ..ResultInput::new(JOB, b"t")
     }];
     spec.inputs.uses = vec![JOB];
 
@@ -109,9 +107,9 @@ fn a_spec_keeps_its_bytes() {
     );
     check(
         a_full_spec(),
-        "05016e050501010303020924050273680101ff0504014b0156050b014308257b4348554e4b7d05027b7d05022f\
+        "05016e05050101030302091f050273680101ff0504014b015605060143037b237d05027b7d05022f\
          7304010569053205200303030303030303030303030303030303030303030303030303030303030303040905040001040205\
-         02696e04010401040004010402051a0510040404040404040404040404040404040401050170050174051110040404040404\
+         02696e04010401040004010402051a0510040404040404040404040404040404040500050170050174051110040404040404\
          04040404040404040404050705012a04050401051005022f6305022f6f05022f6504010401051704f4020480fffefe02\
          04e0d3020506040a04070401040805110402050705020103050103040904040400051c040905140403051004040404040404\
          0404040404040404040401040605100503616e6e05096a2e736d6974682d320403",
@@ -183,15 +181,12 @@ fn a_cache_and_secrets_keep_their_bytes() {
     };
     spec.command.secrets = ["S".to_owned()].into();
     spec.inputs.results = vec![ResultInput {
-        job: JOB,
-        is_same_chunk: false,
-        path: Vec::new(),
-        to: b"t".to_vec(),
-        is_merged: true,
+        chunks: wire::job::ResultChunks::Merged,
+        ..ResultInput::new(JOB, b"t")
     }];
     check(
         spec,
-        "090501000001000903210153051915170510040404040404040404040404040404040d017404010d0704e80610b0e900050a\
+        "090501000001000903210153051915170510040404040404040404040404040404040d017405000d0704e80610b0e900050a\
          090605040102030408031d15051110040404040404040404040404040404040401",
     );
 }

@@ -1,4 +1,4 @@
-//! Lists the results of an array job that another job uses as an input. Listing happens on demand,
+//! Lists the results of a large array that another job uses as an input. Listing happens on demand,
 //! when a program accesses the results.
 //!
 //! The input is a list of the array job's segments, which are stored files with the records of its
@@ -9,13 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 
-use content::{ComposeTree, Expected, Hasher, NeededData, PlacedResult, Wanted, compose_tree};
-use wire::array_results::ArrayResults;
+use content::{Expected, Hasher, NeededData, PlacedResult, Wanted, compose_tree};
 use wire::limit::BLOCK_SIZE;
-use wire::result::{Bundle, ContentsFile, OutputEntry, OutputIndex};
-use wire::segment::Segment;
+use wire::record::ChunkRecord;
+use wire::result::{Bundle, OutputEntry, OutputIndex};
+use wire::segment::{Segment, SegmentRecord};
 use wire::workspace::{OUTSIDE_RESULTS, is_outside_result};
-use wire::{ChunkRange, DecodeError, Duration, EntryKind, FileAddress, FileId, Hash};
+use wire::{ArraySpec, ChunkRange, Duration, EntryKind, FileAddress, FileId, Hash, JobId};
 
 use crate::core::Disturbance;
 use crate::fetcher::{CachePin, FetcherHandle, FileCache, InputError};
@@ -27,12 +27,23 @@ pub const PAGE_CHUNKS: u32 = 512;
 /// Maximum size of a sparse result file that can be used as an input, in bytes.
 const RESTORED_SIZE_MAX: u64 = 4 << 30;
 
-/// The results of an array.
+/// The results of an array whose chunks have all finished.
+///
+/// Its directories are numbered: 0 is the topmost, those of the chunks follow in their order, and
+/// the directories in between, such as `lr=0.1` of `lr=0.1/seed=3`, come last.
 #[derive(Debug)]
 pub struct Listing {
-    /// The file that lists the segments.
+    /// Identifies the listing in errors. No such file is stored.
     pub file: FileId,
-    results: ArrayResults,
+    job: JobId,
+    array: ArraySpec,
+    /// The segments with the records of all chunks, in order.
+    segments: Vec<SegmentRecord>,
+    /// The paths of the chunks' directories; empty if they are named by numbers.
+    names: Vec<Vec<u8>>,
+    /// The entries of the directories above those of the chunks, sorted by name. Empty if `names`
+    /// is.
+    children: BTreeMap<u64, Vec<(Vec<u8>, u64)>>,
     /// The segment that was read last, with its position.
     segment: Mutex<Option<(usize, Arc<Segment>)>>,
     /// Listed sparse results, with the address of their stored data. Holes are not stored.
@@ -51,42 +62,95 @@ const PROVEN_MAX: usize = 65_536;
 type StoredPiece = (FileId, Option<(u64, u64)>);
 
 impl Listing {
-    /// Decodes the content of `file`. Returns `None` if it is not a list of segments but, for
-    /// example, a tree.
-    pub fn decode(file: FileId, bytes: &[u8]) -> Option<Result<Self, DecodeError>> {
-        let results = ArrayResults::decode(bytes)?;
-        Some(results.map(|results| Self {
-            file,
-            results,
+    /// Creates a listing. None of the `names` may be at or below another.
+    pub fn new(
+        job: JobId,
+        array: ArraySpec,
+        segments: Vec<SegmentRecord>,
+        names: Vec<Vec<u8>>,
+    ) -> Self {
+        let mut numbers = BTreeMap::<&[u8], u64>::new();
+        let mut children = BTreeMap::<u64, Vec<_>>::new();
+        for (path, own) in names.iter().zip(1..) {
+            let mut parent = 0;
+            let mut start = 0;
+            for slash in (0..path.len()).filter(|at| path[*at] == b'/') {
+                let next = (1 + names.len() + numbers.len()) as u64;
+                parent = *numbers.entry(&path[..slash]).or_insert_with(|| {
+                    let name = path[start..slash].to_vec();
+                    children.entry(parent).or_default().push((name, next));
+                    next
+                });
+                start = slash + 1;
+            }
+            let name = path[start..].to_vec();
+            children.entry(parent).or_default().push((name, own));
+        }
+        for entries in children.values_mut() {
+            entries.sort();
+        }
+
+        Self {
+            file: FileId(job.0),
+            job,
+            array,
+            segments,
+            names,
+            children,
             segment: Mutex::default(),
             sparse: Mutex::default(),
-        }))
+        }
     }
 
     /// Number of chunks.
     pub fn count(&self) -> u32 {
-        self.results.count()
+        self.array.count() as u32
     }
 
-    /// The name of a chunk's directory.
-    pub fn name(&self, chunk: u32) -> String {
-        self.results.array.padded(chunk)
+    pub fn directory_count(&self) -> u64 {
+        self.array.count() + self.children.len().max(1) as u64
     }
 
-    /// The chunk whose directory has this name.
-    pub fn chunk(&self, name: &[u8]) -> Option<u32> {
-        let number = std::str::from_utf8(name).ok()?.parse().ok()?;
-        self.results
-            .array
-            .index(number)
-            .filter(|chunk| self.name(*chunk).as_bytes() == name)
+    /// The chunk that a directory belongs to, unless it is above those of the chunks.
+    pub fn chunk_of(&self, directory: u64) -> Option<u32> {
+        let chunk = u32::try_from(directory.checked_sub(1)?).ok()?;
+        (chunk < self.count()).then_some(chunk)
+    }
+
+    /// The path of a chunk's directory.
+    pub fn name(&self, chunk: u32) -> Vec<u8> {
+        match self.names.get(chunk as usize) {
+            Some(name) => name.clone(),
+            None => self.array.padded(chunk).into_bytes(),
+        }
+    }
+
+    /// Looks up a name in a directory above those of the chunks.
+    pub fn child(&self, directory: u64, name: &[u8]) -> Option<u64> {
+        if let Some(children) = self.children.get(&directory) {
+            let at = children.binary_search_by(|(child, _)| child.as_slice().cmp(name));
+            return at.ok().map(|at| children[at].1);
+        }
+
+        let chunk = self.array.index(str::from_utf8(name).ok()?.parse().ok()?)?;
+        (self.name(chunk) == name).then_some(1 + u64::from(chunk))
+    }
+
+    /// Returns the entry at a position of a directory above those of the chunks.
+    pub fn child_at(&self, directory: u64, position: usize) -> Option<(Vec<u8>, u64)> {
+        if let Some(children) = self.children.get(&directory) {
+            return children.get(position).cloned();
+        }
+
+        let own = (position as u64).checked_add(1)?;
+        Some((self.name(self.chunk_of(own)?), own))
     }
 
     /// Returns a tree with a directory for each chunk in `range`.
     pub fn tree(&self, range: ChunkRange, from: &StoredReader<'_>) -> Result<Vec<u8>, InputError> {
         let mut found: Vec<Placed> = Vec::new();
         let mut bundles = Vec::new();
-        for (position, segment) in self.results.segments.iter().enumerate() {
+        for (position, segment) in self.segments.iter().enumerate() {
             let Some(part) = range.within(segment.range) else {
                 continue;
             };
@@ -96,14 +160,7 @@ impl Listing {
                 .iter()
                 .filter(|record| part.contains(record.chunk))
             {
-                let modified_ns = record
-                    .finished_at
-                    .map_or(0, |at| at.0.saturating_mul(1_000));
-                found.push((
-                    self.name(record.chunk).into_bytes(),
-                    directory(modified_ns),
-                    None,
-                ));
+                found.push((self.name(record.chunk), directory(ended_ns(record)), None));
                 let bundle = record
                     .result
                     .and_then(|result| result.bundle)
@@ -122,7 +179,7 @@ impl Listing {
                 .places(&index.outputs)
                 .filter(|(entry, _)| OutputScope::Inside.includes(entry))
             {
-                let path = [self.name(*chunk).as_bytes(), b"/", &entry.name].concat();
+                let path = [&self.name(*chunk)[..], b"/", &entry.name].concat();
                 found.push((path, entry.clone(), place));
             }
         }
@@ -161,14 +218,14 @@ impl Listing {
             return Ok(segment.clone());
         }
 
-        let wanted = &self.results.segments[position];
+        let wanted = &self.segments[position];
         let address = FileAddress {
             file: wanted.file,
             piece: Some((0, wanted.length)),
         };
         let bytes = from.read_all(&[address])?.pop().unwrap_or_default();
         let segment = Segment::decode(&bytes)?;
-        if segment.job != self.results.job || segment.range() != wanted.range {
+        if segment.job != self.job || segment.range() != wanted.range {
             return Err(format!(
                 "file {} is not the expected segment of this job",
                 wanted.file
@@ -185,7 +242,7 @@ impl Listing {
 /// Which outputs of a chunk are wanted.
 #[derive(Clone, Copy, Debug)]
 pub enum OutputScope {
-    /// The outputs in its working directory. Only these become inputs of other jobs.
+    /// The outputs in its working directory.
     Inside,
     /// Also the files that it has written elsewhere in its workspace.
     AllFiles,
@@ -198,7 +255,7 @@ impl OutputScope {
         let is_file_elsewhere =
             entry.kind == wire::EntryKind::File && entry.name.starts_with(OUTSIDE_RESULTS);
         match self {
-            Self::Inside => !is_outside_result(&entry.name),
+            Self::Inside => !is_outside_result(&entry.name) && entry.name != b".zg",
             Self::AllFiles => !is_outside_result(&entry.name) || is_file_elsewhere,
             Self::All => true,
         }
@@ -261,15 +318,13 @@ pub fn compose(found: &[Placed], from: &StoredReader<'_>) -> Result<Vec<u8>, Inp
     let contents = found
         .iter()
         .filter_map(|(_, entry, _)| entry.contents.as_deref());
-    Ok(compose_tree(
-        &placed,
-        &mut WorkerComposer {
-            from,
-            results: &placed,
-            contents: contents.map(|it| (it.file(), it)).collect(),
-        },
-    )?
-    .0)
+
+    // The metadata of a contents file is available even if its data was dropped.
+    let contents = BTreeMap::from_iter(contents.map(|it| (it.file(), it)));
+    compose_tree(&placed, |file| match contents.get(&file) {
+        Some(contents) => Ok((contents.hash, contents.length)),
+        None => from.describe(file),
+    })
 }
 
 /// Writes a result to the cache as a separate file, unless it is already there.
@@ -317,6 +372,45 @@ pub fn restore(
     Ok(())
 }
 
+/// Writes the concatenation of results to the cache, and returns its hash and length. `keep` is
+/// called with the new file before it can be evicted.
+pub fn join(
+    files: &[Placed],
+    from: &StoredReader<'_>,
+    keep: impl FnOnce(FileId),
+) -> Result<(Hash, u64), InputError> {
+    let store = from.cache.store();
+    let upload = cache_upload_number();
+    store.begin(upload, None)?;
+
+    let write_all = || {
+        let mut hasher = Hasher::default();
+        let mut length = 0;
+        for batch in files.chunks(PARALLEL_READS_MAX) {
+            // One request at a time would take a round trip for each small file.
+            let small = batch.iter().filter(|it| it.1.length <= BLOCK_SIZE as u64);
+            from.fetch_all(&Vec::from_iter(small.filter_map(|it| it.2)))?;
+
+            for (path, entry, place) in batch {
+                let write = |at, bytes: &[u8]| {
+                    hasher.update(bytes);
+                    Ok(store.write(upload, length + at, bytes).map(drop)?)
+                };
+                read_with_holes(entry, *place, from, write)
+                    .map_err(|error| error.about(wire::bytes_text(path)))?;
+                length += entry.length;
+            }
+        }
+
+        let hash = hasher.finish();
+        keep(FileId::of(hash));
+        store.commit(upload, Expected::Hash(hash), length)?;
+        from.cache.update_size(FileId::of(hash));
+        Ok((hash, length))
+    };
+    write_all().inspect_err(|_| store.abort(upload))
+}
+
 /// Passes the content of a result to `write`, with zeros for its holes. Fails if it does not match
 /// its hash.
 fn read_with_holes(
@@ -361,37 +455,19 @@ fn read_with_holes(
     }
 }
 
-fn directory(modified_ns: u64) -> OutputEntry {
+/// The modification time of a chunk's directory.
+pub fn ended_ns(record: &ChunkRecord) -> u64 {
+    record
+        .finished_at
+        .map_or(0, |at| at.0.saturating_mul(1_000))
+}
+
+pub fn directory(modified_ns: u64) -> OutputEntry {
     OutputEntry {
         kind: EntryKind::Directory,
         mode: 0o755,
         modified_ns,
         ..OutputEntry::empty()
-    }
-}
-
-struct WorkerComposer<'a> {
-    from: &'a StoredReader<'a>,
-    results: &'a [PlacedResult<'a>],
-    /// The metadata of contents files, which is available even if their data was dropped.
-    contents: BTreeMap<FileId, &'a ContentsFile>,
-}
-
-impl ComposeTree for WorkerComposer<'_> {
-    type Error = InputError;
-
-    fn describe(&mut self, file: FileId) -> Result<Option<(Hash, u64)>, InputError> {
-        match self.contents.get(&file) {
-            Some(contents) => Ok(Some((contents.hash, contents.length))),
-            None => self.from.describe(file).map(Some),
-        }
-    }
-
-    /// Stores nothing: `Listing::restore` rebuilds a sparse result in the cache when a program
-    /// opens it.
-    fn store_again(&mut self, position: usize) -> Result<(Hash, u64), InputError> {
-        let entry = self.results[position].entry;
-        Ok((entry.hash, entry.length))
     }
 }
 

@@ -29,7 +29,7 @@ mod metrics;
 mod missing_capabilities;
 mod order_queue;
 mod outputs;
-mod runs;
+pub(crate) mod runs;
 mod scope;
 mod scratch;
 mod start;

@@ -250,7 +250,7 @@ fn a_program_receives_its_arguments_environment_and_inputs() {
             }],
         },
         command: Invocation {
-            arguments: words(&["./my prog", "{}|%{ATTEMPT}|ä\n"]),
+            arguments: words(&["./my prog", "{}|{{zg.attempt}}|ä\n", "{#}"]),
             environment: [(b"MINE".to_vec(), b"a b=c".to_vec())].into(),
             ..Invocation::default()
         },
@@ -273,7 +273,7 @@ fn a_program_receives_its_arguments_environment_and_inputs() {
     };
 
     let program = b"#!/bin/sh\nprintf '%s' \"$0|$1\" >&2
-        cat; cat \"$ZG_INPUT_DIR/piece\"; \"$ZG_INPUT_DIR/tool\" \"$MINE\"; echo \"$ZG_ENTRY $ZG_CHUNK $ZG_JOB_NUMBER\"
+        cat; cat \"$ZG_INPUT_DIR/piece\"; \"$ZG_INPUT_DIR/tool\" \"$MINE\"; echo \"$ZG_ENTRY $2 ${ZG_CHUNK#*_} $ZG_JOB_NUMBER\"
         [ \"$PWD\" = \"$ZG_SCRATCH_DIR\" ] && echo here; ls; touch litter
         echo result >\"$ZG_OUTPUT_DIR/r\"; mkdir \"$ZG_OUTPUT_DIR/d\"; echo two >\"$ZG_OUTPUT_DIR/d/x y\"\n";
     let job = site.run(program, &[first, first, second], &spec);
@@ -283,10 +283,10 @@ fn a_program_receives_its_arguments_environment_and_inputs() {
         let streams = site.streams(result.bundle);
         assert_eq!(ended(&result), (Some(0), None, Cause::None), "{streams:?}");
         let expected =
-            format!("01234567893456ran a b=c\n{line} {number} 4\nhere\nin put\npiece\ntool\n");
+            format!("01234567893456ran a b=c\n{line} {number} row 4\nhere\nin put\npiece\ntool\n");
         assert_eq!(streams.stdout(), expected);
         assert!(
-            streams.stderr().ends_with("/my prog|{}|%{ATTEMPT}|ä\n"),
+            streams.stderr().ends_with("/my prog|{}|{zg.attempt}|ä\n"),
             "{streams:?}"
         );
         let outputs: Vec<_> = streams

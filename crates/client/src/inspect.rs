@@ -83,7 +83,8 @@ fn replace_command(draft: &mut JobDraft, mut command: Vec<Vec<u8>>) {
         command.insert(0, b"shell".to_vec());
     }
 
-    spec.command.arguments = command;
+    let names = spec.template_names();
+    spec.command.arguments = command.iter().map(|word| names.escape(word)).collect();
     spec.command.is_shell = false;
     spec.command.is_noop = false;
     spec.command.is_on_each = false;

@@ -32,7 +32,7 @@ use serde::{Deserialize, Serialize};
 
 pub use cache::CacheChoice;
 pub use graph::{GraphJob, GraphRequest};
-pub use input::{FutureResults, StoredSource};
+pub use input::{FutureResults, ParentTable, StoredSource};
 pub use lookup::DATADIR_PATH;
 pub use project::ProjectRequest;
 pub use referents::{ParentJob, ParentRows, Referents};
@@ -82,15 +82,11 @@ pub struct JobRequest {
     /// The workspace, and the paths at which inputs appear; zg derives them from its options
     #[arg(skip)]
     pub places: Option<ProjectRequest>,
-    /// With cache and a table: declares that the program does not use $ZG_CHUNK, so a row's results
-    /// are reused even if its number has changed. zg sets this unless the command or an input
-    /// mentions that environment variable
+    /// With cache: absolute paths of the workers that are used in place, and compared by names,
+    /// sizes and modification times; zg derives them from --input
     #[arg(skip)]
-    pub ignores_chunk_numbers: bool,
-    /// With cache: declares that the program does not use $ZG_CHUNK_COUNT, so results are reused in
-    /// a longer array
-    #[arg(skip)]
-    pub ignores_chunk_count: bool,
+    #[serde(deserialize_with = "value::list")]
+    pub in_place_inputs: Vec<Text>,
     /// How to name the result directories: after numbers, columns, or the file that is a row's only
     /// cell [default: columns if the job has a table]
     #[arg(skip)]
@@ -140,12 +136,13 @@ pub struct JobRequest {
     /// column, each chunk's worker fetches that chunk's objects directly, and a table cell that
     /// holds such a URL is replaced with the path of the file.
     ///
-    /// job:JOB, job:JOB.CHUNK and job:JOB/PATH select results of another job, as listed by `zg job
-    /// ls`. If DST is `.`, the results are placed directly in the working directory. A quoted
+    /// job:JOB, job:JOB.CHUNKS and job:JOB/PATH select results of another job, in the directories
+    /// that --get makes. If DST is `.`, the results are placed directly in the working directory. A quoted
     /// pattern such as 'job:JOB/*/part.txt' concatenates the files in chunk order. job:JOB.merged
     /// is one directory with the files of all chunks.
     ///
-    /// If the other job has not ended, this job waits for it. 'job:JOB.%{CHUNK}' selects the
+    /// This job waits until the selected chunks have finished. job:JOB.finished waits until the
+    /// other job has ended, and skips the chunks that did not finish. 'job:JOB.{#}' selects the
     /// results of the chunk with the same number: each chunk starts when its counterpart has
     /// finished, as with --after each:JOB.
     #[arg(long, value_name = "SRC[:DST]", help_heading = COMMON)]
@@ -218,6 +215,8 @@ pub struct JobRequest {
     pub replace: Option<Text>,
     /// Set an environment variable; without a value, copy it from this shell
     ///
+    /// VALUE may contain placeholders, as in SEED={#}. Copied values are never expanded.
+    ///
     /// 'PREFIX*' copies all environment variables whose names begin with PREFIX. By default, the
     /// job gets all of your environment variables, except for those that are specific to this
     /// session or machine, such as SSH_* and TMPDIR, and those that look like secrets.
@@ -241,25 +240,13 @@ pub struct JobRequest {
     /// are all unchanged. Results come from JOB, or by default from your earlier jobs that used
     /// --cache and had the same name or command. With --cache=refresh, all chunks run again.
     ///
-    /// The network, the clock and the worker's own files are not compared, unless the command names
-    /// them. `zg explain` shows why chunks had to run.
+    /// The network, the clock and the operating system are not compared, except for the command's
+    /// program. Files in shared directories and on the workers are compared by size and
+    /// modification time, and are read-only. In copy mode, such files are compared only if --input
+    /// or the chunk's row names them. `zg explain` shows why chunks had to run.
     #[arg(long, value_name = "JOB", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[arg(help_heading = COMMAND)]
     pub cache: Option<CacheChoice>,
-    /// Set an environment variable that differs for each chunk, e.g. SEED=7%{CHUNK}
-    ///
-    /// The value may contain columns and these placeholders: %{JOB}, %{CHUNK}, %{ATTEMPT},
-    /// %{RESTARTS} (the attempt minus 1), %{CPUS}, %{GPUS} (their indexes on the machine), %{NODE}
-    /// (the name of the worker), and %{CHUNK_ID} (a number that is unique among all jobs and
-    /// chunks). With --nodes, %{HOST} is the current member, and %{HOSTS} and %{HOST_CPUS} describe
-    /// all members.
-    ///
-    /// %{CHUNK:4} is padded with zeros to four digits, and %% is a percent sign. An environment
-    /// variable whose value contains %{RESTARTS} is not set in the first attempt.
-    #[arg(long, value_name = "NAME=VALUE", help_heading = COMMAND)]
-    #[serde(with = "value::variables")]
-    #[schemars(with = "BTreeMap<String, Text>")]
-    pub chunk_env: Vec<Variable>,
     /// File for the program's standard input: a local path, or the UUID of a stored file
     ///
     /// If FILE is -, the standard input of this command is used. It is read to its end before the
@@ -409,14 +396,14 @@ pub struct JobRequest {
 
     /// Directory on the worker's machine to run in [default: a new one for each chunk]
     ///
-    /// Use this with a file system that all machines share. The path may contain %{JOB}, %{CHUNK}
-    /// and %%, as in --stdout.
+    /// Use this with a file system that all machines share. The path may contain placeholders, as
+    /// in --stdout.
     #[arg(long, value_name = "DIR", help_heading = MACHINE)]
     pub cwd: Option<Text>,
     /// Append standard output to a file on the worker's machine, instead of keeping it as a result
     ///
-    /// The path may contain %{JOB} (the job's number), %{CHUNK} (the chunk's number) and the other
-    /// placeholders of --chunk-env. Without %{CHUNK}, all chunks append to the same file.
+    /// The path may contain placeholders, such as a column, {#} (the chunk's number) and {zg.job}
+    /// (the job's number). Chunks with the same path append to the same file.
     #[arg(long, value_name = "PATH", help_heading = MACHINE)]
     pub stdout: Option<Text>,
     /// Append standard error to a file on the worker's machine; see --stdout

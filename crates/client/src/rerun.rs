@@ -1,8 +1,8 @@
 //! Runs chunks of a job again, together with the jobs that were aborted because of them.
 
-use wire::job::{Dependency, ResultInput};
+use wire::job::{ResultChunks, ResultInput};
 use wire::record::JobRecord;
-use wire::{ChunkRange, DependencyKind, JobState, bytes_text, limit};
+use wire::{ChunkRange, DependencyKind, JobState};
 
 use crate::{ClientError, Connection, GraphDraft, JobDraft, Resumption};
 
@@ -152,27 +152,14 @@ impl Connection {
     ) -> Result<(), ClientError> {
         for result in draft.spec.inputs.results.clone() {
             let parent = self.job_by_id(result.job)?;
-            let is_same = result.is_same_chunk && parent.array.parts == draft.spec.array.parts;
-            let kind = if is_same {
-                DependencyKind::Each
-            } else {
-                DependencyKind::Ok
-            };
-            let is_known = draft
-                .spec
-                .start
-                .after
-                .iter()
-                .any(|after| after.is_on(parent.job));
-            if !parent.state.is_terminal() && !is_known {
-                draft
-                    .spec
-                    .start
-                    .after
-                    .push(Dependency::on(kind, parent.job));
+            for dependency in result.dependencies(&parent.array, &draft.spec.array) {
+                let after = &mut draft.spec.start.after;
+                if !parent.state.is_terminal() && !after.contains(&dependency) {
+                    after.push(dependency);
+                }
             }
 
-            let needs_all = !result.is_same_chunk && result.path.is_empty();
+            let needs_all = matches!(result.chunks, ResultChunks::All | ResultChunks::Merged);
             if parent.state.is_terminal() && parent.state != JobState::Finished && needs_all {
                 let number = parent.number;
                 let own = old.number;
@@ -224,7 +211,7 @@ fn renew_results(draft: &mut JobDraft, jobs: &[Replacement]) -> Result<(), Clien
         match jobs.iter().find(|job| job.old.job == result.job) {
             Some(Replacement { old, new }) => {
                 inputs.uses.push(new.job);
-                inputs.results.extend(renewed(&result, old, new)?);
+                inputs.results.push(renewed(result, old, new)?);
             }
             None => inputs.results.push(result),
         }
@@ -232,80 +219,29 @@ fn renew_results(draft: &mut JobDraft, jobs: &[Replacement]) -> Result<(), Clien
     Ok(())
 }
 
-/// Rewrites an input for a job that is rerun: rerun chunks supply their new results, and the others
-/// their old ones.
+/// Rewrites an input whose job is rerun. The input has to come from one job, the old or the new.
 fn renewed(
-    result: &ResultInput,
+    result: ResultInput,
     old: &JobRecord,
     new: &JobDraft,
-) -> Result<Vec<ResultInput>, ClientError> {
-    let before = &old.array;
-    let after = &new.spec.array;
-    if result.is_same_chunk || before.directory(0).is_none() || before.parts == after.parts {
-        return Ok(vec![ResultInput {
+) -> Result<ResultInput, ClientError> {
+    let array = &new.spec.array;
+    let numbers = result.chunks.numbers();
+    let is_single = numbers.as_ref().is_some_and(|it| it.count() == 1);
+
+    if numbers.is_some_and(|numbers| array.positions(&numbers).is_empty()) {
+        return Ok(result);
+    }
+    if is_single || result.is_same_chunk() || old.array.parts == array.parts {
+        return Ok(ResultInput {
             job: new.job,
-            ..result.clone()
-        }]);
+            ..result
+        });
     }
 
-    // For a chunk of the old job, returns the job that now supplies its results, its directory in
-    // that job, and its old directory.
-    let place = |chunk: u32| {
-        let directory = before.directory(chunk).unwrap_or_default();
-        match after.index(before.number(chunk)) {
-            Some(again) => (
-                new.job,
-                after.directory(again).unwrap_or_default(),
-                directory,
-            ),
-            None => (old.job, directory.clone(), directory),
-        }
-    };
-
-    if result.is_merged {
-        let number = old.number;
-        return Err(ClientError::Request(format!(
-            "merged results come from one job. Rerun the whole job: zg job resubmit {number} --with-dependents"
-        )));
-    }
-
-    if !result.path.is_empty() {
-        let path = bytes_text(&result.path);
-        let (chunk, rest) = path
-            .split_once('/')
-            .map_or((&path[..], None), |(chunk, rest)| (chunk, Some(rest)));
-        let chunk = chunk.parse().ok().and_then(|number| before.index(number));
-        let Some((job, directory, _)) = chunk.map(place) else {
-            return Ok(vec![result.clone()]);
-        };
-        let path = [Some(&directory[..]), rest]
-            .into_iter()
-            .flatten()
-            .filter(|part| !part.is_empty());
-        return Ok(vec![ResultInput {
-            job,
-            path: path.collect::<Vec<_>>().join("/").into_bytes(),
-            ..result.clone()
-        }]);
-    }
-
-    let count = old.counts.total();
-    if count > limit::INPUTS_MAX as u64 {
-        let number = old.number;
-        return Err(ClientError::Request(format!(
-            "job {number} has too many chunks to combine old and new results. Rerun the whole job: zg job resubmit \
-             {number} --with-dependents"
-        )));
-    }
-    let each = (0..count as u32).map(place).map(|(job, path, name)| {
-        let to = [&result.to[..], b"/", name.as_bytes()].concat();
-        ResultInput {
-            job,
-            path: path.into_bytes(),
-            to,
-            is_same_chunk: false,
-            is_merged: false,
-        }
-    });
-    Ok(each.collect())
+    let number = old.number;
+    Err(ClientError::Request(format!(
+        "an input cannot combine old and new results of job {number}. Rerun the whole job: zg job resubmit \
+         {number} --with-dependents"
+    )))
 }

@@ -1,16 +1,17 @@
-//! The table of a job's results, for `zg table`, the REST API, Python and the dashboard.
+//! The table of the results of jobs, for `zg table`, the REST API, Python and the dashboard.
 //!
 //! Each chunk is a row. The columns are its number, its parameters, the fields of its last line if
-//! that is a JSON object, and its outcome.
+//! that is a JSON object, and its outcome. A table of several jobs begins with the job's number,
+//! and has the parameters and fields of all of them.
 
 mod fields;
+mod numeric;
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value, json};
 use wire::ChunkState;
-use wire::job::TableRow;
 use wire::record::{ChunkRecord, JobRecord};
 
 use crate::{ClientError, Connection};
@@ -23,8 +24,9 @@ const FIELDS_MAX: usize = 500;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ColumnKind {
+    Job,
     Chunk,
-    /// The position in the job's table.
+    /// The position among the parameters.
     Parameter(usize),
     /// The position among the fields.
     Field(usize),
@@ -41,10 +43,13 @@ pub struct ResultColumn {
 
 #[derive(Clone, Debug)]
 pub struct ResultRow {
+    /// The number of the job.
+    job: u64,
     /// The number of the chunk in the job's array.
     pub number: u64,
     pub chunk: ChunkRecord,
-    pub parameters: TableRow,
+    /// The cells of the chunk's row, keyed by parameter index.
+    parameters: BTreeMap<usize, Vec<u8>>,
     pub last_line: Option<String>,
     /// The field values, keyed by field index. `None` if the last line is not a JSON object.
     fields: Option<BTreeMap<usize, Value>>,
@@ -54,48 +59,84 @@ pub struct ResultRow {
 pub struct ResultTable {
     pub columns: Vec<ResultColumn>,
     pub rows: Vec<ResultRow>,
-    /// The chunks whose output cannot be read, each with the reason.
-    pub unreadable: Vec<(u64, String)>,
+    /// The names of the parameters whose values are all numbers.
+    pub numeric_parameters: BTreeSet<String>,
+    pub unreadable: Vec<UnreadableChunk>,
     /// True if some fields have no column, and are only in `last_line`.
     pub omits_fields: bool,
 }
 
+/// A chunk whose output cannot be read.
+#[derive(Clone, Debug)]
+pub struct UnreadableChunk {
+    pub job: u64,
+    pub number: u64,
+    pub reason: String,
+}
+
 impl Connection {
-    /// Reads the table of these chunks of a job.
+    /// Reads the table of some chunks of each of these jobs.
     pub fn result_table(
         &mut self,
-        job: &JobRecord,
-        chunks: Vec<ChunkRecord>,
+        jobs: Vec<(JobRecord, Vec<ChunkRecord>)>,
     ) -> Result<ResultTable, ClientError> {
-        let loaded = self.table_of(job)?;
-        let lines = self.last_line_of_each(&chunks)?;
+        let has_job_column = jobs.len() > 1;
 
         let mut table = ResultTable::default();
+        let mut parameters = Vec::new();
+        let mut text_parameters = BTreeSet::new();
         let mut field_names = FieldNames::default();
-        for (chunk, line) in chunks.into_iter().zip(lines) {
-            let number = job.array.number(chunk.chunk);
-            let last_line = line.unwrap_or_else(|why| {
-                table.unreadable.push((number, why));
-                None
-            });
-            // For any other chunk, the last line only shows how far it got.
-            let is_result = chunk.state == ChunkState::Finished;
-            let result = last_line.as_deref().filter(|_| is_result);
-            let fields = result.and_then(fields::fields_of);
+        for (job, chunks) in jobs {
+            let loaded = self.table_of(&job)?;
+            let positions = place_parameters(&mut parameters, &loaded.table.columns());
+            text_parameters.extend(numeric::text_columns(&loaded)?);
 
-            table.rows.push(ResultRow {
-                number,
-                chunk,
-                parameters: loaded.row(number)?,
-                last_line,
-                fields: fields.map(|fields| field_names.place(fields)),
-            });
+            let lines = self.last_line_of_each(&chunks)?;
+            for (chunk, line) in chunks.into_iter().zip(lines) {
+                let number = job.array.number(chunk.chunk);
+                let cells = loaded.row(number)?.0.into_iter().map(|(_, cell)| cell);
+                let last_line = line.unwrap_or_else(|reason| {
+                    table.unreadable.push(UnreadableChunk {
+                        job: job.number,
+                        number,
+                        reason,
+                    });
+                    None
+                });
+                // For any other chunk, the last line only shows how far it got.
+                let is_result = chunk.state == ChunkState::Finished;
+                let result = last_line.as_deref().filter(|_| is_result);
+                let fields = result.and_then(fields::fields_of);
+
+                table.rows.push(ResultRow {
+                    job: job.number,
+                    number,
+                    chunk,
+                    parameters: positions.iter().copied().zip(cells).collect(),
+                    last_line,
+                    fields: fields.map(|fields| field_names.place(fields)),
+                });
+            }
         }
 
-        table.columns = columns(&loaded.table.columns(), &field_names.in_order);
+        table.columns = columns(has_job_column, &parameters, &field_names.in_order);
+        table.numeric_parameters = &BTreeSet::from_iter(parameters) - &text_parameters;
         table.omits_fields = field_names.is_full;
         Ok(table)
     }
+}
+
+/// Appends the new names to `parameters`, and returns the position of each name.
+fn place_parameters(parameters: &mut Vec<String>, names: &[&str]) -> Vec<usize> {
+    let mut positions = Vec::new();
+    for name in names {
+        let known = parameters.iter().position(|known| known == name);
+        positions.push(known.unwrap_or(parameters.len()));
+        if known.is_none() {
+            parameters.push((*name).to_owned());
+        }
+    }
+    positions
 }
 
 /// The names of the fields, in the order of their first appearance.
@@ -126,8 +167,9 @@ impl FieldNames {
 
 /// Returns the table's columns. Parameters keep their names. On a collision, built-in columns get
 /// the prefix `zg_`, and fields get the prefix `out.`.
-fn columns(parameters: &[&str], fields: &[String]) -> Vec<ResultColumn> {
-    let mut taken: BTreeSet<String> = parameters.iter().map(|name| (*name).to_owned()).collect();
+fn columns(has_job_column: bool, parameters: &[String], fields: &[String]) -> Vec<ResultColumn> {
+    let mut taken: BTreeSet<String> = parameters.iter().cloned().collect();
+    let job = has_job_column.then(|| free_name("job", "zg_", &mut taken));
     let chunk = free_name("chunk", "zg_", &mut taken);
     let outcome = OUTCOME.map(|name| free_name(name, "zg_", &mut taken));
 
@@ -138,9 +180,10 @@ fn columns(parameters: &[&str], fields: &[String]) -> Vec<ResultColumn> {
         .collect();
 
     let column = |name: String, kind| ResultColumn { name, kind };
-    let mut columns = vec![column(chunk, ColumnKind::Chunk)];
+    let mut columns = Vec::from_iter(job.map(|name| column(name, ColumnKind::Job)));
+    columns.push(column(chunk, ColumnKind::Chunk));
     for (position, name) in parameters.iter().enumerate() {
-        columns.push(column((*name).to_owned(), ColumnKind::Parameter(position)));
+        columns.push(column(name.clone(), ColumnKind::Parameter(position)));
     }
     for (position, name) in fields.iter().enumerate() {
         let name = match is_free[position] {
@@ -188,9 +231,11 @@ impl ResultRow {
     /// The value in a column; null if there is none. Parameters are strings.
     pub fn value(&self, column: ColumnKind) -> Value {
         match column {
+            ColumnKind::Job => self.job.into(),
             ColumnKind::Chunk => self.number.into(),
             ColumnKind::Parameter(position) => {
-                json!(crate::request::Text(self.parameters.0[position].1.clone()))
+                let cell = self.parameters.get(&position).cloned();
+                json!(cell.map(crate::request::Text))
             }
             ColumnKind::Field(position) => {
                 let field = self
@@ -206,7 +251,7 @@ impl ResultRow {
     /// The value in a column as text; empty if there is none.
     pub fn text(&self, column: ColumnKind) -> Vec<u8> {
         if let ColumnKind::Parameter(position) = column {
-            return self.parameters.0[position].1.clone();
+            return self.parameters.get(&position).cloned().unwrap_or_default();
         }
         match self.value(column) {
             Value::Null => Vec::new(),
@@ -235,9 +280,10 @@ impl ResultRow {
 impl ColumnKind {
     pub const LAST_LINE: Self = Self::Outcome(OUTCOME.len() - 1);
 
-    /// `chunk`, `parameter`, `field`, or the default name of an outcome column.
+    /// `job`, `chunk`, `parameter`, `field`, or the default name of an outcome column.
     pub fn word(self) -> &'static str {
         match self {
+            Self::Job => "job",
             Self::Chunk => "chunk",
             Self::Parameter(_) => "parameter",
             Self::Field(_) => "field",
@@ -294,14 +340,14 @@ mod tests {
 
     #[test]
     fn no_two_columns_have_the_same_name() {
-        let fields = ["lr", "out.lr", "state", "seconds", "loss"].map(String::from);
-        let names: Vec<String> = columns(&["lr", "state"], &fields)
+        let fields = ["lr", "out.lr", "state", "seconds", "loss", "job"].map(String::from);
+        let names: Vec<String> = columns(true, &["lr", "state"].map(String::from), &fields)
             .into_iter()
             .map(|it| it.name)
             .collect();
         assert_eq!(
             names.join(" "),
-            "chunk lr state out.out.lr out.lr out.state out.seconds loss zg_state exit_code seconds memory_bytes last_line"
+            "job chunk lr state out.out.lr out.lr out.state out.seconds loss out.job zg_state exit_code seconds memory_bytes last_line"
         );
     }
 

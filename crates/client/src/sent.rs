@@ -84,7 +84,7 @@ impl SentFiles {
 
     /// The paths of the files and directories of the chunk with this index, as they were typed.
     /// Each is paired with the input that names it.
-    pub fn paths_of_chunk(&self, index: u32) -> Result<Vec<(PathBuf, &ChunkInput)>, ClientError> {
+    fn paths_of_chunk(&self, index: u32) -> Result<Vec<(PathBuf, &ChunkInput)>, ClientError> {
         let chunk = self.spec.array.number(index);
         let values = ChunkValues {
             row: &self.table.row(chunk)?,
@@ -127,6 +127,23 @@ impl SentFiles {
         }
 
         Ok(contents)
+    }
+
+    /// The hash with which a file of single chunks is stored, or `None` if it is not stored. `path`
+    /// is a path on this computer, as it was typed.
+    pub fn stored_hash(&self, path: &Path) -> Option<Hash> {
+        let seen = match &self.chunk_files {
+            Some(tree) => {
+                let key = self.spec.project.locate(self.submit_dir(), path).key();
+                let position = tree.find_path(key.as_os_str().as_bytes())?;
+                seen_as(tree, &tree.entries()[position])
+            }
+            None => self.seen_at(&path.canonicalize().ok()?),
+        };
+        match seen? {
+            SeenFile::Stored { hash, .. } => Some(hash),
+            SeenFile::Listed { .. } | SeenFile::Symlink { .. } => None,
+        }
     }
 
     /// Formats a real workspace path for display. The path is relative if it is in the working

@@ -159,6 +159,7 @@ pub fn result_columns(table: &ResultTable) -> Vec<ResultColumnJson> {
     let column = |column: &ResultColumn| ResultColumnJson {
         name: column.name.clone(),
         kind: column.kind.word(),
+        numeric: table.numeric_parameters.contains(&column.name),
     };
     table.columns.iter().map(column).collect()
 }

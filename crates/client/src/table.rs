@@ -1,11 +1,9 @@
 //! The table of a job with all its stored factors, so that any row can be looked up.
 
-use wire::job::{
-    FactorRows, JobSpec, JobTable, OBJECTS_PATH, ObjectList, TableFactor, TableRow, piece_of,
-};
+use wire::job::{FactorRows, JobSpec, JobTable, RowIdentities, TableFactor, TableRow, piece_of};
 use wire::record::JobRecord;
 use wire::tree::Tree;
-use wire::{ErrorCode, FileAddress, Record};
+use wire::{ErrorCode, FileAddress};
 
 use crate::{ClientError, Connection, JobDraft};
 
@@ -21,6 +19,12 @@ impl LoadedTable {
     pub fn row(&self, number: u64) -> Result<TableRow, ClientError> {
         let read = |position: usize, piece| piece_of(&self.stored[position], piece);
         self.table.row(number, read).map_err(ClientError::Protocol)
+    }
+
+    /// Examines the whole table, so that the identity of each row can be computed.
+    pub fn identities(&self) -> Result<RowIdentities, ClientError> {
+        let read = |position: usize, piece| piece_of(&self.stored[position], piece);
+        RowIdentities::find(&self.table, read).map_err(ClientError::Protocol)
     }
 
     /// The name of the chunk with this number, if it has a row.
@@ -47,17 +51,6 @@ impl Connection {
             draft.spec.inputs.files[position].file_length,
         )
         .map(Some)
-    }
-
-    /// Reads the list of objects that the URLs in a job's rows resolved to. Empty if the rows have
-    /// no URLs.
-    pub fn object_list(&mut self, draft: &JobDraft) -> Result<ObjectList, ClientError> {
-        let Some(position) = draft.spec.input_at(OBJECTS_PATH) else {
-            return Ok(ObjectList::default());
-        };
-        let file = draft.inputs[position];
-        let bytes = self.read_bytes(FileAddress { file, piece: None })?;
-        Ok(ObjectList::from_record(&bytes)?)
     }
 
     /// Reads the table of a job whose files are stored.

@@ -30,9 +30,11 @@ const OPTIONS: &[(&str, &[&str])] = &[
             "FILE@1+2:a/b",
             "executable:FILE:x:y",
             "job:1",
-            "job:2.%{CHUNK}/p:q",
+            "job:2.{#}/p:q",
             "job:2.2/p",
             "job:1/*",
+            "job:1.finished/*/p:d/",
+            "job:2.1-3:.",
             "a.csv",
         ],
     ),
@@ -58,8 +60,19 @@ const OPTIONS: &[(&str, &[&str])] = &[
     ("nodes", &["1", "4", "0", "129", "w1"]),
     ("jobs", &["2", "0", "x"]),
     ("replace", &["{}", "_", ""]),
-    ("env", &["A=1", "A=", "B=x=y", "=1", "HOME"]),
-    ("chunk_env", &["S=7%{CHUNK}", "S=%{NOTHING}"]),
+    (
+        "env",
+        &[
+            "A=1",
+            "A=",
+            "B=x=y",
+            "=1",
+            "HOME",
+            "S=7{#}",
+            "S={{#}}",
+            "S={zg.nothing}",
+        ],
+    ),
     ("stdin", &["FILE", "FILE@0+1", "-"]),
     ("image", &["FILE", "FILE@0+1"]),
     ("retries", &["0", "3", "-1", "4294967296"]),
@@ -114,7 +127,7 @@ const OPTIONS: &[(&str, &[&str])] = &[
         ],
     ),
     ("priority", &["-5", "0", "2147483648"]),
-    ("cwd", &["/a/%{CHUNK}", "a"]),
+    ("cwd", &["/a/{#}", "a"]),
     ("stdout", &["/log", "log"]),
     ("stderr", &["/log"]),
     ("protocol", &["j.smith-2", "Ann"]),
@@ -221,11 +234,27 @@ fn copy_mode_belongs_to_the_stored_files_of_a_definition() {
 }
 
 #[test]
+fn a_cached_job_compares_its_inputs_in_place_but_not_the_workers_tmp() {
+    let draft_of = |value| draft(JobRequest::from_json(object(value)).unwrap());
+
+    let cached = draft_of(json!({ "cache": true, "in_place_inputs": ["/srv/ref"] })).unwrap();
+    let printed = JobRequest::of(&cached, |job| job.to_string()).to_json();
+    assert_eq!(printed["in_place_inputs"], json!(["/srv/ref"]));
+
+    for (request, reason) in [
+        (json!({ "cache": true, "host_tmp": true }), "--host-tmp"),
+        (json!({ "cache": true, "in_place_inputs": ["a"] }), "'a'"),
+    ] {
+        let error = draft_of(request).unwrap_err();
+        assert!(error.to_string().contains(reason), "{error}");
+    }
+}
+
+#[test]
 fn local_forms_are_refused_by_name() {
     let local = [
         ("input", "a.csv"),
         ("input", "job:last"),
-        ("input", "job:1.finished"),
         ("stdin", "-"),
         ("each_line", "lines"),
         ("each_file", "*.avi"),

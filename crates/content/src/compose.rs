@@ -17,40 +17,30 @@ pub struct PlacedResult<'a> {
     pub place: Option<FileAddress>,
 }
 
-/// Provides the information about stored files that is needed to compose a tree.
-pub trait ComposeTree {
-    type Error;
-
-    /// Returns the hash and length of a whole stored file. Returns `None` if it is damaged, so that
-    /// only parts of it can be read.
-    fn describe(&mut self, file: FileId) -> Result<Option<(Hash, u64)>, Self::Error>;
-
-    /// Stores the result at this position again as a separate file. Needed if the result is in a
-    /// damaged file, or if it has holes, which trees do not support.
-    fn store_again(&mut self, position: usize) -> Result<(Hash, u64), Self::Error>;
-}
-
 /// The entries of a directory, by name.
 type Children<'a> = BTreeMap<&'a [u8], Node<'a>>;
 
-/// A directory that is being composed, or one of the results in it, by position.
+/// A directory that is being composed, or one of the results in it.
 enum Node<'a> {
     Directory(Option<&'a OutputEntry>, Children<'a>),
-    Leaf(usize, PlacedResult<'a>),
+    Leaf(PlacedResult<'a>),
 }
 
-/// Returns the bytes of the tree, and the stored files that it lists.
-pub fn compose_tree<C: ComposeTree>(
+/// Returns the bytes of the tree. `describe` returns the hash and length of a whole stored file.
+///
+/// Trees do not support holes, so a sparse result refers to a file with its whole content, which
+/// the caller has to provide.
+pub fn compose_tree<E>(
     results: &[PlacedResult<'_>],
-    files: &mut C,
-) -> Result<(Vec<u8>, Vec<FileId>), C::Error> {
+    describe: impl FnMut(FileId) -> Result<(Hash, u64), E>,
+) -> Result<Vec<u8>, E> {
     let mut root = BTreeMap::new();
-    for (at, result) in results.iter().enumerate() {
-        insert(&mut root, result.path, at, *result);
+    for result in results {
+        insert(&mut root, result.path, *result);
     }
 
     let mut composer = Composer {
-        files,
+        describe,
         to: TreeWriter::new(0),
         stored: BTreeMap::new(),
     };
@@ -69,24 +59,24 @@ pub fn compose_tree<C: ComposeTree>(
         level = below;
     }
 
-    Ok((composer.to.finish(), composer.stored.into_keys().collect()))
+    Ok(composer.to.finish())
 }
 
-struct Composer<'c, C> {
-    files: &'c mut C,
+struct Composer<D> {
+    describe: D,
     to: TreeWriter,
     /// The position of each stored file in the tree.
     stored: BTreeMap<FileId, u32>,
 }
 
-impl<C: ComposeTree> Composer<'_, C> {
+impl<E, D: FnMut(FileId) -> Result<(Hash, u64), E>> Composer<D> {
     /// Adds an entry. For a directory, returns its position and its children, which the caller adds
     /// later.
     fn add<'a, 'b>(
         &mut self,
         name: &[u8],
         node: &'b Node<'a>,
-    ) -> Result<Option<(usize, &'b Children<'a>)>, C::Error> {
+    ) -> Result<Option<(usize, &'b Children<'a>)>, E> {
         let time = |entry: &OutputEntry| {
             let ns = entry.modified_ns;
             EntryTime {
@@ -95,13 +85,13 @@ impl<C: ComposeTree> Composer<'_, C> {
             }
         };
 
-        let (position, PlacedResult { entry, place, .. }) = match node {
+        let PlacedResult { entry, place, .. } = match node {
             Node::Directory(entry, children) => {
                 let (time, mode) =
                     entry.map_or((0.into(), 0o755), |entry| (time(entry), entry.mode));
                 return Ok(Some((self.to.add_directory(name, time, mode), children)));
             }
-            Node::Leaf(position, result) => (*position, *result),
+            Node::Leaf(result) => *result,
         };
         if entry.kind == EntryKind::Symlink {
             self.to.add_symlink(name, time(entry), &entry.target);
@@ -112,41 +102,29 @@ impl<C: ComposeTree> Composer<'_, C> {
             .to
             .add_file(name, time(entry), entry.mode, entry.length);
         let place = match place.and_then(|place| Some((place.file, place.piece?.0))) {
-            Some((file, offset)) if entry.holes.is_empty() => match self.stored.entry(file) {
+            _ if !entry.holes.is_empty() => {
+                let known = self.stored.entry(FileId::of(entry.hash));
+                let whole = known.or_insert_with(|| self.to.add_stored(entry.hash, entry.length));
+                Some((*whole, 0))
+            }
+            Some((file, offset)) => match self.stored.entry(file) {
                 Entry::Occupied(known) => Some((*known.get(), offset)),
-                Entry::Vacant(new) => match self.files.describe(file)? {
-                    Some((hash, length)) => {
-                        Some((*new.insert(self.to.add_stored(hash, length)), offset))
-                    }
-                    None => Some((self.store_again(position)?, 0)),
-                },
+                Entry::Vacant(new) => {
+                    let (hash, length) = (self.describe)(file)?;
+                    Some((*new.insert(self.to.add_stored(hash, length)), offset))
+                }
             },
-            None if entry.holes.is_empty() => None,
-            _ => Some((self.store_again(position)?, 0)),
+            None => None,
         };
         self.to.set_content(at, entry.hash, place);
         Ok(None)
     }
-
-    /// Returns the position of the new file.
-    fn store_again(&mut self, position: usize) -> Result<u32, C::Error> {
-        let (hash, length) = self.files.store_again(position)?;
-        Ok(*self
-            .stored
-            .entry(FileId::of(hash))
-            .or_insert_with(|| self.to.add_stored(hash, length)))
-    }
 }
 
-fn insert<'a>(
-    directory: &mut Children<'a>,
-    path: &'a [u8],
-    position: usize,
-    result: PlacedResult<'a>,
-) {
+fn insert<'a>(directory: &mut Children<'a>, path: &'a [u8], result: PlacedResult<'a>) {
     let Some(at) = path.iter().position(|byte| *byte == b'/') else {
         if result.entry.kind != EntryKind::Directory {
-            directory.insert(path, Node::Leaf(position, result));
+            directory.insert(path, Node::Leaf(result));
             return;
         }
         match directory
@@ -165,6 +143,6 @@ fn insert<'a>(
         .entry(name)
         .or_insert_with(|| Node::Directory(None, BTreeMap::new()))
     {
-        insert(children, rest, position, result);
+        insert(children, rest, result);
     }
 }

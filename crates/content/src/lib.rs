@@ -10,7 +10,6 @@ mod compression;
 mod download;
 mod fetcher;
 mod hash;
-mod mentions;
 mod outline;
 mod pattern;
 mod put;
@@ -23,7 +22,7 @@ mod tree;
 pub mod workspace;
 
 pub use beneath::{DirectoryEntry, DirectoryHandle};
-pub use compose::{ComposeTree, PlacedResult, compose_tree};
+pub use compose::{PlacedResult, compose_tree};
 pub use compression::decompress;
 pub use download::{Download, RangeCheck, StoredRange, take_payload};
 pub use fetcher::{
@@ -31,7 +30,6 @@ pub use fetcher::{
     FetcherTicket, Fetching, NeededData, Outcome, Wanted, WantedRange,
 };
 pub use hash::{Expected, Hasher, hash_bytes, hash_file};
-pub use mentions::{SEARCHED_DATA_SIZE, SEARCHED_HEAD_SIZE, SearchedFile};
 pub use outline::{Outline, OutlineError, OutlineHasher, blocks, outline_file, outline_size};
 pub use pattern::{PathPattern, PatternError};
 pub use put::{

@@ -297,13 +297,13 @@ pub fn table(connection: &mut Connection, call: &Call) -> ApiResult {
     let mut table;
     if let Some(column) = call.query.get("sort") {
         let chunks = connection.chunks(job.job)?;
-        table = connection.result_table(&job, chunks)?;
+        table = connection.result_table(vec![(job.clone(), chunks)])?;
         table.sort(column, is_descending)?;
         table.rows.drain(..offset.min(table.rows.len()));
         table.rows.truncate(count);
     } else {
         let chunks = chunks_at(connection, &job, offset, count)?;
-        table = connection.result_table(&job, chunks)?;
+        table = connection.result_table(vec![(job.clone(), chunks)])?;
     }
 
     let mut chunks = Vec::new();
@@ -318,7 +318,7 @@ pub fn table(connection: &mut Connection, call: &Call) -> ApiResult {
             .map(|row| shape::result_row(&table, row))
             .collect(),
         chunks: rows(connection, &job, &chunks)?,
-        unreadable: table.unreadable.iter().map(|(chunk, _)| *chunk).collect(),
+        unreadable: table.unreadable.iter().map(|chunk| chunk.number).collect(),
         omits_fields: table.omits_fields,
     })
 }

@@ -28,28 +28,8 @@ impl InputDirectory {
             | OpenTreeFlags::AT_EMPTY_PATH;
         let mount = open_tree(&self.0, "", flags)?;
 
-        let attributes = libc::mount_attr {
-            attr_set: libc::MOUNT_ATTR_RDONLY,
-            attr_clr: 0,
-            propagation: 0,
-            userns_fd: 0,
-        };
-        // SAFETY: the path and the attributes outlive the call, which only reads them.
-        let result = unsafe {
-            libc::syscall(
-                libc::SYS_mount_setattr,
-                mount.as_raw_fd(),
-                c"".as_ptr(),
-                libc::AT_EMPTY_PATH,
-                &raw const attributes,
-                size_of_val(&attributes),
-            )
-        };
-
         // Before Linux 5.12, inputs on disk are protected only by their file modes.
-        if result < 0 && last_errno() != Errno::NOSYS {
-            return Err(last_errno());
-        }
+        set_read_only(&mount)?;
         Ok(Self(mount))
     }
 
@@ -63,5 +43,32 @@ impl InputDirectory {
             Mode::empty(),
             resolve,
         )
+    }
+}
+
+/// Makes a mount and the mounts below it read-only. Returns false before Linux 5.12, which cannot.
+pub(crate) fn set_read_only(mount: &OwnedFd) -> Result<bool, Errno> {
+    let attributes = libc::mount_attr {
+        attr_set: libc::MOUNT_ATTR_RDONLY,
+        attr_clr: 0,
+        propagation: 0,
+        userns_fd: 0,
+    };
+    // SAFETY: the path and the attributes outlive the call, which only reads them.
+    let result = unsafe {
+        libc::syscall(
+            libc::SYS_mount_setattr,
+            mount.as_raw_fd(),
+            c"".as_ptr(),
+            libc::AT_EMPTY_PATH | libc::AT_RECURSIVE,
+            &raw const attributes,
+            size_of_val(&attributes),
+        )
+    };
+
+    match result {
+        0 => Ok(true),
+        _ if last_errno() == Errno::NOSYS => Ok(false),
+        _ => Err(last_errno()),
     }
 }

@@ -67,7 +67,7 @@ pub use pack::{
     OUTPUTS_MAX, OuterArea, PackManifest, PackOrder, PackScope, PackedFile, WorkingDirectory,
     WorkspaceAreas,
 };
-pub use path::{SLOT, SLOT_DIRECTORIES, WORKSPACE};
+pub use path::{MACHINE, SLOT, SLOT_DIRECTORIES, WORKSPACE};
 pub use process_tree::{Ancestry, is_ending, origin_of};
 pub use protocol::{
     Connected, ENGINE_AWAY, InPlace, NulByte, ShownDirectory, SlotCommand, SlotReport,

@@ -12,6 +12,7 @@ mod copy;
 mod deleted;
 mod find;
 mod leftover;
+mod machine;
 mod manifest;
 mod unchanged;
 mod workspace;

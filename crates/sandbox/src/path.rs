@@ -68,3 +68,5 @@ pub(crate) fn failed(what: &str, path: impl Display, error: Errno) -> io::Error 
 
 /// The directory below `/zg` that holds a job's workspace, with the user's absolute paths below it.
 pub const WORKSPACE: &str = "view";
+/// The directory below `/zg` in which a cached run has the worker's own directories.
+pub const MACHINE: &str = "machine";

@@ -246,6 +246,11 @@ pub struct InPlace {
     /// The files and directories to cover if they exist, relative to the directory.
     #[bilrost(tag(2), encoding(unpacked<CText>))]
     pub masked: Vec<CString>,
+    /// True for an input of a cached run, which may be a file too. It is read-only, and is skipped
+    /// if it cannot be opened without following a symlink, because the run sees the same path
+    /// through its overlay.
+    #[bilrost(3)]
+    pub is_input: bool,
 }
 
 /// A command from the worker to a slot process.
@@ -494,6 +499,7 @@ mod tests {
                 in_place: Some(InPlace {
                     is_optional: true,
                     masked: vec![string(b".ssh")],
+                    is_input: true,
                 }),
             }],
             arguments: vec![string(b"echo"), string(b""), string(b"a b\nc\xff")],

@@ -25,6 +25,9 @@
 //! that they have on the user's machine (`sandbox/shown.rs`). None of these paths is a directory
 //! that this process reads from (`wire::job::can_be_covered`).
 //!
+//! A cached run has the machine's own directories in that overlay too, below `/zg/machine`, and they
+//! are mounted over the real ones. The worker's mount then sees what the run reads there.
+//!
 //! The sandbox for jobs of other accounts exposes much less of the machine (`foreign.rs`), and its
 //! programs are further confined by seccomp and Landlock (`seccomp_landlock.rs`).
 //!

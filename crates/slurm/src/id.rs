@@ -64,13 +64,13 @@ impl SlurmId {
     }
 }
 
-/// The individual ID of a new job or of its elements, as a pattern for `--chunk-env` and
+/// The individual ID of a new job or of its elements, as a pattern for `--env` and
 /// `--stdout`. It is padded to `width` digits.
 pub fn pattern(array: Option<&ArraySpec>, width: usize) -> String {
     match array {
-        None => placeholder("JOB", width),
-        Some(array) if array.count() <= CHUNK_IDS_MAX => placeholder("CHUNK_ID", width),
-        Some(_) => format!("%{{JOB}}%{{CHUNK:{ELEMENT_DIGITS}}}"),
+        None => placeholder("zg.job", width),
+        Some(array) if array.count() <= CHUNK_IDS_MAX => placeholder("zg.chunk_id", width),
+        Some(_) => format!("{{zg.job}}{{#:{ELEMENT_DIGITS}}}"),
     }
 }
 

@@ -6,9 +6,10 @@ use client::report::Failure;
 pub const NO_ELEMENT: &str = "4294967294";
 
 /// Replaces each placeholder by what `value` returns for its letter and its width, which is 0 if it
-/// has none.
+/// has none. The text between the placeholders goes through `literal`.
 pub fn expand(
     pattern: &str,
+    literal: impl Fn(&str) -> String,
     value: impl Fn(char, usize) -> Option<String>,
 ) -> Result<String, Failure> {
     let mut path = String::new();
@@ -29,18 +30,23 @@ pub fn expand(
             );
             return Err(Failure::usage(message).hint("See the manual's chapter on Slurm"));
         };
-        path += before;
+        path += &literal(before);
         path += &value;
         rest = letters.as_str();
     }
-    Ok(path + rest)
+    Ok(path + &literal(rest))
 }
 
 /// The placeholder of a number that is padded to `width` digits.
 pub fn placeholder(name: &str, width: usize) -> String {
     if width == 0 {
-        format!("%{{{name}}}")
+        format!("{{{name}}}")
     } else {
-        format!("%{{{name}:{width}}}")
+        format!("{{{name}:{width}}}")
     }
+}
+
+/// Escapes a part of a path, so that it forms no placeholder and does not affect those beside it.
+pub fn escaped_part(text: &str) -> String {
+    text.replace('{', "{zg.brace}").replace('$', "{zg.dollar}")
 }

@@ -1,7 +1,7 @@
 //! Turns the options of `sbatch` and `srun` into the request for a job.
 
 use std::collections::BTreeSet;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ use client::request::{
 };
 use submit::local::umask;
 use wire::gang::counts_text;
-use wire::job::EarlySignal;
+use wire::job::{EarlySignal, escape_placeholders};
 use wire::resources::WHOLE;
 use wire::{ArraySpec, DependencyKind, ErrorCode, SignalTarget};
 
@@ -105,7 +105,7 @@ pub fn request(
         cwd: Some(escaped(&directory).into()),
         env: without_guards(inherited(export))
             .into_iter()
-            .map(Variable::from)
+            .map(literal_variable)
             .collect(),
         exclusive: places.exclusive || has_all_memory,
         host_tmp: true,
@@ -251,7 +251,9 @@ fn set_variables(
     }
     for (name, value) in variables {
         if let Some(value) = value {
-            request.env.push(format!("SLURM_{name}={value}").into());
+            request
+                .env
+                .push(literal_variable(format!("SLURM_{name}={value}")));
         }
     }
 
@@ -259,12 +261,12 @@ fn set_variables(
     let mut of_chunk = chunk_variables(&id, request.array.is_some());
     of_chunk.extend(cpu_variables(request, matches, layout)?);
     for (name, value) in of_chunk {
-        request.chunk_env.push(format!("{name}={value}").into());
+        request.env.push(format!("{name}={value}").into());
     }
     if request.gpus.is_some() {
         request
-            .chunk_env
-            .push("SLURM_JOB_GPUS=%{GPUS}".to_owned().into());
+            .env
+            .push("SLURM_JOB_GPUS={zg.gpus}".to_owned().into());
     }
     Ok(())
 }
@@ -278,11 +280,11 @@ fn cpu_variables(
 ) -> Result<Vec<(&'static str, String)>, Failure> {
     if matches.contains_id("exclusive") {
         let mut variables = vec![
-            ("SLURM_CPUS_ON_NODE", "%{CPUS}".into()),
-            ("SLURM_JOB_CPUS_PER_NODE", "%{HOST_CPUS}".into()),
+            ("SLURM_CPUS_ON_NODE", "{zg.cpus}".into()),
+            ("SLURM_JOB_CPUS_PER_NODE", "{zg.host_cpus}".into()),
         ];
         if layout.tasks.is_none() && !is_given(matches, "cpus-per-task") {
-            variables.push(("SLURM_TASKS_PER_NODE", "%{HOST_CPUS}".into()));
+            variables.push(("SLURM_TASKS_PER_NODE", "{zg.host_cpus}".into()));
         }
         return Ok(variables);
     }
@@ -394,16 +396,16 @@ fn chunk_variables(id: &str, is_array: bool) -> Vec<(&'static str, String)> {
     let mut of_chunk = vec![
         ("SLURM_JOB_ID", id),
         ("SLURM_JOBID", id),
-        ("SLURM_JOB_NODELIST", "%{HOSTS}"),
-        ("SLURM_NODELIST", "%{HOSTS}"),
-        ("SLURMD_NODENAME", "%{HOST}"),
-        ("HOSTNAME", "%{HOST}"),
-        ("SLURM_RESTART_COUNT", "%{RESTARTS}"),
+        ("SLURM_JOB_NODELIST", "{zg.hosts}"),
+        ("SLURM_NODELIST", "{zg.hosts}"),
+        ("SLURMD_NODENAME", "{zg.host}"),
+        ("HOSTNAME", "{zg.host}"),
+        ("SLURM_RESTART_COUNT", "{zg.restarts}"),
     ];
     if is_array {
         of_chunk.extend([
-            ("SLURM_ARRAY_JOB_ID", "%{JOB}"),
-            ("SLURM_ARRAY_TASK_ID", "%{CHUNK}"),
+            ("SLURM_ARRAY_JOB_ID", "{zg.job}"),
+            ("SLURM_ARRAY_TASK_ID", "{#}"),
         ]);
     }
     of_chunk
@@ -603,11 +605,16 @@ pub fn resolve_dependencies(
     Ok(())
 }
 
-/// Escapes the percent signs in a path.
-fn escaped(path: &Path) -> PathBuf {
-    PathBuf::from(OsString::from_vec(
-        wire::job::replace(path.as_os_str().as_encoded_bytes(), b"%", b"%%").into_owned(),
-    ))
+/// Escapes a word, because Slurm has no placeholders such as `{#}`.
+pub fn escaped(word: impl AsRef<OsStr>) -> OsString {
+    OsString::from_vec(escape_placeholders(word.as_ref().as_encoded_bytes()))
+}
+
+/// Parses `NAME=VALUE`, whose value has no placeholders.
+fn literal_variable(word: impl Into<OsString>) -> Variable {
+    let Variable { name, value } = Variable::from(word);
+    let value = value.map(|value| Text(escape_placeholders(value.0)));
+    Variable { name, value }
 }
 
 /// Translates a pattern such as `slurm-%A_%a.out`. A relative path is in the working directory.
@@ -618,22 +625,22 @@ fn output_pattern(
     name: &str,
     step: &str,
 ) -> Result<PathBuf, Failure> {
-    let path = pattern::expand(value, |letter, width| {
+    let path = pattern::expand(value, pattern::escaped_part, |letter, width| {
         Some(match letter {
-            '%' => "%%".to_owned(),
+            '%' => "%".to_owned(),
             'j' | 'J' => id::pattern(array, width),
-            'A' => pattern::placeholder("JOB", width),
-            'a' if array.is_some() => pattern::placeholder("CHUNK", width),
+            'A' => pattern::placeholder("zg.job", width),
+            'a' if array.is_some() => pattern::placeholder("#", width),
             'a' => pattern::NO_ELEMENT.into(),
-            'N' => "%{NODE}".into(),
+            'N' => "{zg.node}".into(),
             'n' | 't' => format!("{:0width$}", 0),
             's' => step.into(),
-            'u' => user_name(),
-            'x' => name.replace('%', "%%"),
+            'u' => pattern::escaped_part(&user_name()),
+            'x' => pattern::escaped_part(name),
             _ => return None,
         })
     })?;
-    Ok(escaped(directory).join(path))
+    Ok(PathBuf::from(escaped(directory)).join(path))
 }
 
 #[cfg(test)]
@@ -670,19 +677,23 @@ mod tests {
     fn output_patterns_become_placeholders() {
         let path = |value: &str, is_array: bool| {
             let array = is_array.then(|| ArraySpec::plain(2));
-            let path = output_pattern(value, Path::new("/a%b"), array.as_ref(), "x", "batch");
+            let path = output_pattern(value, Path::new("/a{#}"), array.as_ref(), "x", "batch");
             path.map(|path| path.to_string_lossy().into_owned())
                 .map_err(|error| error.message)
         };
         assert_eq!(
             path("slurm-%A_%a.out", true),
-            Ok("/a%%b/slurm-%{JOB}_%{CHUNK}.out".into())
+            Ok("/a{{#}}/slurm-{zg.job}_{#}.out".into())
         );
         assert_eq!(
             path("/logs/%x-%4a_%j_%t%%", true),
-            Ok("/logs/x-%{CHUNK:4}_%{CHUNK_ID}_0%%".into())
+            Ok("/logs/x-{#:4}_{zg.chunk_id}_0%".into())
         );
-        assert_eq!(path("%j.log", false), Ok("/a%%b/%{JOB}.log".into()));
+        assert_eq!(path("%j.log", false), Ok("/a{{#}}/{zg.job}.log".into()));
+        assert_eq!(
+            path("/{%j}$%a", true),
+            Ok("/{zg.brace}{zg.chunk_id}}{zg.dollar}{#}".into())
+        );
         assert!(path("%y", false).is_err());
     }
 
@@ -710,15 +721,13 @@ mod tests {
     #[test]
     fn arrays_and_single_jobs_have_different_ids() {
         let id = |line: &str| {
-            flags_of(line).unwrap().chunk_env[0]
-                .value
-                .clone()
-                .unwrap()
-                .to_string()
+            let mut variables = flags_of(line).unwrap().env.into_iter();
+            let id = variables.rfind(|it| it.name.0 == b"SLURM_JOB_ID");
+            id.unwrap().value.unwrap().to_string()
         };
-        assert_eq!(id("run.sh"), "%{JOB}");
-        assert_eq!(id("--array 0 run.sh"), "%{CHUNK_ID}");
-        assert_eq!(id("--array 0-100000 run.sh"), "%{JOB}%{CHUNK:10}");
+        assert_eq!(id("run.sh"), "{zg.job}");
+        assert_eq!(id("--array 0 run.sh"), "{zg.chunk_id}");
+        assert_eq!(id("--array 0-100000 run.sh"), "{zg.job}{#:10}");
         assert_eq!(
             flags_of("--array 0").unwrap().array.unwrap().0.running_max,
             Some(1)

@@ -79,7 +79,11 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
     request::resolve_dependencies(&mut connection, &mut request)?;
     let program = [OsString::from("./"), name].join("".as_ref());
     let command = [vec![program], script.arguments].concat();
-    let command = command.into_iter().map(Text::from).collect();
+    let command = command
+        .iter()
+        .map(request::escaped)
+        .map(Text::from)
+        .collect();
     let project = request::project(&mut connection, &matches)?;
     let request = JobRequest {
         command,
@@ -90,7 +94,7 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
     let draft = draft::prepare(
         &mut connection,
         request,
-        Defaults::Nothing,
+        Defaults::Slurm,
         &context.zg.output,
     )?
     .graph

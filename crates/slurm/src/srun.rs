@@ -11,7 +11,7 @@ use wire::SignalTarget;
 
 use crate::layout::JobLayout;
 use crate::options::{is_given, note_hints, parse, text};
-use crate::request::{DefaultStreams, project, request, resolve_dependencies};
+use crate::request::{DefaultStreams, escaped, project, request, resolve_dependencies};
 use crate::{Context, TaskInput, own_path, step, task};
 
 /// Options that only `sbatch` has.
@@ -82,12 +82,12 @@ fn submit_step(
             .env
             .extend(step::variables(0, &[1]).map(|(name, value)| format!("{name}={value}").into()));
         request
-            .chunk_env
-            .push("SLURM_STEP_NODELIST=%{HOST}".to_owned().into());
+            .env
+            .push("SLURM_STEP_NODELIST={zg.host}".to_owned().into());
         if request.gpus.is_some() {
             request
-                .chunk_env
-                .push("SLURM_STEP_GPUS=%{GPUS}".to_owned().into());
+                .env
+                .push("SLURM_STEP_GPUS={zg.gpus}".to_owned().into());
         }
         request.signal = request.signal.map(|Signal(signal)| {
             Signal(wire::job::EarlySignal {
@@ -119,7 +119,7 @@ fn submit_step(
         request.truncate = false;
     }
 
-    request.command = command.into_iter().map(Into::into).collect();
+    request.command = command.iter().map(|word| escaped(word).into()).collect();
     let input = match text(matches, "input") {
         _ if matches.get_flag("pty") => TaskInput::Terminal,
         None | Some("all" | "0") => TaskInput::Inherited,

@@ -351,7 +351,7 @@ impl StepLaunch<'_> {
     fn path(&self, pattern: &str, rank: u32) -> Result<PathBuf, Failure> {
         let id = variable("SLURM_JOB_ID").unwrap_or_default();
         let step = self.hold.number;
-        let path = pattern::expand(pattern, |letter, width| {
+        let path = pattern::expand(pattern, str::to_owned, |letter, width| {
             let padded = |number: &str| format!("{number:0>width$}");
             Some(match letter {
                 '%' => "%".into(),

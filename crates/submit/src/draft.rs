@@ -5,35 +5,34 @@
 //! This order ensures that mistakes are found before the first byte is uploaded.
 
 mod inputs;
-mod mention;
 mod rows;
 mod upload;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use client::report::{Failure, Notes};
 use client::request::{Begin, Referents, StoredSource, Text};
 use client::{
-    Connection, GraphDraft, JobRequest, LoadedTable, ResultDirectories, SentFiles, Staged,
-    Submitted,
+    Connection, GraphDraft, JobDraft, JobRequest, LoadedTable, ResultDirectories, SentFiles,
+    Staged, Submitted, stage_reader,
 };
 use content::Source;
-use mention::Scope;
-use wire::job::{ObjectList, as_path, is_url, split_template};
-use wire::reads::Access;
+use wire::job::{ObjectList, TemplateNames, as_path, is_url, split_template};
 use wire::workspace::LAYERS_PATH;
 use wire::{FileAddress, limit};
 
 use crate::command::Program;
 use crate::local::{TO_WRITE, absolute_pattern, is_stdin, refuse_url};
 use crate::project::{self, Here, LocalOptions};
-use crate::results::PlacedInput;
+use crate::resume::{EarlierJob, FINGERPRINTS_PATH, Fingerprints};
+use crate::table::LocalRows;
 use crate::transfer::{Import, check_destination};
 use crate::workspace::sharing::Sharing;
 use crate::workspace::{UserRules, computer_id};
 use crate::{resume, script};
+pub use inputs::with_followed_chunks;
 
 /// The files and environment variables that a job gets by default.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -45,6 +44,8 @@ pub enum Defaults {
     /// advance.
     AttendedWorkspace,
     Nothing,
+    /// Like `Nothing`, and the job neither inherits the rows of another job nor has to match them.
+    Slurm,
 }
 
 /// Jobs whose files are stored.
@@ -96,8 +97,10 @@ pub struct DraftBuilder<'a> {
     tables: Vec<(Source, Staged)>,
     /// The content of this process's standard input, if a job needs it.
     stdin: Option<(Source, Staged)>,
-    /// Set if the only job resumes another.
-    resuming: Option<resume::Resuming>,
+    /// The job that each job resumes, if any. Empty without `--resume`.
+    earlier: Vec<Option<EarlierJob>>,
+    /// For each job, the workspace paths of the local files that `--input` names for all chunks.
+    named: Vec<Vec<PathBuf>>,
     /// What the workers have in common with this computer, once a job has needed it.
     sharing: Option<Sharing>,
     /// The jobs that import URLs.
@@ -171,7 +174,11 @@ fn check_command_size(command: &[Text]) -> Result<(), Failure> {
 }
 
 /// Replaces relative paths on the workers' machines, and local times.
-fn replace_local_values(request: &mut JobRequest, here: &Path) -> Result<(), Failure> {
+fn replace_local_values(
+    request: &mut JobRequest,
+    here: &Path,
+    names: &TemplateNames<'_>,
+) -> Result<(), Failure> {
     for path in [&mut request.cwd, &mut request.stdout, &mut request.stderr]
         .into_iter()
         .flatten()
@@ -182,7 +189,7 @@ fn replace_local_values(request: &mut JobRequest, here: &Path) -> Result<(), Fai
             ));
         }
         refuse_url(path.as_path(), TO_WRITE)?;
-        *path = Text(absolute_pattern(here, path.as_path()));
+        *path = Text(absolute_pattern(here, path.as_path(), names));
     }
     request.submit_dir.get_or_insert(here.into());
     request.begin = request.begin.map(Begin::without_local_time).transpose()?;
@@ -196,12 +203,16 @@ impl<'a> DraftBuilder<'a> {
             notes,
             defaults,
             prepared: PreparedJobs::default(),
-            referents: Referents::default(),
+            referents: Referents {
+                ignores_rows: defaults == Defaults::Slurm,
+                ..Referents::default()
+            },
             files: BTreeMap::new(),
             trees: Vec::new(),
             tables: Vec::new(),
             stdin: None,
-            resuming: None,
+            earlier: Vec::new(),
+            named: Vec::new(),
             sharing: None,
             imports: Vec::new(),
             objects: ObjectList::default(),
@@ -212,8 +223,10 @@ impl<'a> DraftBuilder<'a> {
     /// `with_script_options`.
     pub fn add(&mut self, request: JobRequest) -> Result<(), Failure> {
         let here = Here::find()?;
+        let request = with_followed_chunks(request);
         let mut request = self.connection.completed(request, &mut self.referents)?;
         let rows = self.read_table(&mut request)?;
+        inputs::spell_out_replace(&mut request, &rows.names());
         let imported = self.import_urls(&mut request, &rows)?;
         self.take_target(&mut request, &rows.table)?;
 
@@ -223,10 +236,12 @@ impl<'a> DraftBuilder<'a> {
         // A printed definition already has its directory, and everything else that it needs.
         let is_final =
             request.submit_dir.is_some() || request.places.is_some() || has_project_dir(&request);
-        let has_defaults =
-            self.defaults != Defaults::Nothing && !is_paid && !is_final && !request.noop;
+        let has_defaults = !matches!(self.defaults, Defaults::Nothing | Defaults::Slurm)
+            && !is_paid
+            && !is_final
+            && !request.noop;
         project::settle_variables(&mut request, &rows.names())?;
-        replace_local_values(&mut request, &here.path)?;
+        replace_local_values(&mut request, &here.path, &rows.names())?;
 
         let has_local_files = !request.input.is_empty() || !rows.file_columns.is_empty();
         if self.sharing.is_none() && !is_final && (has_defaults || has_local_files) {
@@ -239,6 +254,7 @@ impl<'a> DraftBuilder<'a> {
             chunk_inputs: Vec::new(),
             chunk_stdin: None,
             stored: Vec::new(),
+            on_workers: Vec::new(),
             imported,
             built: self.take_built_software(&mut request)?,
             has_defaults,
@@ -252,42 +268,26 @@ impl<'a> DraftBuilder<'a> {
         options.chunk_stdin = request.stdin.take_if(|word| {
             is_url(&word.0) || rows.names().is_in(&word.0) && !is_stdin(word.as_path())
         });
+        if let Some(word) = &mut request.stdin
+            && let Some(path) = rows.names().unescape(&word.0)
+        {
+            word.0 = path;
+        }
         self.replace_single_files(&mut request)?;
 
-        let mut plan = project::plan(&mut request, &rows, &options, &here, self.notes)?;
-        if request.is_cached() && !is_final {
-            let sees_software = plan.project.workspace.is_some() && request.image.is_none();
-
-            // Workers search the rest of the workspace. Fetching software environments would take
-            // them too long.
-            let scope = if rows.table.table.is_empty() {
-                Scope::Inputs
-            } else {
-                Scope::Software
-            };
-            request.ignores_chunk_numbers =
-                mention::find(&request, &mut plan, Access::ChunkNumber, scope).is_none();
-            request.ignores_chunk_count = sees_software
-                && mention::find(&request, &mut plan, Access::ChunkCount, Scope::Inputs).is_none();
-        }
-        if let Some(resuming) = &mut self.resuming {
-            for variable in [Access::ChunkNumber, Access::ChunkCount] {
-                let found = mention::find(&request, &mut plan, variable, Scope::Workspace);
-                resuming
-                    .mentioned
-                    .extend(found.map(|path| (variable, here.shown(&path))));
-            }
-            for input in &options.inputs {
-                let own = input.path.canonicalize().ok().filter(|_| input.is_unplaced);
-                resuming
-                    .named
-                    .push(own.unwrap_or_else(|| here.path.join(&input.to)));
-            }
-        }
+        let plan = project::plan(&mut request, &rows, &options, &here, self.notes)?;
+        let named = options.inputs.iter().map(|input| {
+            let own = input.path.canonicalize().ok().filter(|_| input.is_unplaced);
+            own.unwrap_or_else(|| here.path.join(&input.to))
+        });
+        self.named.push(named.collect());
+        let mut compared = resume::files_in_cells(&rows, &here.path)?;
+        compared.extend(plan.in_place.iter().map(|path| path.0.clone()));
         self.add_objects(&mut request, &plan.urls)?;
         self.add_plan(&mut request, plan)?;
 
-        let draft = self.connection.draft(&request, &mut self.referents)?;
+        let mut draft = self.connection.draft(&request, &mut self.referents)?;
+        self.add_fingerprints(&mut draft, &rows, compared)?;
         self.prepared.graph.jobs.push(draft);
         self.prepared.tables.push(rows.table);
         Ok(())
@@ -323,53 +323,53 @@ impl<'a> DraftBuilder<'a> {
         Ok(())
     }
 
-    /// Adds the only job, which takes over the results of the one that `word` selects.
-    pub fn add_resumed(&mut self, request: JobRequest, word: &str) -> Result<(), Failure> {
-        self.resuming = Some(resume::Resuming::default());
-        self.add(request)?;
-
-        let PreparedJobs { graph, tables, .. } = &mut self.prepared;
-        let mentioned = &self.resuming.get_or_insert_default().mentioned;
-        let resumed = resume::resumption(
-            self.connection,
-            self.notes,
-            word,
-            &graph.jobs[0],
-            &tables[0],
-            mentioned,
-        )?;
-        graph.resumed.push(resumed);
-        Ok(())
-    }
-
-    /// Compares the only job, whose files are stored, with the one that it resumes.
-    fn warn_of_changes(&mut self) -> Result<(), Failure> {
-        let Some(resuming) = &self.resuming else {
+    /// Records the files and URLs of single rows and the paths in `named`, so that `--resume` can
+    /// tell which have changed.
+    fn add_fingerprints(
+        &mut self,
+        draft: &mut JobDraft,
+        rows: &LocalRows,
+        named: BTreeSet<Vec<u8>>,
+    ) -> Result<(), Failure> {
+        if draft.spec.input_at(FINGERPRINTS_PATH).is_some() {
             return Ok(());
-        };
+        }
+        if named.is_empty() && draft.spec.project.chunk_inputs.is_empty() {
+            return Ok(());
+        }
 
-        let PreparedJobs { graph, tables, .. } = &self.prepared;
-        let draft = &graph.jobs[0];
-        let files = SentFiles::new(&draft.spec, tables[0].clone(), |position| {
+        let files = SentFiles::new(&draft.spec, LoadedTable::default(), |position| {
             let mut trees = self.trees.iter().map(|read| &read.tree);
             let found = trees.find(|tree| tree.staged().file == draft.inputs[position]);
             Ok(found.map(|tree| tree.tree().clone()))
         })?;
+        let fingerprints = Fingerprints::find(rows, named, &files, &self.objects)?;
 
-        let new = resume::NewJob {
-            draft,
-            files: &files,
-            objects: &self.objects,
-            imports: &self.imports,
-            named: &resuming.named,
-        };
-        resume::warn_of_changes(self.connection, self.notes, &graph.resumed[0], &new)
+        let (content, staged) = stage_reader(&fingerprints.encode()[..])?;
+        draft.add_input(staged, FINGERPRINTS_PATH.into());
+        self.tables.push((content, staged));
+        Ok(())
+    }
+
+    /// Lets the jobs that were added take over results of the job or graph that `word` selects. An
+    /// empty `word` selects the newest matching one.
+    pub fn resume(&mut self, word: &str) -> Result<(), Failure> {
+        let graph = &self.prepared.graph;
+        self.earlier = resume::find_earlier(self.connection, self.notes, word, graph)?;
+        Ok(())
     }
 
     /// Stores the files of the jobs, submits their imports, and returns the jobs.
     pub fn finish(mut self) -> Result<PreparedJobs, Failure> {
         self.upload()?;
-        self.warn_of_changes()?;
+        self.prepared.graph.resumed = resume::decide(
+            self.connection,
+            self.notes,
+            self.earlier,
+            &self.prepared,
+            &self.named,
+            &self.imports,
+        )?;
 
         for Import { draft, summary, .. } in &self.imports {
             let submitted = self.connection.submit(draft)?;
@@ -391,19 +391,12 @@ impl<'a> DraftBuilder<'a> {
     }
 
     /// The value of `input` that puts a file at its path.
-    fn input(
-        &mut self,
-        PlacedInput {
-            staged,
-            path,
-            modified_ns,
-        }: PlacedInput,
-    ) -> Text {
+    fn input(&mut self, staged: Staged, path: Vec<u8>) -> Text {
         StoredSource {
             address: self.address(staged),
             path,
             is_executable: staged.executable,
-            modified_ns,
+            modified_ns: None,
         }
         .text()
     }

@@ -11,10 +11,12 @@ use crate::draft::{Defaults, DraftBuilder, PreparedJobs, with_script_options};
 use crate::local;
 
 /// Reads a file, and stores the inputs of its jobs. The options of `given` apply to all jobs.
+/// `resume` is the value of `--resume`.
 pub fn prepare(
     connection: &mut Connection,
     path: &Path,
     mut given: JobRequest,
+    resume: Option<&str>,
     defaults: Defaults,
     notes: &dyn Notes,
 ) -> Result<PreparedJobs, Failure> {
@@ -59,6 +61,9 @@ pub fn prepare(
 
     builder.prepared.graph.graph = graph;
     builder.prepared.graph.name = name;
+    if let Some(word) = resume {
+        builder.resume(word)?;
+    }
     builder.finish()
 }
 

@@ -10,7 +10,6 @@ pub mod graph_file;
 pub mod local;
 mod pattern;
 pub mod project;
-mod results;
 mod resume;
 pub mod script;
 pub mod table;

@@ -8,7 +8,7 @@ use std::path::{Component, Path, PathBuf};
 use client::InputSource;
 use client::report::Failure;
 use wire::FileAddress;
-use wire::job::is_url;
+use wire::job::{TemplateNames, is_url};
 
 use crate::pattern;
 
@@ -17,12 +17,12 @@ pub fn is_stdin(path: impl AsRef<Path>) -> bool {
     [Path::new("-"), Path::new("/dev/stdin")].contains(&path.as_ref())
 }
 
-/// Makes `path` absolute. It may contain placeholders such as `%{CHUNK}`, so percent signs in the
-/// current directory `here` are escaped by doubling.
-pub fn absolute_pattern(here: &Path, path: &Path) -> Vec<u8> {
-    let here = wire::job::replace(here.as_os_str().as_bytes(), b"%", b"%%");
+/// Makes `path` absolute. It may contain placeholders such as `{#}`, so the current directory
+/// `here` is escaped.
+pub fn absolute_pattern(here: &Path, path: &Path, names: &TemplateNames<'_>) -> Vec<u8> {
+    let here = names.escape(here.as_os_str().as_bytes());
     if path == Path::new(".") {
-        return here.into_owned();
+        return here;
     }
 
     Path::new(OsStr::from_bytes(&here))
@@ -203,10 +203,15 @@ mod tests {
     }
 
     #[test]
-    fn percent_signs_in_the_current_directory_are_not_placeholders() {
-        let absolute = |path: &str| absolute_pattern(Path::new("/at/100%"), Path::new(path));
-        assert_eq!(absolute("%{CHUNK}.log"), b"/at/100%%/%{CHUNK}.log");
-        assert_eq!(absolute("/logs/%{JOB}"), b"/logs/%{JOB}");
+    fn the_current_directory_has_no_placeholders() {
+        let names = TemplateNames {
+            columns: vec!["lr"],
+            replace: None,
+        };
+        let here = Path::new("/at/{#}{lr}");
+        let absolute = |path: &str| absolute_pattern(here, Path::new(path), &names);
+        assert_eq!(absolute("{#}.log"), b"/at/{{#}}{{lr}}/{#}.log");
+        assert_eq!(absolute("/logs/{zg.job}"), b"/logs/{zg.job}");
     }
 
     #[test]

@@ -8,7 +8,7 @@ mod overlap;
 mod plain;
 mod variables;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use client::report::{Failure, Notes};
 use client::request::Text;
 use client::{FileSet, JobRequest};
+use content::PathPattern;
 use node::file_systems::{MountTable, top_directories};
 use wire::Hash;
 use wire::job::{JobMount, MountKind, Project, can_be_covered, without_dots};
@@ -36,6 +37,8 @@ pub use variables::{is_own_variable, settle_variables};
 
 /// Maximum number of paths that a note lists.
 const LISTED_MAX: usize = 5;
+/// If a cached job uses more inputs in place, it names the directories of the files instead.
+const IN_PLACE_INPUTS_MAX: usize = 64;
 
 /// Local files that become one stored tree or layer.
 pub struct PlannedTree {
@@ -57,6 +60,8 @@ pub struct ProjectPlan {
     pub left_out: Vec<String>,
     /// See `ChunkFiles::urls`.
     pub urls: BTreeMap<String, bool>,
+    /// The paths of the inputs that all chunks use in place.
+    pub in_place: Vec<Text>,
 }
 
 /// The options of a job that refer to this machine.
@@ -68,6 +73,8 @@ pub struct LocalOptions {
     pub chunk_stdin: Option<Text>,
     /// The paths of the stored inputs.
     pub stored: Vec<PathBuf>,
+    /// The inputs that all chunks share, and that only the workers have.
+    pub on_workers: Vec<PathBuf>,
     /// The stored inputs that were imported from a URL.
     pub imported: Vec<ImportedUrl>,
     /// The software that other jobs supply, which may contain the program.
@@ -122,6 +129,36 @@ impl JobFiles<'_> {
             }
         }
         matched
+    }
+
+    /// The absolute paths of the inputs that all chunks use in place.
+    fn in_place_inputs(&self, has_workspace: bool) -> BTreeSet<PathBuf> {
+        let mut paths = BTreeSet::new();
+        for input in self.options.inputs.iter().filter(|it| it.is_unplaced) {
+            let real = input.path.canonicalize().unwrap_or_default();
+            if !has_workspace || !self.kinds.is_in_place(&real) {
+                continue;
+            }
+
+            // An index may lie beside a symlink, or beside its target.
+            let typed = self.here.absolute(&input.path);
+            let is_same = typed.canonicalize().is_ok_and(|it| it == real);
+            paths.extend(is_same.then_some(typed));
+            paths.insert(real);
+        }
+
+        if paths.len() > IN_PLACE_INPUTS_MAX {
+            let directories = paths.iter().map(|it| it.ancestors().find(|it| it.is_dir()));
+            paths = directories.flatten().map(Path::to_owned).collect();
+        }
+
+        // Nothing here can expand a pattern for the workers' files.
+        for path in &self.options.on_workers {
+            let mut above = path.ancestors();
+            let plain = above.find(|it| !PathPattern::has_wildcard(&it.to_string_lossy()));
+            paths.extend(plain.map(without_dots));
+        }
+        paths
     }
 }
 
@@ -240,7 +277,11 @@ pub fn plan(
     let is_shared = kinds.is_in_place(&here.path);
     let has_project = places::project_of(&here.path, home.as_deref()).is_some();
     if wants_workspace && is_shared && !has_project && !request.is_cached() {
-        request.cwd = Some(Text(absolute_pattern(&here.path, Path::new("."))));
+        request.cwd = Some(Text(absolute_pattern(
+            &here.path,
+            Path::new("."),
+            &rows.names(),
+        )));
     }
     let has_shared_home = home.is_some_and(|home| kinds.is_in_place(&home));
 
@@ -268,9 +309,20 @@ pub fn plan(
     if options.has_defaults && request.image.is_none() {
         let is_program_unknown = files.command.is_program_unknown;
         let has_home = has_workspace || request.cwd.is_some() && has_shared_home;
-        let withheld =
-            variables::add_defaults(request, has_workspace, has_home, is_program_unknown);
+        let withheld = variables::add_defaults(
+            request,
+            &rows.names(),
+            has_workspace,
+            has_home,
+            is_program_unknown,
+        );
         plan.notes.extend(withheld);
+    }
+
+    let in_place = files.in_place_inputs(has_workspace).into_iter();
+    plan.in_place = in_place.map(Text::from).collect();
+    if request.is_cached() {
+        request.in_place_inputs.extend(plan.in_place.clone());
     }
 
     plan.trees.retain(|tree| !tree.set.is_empty());

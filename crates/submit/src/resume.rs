@@ -1,392 +1,407 @@
-//! `--resume`: finds the job to continue, and checks that its finished chunks did the same work.
+//! `--resume`: finds the jobs to continue, and decides which of their finished rows are kept.
+//!
+//! A finished row is kept if its values, its own input files, its `job:` inputs and any `{#}` in
+//! its command are unchanged, whatever happened to the code. All other rows run. The jobs of a
+//! graph are decided in dependency order, so that each knows which chunks of its parents are kept.
+
+mod fingerprints;
+mod parents;
+mod warning;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
 use client::escape::printable;
 use client::report::{Failure, Notes};
-use client::request::Text;
-use client::selected::find_chunk;
-use client::{
-    Connection, JobDraft, LoadedTable, NotResumable, Resumption, SentFiles, first_difference,
-};
-use wire::job::{FILE_COLUMN, JobSpec, LINE_COLUMN, ObjectList};
-use wire::reads::{Access, COUNT_WORD, NUMBER_WORD};
-use wire::record::JobRecord;
-use wire::{ChunkState, ErrorCode, JobId};
+use client::{Connection, GraphDraft, JobDraft, LoadedTable, NotResumable, Resumption};
+use wire::job::{ChunkValues, JobSpec, PlaceholderValues, RowIdentities, RowIdentity, TableRow};
+use wire::record::{ChunkRecord, JobRecord};
+use wire::{ChunkState, ErrorCode};
 
-use crate::difference::{changed_input, changed_variables};
-use crate::table;
+use crate::draft::PreparedJobs;
 use crate::transfer::Import;
+pub use fingerprints::{FINGERPRINTS_PATH, Fingerprints, files_in_cells};
+use parents::Parents;
 
-/// Information about a job that resumes another, in addition to its definition.
-#[derive(Default)]
-pub struct Resuming {
-    /// Where `$ZG_CHUNK` and `$ZG_CHUNK_COUNT` were found, for messages.
-    pub mentioned: BTreeMap<Access, String>,
-    /// The workspace paths of the local files that `--input` names for all chunks.
-    pub named: Vec<PathBuf>,
+/// The job that a new job resumes.
+pub struct EarlierJob {
+    record: JobRecord,
+    draft: JobDraft,
 }
 
-/// The job that resumes another, when its files are stored.
-pub struct NewJob<'a> {
-    pub draft: &'a JobDraft,
-    pub files: &'a SentFiles,
-    pub objects: &'a ObjectList,
-    pub imports: &'a [Import],
-    pub named: &'a [PathBuf],
+/// A job whose files are stored, with everything that describes its rows.
+struct JobRows<'a> {
+    spec: &'a JobSpec,
+    table: LoadedTable,
+    identities: RowIdentities,
+    fingerprints: Fingerprints,
 }
 
-/// Lets a new job take over the results of the job that `word` selects. An empty `word` selects the
-/// newest job with the same project directory and command.
-pub fn resumption(
+/// A chunk of the earlier job or of the new one.
+struct Row<'a> {
+    job: &'a JobRows<'a>,
+    number: u64,
+    cells: TableRow,
+}
+
+/// Returns the job that each job of `graph` resumes. `word` selects a job or a graph; if it is
+/// empty, the newest matching one is used.
+pub fn find_earlier(
     connection: &mut Connection,
     notes: &dyn Notes,
     word: &str,
-    draft: &JobDraft,
-    table: &LoadedTable,
-    mentioned: &BTreeMap<Access, String>,
-) -> Result<Resumption, Failure> {
-    let earlier = if word.is_empty() {
-        newest(connection, draft)?
-    } else {
-        connection.job(word)?
-    };
-    let number = earlier.number;
-    let refused = |why: String| Failure::usage(format!("cannot resume job {number}: {why}"));
-
-    let definition = connection.definition(&earlier)?;
-    let earlier_table = connection.load_table(&definition)?;
-    if let Some(why) = table::other_columns(&earlier_table, table) {
-        return Err(
-            refused(why).hint("Use the same columns, or name another job with --resume=JOB")
-        );
-    }
-    match connection.can_resume(&earlier, draft)? {
-        Ok(()) | Err(NotResumable::OtherChunks { .. }) => {}
-        Err(why) => return Err(refused(why.to_string())),
-    }
-
-    let mut moved = table::same_rows(&earlier_table, &earlier.array, table, &draft.spec.array)?;
-    let mut finished = BTreeSet::new();
-    find_chunk(connection, &earlier, |chunk| {
-        finished.extend((chunk.state == ChunkState::Finished).then_some(chunk.chunk));
-        None::<()>
-    })?;
-    moved.retain(|before, _| finished.contains(before));
-
-    let numbers = numbers_of(&moved, &definition, draft);
-    let have_moved = numbers.iter().any(|(before, now)| before != now);
-    let fix = if draft.spec.cache.is_some() {
-        "Add new rows only at the end, or leave out --resume"
-    } else {
-        "Add new rows only at the end, or use --cache, which searches only the files that are read"
-    };
-
-    let count = earlier.array.count();
-    if let Some(place) = mentioned.get(&Access::ChunkCount)
-        && count != draft.spec.array.count()
-        && !moved.is_empty()
-    {
-        let why = format!("it had {count} chunks, and {place} may use $ZG_CHUNK_COUNT");
-        let fix =
-            "Keep the number of chunks. If that is a file which the job does not use, move it away";
-        return Err(refused(why).hint(fix));
-    }
-    let place = mentioned.get(&Access::ChunkNumber).map(String::as_str);
-    let place = place.or(has_placeholder(draft).then_some("an option"));
-    if let Some(place) = place.filter(|_| have_moved) {
-        let why = format!("its rows have different numbers now, and {place} may use the numbers");
-        return Err(refused(why).hint(fix));
-    }
-    if let Some(chunk) = with_other_parent(connection, &definition, draft, &numbers)? {
-        let why = format!("chunk {chunk} would get the results of a different row than before");
-        return Err(refused(why).hint("Add new rows only at the end, or use --cache"));
-    }
-
-    let kept = moved.len();
-    let total = draft.spec.array.count();
-    notes.note(&format!(
-        "zg: resuming job {number}: {kept} of {total} chunks have finished, and keep their results"
-    ));
-
-    Ok(Resumption {
-        job: draft.job,
-        earlier,
-        only: None,
-        moved: Some(moved),
-    })
-}
-
-/// Warns if the kept results were produced with different environment variables, options or inputs.
-pub fn warn_of_changes(
-    connection: &mut Connection,
-    notes: &dyn Notes,
-    resumed: &Resumption,
-    new: &NewJob<'_>,
-) -> Result<(), Failure> {
-    let Some(moved) = resumed.moved.as_ref().filter(|it| !it.is_empty()) else {
-        return Ok(());
-    };
-    let earlier = connection.definition(&resumed.earlier)?;
-    let spec = &new.draft.spec;
-
-    let mut changed = changed_variables(&earlier, new.draft);
-    changed.extend(changed_results(connection, &earlier, new)?);
-    changed.extend(changed_input(connection, &earlier, new.draft)?);
-    if earlier.spec.outputs.patterns != spec.outputs.patterns {
-        changed.push("--output".into());
-    }
-    if earlier.spec.project.is_copy != spec.project.is_copy {
-        changed.push("--copy".into());
-    }
-
-    if !spec.project.chunk_inputs.is_empty() || !new.named.is_empty() {
-        let before = connection.sent_files(&earlier)?;
-        let objects = connection.object_list(&earlier)?;
-        changed.extend(changed_named_files(&before, new));
-        changed.extend(changed_files(&before, new.files, moved)?);
-        changed.extend(changed_objects(&objects, new.objects, new.files, moved)?);
-    }
-
-    if let Some(first) = changed.first() {
-        let others = if changed.len() > 1 {
-            format!(" and {} more", changed.len() - 1)
+    graph: &GraphDraft,
+) -> Result<Vec<Option<EarlierJob>>, Failure> {
+    if let [new] = &graph.jobs[..] {
+        let record = if word.is_empty() {
+            newest_job(connection, new)?
         } else {
-            String::new()
+            connection.job(word)?
         };
-        notes.warn(&format!(
-            "warning: the kept results were made before {first}{others} changed"
-        ));
+        let number = record.number;
+        let earlier = pair(connection, record, new, true)?;
+        return Ok(vec![Some(earlier.map_err(|why| refused(number, &why))?)]);
     }
-    warn_of_unsearched(notes, moved, &earlier, new.draft);
-    Ok(())
-}
 
-/// Warns if the chunk numbers have changed, and an input that exists only on workers might use
-/// them.
-fn warn_of_unsearched(
-    notes: &dyn Notes,
-    moved: &BTreeMap<u32, u32>,
-    earlier: &JobDraft,
-    new: &JobDraft,
-) {
-    let inputs = &new.spec.inputs;
-    let sources = [
-        (inputs.image.is_some(), "the image"),
-        (inputs.stdin.is_some(), "standard input"),
-        (!inputs.uses.is_empty(), "a URL or another job"),
-    ];
-    let Some((_, unsearched)) = sources.iter().find(|(is_used, _)| *is_used) else {
-        return;
-    };
-
-    let numbers = numbers_of(moved, earlier, new);
-    let variable = if numbers.iter().any(|(before, now)| before != now) {
-        NUMBER_WORD
-    } else if earlier.spec.array.count() != new.spec.array.count() {
-        COUNT_WORD
+    let record = if word.is_empty() {
+        newest_graph(connection, graph)?
     } else {
-        return;
+        connection.job_or_graph(word)?
     };
-    notes.warn(&format!(
-        "warning: the kept results had a different ${variable}. If a program from {unsearched} uses that, \
-         run all chunks again"
-    ));
-}
+    let mut unpaired = connection.jobs_in(&record)?;
 
-/// The earlier and the new number of each kept chunk.
-fn numbers_of(moved: &BTreeMap<u32, u32>, earlier: &JobDraft, new: &JobDraft) -> Vec<(u64, u64)> {
-    let numbers = moved.iter().map(|(before, now)| {
-        (
-            earlier.spec.array.number(*before),
-            new.spec.array.number(*now),
-        )
-    });
-    numbers.collect()
-}
-
-/// True if an argument, an environment variable or a path depends on the number of a chunk.
-fn has_placeholder(draft: &JobDraft) -> bool {
-    let JobSpec {
-        command,
-        host,
-        table,
-        ..
-    } = &draft.spec;
-
-    // Without these columns, `-I` stands for the number.
-    let columns = table.columns();
-    let replaces_cell = columns.contains(&LINE_COLUMN) || columns.contains(&FILE_COLUMN);
-
-    let mut words = command
-        .arguments
-        .iter()
-        .chain(command.chunk_environment.values())
-        .chain(
-            [&host.cwd, &host.stdout, &host.stderr]
-                .into_iter()
-                .flatten(),
-        );
-    command.replace.is_some() && !replaces_cell
-        || words.any(|word| Text::from("%{CHUNK").is_in(word))
-}
-
-/// The definition of a job whose results are inputs. `None` if that job was removed.
-fn parent_of(connection: &mut Connection, job: JobId) -> Result<Option<JobDraft>, Failure> {
-    match connection.job_by_id(job) {
-        Ok(record) => Ok(Some(connection.definition(&record)?)),
-        Err(error) if matches!(error.code(), Ok(ErrorCode::UnknownJob)) => Ok(None),
-        Err(error) => Err(error.into()),
-    }
-}
-
-/// The first kept chunk that now depends on a different row of its parent job. `numbers` has the
-/// earlier and the new number of each kept chunk.
-fn with_other_parent(
-    connection: &mut Connection,
-    earlier: &JobDraft,
-    new: &JobDraft,
-    numbers: &[(u64, u64)],
-) -> Result<Option<u64>, Failure> {
-    for input in new.spec.inputs.results.iter().filter(|it| it.is_same_chunk) {
-        let mut inputs = earlier.spec.inputs.results.iter();
-        let before = inputs.find(|it| it.is_same_chunk && it.to == input.to);
-
-        let mut tables = Vec::new();
-        for job in before.into_iter().chain([input]).map(|it| it.job) {
-            if let Some(parent) = parent_of(connection, job)? {
-                tables.push(connection.load_table(&parent)?);
-            }
-        }
-
-        for (before, now) in numbers {
-            let is_same = match &tables[..] {
-                [one, other] if !other.table.is_empty() => one.row(*before)? == other.row(*now)?,
-                _ => before == now,
-            };
-            if !is_same {
-                return Ok(Some(*now));
-            }
-        }
-    }
-    Ok(None)
-}
-
-/// The jobs and the imported URLs that the new job uses, and the earlier one did not.
-fn changed_results(
-    connection: &mut Connection,
-    earlier: &JobDraft,
-    new: &NewJob<'_>,
-) -> Result<Vec<String>, Failure> {
-    let before = &earlier.spec.inputs.uses;
-
-    let mut changed = Vec::new();
-    for job in new
-        .draft
-        .spec
-        .inputs
-        .uses
-        .iter()
-        .filter(|it| !before.contains(it))
-    {
-        let Some(import) = new.imports.iter().find(|it| it.draft.job == *job) else {
-            changed.push(format!(
-                "the input from job {}",
-                connection.job_by_id(*job)?.number
-            ));
+    // Jobs with the same name, or without one, are paired in order.
+    let mut found = Vec::new();
+    for new in &graph.jobs {
+        let Some(position) = unpaired.iter().position(|it| it.name == new.spec.name) else {
+            found.push(None);
             continue;
         };
+        let record = unpaired.remove(position);
+        let title = title_of(&record);
+        let earlier = pair(connection, record, new, !word.is_empty())?;
+        if let Err(why) = &earlier {
+            notes.note(&format!("zg: not resuming job {title}: {why}"));
+        }
+        found.push(earlier.ok());
+    }
+    Ok(found)
+}
 
-        // Each submission has its own import job, whose table lists the object versions.
-        let mut is_known = false;
-        for other in before {
-            is_known |= parent_of(connection, *other)?.is_some_and(|it| {
-                (&it.spec.table, &it.inputs) == (&import.draft.spec.table, &import.draft.inputs)
+/// Checks that `new` can take over results of `record`. The inner error says why it cannot.
+fn pair(
+    connection: &mut Connection,
+    record: JobRecord,
+    new: &JobDraft,
+    allows_other_command: bool,
+) -> Result<Result<EarlierJob, String>, Failure> {
+    match connection.can_resume(&record, new)? {
+        Ok(()) | Err(NotResumable::OtherChunks { .. }) => {}
+        Err(why @ NotResumable::Redundant) => return Ok(Err(why.to_string())),
+        Err(why @ (NotResumable::NotEnded { .. } | NotResumable::OtherOwner)) => {
+            return Err(refused(record.number, &why.to_string()));
+        }
+    }
+
+    let draft = connection.definition(&record)?;
+    let before = draft.spec.table.columns();
+    let now = new.spec.table.columns();
+    if BTreeSet::from_iter(&before) != BTreeSet::from_iter(&now) {
+        let [before, now] = [before, now].map(|columns| columns.join(", "));
+        return Ok(Err(format!(
+            "its columns are [{before}], but now they are [{now}]"
+        )));
+    }
+    if !allows_other_command && draft.spec.command.arguments != new.spec.command.arguments {
+        let graph = record.graph.unwrap_or(record.number);
+        return Ok(Err(format!(
+            "its command has changed. To keep its results anyway, write --resume={graph}"
+        )));
+    }
+    Ok(Ok(EarlierJob { record, draft }))
+}
+
+fn refused(number: u64, why: &str) -> Failure {
+    Failure::usage(format!("cannot resume job {number}: {why}"))
+}
+
+/// The number of a job, and its name if it is part of a graph.
+fn title_of(job: &JobRecord) -> String {
+    if job.graph.is_none() || job.name.is_empty() {
+        return job.number.to_string();
+    }
+    format!("{} ({})", job.number, printable(&job.name))
+}
+
+/// Decides which results the prepared jobs take over. Their files must be stored. For each job,
+/// `named` has the workspace paths of the local files that `--input` names for all chunks.
+pub fn decide(
+    connection: &mut Connection,
+    notes: &dyn Notes,
+    earlier: Vec<Option<EarlierJob>>,
+    prepared: &PreparedJobs,
+    named: &[Vec<PathBuf>],
+    imports: &[Import],
+) -> Result<Vec<Resumption>, Failure> {
+    let mut parents = Parents::new(imports);
+    let mut resumed = Vec::new();
+    for (position, earlier) in earlier.into_iter().enumerate() {
+        let new = &prepared.graph.jobs[position];
+        let table = &prepared.tables[position];
+        let kept = match &earlier {
+            Some(earlier) => kept_chunks(connection, notes, &mut parents, earlier, new, table)?,
+            None => BTreeMap::new(),
+        };
+
+        if let Some(EarlierJob { record, draft }) = earlier.filter(|_| !kept.is_empty()) {
+            warning::warn_of_changes(connection, notes, &draft, new, &named[position], imports)?;
+            let moved = kept.iter().map(|(index, before)| (before.chunk, *index));
+            resumed.push(Resumption {
+                job: new.job,
+                earlier: record,
+                only: None,
+                moved: Some(moved.collect()),
             });
         }
-        changed.extend((!is_known).then(|| import.summary.clone()));
+        parents.add_new(new, table, kept)?;
     }
-    Ok(changed)
+    Ok(resumed)
 }
 
-/// For each shared input in the workspace, the first file whose content has changed.
-fn changed_named_files(before: &SentFiles, new: &NewJob<'_>) -> Vec<String> {
-    let changed = new.named.iter().filter_map(|path| {
-        let contents = [before, new.files].map(|it| it.below(path.as_os_str().as_bytes()));
-        let path = first_difference(&contents[0], &contents[1])?;
-        Some(printable(path.strip_suffix(b"/").unwrap_or(path)))
-    });
-    changed.collect()
-}
+/// Returns the earlier record of each kept chunk, by its index in the new job.
+fn kept_chunks(
+    connection: &mut Connection,
+    notes: &dyn Notes,
+    parents: &mut Parents,
+    earlier: &EarlierJob,
+    new: &JobDraft,
+    table: &LoadedTable,
+) -> Result<BTreeMap<u32, ChunkRecord>, Failure> {
+    let earlier_table = connection.load_table(&earlier.draft)?;
+    let earlier_rows = JobRows::load(connection, &earlier.draft, earlier_table)?;
+    let new_rows = JobRows::load(connection, new, table.clone())?;
 
-/// The inputs of kept chunks whose content differs now.
-fn changed_files(
-    before: &SentFiles,
-    now: &SentFiles,
-    moved: &BTreeMap<u32, u32>,
-) -> Result<BTreeSet<String>, Failure> {
-    let mut changed = BTreeSet::new();
-    for (earlier, chunk) in moved {
-        let contents = [before.of_chunk(*earlier)?, now.of_chunk(*chunk)?];
-        changed.extend(first_difference(&contents[0], &contents[1]).map(printable));
-    }
-    Ok(changed)
-}
-
-/// The URLs of kept chunks that name other objects or versions now.
-fn changed_objects(
-    before: &ObjectList,
-    now: &ObjectList,
-    files: &SentFiles,
-    moved: &BTreeMap<u32, u32>,
-) -> Result<BTreeSet<String>, Failure> {
-    let mut changed = BTreeSet::new();
-    for chunk in moved.values() {
-        for (path, _) in files.paths_of_chunk(*chunk)? {
-            let url = path.to_string_lossy();
-            if before.by_url.get(&*url) != now.by_url.get(&*url) {
-                changed.insert(url.into_owned());
-            }
+    let mut finished = BTreeMap::new();
+    for record in connection.chunks(earlier.record.job)? {
+        if record.state == ChunkState::Finished {
+            finished.insert(earlier_rows.row(record.chunk)?.id(), record);
         }
     }
-    Ok(changed)
+
+    let total = new.spec.array.count();
+    let mut kept = BTreeMap::new();
+    let mut first_change = None;
+    let mut changed_count = 0;
+    let mut too_large = None;
+    for index in 0..total as u32 {
+        let now = new_rows.row(index)?;
+        let Some(record) = finished.remove(&now.id()) else {
+            continue;
+        };
+
+        let before = earlier_rows.row(record.chunk)?;
+        if let Some(why) = change(connection, parents, &before, &now)? {
+            changed_count += 1;
+            first_change.get_or_insert_with(|| (now.title(), why));
+        } else {
+            kept.insert(index, record);
+            let mut cells = now.cells.0.into_iter();
+            too_large = too_large
+                .or_else(|| cells.find(|(_, cell)| new_rows.fingerprints.is_too_large(cell)));
+        }
+    }
+
+    notes.note(&format!(
+        "zg: resuming job {}: {} of {total} chunks have finished, and keep their results",
+        title_of(&earlier.record),
+        kept.len()
+    ));
+    if let Some((row, why)) = first_change {
+        let others = match changed_count {
+            1 => String::new(),
+            count => format!(" ({count} finished chunks run again in all)"),
+        };
+        notes.note(&format!("zg: {row} runs again because {why}{others}"));
+    }
+    if let Some((column, cell)) = too_large {
+        notes.warn(&format!(
+            "warning: the directory {} is too large to be checked for changes. If it is an input, add --input '{{{column}}}'",
+            printable(&cell)
+        ));
+    }
+    Ok(kept)
 }
 
-fn newest(connection: &mut Connection, draft: &JobDraft) -> Result<JobRecord, Failure> {
+/// Returns the reason why a finished row has to run again, or `None` if its result is kept.
+fn change(
+    connection: &mut Connection,
+    parents: &mut Parents,
+    before: &Row<'_>,
+    now: &Row<'_>,
+) -> Result<Option<String>, Failure> {
+    for (column, cell) in &now.cells.0 {
+        if before.cells.cell(column) != Some(cell) {
+            return Ok(Some(format!("its value of {column} has changed")));
+        }
+    }
+
+    if before.number != now.number && (uses_number(before.job.spec) || uses_number(now.job.spec)) {
+        let number = before.number;
+        return Ok(Some(format!("it uses {{#}}, which was {number}")));
+    }
+
+    let earlier = &before.job.fingerprints;
+    if let Some(path) = earlier.first_change(&now.job.fingerprints, now.job.spec, &now.values()) {
+        return Ok(Some(format!("{} has changed", printable(&path))));
+    }
+
+    parents.change(connection, before, now)
+}
+
+/// True if an argument, an environment variable or a path contains the number of the chunk.
+fn uses_number(spec: &JobSpec) -> bool {
+    let names = spec.template_names();
+
+    let mut words = Vec::from_iter(&spec.command.arguments);
+    for input in &spec.project.chunk_inputs {
+        words.push(&input.path);
+        words.extend(&input.to);
+    }
+
+    // The text of `-I` is replaced only in the words above.
+    let mut others = Vec::from_iter(spec.templates());
+    for input in &spec.inputs.results {
+        others.extend([&input.path[..], &input.to]);
+    }
+
+    let other_names = names.without_replace();
+    words.iter().any(|word| names.has_number(word))
+        || others.iter().any(|word| other_names.has_number(word))
+}
+
+impl<'a> JobRows<'a> {
+    fn load(
+        connection: &mut Connection,
+        draft: &'a JobDraft,
+        table: LoadedTable,
+    ) -> Result<Self, Failure> {
+        Ok(Self {
+            spec: &draft.spec,
+            identities: table.identities()?,
+            table,
+            fingerprints: Fingerprints::load(connection, draft)?,
+        })
+    }
+
+    fn row(&self, index: u32) -> Result<Row<'_>, Failure> {
+        let number = self.spec.array.number(index);
+        Ok(Row {
+            job: self,
+            number,
+            cells: self.table.row(number)?,
+        })
+    }
+}
+
+impl Row<'_> {
+    fn identity(&self) -> Option<RowIdentity> {
+        let table = &self.job.table.table;
+        (!table.is_empty()).then(|| self.job.identities.of(table, self.number, &self.cells))
+    }
+
+    /// The value of `$ZG_CHUNK`, by which the rows of two jobs are paired.
+    fn id(&self) -> String {
+        match self.identity() {
+            Some(identity) => identity.id(content::hash_bytes),
+            None => self.number.to_string(),
+        }
+    }
+
+    fn title(&self) -> String {
+        match self.identity() {
+            Some(identity) => format!("row {}", printable(identity.to_string().as_bytes())),
+            None if self.job.spec.array.count() == 1 => "it".into(),
+            None => format!("chunk {}", self.number),
+        }
+    }
+
+    fn values(&self) -> ChunkValues<'_> {
+        ChunkValues {
+            row: &self.cells,
+            replace: self.job.spec.command.replace.as_deref(),
+            placeholders: PlaceholderValues {
+                chunk: self.number,
+                ..PlaceholderValues::default()
+            },
+        }
+    }
+}
+
+/// The jobs and graphs of this account, newest first.
+fn own_jobs(connection: &mut Connection) -> Result<Vec<JobRecord>, Failure> {
     let own = connection.own_account()?;
     let mut jobs = connection.jobs(true)?;
-    jobs.retain(|job| job.owner == own && job.num_jobs.is_none() && job.job != draft.job);
+    jobs.retain(|job| job.owner == own);
     jobs.sort_by_key(|job| std::cmp::Reverse(job.number));
+    Ok(jobs)
+}
 
+/// The newest job from this directory with the same command.
+fn newest_job(connection: &mut Connection, new: &JobDraft) -> Result<JobRecord, Failure> {
     let mut other = None;
-    for job in jobs {
-        let command = connection.definition(&job)?.spec.command;
-        if command.submit_dir != draft.spec.command.submit_dir {
+    for job in own_jobs(connection)? {
+        if job.num_jobs.is_some() || job.job == new.job {
             continue;
         }
-        if command.arguments == draft.spec.command.arguments {
+        let command = connection.definition(&job)?.spec.command;
+        if command.submit_dir != new.spec.command.submit_dir {
+            continue;
+        }
+        if command.arguments == new.spec.command.arguments {
             return Ok(job);
         }
         other.get_or_insert(job);
     }
 
-    let Some(other) = other else {
-        let failure = Failure::new(
-            ErrorCode::NotFound,
-            "you have no job from this directory to resume",
-        );
-        return Err(
-            failure.hint("Run the command without --resume, or name a job with --resume=JOB")
-        );
-    };
+    let other = other.ok_or_else(|| nothing_to_resume("job from this directory"))?;
     let number = other.number;
-    let command = printable(&other.command);
-    let failure = Failure::usage(format!(
-        "cannot resume job {number}: its command was '{command}'"
-    ));
-    Err(failure.hint(format!(
+    let why = format!("its command was '{}'", printable(&other.command));
+    Err(refused(number, &why).hint(format!(
         "To keep its results anyway, write --resume={number}"
     )))
+}
+
+/// The newest graph from this directory with the same name, or whose jobs have the same names.
+fn newest_graph(connection: &mut Connection, new: &GraphDraft) -> Result<JobRecord, Failure> {
+    let names = BTreeSet::from_iter(new.jobs.iter().map(|job| &job.spec.name));
+    let has_names = names.iter().all(|name| !name.is_empty());
+
+    for graph in own_jobs(connection)? {
+        if graph.num_jobs.is_none() || graph.job == new.graph {
+            continue;
+        }
+        let jobs = connection.jobs_in(&graph)?;
+        let has_same_jobs = has_names && names == jobs.iter().map(|job| &job.name).collect();
+        let Some(first) = jobs
+            .first()
+            .filter(|_| graph.name == new.name || has_same_jobs)
+        else {
+            continue;
+        };
+
+        let directory = connection.definition(first)?.spec.command.submit_dir;
+        if directory == new.jobs[0].spec.command.submit_dir {
+            return Ok(graph);
+        }
+    }
+
+    let name = printable(&new.name);
+    Err(nothing_to_resume(&format!(
+        "graph '{name}' from this directory"
+    )))
+}
+
+fn nothing_to_resume(what: &str) -> Failure {
+    Failure::new(ErrorCode::NotFound, format!("you have no {what} to resume"))
+        .hint("Run the command without --resume, or name a job with --resume=JOB")
 }

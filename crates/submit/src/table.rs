@@ -1,11 +1,12 @@
 //! Tables: reads the local files that a job's rows come from.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+mod placeholders;
+
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use client::report::{Failure, Notes};
+use client::report::Failure;
 use client::request::{TableSource, Text, split_column};
 use client::{JobRequest, LoadedTable};
 use serde_json::{Map, Value};
@@ -144,51 +145,6 @@ impl LocalRows {
             })?;
         }
         Ok(())
-    }
-
-    /// Warns about each likely mistake in the way the command uses the table.
-    pub fn warn(&self, request: &JobRequest, notes: &dyn Notes) {
-        let names = self.names();
-        let command = &request.command;
-        let Some(first) = names.columns.first() else {
-            return;
-        };
-
-        let words = || command.iter().chain(&request.shell);
-        let is_used =
-            words().any(|word| names.is_in(&word.0) || Text::from("ZG_PARAM_").is_in(&word.0));
-        let of_parallel = ["{}", "{.}", "{/}", "{//}", "{/.}", "{1}"];
-        let found = of_parallel
-            .iter()
-            .find(|text| words().any(|word| Text::from(text).is_in(&word.0)));
-        if let Some(text) = found.filter(|_| !is_used) {
-            notes.warn(&format!(
-                "warning: {text} is not replaced; for this job's values, write {{{first}}}"
-            ));
-        }
-
-        let columns = TemplateNames {
-            replace: None,
-            ..names.clone()
-        };
-        let is_shell = |word: &Text| {
-            ["sh", "bash", "dash", "zsh", "ksh"]
-                .iter()
-                .any(|name| word.as_path().ends_with(name))
-        };
-        let takes_script = |word: &Text| {
-            word.0.starts_with(b"-") && !word.0.starts_with(b"--") && word.0.ends_with(b"c")
-        };
-        let after_shell = command.iter().skip_while(|word| !is_shell(word));
-        if after_shell
-            .skip_while(|word| !takes_script(word))
-            .nth(1)
-            .is_some_and(|script| columns.is_in(&script.0))
-        {
-            notes.warn(
-                "warning: values in the script of sh -c are not quoted, and may run as code; use --shell 'SCRIPT'",
-            );
-        }
     }
 }
 
@@ -457,51 +413,6 @@ fn json_lines(text: &[u8]) -> Result<Cells, String> {
         }
     }
     Ok((columns, cells))
-}
-
-/// Describes how the columns of an earlier job differ from the columns of a new job. Their order
-/// does not matter.
-pub fn other_columns(earlier: &LoadedTable, new: &LoadedTable) -> Option<String> {
-    let [before, now] = [earlier, new].map(|it| it.table.columns());
-    (BTreeSet::from_iter(&before) != BTreeSet::from_iter(&now)).then(|| {
-        format!(
-            "its columns are [{}], but now they are [{}]",
-            before.join(", "),
-            now.join(", ")
-        )
-    })
-}
-
-/// Maps the index of each chunk of an earlier job to the index of the new job's chunk with the same
-/// values, if there is one. Without a table, the chunk number serves as the value. Equal rows are
-/// paired in order.
-pub fn same_rows(
-    earlier: &LoadedTable,
-    earlier_array: &ArraySpec,
-    new: &LoadedTable,
-    new_array: &ArraySpec,
-) -> Result<BTreeMap<u32, u32>, Failure> {
-    let values = |table: &LoadedTable, number: u64| {
-        let mut cells = table.row(number)?.0;
-        cells.sort();
-        Ok::<_, Failure>((cells.is_empty().then_some(number), cells))
-    };
-
-    let mut chunks = BTreeMap::<_, VecDeque<u32>>::new();
-    for index in 0..earlier_array.count() as u32 {
-        let same = chunks.entry(values(earlier, earlier_array.number(index))?);
-        same.or_default().push_back(index);
-    }
-
-    let mut pairs = BTreeMap::new();
-    for index in 0..new_array.count() as u32 {
-        let same = chunks.get_mut(&values(new, new_array.number(index))?);
-        pairs.extend(
-            same.and_then(VecDeque::pop_front)
-                .map(|before| (before, index)),
-        );
-    }
-    Ok(pairs)
 }
 
 #[cfg(test)]

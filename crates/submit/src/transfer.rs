@@ -13,7 +13,9 @@ use client::{
     Connection, FollowedOutput, OutputCursor, ReadOutcome, Streams, Submitted, stage_reader,
 };
 use serde::Deserialize;
-use wire::job::{RemoteObject, TRANSFER_NAME, TemplateNames, UNVERSIONED, is_for_transfers};
+use wire::job::{
+    RemoteObject, TRANSFER_NAME, TemplateNames, UNVERSIONED, escape_placeholders, is_for_transfers,
+};
 use wire::limit::NAME_SIZE_MAX;
 use wire::query::ListSecrets;
 use wire::store::{SECRET_PREFIX, add_command, prefix_for};
@@ -49,16 +51,19 @@ struct ListedObject {
 
 /// Adds `STORE_VARIABLES`, unless the request sets them.
 pub fn add_store_variables(request: &mut JobRequest) {
+    let table = request.table.to_table().unwrap_or_default();
+    let names = TemplateNames {
+        columns: table.columns(),
+        replace: None,
+    };
+
     for name in STORE_VARIABLES {
         let is_set = request
             .env
             .iter()
             .any(|variable| variable.name.0 == name.as_bytes());
         if let Some(value) = std::env::var_os(name).filter(|_| !is_set) {
-            request.env.push(Variable {
-                name: name.into(),
-                value: Some(value.into()),
-            });
+            request.env.push(Variable::literal(name, value, &names));
         }
     }
 }
@@ -264,8 +269,9 @@ impl Transfers {
         };
 
         let size = object.size.map_or(String::new(), |size| size.to_string());
-        let arguments = ["get", "-", &object.url, &object.version, &size];
-        let request = self.request(connection, "read", &[url], &arguments)?;
+        let mut request = self.request(connection, "read", &[url], &["get", "-"])?;
+        let arguments = [&object.url, &object.version, &size].map(escape_placeholders);
+        request.command.extend(arguments.map(Text));
         run(connection, notes, request, &format!("read {url}"))
     }
 }

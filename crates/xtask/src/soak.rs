@@ -212,6 +212,16 @@ fn lab(arguments: &[&str]) -> Result {
         "/usr/bin/python3 -c 'import test.test_concurrent_futures'",
         "libpython3.11-testsuite",
     )])?;
+    require(&[
+        program("bwa", "bwa"),
+        program("samtools", "samtools"),
+        program("bcftools", "bcftools"),
+        shown_by(
+            "the example data of Bowtie 2",
+            "test -d /usr/share/doc/bowtie2/examples/reads",
+            "bowtie2-examples",
+        ),
+    ])?;
 
     test::build()?;
     let parallel = test::on_all_cpus();

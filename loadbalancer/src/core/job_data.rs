@@ -84,7 +84,7 @@ impl JobData {
             .inputs
             .results
             .iter()
-            .filter(|results| results.is_same_chunk)
+            .filter(|results| results.is_same_chunk())
         {
             per_chunk.push(SizedKey {
                 key: DataKey::Results {

@@ -18,7 +18,7 @@ from pathlib import Path, PurePosixPath
 from typing import Any, Iterable, Iterator, Optional
 
 from ziggurat import Client, Job, ZigguratError
-from ziggurat.project import Project
+from ziggurat.project import Project, literal
 
 # An output with at least this many bytes is not uploaded again when a later job reads it.
 _LARGE = 1 << 20
@@ -90,7 +90,7 @@ class Transfer:
             except ZigguratError:
                 if tries_left == 0:
                     raise
-        command = ["bash", "-c", _SCRIPT, self.project.python]
+        command = ["bash", "-c", _SCRIPT, literal(self.project.python)]
         request = {**definition, "command": command, "idempotency_key": os.urandom(16).hex()}
 
         # Ctrl-C interrupts only the main thread, and the block then waits for the other one. So an
@@ -134,6 +134,9 @@ class Transfer:
                 )
             table.flush()
             inputs = [*(f"{{{column}}}" for column in columns), *self._reused(names)]
+            known = "|".join(["command", *columns])
+            env = {name: literal(value, known) for name, value in flags["env"].items()}
+            flags = {**flags, "env": env}
             return self.project.define(names, **flags, each_row=table.name, input=inputs)
 
     def _reused(self, names: list[str]) -> list[str]:

@@ -349,8 +349,9 @@ class Job:
     def table(self, sort: Optional[str] = None, descending: bool = False) -> list[dict[str, Any]]:
         """Returns the rows of `zg table`, such as for `pandas.DataFrame(job.table())`.
 
-        A row has the parameters of a chunk as strings, the fields of its last line if that is a
-        JSON object, and how it has ended. `sort` names a column. Missing values are `None`.
+        A row has the parameters of a chunk, the fields of its last line if that is a JSON object,
+        and how it has ended. A parameter is a number if all of its values are plain numbers, unlike
+        `007` or `3.10`. `sort` names a column. Missing values are `None`.
         """
         query = {"sort": sort, "descending": int(descending)} if sort else None
         table = self.client.request("GET", f"/jobs/{self.id}/table", query=query)
@@ -358,10 +359,13 @@ class Job:
             message = f"cannot read the output of chunk {self.number}.{table['unreadable'][0]}"
             raise ZigguratError(404, "not_found", message, f"See: zg table {self.number}")
 
-        # JSON has no such numbers.
+        numeric = [column["name"] for column in table["columns"] if column["numeric"]]
         fields = [column["name"] for column in table["columns"] if column["kind"] == "field"]
         for row in table["rows"]:
+            for name in numeric:
+                row[name] = json.loads(row[name])
             for name in fields:
+                # JSON has no such numbers.
                 if row[name] in ("NaN", "Infinity", "-Infinity"):
                     row[name] = float(row[name])
         return table["rows"]

@@ -7,6 +7,7 @@ This file decides nothing about files. It names the running interpreter and its 
 from __future__ import annotations
 
 import os
+import re
 import sys
 from typing import Any, Iterable, Optional
 
@@ -37,13 +38,13 @@ class Project:
         `more` are further options. Its command and `variables` are replaced afterwards.
         """
         # zg sends the directories of this variable. The workers get them from `sys.path` instead.
-        own = {"PYTHONPATH": os.pathsep.join(search_path()), **self._own_variables(more)}
+        own = {"PYTHONPATH": literal(os.pathsep.join(search_path())), **self._own_variables(more)}
         return {
             **self.flags,
             **more,
             "input": [*listed(self.flags.get("input")), *more.get("input", [])],
             "env": own,
-            "command": [self.python if self.sends_python else "true", *names],
+            "command": [*map(literal, [self.python if self.sends_python else "true", *names])],
         }
 
     def variables(self, **more: Any) -> dict[str, Optional[str]]:
@@ -62,9 +63,22 @@ class Project:
         definition = self.client.define(request, directory=self.directory, unset=self.unset)
         del definition["command"]
 
-        sent = {**definition.get("env", {}), **self.variables(**more)}
+        inherited = self.variables(**more)
+        replaced = {name: value and literal(value) for name, value in inherited.items()}
+        sent = {**definition.get("env", {}), **replaced}
         definition["env"] = {name: value for name, value in sent.items() if value is not None}
         return definition
+
+
+def literal(text: str, columns: str = "") -> str:
+    """Escapes the placeholders in a text. `columns` is a regular expression for the job's columns.
+
+    See `wire/src/job/placeholder.rs`.
+    """
+    names = r"(?:#:|zg\.)[-\w#.:]*|#"
+    if columns:
+        names += rf"|(?:{columns})(?:\.(?:name|stem|dir))?"
+    return re.sub(rf"(?<!\$)(?<!\$\{{)\{{(?:{names})\}}", r"{\g<0>}", text, flags=re.ASCII)
 
 
 def listed(value: Any) -> list[str]:

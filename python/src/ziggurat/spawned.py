@@ -12,7 +12,7 @@ from .call import kind_of, pickled_arguments, pickled_callable, unpickled
 from .client import Client, Job
 from .error import CallError
 from .executor import check_options
-from .project import Project
+from .project import Project, literal
 from .worker.frames import DIRECTORY
 from .worker.single import PLACE, RESULT
 
@@ -93,7 +93,7 @@ def spawn(
     definition = project.define(array=f"1-{len(calls)}")
     inputs = [f"{client.put(content)}:{DIRECTORY}/{name}" for name, content in files.items()]
     definition["input"] = [*definition.get("input", []), *inputs]
-    definition["command"] = shipping.command(project.python, "single")
+    definition["command"] = shipping.command(literal(project.python), "single")
 
     submitted = client.submit_definition({**definition, "idempotency_key": str(uuid.uuid4())})
     return SpawnedJob(client, submitted.id, submitted.number)

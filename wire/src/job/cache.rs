@@ -4,7 +4,7 @@
 //! key and a list of the files that it read (`crate::reads`). See
 //! `doc/decisions/0023-reusing-results.md`.
 
-use super::JobSpec;
+use super::{JobSpec, as_path, is_in_tmp, is_plain_absolute};
 use crate::workspace::{JobWorkspace, WorkspaceOrigin};
 use crate::{Hash, JobId};
 
@@ -22,13 +22,10 @@ pub struct JobCache {
     /// name or command.
     #[bilrost(2)]
     pub is_chosen: bool,
-    /// True if neither the command nor an input mentions `$ZG_CHUNK`. Workspace files are checked
-    /// when they are read.
-    #[bilrost(3)]
-    pub ignores_numbers: bool,
-    /// True if neither the command nor an input mentions `$ZG_CHUNK_COUNT`.
-    #[bilrost(4)]
-    pub ignores_count: bool,
+    /// The absolute paths of the inputs that all chunks use in place. A worker compares their names,
+    /// sizes and times. `Project::chunk_inputs` has the inputs of single chunks.
+    #[bilrost(tag(3), encoding(plainbytes))]
+    pub in_place_inputs: Vec<Vec<u8>>,
 }
 
 impl JobCache {
@@ -41,7 +38,7 @@ impl JobCache {
 /// The part of a result that only cached jobs have.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct CacheMark {
-    /// Hash of the chunk's command, environment variables and inputs, excluding its workspace.
+    /// Hash of the chunk's command, environment variables and inputs, but not of its workspace.
     #[bilrost(1)]
     pub key: Hash,
     /// True if no program ran: the outputs come from an earlier job's chunk with the same key.
@@ -50,31 +47,22 @@ pub struct CacheMark {
 }
 
 impl JobSpec {
-    /// Returns false if the number of a chunk is not in its key, so that a row keeps its key when
-    /// other rows are added.
-    pub fn keys_chunk_numbers(&self) -> bool {
-        self.table.is_empty() || !self.cache.as_ref().is_some_and(|it| it.ignores_numbers)
-    }
-
-    /// Returns false if the size of the array is not in the keys, so that the array can grow.
-    pub fn keys_chunk_count(&self) -> bool {
-        self.keys_chunk_numbers() && !self.cache.as_ref().is_some_and(|it| it.ignores_count)
-    }
-
     /// Returns the part of the workspace's description that is in the keys.
     ///
-    /// Roots and directories in place come and go with unrelated directories and workers, and the
-    /// reads of a run cover those that it has used. A root counts only if it gives files another
-    /// path, or if an argument contains its path.
+    /// Roots and directories in place come and go with unrelated directories, rows and workers, and
+    /// the reads of a run cover those that it has used. A root counts if it gives files another
+    /// path, or if it is in a private `/tmp`, where a run's failure to find it is not recorded. Such
+    /// a root is left out if it may be there for another row's input.
     pub fn keyed_workspace(&self) -> Option<JobWorkspace> {
-        let mut workspace = self.project.workspace.clone()?;
+        let project = &self.project;
+        let mut workspace = project.workspace.clone()?;
         workspace.origin = WorkspaceOrigin::default();
+        workspace.shared.clear();
         workspace.in_place.clear();
 
         workspace.roots.retain(|root| {
-            let arguments = self.command.arguments.iter();
-            let mut parts = arguments.flat_map(|it| it.windows(root.path.len().max(1)));
-            self.project.is_copy || root.path != root.real || parts.any(|it| it == root.path)
+            let is_private = is_in_tmp(as_path(&root.path)) && project.chunk_inputs.is_empty();
+            project.is_copy || root.path != root.real || is_private
         });
         Some(workspace)
     }
@@ -94,11 +82,11 @@ impl JobSpec {
             return Ok(());
         };
 
-        if let Some(path) = self.project.shared_paths().first() {
+        let mut inputs = cache.in_place_inputs.iter();
+        if let Some(path) = inputs.find(|path| !is_plain_absolute(path)) {
             let path = crate::bytes_text(path);
             return Err(format!(
-                "--cache cannot be used while {path} is shared: its files are not in the key. \
-                 Leave out --cache, or run: zg allow --remove {path}"
+                "the input '{path}' is not a normalized absolute path"
             ));
         }
 
@@ -107,6 +95,11 @@ impl JobSpec {
                 self.host.cwd.is_some(),
                 "--cwd",
                 "the files in that directory are not in the key",
+            ),
+            (
+                self.host.host_tmp,
+                "--host-tmp",
+                "the files in the worker's /tmp are not compared",
             ),
             (
                 self.host.stdout.is_some(),
@@ -150,22 +143,22 @@ mod tests {
     use crate::workspace::WorkspaceRoot;
 
     #[test]
-    fn only_aliases_and_named_roots_are_in_the_key() {
+    fn only_aliases_and_roots_in_tmp_are_in_the_key() {
         let root = |path: &str, real: &str| WorkspaceRoot {
             path: path.into(),
             real: real.into(),
         };
-        let named = root("/data", "/data");
+        let named = root("/tmp/data", "/tmp/data");
         let alias = root("/scratch", "/disk/scratch");
 
         let mut spec = JobSpec::default();
-        spec.command.arguments = vec!["ls /data/*.csv".into()];
         spec.project.workspace = Some(JobWorkspace {
             roots: vec![
                 named.clone(),
                 root("/media/usb", "/media/usb"),
                 alias.clone(),
             ],
+            shared: vec!["/nfs".into()],
             in_place: vec!["/gpfs".into()],
             ..JobWorkspace::default()
         });

@@ -1,9 +1,10 @@
 //! The names of the result directories of a job's chunks.
 //!
-//! A name depends only on its own row, so it does not change when the table grows. `lr=0.1/seed=3`
-//! is the layout of Hive's partitions, which DuckDB, Spark and Arrow read.
+//! A name follows from the identity of its row, so it does not change when the table grows or when
+//! another cell is corrected. `lr=0.1/seed=3` is the layout of Hive's partitions, which DuckDB,
+//! Spark and Arrow read.
 
-use super::{ChunkValues, JobTable, PlaceholderValues, RowRepeats, TableRow, TemplateNames};
+use super::{ChunkValues, JobTable, PlaceholderValues, RowIdentities, TableRow, TemplateNames};
 use crate::{ArraySpec, Hash, ResultNaming};
 
 /// Maximum size in bytes of a whole directory path, and of one name in it. An S3 key has at most
@@ -11,7 +12,7 @@ use crate::{ArraySpec, Hash, ResultNaming};
 const DIRECTORY_SIZE_MAX: usize = 768;
 const NAME_SIZE_MAX: usize = 240;
 
-/// If a table has more columns than this, only the first column gets its own directory level,
+/// If an identity has more columns than this, only the first column gets its own directory level,
 /// followed by a level with a hash of the row.
 const COLUMNS_MAX: usize = 12;
 
@@ -29,7 +30,7 @@ pub struct ResultLayout<'a> {
     pub template: Option<&'a [u8]>,
     pub array: &'a ArraySpec,
     pub table: &'a JobTable,
-    pub repeats: &'a RowRepeats,
+    pub identities: &'a RowIdentities,
     pub hash: fn(&[u8]) -> Hash,
 }
 
@@ -41,7 +42,10 @@ impl ResultLayout<'_> {
             let values = ChunkValues {
                 row: &row.with_keys(),
                 replace: None,
-                placeholders: PlaceholderValues::default(),
+                placeholders: PlaceholderValues {
+                    chunk: self.array.number(index),
+                    ..PlaceholderValues::default()
+                },
             };
             return Some(values.argument(template));
         }
@@ -70,25 +74,21 @@ impl ResultLayout<'_> {
         directory
     }
 
-    /// Returns the directory that is named after a row's columns. Rows that repeat an earlier one
+    /// Returns the directory that is named after a row's identity. Rows that repeat an earlier one
     /// get `~2`, `~3` and so on.
     fn of_columns(&self, number: u64, row: &TableRow) -> String {
         let mut names = Vec::new();
-        for (factor, before) in self.repeats.of(self.table, number) {
-            for column in &factor.columns {
-                let value = match row.cell(column).unwrap_or_default() {
-                    b"" => EMPTY_VALUE.to_owned(),
-                    cell if cell == EMPTY_VALUE.as_bytes() => escaped(cell, "_"),
-                    cell => escaped(cell, SPECIAL),
-                };
-                names.push(format!(
-                    "{}={value}",
-                    visible(escaped(column.as_bytes(), SPECIAL))
-                ));
-            }
-            if let Some(last) = names.last_mut().filter(|_| before > 0) {
-                *last += &format!("~{}", before + 1);
-            }
+        for cell in self.identities.of(self.table, number, row).cells() {
+            let column = visible(escaped(cell.column.as_bytes(), SPECIAL));
+            let value = match &cell.value[..] {
+                b"" => EMPTY_VALUE.to_owned(),
+                value if value == EMPTY_VALUE.as_bytes() => escaped(value, "_"),
+                value => escaped(value, SPECIAL),
+            };
+            names.push(match cell.repeats {
+                0 => format!("{column}={value}"),
+                before => format!("{column}={value}~{}", before + 1),
+            });
         }
 
         if names.len() > COLUMNS_MAX {
@@ -142,7 +142,7 @@ fn visible(name: String) -> String {
     }
 }
 
-/// Splits a result directory or URL before the first path component that contains a column.
+/// Splits a result directory or URL before the first path component that has a placeholder.
 pub fn split_template<'a>(path: &'a [u8], table: &JobTable) -> (&'a [u8], Option<&'a [u8]>) {
     let names = TemplateNames {
         columns: table.columns(),
@@ -161,13 +161,13 @@ pub fn split_template<'a>(path: &'a [u8], table: &JobTable) -> (&'a [u8], Option
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use std::hash::{DefaultHasher, Hasher};
 
     use super::*;
     use crate::job::{FactorRows, TableFactor};
 
-    fn hash(bytes: &[u8]) -> Hash {
+    pub(in crate::job) fn hash(bytes: &[u8]) -> Hash {
         let mut hasher = DefaultHasher::new();
         hasher.write(bytes);
         Hash(
@@ -196,7 +196,7 @@ mod tests {
                 running_max: None,
             },
             table: &table,
-            repeats: &RowRepeats::find(&table, |_| Ok::<_, String>(Vec::new())).unwrap(),
+            identities: &RowIdentities::find(&table, |_, _| Err(String::new())).unwrap(),
             hash,
         };
 

@@ -1,25 +1,26 @@
 //! Substitutions that are made for each chunk, all in one pass, so that a substituted value is
 //! never expanded again.
 //!
-//! `{lr}` is replaced only if the job has such a column, so every other brace reaches the program
-//! as it was typed. Paths on the worker's machine and the environment variables of `--chunk-env`
-//! may also contain placeholders such as `%{CHUNK}`.
+//! The placeholders are the job's columns, such as `{lr}`, the chunk's number `{#}`, and the values
+//! of the run, such as `{zg.job}`. Every other brace reaches the program as it was typed.
 
 use std::borrow::Cow;
 use std::ops::Range;
 
 use super::{FILE_COLUMN, JobSpec, LINE_COLUMN, TableRow};
+use crate::bytes_text;
 
-/// A path contains a `%` that does not start a known placeholder.
+/// A placeholder that cannot be replaced.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "unknown placeholder '{name}' in '{value}' (known: %{{JOB}}, %{{CHUNK}}, %{{ATTEMPT}}, %{{RESTARTS}}, %{{NODE}}, \
-     %{{CHUNK_ID}}, %{{CPUS}}, %{{GPUS}}, %{{HOST}}, %{{HOSTS}}, %{{HOST_CPUS}}, \
-     numbers with leading zeros such as %{{CHUNK:4}}, and %% for a percent sign)"
-)]
-pub struct PlaceholderError {
-    pub name: String,
-    pub value: String,
+pub enum PlaceholderError {
+    #[error(
+        "unknown placeholder {0}. Use {{#}}, {known}, or pad a number as in {{#:4}}. \
+         For the text itself, write {{{0}}}",
+        known = RunValue::listed()
+    )]
+    Unknown(String),
+    #[error("{0} is not known before the chunk runs. Use a column or {{#}} here")]
+    OnlyOnWorker(String),
 }
 
 /// Maximum width of a zero-padded number.
@@ -79,6 +80,72 @@ pub enum Substitute<'a> {
     Cell(&'a str, PathPart),
     /// The value of `-I`.
     Replaced,
+    /// The chunk's number, padded with zeros to `width` digits.
+    Number { width: usize },
+    /// A value such as `{zg.job}`. A number is padded with zeros to `width` digits.
+    Run { value: RunValue, width: usize },
+    /// A misspelled placeholder such as `{zg.x}`, for which the job is refused.
+    Unknown,
+}
+
+impl Substitute<'_> {
+    /// Returns true if the value consists of digits.
+    pub fn is_numeric(self) -> bool {
+        match self {
+            Self::Number { .. } => true,
+            Self::Run { value, .. } => value.is_numeric(),
+            Self::Literal(_) | Self::Cell(..) | Self::Replaced | Self::Unknown => false,
+        }
+    }
+}
+
+/// The placeholders that begin with `zg.`. Only the worker replaces them.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RunValue {
+    Job,
+    ChunkId,
+    Attempt,
+    Restarts,
+    Cpus,
+    Gpus,
+    Node,
+    Host,
+    Hosts,
+    HostCpus,
+    /// `$`, which would otherwise keep a placeholder after it from being replaced.
+    Dollar,
+    /// `{`, for the same purpose.
+    Brace,
+}
+
+impl RunValue {
+    const NAMES: [(&str, Self); 12] = [
+        ("zg.job", Self::Job),
+        ("zg.chunk_id", Self::ChunkId),
+        ("zg.attempt", Self::Attempt),
+        ("zg.restarts", Self::Restarts),
+        ("zg.cpus", Self::Cpus),
+        ("zg.gpus", Self::Gpus),
+        ("zg.node", Self::Node),
+        ("zg.host", Self::Host),
+        ("zg.hosts", Self::Hosts),
+        ("zg.host_cpus", Self::HostCpus),
+        ("zg.dollar", Self::Dollar),
+        ("zg.brace", Self::Brace),
+    ];
+
+    fn is_numeric(self) -> bool {
+        matches!(
+            self,
+            Self::Job | Self::ChunkId | Self::Attempt | Self::Restarts | Self::Cpus
+        )
+    }
+
+    fn listed() -> String {
+        Self::NAMES
+            .map(|(name, _)| format!("{{{name}}}"))
+            .join(", ")
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -146,6 +213,84 @@ impl<'a> TemplateNames<'a> {
             .any(|found| !matches!(found.by, Substitute::Literal(_)))
     }
 
+    /// Returns true if `text` has `{#}`, `{zg.chunk_id}`, or the text of `-I` where that stands for
+    /// the chunk's number.
+    pub fn has_number(&self, text: &'a [u8]) -> bool {
+        self.find(text).iter().any(|found| match found.by {
+            Substitute::Number { .. } => true,
+            Substitute::Run { value, .. } => value == RunValue::ChunkId,
+            Substitute::Replaced => {
+                !self.columns.contains(&LINE_COLUMN) && !self.columns.contains(&FILE_COLUMN)
+            }
+            Substitute::Literal(_) | Substitute::Cell(..) | Substitute::Unknown => false,
+        })
+    }
+
+    /// Returns the names that are replaced in environment variables, in `--output`, and in paths on
+    /// the worker's machine: all but the text of `-I`.
+    pub fn without_replace(&self) -> Self {
+        Self {
+            columns: self.columns.clone(),
+            replace: None,
+        }
+    }
+
+    /// Returns the template that expands to `text`. The text of `-I` cannot be escaped.
+    pub fn escape(&self, text: &[u8]) -> Vec<u8> {
+        let mut escaped = Vec::with_capacity(text.len());
+        let mut end = 0;
+        for Substitution { range, .. } in self.without_replace().find(text) {
+            escaped.extend(&text[end..range.start]);
+            end = range.end;
+            escaped.extend([b"{", &text[range], b"}"].concat());
+        }
+        escaped.extend(&text[end..]);
+        escaped
+    }
+
+    /// Returns the expansion of a template, or `None` if it has a placeholder.
+    pub fn unescape(&self, template: &[u8]) -> Option<Vec<u8>> {
+        let mut text = Vec::with_capacity(template.len());
+        let mut end = 0;
+        for Substitution { range, by } in self.find(template) {
+            let Substitute::Literal(literal) = by else {
+                return None;
+            };
+            text.extend(&template[end..range.start]);
+            text.extend(literal);
+            end = range.end;
+        }
+        text.extend(&template[end..]);
+        Some(text)
+    }
+
+    /// Fails if a worker could not expand `text`.
+    pub fn check(&self, text: &[u8]) -> Result<(), PlaceholderError> {
+        let mut found = self.find(text).into_iter();
+        match found.find(|it| it.by == Substitute::Unknown) {
+            Some(it) => Err(PlaceholderError::Unknown(bytes_text(&text[it.range]))),
+            None => Ok(()),
+        }
+    }
+
+    /// Fails if a client could not expand `text`.
+    pub fn check_for_client(&self, text: &[u8]) -> Result<(), PlaceholderError> {
+        self.check(text)?;
+
+        let mut found = self.find(text).into_iter();
+        match found.find(|it| matches!(it.by, Substitute::Run { .. })) {
+            Some(it) => Err(PlaceholderError::OnlyOnWorker(bytes_text(&text[it.range]))),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the position of the last colon that is not part of a placeholder such as `{#:4}`.
+    pub fn last_colon(&self, text: &[u8]) -> Option<usize> {
+        let found = self.find(text);
+        let is_outside = |at: &usize| !found.iter().any(|it| it.range.contains(at));
+        (0..text.len()).rfind(|at| text[*at] == b':' && is_outside(at))
+    }
+
     fn find_at(&self, text: &'a [u8], at: usize) -> Option<(usize, Substitute<'a>)> {
         let rest = &text[at..];
         if let Some(replace) = self
@@ -158,11 +303,20 @@ impl<'a> TemplateNames<'a> {
         if rest[0] != b'{' || text[..at].ends_with(b"$") {
             return None;
         }
-        match self.cell_at(&rest[1..]) {
+        match self.placeholder_at(&rest[1..]) {
             Some((length, _)) if rest.get(1 + length) == Some(&b'}') => {
                 Some((length + 2, Substitute::Literal(&rest[1..=length])))
             }
-            _ => self.cell_at(rest),
+            _ => self.placeholder_at(rest),
+        }
+    }
+
+    /// Reads the placeholder at the start of `text`, and returns its length. A column cannot hide a
+    /// built-in name.
+    fn placeholder_at(&self, text: &[u8]) -> Option<(usize, Substitute<'a>)> {
+        match built_in_at(text) {
+            unknown @ (None | Some((_, Substitute::Unknown))) => self.cell_at(text).or(unknown),
+            known => known,
         }
     }
 
@@ -186,6 +340,38 @@ impl<'a> TemplateNames<'a> {
     }
 }
 
+/// Reads `{#}`, `{#:4}` or `{zg.job}` at the start of `text`, and returns its length.
+fn built_in_at(text: &[u8]) -> Option<(usize, Substitute<'static>)> {
+    let inner = text.strip_prefix(b"{")?;
+    let is_of_name = |byte: &u8| byte.is_ascii_alphanumeric() || b"#._-:".contains(byte);
+    let length = inner.iter().position(|byte| !is_of_name(byte))?;
+    if inner[length] != b'}' {
+        return None;
+    }
+
+    let inner = str::from_utf8(&inner[..length]).ok()?;
+    let (name, width) = match inner.split_once(':') {
+        Some((name, digits)) => {
+            let width = digits.parse().ok();
+            (name, width.filter(|it| (1..=WIDTH_MAX).contains(it)))
+        }
+        None => (inner, Some(0)),
+    };
+    if name != "#" && !name.starts_with("zg.") {
+        return None;
+    }
+
+    let known = RunValue::NAMES.into_iter().find(|(it, _)| *it == name);
+    let by = match (known, width) {
+        (None, Some(width)) if name == "#" => Substitute::Number { width },
+        (Some((_, value)), Some(width)) if width == 0 || value.is_numeric() => {
+            Substitute::Run { value, width }
+        }
+        _ => Substitute::Unknown,
+    };
+    Some((length + 2, by))
+}
+
 /// Fills in the texts of one chunk.
 #[derive(Clone, Copy, Debug)]
 pub struct ChunkValues<'a> {
@@ -202,6 +388,7 @@ impl ChunkValues<'_> {
     }
 
     /// Expands the script of `--shell`. Each value becomes one shell word, or a part of one.
+    /// Numbers such as `{#}` are not quoted, so they may also stand inside quotes.
     pub fn script(&self, text: &[u8]) -> Vec<u8> {
         // Without quotes, a value could become part of a shell variable's name or a user name.
         // Digits before a redirection would be read as a file descriptor.
@@ -211,34 +398,18 @@ impl ChunkValues<'_> {
         })
     }
 
-    /// Like `argument`. `escape` gets each value and the text that follows it.
-    pub fn escaped(&self, text: &[u8], escape: impl Fn(&[u8], &[u8]) -> Vec<u8>) -> Vec<u8> {
-        let filled = self.fill(text, escape, |literal| {
-            Ok::<_, std::convert::Infallible>(literal.to_vec())
-        });
-        filled.unwrap_or_else(|never| match never {})
-    }
-
-    /// Expands a path on the worker's machine, or the value of an environment variable.
-    /// Placeholders are replaced in these, but the text of `-I` is not.
-    pub fn with_placeholders(&self, text: &[u8]) -> Result<Vec<u8>, PlaceholderError> {
+    /// Expands a path on the worker's machine, or the value of an environment variable. The text of
+    /// `-I` is not replaced in these.
+    pub fn with_placeholders(&self, text: &[u8]) -> Vec<u8> {
         let values = Self {
             replace: None,
             ..*self
         };
-        values.fill(
-            text,
-            |value, _| value.to_vec(),
-            |literal| expand(literal, &self.placeholders),
-        )
+        values.argument(text)
     }
 
-    fn fill<E>(
-        &self,
-        text: &[u8],
-        escape: impl Fn(&[u8], &[u8]) -> Vec<u8>,
-        literal: impl Fn(&[u8]) -> Result<Vec<u8>, E>,
-    ) -> Result<Vec<u8>, E> {
+    /// Like `argument`. `escape` gets each value that is not numeric, and the text that follows it.
+    pub fn escaped(&self, text: &[u8], escape: impl Fn(&[u8], &[u8]) -> Vec<u8>) -> Vec<u8> {
         let columns = self
             .row
             .0
@@ -253,19 +424,30 @@ impl ChunkValues<'_> {
         let mut filled = Vec::with_capacity(text.len());
         let mut end = 0;
         for Substitution { range, by } in names.find(text) {
-            filled.extend(literal(&text[end..range.start])?);
+            filled.extend(&text[end..range.start]);
             end = range.end;
+
+            let rest = &text[end..];
             filled.extend(match by {
                 Substitute::Literal(literal) => literal.to_vec(),
-                Substitute::Cell(column, part) => escape(
-                    part.of(self.row.cell(column).unwrap_or_default()),
-                    &text[end..],
-                ),
-                Substitute::Replaced => escape(&self.replaced(), &text[end..]),
+                Substitute::Cell(column, part) => {
+                    escape(part.of(self.row.cell(column).unwrap_or_default()), rest)
+                }
+                Substitute::Replaced => escape(&self.replaced(), rest),
+                Substitute::Number { width } => {
+                    format!("{:0width$}", self.placeholders.chunk).into()
+                }
+                Substitute::Run { value, width } if value.is_numeric() => {
+                    format!("{:0>width$}", self.placeholders.text(value)).into()
+                }
+                Substitute::Run { value, .. } => {
+                    escape(self.placeholders.text(value).as_bytes(), rest)
+                }
+                Substitute::Unknown => text[range].to_vec(),
             });
         }
-        filled.extend(literal(&text[end..])?);
-        Ok(filled)
+        filled.extend(&text[end..]);
+        filled
     }
 
     /// Returns the value of `-I`: the chunk's line or file, or else its number.
@@ -289,105 +471,68 @@ pub fn shell_word(value: &[u8], is_forced: bool) -> Vec<u8> {
 }
 
 impl PlaceholderValues<'_> {
-    /// Returns the value of a name such as `CHUNK` or `CHUNK:4`.
-    fn get(&self, name: &str) -> Option<String> {
-        let (name, width) = match name.split_once(':') {
-            Some((name, width)) => (
-                name,
-                width
-                    .parse()
-                    .ok()
-                    .filter(|width| (1..=WIDTH_MAX).contains(width))?,
-            ),
-            None => (name, 0),
-        };
-
-        let number = match name {
-            "JOB" => self.job,
-            "CHUNK" => self.chunk,
-            "CHUNK_ID" => chunk_id(self.job, self.index),
-            "ATTEMPT" => self.attempt.into(),
-            "RESTARTS" => self.attempt.saturating_sub(1).into(),
-            "CPUS" => self.cpus.into(),
-            "NODE" if width == 0 => return Some(self.node.to_owned()),
-            "HOST" if width == 0 => {
+    fn text(&self, value: RunValue) -> String {
+        match value {
+            RunValue::Job => self.job.to_string(),
+            RunValue::ChunkId => chunk_id(self.job, self.index).to_string(),
+            RunValue::Attempt => self.attempt.to_string(),
+            RunValue::Restarts => self.attempt.saturating_sub(1).to_string(),
+            RunValue::Cpus => self.cpus.to_string(),
+            RunValue::Gpus => Vec::from_iter(self.gpus.iter().map(usize::to_string)).join(","),
+            RunValue::Node => self.node.to_owned(),
+            RunValue::Host => {
                 let host = self.hosts.get(self.rank);
-                return Some(host.map_or(self.node, |host| &host.name).to_owned());
+                host.map_or(self.node, |host| &host.name).to_owned()
             }
-            "HOSTS" if width == 0 => {
-                let names: Vec<&str> = self.hosts.iter().map(|host| &*host.name).collect();
-                return Some(names.join(","));
+            RunValue::Hosts => Vec::from_iter(self.hosts.iter().map(|it| &*it.name)).join(","),
+            RunValue::HostCpus => {
+                crate::gang::counts_text(&Vec::from_iter(self.hosts.iter().map(|it| it.cpus)))
             }
-            "HOST_CPUS" if width == 0 => {
-                let cpus: Vec<u32> = self.hosts.iter().map(|host| host.cpus).collect();
-                return Some(crate::gang::counts_text(&cpus));
-            }
-            "GPUS" if width == 0 => {
-                let indexes: Vec<String> = self.gpus.iter().map(usize::to_string).collect();
-                return Some(indexes.join(","));
-            }
-            _ => return None,
-        };
-        Some(format!("{number:0width$}"))
+            RunValue::Dollar => "$".to_owned(),
+            RunValue::Brace => "{".to_owned(),
+        }
     }
 }
 
-/// Returns the value of `%{CHUNK_ID}` for the chunk with this index. The masters reserve the
+/// Returns the value of `{zg.chunk_id}` for the chunk with this index. The masters reserve the
 /// numbers that follow the job's own, so that no other job or chunk has them.
 pub fn chunk_id(job: u64, index: u32) -> u64 {
     job.saturating_add(1 + u64::from(index))
 }
 
 impl JobSpec {
-    /// Returns true if an environment variable or a path contains `%{CHUNK_ID}`.
-    pub fn has_chunk_ids(&self) -> bool {
+    /// Returns the names that this job replaces.
+    pub fn template_names(&self) -> TemplateNames<'_> {
+        TemplateNames {
+            columns: self.table.columns(),
+            replace: self.command.replace.as_deref(),
+        }
+    }
+
+    /// Returns the texts that may have values of the run: the arguments, the environment variables,
+    /// the output patterns, and the paths on the worker's machine.
+    pub fn templates(&self) -> impl Iterator<Item = &[u8]> {
         let host = &self.host;
         let paths = [&host.cwd, &host.stdin, &host.stdout, &host.stderr];
-        let variables = self.command.chunk_environment.values();
-        let mut patterns = variables.chain(paths.into_iter().flatten());
+        let arguments = self.command.arguments.iter();
+        arguments
+            .chain(self.command.chunk_environment.values())
+            .chain(&self.outputs.patterns)
+            .chain(paths.into_iter().flatten())
+            .map(Vec::as_slice)
+    }
 
-        let first = PlaceholderValues::default();
-        let second = PlaceholderValues { index: 1, ..first };
-        patterns.any(|pattern| expand(pattern, &first) != expand(pattern, &second))
+    /// Returns true if the job uses `{zg.chunk_id}`.
+    pub fn has_chunk_ids(&self) -> bool {
+        let names = self.template_names().without_replace();
+        let mut found = self.templates().flat_map(|text| names.find(text));
+        found.any(|it| matches!(it.by, Substitute::Run { value, .. } if value == RunValue::ChunkId))
     }
 }
 
-/// Fails on an unknown placeholder, so that it is refused when the job is submitted.
-pub fn check_placeholders(pattern: &[u8]) -> Result<(), PlaceholderError> {
-    expand(pattern, &PlaceholderValues::default()).map(drop)
-}
-
-/// Replaces the placeholders by their values.
-pub fn expand(pattern: &[u8], values: &PlaceholderValues<'_>) -> Result<Vec<u8>, PlaceholderError> {
-    let mut expanded = Vec::with_capacity(pattern.len());
-    let mut rest = pattern;
-    while let Some(at) = rest.iter().position(|byte| *byte == b'%') {
-        expanded.extend_from_slice(&rest[..at]);
-        rest = &rest[at..];
-        let end = rest
-            .iter()
-            .position(|byte| *byte == b'}')
-            .filter(|_| rest.starts_with(b"%{"));
-        let name = &rest[..end.map_or(rest.len().min(2), |end| end + 1)];
-
-        let text = match name {
-            b"%%" => Some("%".to_owned()),
-            [b'%', b'{', inner @ .., b'}'] => std::str::from_utf8(inner)
-                .ok()
-                .and_then(|inner| values.get(inner)),
-            _ => None,
-        };
-        let wrong = || PlaceholderError {
-            name: crate::bytes_text(name),
-            value: crate::bytes_text(pattern),
-        };
-
-        expanded.extend(text.ok_or_else(wrong)?.into_bytes());
-        rest = &rest[name.len()..];
-    }
-
-    expanded.extend_from_slice(rest);
-    Ok(expanded)
+/// Returns the template that expands to `text` in a job without a table.
+pub fn escape_placeholders(text: impl AsRef<[u8]>) -> Vec<u8> {
+    TemplateNames::default().escape(text.as_ref())
 }
 
 /// Replaces each `pattern` in an argument by `with`. An empty pattern replaces nothing.
@@ -419,7 +564,11 @@ mod tests {
         let cells = [("lr", "0.1"), ("file", "a b/it's {lr}%.tar.gz"), ("n", "2")];
         let row = TableRow(cells.map(|(name, cell)| (name.into(), cell.into())).into());
         let placeholders = PlaceholderValues {
+            job: 30,
             chunk: 7,
+            attempt: 2,
+            node: "w 1",
+            gpus: &[1, 3],
             ..PlaceholderValues::default()
         };
         String::from_utf8(fill(&ChunkValues {
@@ -441,7 +590,8 @@ mod tests {
             argument(r#"{"lr":{lr}} {{lr}} {lr.dir} {{lr}"#),
             r#"{"lr":0.1} {lr} . {0.1"#
         );
-        let literal = "${lr} ${{lr}} {} {1} {line} {{line}} {lr.ext} { lr } %{CHUNK} {";
+        let literal =
+            "${lr} ${{lr}} {} {1} {line} {{line}} {lr.ext} { lr } ${#} ${#x} {#x} {zg} 1% {";
         assert_eq!(argument(literal), literal);
     }
 
@@ -451,9 +601,7 @@ mod tests {
             filled(Some("1"), |values| values.argument(b"{lr} 1")),
             "0.1 a b/it's {lr}%.tar.gz"
         );
-        let path = filled(None, |values| {
-            values.with_placeholders(b"%{CHUNK}/{file.name}%%").unwrap()
-        });
+        let path = filled(None, |values| values.with_placeholders(b"{#}/{file.name}%"));
         assert_eq!(path, "7/it's {lr}%.tar.gz%");
     }
 
@@ -466,50 +614,73 @@ mod tests {
     }
 
     #[test]
-    fn placeholders_in_paths_are_replaced() {
-        let values = PlaceholderValues {
-            job: 7,
-            chunk: 12,
-            attempt: 2,
-            node: "w1",
-            cpus: 1,
-            ..PlaceholderValues::default()
-        };
-        let expand = |pattern: &str| {
-            expand(pattern.as_bytes(), &values).map(|path| String::from_utf8(path).unwrap())
-        };
+    fn numbers_in_a_script_are_not_quoted() {
+        let script = filled(None, |values| {
+            values.script(br#"echo "$x {#} {zg.job}" {zg.node}"#)
+        });
+        assert_eq!(script, r#"echo "$x 7 30" 'w 1'"#);
+    }
 
+    #[test]
+    fn the_number_and_the_values_of_the_run_are_replaced() {
+        let argument = |text: &str| filled(None, |values| values.argument(text.as_bytes()));
         assert_eq!(
-            expand("/a/%{JOB}/%{CHUNK}.%%out"),
-            Ok("/a/7/12.%out".into())
+            argument("{#} {#:4}{zg.job:1} {zg.attempt:2} {zg.restarts} {zg.node} {zg.gpus}"),
+            "7 000730 02 1 w 1 1,3"
         );
         assert_eq!(
-            expand("%{NODE}-%{ATTEMPT}-%{CHUNK:4}%{JOB:1}"),
-            Ok("w1-2-00127".into())
+            argument("{{#}} {{zg.job}} {{zg.x}} {zg.dollar}{#} {zg.brace}{#}}"),
+            "{#} {zg.job} {zg.x} $7 {7}"
         );
-        assert_eq!(expand("{}"), Ok("{}".into()));
-        assert_eq!(expand("%{RESTARTS}"), Ok("1".into()));
+    }
 
-        for (pattern, name) in [
-            ("a %{CHUNKS}", "%{CHUNKS}"),
-            ("%{JOB:0}", "%{JOB:0}"),
-            ("%{CHUNK:21}", "%{CHUNK:21}"),
-            ("%{NODE:2}", "%{NODE:2}"),
-            ("%A_%a", "%A"),
-            ("100%", "%"),
-            ("%{JOB", "%{"),
-        ] {
+    #[test]
+    fn a_column_does_not_hide_the_number() {
+        let names = TemplateNames {
+            columns: vec!["#", "zg"],
+            replace: None,
+        };
+        let found = Vec::from_iter(names.find(b"{#}{zg.name}").into_iter().map(|it| it.by));
+        assert_eq!(
+            found,
+            [
+                Substitute::Number { width: 0 },
+                Substitute::Cell("zg", PathPart::Name)
+            ]
+        );
+    }
+
+    #[test]
+    fn misspelled_placeholders_are_refused() {
+        for name in ["{zg.jobs}", "{zg.job:0}", "{#:21}", "{zg.node:2}"] {
             assert_eq!(
-                expand(pattern).map_err(|error| (error.name, error.value)),
-                Err((name.into(), pattern.into()))
+                TemplateNames::default().check(format!("a {name}").as_bytes()),
+                Err(PlaceholderError::Unknown(name.into()))
             );
+        }
+    }
+
+    #[test]
+    fn every_escaped_text_expands_to_itself() {
+        let names = TemplateNames {
+            columns: vec!["lr"],
+            replace: None,
+        };
+        let parts = ["{", "}", "$", "{#}", "{lr}", "{zg.x}", "#"];
+        for number in 0..parts.len().pow(6) {
+            let digits = (0..6).map(|place| number / parts.len().pow(place) % parts.len());
+            let text = String::from_iter(digits.map(|digit| parts[digit]));
+
+            let escaped = names.escape(text.as_bytes());
+            assert_eq!(filled(None, |values| values.argument(&escaped)), text);
+            assert_eq!(names.unescape(&escaped), Some(text.into()));
         }
     }
 
     #[test]
     fn only_the_chosen_text_is_replaced_in_arguments() {
         assert_eq!(replace(b"{}/x{}", b"{}", b"a b"), &b"a b/xa b"[..]);
-        assert_eq!(replace(b"%{CHUNK} {}", b"", b"1"), &b"%{CHUNK} {}"[..]);
+        assert_eq!(replace(b"{#} {}", b"", b"1"), &b"{#} {}"[..]);
         assert_eq!(replace(b"@@@", b"@@", b"@"), &b"@@"[..]);
         assert_eq!(replace(b"a", b"long", b"x"), &b"a"[..]);
     }

@@ -2,8 +2,7 @@
 
 use super::Requirements;
 use super::{
-    CHUNK_FILES_PATH, FactorRows, Input, JobBody, JobSpec, PlaceholderError, ROOT_PATH,
-    ResultInput, TableFactor, check_placeholders,
+    CHUNK_FILES_PATH, FactorRows, Input, JobBody, JobSpec, PlaceholderError, ROOT_PATH, TableFactor,
 };
 use crate::array::Repetition;
 use crate::gang::MEMBERS_MAX;
@@ -155,7 +154,15 @@ impl JobSpec {
         .flatten()
         {
             no_nul("path", pattern)?;
-            check_placeholders(pattern)?;
+        }
+
+        let names = self.template_names().without_replace();
+        for template in self.templates() {
+            names.check(template)?;
+        }
+        for input in &self.project.chunk_inputs {
+            names.check_for_client(&input.path)?;
+            names.check_for_client(input.to.as_deref().unwrap_or_default())?;
         }
 
         check_size("the job's name", self.name.len(), limit::NAME_SIZE_MAX)?;
@@ -369,7 +376,7 @@ impl JobSpec {
     }
 
     /// Checks that a whole stored file is the input at `path`.
-    fn check_reserved(&self, path: &[u8], is_tree: bool) -> Result<(), SpecError> {
+    pub(super) fn check_reserved(&self, path: &[u8], is_tree: bool) -> Result<(), SpecError> {
         match self
             .input_at(path)
             .map(|position| &self.inputs.files[position])
@@ -396,9 +403,6 @@ impl JobSpec {
         for argument in &self.command.arguments {
             no_nul("argument", argument)?;
             size = size.saturating_add(argument.len() + 1);
-        }
-        for pattern in self.command.chunk_environment.values() {
-            check_placeholders(pattern)?;
         }
         for (key, value) in self
             .command
@@ -436,16 +440,14 @@ impl JobSpec {
             check_input(input)?;
             paths.push(&input.path);
         }
-        for ResultInput { job, path, to, .. } in &self.inputs.results {
-            if !self.inputs.uses.contains(job) {
-                return Err(SpecError::NotUsed { job: *job });
-            }
-            if !path.is_empty() {
-                check_path(path)?;
-            }
-            check_path(to)?;
-            paths.push(to);
+
+        let names = self.template_names();
+        let mut fixed = Vec::new();
+        for results in &self.inputs.results {
+            results.check(self)?;
+            fixed.extend(results.fixed_path(&names));
         }
+        paths.extend(fixed.iter().map(Vec::as_slice));
         check_distinct_paths(paths)?;
 
         self.check_special_inputs()
@@ -509,7 +511,7 @@ fn check_input(input: &Input) -> Result<(), SpecError> {
 }
 
 /// Checks that no input is at or below the path of another.
-fn check_distinct_paths(mut paths: Vec<&[u8]>) -> Result<(), SpecError> {
+pub fn check_distinct_paths(mut paths: Vec<&[u8]>) -> Result<(), SpecError> {
     paths.sort_by(|a, b| {
         a.split(|byte| *byte == b'/')
             .cmp(b.split(|byte| *byte == b'/'))
@@ -679,7 +681,7 @@ mod tests {
 
         let wrong_path = JobSpec {
             host: HostAccess {
-                stdout: Some(b"/%{NO}".to_vec()),
+                stdout: Some(b"/{zg.no}".to_vec()),
                 ..a_spec(&["x"]).host
             },
             ..a_spec(&["x"])

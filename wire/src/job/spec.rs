@@ -237,11 +237,10 @@ pub struct Invocation {
     /// it is in the body.
     #[bilrost(tag(1), encoding(plainbytes))]
     pub arguments: Vec<Vec<u8>>,
-    /// Environment variables added to the base environment of the worker.
+    /// Environment variables added to the base environment of the worker. They are not expanded.
     #[bilrost(tag(2), encoding(map<plainbytes, plainbytes>))]
     pub environment: Variables,
-    /// Additional environment variables, whose values may contain columns, and placeholders such as
-    /// `%{CHUNK}`.
+    /// Additional environment variables, whose values contain placeholders such as `{#}`.
     #[bilrost(tag(3), encoding(map<plainbytes, plainbytes>))]
     pub chunk_environment: Variables,
     /// Pattern to replace in the arguments. It is replaced by the chunk's line or file, or else by
@@ -312,7 +311,7 @@ pub struct JobInputs {
     pub image: Option<u32>,
     /// Inputs produced by other jobs. These jobs are also in `uses`.
     #[bilrost(5)]
-    pub results: Vec<ResultInput>,
+    pub results: Vec<super::ResultInput>,
     /// Jobs whose results are inputs. They cannot be deleted before this job has ended.
     #[bilrost(tag(6), encoding(packed))]
     pub uses: Vec<JobId>,
@@ -356,27 +355,6 @@ impl Input {
     pub fn is_layer(&self) -> bool {
         self.path.starts_with(crate::workspace::LAYERS_PATH)
     }
-}
-
-/// An input that consists of another job's results. The results only have to exist once a chunk
-/// that uses them starts.
-#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
-pub struct ResultInput {
-    #[bilrost(1)]
-    pub job: JobId,
-    /// If true, a chunk gets only the results of the chunk with the same number.
-    #[bilrost(2)]
-    pub is_same_chunk: bool,
-    /// A file or directory in the results; empty for all results.
-    #[bilrost(tag(3), encoding(plainbytes))]
-    pub path: Vec<u8>,
-    /// Relative path under `$ZG_INPUT_DIR`.
-    #[bilrost(tag(4), encoding(plainbytes))]
-    pub to: Vec<u8>,
-    /// If true, the files of all finished chunks are merged into one directory, instead of one
-    /// directory per chunk.
-    #[bilrost(5)]
-    pub is_merged: bool,
 }
 
 /// Which outputs of a chunk are kept.

@@ -6,16 +6,20 @@
 //! that is read by range.
 //!
 //! ```text
-//! a stored factor:  "zgrows1\n" | offset u64 of each row, and of the end | the rows
+//! a stored factor:  "zgrows2\n" | unique u8 | offset u64 of each row, and of the end | the rows
+//! unique:           1 if no two rows have the same first cell, and otherwise 0
 //! a row:            its cells, each followed by a NUL byte
 //! ```
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use super::SpecError;
 use crate::{ArraySpec, Reader, Writer, bytes_text};
 
-const MAGIC: &[u8] = b"zgrows1\n";
+const MAGIC: &[u8] = b"zgrows2\n";
+/// The position of the first offset in a stored factor.
+const OFFSETS_START: u64 = MAGIC.len() as u64 + 1;
+const MALFORMED: &str = "the stored table is malformed";
 /// Maximum size of a stored row, in bytes.
 pub const ROW_SIZE_MAX: u64 = crate::limit::ARGUMENTS_SIZE_MAX as u64;
 /// The column of `--each-line`.
@@ -121,6 +125,14 @@ impl JobTable {
             .collect()
     }
 
+    /// Returns true if a factor is listed in the spec, so that its rows have to be compared to
+    /// find their identities.
+    pub fn is_listed(&self) -> bool {
+        self.factors
+            .iter()
+            .any(|factor| matches!(factor.rows, FactorRows::Listed { .. }))
+    }
+
     /// Returns true if `row` has to read a stored file.
     pub fn is_stored(&self) -> bool {
         self.factors
@@ -176,7 +188,7 @@ impl JobTable {
 
     /// Returns the rule that the table breaks, if any.
     pub fn check(&self) -> Result<(), String> {
-        let mut variables = std::collections::BTreeSet::new();
+        let mut variables = BTreeSet::new();
         for column in self.columns() {
             if column.is_empty()
                 || column.contains(['{', '}', '\0'])
@@ -232,61 +244,6 @@ impl JobTable {
     }
 }
 
-/// The rows of a table that equal earlier ones.
-#[derive(Clone, Debug, Default)]
-pub struct RowRepeats {
-    /// How many equal rows come before, by factor and position. Ranges of values are not written
-    /// out, so their factors are not in here.
-    before: BTreeMap<(usize, u64), u64>,
-}
-
-impl RowRepeats {
-    /// Finds the repeated rows of a table. `stored` returns the file of the stored factor at a
-    /// position.
-    pub fn find<E: From<String>, B: AsRef<[u8]>>(
-        table: &JobTable,
-        mut stored: impl FnMut(usize) -> Result<B, E>,
-    ) -> Result<Self, E> {
-        let mut before = BTreeMap::new();
-        for (position, factor) in table.factors.iter().enumerate() {
-            let file = match factor.rows {
-                FactorRows::Empty | FactorRows::Values { .. } => continue,
-                FactorRows::Listed { .. } => None,
-                FactorRows::Stored(_) => Some(stored(position)?),
-            };
-            let file = file.as_ref().map_or(&[][..], AsRef::as_ref);
-
-            let mut seen = BTreeMap::<Vec<u8>, u64>::new();
-            for index in 0..factor.count() {
-                let cells = factor.cells(index, |piece| piece_of(file, piece))?;
-                let count = seen.entry(cells.join(&0)).or_default();
-                if *count > 0 {
-                    before.insert((position, index), *count);
-                }
-                *count += 1;
-            }
-        }
-        Ok(Self { before })
-    }
-
-    /// Returns each factor, with the number of its earlier rows that equal its part of row
-    /// `number`.
-    pub fn of<'a>(
-        &'a self,
-        table: &'a JobTable,
-        number: u64,
-    ) -> impl Iterator<Item = (&'a TableFactor, u64)> {
-        let factors = table.positions(number).enumerate();
-        factors.map(|(position, (factor, index))| match &factor.rows {
-            FactorRows::Values { values } => (factor, equal_values_before(values, index)),
-            FactorRows::Empty | FactorRows::Listed { .. } | FactorRows::Stored(_) => {
-                let before = self.before.get(&(position, index));
-                (factor, before.copied().unwrap_or(0))
-            }
-        })
-    }
-}
-
 /// Returns the piece `(offset, length)` of a stored factor.
 pub fn piece_of(file: &[u8], (offset, length): (u64, u64)) -> Result<Vec<u8>, String> {
     let rest = file.get(offset as usize..);
@@ -298,7 +255,7 @@ pub fn piece_of(file: &[u8], (offset, length): (u64, u64)) -> Result<Vec<u8>, St
 
 impl TableFactor {
     /// Returns the cells of the row at `index`. `read` returns a piece of the stored factor.
-    fn cells<E: From<String>>(
+    pub(super) fn cells<E: From<String>>(
         &self,
         index: u64,
         read: impl FnMut((u64, u64)) -> Result<Vec<u8>, E>,
@@ -348,7 +305,7 @@ fn count_of(value: &[u8]) -> u64 {
 }
 
 /// Returns how often the cell at `index` occurs earlier in `values`.
-fn equal_values_before(values: &[Vec<u8>], index: u64) -> u64 {
+pub(super) fn equal_values_before(values: &[Vec<u8>], index: u64) -> u64 {
     let cell = value_at(values, index);
     let number = str::from_utf8(&cell)
         .ok()
@@ -395,7 +352,8 @@ fn value_at(values: &[Vec<u8>], mut index: u64) -> Vec<u8> {
 pub fn encode_rows(cells: &[Vec<u8>], width: usize) -> Vec<u8> {
     let mut to = Writer::new();
     to.raw(MAGIC);
-    let mut offset = (MAGIC.len() + 8 * (cells.len() / width + 1)) as u64;
+    to.raw(&[has_unique_first_column(cells, width).into()]);
+    let mut offset = OFFSETS_START + 8 * (cells.len() / width + 1) as u64;
     to.raw(&offset.to_le_bytes());
     for row in cells.chunks(width) {
         offset += row.iter().map(|cell| cell.len() as u64 + 1).sum::<u64>();
@@ -407,12 +365,42 @@ pub fn encode_rows(cells: &[Vec<u8>], width: usize) -> Vec<u8> {
     to.bytes
 }
 
+/// Returns true if no two rows of `width` cells have the same first cell.
+pub(super) fn has_unique_first_column(cells: &[Vec<u8>], width: usize) -> bool {
+    let mut seen = BTreeSet::new();
+    cells.iter().step_by(width).all(|cell| seen.insert(cell))
+}
+
+/// The facts about a stored factor that are known without reading its rows.
+pub(super) struct StoredHeader {
+    pub has_unique_first_column: bool,
+    /// Length of the whole file in bytes.
+    pub file_length: u64,
+}
+
+/// Reads the header of a stored factor with `count` rows.
+pub(super) fn stored_header<E: From<String>>(
+    count: u32,
+    mut read: impl FnMut((u64, u64)) -> Result<Vec<u8>, E>,
+) -> Result<StoredHeader, E> {
+    let start = read((0, OFFSETS_START))?;
+    let end = read((OFFSETS_START + 8 * u64::from(count), 8))?;
+
+    match (start.strip_prefix(MAGIC), end.try_into()) {
+        (Some([unique]), Ok(end)) => Ok(StoredHeader {
+            has_unique_first_column: *unique == 1,
+            file_length: u64::from_le_bytes(end),
+        }),
+        _ => Err(MALFORMED.to_owned().into()),
+    }
+}
+
 fn stored_row<E: From<String>>(
     index: u64,
     mut read: impl FnMut((u64, u64)) -> Result<Vec<u8>, E>,
 ) -> Result<Vec<Vec<u8>>, E> {
-    let damaged = || E::from("the stored table is malformed".to_owned());
-    let bounds = read((MAGIC.len() as u64 + 8 * index, 16))?;
+    let damaged = || E::from(MALFORMED.to_owned());
+    let bounds = read((OFFSETS_START + 8 * index, 16))?;
     let [begin, end] = Reader::new(&bounds)
         .plain::<[crate::U64; 2]>()
         .map_err(|_| damaged())?

@@ -171,7 +171,7 @@ impl ChunkInput {
             Some(Substitute::Replaced) => [LINE_COLUMN, FILE_COLUMN]
                 .into_iter()
                 .find(|column| values.row.cell(column).is_some()),
-            Some(Substitute::Literal(_)) | None => None,
+            Some(_) | None => None,
         };
         let base = base.filter(|column| values.row.cell(column).is_some_and(is_url));
         let column = base.filter(|column| values.row.cell(column) == Some(&word));
@@ -283,7 +283,8 @@ impl JobSpec {
             job: results.job,
             prefix,
             template: (!template.is_empty()).then_some(template),
-            is_merged: layout == b"merged" || results.is_merged && !is_manifest,
+            is_merged: layout == b"merged"
+                || results.chunks == super::ResultChunks::Merged && !is_manifest,
             is_manifest,
         })
     }

@@ -199,9 +199,12 @@ impl JobDetails {
             || self.spec.has_objects()
     }
 
-    /// True if files must be fetched before the job's first chunk starts.
+    /// True if files must be fetched, or a table examined, before the job's first chunk starts.
     pub fn has_files(&self) -> bool {
-        !self.program.is_empty() || self.has_inputs() || self.spec.cache.is_some()
+        !self.program.is_empty()
+            || self.has_inputs()
+            || self.spec.cache.is_some()
+            || self.spec.table.is_listed()
     }
 
     /// Decodes and checks the body of a request. The masters have already checked it, but the check

@@ -7,6 +7,7 @@
 mod ahead;
 mod asking;
 mod lookup;
+mod machine;
 mod read;
 mod traced;
 
@@ -29,6 +30,7 @@ pub(super) use read::ReadRequest;
 use super::inodes::InodeTable;
 use super::input::Content;
 use super::kernel::Kernel;
+use super::machine::MachineInodes;
 use super::policy::{FileFacts, IdleFiles, OpenCounts, OpenMode};
 use super::trace::Traces;
 use super::waiting::WaitingRequests;
@@ -81,6 +83,8 @@ pub(super) struct FileServer<K: Kernel> {
     inodes: RwLock<InodeTable>,
     /// The traces of cached runs. Never locked before `inodes`.
     pub(super) traces: Mutex<Traces>,
+    /// The worker's own directories in cached runs. No other lock is taken while this one is held.
+    pub(super) machine: Mutex<MachineInodes>,
     cache: Arc<dyn FileCache>,
     fetcher: FetcherHandle,
     /// Time limit of a read.
@@ -158,6 +162,7 @@ impl<K: Kernel> FileServer<K> {
         Self {
             inodes: RwLock::new(inodes),
             traces: Mutex::default(),
+            machine: Mutex::default(),
             cache,
             fetcher,
             read_timeout,

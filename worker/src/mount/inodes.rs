@@ -54,7 +54,7 @@ const OWNER_SHIFT: u32 = 48;
 const BRANCH_SHIFT: u32 = 38;
 const BRANCHES: u64 = HOLLOW_BIT >> BRANCH_SHIFT;
 const BRANCH_BITS: u64 = (BRANCHES - 1) << BRANCH_SHIFT;
-/// Set in the aliases of `super::trace`, and in no number of this table.
+/// Set in the numbers of `super::trace` and `super::machine`, and in no number of this table.
 pub const ALIAS_BIT: u64 = 1 << (BRANCH_SHIFT - 1);
 
 /// Set in the numbers of the directories below `HOLLOW_NAME`.
@@ -111,8 +111,8 @@ enum Inode {
         /// The tree's inodes; `None` if no job currently uses the tree.
         shown: Option<TreeInodes>,
     },
-    /// The results of an array job. The inode numbers that follow belong to the directories of its
-    /// chunks. Their contents are in trees, one per page of the listing, and a page is added when a
+    /// The results of an array job. The inode numbers that follow belong to its directories.
+    /// The contents of the chunks are in trees, one per page of the listing, and a page is added when a
     /// program first accesses it.
     Listing {
         listing: Arc<Listing>,
@@ -142,8 +142,8 @@ enum Target<'a> {
     TreeEntry(&'a TreeInodes, &'a Entry),
     /// The directory of a chunk that is not listed yet.
     Unlisted,
-    /// A listing, with the inode of its first chunk.
-    Listing(&'a Listing, u64),
+    /// A directory above those of the chunks, with the inode of the listing and its number there.
+    Listing(&'a Listing, u64, u64),
     InWorkspace(&'a WorkspaceInodes, LayerEntry),
 }
 
@@ -405,7 +405,7 @@ impl InodeTable {
         else {
             return None;
         };
-        let page = u32::try_from((inode - base).checked_sub(1)?).ok()? / PAGE_CHUNKS;
+        let page = listing.chunk_of(inode - base)? / PAGE_CHUNKS;
         (!pages.contains_key(&page)).then(|| (listing.clone(), page))
     }
 
@@ -520,8 +520,8 @@ impl InodeTable {
                 Err(other) => other,
             },
             Some(Target::Unlisted) => Lookup::Unlisted,
-            Some(Target::Listing(listing, first)) => match listing.chunk(name) {
-                Some(chunk) => self.found(owner | (first + u64::from(chunk))),
+            Some(Target::Listing(listing, base, at)) => match listing.child(at, name) {
+                Some(child) => self.found(owner | (base + child)),
                 None => Lookup::Absent,
             },
             Some(Target::File { .. }) | None => Lookup::Missing,
@@ -694,11 +694,13 @@ impl InodeTable {
                 });
                 entry.kind() == EntryKind::Directory
             }
-            Some(Target::Listing(listing, first)) => {
-                let count = listing.count() as usize;
-                let mut chunks = from.min(count)..count;
-                let _ =
-                    chunks.any(|at| add(at, listing.name(at as u32).as_bytes(), first + at as u64));
+            Some(Target::Listing(listing, base, directory)) => {
+                let mut at = from;
+                while let Some((name, child)) = listing.child_at(directory, at)
+                    && !add(at, &name, base + child)
+                {
+                    at += 1;
+                }
                 true
             }
             Some(Target::InWorkspace(workspace, at)) if workspace.is_hollow(owner, at) => true,
@@ -732,12 +734,11 @@ impl InodeTable {
                 ))
             }
             Inode::Listing { listing, pages } => {
-                let Some(chunk) = (inode - base).checked_sub(1) else {
-                    return Some(Target::Listing(listing, base + 1));
+                let directory = inode - base;
+                let Some(chunk) = listing.chunk_of(directory) else {
+                    let exists = directory < listing.directory_count();
+                    return exists.then_some(Target::Listing(listing, *base, directory));
                 };
-                let chunk = u32::try_from(chunk)
-                    .ok()
-                    .filter(|chunk| *chunk < listing.count())?;
                 let Some(tree) = pages.get(&(chunk / PAGE_CHUNKS)) else {
                     return Some(Target::Unlisted);
                 };
@@ -749,10 +750,7 @@ impl InodeTable {
                     return None;
                 };
                 let entries = inodes.tree.tree.entries();
-                let at = inodes
-                    .tree
-                    .tree
-                    .find(&entries[0], listing.name(chunk).as_bytes())?;
+                let at = inodes.tree.tree.find_path(&listing.name(chunk))?;
                 Some(Target::TreeEntry(inodes, &entries[at]))
             }
             Inode::InWorkspace { job, layer, count } => {
@@ -792,7 +790,7 @@ impl InodeTable {
         self.next += match &owner {
             Inode::Directory { .. } | Inode::File { .. } => 1,
             Inode::Tree { count, .. } | Inode::InWorkspace { count, .. } => *count,
-            Inode::Listing { listing, .. } => 1 + u64::from(listing.count()),
+            Inode::Listing { listing, .. } => listing.directory_count(),
         };
         assert!(self.next < ALIAS_BIT, "no inode numbers are left");
         self.inodes.insert(inode, owner);

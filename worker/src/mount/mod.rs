@@ -31,6 +31,7 @@ mod inodes;
 mod input;
 mod keeper;
 mod kernel;
+mod machine;
 pub mod mount_table;
 mod namespace;
 mod neighbours;
@@ -47,6 +48,7 @@ pub use inodes::{BaseWithdrawn, HOLLOW_NAME};
 pub use input::{Content, InputKind, InputTree, LayerRole, PublishedInput, TreeBytes};
 use keeper::{CurrentMount, Keeper, Withdrawn};
 pub use keeper::{MountError, MountSettings};
+pub use machine::{Homes, MachineReads, MachineView};
 pub use namespace::{FUSE_DEVICE, mount_and_send};
 pub use policy::AWAITED_SIZE_MAX;
 use session::Fuser;
@@ -175,9 +177,16 @@ impl Mount {
         Ok(())
     }
 
+    /// Adds the worker's own directories to the traced inputs of a run of `job`.
+    pub fn trace_machine(&self, inputs: JobId, job: JobId, view: Arc<MachineView>) {
+        lock(&self.server.machine).begin(inputs, job, view);
+    }
+
     /// Ends a trace. Programs can no longer use its inputs.
-    pub fn take_trace(&self, inputs: JobId) -> Option<UsedPaths> {
-        lock(&self.server.traces).end(inputs)
+    pub fn take_trace(&self, inputs: JobId) -> Option<(UsedPaths, MachineReads)> {
+        let machine = lock(&self.server.machine).end(inputs);
+        let used = lock(&self.server.traces).end(inputs)?;
+        Some((used, machine))
     }
 
     /// The workspace of a job, including the uploads so far.

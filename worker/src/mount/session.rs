@@ -25,7 +25,9 @@ use super::files::{FileServer, ReadRequest};
 use super::inodes::{ENVIRONMENTS, JOBS, ROOT};
 use super::input::Attr;
 use super::kernel::{Kernel, Validity};
+use super::machine::{MachineListing, is_of_machine};
 use super::mount_table::MountKind;
+use crate::lock;
 
 /// How long the kernel may cache names and attributes. Visible files never change, and removed
 /// names are invalidated explicitly.
@@ -142,6 +144,28 @@ fn file_type(kind: EntryKind) -> FileType {
     }
 }
 
+/// The entries of one of the worker's own directories, each with the offset of the next one.
+///
+/// All have the number of the root, which the kernel accepts in a listing but does not cache. A
+/// listing thus needs no attributes, and the kernel still looks up each name that a program uses.
+fn machine_entries(
+    listing: &MachineListing,
+    offset: u64,
+) -> impl Iterator<Item = (u64, &OsStr, FileAttr)> {
+    let dots = [&b"."[..], b".."].map(|name| (name, EntryKind::Directory));
+    let names = listing.iter().map(|(name, kind)| (&name[..], *kind));
+
+    let entries = dots.into_iter().chain(names).skip(offset as usize);
+    entries.zip(offset + 1..).map(|((name, kind), next)| {
+        let attr = Attr {
+            inode: ROOT,
+            kind,
+            ..ABSENT
+        };
+        (next, OsStr::from_bytes(name), file_attr(&attr))
+    })
+}
+
 /// Request handler of one connection to the kernel.
 struct FuseHandler {
     server: Arc<FileServer<Fuser>>,
@@ -215,12 +239,25 @@ impl Filesystem for FuseHandler {
     }
 
     fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        if is_of_machine(parent.0) {
+            return self
+                .server
+                .lookup_on_machine(request.pid(), parent.0, name.as_bytes(), reply);
+        }
+
         let parent = self.directory(parent);
         self.server
             .lookup(request.pid(), parent.0, name.as_bytes(), reply);
     }
 
     fn getattr(&self, _: &Request, inode: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
+        if is_of_machine(inode.0) {
+            return match lock(&self.server.machine).node(inode.0) {
+                Some(node) => reply.attr(&TTL, &file_attr(&node.attr(inode.0))),
+                None => reply.error(Errno::ENOENT),
+            };
+        }
+
         let shown = self.server.inode_of(inode.0);
         match self.server.inodes().attr(shown) {
             Some(attr) if shown == inode.0 => reply.attr(&TTL, &file_attr(&attr)),
@@ -233,6 +270,13 @@ impl Filesystem for FuseHandler {
     }
 
     fn readlink(&self, _: &Request, inode: INodeNo, reply: ReplyData) {
+        if is_of_machine(inode.0) {
+            return match lock(&self.server.machine).node(inode.0) {
+                Some(node) => reply.data(&node.entry.target),
+                None => reply.error(Errno::ENOENT),
+            };
+        }
+
         match self.server.inodes().symlink_target(inode.0) {
             Some(target) => reply.data(target),
             None => reply.error(Errno::EINVAL),
@@ -241,6 +285,9 @@ impl Filesystem for FuseHandler {
 
     fn open(&self, request: &Request, inode: INodeNo, _: OpenFlags, reply: ReplyOpen) {
         match self.kind {
+            _ if is_of_machine(inode.0) => {
+                self.server.open_on_machine(inode.0, request.pid(), reply)
+            }
             MountKind::Inputs => self.server.open(inode.0, request.pid(), false, reply),
             MountKind::Quiet => self.open_quietly(FopenFlags::empty(), reply),
         }
@@ -264,6 +311,7 @@ impl Filesystem for FuseHandler {
             size,
         };
         match self.kind {
+            _ if is_of_machine(inode.0) => self.server.read_on_machine(handle.0, request, reply),
             MountKind::Inputs => self.server.read(handle.0, request, reply),
             MountKind::Quiet => self.server.read_unopened(request, reply),
         }
@@ -272,14 +320,18 @@ impl Filesystem for FuseHandler {
     fn release(
         &self,
         _: &Request,
-        _: INodeNo,
+        inode: INodeNo,
         handle: FileHandle,
         _: OpenFlags,
         _: Option<LockOwner>,
         _: bool,
         reply: ReplyEmpty,
     ) {
-        self.server.release(handle.0);
+        if is_of_machine(inode.0) {
+            self.server.release_on_machine(handle.0);
+        } else {
+            self.server.release(handle.0);
+        }
         reply.ok();
     }
 
@@ -307,6 +359,18 @@ impl Filesystem for FuseHandler {
         offset: u64,
         mut reply: ReplyDirectory,
     ) {
+        if is_of_machine(inode.0) {
+            let answer = move |listed: Result<&MachineListing, i32>| match listed {
+                Ok(listing) => {
+                    machine_entries(listing, offset)
+                        .any(|(next, name, attr)| reply.add(attr.ino, next, attr.kind, name));
+                    reply.ok();
+                }
+                Err(error) => reply.error(Errno::from_i32(error)),
+            };
+            return self.server.list_on_machine(inode.0, request.pid(), answer);
+        }
+
         let inode = self.directory(inode);
         let server = self.server.clone();
         let answer = move |listed: Result<(), i32>| {
@@ -332,6 +396,19 @@ impl Filesystem for FuseHandler {
         offset: u64,
         mut reply: ReplyDirectoryPlus,
     ) {
+        if is_of_machine(inode.0) {
+            let answer = move |listed: Result<&MachineListing, i32>| match listed {
+                Ok(listing) => {
+                    machine_entries(listing, offset).any(|(next, name, attr)| {
+                        reply.add(attr.ino, next, name, &Duration::ZERO, &attr, Generation(0))
+                    });
+                    reply.ok();
+                }
+                Err(error) => reply.error(Errno::from_i32(error)),
+            };
+            return self.server.list_on_machine(inode.0, request.pid(), answer);
+        }
+
         let inode = self.directory(inode);
         let server = self.server.clone();
         let answer = move |listed: Result<(), i32>| {

@@ -15,6 +15,7 @@ use wire::job::as_path;
 use wire::reads::Access;
 
 use super::inodes::{ALIAS_BIT, HOLLOW_NAME};
+use super::machine::MACHINE_BIT;
 
 /// How many times, and at which interval, a process is polled until it is blocked on its request.
 const LOOKS_MAX: u32 = 5_000;
@@ -123,7 +124,7 @@ impl Traces {
 
     fn add_alias(&mut self, run: JobId, inode: u64, place: PathBuf) -> u64 {
         self.alias_count += 1;
-        assert!(self.alias_count < ALIAS_BIT, "no aliases are left");
+        assert!(self.alias_count < MACHINE_BIT, "no aliases are left");
         let alias = ALIAS_BIT | self.alias_count;
 
         let directory = TracedDirectory {
@@ -137,6 +138,13 @@ impl Traces {
         let trace = self.runs.get_mut(&run).expect("a directory has its run");
         trace.aliases.push(alias);
         alias
+    }
+
+    /// The run whose directory `zg` has this alias. `None` for any other directory.
+    pub(super) fn run_of_slot(&self, alias: u64) -> Option<JobId> {
+        let directory = self.directories.get(&alias)?;
+        let slot = self.runs[&directory.run].workspace.place.iter().next()?;
+        (directory.place == slot).then_some(directory.run)
     }
 
     pub(super) fn is_listed(&self, alias: u64) -> bool {

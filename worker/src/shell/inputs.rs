@@ -14,9 +14,7 @@ mod keys;
 mod layout;
 mod machine;
 mod masters;
-mod mentions;
 mod mounting;
-mod named_paths;
 mod objects;
 mod previous;
 mod put_list;
@@ -25,8 +23,10 @@ pub(super) mod reads;
 mod results;
 pub(super) mod reuse;
 mod secrets;
+mod selection;
 pub(super) mod stage;
 mod stamps;
+mod visible;
 pub(super) mod volumes;
 mod watched;
 mod workspace;
@@ -45,6 +45,7 @@ use super::directory::Directory;
 use super::order_queue::OrderQueue;
 use super::runs::chunk_run::ChunkRun;
 use super::runs::error::NoRuntime;
+use super::runs::hidden_paths;
 use super::runs::images::Images;
 use super::runs::runtime::ContainerRuntime;
 use super::runs::user::UserRules;
@@ -103,6 +104,9 @@ impl InputState {
             .map_err(|missing| startup.missing_capabilities.push(missing))
             .ok();
 
+        startup.directory.mount = mount.as_ref().map(|mount| mount.path().to_owned());
+        let hidden = hidden_paths(startup).into();
+
         let Startup {
             config,
             directory,
@@ -117,7 +121,6 @@ impl InputState {
             // a program could write to the store through a hard link.
             cache.store.borrow_from(&config.storage_dirs);
         }
-        directory.mount = mount.as_ref().map(|mount| mount.path().to_owned());
 
         let (staged_tx, staged) = channel::to_owner(REPORTS_MAX, bell);
         let (queries_tx, queries) = channel::to_owner(REPORTS_MAX, bell);
@@ -156,6 +159,7 @@ impl InputState {
             masters,
             read_hints,
             may_learn_storage: has_masters,
+            hidden,
             user_rules: UserRules::new(config, startup.user_id_first, config.sandbox),
             timeout: config.stage_timeout,
             free_bytes_min: config.free_bytes_min,
@@ -222,8 +226,10 @@ impl InputState {
     /// mounted.
     pub(super) fn take_trace(&self, run: &ChunkRun) -> Option<WorkspaceTrace> {
         let mount = self.mount.as_ref()?;
+        let (used, machine) = mount.take_trace(run.inputs)?;
         Some(WorkspaceTrace {
-            used: mount.take_trace(run.inputs)?,
+            used,
+            machine,
             workspace: mount.workspace_of(run.job.id)?,
         })
     }

@@ -70,7 +70,6 @@ impl OutputState {
             config.output_size_max,
             disk,
             inputs.cache.clone(),
-            inputs.fetcher.clone(),
             uploaded_tx,
         )?;
 

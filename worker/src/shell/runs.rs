@@ -10,7 +10,7 @@ pub(super) mod gpus;
 pub(super) mod images;
 pub(super) mod isolation;
 mod life;
-pub(super) mod places;
+pub(crate) mod places;
 mod ports;
 pub(super) mod program;
 pub(super) mod runtime;
@@ -245,7 +245,7 @@ pub(super) fn usable_cpus(chosen: &[u32]) -> io::Result<Vec<u32>> {
 
 /// Returns the cluster's files and directories on this machine, which the sandbox hides. Programs
 /// must not see keys or the files of other jobs.
-fn hidden_paths(startup: &Startup<'_>) -> Vec<PathBuf> {
+pub(super) fn hidden_paths(startup: &Startup<'_>) -> Vec<PathBuf> {
     let Startup {
         config, directory, ..
     } = startup;

@@ -231,6 +231,8 @@ fn replace_names(
         }
     }
 
+    // In `job:step.N`, the text of `-I` may stand for the chunk.
+    let replaced = job.replace.as_ref().map(|text| format!(".{text}"));
     for input in job.input.iter_mut().chain(&mut job.software) {
         let Some(results) = FutureResults::parse(input) else {
             continue;
@@ -242,6 +244,7 @@ fn replace_names(
         let word = with_chunk
             .as_deref()
             .filter(|name| names.contains_key(*name))
+            .or_else(|| results.job.strip_suffix(replaced.as_deref()?))
             .unwrap_or(results.job);
         if let Some(id) = select(word)? {
             *input = format!("job:{id}{}", &results.word[word.len()..]).into();

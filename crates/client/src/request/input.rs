@@ -1,8 +1,11 @@
 //! The inputs of a request: stored files, and results of other jobs, which may not exist yet.
 
 use content::PathPattern;
-use wire::job::{Dependency, IMAGE_PATH, Input, JobSpec, PROGRAM_PATH, ResultInput, STDIN_PATH};
-use wire::{DependencyKind, FileAddress, JobId};
+use wire::job::{
+    IMAGE_PATH, Input, JobSpec, PROGRAM_PATH, ResultChunks, ResultInput, ResultTable, STDIN_PATH,
+    TableFactor, TemplateNames,
+};
+use wire::{ArraySpec, DependencyKind, FileAddress, FileId, JobId, ResultNaming};
 
 use super::referents::{ParentJob, Referents};
 use super::value::Text;
@@ -11,7 +14,9 @@ use crate::{ClientError, JobDraft, Staged, array_text, split_job};
 const EXECUTABLE: &[u8] = b"executable:";
 const MODIFIED: &[u8] = b"modified=";
 const JOB: &str = "job:";
-const MERGED: &str = ".merged";
+const MERGED: &str = "merged";
+const FINISHED: &str = "finished";
+const SAME: &str = "{#}";
 
 /// The options of a request that become inputs.
 pub(super) struct Sources {
@@ -119,7 +124,9 @@ impl Sources {
         for word in &self.input {
             if let Some(results) = FutureResults::parse(word) {
                 let parent = referents.job("input", results.job)?;
-                results.add_to(&mut draft.spec, parent, listed.contains(&parent.job))?;
+                let table = referents.result_tables.get(&parent.job);
+                let table = table.and_then(Option::as_ref);
+                results.add_to(&mut draft.spec, parent, table, listed.contains(&parent.job))?;
                 continue;
             }
             let source = StoredSource::parse(word).ok_or_else(|| local_path("input", word))?;
@@ -136,6 +143,8 @@ impl Sources {
             let staged = single_file("stdin", word, referents)?;
             draft.spec.inputs.stdin = Some(push(draft, staged, STDIN_PATH.to_vec(), false));
         }
+
+        add_result_factors(draft, referents);
         Ok(())
     }
 
@@ -165,6 +174,8 @@ impl Sources {
                 position if position == inputs.stdin => {
                     sources.stdin = Some(address.to_string().into())
                 }
+                // The inputs that select results add these again.
+                _ if ResultTable::is_input_path(&input.path) => {}
                 _ => {
                     let Input {
                         path,
@@ -187,19 +198,20 @@ impl Sources {
 
         for ResultInput {
             job,
-            is_same_chunk,
+            chunks,
             path,
             to,
-            is_merged,
+            ..
         } in &inputs.results
         {
-            let chunk = if *is_same_chunk {
-                ".%{CHUNK}"
-            } else if *is_merged {
-                MERGED
-            } else {
-                ""
+            let chunk = match chunks {
+                ResultChunks::All => String::new(),
+                ResultChunks::Same => format!(".{SAME}"),
+                ResultChunks::Merged => format!(".{MERGED}"),
+                ResultChunks::Finished => format!(".{FINISHED}"),
+                ResultChunks::Numbers(text) => format!(".{text}"),
             };
+            let to: &[u8] = if to.is_empty() { b"." } else { to };
             let slash = if path.is_empty() { "" } else { "/" };
             let start = format!("{JOB}{}{chunk}{slash}", word_of(*job));
             sources
@@ -286,16 +298,62 @@ fn add_used(spec: &mut JobSpec, job: JobId) {
     }
 }
 
-/// The parts of an input `job:JOB[.CHUNK][/PATH][:DST]`.
+/// The table that names the result directories of a job.
+#[derive(Debug, Clone)]
+pub struct ParentTable {
+    names: ResultTable,
+    /// The inputs with its stored factors, as a job that uses the results has them.
+    factors: Vec<(FileId, Input)>,
+}
+
+impl ParentTable {
+    /// Returns `None` if the directories are named by numbers.
+    pub(super) fn of(draft: &JobDraft) -> Option<Self> {
+        let spec = &draft.spec;
+        if spec.table.is_empty() || spec.outputs.naming == ResultNaming::Numbers {
+            return None;
+        }
+
+        let mut factors = Vec::new();
+        for position in ResultTable::stored_positions(&spec.table) {
+            let at = spec.input_at(&TableFactor::input_path(position))?;
+            let input = Input {
+                path: ResultTable::input_path(draft.inputs[at]),
+                ..spec.inputs.files[at].clone()
+            };
+            factors.push((draft.inputs[at], input));
+        }
+
+        let names = ResultTable {
+            naming: spec.outputs.naming,
+            table: spec.table.clone(),
+            files: factors.iter().map(|(file, _)| *file).collect(),
+        };
+        Some(Self { names, factors })
+    }
+}
+
+/// Adds the stored factors that name the directories in the job's `job:` inputs.
+fn add_result_factors(draft: &mut JobDraft, referents: &Referents) {
+    let results = draft.spec.inputs.results.iter();
+    let named = Vec::from_iter(results.filter(|it| it.names.is_some()).map(|it| it.job));
+
+    for table in named.iter().flat_map(|job| &referents.result_tables[job]) {
+        for (file, input) in &table.factors {
+            if draft.spec.input_at(&input.path).is_none() {
+                draft.inputs.push(*file);
+                draft.spec.inputs.files.push(input.clone());
+            }
+        }
+    }
+}
+
+/// The parts of an input `job:JOB[.CHUNKS][/PATH][:DST]`.
 pub struct FutureResults<'a> {
     /// The whole input, without `job:`.
     pub word: &'a str,
     pub job: &'a str,
     pub is_same_chunk: bool,
-    /// True to select only the chunks that have finished so far.
-    pub is_partial: bool,
-    /// See `ResultInput::is_merged`.
-    pub is_merged: bool,
     pub chunk: Option<&'a str>,
     pub path: &'a str,
     pub target: Option<&'a str>,
@@ -310,34 +368,45 @@ impl<'a> FutureResults<'a> {
         } else {
             0
         };
-        let colon = word[start..].rfind(':').map(|at| start + at);
-        let (text, target) = colon.map_or((word, None), |at| (&word[..at], Some(&word[at + 1..])));
-
-        let (chunks, path) = text.split_once('/').unwrap_or((text, ""));
-        let merged = chunks.strip_suffix(MERGED).filter(|_| start == 0);
-        let (job, chunk) = match chunks.strip_suffix(".%{CHUNK}") {
-            Some(job) => (job, Some("%{CHUNK}")),
-            None => merged.map_or_else(|| split_job(chunks), |job| (job, None)),
+        let colon = TemplateNames::default().last_colon(&word.as_bytes()[start..]);
+        let (text, target) = match colon.map(|at| start + at) {
+            Some(at) => (&word[..at], Some(&word[at + 1..])),
+            None => (word, None),
         };
 
-        let path = path.trim_end_matches('/');
-        let is_same_chunk = chunk == Some("%{CHUNK}");
-        let is_partial = chunk == Some("finished");
+        let (chunks, path) = text.split_once('/').unwrap_or((text, ""));
+        let placeholder = chunks.rfind(".{").filter(|_| chunks.ends_with('}'));
+        let (job, chunk) = match (placeholder, chunks.rsplit_once('.')) {
+            (Some(at), _) => (&chunks[..at], Some(&chunks[at + 1..])),
+            (None, Some((job, MERGED))) if start == 0 => (job, Some(MERGED)),
+            (None, _) => split_job(chunks),
+        };
+
         Some(Self {
             word,
             job,
-            is_same_chunk,
-            is_partial,
-            is_merged: merged.is_some(),
+            is_same_chunk: chunk.is_some_and(|it| it == SAME || it.starts_with("{#:")),
             chunk,
-            path,
+            path: path.trim_end_matches('/'),
             target,
         })
+    }
+
+    /// Returns `JOB[.CHUNKS]`.
+    pub fn selector(&self) -> &'a str {
+        &self.word[..self.job.len() + self.chunk.map_or(0, |chunk| 1 + chunk.len())]
     }
 
     /// Returns the same input with a different job selector.
     pub fn with_job(&self, job: &str) -> Text {
         format!("{JOB}{job}{}", &self.word[self.job.len()..]).into()
+    }
+
+    /// Returns the input with `placeholder` as its chunk, if the chunk is the text of `-I`.
+    pub fn with_replaced_chunk(&self, replace: &Text, placeholder: &str) -> Option<Text> {
+        let (selector, rest) = self.word.split_at(self.selector().len());
+        let job = selector.strip_suffix(&format!(".{replace}"))?;
+        Some(format!("{JOB}{job}.{placeholder}{rest}").into())
     }
 
     /// Adds the results to a job's inputs, and makes the job wait until they exist. `is_listed` is
@@ -346,20 +415,14 @@ impl<'a> FutureResults<'a> {
         &self,
         spec: &mut JobSpec,
         parent: &ParentJob,
+        table: Option<&ParentTable>,
         is_listed: bool,
     ) -> Result<(), ClientError> {
-        let job = parent.job;
-        let is_awaited = spec.start.after.iter().any(|after| after.is_on(job));
-        if self.is_partial && !is_awaited {
-            let what = format!("the choice of finished chunks in '{JOB}{}'", self.word);
-            return Err(ClientError::local_form(
-                "input",
-                what,
-                "use all results, or wait for the job with after",
-            ));
+        let mut input = self.input(parent, &spec.template_names())?;
+        if input.chunks.has_directories(&parent.array) {
+            input.names = table.map(|table| table.names.clone());
         }
 
-        let input = self.input(parent)?;
         if self.is_same_chunk && parent.array.positions(&spec.array).len() < spec.array.count() {
             let chunks = array_text(&parent.array);
             return Err(ClientError::field(
@@ -372,93 +435,105 @@ impl<'a> FutureResults<'a> {
         }
 
         // If the other job has ended, add no dependency for results that are used chunk by chunk:
-        // some of its chunks may have failed. A printed request already has the dependencies of its
-        // job.
+        // this job may have only some of its chunks. A printed request already has the dependencies
+        // of its job.
         let is_settled = parent.has_ended && (self.is_same_chunk || is_listed);
-        if !is_settled && !is_awaited {
-            let kind = if self.is_same_chunk {
-                DependencyKind::Each
-            } else {
-                DependencyKind::Ok
-            };
-            spec.start.after.push(Dependency::on(kind, job));
+        let after = &mut spec.start.after;
+        let awaits_end = after
+            .iter()
+            .any(|after| after.is_on(parent.job) && after.kind != DependencyKind::Each);
+        for dependency in input.dependencies(&parent.array, &spec.array) {
+            if !is_settled && !awaits_end && !after.contains(&dependency) {
+                after.push(dependency);
+            }
         }
 
-        add_used(spec, job);
+        add_used(spec, parent.job);
         spec.inputs.results.push(input);
         Ok(())
     }
 
-    /// Converts this selection of the results of `parent` to an input.
-    pub fn input(&self, parent: &ParentJob) -> Result<ResultInput, ClientError> {
-        let wrong = |what: &str| {
-            Err(ClientError::field(
-                "input",
-                format!("{JOB}{}: {what}", self.word),
-            ))
-        };
-        if self.is_merged && !self.path.is_empty() {
-            return wrong("merged results can only be used as a whole");
-        }
-        if PathPattern::has_wildcard(self.path) {
-            return wrong(
-                "a pattern can only select results that exist, but the job has not ended. Use all of them (job:JOB), or \
-                 wait for the job first: zg job wait JOB",
-            );
-        }
-        if matches!(self.target, Some("." | "./")) {
-            return wrong(
-                "the names of the results are not known yet. Give them a directory, e.g. job:JOB:results",
-            );
-        }
+    /// Converts this selection of the results of `parent` to an input, in which directories are
+    /// named by numbers. `names` belongs to the job that gets the input.
+    pub fn input(
+        &self,
+        parent: &ParentJob,
+        names: &TemplateNames<'_>,
+    ) -> Result<ResultInput, ClientError> {
+        let names = names.without_replace();
+        let chunks = self.chunks(&parent.array, &names)?;
+        PathPattern::new(&without_placeholders(self.path, &names))
+            .map_err(|error| self.wrong(&error.to_string()))?;
 
-        let directory = match self
-            .chunk
-            .filter(|_| !self.is_same_chunk && !self.is_partial)
-        {
-            None => None,
-            Some(chunk) => match chunk
-                .parse()
-                .ok()
-                .and_then(|number| parent.array.index(number))
-            {
-                Some(index) => parent.array.directory(index),
-                None => {
-                    return wrong(
-                        "the job has no such chunk. Use a single chunk number, or %{CHUNK}",
-                    );
-                }
-            },
+        // The last slash may be inside braces, as in `{d/a,b}.txt`.
+        let is_plain = |text: &str| {
+            let text = without_placeholders(text, &names);
+            !PathPattern::has_wildcard(&text) && !text.contains('}')
         };
-        let parts = directory
-            .as_deref()
-            .into_iter()
-            .chain(Some(self.path).filter(|path| !path.is_empty()));
-        let path = parts.collect::<Vec<&str>>().join("/").into_bytes();
+        let last = self.path.rsplit('/').next().unwrap_or_default();
+        let is_one = is_plain(self.path) && !chunks.has_directories(&parent.array);
 
-        let own_name = match self.path.rsplit('/').next() {
-            Some("") | None => parent.directory.clone(),
-            Some(last) => last.as_bytes().to_vec(),
-        };
         let to = match self.target {
-            None => own_name,
-            Some(target) if target.ends_with('/') && !self.path.is_empty() => {
-                [target.as_bytes(), &own_name].concat()
-            }
-            Some(target) => target.trim_end_matches('/').as_bytes().to_vec(),
+            Some("") => return Err(self.wrong("a path is missing after ':'")),
+            Some("." | "./") => Vec::new(),
+            None if self.path.is_empty() => names.escape(&parent.directory),
+            None if is_plain(last) => last.into(),
+            None => Vec::new(),
+            Some(target) if self.path.is_empty() => target.trim_end_matches('/').into(),
+            Some(target) if target.ends_with('/') && is_one => format!("{target}{last}").into(),
+            Some(target) => target.into(),
         };
-        if to.contains(&b':') {
-            return wrong(
+        if names.last_colon(&to).is_some() {
+            return Err(self.wrong(
                 "the name of an input cannot contain ':'. End the option with another name",
-            );
+            ));
         }
 
         Ok(ResultInput {
             job: parent.job,
-            is_same_chunk: self.is_same_chunk,
-            path,
+            chunks,
+            path: self.path.into(),
             to,
-            is_merged: self.is_merged,
+            names: None,
         })
     }
+
+    fn chunks(
+        &self,
+        array: &ArraySpec,
+        names: &TemplateNames<'_>,
+    ) -> Result<ResultChunks, ClientError> {
+        let text = match self.chunk {
+            None => return Ok(ResultChunks::All),
+            Some(_) if self.is_same_chunk => return Ok(ResultChunks::Same),
+            Some(MERGED) => return Ok(ResultChunks::Merged),
+            Some(FINISHED) => return Ok(ResultChunks::Finished),
+            Some(text) if names.is_in(text.as_bytes()) => text,
+            Some(text) => {
+                let text = text.trim_start_matches('[').trim_end_matches(']');
+                let numbers = ArraySpec::parse(text).map_err(|_| {
+                    self.wrong("select chunks by their numbers, or with {#}, finished or merged")
+                })?;
+                if array.positions(&numbers).is_empty() {
+                    let why = format!("the job has no such chunk, only {}", array_text(array));
+                    return Err(self.wrong(&why));
+                }
+                text
+            }
+        };
+        Ok(ResultChunks::Numbers(text.into()))
+    }
+
+    fn wrong(&self, why: &str) -> ClientError {
+        ClientError::field("input", format!("{JOB}{}: {why}", self.word))
+    }
+}
+
+/// Returns a pattern with a letter in place of each placeholder.
+fn without_placeholders(pattern: &str, names: &TemplateNames<'_>) -> String {
+    let mut text = pattern.to_owned();
+    for found in names.find(pattern.as_bytes()).into_iter().rev() {
+        text.replace_range(found.range, "x");
+    }
+    text
 }

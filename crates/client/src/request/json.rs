@@ -64,9 +64,8 @@ impl JobRequest {
             base.command.clear();
             base.shell = None;
         }
-        for own in self.env.iter().chain(&self.chunk_env) {
+        for own in &self.env {
             base.env.retain(|variable| variable.name != own.name);
-            base.chunk_env.retain(|variable| variable.name != own.name);
         }
 
         let mut merged = base.to_json();

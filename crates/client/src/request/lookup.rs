@@ -7,7 +7,7 @@ use wire::job::{JobSpec, is_url};
 use wire::query::{ListCachedJobs, Paging};
 use wire::{FileAddress, JobId};
 
-use super::input::address_of;
+use super::input::{ParentTable, address_of};
 use super::referents::{LAST, ParentJob, ParentRows, Referents};
 use super::spec::payment;
 use super::{After, CacheChoice, FutureResults, JobRequest, StoredSource, Text};
@@ -26,6 +26,7 @@ impl Connection {
     ) -> Result<JobDraft, ClientError> {
         let request = &self.completed(request.clone(), referents)?;
         self.look_up(request, referents)?;
+        self.check_rows(request, referents)?;
         let mut draft = request.to_draft(referents)?;
         self.find_earlier_jobs(&mut draft.spec)?;
 
@@ -44,26 +45,20 @@ impl Connection {
         };
         referents.jobs.insert(draft.job.to_string(), vec![parent]);
         referents.rows.insert(draft.job, ParentRows::of(&draft));
+        let table = ParentTable::of(&draft);
+        referents.result_tables.insert(draft.job, table);
         Ok(draft)
     }
 
     /// Fills in the values that a request inherits, unless it sets them: the full name and the fund
-    /// of its project, the `datadir` of the protocol that pays for it, and with `cache`, the table
-    /// of the job on which it depends chunk by chunk.
+    /// of its project, the `datadir` of the protocol that pays for it, and the rows of the job
+    /// that it follows chunk by chunk.
     pub fn completed(
         &mut self,
         mut request: JobRequest,
         referents: &mut Referents,
     ) -> Result<JobRequest, ClientError> {
-        // Without a table, `replace` stands for the number of the chunk.
-        if request.is_cached() && request.table.0.is_empty() && request.replace.is_none() {
-            for word in request.each_parents() {
-                if let Some(rows) = self.rows_of(&word, referents)? {
-                    rows.give_to(&mut request);
-                    break;
-                }
-            }
-        }
+        self.inherit_rows(&mut request, referents)?;
 
         if let Some(project) = &mut request.project {
             project.0 = self.full_project_name(project.0)?;
@@ -91,11 +86,14 @@ impl Connection {
 
     /// Returns the rows of a job's table, or `None` if the job has no table or only its owner may
     /// see the table.
-    fn rows_of(
+    pub(super) fn rows_of(
         &mut self,
         word: &str,
         referents: &Referents,
     ) -> Result<Option<ParentRows>, ClientError> {
+        if referents.ignores_rows {
+            return Ok(None);
+        }
         if let Some(rows) = word.parse().ok().and_then(|job| referents.rows.get(&job)) {
             return Ok(rows.clone());
         }
@@ -197,6 +195,11 @@ impl Connection {
         for job in jobs {
             self.look_up_job(&job, referents)?;
         }
+        for results in request.input.iter().filter_map(FutureResults::parse) {
+            if !results.is_same_chunk {
+                self.look_up_table(results.job, referents)?;
+            }
+        }
         for address in files {
             if let Entry::Vacant(entry) = referents.files.entry(address) {
                 entry.insert(self.describe(&InputSource::Stored(address))?);
@@ -213,6 +216,31 @@ impl Connection {
                 self.jobs_in(&found)?.iter().map(ParentJob::of).collect(),
             );
         }
+        Ok(())
+    }
+
+    /// Looks up the table that names a job's results. An account that may not see it gets numbers.
+    fn look_up_table(&mut self, word: &str, referents: &mut Referents) -> Result<(), ClientError> {
+        let Some([parent]) = referents.jobs.get(word).map(Vec::as_slice) else {
+            return Ok(());
+        };
+        if parent.array.directory(0).is_none() || referents.result_tables.contains_key(&parent.job)
+        {
+            return Ok(());
+        }
+
+        let job = self.job_by_id(parent.job)?;
+        let table = match self.definition(&job) {
+            Err(
+                ClientError::Refused {
+                    code: wire::ErrorCode::NotAllowed,
+                    ..
+                }
+                | ClientError::NotFound(_),
+            ) => None,
+            draft => ParentTable::of(&draft?),
+        };
+        referents.result_tables.insert(job.job, table);
         Ok(())
     }
 

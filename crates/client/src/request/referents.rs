@@ -4,8 +4,11 @@ use std::collections::BTreeMap;
 
 use wire::job::Dependency;
 use wire::record::JobRecord;
-use wire::{AccountId, ArraySpec, DependencyKind, FileAddress, JobId, ResultNaming, WallTime};
+use wire::{
+    AccountId, ArraySpec, DependencyKind, FileAddress, FileId, JobId, ResultNaming, WallTime,
+};
 
+use super::input::ParentTable;
 use super::table::TableSources;
 use super::value::{After, Text};
 use crate::{ClientError, Staged, directory_of};
@@ -28,6 +31,12 @@ pub struct Referents {
     pub namesakes: Vec<JobId>,
     /// The rows of the jobs that were built so far, if they have a table.
     pub rows: BTreeMap<JobId, Option<ParentRows>>,
+    /// True if requests neither inherit the rows of other jobs nor have to match them, as in Slurm.
+    pub ignores_rows: bool,
+    /// The tables that name the result directories of jobs; `None` if numbers do.
+    pub result_tables: BTreeMap<JobId, Option<ParentTable>>,
+    /// The files of the stored factors that will be uploaded before the job is submitted.
+    pub factors: BTreeMap<FileId, Vec<u8>>,
 }
 
 /// A job that another one waits for, or whose results it uses.

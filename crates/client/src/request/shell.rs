@@ -2,6 +2,8 @@
 //! single literal word only where the shell parses words: not inside quotes, a comment, a
 //! here-document or an arithmetic expression.
 
+use std::ops::Range;
+
 use wire::bytes_text;
 use wire::job::{Substitute, TemplateNames, column_variable};
 
@@ -36,9 +38,15 @@ pub(super) fn check(script: &[u8], names: &TemplateNames<'_>) -> Result<(), Stri
     let places = places(script);
     for found in names.find(script) {
         let variable = match found.by {
-            Substitute::Literal(_) => continue,
+            by if by.is_numeric() => {
+                check_number(script, found.range.clone(), places[found.range.start])?;
+                continue;
+            }
+            Substitute::Literal(_) | Substitute::Unknown => continue,
             Substitute::Cell(column, _) => format!(", or use ${}", column_variable(column)),
-            Substitute::Replaced => String::new(),
+            Substitute::Replaced | Substitute::Number { .. } | Substitute::Run { .. } => {
+                String::new()
+            }
         };
         if let Some(place) = places[found.range.start] {
             let word = bytes_text(&script[found.range]);
@@ -48,6 +56,40 @@ pub(super) fn check(script: &[u8], names: &TemplateNames<'_>) -> Result<(), Stri
         }
     }
     Ok(())
+}
+
+/// Returns an error if the digits of the number at `range` would become part of a variable's name
+/// or of a redirection. Numbers are not quoted.
+fn check_number(script: &[u8], range: Range<usize>, place: Option<&str>) -> Result<(), String> {
+    let before = &script[..range.start];
+    let after = &script[range.end..];
+    let word = bytes_text(&script[range]);
+
+    let is_of_name = |byte: &&u8| byte.is_ascii_alphanumeric() || **byte == b'_';
+    let length = before.iter().rev().take_while(is_of_name).count();
+    let (before, name) = before.split_at(before.len() - length);
+    if before.ends_with(b"$") && name.first().is_some_and(|it| !it.is_ascii_digit()) {
+        let name = bytes_text(name);
+        return Err(format!(
+            "{word} would become part of the name ${name}: write ${{{name}}}{word}"
+        ));
+    }
+
+    let is_only_digits = begins_word(before) && name.iter().all(u8::is_ascii_digit);
+    match after {
+        [sign @ (b'<' | b'>'), ..] if is_only_digits && place.is_none() => Err(format!(
+            "{word} would be read as a file descriptor: write a space before {}",
+            char::from(*sign)
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// Returns true if a shell word begins after this text.
+fn begins_word(before: &[u8]) -> bool {
+    before
+        .last()
+        .is_none_or(|byte| b" \t\n;&|()".contains(byte))
 }
 
 /// Returns the enclosing construct of each byte, or `None` where the shell parses words.
@@ -63,9 +105,7 @@ fn places(script: &[u8]) -> Vec<Option<&'static str>> {
         let place = open.iter().rev().find_map(|construct| construct.name());
         let top = open.last().copied();
         let reads_words = matches!(top, None | Some(Parentheses));
-        let begins_word = before
-            .last()
-            .is_none_or(|byte| b" \t\n;&|()".contains(byte));
+        let begins_word = begins_word(before);
 
         let mut begin = |construct, length| {
             open.push(construct);
@@ -180,6 +220,20 @@ mod tests {
             "cat <<'A' {f} <<B\n'\nA\n\"\nB\ncat {f} <<< {f}",
         ] {
             assert_eq!(refusal(script), None, "{script}");
+        }
+    }
+
+    #[test]
+    fn a_number_may_stand_anywhere_unless_it_joins_a_name_or_a_redirection() {
+        let script = r#"echo "chunk {#}>" '{zg.job}' $(({#} + 1)) ${x}{#} $1{#} a{#}>b {#} >c"#;
+        assert_eq!(refusal(script), None);
+
+        for (script, advice) in [
+            (r#"echo "$x{#}""#, "write ${x}{#}"),
+            ("echo {#}>out", "a space before >"),
+            ("echo '{zg.node}'", "inside quotes"),
+        ] {
+            assert!(refusal(script).unwrap().contains(advice), "{script}");
         }
     }
 

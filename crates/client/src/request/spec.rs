@@ -5,7 +5,7 @@
 
 use wire::job::{
     ChunkLimits, HostAccess, Invocation, JobCache, JobInputs, JobOutputs, JobPayment, JobSpec,
-    JobTable, Project, Requirements, RetryPolicy, StartRules, TemplateNames, is_url,
+    JobTable, Project, Requirements, RetryPolicy, StartRules, TemplateNames, Variables, is_url,
 };
 use wire::stream::ClientStdin;
 use wire::{ArraySpec, JobId};
@@ -36,8 +36,7 @@ impl JobRequest {
             uses,
             submit_dir,
             places,
-            ignores_chunk_numbers,
-            ignores_chunk_count,
+            in_place_inputs,
             result_names,
             stores,
             destination,
@@ -62,7 +61,6 @@ impl JobRequest {
             env,
             secret,
             cache,
-            chunk_env,
             stdin,
             image,
             noop,
@@ -125,14 +123,14 @@ impl JobRequest {
             None => arguments(command, noop, image.is_some())?,
         };
         let patterns = output_patterns(output)?;
+        let (environment, chunk_environment) = split_variables(env, &names)?;
 
         let standard = JobSpec::default();
         let spec = JobSpec {
             cache: cache
                 .map_or(Ok(None), |choice| choice.to_cache(name.as_ref(), referents))?
                 .map(|cache| JobCache {
-                    ignores_numbers: ignores_chunk_numbers,
-                    ignores_count: ignores_chunk_count,
+                    in_place_inputs: in_place_inputs.into_iter().map(|path| path.0).collect(),
                     ..cache
                 }),
             name: name.unwrap_or_default().0,
@@ -143,8 +141,8 @@ impl JobRequest {
                     .map(|text| replaced(text, &arguments, &project))
                     .transpose()?,
                 arguments,
-                environment: Variable::collect("env", env)?,
-                chunk_environment: Variable::collect("chunk_env", chunk_env)?,
+                environment,
+                chunk_environment,
                 submit_dir: submit_dir
                     .map(|path| path.0)
                     .filter(|path| !path.is_empty()),
@@ -351,6 +349,13 @@ impl JobRequest {
         } = start;
 
         let standard = JobSpec::default();
+        let names = draft.spec.template_names();
+        let mut env = environment;
+        for value in env.values_mut() {
+            *value = names.escape(value);
+        }
+        env.extend(chunk_environment);
+
         let shell = is_shell
             .then(|| std::mem::take(&mut arguments).pop())
             .flatten()
@@ -372,8 +377,10 @@ impl JobRequest {
             destination,
             stores: stores.into_iter().collect(),
             env_all: false,
-            ignores_chunk_numbers: cache.as_ref().is_some_and(|it| it.ignores_numbers),
-            ignores_chunk_count: cache.as_ref().is_some_and(|it| it.ignores_count),
+            in_place_inputs: cache
+                .iter()
+                .flat_map(|cache| cache.in_place_inputs.iter().cloned().map(Text))
+                .collect(),
             withholds_stdin: client_stdin != ClientStdin::Unused,
             places: unless(project, Project::default()).map(ProjectRequest::from),
             uses,
@@ -386,10 +393,9 @@ impl JobRequest {
             time_limit: time_limit_ms.map(Interval),
             name: unless(name, Vec::new()).map(Text),
             replace: replace.map(Text),
-            env: Variable::list(environment),
+            env: Variable::list(env),
             secret: secrets.into_iter().collect(),
             cache: cache.map(|cache| CacheChoice::of(cache, &word_of)),
-            chunk_env: Variable::list(chunk_environment),
             stdin,
             image,
             noop: is_noop,
@@ -507,6 +513,25 @@ fn refuse_local(software: &[Text], env_all: bool, has_get: bool) -> Result<(), C
         ));
     }
     Ok(())
+}
+
+/// Returns the environment variables that are the same for all chunks, and those whose values have
+/// placeholders.
+fn split_variables(
+    env: Vec<Variable>,
+    names: &TemplateNames<'_>,
+) -> Result<(Variables, Variables), ClientError> {
+    let names = names.without_replace();
+
+    let mut literals = Variables::new();
+    let mut templates = Variables::new();
+    for (name, value) in Variable::collect(env)? {
+        match names.unescape(&value) {
+            Some(text) => literals.insert(name, text),
+            None => templates.insert(name, value),
+        };
+    }
+    Ok((literals, templates))
 }
 
 fn output_patterns(output: Vec<OutputPattern>) -> Result<Vec<Vec<u8>>, ClientError> {

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use wire::job::{JobSpec, ResultLayout, RowRepeats, as_path, check_path, split_template};
+use wire::job::{
+    JobSpec, ResultLayout, RowIdentities, TemplateNames, as_path, check_path, split_template,
+};
 use wire::record::JobRecord;
 use wire::{ArraySpec, ErrorCode, ResultNaming, bytes_text};
 
@@ -13,18 +15,17 @@ pub struct ResultDirectoryNames {
     naming: ResultNaming,
     array: ArraySpec,
     table: LoadedTable,
-    repeats: RowRepeats,
+    identities: RowIdentities,
     /// See `ResultLayout::template`.
     template: Option<Vec<u8>>,
 }
 
 impl ResultDirectoryNames {
     pub fn new(spec: &JobSpec, table: LoadedTable) -> Result<Self, ClientError> {
-        let repeats = RowRepeats::find(&table.table, |position| Ok(&table.stored[position]));
         Ok(Self {
             naming: spec.outputs.naming,
             array: spec.array.clone(),
-            repeats: repeats.map_err(ClientError::Protocol)?,
+            identities: table.identities()?,
             table,
             template: None,
         })
@@ -36,12 +37,12 @@ impl ResultDirectoryNames {
             naming: ResultNaming::Numbers,
             array: array.clone(),
             table: LoadedTable::default(),
-            repeats: RowRepeats::default(),
+            identities: RowIdentities::default(),
             template: None,
         }
     }
 
-    /// If a directory or URL contains columns, uses that trailing part as the template for the
+    /// If a directory or URL contains placeholders, uses that trailing part as the template for the
     /// names. Returns the part before it.
     pub fn take_template<'a>(&mut self, destination: &'a [u8]) -> &'a [u8] {
         let (prefix, template) = split_template(destination, &self.table.table);
@@ -65,7 +66,7 @@ impl ResultDirectoryNames {
             template: self.template.as_deref(),
             array: &self.array,
             table: &self.table.table,
-            repeats: &self.repeats,
+            identities: &self.identities,
             hash: content::hash_bytes,
         };
         Ok(layout.directory(index, &self.table.row(self.array.number(index))?))
@@ -77,8 +78,17 @@ impl ResultDirectoryNames {
         let refused = |why: String| Err(ClientError::Request(why));
         if is_merged && self.has_template() {
             return refused(
-                "--merge needs one directory, but the path of --get contains a column".into(),
+                "--merge needs one directory, but the path of --get contains a placeholder".into(),
             );
+        }
+        if let Some(template) = &self.template {
+            let names = TemplateNames {
+                columns: self.table.table.columns(),
+                replace: None,
+            };
+            names
+                .check_for_client(template)
+                .or_else(|error| refused(format!("--get: {error}")))?;
         }
         if is_merged || !self.has_template() && self.naming != ResultNaming::File {
             return Ok(());

@@ -7,12 +7,11 @@
 use std::fs::{File, Metadata};
 use std::io::{self, Read};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use content::{SEARCHED_HEAD_SIZE, SearchedFile};
 use rustix::fs::{Access, Mode, OFlags, access};
 use tempfile::NamedTempFile;
-use wire::tree::{EntryState, EntryTime, PACKED_SIZE_MAX};
+use wire::tree::{EntryState, EntryTime};
 
 use super::walk::{FileSet, SetDirectory, SetEntry, SetFile, modified};
 use crate::index::FileStamp;
@@ -127,40 +126,6 @@ impl FileSet {
             has_changed |= !is_same;
         });
         has_changed
-    }
-
-    /// Returns the first program that mentions this environment variable. With `all`, other small
-    /// files count too if they are stored, except for documentation.
-    pub fn mentions(&mut self, variable: wire::reads::Access, all: bool) -> Option<PathBuf> {
-        let mut found = None;
-        self.root.for_each_file(&mut |file| {
-            let searched = SearchedFile {
-                path: file.path.as_os_str().as_bytes(),
-                is_executable: file.mode & 0o100 != 0,
-            };
-            let is_of_git = file.path.iter().any(|name| name == ".git");
-            let is_documentation = file
-                .path
-                .extension()
-                .is_some_and(|it| it == "md" || it == "rst");
-            let is_searched = match file.state {
-                EntryState::Present if all && file.length <= PACKED_SIZE_MAX => !is_documentation,
-                EntryState::Present | EntryState::Pending => searched.is_program(),
-                _ => false,
-            };
-
-            if found.is_none()
-                && is_searched
-                && !is_of_git
-                && let Ok((content, _)) = open(&file.path)
-                && searched
-                    .variables(Ok(content), SEARCHED_HEAD_SIZE)
-                    .contains(&variable)
-            {
-                found = Some(file.path.clone());
-            }
-        });
-        found
     }
 }
 

@@ -172,7 +172,7 @@ impl WorkspaceSource {
         command.arguments = self
             .command
             .iter()
-            .map(|word| word.clone().into())
+            .map(wire::job::escape_placeholders)
             .collect();
         for (name, value) in &self.variables {
             match value {

@@ -352,8 +352,8 @@ fn texts_are_parsed_or_refused() {
         "1,3,5-8",
         "0-9:3,1-9:3,2-9:3",
         "00112233-4455-6677-8899-aabbccddeeff",
-        "out-{}-%{CHUNK}-{{}}",
-        "%{JOB}/%{ENTRY}",
+        "out-{}-{#}-{{}}",
+        "{zg.job}/{zg.entry}",
         "{file.dir}/{{file}}${{file.stem}}{file.name}",
     ]
     .map(|text| text.as_bytes().to_vec())

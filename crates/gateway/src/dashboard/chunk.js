@@ -57,14 +57,20 @@ export const commandLine = (job) =>
  * without a value stay as they are.
  */
 export function filledPath(path, placeholders, row = {}) {
-  const parts = /%%|%\{(\w+)(?::(\d+))?\}|(?<!\$)\{([^{}]+?)(?:\.(dir|name|stem))?\}/g;
-  return path.replace(parts, (text, placeholder, width, column, part) => {
-    if (text === '%%') return '%';
-    if (placeholder) return placeholders[placeholder]?.toString().padStart(width ?? 0, '0') ?? text;
-    if (!Object.hasOwn(row, column)) return text;
-    const [, dir = '.', name] = /^(?:(.*)\/)?(.*)$/s.exec(row[column]);
-    return { dir, name, stem: name.replace(/(?<=.)\.[^.]*$/, '') }[part] ?? row[column];
+  const parts = /(?<!\$\{?)(\{)?\{([^{}]+?)(?:\.(dir|name|stem)|:(\d+))?\}(\})?/g;
+  return path.replace(parts, (text, open = '', name, part, width, close = '') => {
+    const value = Object.hasOwn(placeholders, name)
+      ? placeholders[name]?.toString().padStart(width ?? 0, '0')
+      : cellPart(row, name, part);
+    if (value === undefined) return text;
+    return open && close ? text.slice(1, -1) : open + value + close;
   });
+}
+
+function cellPart(row, column, part) {
+  if (!Object.hasOwn(row, column)) return undefined;
+  const [, dir = '.', name] = /^(?:(.*)\/)?(.*)$/s.exec(row[column]);
+  return { dir, name, stem: name.replace(/(?<=.)\.[^.]*$/, '') }[part] ?? row[column];
 }
 
 function failure({ state, cause, exit_code: exit, signal }) {
@@ -155,8 +161,16 @@ export async function showResult(main, job, number, signal, onChange = () => {})
     const number = attempt ?? chunk.attempt;
     // The worker fills in its name without its owner.
     const node = chunk.node && !attempt ? nameOf(chunk.node).replace(/^[^/]*\//, '') : null;
-    const placeholders = { JOB: job.number, CHUNK: chunk.chunk, ATTEMPT: number, RESTARTS: number - 1, NODE: node };
-    placeholders.CHUNK_ID = job.number + 1 + numbersOf(job).index(chunk.chunk);
+    const placeholders = {
+      '#': chunk.chunk,
+      'zg.job': job.number,
+      'zg.attempt': number,
+      'zg.restarts': number - 1,
+      'zg.node': node,
+      'zg.dollar': '$',
+      'zg.brace': '{',
+    };
+    placeholders['zg.chunk_id'] = job.number + 1 + numbersOf(job).index(chunk.chunk);
     const name = path && code(filledPath(path, placeholders, row));
     const what = stream === 'stdout' ? 'Standard output' : 'Standard error';
     render(fileNote, path && p({ class: 'reason' }, `${what} goes to the file `, name, node && ` on ${node}`));

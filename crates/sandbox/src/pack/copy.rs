@@ -21,6 +21,7 @@ use super::area::{Area, allow};
 use super::deleted::{add_deleted, add_deleted_previous};
 use super::find::{Finder, FoundOutput};
 use super::leftover::{Leftovers, PYTHON_CACHE};
+use super::machine::refuse_changes;
 use super::manifest::{MANIFEST_SIZE_MAX, PackManifest, PackedFile, components, shown};
 use super::workspace::note_hidden;
 use super::written::{WrittenAreas, existing, slot_area};
@@ -98,6 +99,10 @@ pub(super) fn pack(
         if let Some(record) = &files.deletions {
             add_deleted_previous(order, record, &mut manifest)?;
         }
+    }
+
+    if order.scope == PackScope::Results && files.is_in_sandbox {
+        refuse_changes(order, files, &mut manifest);
     }
 
     if !is_live && !order.shared_inputs.iter().all(SharedInputs::are_unchanged) {

@@ -449,7 +449,7 @@ fn literal_directory(names: &[&str]) -> String {
 }
 
 /// True for a whiteout: the special file with which an overlay records that an input was deleted.
-fn is_deleted_input(metadata: &Metadata) -> bool {
+pub(super) fn is_deleted_input(metadata: &Metadata) -> bool {
     metadata.file_type().is_char_device() && metadata.rdev() == 0
 }
 

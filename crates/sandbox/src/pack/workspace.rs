@@ -37,6 +37,9 @@ pub struct WorkspaceAreas {
     /// The paths that are never part of a result, including everything below them.
     #[bilrost(tag(7), encoding(unpacked<CText>))]
     pub hidden: Vec<CString>,
+    /// The real paths of the user's home directories on the worker. See `machine.rs`.
+    #[bilrost(tag(8), encoding(unpacked<CText>))]
+    pub homes: Vec<CString>,
 }
 
 /// A directory of the slot that holds the changes to a workspace directory.
@@ -190,6 +193,7 @@ mod tests {
             outer: Vec::new(),
             dropped: Vec::new(),
             roots: Vec::new(),
+            homes: Vec::new(),
             hidden: vec![c"/h/.ssh".into(), c"/h/.aws".into()],
         };
 

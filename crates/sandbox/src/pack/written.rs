@@ -152,7 +152,7 @@ fn paths(texts: &[CString]) -> Vec<PathBuf> {
 }
 
 /// The inputs that a directory of `/zg` began with.
-fn input_area(files: &PackFiles, place: &Path) -> Option<Area> {
+pub(super) fn input_area(files: &PackFiles, place: &Path) -> Option<Area> {
     let directory = open_directory(files.inputs.as_ref()?, place).ok()?;
     let symlinks = beneath(&directory, Path::new("/zg/in")).ok()?;
     Some(Area::new(directory, false, symlinks))

@@ -48,12 +48,25 @@ impl Sandbox {
     /// Opens a directory that is to be mounted, and returns it with its real path. The caller must
     /// have switched to the job's user.
     pub(super) fn open_directory(&self, path: &Path) -> Result<(OwnedFd, PathBuf), Errno> {
+        self.open_place(path, PLACE | OFlags::DIRECTORY)
+    }
+
+    /// Like `open_directory`, for a directory or a file whose real path the worker has checked.
+    /// Fails if a symlink has appeared in that path since then.
+    pub(super) fn open_input(&self, checked: &Path) -> Result<(OwnedFd, PathBuf), Errno> {
+        let (file, real) = self.open_place(checked, PLACE)?;
+        if real != checked {
+            return Err(Errno::LOOP);
+        }
+        Ok((file, real))
+    }
+
+    fn open_place(&self, path: &Path, flags: OFlags) -> Result<(OwnedFd, PathBuf), Errno> {
         let host = self.host.as_ref().expect("only a sandbox has mounts");
         let real = self.resolve(host, path)?;
 
         let outside = is_temporary(&real).then_some(host);
-        let directory = open_resolved(outside, &real, PLACE | OFlags::DIRECTORY, Mode::empty())?;
-        Ok((directory, real))
+        Ok((open_resolved(outside, &real, flags, Mode::empty())?, real))
     }
 
     /// Opens a hidden path in `mount`, which shows the host's directory `real`. Returns `None` if the

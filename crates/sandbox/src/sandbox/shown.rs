@@ -9,15 +9,16 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, StatVfsMountFlags, fstatvfs, openat2};
+use rustix::mount::{UnmountFlags, unmount};
 use wire::job::{TMP_DIRECTORIES, as_path};
 
 use super::machine::is_temporary;
 use super::{Sandbox, SandboxMounts};
 use crate::SLOT;
 use crate::credentials::{AsUser, Credentials};
-use crate::input::InputDirectory;
+use crate::input::{InputDirectory, set_read_only};
 use crate::mount_point::{self, PointKind};
-use crate::path::{is_directory, open_path};
+use crate::path::{descriptor_path, is_directory, open_path};
 use crate::protocol::{InPlace, ShownDirectory};
 
 /// The mounted directories that belong to the run, so that mount points can be made in them.
@@ -123,17 +124,28 @@ impl Sandbox {
         user: Option<&Credentials>,
     ) -> io::Result<Option<Source<'a>>> {
         let source = as_path(shown.source.to_bytes());
-        if let Some(InPlace { is_optional, .. }) = shown.in_place {
+        if let Some(InPlace {
+            is_optional,
+            is_input,
+            ..
+        }) = shown.in_place
+        {
             let _acting = AsUser::of(user)?;
             // Any job may name optional directories, even one that may not use `--host-tmp`.
             let is_of_cluster = user.is_some_and(|user| user.is_of_cluster);
 
-            return match self.open_directory(source) {
+            let opened = if is_input {
+                self.open_input(source)
+            } else {
+                self.open_directory(source)
+            };
+            return match opened {
                 Ok((_, real)) if is_optional && is_of_cluster && is_temporary(&real) => Ok(None),
                 Ok((file, real)) => {
                     let real = Some(real);
                     Ok(Some(Source { shown, file, real }))
                 }
+                Err(_) if is_input => Ok(None),
                 // Without the mount, the files that a program writes there would be lost.
                 Err(error) if is_optional && error != rustix::io::Errno::NOENT => Ok(None),
                 Err(error) => Err(error.into()),
@@ -228,6 +240,11 @@ impl Sandbox {
             mount_point::set_writable(&mount, false)?;
         }
         if let Some((in_place, real)) = source.shown.in_place.as_ref().zip(source.real.as_ref()) {
+            if in_place.is_input && !set_read_only(&mount)? {
+                // Without the mount, the run reads the input through its overlay.
+                unmount(descriptor_path(&mount), UnmountFlags::DETACH)?;
+                return Ok(mount);
+            }
             self.mask(&mount, real, in_place, user)?;
         }
         Ok(mount)

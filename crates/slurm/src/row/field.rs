@@ -7,7 +7,7 @@ use client::report::Failure;
 use client::{JobRequest, array_text, shape};
 use terminal::context::CommandResult;
 use terminal::output::print;
-use wire::job::{PlaceholderValues, expand};
+use wire::job::{ChunkValues, PlaceholderValues, TableRow};
 use wire::record::{Awaited, JobRecord};
 use wire::{DependencyKind, JobId, WallTime, bytes_text};
 
@@ -134,14 +134,19 @@ impl Row {
 
         let job = self.job.number;
         let chunk = self.element().unwrap_or(0);
-        let values = PlaceholderValues {
+        let placeholders = PlaceholderValues {
             job,
             chunk,
             index: self.job.array.index(chunk).unwrap_or(0),
             node: self.nodes.first().map_or("", String::as_str),
             ..PlaceholderValues::default()
         };
-        bytes_text(&expand(&pattern.0, &values).unwrap_or_else(|_| pattern.0.clone()))
+        let values = ChunkValues {
+            row: &TableRow::default(),
+            replace: None,
+            placeholders,
+        };
+        bytes_text(&values.argument(&pattern.0))
     }
 
     /// The dependencies that are not met yet.

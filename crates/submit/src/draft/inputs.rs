@@ -1,21 +1,21 @@
-//! Replaces the inputs that are not local files: URLs, and the results of other jobs.
+//! Handles the inputs that are not local files: URLs, and the results of other jobs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use client::report::Failure;
 use client::request::{After, CacheChoice, FutureResults, Referents, StoredSource, Text};
+use client::selected::not_finished;
 use client::{JobRequest, stage_reader};
 use wire::job::{
-    FilePlace, JobMount, MountKind, OBJECTS_PATH, ObjectList, WORK_DIRECTORY, as_path, is_url,
+    FILE_COLUMN, FilePlace, JobMount, LINE_COLUMN, MountKind, OBJECTS_PATH, ObjectList,
+    ResultChunks, Substitute, TemplateNames, WORK_DIRECTORY, as_path, is_url,
 };
-use wire::{Record, limit};
+use wire::{ChunkState, Record};
 
 use super::DraftBuilder;
 use crate::local::{TO_READ, inner_path, inputs, refuse_url};
 use crate::project::LocalOptions;
-use crate::results;
-use crate::results::PlacedInput;
 use crate::table::LocalRows;
 use crate::transfer::{self, ImportedUrl, Transfers};
 
@@ -95,9 +95,7 @@ impl DraftBuilder<'_> {
         }
 
         let (content, staged) = stage_reader(&list.to_record()[..])?;
-        request
-            .input
-            .push(self.input(PlacedInput::new(staged, OBJECTS_PATH.into())));
+        request.input.push(self.input(staged, OBJECTS_PATH.into()));
         self.tables.push((content, staged));
 
         let urls = Vec::from_iter(urls.keys().map(String::as_str));
@@ -194,8 +192,7 @@ impl DraftBuilder<'_> {
         Ok(mounts)
     }
 
-    /// Resolves `last`, and replaces existing results with stored files. Moves the local inputs to
-    /// `options`.
+    /// Resolves `last`, checks the `job:` inputs, and moves the local inputs to `options`.
     pub(super) fn replace_inputs(
         &mut self,
         request: &mut JobRequest,
@@ -204,7 +201,7 @@ impl DraftBuilder<'_> {
     ) -> Result<(), Failure> {
         self.replace_last(request)?;
 
-        let mut has_replaced = false;
+        let names = rows.names();
         let listed = request.uses.clone();
         let mut placed = Vec::new();
         for word in std::mem::take(&mut request.input) {
@@ -219,48 +216,30 @@ impl DraftBuilder<'_> {
                 continue;
             }
 
-            let is_varying = rows.names().is_in(&word.0);
-            if is_varying && results.is_none() {
-                options.chunk_inputs.push(word);
+            if results.is_some() {
+                placed.push(self.checked_results(word, &names)?);
                 continue;
             }
-            let target = results.as_ref().and_then(|results| results.target);
-            if is_varying && target.is_some_and(|target| !rows.names().is_in(target.as_bytes())) {
-                let message =
-                    format!("--input {word}: the results of all rows would get the same path");
-                return Err(Failure::usage(message)
-                    .hint("For a chunk's own results, write job:JOB.%{CHUNK}/PATH"));
-            }
-
-            for word in words_of_rows(&word, rows, is_varying)? {
-                match results {
-                    Some(_) => self.add_results(word, request, &mut placed)?,
-                    None if options.is_only_on_workers(request, word.as_path()) => {}
-                    None => options.inputs.extend(inputs(word.as_os_str())?),
+            match names.unescape(&word.0).map(Text) {
+                None => options.chunk_inputs.push(word),
+                Some(word) if options.is_only_on_workers(request, word.as_path()) => {
+                    options.on_workers.push(word.as_path().to_owned());
                 }
-            }
-
-            // The text of `-I` may be meant only for results.
-            if is_varying && let Some(text) = &request.replace {
-                let mut words = request
-                    .command
-                    .iter()
-                    .chain(&request.shell)
-                    .chain(&options.chunk_inputs);
-                has_replaced |= !words.any(|word| text.is_in(&word.0));
+                Some(word) => options.inputs.extend(inputs(word.as_os_str())?),
             }
         }
 
-        if has_replaced && options.chunk_inputs.is_empty() {
-            request.replace = None;
-        }
         request.input = placed;
-        options.stored = self.stored_paths(request)?;
+        options.stored = self.stored_paths(request, &names)?;
         Ok(())
     }
 
     /// The paths in the working directory that stored inputs and results occupy.
-    fn stored_paths(&mut self, request: &JobRequest) -> Result<Vec<PathBuf>, Failure> {
+    fn stored_paths(
+        &mut self,
+        request: &JobRequest,
+        names: &TemplateNames<'_>,
+    ) -> Result<Vec<PathBuf>, Failure> {
         self.connection.look_up(
             &JobRequest {
                 after: Vec::new(),
@@ -272,92 +251,129 @@ impl DraftBuilder<'_> {
         Ok(request
             .input
             .iter()
-            .filter_map(|word| stored_path(word, &self.referents))
+            .filter_map(|word| stored_path(word, &self.referents, names))
             .filter(|path| !path.starts_with(".zg"))
             .collect())
     }
 
-    /// Adds results of another job to `placed`. Existing results become stored files. Results that
-    /// do not exist yet stay as they are, and so do results that each chunk reads from its
-    /// counterpart.
-    fn add_results(
-        &mut self,
-        mut word: Text,
-        request: &mut JobRequest,
-        placed: &mut Vec<Text>,
-    ) -> Result<(), Failure> {
-        let wanted = FutureResults::parse(&word)
-            .ok_or_else(|| Failure::usage(format!("--input {word} is not UTF-8")))?;
-        if let Some(number) = self.last_job(wanted.job)? {
-            word = wanted.with_job(&number);
+    /// Resolves `last` in a `job:` input. Fails if the job has ended without the results.
+    fn checked_results(&mut self, word: Text, names: &TemplateNames<'_>) -> Result<Text, Failure> {
+        let option = format!("--input {word}");
+        let wanted = FutureResults::parse(&word).expect("it begins with job:");
+        if names.without_replace().is_in(wanted.job.as_bytes()) {
+            let message = format!("{option}: the name of a job cannot have a placeholder");
+            return Err(
+                Failure::usage(message).hint("For a chunk's own results, write job:JOB.{#}/PATH")
+            );
         }
-        let wanted = FutureResults::parse(&word).expect("it still begins with job:");
+        let job = self.last_job(wanted.job)?;
+        let job = job.as_deref().unwrap_or(wanted.job);
+        let resolved = wanted.with_job(job);
 
         let needs = JobRequest {
-            name: request.name.clone(),
-            after: request.after.clone(),
-            input: vec![word.clone()],
+            input: vec![resolved.clone()],
             ..JobRequest::default()
         };
         self.connection.look_up(&needs, &mut self.referents)?;
-        let parent = self.referents.job("input", wanted.job)?;
-        let is_awaited = self
-            .referents
-            .dependencies(&request.after)?
-            .iter()
-            .any(|after| after.is_on(parent.job));
+        let parent = self.referents.job("input", job)?;
+        let chunks = wanted.input(parent, names)?.chunks;
+        let numbers = match chunks {
+            ResultChunks::All | ResultChunks::Merged => Some(parent.array.clone()),
+            _ => chunks.numbers(),
+        };
+        let Some(numbers) = numbers.filter(|_| parent.has_ended) else {
+            return Ok(resolved);
+        };
 
-        // `.finished` selects the chunks that have finished by now, unless this job waits for the
-        // other one anyway.
-        let do_exist = wanted.is_partial && !is_awaited
-            || parent.has_ended && !wanted.is_same_chunk && !wanted.is_merged;
-        if !do_exist {
-            placed.push(word);
-            return Ok(());
+        let mut missing = parent.array.positions(&numbers);
+        for record in self.connection.chunk_states(parent.job)? {
+            if record.state == ChunkState::Finished {
+                missing.subtract(&record.chunks);
+            }
+        }
+        if missing.is_empty() {
+            return Ok(resolved);
         }
 
-        let job = self.connection.job_by_id(parent.job)?;
-        let inputs = results::as_inputs(self.connection, self.notes, &job, &wanted)?;
-        check_count(
-            placed.len() + inputs.len(),
-            "Pass all results of the job: --input job:JOB",
-        )?;
-        placed.extend(inputs.into_iter().map(|input| self.input(input)));
-        request.uses.push(job.number.to_string().into());
-        Ok(())
+        let record = self.connection.job_by_id(parent.job)?;
+        let number = record.number;
+        let missing = not_finished(&record, missing.len());
+        let hint = format!("To use only the finished chunks: --input job:{number}.finished");
+        Err(Failure::usage(format!("{option}: job {number} has {missing}")).hint(hint))
     }
 }
 
-/// The distinct values that an input expands to. Unless it varies by row, only the first row is
-/// read.
-fn words_of_rows(word: &Text, rows: &LocalRows, is_varying: bool) -> Result<Vec<Text>, Failure> {
-    let mut words = BTreeSet::new();
-    rows.for_each(if is_varying { u64::MAX } else { 1 }, |values| {
-        words.insert(values.argument(&word.0));
-        check_count(words.len(), "Pass all results of the job: --input job:JOB")
-    })?;
-    Ok(words.into_iter().map(Text).collect())
+/// In a job without a table of its own, turns `job:JOB.N` into `job:JOB.{#}` if `N` is the text of
+/// `-I`. The job then inherits the other job's table.
+pub fn with_followed_chunks(mut request: JobRequest) -> JobRequest {
+    if request.table.0.is_empty() {
+        replace_chunks(&mut request, "{#}");
+    }
+    request
 }
 
-/// Fails if a job has too many inputs. Called before further inputs are read.
-fn check_count(count: usize, hint: &str) -> Result<(), Failure> {
-    if count > limit::INPUTS_MAX {
-        return Err(Failure::usage(format!(
-            "{count} inputs given, the limit is {}",
-            limit::INPUTS_MAX
-        ))
-        .hint(hint));
+fn replace_chunks(request: &mut JobRequest, placeholder: &str) {
+    let Some(replace) = &request.replace else {
+        return;
+    };
+    for word in &mut request.input {
+        let results = FutureResults::parse(word);
+        if let Some(new) = results.and_then(|it| it.with_replaced_chunk(replace, placeholder)) {
+            *word = new;
+        }
     }
-    Ok(())
+}
+
+/// Writes the text of `-I` in `job:` inputs as the placeholder that it stands for. Workers do not
+/// replace it there, because default names such as that of the job may contain it by chance.
+pub(super) fn spell_out_replace(request: &mut JobRequest, names: &TemplateNames<'_>) {
+    let Some(replace) = request.replace.clone() else {
+        return;
+    };
+    let mut columns = [LINE_COLUMN, FILE_COLUMN].into_iter();
+    let column = columns.find(|column| names.columns.contains(column));
+    let placeholder = format!("{{{}}}", column.unwrap_or("#"));
+
+    for word in &mut request.input {
+        // The inputs of a printed request are final.
+        let results = FutureResults::parse(word);
+        let Some(results) = results.filter(|it| !request.uses.contains(&it.job.into())) else {
+            continue;
+        };
+
+        let start = "job:".len() + results.selector().len();
+        let rest = word.0.split_off(start);
+        let mut end = 0;
+        for found in names.find(&rest) {
+            if found.by == Substitute::Replaced {
+                word.0.extend(&rest[end..found.range.start]);
+                word.0.extend(placeholder.as_bytes());
+                end = found.range.end;
+            }
+        }
+        word.0.extend(&rest[end..]);
+    }
+    replace_chunks(request, &placeholder);
+
+    // The text of `-I` may be meant only for results.
+    let inputs = request.input.iter();
+    let inputs = inputs.filter(|word| FutureResults::parse(word).is_none());
+    let mut others = request.command.iter().chain(&request.shell).chain(inputs);
+    let is_used = others.any(|word| replace.is_in(&word.0));
+    let is_spelled_out = |word: &Text| Text::from(&*placeholder).is_in(&word.0);
+    if !is_used && request.input.iter().any(is_spelled_out) {
+        request.replace = None;
+    }
 }
 
 /// The path in the working directory of an input that is stored, or will be a result.
-fn stored_path(word: &Text, referents: &Referents) -> Option<PathBuf> {
+fn stored_path(word: &Text, referents: &Referents, names: &TemplateNames<'_>) -> Option<PathBuf> {
     if let Some(source) = StoredSource::parse(word) {
         return Some(as_path(&source.path).to_owned());
     }
     let results = FutureResults::parse(word)?;
     let parent = referents.job("input", results.job).ok()?;
-    let input = results.input(parent).ok()?;
-    Some(as_path(&input.to).to_owned())
+    let input = results.input(parent, names).ok()?;
+    let path = input.fixed_path(names).unwrap_or(input.to);
+    (!path.is_empty()).then(|| as_path(&path).to_owned())
 }

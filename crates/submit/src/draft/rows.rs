@@ -3,11 +3,10 @@
 use client::report::Failure;
 use client::request::{ResultNames, StoredSource, Text};
 use client::{JobRequest, stage_reader};
+use wire::ResultNaming;
 use wire::job::{RemoteObject, TableFactor};
-use wire::{FileId, ResultNaming};
 
 use super::DraftBuilder;
-use crate::results::PlacedInput;
 use crate::table::{Cells, LocalRows, RemoteRows};
 use crate::transfer::{self, Transfers};
 
@@ -48,11 +47,13 @@ impl DraftBuilder<'_> {
                 let (content, staged) = stage_reader(&bytes[..])?;
                 request
                     .input
-                    .push(self.input(PlacedInput::new(staged, TableFactor::input_path(position))));
+                    .push(self.input(staged, TableFactor::input_path(position)));
+                self.referents.factors.insert(staged.file, bytes.clone());
                 self.tables.push((content, staged));
             }
         }
 
+        rows.check_paths(request)?;
         if request.submit_dir.is_none() {
             rows.warn(request, self.notes);
             let count = rows.array.count();
@@ -88,22 +89,12 @@ impl RemoteRows for ClusterRows<'_, '_> {
         };
         let address = input.ok_or_else(missing)?.address;
 
-        // The table of an earlier job of the same graph is not stored yet.
-        let mut pending = self
-            .builder
-            .prepared
-            .tables
-            .iter()
-            .flat_map(|table| &table.stored);
-        if let Some(bytes) =
-            pending.find(|bytes| FileId::of(content::hash_bytes(bytes)) == address.file)
-        {
-            return Ok(bytes.clone());
-        }
-
-        let mut bytes = Vec::new();
-        self.builder.connection.read_to(address, &mut bytes)?;
-        Ok(bytes)
+        let DraftBuilder {
+            connection,
+            referents,
+            ..
+        } = self.builder;
+        Ok(connection.read_factor(address, referents)?)
     }
 
     fn objects(&mut self, column: &str, url: &Text) -> Result<Cells, Failure> {

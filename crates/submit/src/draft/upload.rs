@@ -16,7 +16,6 @@ use wire::job::Project;
 use super::{DraftBuilder, has_project_dir};
 use crate::local::{is_stdin, source};
 use crate::project::ProjectPlan;
-use crate::results::PlacedInput;
 
 /// A tree or a layer whose files have been hashed.
 pub(super) struct ReadTree {
@@ -65,7 +64,7 @@ impl DraftBuilder<'_> {
             let title = planned.title.unwrap_or_else(|| "the inputs".into());
             let title = (planned.path != LISTING_LAYER_PATH).then_some(title);
 
-            let input = self.input(PlacedInput::new(tree.staged(), planned.path));
+            let input = self.input(tree.staged(), planned.path);
             request.input.push(input);
             if self
                 .trees

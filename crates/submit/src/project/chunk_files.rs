@@ -1,5 +1,5 @@
 //! The files that belong to individual chunks: the matches of `--each-file`, and paths that contain
-//! a column.
+//! a placeholder.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path, PathBuf};
@@ -8,8 +8,8 @@ use client::JobRequest;
 use client::report::Failure;
 use client::request::Text;
 use wire::job::{
-    ChunkInput, ChunkValues, RowUrl, STDIN_PATH, TableRow, as_path, can_be_covered, check_path,
-    is_url,
+    ChunkInput, ChunkValues, RowUrl, STDIN_PATH, TableRow, TemplateNames, as_path, can_be_covered,
+    check_path, is_url,
 };
 
 use super::overlap::{PlacedSource, Placing, SharedInputs, check_named_file};
@@ -235,7 +235,7 @@ fn parse(word: &Text) -> ChunkInput {
         };
     }
 
-    match word.0.iter().rposition(|byte| *byte == b':') {
+    match TemplateNames::default().last_colon(&word.0) {
         Some(at) => ChunkInput {
             path: word.0[..at].to_vec(),
             to: Some(word.0[at + 1..].to_vec()),

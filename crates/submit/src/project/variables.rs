@@ -8,7 +8,7 @@ use std::path::Path;
 use client::JobRequest;
 use client::report::Failure;
 use client::request::{Text, Variable};
-use wire::job::{TemplateNames, replace};
+use wire::job::TemplateNames;
 
 use crate::workspace::git;
 
@@ -71,34 +71,23 @@ pub fn is_own_variable(name: &str) -> bool {
         || ["_", "OLDPWD", "PWD", "SHLVL", "TMPDIR"].contains(&name)
 }
 
-/// Resolves the values of all environment variables of a request. A value that was typed with a
-/// column then differs for each chunk.
+/// Resolves the values of all environment variables of a request. Only values that were typed
+/// may have placeholders.
 pub fn settle_variables(
     request: &mut JobRequest,
     names: &TemplateNames<'_>,
 ) -> Result<(), Failure> {
-    let columns = TemplateNames {
-        replace: None,
-        ..names.clone()
-    };
-    let is_final = request.submit_dir.is_some();
     let mut prefixes: Vec<Vec<u8>> = std::mem::take(&mut request.env_all)
         .then(Vec::new)
         .into_iter()
         .collect();
-    for mut variable in std::mem::take(&mut request.env) {
+    for variable in std::mem::take(&mut request.env) {
         match (&variable.value, variable.name.0.strip_suffix(b"*")) {
             (None, Some(prefix)) => prefixes.push(prefix.to_vec()),
-            (Some(value), _) if !is_final && !columns.find(&value.0).is_empty() => {
-                variable.value = Some(Text(replace(&value.0, b"%", b"%%").into_owned()));
-                request.chunk_env.push(variable);
-            }
-            _ => request.env.push(variable),
+            _ => request.env.push(filled(variable, names)?),
         }
     }
-    for variable in request.env.iter_mut().chain(&mut request.chunk_env) {
-        fill(variable)?;
-    }
+
     for prefix in prefixes {
         let is_meant = |name: &OsStr| {
             name.as_encoded_bytes().starts_with(&prefix)
@@ -113,31 +102,33 @@ pub fn settle_variables(
             return Err(Failure::usage(message).hint("Set one, or use --env NAME=VALUE"));
         }
         for (name, value) in matching {
-            add(request, name, value);
+            add(request, names, name, value);
         }
     }
     Ok(())
 }
 
 /// Fills in an environment variable that has no value from the environment of this process.
-fn fill(variable: &mut Variable) -> Result<(), Failure> {
-    if variable.value.is_none() && !variable.name.0.is_empty() {
-        let value = env::var_os(variable.name.as_os_str()).ok_or_else(|| {
-            Failure::usage(format!(
-                "--env {}: the environment variable is not set",
-                variable.name
-            ))
-            .hint("Set it, or use --env NAME=VALUE")
-        })?;
-        variable.value = Some(value.into());
+fn filled(variable: Variable, names: &TemplateNames<'_>) -> Result<Variable, Failure> {
+    if variable.value.is_some() || variable.name.0.is_empty() {
+        return Ok(variable);
     }
-    Ok(())
+
+    let value = env::var_os(variable.name.as_os_str()).ok_or_else(|| {
+        Failure::usage(format!(
+            "--env {}: the environment variable is not set",
+            variable.name
+        ))
+        .hint("Set it, or use --env NAME=VALUE")
+    })?;
+    Ok(Variable::literal(variable.name, value, names))
 }
 
 /// Adds the environment variables that are sent by default, and returns a note about those that
 /// look like secrets. If the program is not found locally, the worker's own `PATH` has to find it.
 pub(super) fn add_defaults(
     request: &mut JobRequest,
+    names: &TemplateNames<'_>,
     has_workspace: bool,
     has_home: bool,
     is_program_unknown: bool,
@@ -156,19 +147,19 @@ pub(super) fn add_defaults(
         if looks_secret(&text, &value.to_string_lossy()) {
             secret.push(text.into_owned());
         } else {
-            add(request, name, value);
+            add(request, names, name, value);
         }
     }
 
     // Set the value that an unset `LANG` implies here, so that the worker's own settings do not
     // apply.
-    add(request, "LANG", "C");
+    add(request, names, "LANG", "C");
     let zone = Path::new("/etc/localtime").read_link().unwrap_or_default();
     if let Some((_, zone)) = zone.to_string_lossy().split_once("zoneinfo/") {
-        add(request, "TZ", zone);
+        add(request, names, "TZ", zone);
     }
     if has_workspace {
-        add_git_settings(request);
+        add_git_settings(request, names);
     }
 
     secret.sort();
@@ -223,7 +214,7 @@ fn has_password(value: &str) -> bool {
 }
 
 /// Makes git trust its index, and keeps it from rewriting the index.
-fn add_git_settings(request: &mut JobRequest) {
+fn add_git_settings(request: &mut JobRequest, names: &TemplateNames<'_>) {
     const COUNT: &str = "GIT_CONFIG_COUNT";
     let own = request.env.iter().rfind(|it| it.name.0 == COUNT.as_bytes());
     let own = own.and_then(|it| it.value.as_ref()?.to_string().parse().ok());
@@ -245,25 +236,26 @@ fn add_git_settings(request: &mut JobRequest) {
         count += 1;
     }
 
-    add(request, COUNT, count.to_string());
-    add(request, "GIT_OPTIONAL_LOCKS", "0");
+    add(request, names, COUNT, count.to_string());
+    add(request, names, "GIT_OPTIONAL_LOCKS", "0");
 }
 
 /// True if the request sets this environment variable, or has a secret of this name.
 fn has(request: &JobRequest, name: &Text) -> bool {
-    let mut variables = request.env.iter().chain(&request.chunk_env);
-    variables.any(|variable| variable.name == *name)
+    request.env.iter().any(|variable| variable.name == *name)
         || request.secret.iter().any(|it| it.as_bytes() == name.0)
 }
 
 /// Sets an environment variable, unless the request already sets it.
-fn add(request: &mut JobRequest, name: impl Into<Text>, value: impl Into<Text>) {
+fn add(
+    request: &mut JobRequest,
+    names: &TemplateNames<'_>,
+    name: impl Into<Text>,
+    value: impl Into<Text>,
+) {
     let name = name.into();
     if !has(request, &name) {
-        request.env.push(Variable {
-            name,
-            value: Some(value.into()),
-        });
+        request.env.push(Variable::literal(name, value, names));
     }
 }
 

@@ -138,7 +138,6 @@ impl Transfers {
         } else {
             CacheChoice::Recent
         });
-        request.ignores_chunk_numbers = true;
         request.result_names = Some(ResultNames(ResultNaming::Numbers));
         // Without a pattern, a file in `__pycache__` would not be kept.
         request.output = vec![serde_json::from_value(json!(words[0])).expect("it is a pattern")];

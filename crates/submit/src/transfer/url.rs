@@ -2,6 +2,7 @@
 
 use client::report::Failure;
 use client::request::Text;
+use wire::job::TemplateNames;
 
 const READABLE: [&str; 4] = ["s3://", "hdfs://", "https://", "http://"];
 const WRITABLE: [&str; 2] = ["s3://", "hdfs://"];
@@ -50,9 +51,12 @@ pub(crate) fn split_target(word: &str) -> (&str, Option<&str>) {
             } else {
                 word.len() - host
             });
-    let Some((url, target)) = word.rsplit_once(':').filter(|(url, _)| url.len() >= path) else {
+    let colon = TemplateNames::default().last_colon(word.as_bytes());
+    let Some(at) = colon.filter(|at| *at >= path) else {
         return (word, None);
     };
+    let url = &word[..at];
+    let target = &word[at + 1..];
 
     let is_digit = |character: char| character.is_ascii_digit();
     let is_of_url = url.starts_with("http") && url.contains('?')

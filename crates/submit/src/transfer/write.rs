@@ -71,7 +71,7 @@ impl ResultUrl {
         } else {
             put.after.push(after(DependencyKind::Each, job.job));
             put.input
-                .push(format!("job:{}.%{{CHUNK}}:results", job.job).into());
+                .push(format!("job:{}.{{#}}:results", job.job).into());
             put.array = Some(Array(ArraySpec {
                 running_max: None,
                 ..job.spec.array.clone()

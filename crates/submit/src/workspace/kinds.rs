@@ -122,21 +122,6 @@ impl PathKinds {
         }
     }
 
-    /// Gives the detected directories to the workspace, except for these real paths.
-    pub(crate) fn keep_in_place(&mut self, sharing: &Sharing, mut kept: BTreeSet<PathBuf>) {
-        lift(&mut kept, JOINED_MAX);
-        kept.retain(|path| self.of(path) == Some(PathKind::InPlace));
-
-        for (path, kind) in &mut self.kinds {
-            if *kind == PathKind::InPlace && sharing.is_shared(path) {
-                *kind = PathKind::Workspace;
-            }
-        }
-        for path in kept {
-            self.set(&path, PathKind::InPlace);
-        }
-    }
-
     /// Makes `real` appear at `typed` too, unless a symlink on the way there does so already.
     pub(crate) fn add_alias(&mut self, typed: &Path, real: &Path) {
         let mut above = typed.ancestors().skip(1);

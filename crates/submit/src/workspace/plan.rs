@@ -77,12 +77,7 @@ pub(crate) fn plan(
 
     let (own, placed) = sort_inputs(request, files, &project_dir);
     let kinds = kinds_of(request, files, &wanted, &own);
-    let mut grants = grants_of(&wanted, files, &kinds);
-    if request.is_cached() {
-        // The workers can read these anyway. A prompt would lead to a rule that ends the sharing.
-        let shared = files.kinds.tops(PathKind::InPlace);
-        grants.searched.extend(shared.map(Text::from));
-    }
+    let grants = grants_of(&wanted, files, &kinds);
     let policy = UploadPolicy::new(&files.options.rules, &grants);
 
     let mut planner = WorkspacePlanner {
@@ -167,9 +162,6 @@ fn kinds_of(
 
     let here = files.here;
     let project_dir = wanted.project.as_ref().unwrap_or(&here.path);
-    if request.is_cached() {
-        kinds = cached_kinds(kinds, files, inputs);
-    }
     if request.cwd.is_none() {
         for path in [project_dir].into_iter().chain(&wanted.repository) {
             kinds.set(path, PathKind::Workspace);
@@ -202,32 +194,6 @@ fn kinds_of(
     if request.host_tmp {
         for directory in TMP_DIRECTORIES {
             kinds.remove(Path::new(directory));
-        }
-    }
-    kinds
-}
-
-/// The cache compares and restores only the workspace. So a cached job uses a detected directory in
-/// place only for the inputs that its command names, which a worker compares by their timestamps.
-fn cached_kinds(mut kinds: PathKinds, files: &JobFiles<'_>, inputs: &[&LocalInput]) -> PathKinds {
-    let mut kept = BTreeSet::new();
-    let mut uploaded = Vec::new();
-    let inputs = inputs.iter().map(|input| files.here.absolute(&input.path));
-    for path in inputs.chain(files.chunks.at_own_paths.iter().cloned()) {
-        let real = path.canonicalize().unwrap_or_default();
-        if real == path && files.command.named.contains(&path) {
-            kept.extend(path.ancestors().find(|it| it.is_dir()).map(Path::to_owned));
-        } else {
-            uploaded.push(real);
-        }
-    }
-
-    if !files.is_copy {
-        kinds.keep_in_place(&files.options.sharing, kept);
-    }
-    for real in uploaded {
-        if kinds.of(&real) == Some(PathKind::InPlace) {
-            kinds.set(&real, PathKind::Workspace);
         }
     }
     kinds

@@ -91,11 +91,6 @@ impl Sharing {
         sharing
     }
 
-    /// Returns true if a real path was detected as shared.
-    pub fn is_shared(&self, path: &Path) -> bool {
-        self.found.is_shared(bytes(path))
-    }
-
     /// Returns the evidence for a job that uses these directories in place. Those that were not
     /// detected as shared are ignored.
     pub fn evidence_for(&self, directories: &[PathBuf]) -> FileSystems {

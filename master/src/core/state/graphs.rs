@@ -77,7 +77,7 @@ impl State {
             }
             // The jobs of a graph have consecutive numbers.
             if submit.spec.has_chunk_ids() {
-                return RequestOutcome::refused("%{CHUNK_ID} cannot be used in a graph");
+                return RequestOutcome::refused("{zg.chunk_id} cannot be used in a graph");
             }
             earlier.insert(submit.job, submit);
         }

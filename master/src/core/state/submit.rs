@@ -289,7 +289,7 @@ fn check_chunk_ids(spec: &JobSpec) -> Changed<()> {
     let is_unfit = spec.array.count() > CHUNK_IDS_MAX || spec.redundancy.is_some();
     if is_unfit && spec.has_chunk_ids() {
         return Err(RequestOutcome::refused(format!(
-            "%{{CHUNK_ID}} needs a job of at most {CHUNK_IDS_MAX} chunks, without --redundancy"
+            "{{zg.chunk_id}} needs a job of at most {CHUNK_IDS_MAX} chunks, without --redundancy"
         )));
     }
     Ok(())

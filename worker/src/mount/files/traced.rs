@@ -1,10 +1,11 @@
 //! Passes the lookups and listings of cached runs through their traces (`crate::mount::trace`).
 
+use sandbox::MACHINE;
 use wire::reads::Access;
 
 use super::FileServer;
 use crate::lock;
-use crate::mount::inodes::JOBS;
+use crate::mount::inodes::{JOBS, Lookup};
 use crate::mount::input::Attr;
 use crate::mount::kernel::{Kernel, Validity};
 use crate::mount::trace::{is_alias, is_listing};
@@ -36,9 +37,16 @@ impl<K: Kernel> FileServer<K> {
         reader: u32,
         parent: u64,
         name: &[u8],
-        attr: Option<Attr>,
+        mut attr: Option<Attr>,
         reply: K::LookupReply,
     ) {
+        if is_alias(parent) && name == MACHINE.as_bytes() {
+            let run = lock(&self.traces).run_of_slot(parent);
+            if let Some(root) = run.and_then(|run| lock(&self.machine).root(run, parent)) {
+                return K::found(reply, Some(&root), Validity::Forever);
+            }
+        }
+
         let mut validity = Validity::Forever;
         if is_alias(parent) {
             let directory = self.inode_of(parent);
@@ -46,7 +54,7 @@ impl<K: Kernel> FileServer<K> {
             let is_listed = lock(&self.traces).is_listed(parent);
 
             if is_hollow {
-                lock(&self.traces).note(parent, None, Access::Tree);
+                attr = self.trace_hollow(parent, name);
             } else if is_listed && is_listing(reader) {
                 validity = Validity::Once;
             } else {
@@ -59,6 +67,28 @@ impl<K: Kernel> FileServer<K> {
             self.with_alias(parent, name, attr, is_traced)
         });
         K::found(reply, attr.as_ref(), validity);
+    }
+
+    /// Records a lookup in the alias of a hollow directory. Returns the entry if it is hollow too.
+    /// The overlay finds any other entry in the quiet mount, where nothing is traced.
+    fn trace_hollow(&self, parent: u64, name: &[u8]) -> Option<Attr> {
+        let directory = self.inode_of(parent);
+        let behind = self.inodes().lookup_behind_hollow(directory, name);
+
+        let hollow = match behind {
+            Lookup::Absent => None,
+            Lookup::Found(attr) if self.inodes().is_hollow(attr.inode) => Some(attr),
+            Lookup::Found(_)
+            | Lookup::Missing
+            | Lookup::ById(_)
+            | Lookup::Unknown
+            | Lookup::Unlisted => {
+                lock(&self.traces).note(parent, None, Access::Tree);
+                return None;
+            }
+        };
+        lock(&self.traces).note(parent, Some(name), Access::Entry);
+        hollow
     }
 
     /// Like `InodeTable::entries`, for the directory that the kernel knows as `number`.

@@ -9,6 +9,9 @@
 //! <mount>/job/<job uuid>/.hollow/view/home/ann/.venv/
 //! <quiet mount>/<number>/view/home/ann/.venv/lib/...
 //! ```
+//!
+//! A traced run depends on everything below a hollow directory once it has found a name in it. It
+//! also sees a hollow `bin`, so that a search on `PATH` that finds nothing depends only on that name.
 
 use std::sync::Arc;
 

@@ -352,6 +352,30 @@ fn a_tree_is_shown_with_its_names_times_and_contents() {
 }
 
 #[test]
+fn directories_above_the_chunks_of_an_array_need_no_page() {
+    let array = wire::ArraySpec::parse("1-3").expect("an array");
+    let paths = ["lr=2/seed=1", "lr=1/seed=2", "lr=1/seed=1"].map(Vec::from);
+    let listing = Listing::new(JobId([3; 16]), array, Vec::new(), paths.to_vec());
+    let input = PublishedInput {
+        path: b"r".to_vec(),
+        kind: InputKind::Listing(Arc::new(listing)),
+    };
+
+    let mut inodes = InodeTable::new(5, 0);
+    inodes
+        .publish(JOB, 0, None, vec![input, file(b"x", 1)])
+        .expect("it has no base");
+    let at = |path: &str| find(&inodes, &inputs(JOB, path)).map(|attr| attr.inode);
+    let [top, inner, chunk] = ["r", "r/lr=1", "r/lr=1/seed=2"].map(|it| at(it).expect("visible"));
+
+    assert_eq!(names(&inodes, top, 1), ["lr=1", "lr=2"]);
+    assert_eq!(names(&inodes, inner, 1), ["seed=1", "seed=2"]);
+    assert_eq!([at("r/1"), at("r/lr=2/seed=2")], [None, None]);
+    assert!(inodes.unlisted(inner).is_none());
+    assert_eq!(inodes.lookup(chunk, b"part"), Lookup::Unlisted);
+}
+
+#[test]
 fn results_of_an_array_are_listed_a_page_at_a_time() {
     let count = PAGE_CHUNKS + 8;
     let (hash, range) = (Hash([4; 32]), wire::ChunkRange::new(0, count));
@@ -362,15 +386,7 @@ fn results_of_an_array_are_listed_a_page_at_a_time() {
         length: 1,
     }];
     let array = wire::ArraySpec::parse(&format!("1-{count}")).expect("an array");
-    let bytes = wire::array_results::ArrayResults {
-        job: JobId([3; 16]),
-        array,
-        segments,
-    }
-    .encode();
-    let listing = Listing::decode(FileId([7; 16]), &bytes)
-        .expect("it is one")
-        .expect("it is complete");
+    let listing = Listing::new(JobId([3; 16]), array, segments, Vec::new());
     let input = PublishedInput {
         path: b"r".to_vec(),
         kind: InputKind::Listing(Arc::new(listing)),

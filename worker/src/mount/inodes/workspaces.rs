@@ -24,7 +24,7 @@ pub(super) struct WorkspaceInodes {
     layers: Vec<LayerInodes>,
     /// Number of layers, at the end of the list, that were uploaded on request.
     upload_count: u32,
-    /// The directories that are empty in the hollow copy.
+    /// The directories that are empty in the hollow copy, and their subdirectories for programs.
     hollow: Vec<LayerEntry>,
 }
 
@@ -64,9 +64,7 @@ impl InodeTable {
         self.add_layers(job, &mut inodes, layers);
         for (position, layer) in layers.iter().enumerate() {
             if job.environments.iter().any(|it| Arc::ptr_eq(it, layer)) {
-                inodes
-                    .hollow
-                    .extend(inodes.workspace.whole_directories(position));
+                inodes.add_hollow(position);
             }
         }
 
@@ -148,6 +146,19 @@ impl InodeTable {
         matches!(self.find(inode), Some(Target::InWorkspace(workspace, at)) if workspace.is_hollow(bits, at))
     }
 
+    /// Looks up a name in a hollow directory as if that directory had its entries.
+    pub fn lookup_behind_hollow(&self, directory: u64, name: &[u8]) -> Lookup {
+        let (bits, inode) = split(directory);
+        let Some(Target::InWorkspace(workspace, at)) = self.find(inode) else {
+            return Lookup::Missing;
+        };
+
+        match workspace.lookup(at, name) {
+            Ok(inode) => self.found(bits | inode),
+            Err(other) => other,
+        }
+    }
+
     /// Returns the unlisted workspace directory whose names appear in this directory.
     pub(super) fn lower_of(&self, inode: u64) -> Option<u64> {
         match self.find(inode)? {
@@ -187,6 +198,22 @@ impl WorkspaceInodes {
         let path = self.workspace.path(at);
         let node = self.workspace.find(&path).node()?;
         Some((path, node))
+    }
+
+    /// Makes the directories of an environment's layer hollow. Only traced runs can reach the
+    /// subdirectories that are added here.
+    fn add_hollow(&mut self, layer: usize) {
+        for directory in self.workspace.whole_directories(layer) {
+            self.hollow.push(directory);
+
+            let tree = self.workspace.tree(directory);
+            for position in tree.children(self.workspace.entry(directory)) {
+                let entry = &tree.entries()[position];
+                if entry.kind() == EntryKind::Directory && tree.name(entry).ends_with(b"bin") {
+                    self.hollow.push(LayerEntry { layer, position });
+                }
+            }
+        }
     }
 
     /// True for a directory that is empty in the hollow copy. `bits` are the upper bits of the

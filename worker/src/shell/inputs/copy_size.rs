@@ -37,7 +37,7 @@ impl Stager {
     /// The length of a file, or the lengths of the entries of a tree.
     fn lengths_in(&self, input: &InputFile) -> Result<Vec<u64>, InputError> {
         if input.is_tree {
-            let (tree, _) = self.whole_tree(input)?;
+            let tree = self.whole_tree(input)?;
             let entries = tree.entries().iter();
             let lengths = entries.map(|entry| entry.place().map_or(0, |_| entry.length()));
             return Ok(lengths.collect());

@@ -19,7 +19,7 @@ use super::objects::{PlacedObject, objects_of};
 use super::stage::{InputFile, Stager};
 use crate::core::JobDetails;
 use crate::fetcher::InputError;
-use crate::listing::{Listing, PAGE_CHUNKS};
+use crate::listing::PAGE_CHUNKS;
 use crate::shell::runs::chunk_run::ChunkRun;
 
 #[derive(Default)]
@@ -155,15 +155,10 @@ impl Stager {
             key.add("argument", &[&argument]);
         }
         for (name, pattern) in &spec.command.chunk_environment {
-            key.add(
-                "variable",
-                &[
-                    name,
-                    &values
-                        .with_placeholders(pattern)
-                        .map_err(|error| error.to_string())?,
-                ],
-            );
+            key.add("variable", &[name, &values.with_placeholders(pattern)]);
+        }
+        for (name, value) in run.chunk_variables() {
+            key.add("variable", &[name.as_bytes(), value.as_bytes()]);
         }
         if let Some(digest) = secrets {
             key.add("secrets", &[&digest.0]);
@@ -172,27 +167,14 @@ impl Stager {
             key.add("output", &[&pattern]);
         }
 
-        if spec.keys_chunk_numbers() {
-            key.add("chunk", &[&run.chunk_number().to_le_bytes()]);
-        }
-        if spec.keys_chunk_count() {
-            key.add("count", &[&run.job.chunk_count.to_le_bytes()]);
+        // The order of the columns does not matter.
+        for (column, cell) in BTreeMap::from_iter(run.row.0.iter().cloned()) {
+            key.add("cell", &[column.as_bytes(), &cell]);
         }
 
-        // The order of the columns does not matter.
-        let mut cells = BTreeMap::new();
-        for (factor, before) in run.staged.repeats.of(&spec.table, run.chunk_number()) {
-            cells.extend(factor.columns.iter().map(|column| (column, before)));
-        }
-        for (column, before) in cells {
-            key.add(
-                "cell",
-                &[
-                    column.as_bytes(),
-                    run.row.cell(column).unwrap_or_default(),
-                    &before.to_le_bytes(),
-                ],
-            );
+        // A copy has only the files of its own row, but its reads cover the files of all rows.
+        for input in run.local_inputs().filter(|_| spec.project.is_copy) {
+            key.add("copied", &[&values.argument(&input.path)]);
         }
 
         for PlacedObject { to, object } in objects_of(run)? {
@@ -237,15 +219,14 @@ impl Stager {
 
     /// Visits an input that is a tree. The listing of an array's results is visited as several
     /// trees.
-    pub(super) fn for_each_page(
+    fn for_each_page(
         &self,
         input: &InputFile,
         mut visit: impl FnMut(&Tree<Vec<u8>>) -> Result<(), InputError>,
     ) -> Result<(), InputError> {
         let decode = |bytes| Tree::decode(bytes).map_err(|error| error.to_string());
-        let bytes = self.read_tree(input)?;
-        let Some(listing) = Listing::decode(input.address.file, &bytes).transpose()? else {
-            return visit(&decode(bytes)?);
+        let Some(listing) = &input.listing else {
+            return visit(&decode(self.read_tree(input)?)?);
         };
 
         for first in (0..listing.count()).step_by(PAGE_CHUNKS as usize) {

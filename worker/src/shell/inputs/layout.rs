@@ -1,13 +1,14 @@
 //! Decides which inputs a job and each of its chunks get, and at which paths.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::io::Read;
 use std::os::unix::ffi::OsStrExt;
 
 use content::SEALED_AT;
 use wire::job::{
-    CHUNK_FILES_PATH, FilePlace, Input, MountKind, ROOT_PATH, RowRepeats, TABLE_PATH, TableFactor,
-    TableRow, as_path, check_path,
+    CHUNK_FILES_PATH, FilePlace, Input, MountKind, ROOT_PATH, RowIdentities, TABLE_PATH,
+    TableFactor, TableRow, as_path, check_path,
 };
 use wire::limit::BLOCK_SIZE;
 use wire::tree::{Entry, EntryKind, EntryTime, Tree};
@@ -22,6 +23,9 @@ use crate::mount::PublishedInput;
 use crate::shell::directory::{WORK_PLACE, WORKSPACE_PLACE, place_of};
 use crate::shell::runs::chunk_run::ChunkRun;
 use crate::shell::runs::isolation::{Isolation, WorkspaceMode, place_in_workspace};
+
+/// Maximum size of a file of a table that is read into memory, in bytes.
+const TABLE_SIZE_MAX: u64 = 2 << 30;
 
 /// Inputs with their paths relative to `ChunkRun::job_files`.
 pub(super) struct InputLayout {
@@ -135,16 +139,16 @@ impl Stager {
             }
         }
 
-        files.extend(self.result_files(job, None)?);
+        files.extend(self.shared_results(job, &mut staged.result_paths)?);
 
         if let Some(cache) = &job.spec.cache {
             staged.cached = Some(self.cached_job(job, cache, &files)?);
         }
-        if job.spec.cache.is_some() || job.spec.write_order().is_some() {
-            let factors = self.stored_factors(job)?;
-            staged.repeats =
-                RowRepeats::find(&job.spec.table, |at| Ok::<_, String>(&factors[&at]))?;
-        }
+        staged.identities = RowIdentities::find(&job.spec.table, |position, piece| {
+            let factor = factor_input(job, position).expect("the spec was checked");
+            self.read_factor(job.id, &factor, piece)
+        })
+        .map_err(|error| error.about("the table"))?;
         staged.objects = self.object_list(job)?;
         let Some(spec) = &job.spec.project.workspace else {
             CopyPaths::new(&job.spec, None).place_plain_inputs(&mut files);
@@ -180,7 +184,7 @@ impl Stager {
             return self.put_inputs(run, order);
         }
 
-        let mut files = self.result_files(&run.job, Some(run.chunk))?;
+        let mut files = self.chunk_results(run)?;
         files.extend(match &run.staged.workspace {
             Some(workspace) => workspace.moved_row_inputs(run)?,
             None => row_inputs(run)?,
@@ -256,10 +260,7 @@ impl Stager {
 
     pub(super) fn read_whole(&self, job: JobId, input: &InputFile) -> Result<Vec<u8>, InputError> {
         self.context.cache.need_for(job, input.address.file);
-
-        let mut bytes = Vec::new();
-        self.open_wanted(input.wanted())?.read_to_end(&mut bytes)?;
-        Ok(bytes)
+        read_table_file(self.open_wanted(input.wanted())?)
     }
 
     fn read_factor(
@@ -274,6 +275,17 @@ impl Stager {
         self.copy_range(factor.wanted(), offset, length, &mut bytes)?;
         Ok(bytes)
     }
+}
+
+fn read_table_file(mut file: File) -> Result<Vec<u8>, InputError> {
+    let length = file.metadata()?.len();
+    if length > TABLE_SIZE_MAX {
+        return Err(format!("a table has {length} bytes, but the limit is 2 GiB").into());
+    }
+
+    let mut bytes = Vec::new();
+    file.read_to_end(&mut bytes)?;
+    Ok(bytes)
 }
 
 /// Returns the input for the factor at `position` of the job's table, or `None` if that factor is
@@ -355,6 +367,7 @@ pub(super) fn stored_input(job: &JobDetails, position: usize) -> InputFile {
             modified: input.modified_ns.map(EntryTime::of_nanoseconds),
             is_tree: input.is_tree,
             tree: None,
+            listing: None,
             content: None,
         },
         // A request in the original protocol (see doc/by-hand.md) has no file names.
@@ -412,5 +425,20 @@ fn just_after(time: EntryTime) -> EntryTime {
     EntryTime {
         s: time.s.saturating_add((ns / 1_000_000_000).into()),
         ns: ns % 1_000_000_000,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_table_above_the_limit_is_not_read() {
+        let file = tempfile::tempfile().expect("a file");
+        file.set_len(TABLE_SIZE_MAX + 1).expect("extended");
+
+        let error = read_table_file(file).map(drop).expect_err("refused");
+
+        assert!(error.why.contains("the limit is 2 GiB"), "{}", error.why);
     }
 }

@@ -36,7 +36,7 @@ impl Stager {
             template: order.template,
             array: &job.array,
             table: &run.job.spec.table,
-            repeats: &run.staged.repeats,
+            identities: &run.staged.identities,
             hash: content::hash_bytes,
         };
 

@@ -3,27 +3,21 @@
 //! The run that records its reads and the later run that compares them use the same function, so
 //! they cannot disagree. Any unknown content makes a chunk run again.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, Seek};
+use std::collections::BTreeMap;
 use std::os::unix::ffi::OsStrExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Mutex;
 
 use content::workspace::{Found, LayerEntry, NodeContent, Workspace, WorkspaceNode};
-use content::{SEARCHED_DATA_SIZE, SEARCHED_HEAD_SIZE, SearchedFile};
-use wire::job::{as_path, is_system_software};
+use wire::job::as_path;
 use wire::reads::{Access, BYTECODE_DIRECTORY, RECORD_SIZE_MAX, Read, ReadRecord};
-use wire::{EntryKind, FileAddress, Hash};
+use wire::{EntryKind, Hash};
 
 use super::keys::KeyHasher;
-use super::mentions::RangeReader;
-use super::named_paths::NamedPaths;
 use super::reuse::{CacheMiss, CachedJob};
-use super::stamps::is_listing;
 use super::workspace::StagedWorkspace;
-use crate::listing::StoredReader;
 use crate::lock;
-use crate::mount::{TreeBytes, UsedPaths};
+use crate::mount::{MachineReads, MachineView, TreeBytes, UsedPaths};
 use crate::shell::runs::chunk_run::ChunkRun;
 
 /// Maximum encoded size of a read in a record, without its path, in bytes.
@@ -33,21 +27,20 @@ const READ_SIZE: usize = 64;
 #[derive(Debug, Default)]
 pub(super) struct ReadMemory {
     directories: Mutex<BTreeMap<(Access, Vec<u8>), Hash>>,
-    /// The environment variables that each file mentions.
-    mentions: Mutex<BTreeMap<(PathBuf, Hash), BTreeSet<Access>>>,
 }
 
 /// The paths that a run has accessed, and its workspace when it ended.
 #[derive(Debug)]
 pub(crate) struct WorkspaceTrace {
     pub(crate) used: UsedPaths,
+    pub(crate) machine: MachineReads,
     pub(crate) workspace: Workspace<TreeBytes>,
 }
 
 /// The workspace of one run.
 pub(super) struct RunReads<'a> {
-    run: &'a ChunkRun,
     cached: &'a CachedJob,
+    machine: Option<&'a MachineView>,
     /// The workspace as it was staged, and the same workspace with all later uploads. `None` if the
     /// job has no workspace.
     workspaces: Option<(&'a StagedWorkspace, Workspace<TreeBytes>)>,
@@ -55,11 +48,7 @@ pub(super) struct RunReads<'a> {
 
 /// The record to store with the result of a run. `None` if the run has no key. `trace` is `None`
 /// unless the run's workspace was mounted.
-pub(crate) fn record_of(
-    run: &ChunkRun,
-    trace: Option<&WorkspaceTrace>,
-    stored: &StoredReader<'_>,
-) -> Option<ReadRecord> {
+pub(crate) fn record_of(run: &ChunkRun, trace: Option<&WorkspaceTrace>) -> Option<ReadRecord> {
     let miss = run.miss.as_ref()?;
     let cached = run.staged.cached.as_ref()?;
 
@@ -70,7 +59,7 @@ pub(crate) fn record_of(
         unknown_reads(Access::Tree)
     } else {
         let workspace = RunReads::new(run, cached, trace.map(|it| it.workspace.clone()));
-        workspace.all_reads(miss, trace, stored)
+        workspace.all_reads(miss, trace)
     };
 
     let cache = run.job.spec.cache.as_ref();
@@ -84,7 +73,7 @@ pub(crate) fn record_of(
 }
 
 /// Reads that never match a later run.
-fn unknown_reads(access: Access) -> Vec<Read> {
+pub(super) fn unknown_reads(access: Access) -> Vec<Read> {
     vec![Read {
         access,
         path: b"/".into(),
@@ -102,45 +91,24 @@ impl<'a> RunReads<'a> {
     ) -> Self {
         let staged = run.staged.workspace.as_ref();
         Self {
-            run,
             cached,
+            machine: run.staged.machine.as_deref(),
             workspaces: staged.map(|it| (it, uploaded.unwrap_or_else(|| it.workspace.clone()))),
         }
     }
 
     /// The sorted reads of a finished run.
-    fn all_reads(
-        &self,
-        miss: &CacheMiss,
-        trace: Option<&WorkspaceTrace>,
-        stored: &StoredReader<'_>,
-    ) -> Vec<Read> {
+    fn all_reads(&self, miss: &CacheMiss, trace: Option<&WorkspaceTrace>) -> Vec<Read> {
         let everything = UsedPaths::from([(Access::Tree, "/".into())]);
         let mut reads = miss.named.clone();
         for (access, path) in trace.map_or(&everything, |it| &it.used) {
             reads.extend(self.read(*access, path));
         }
-
-        let files = self.files_among(&reads);
-        reads.extend(self.variable_reads(&reads, &files, stored));
-
-        let machine = self.cached.named_paths(self.run, &miss.access);
-        for (path, at) in &files {
-            if let Some((hash, content)) = self.content_of(*at, stored) {
-                reads.extend(machine.of_file(hash, path, content));
-            }
-        }
-
-        let mut mentions = miss.mentions.clone();
-        if !self.run.job.spec.keys_chunk_count() {
-            mentions.extend(self.cached.mentions.on_machine(&miss.access, &reads));
-        }
-        for (access, path) in mentions {
-            let found = self.found(access, as_path(&path));
+        for ((access, path), found) in trace.iter().flat_map(|it| &it.machine) {
             reads.push(Read {
-                access,
-                path,
-                found,
+                access: *access,
+                path: path.as_os_str().as_bytes().to_vec(),
+                found: *found,
             });
         }
         reads.sort();
@@ -154,18 +122,14 @@ impl<'a> RunReads<'a> {
     }
 
     /// The first of an earlier run's reads that would now have a different result. `named` are the
-    /// host paths that this run's command mentions.
-    pub(super) fn first_change(
-        &self,
-        earlier: &[Read],
-        named: &[Read],
-        machine: &NamedPaths<'_>,
-    ) -> Option<Read> {
+    /// sorted stamps of the worker's paths that this run names.
+    pub(super) fn first_change(&self, earlier: &[Read], named: &[Read]) -> Option<Read> {
         for read in earlier {
-            let path = as_path(&read.path);
             let found = match read.access {
-                Access::Machine => read.found.and_then(|_| machine.found_at(path)),
-                access => self.found(access, path),
+                Access::Machine => named
+                    .binary_search_by_key(&&read.path, |it| &it.path)
+                    .map_or(Some(Hash::NIL), |at| named[at].found),
+                access => self.found_again(access, as_path(&read.path)),
             };
             if found.is_none() || found != read.found {
                 return Some(Read {
@@ -174,7 +138,21 @@ impl<'a> RunReads<'a> {
                 });
             }
         }
-        named.iter().find(|it| !earlier.contains(it)).cloned()
+
+        let is_new = |read: &&Read| earlier.binary_search(read).is_err();
+        named.iter().find(is_new).cloned()
+    }
+
+    /// Like `found`, for a read of an earlier job, which may have had other directories in place.
+    fn found_again(&self, access: Access, path: &Path) -> Option<Hash> {
+        if matches!(access, Access::MachineEntry | Access::MachineListing) {
+            return self.machine?.stamp(access, path);
+        }
+
+        let has_moved = self
+            .machine
+            .is_some_and(|it| it.has(path) && !it.is_on_way(path));
+        self.found(access, path).filter(|_| !has_moved)
     }
 
     /// Returns the read for an access to a path, or `None` if the access is irrelevant to the key.
@@ -206,11 +184,13 @@ impl<'a> RunReads<'a> {
     fn found(&self, access: Access, path: &Path) -> Option<Hash> {
         let mut key = KeyHasher::default();
         match access {
-            Access::ChunkNumber => key.add("chunk", &[&self.run.chunk_number().to_le_bytes()]),
-            Access::ChunkCount => key.add("count", &[&self.run.job.chunk_count.to_le_bytes()]),
             Access::Entry | Access::Attributes => self.add_entry(&mut key, access, path)?,
             Access::Listing | Access::Tree => return self.found_in_directory(access, path),
-            Access::Machine | Access::Dropped | Access::EarlierAttempt => return None,
+            Access::Machine
+            | Access::MachineEntry
+            | Access::MachineListing
+            | Access::Dropped
+            | Access::EarlierAttempt => return None,
         }
         Some(key.finish())
     }
@@ -310,133 +290,6 @@ impl<'a> RunReads<'a> {
             );
         });
         Some(())
-    }
-
-    /// The stored files that a run with these reads may have read, except for files of
-    /// environments.
-    fn files_among(&self, reads: &[Read]) -> Vec<(PathBuf, LayerEntry)> {
-        let Some((staged, workspace)) = &self.workspaces else {
-            return Vec::new();
-        };
-
-        let mut files = Vec::new();
-        let mut add = |path: &Path, node: &WorkspaceNode| {
-            let at = stored_entry(workspace, node).filter(|at| !staged.is_of_environment(*at));
-            files.extend(at.map(|at| (path.to_owned(), at)));
-        };
-        for read in reads {
-            let path = as_path(&read.path);
-            if read.access == Access::Tree && path == Path::new("/") {
-                walk(staged, path, &mut add);
-            } else if read.access == Access::Entry
-                && let Some(node) = workspace.find(path).node()
-            {
-                add(path, &node);
-            }
-        }
-        files
-    }
-
-    /// The hash and the bytes of a file. `None` if the entry has none.
-    fn content_of(
-        &self,
-        at: LayerEntry,
-        stored: &StoredReader<'_>,
-    ) -> Option<(Hash, impl io::Read + Seek)> {
-        let (_, workspace) = self.workspaces.as_ref()?;
-        let (file, start) = workspace.place(at)?;
-
-        let entry = workspace.entry(at);
-        let content = RangeReader::new(entry.length(), move |offset, length| {
-            let address = FileAddress {
-                file: file.file(),
-                piece: Some((start + offset, length)),
-            };
-            Ok(stored.read_all(&[address])?.pop().unwrap_or_default())
-        });
-        Some((entry.hash(), content))
-    }
-
-    /// The reads of the environment variables for the chunk number and the chunk count, if `files`
-    /// mention them.
-    fn variable_reads(
-        &self,
-        reads: &[Read],
-        files: &[(PathBuf, LayerEntry)],
-        stored: &StoredReader<'_>,
-    ) -> Vec<Read> {
-        let spec = &self.run.job.spec;
-        if self.workspaces.is_none() || spec.keys_chunk_count() {
-            return Vec::new();
-        }
-
-        let mut mentioned = BTreeMap::new();
-        for (path, at) in files {
-            for access in self.mentions(path, *at, stored) {
-                mentioned.entry(access).or_insert_with(|| path.clone());
-            }
-        }
-
-        let mut unsearched = None;
-        for read in reads {
-            let path = as_path(&read.path);
-            match read.access {
-                Access::Tree => unsearched = Some(path),
-                Access::Machine if !is_system_software(path) && !is_listing(path) => {
-                    unsearched = Some(path);
-                }
-                Access::Machine
-                | Access::Entry
-                | Access::Attributes
-                | Access::Listing
-                | Access::ChunkNumber
-                | Access::ChunkCount
-                | Access::Dropped
-                | Access::EarlierAttempt => {}
-            }
-        }
-
-        // Software that divides work by its chunk number also needs the chunk count.
-        if let Some(path) = unsearched.filter(|_| spec.keys_chunk_numbers()) {
-            let count = mentioned.entry(Access::ChunkCount);
-            count.or_insert_with(|| path.to_owned());
-        }
-
-        let reads = mentioned.into_iter().map(|(access, path)| Read {
-            access,
-            found: self.found(access, &path),
-            path: path.into_os_string().into_encoded_bytes(),
-        });
-        reads.collect()
-    }
-
-    /// The environment variables that a stored file mentions. `path` is its path in the workspace.
-    fn mentions(&self, path: &Path, at: LayerEntry, stored: &StoredReader<'_>) -> BTreeSet<Access> {
-        let Some((staged, workspace)) = &self.workspaces else {
-            return BTreeSet::new();
-        };
-
-        let Some((hash, content)) = self.content_of(at, stored) else {
-            return BTreeSet::new();
-        };
-        let name = (path.to_owned(), hash);
-        if let Some(known) = lock(&self.cached.memory.mentions).get(&name) {
-            return known.clone();
-        }
-
-        let searched = SearchedFile {
-            path: path.as_os_str().as_bytes(),
-            is_executable: workspace.entry(at).is_executable(),
-        };
-        let data_size = if staged.rows_layer == Some(at.layer) {
-            SEARCHED_HEAD_SIZE
-        } else {
-            SEARCHED_DATA_SIZE
-        };
-        let found = searched.variables(Ok(content), data_size);
-
-        lock(&self.cached.memory.mentions).insert(name, found.clone());
-        found
     }
 }
 

@@ -2,19 +2,19 @@
 //! recorded reads would return the same data now.
 
 use std::collections::BTreeMap;
-use std::path::Path;
-use std::sync::{Arc, OnceLock};
+use std::path::PathBuf;
+use std::sync::Arc;
 
+use sandbox::{AsUser, Credentials};
 use wire::job::{CacheMark, JobCache};
 use wire::reads::{Access, Read, ReadRecord};
 use wire::result::Bundle;
 use wire::{ChunkState, Hash};
 
-use super::layout::stored_input;
-use super::mentions::{JobMentions, Mentions};
-use super::named_paths::{MachineAccess, MachineMemory, NamedPaths};
 use super::reads::{ReadMemory, RunReads};
 use super::stage::{InputFile, Stager};
+use super::stamps::{NamedPaths, Stamps};
+use super::visible::VisibleFiles;
 use crate::core::{JobDetails, KeyedRun};
 use crate::fetcher::InputError;
 use crate::shell::runs::chunk_run::ChunkRun;
@@ -31,35 +31,34 @@ pub(crate) struct CachedJob {
     /// The results of the earlier jobs by key, newest first.
     earlier: BTreeMap<Hash, Vec<Bundle>>,
     pub(super) memory: ReadMemory,
-    machine: MachineMemory,
-    /// The host paths that the job's program and shared inputs mention.
-    named: OnceLock<Vec<Read>>,
-    pub(super) mentions: JobMentions,
+    stamps: Stamps,
 }
 
 /// Information about a run that is not reused, collected before its program starts.
 #[derive(Clone, Debug)]
 pub(crate) struct CacheMiss {
-    pub(super) access: MachineAccess,
-    /// The host paths mentioned by the run's command and by its inputs outside the workspace.
+    /// The stamps of the worker's paths that the run names.
     pub(super) named: Vec<Read>,
+    /// The real paths of the worker that `--input` or the row names, and that are compared as a
+    /// whole, so the run may read them without being traced.
+    pub(crate) named_inputs: Vec<PathBuf>,
     /// See `ReadRecord::miss`.
     pub(super) changed: Option<Read>,
-    /// The environment variables mentioned by the run's files outside the workspace.
-    pub(super) mentions: Mentions,
 }
 
-impl CachedJob {
-    pub(super) fn named_paths<'a>(
-        &'a self,
-        run: &'a ChunkRun,
-        access: &'a MachineAccess,
-    ) -> NamedPaths<'a> {
-        NamedPaths {
-            run,
-            access,
-            memory: &self.machine,
-        }
+/// The permissions with which a run sees the machine.
+#[derive(Clone, Debug)]
+pub(super) struct MachineAccess {
+    /// The outer `None` = this worker cannot take the job's user.
+    user: Option<Option<Credentials>>,
+}
+
+impl MachineAccess {
+    /// Looks with the permissions of the job's user, who must learn nothing else from it. Returns
+    /// `None` if this thread cannot take them.
+    pub(super) fn as_user<T>(&self, look: impl FnOnce() -> T) -> Option<T> {
+        let _acting = AsUser::of(self.user.as_ref()?.as_ref()).ok()?;
+        Some(look())
     }
 }
 
@@ -77,9 +76,7 @@ impl Stager {
             shared: self.shared_key(job, files)?,
             earlier: earlier.map_err(|error| error.about("the keys of an earlier job"))?,
             memory: ReadMemory::default(),
-            machine: MachineMemory::default(),
-            named: OnceLock::new(),
-            mentions: JobMentions::of(files),
+            stamps: Stamps::default(),
         })
     }
 
@@ -118,9 +115,17 @@ impl Stager {
         key: Hash,
         isolation: Isolation,
     ) -> Result<(), InputError> {
-        let access = self.machine_access(run, isolation);
-        let machine = cached.named_paths(run, &access);
-        let named = machine.of_command();
+        let user = self.context.user_rules.user_of(&run.job).ok();
+        let is_of_cluster = user.iter().flatten().any(|it| it.ids.is_of_cluster);
+        let access = MachineAccess {
+            user: user.map(|user| user.map(|it| it.ids)),
+        };
+        let named = access.as_user(|| {
+            let hidden = &self.context.hidden;
+            let visible = VisibleFiles::new(&run.job, isolation, hidden, is_of_cluster);
+            cached.stamps.of_run(run, isolation, &visible)
+        });
+        let named = named.unwrap_or_else(NamedPaths::unknown);
 
         let mount = self.context.mount.as_ref();
         let reads = RunReads::new(
@@ -134,7 +139,7 @@ impl Stager {
             let Some(record) = self.stored_record(bundle, key) else {
                 break;
             };
-            let mut changed = reads.first_change(&record.reads, &named, &machine);
+            let mut changed = reads.first_change(&record.reads, &named.reads);
             if changed.is_none()
                 && !self
                     .masters()?
@@ -164,41 +169,12 @@ impl Stager {
             bundle: found,
         });
         let miss = CacheMiss {
-            access,
-            named,
+            named: named.reads,
+            named_inputs: named.inputs,
             changed: first_changed,
-            mentions: Mentions::new(),
         };
         run.miss = (!is_reused).then(|| Arc::new(miss));
         Ok(())
-    }
-
-    /// Completes the `CacheMiss` of a run that is not reused. `files` now include its objects.
-    pub(super) fn search_inputs(&self, run: &mut ChunkRun, files: &[InputFile]) {
-        let Some((miss, cached)) = run.miss.take().zip(run.staged.cached.as_ref()) else {
-            return;
-        };
-
-        let mut miss = Arc::unwrap_or_clone(miss);
-        if !run.job.spec.is_transfer() {
-            let machine = cached.named_paths(run, &miss.access);
-            let search_shared = || {
-                let program = run.job.spec.inputs.program;
-                let mut shared = cached.mentions.files.clone();
-                shared.extend(program.map(|at| stored_input(&run.job, at as usize)));
-
-                let mut named = machine.of_file(Hash::NIL, Path::new("/"), &run.job.program[..]);
-                named.extend(self.named_in_inputs(&machine, &shared));
-                named
-            };
-
-            miss.named
-                .extend(cached.named.get_or_init(search_shared).clone());
-            miss.named.extend(self.named_in_inputs(&machine, files));
-        }
-
-        miss.mentions = self.mentions(run, &cached.mentions, files);
-        run.miss = Some(Arc::new(miss));
     }
 
     /// Reads the stored record of an earlier run. Returns `None` if the record cannot be read. The

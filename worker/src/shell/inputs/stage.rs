@@ -18,8 +18,7 @@ use node::disk::free_bytes;
 use node::remove::remove_tree;
 use rustix::process::geteuid;
 use sandbox::{SLOT, SharedInputs};
-use wire::array_results::ArrayResults;
-use wire::job::{JobTable, ObjectList, RowRepeats, TableRow, as_path, piece_of};
+use wire::job::{JobTable, ObjectList, RowIdentities, TableRow, as_path, piece_of};
 use wire::limit::{BLOCK_SIZE, MIB};
 use wire::store::STORES_VARIABLE;
 use wire::tree::{EntryTime, SIZE_MAX, Tree, TreeFile};
@@ -31,6 +30,7 @@ use super::machine::{self, Unfit};
 use super::masters::MasterQueries;
 use super::objects::{FetchedObjects, take_stores, urls_of};
 use super::read_hints::ReadHints;
+use super::results::KnownChunks;
 use super::reuse::CachedJob;
 use super::secrets::RecentSecrets;
 use super::volumes;
@@ -39,14 +39,15 @@ use crate::core::{Disturbance, JobDetails};
 use crate::fetcher::{CachePin, FetcherHandle, InputError};
 use crate::listing::Listing;
 use crate::mount::{
-    AWAITED_SIZE_MAX, Content, InputKind, InputTree, Mount, MountedWorkspace, PublishedInput,
-    TreeBytes,
+    AWAITED_SIZE_MAX, Content, Homes, InputKind, InputTree, MachineView, Mount, MountedWorkspace,
+    PublishedInput, TreeBytes,
 };
 use crate::shell::directory::{Directory, HELD_ENTRIES_MAX, WORK_PLACE, held_by_tree};
 use crate::shell::disk::mebibytes;
 use crate::shell::runs::chunk_run::{ChunkRun, shows_inputs};
 use crate::shell::runs::images::Images;
-use crate::shell::runs::isolation::{Isolation, WorkLayer};
+use crate::shell::runs::isolation::{Isolation, WorkLayer, WorkspaceMode};
+use crate::shell::runs::places::listed_home;
 use crate::shell::runs::program::program_name;
 use crate::shell::runs::user::UserRules;
 use crate::shell::storage::StorageList;
@@ -106,15 +107,19 @@ pub(crate) struct StagedJob {
     pub(crate) environments: Vec<String>,
     /// The small stored factors of the job's table, by their positions.
     pub(super) factors: BTreeMap<usize, Vec<u8>>,
+    /// The input paths of the results of other jobs that all chunks get.
+    pub(super) result_paths: Vec<Vec<u8>>,
+    pub(super) result_chunks: KnownChunks,
     /// The files of individual chunks.
     pub(super) chunk_files: Option<Tree<Vec<u8>>>,
     pub(super) workspace: Option<StagedWorkspace>,
     /// The modification time of inputs that have none of their own.
     pub(crate) modified: EntryTime,
+    /// Set if the job's runs read the worker's own directories through the mount.
+    pub(crate) machine: Option<Arc<MachineView>>,
     /// Set if the job is cached.
     pub(super) cached: Option<CachedJob>,
-    /// Empty unless the job is cached, or writes results.
-    pub(super) repeats: RowRepeats,
+    pub(crate) identities: RowIdentities,
     /// The objects that the URLs in the job's rows refer to.
     pub(super) objects: ObjectList,
     /// Why this machine cannot run the job's software.
@@ -186,6 +191,8 @@ pub(crate) struct StagingContext {
     pub(super) read_hints: Option<ReadHints>,
     /// False if no master will ever report storage nodes.
     pub(crate) may_learn_storage: bool,
+    /// The paths of this machine that sandboxes hide.
+    pub(crate) hidden: Arc<[std::path::PathBuf]>,
     pub(crate) user_rules: UserRules,
     pub(crate) timeout: Duration,
     /// Minimum free disk space, in bytes. Below it, the disk counts as full.
@@ -272,6 +279,8 @@ pub(crate) struct InputFile {
     pub(crate) is_tree: bool,
     /// The encoded tree, if it exists only in memory.
     pub(crate) tree: Option<Vec<u8>>,
+    /// The results of a large array, which take the place of `tree`.
+    pub(crate) listing: Option<Arc<Listing>>,
     /// Hash of the bytes that the program sees, if a tree or a result has it.
     pub(crate) content: Option<Hash>,
 }
@@ -332,6 +341,7 @@ impl Stager {
         self.context.fetcher.retry_damaged();
         let (layout, mut staged) = self.job_layout(job, isolation)?;
         staged.factors = self.small_factors(job);
+        staged.machine = self.machine_view(job, isolation)?.map(Arc::new);
 
         // A non-root worker's mount is in a namespace that only sandboxes enter.
         let can_enter = isolation.is_confined() || geteuid().is_root();
@@ -352,7 +362,8 @@ impl Stager {
     /// Prepares the files of a run.
     fn prepare(&mut self, mut run: ChunkRun, isolation: Isolation) -> Result<ChunkRun, InputError> {
         self.job = run.inputs;
-        run.row = self.row(&run).map_err(|error| error.about("the table"))?;
+        let row = self.row(&run).map_err(|error| error.about("the table"))?;
+        run.set_row(row);
         let mut files = self.chunk_inputs(&run)?;
         let secrets = self.secrets(&run);
         let secrets = secrets.map_err(|error| error.about("the secrets"))?;
@@ -369,7 +380,6 @@ impl Stager {
         run.secrets = secrets.values;
         let stores = take_stores(&mut run);
         files.extend(self.fetch_objects(&run, &stores)?);
-        self.search_inputs(&mut run, &files);
         if run.job.spec.is_transfer() {
             run.secrets.insert(STORES_VARIABLE.into(), stores);
         }
@@ -419,17 +429,50 @@ impl Stager {
         run.row.replace_urls(&urls, is_elsewhere.then_some(inputs));
     }
 
-    /// Makes the mount record which workspace paths a cached run accesses.
+    /// Makes the mount record which paths a cached run accesses.
     fn trace(&self, run: &ChunkRun, isolation: Isolation) -> Result<(), InputError> {
         let workspace = run.staged.workspace.as_ref().filter(|_| run.miss.is_some());
         let place = workspace.and_then(|workspace| workspace.place_in_mount(isolation));
 
-        match self.context.mount.as_ref().zip(place) {
-            Some((mount, place)) => mount
-                .trace(run.inputs, place)
-                .map_err(InputError::temporary),
-            None => Ok(()),
+        let Some((mount, place)) = self.context.mount.as_ref().zip(place) else {
+            return Ok(());
+        };
+
+        mount
+            .trace(run.inputs, place)
+            .map_err(InputError::temporary)?;
+        if let Some(view) = &run.staged.machine {
+            mount.trace_machine(run.inputs, run.job.id, view.clone());
         }
+        Ok(())
+    }
+
+    /// The worker's own directories for a job that reads them through the mount.
+    fn machine_view(
+        &self,
+        job: &JobDetails,
+        isolation: Isolation,
+    ) -> Result<Option<MachineView>, InputError> {
+        let is_traced = job.spec.cache.is_some()
+            && !job.is_foreign
+            && isolation.workspace == Some(WorkspaceMode::Whole);
+        let Some(workspace) = job.spec.project.workspace.as_ref().filter(|_| is_traced) else {
+            return Ok(None);
+        };
+
+        let user = self.context.user_rules.user_of(job);
+        let user = user.map_err(InputError::temporary)?;
+        let variable = job.spec.command.environment.get(&b"HOME"[..]);
+        let homes = Homes {
+            variable: variable.map(|it| as_path(it).into()),
+            listed: listed_home(user.as_ref()).map(Path::to_owned),
+        };
+
+        let user = user.map(|it| it.ids);
+        let view = MachineView::new(workspace, user, homes, &self.context.hidden);
+        let view =
+            view.map_err(|error| InputError::temporary(error).about("the worker's directories"))?;
+        Ok(Some(view))
     }
 
     /// Makes inputs available under the id `self.job`, on top of the inputs of `base`.
@@ -468,27 +511,16 @@ impl Stager {
         Ok(shown)
     }
 
-    /// Refuses a stored tree or listing that names files which the job's owner may not read. Anyone
+    /// Refuses a stored tree that names files which the job's owner may not read. Anyone
     /// can write one, and the cache holds the files of all accounts.
     pub(super) fn check_tree(&self, job: &JobDetails, input: &InputFile) -> Result<(), InputError> {
         // The first account may read every file.
         let is_of_account = !job.account.is_first();
-        let Some(masters) = self.context.masters.as_ref().filter(|_| is_of_account) else {
+        if self.context.masters.is_none() || !is_of_account {
             return Ok(());
-        };
-
-        let bytes = self.read_tree(input)?;
-        if let Some(results) = ArrayResults::decode(&bytes) {
-            let results = results.map_err(|error| error.to_string())?;
-            let is_real = job.spec.inputs.uses.contains(&results.job)
-                && masters.segments(results.job, 0)? == results.segments;
-            return if is_real {
-                Ok(())
-            } else {
-                Err("it is not the list of results of a job that this job uses".into())
-            };
         }
 
+        let bytes = self.read_tree(input)?;
         let tree = Tree::decode(bytes).map_err(|error| error.to_string())?;
         self.check_parts(job, tree.files())
     }
@@ -586,11 +618,11 @@ impl Stager {
     /// Describes an input for the mount.
     fn describe(&self, input: &InputFile, is_awaited: bool) -> Result<InputKind, InputError> {
         let (FileAddress { file, piece }, hash) = (input.address, input.hash);
+        if let Some(listing) = &input.listing {
+            return Ok(InputKind::Listing(listing.clone()));
+        }
         if input.is_tree {
             let bytes = self.read_tree(input)?;
-            if let Some(listing) = Listing::decode(file, &bytes) {
-                return Ok(InputKind::Listing(Arc::new(listing?)));
-            }
             let tree = InputTree::decode(file, TreeBytes(Arc::new(bytes)))
                 .map_err(|error| error.to_string())?;
             return Ok(InputKind::Tree(Arc::new(tree)));
@@ -672,7 +704,6 @@ impl Stager {
         }
     }
 
-    /// Reads a tree, or the listing of an array's results.
     pub(super) fn read_tree(&self, input: &InputFile) -> Result<Vec<u8>, InputError> {
         if let Some(tree) = &input.tree {
             return Ok(tree.clone());

@@ -67,7 +67,7 @@ impl Stager {
             let tree = input.is_tree.then(|| self.whole_tree(input)).transpose();
             let tree = tree.map_err(|error| error.about(input.address))?;
             let (length, cached) = match (&tree, input.address.piece) {
-                (Some((tree, _)), _) => {
+                (Some(tree), _) => {
                     let lengths = tree
                         .entries()
                         .iter()
@@ -97,8 +97,9 @@ impl Stager {
                 root.entry(&input.path)
                     .map_err(InputError::from)
                     .and_then(|to| match tree {
-                        Some((tree, listing)) => {
-                            self.write_tree(&tree, listing.as_ref(), &to, &input.path, &mut ahead)
+                        Some(tree) => {
+                            let listing = input.listing.as_deref();
+                            self.write_tree(&tree, listing, &to, &input.path, &mut ahead)
                         }
                         None => self.write_input(input, &to),
                     });
@@ -107,21 +108,13 @@ impl Stager {
         Ok(())
     }
 
-    /// Reads an input that is a tree. If it is the listing of an array's results, returns the
-    /// listing too.
-    pub(super) fn whole_tree(
-        &self,
-        input: &InputFile,
-    ) -> Result<(Tree<Vec<u8>>, Option<Listing>), InputError> {
-        let mut bytes = self.read_tree(input)?;
-        let listing = Listing::decode(input.address.file, &bytes).transpose()?;
-        if let Some(listing) = &listing {
-            bytes = listing.tree(ChunkRange::new(0, listing.count()), &self.reader())?;
-        }
-        Ok((
-            Tree::decode(bytes).map_err(|error| error.to_string())?,
-            listing,
-        ))
+    /// Reads an input that is a tree, or lists all results of an array.
+    pub(super) fn whole_tree(&self, input: &InputFile) -> Result<Tree<Vec<u8>>, InputError> {
+        let bytes = match &input.listing {
+            Some(listing) => listing.tree(ChunkRange::new(0, listing.count()), &self.reader())?,
+            None => self.read_tree(input)?,
+        };
+        Ok(Tree::decode(bytes).map_err(|error| error.to_string())?)
     }
 
     fn write_tree(

@@ -13,7 +13,9 @@ use std::sync::Arc;
 
 use node::remove::metadata;
 use sandbox::directory_state::{DirState, directory_state};
-use sandbox::{NulByte, PackOrder, PackScope, SLOT, WORKSPACE, WorkingDirectory, c_path, c_string};
+use sandbox::{
+    MACHINE, NulByte, PackOrder, PackScope, SLOT, WORKSPACE, WorkingDirectory, c_path, c_string,
+};
 
 use super::outbox::{Pack, Piece, READ_SIZE_MAX, RunOutputs};
 use crate::core::{Disturbance, Event, Parcel, SlotIndex, Take};
@@ -232,7 +234,7 @@ pub(crate) fn scope_of(
         let directories = if current.foreign_directory.is_some() {
             &["out", WORKSPACE][..]
         } else {
-            &["out", "work", WORKSPACE]
+            &["out", "work", WORKSPACE, MACHINE]
         };
         let is_declared = !current.run.job.spec.outputs.patterns.is_empty();
         is_declared || !is_untouched && directories.iter().any(|name| has_something(slot, name))

@@ -29,8 +29,6 @@ use wire::{Duration, ErrorCode, FileClass, FileId, Hash, Instant, JobId};
 
 use super::outbox::{PackedOutputs, RunOutputs};
 use crate::core::Parcel;
-use crate::fetcher::FetcherHandle;
-use crate::listing::StoredReader;
 use crate::shell::inputs::cache::Cache;
 use crate::shell::inputs::reads::record_of;
 use crate::shell::storage::{Connections, StorageList};
@@ -98,7 +96,6 @@ pub(crate) struct Uploader {
     output_size_max: u64,
     disk: OutboxDisk,
     cache: Arc<Cache>,
-    fetcher: FetcherHandle,
     clock: Clock,
     /// Storage nodes that made no progress, by endpoint, with the time of the failure.
     slow: BTreeMap<String, Instant>,
@@ -140,7 +137,6 @@ impl Uploader {
         output_size_max: u64,
         disk: OutboxDisk,
         cache: Arc<Cache>,
-        fetcher: FetcherHandle,
         done: Outbox<Uploaded>,
     ) -> io::Result<channel::Orders<Arc<RunOutputs>>> {
         let (orders, waiting) = channel::to_helper::<Arc<RunOutputs>>(ORDERS_MAX);
@@ -158,7 +154,6 @@ impl Uploader {
                     output_size_max,
                     disk,
                     cache,
-                    fetcher,
                     clock,
                     slow,
                     postponed,
@@ -274,14 +269,9 @@ impl Uploader {
     }
 
     fn add(&self, file: &mut ResultFile, outputs: &RunOutputs, contents: Option<ContentsFile>) {
-        let stored = StoredReader {
-            fetcher: &self.fetcher,
-            cache: &*self.cache,
-            timeout: PUT_TIMEOUT,
-        };
         let record = outputs
             .is_reusable()
-            .then(|| record_of(&outputs.run, outputs.trace.as_ref(), &stored));
+            .then(|| record_of(&outputs.run, outputs.trace.as_ref()));
         let record = record.flatten().map(|record| ReadRecord {
             contents: contents.as_ref().map(ContentsFile::file),
             ..record

@@ -10,7 +10,8 @@ use content::PathPattern;
 use gang::Roster;
 use sandbox::{SLOT, SharedInputs};
 use wire::job::{
-    ChunkHost, ChunkInput, ChunkValues, PlaceholderValues, RESERVED_PATH, TableRow, as_path,
+    ChunkHost, ChunkInput, ChunkValues, PlaceholderValues, RESERVED_PATH, RowIdentity, TableRow,
+    as_path,
 };
 use wire::secret::{AssignmentProof, SecretValues};
 use wire::stream::ClientStdin;
@@ -61,6 +62,8 @@ pub(crate) struct ChunkRun {
     /// See `PlaceholderValues::hosts`.
     pub(crate) hosts: Vec<ChunkHost>,
     pub(crate) row: TableRow,
+    /// The identity of the row; `None` if the job has no table.
+    pub(crate) identity: Option<RowIdentity>,
     pub(crate) staged: Arc<StagedJob>,
     /// The inputs that only this chunk has, in the form of `CopyOrder::renewed`.
     pub(crate) own_paths: Vec<Vec<u8>>,
@@ -104,6 +107,7 @@ impl ChunkRun {
             roster: None,
             hosts: Vec::new(),
             row: TableRow::default(),
+            identity: None,
             staged: Arc::default(),
             own_paths: Vec::new(),
             own_environments: None,
@@ -120,6 +124,27 @@ impl ChunkRun {
     /// Number of the chunk in the job's array.
     pub(crate) fn chunk_number(&self) -> u64 {
         self.job.spec.array.number(self.chunk)
+    }
+
+    /// Sets the row, and with it the identity. The job must be staged.
+    pub(crate) fn set_row(&mut self, row: TableRow) {
+        let table = &self.job.spec.table;
+        let identities = &self.staged.identities;
+        self.identity =
+            (!table.is_empty()).then(|| identities.of(table, self.chunk_number(), &row));
+        self.row = row;
+    }
+
+    /// The environment variables that tell the chunks of a job apart. A row gets no number and no
+    /// count, so that it does the same work when other rows are added.
+    pub(crate) fn chunk_variables(&self) -> Vec<(&'static str, String)> {
+        match &self.identity {
+            Some(identity) => vec![("ZG_CHUNK", identity.id(content::hash_bytes))],
+            None => vec![
+                ("ZG_CHUNK", self.chunk_number().to_string()),
+                ("ZG_CHUNK_COUNT", self.job.chunk_count.to_string()),
+            ],
+        }
     }
 
     /// The run's rank in its gang, or 0 if it has no gang.
@@ -212,6 +237,8 @@ impl ChunkRun {
             .iter()
             .flat_map(|workspace| &workspace.roots);
         let in_place = spec.project.workspace.iter().flat_map(in_place_directories);
+        // A sandbox has the top-level directories that the machine had when it was made.
+        let top_level = self.staged.machine.as_ref().map(|view| view.root_stamp());
         let paths: Vec<&[u8]> = spec
             .project
             .project_dir
@@ -220,6 +247,7 @@ impl ChunkRun {
             .chain(mounts)
             .chain(roots.map(|root| &root.path[..]))
             .chain(in_place.map(|path| path.as_os_str().as_bytes()))
+            .chain(top_level.iter().map(|stamp| &stamp.0[..]))
             .collect();
         let flags = [spec.host.host_tmp, spec.project.is_copy].map(u8::from);
         (!paths.is_empty()).then(|| content::hash_bytes(&[&paths.join(&0)[..], &flags].concat()))
@@ -330,14 +358,9 @@ impl ChunkRun {
             .collect()
     }
 
-    /// Replaces the columns and placeholders in a path or environment variable of the job.
-    pub(super) fn expand(&self, pattern: &[u8]) -> Result<Vec<u8>, ProgramError> {
-        Ok(self.values().with_placeholders(pattern)?)
-    }
-
     /// Replaces the placeholders in a path of the job, and makes it absolute.
-    pub(super) fn path_on_machine(&self, pattern: &[u8]) -> Result<PathBuf, ProgramError> {
-        let path = self.expand(pattern)?;
+    pub(super) fn path_on_machine(&self, pattern: &[u8]) -> PathBuf {
+        let path = self.values().with_placeholders(pattern);
         // A relative path is relative to the directory that the job was submitted from.
         let submit_dir = self
             .job
@@ -346,7 +369,7 @@ impl ChunkRun {
             .submit_dir
             .as_deref()
             .unwrap_or_default();
-        Ok(Path::new(OsStr::from_bytes(submit_dir)).join(OsStr::from_bytes(&path)))
+        Path::new(OsStr::from_bytes(submit_dir)).join(OsStr::from_bytes(&path))
     }
 }
 
@@ -383,7 +406,7 @@ pub(crate) fn working_directory(
     image: Option<&UnpackedImage>,
 ) -> Result<PathBuf, ProgramError> {
     if let Some(cwd) = &run.job.spec.host.cwd {
-        return run.path_on_machine(cwd);
+        return Ok(run.path_on_machine(cwd));
     }
     if let Some(project_dir) = run.project_dir(zg, image) {
         return Ok(run.in_subdirectory(project_dir));

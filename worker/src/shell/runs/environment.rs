@@ -26,8 +26,6 @@ use crate::shell::inputs::copy_mode::moves_files;
 const INHERITED: &[(&str, &str)] = &[("PATH", SEARCH_PATH), ("HOME", "/"), ("LANG", "C.UTF-8")];
 const SEARCH_PATH: &str = "/usr/local/bin:/usr/bin:/bin";
 
-const RESTARTS: &[u8] = b"%{RESTARTS}";
-
 /// Environment variables that hold the user's name.
 const USER_VARIABLES: [&[u8]; 2] = [b"USER", b"LOGNAME"];
 
@@ -94,6 +92,9 @@ impl BaseEnvironment {
         for (name, value) in self.run_variables(run, zg, directory, image)? {
             variables.set(name.as_bytes(), &value);
         }
+        for (name, value) in run.chunk_variables() {
+            variables.set(name.as_bytes(), value.as_bytes());
+        }
         if let Some(roster) = &run.roster {
             let own = zg.join(wire::gang::AGENT_DIRECTORY);
             variables.search_last(&path_bytes(&own.join("bin")));
@@ -109,8 +110,9 @@ impl BaseEnvironment {
 
         for (name, pattern) in &spec.command.chunk_environment {
             // Slurm scripts test whether `SLURM_RESTART_COUNT` is set.
-            if run.attempt > 1 || !pattern.windows(RESTARTS.len()).any(|part| part == RESTARTS) {
-                variables.set(name, &paths.adjust_word(&run.expand(pattern)?, zg));
+            if run.attempt > 1 || name != b"SLURM_RESTART_COUNT" {
+                let value = run.values().with_placeholders(pattern);
+                variables.set(name, &paths.adjust_word(&value, zg));
             }
         }
         if let Some(visible) = self.gpus.visible_to(&run.gpus, isolation.is_confined()) {
@@ -199,7 +201,7 @@ impl BaseEnvironment {
         zg: &Path,
         directory: &Directory,
         image: Option<&UnpackedImage>,
-    ) -> Result<[(&'static str, Vec<u8>); 15], ProgramError> {
+    ) -> Result<[(&'static str, Vec<u8>); 13], ProgramError> {
         let spec = &run.job.spec;
         let in_sandbox = zg == Path::new(SLOT);
         let inputs = run.original_project_dir(zg, directory);
@@ -212,8 +214,6 @@ impl BaseEnvironment {
         Ok([
             ("ZG_JOB_ID", run.job.shown_id().to_string().into()),
             ("ZG_JOB_NUMBER", run.job.number.to_string().into()),
-            ("ZG_CHUNK", run.chunk_number().to_string().into()),
-            ("ZG_CHUNK_COUNT", run.job.chunk_count.to_string().into()),
             ("ZG_ATTEMPT", run.attempt.to_string().into()),
             ("ZG_INPUT_DIR", path_bytes(&run.in_subdirectory(&inputs))),
             ("ZG_OUTPUT_DIR", path_bytes(&zg.join("out"))),

@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use image::ImageError;
 use sandbox::NulByte;
-use wire::job::PlaceholderError;
 
 use super::gpus::UndescribedGpu;
 
@@ -17,8 +16,6 @@ use super::gpus::UndescribedGpu;
 pub(crate) enum ProgramError {
     #[error(transparent)]
     NulByte(#[from] NulByte),
-    #[error(transparent)]
-    Placeholder(#[from] PlaceholderError),
     #[error("the command is empty")]
     EmptyCommand,
     #[error(transparent)]

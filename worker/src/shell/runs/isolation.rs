@@ -79,7 +79,7 @@ impl Isolation {
         is_mounted && run.job.spec.cache.is_some()
             || run.job.spec.has_objects()
             || run.job.spec.write_order().is_some()
-            || results.any(|result| result.is_same_chunk)
+            || results.any(|result| result.varies(&run.job.spec.template_names()))
             || inputs.any(|it| it.to.is_some() || !has_all_rows)
     }
 

@@ -70,7 +70,9 @@ impl Shell {
 
         let row = run.staged.row(&run.job.spec.table, run.chunk_number());
         let lacks_row = row.is_none();
-        run.row = row.unwrap_or_default();
+        if let Some(row) = row {
+            run.set_row(row);
+        }
 
         // Never start a run without its image: the command would run directly on this machine.
         let image = run.job.spec.inputs.image.map(|position| {

@@ -8,7 +8,8 @@ use std::sync::LazyLock;
 
 use node::users;
 use sandbox::{
-    InPlace, NulByte, OuterArea, SLOT, ShownDirectory, WORKSPACE, WorkspaceAreas, c_path, c_string,
+    InPlace, MACHINE, NulByte, OuterArea, SLOT, ShownDirectory, WORKSPACE, WorkspaceAreas, c_path,
+    c_string,
 };
 use wire::job::{
     JobMount, MountKind, ROOT_PATH, WORK_DIRECTORY, as_path, can_be_covered, is_in_tmp,
@@ -17,6 +18,8 @@ use wire::workspace::JobWorkspace;
 
 use super::chunk_run::ChunkRun;
 use super::isolation::{Isolation, place_in_workspace};
+use super::user::UnixUser;
+use crate::mount::MachineView;
 use crate::shell::directory::Directory;
 use crate::shell::inputs::copy_mode::moves_files;
 
@@ -28,6 +31,16 @@ static OWN_HOME: LazyLock<Option<Vec<u8>>> = LazyLock::new(|| {
     let user = users::by_name(&users::own_name()?).ok()??;
     Some(user.home.into_bytes())
 });
+
+/// The home of a run's user in the user database. `None` for a user that exists only in the
+/// cluster, whose entry the sandbox writes itself.
+pub(crate) fn listed_home(user: Option<&UnixUser>) -> Option<&Path> {
+    let home = match user {
+        Some(user) => Some(&user.home).filter(|_| !user.ids.is_of_cluster),
+        None => OWN_HOME.as_ref(),
+    };
+    home.map(|path| as_path(path))
+}
 
 /// Mounts a sandbox path at a second path.
 fn again(source: &Path, at: &Path) -> Result<ShownDirectory, NulByte> {
@@ -85,8 +98,24 @@ fn masked_in<'a>(workspace: &'a JobWorkspace, real: &'a Path) -> impl Iterator<I
         .filter_map(move |path| path.strip_prefix(real).ok())
 }
 
-/// Shows a real path at `at`: from the workspace, or else from the worker's own file system.
-fn shown_path(workspace: &JobWorkspace, real: &Path, at: &Path) -> Result<ShownDirectory, NulByte> {
+/// Shows a real path at `at`: from the workspace, or else from the worker's own file system. A
+/// cached run reads that file system through `machine`.
+fn shown_path(
+    workspace: &JobWorkspace,
+    machine: Option<&MachineView>,
+    real: &Path,
+    at: &Path,
+) -> Result<ShownDirectory, NulByte> {
+    if let Some(real) = machine.and_then(|view| view.real_path(real)) {
+        let source = Path::new(SLOT).join(MACHINE);
+        return again(
+            &source
+                .iter()
+                .chain(real.iter().skip(1))
+                .collect::<PathBuf>(),
+            at,
+        );
+    }
     let Some(directory) = in_place_directory_of(workspace, real) else {
         return again(&Path::new(SLOT).join(place_in_workspace(real)), at);
     };
@@ -94,6 +123,7 @@ fn shown_path(workspace: &JobWorkspace, real: &Path, at: &Path) -> Result<ShownD
     let in_place = Some(InPlace {
         is_optional: !workspace.shared.iter().any(|it| as_path(it) == directory),
         masked: c_paths(masked_in(workspace, real))?,
+        is_input: false,
     });
     Ok(ShownDirectory {
         in_place,
@@ -133,16 +163,12 @@ impl ChunkRun {
             .map(|root| (as_path(&root.path), as_path(&root.real)))
             .collect();
 
-        // Java reads the user database instead of `$HOME`. The sandbox writes that entry itself for
-        // a user that exists only in the cluster.
-        let listed = match &self.user {
-            Some(user) => Some(&user.home).filter(|_| !user.ids.is_of_cluster),
-            None => OWN_HOME.as_ref(),
-        };
+        // Java reads the user database instead of `$HOME`.
+        let listed = listed_home(self.user.as_ref());
         let home = workspace
             .home()
             .filter(|home| workspace.root_of(home).is_some());
-        let Some((listed, home)) = listed.map(|path| as_path(path)).zip(home) else {
+        let Some((listed, home)) = listed.zip(home) else {
             return roots;
         };
 
@@ -162,6 +188,8 @@ impl ChunkRun {
     }
 
     fn shown_of_workspace(&self, workspace: &JobWorkspace) -> Result<Vec<ShownDirectory>, NulByte> {
+        let machine = self.staged.machine.as_deref();
+
         let mut tops = self.roots(workspace);
         for path in in_place_directories(workspace) {
             // Any other directory is visible already. Its file server may not respond.
@@ -170,6 +198,11 @@ impl ChunkRun {
                 || masked_in(workspace, path).next().is_some()
                 || workspace.shared.iter().any(|it| as_path(it) == path);
             if needs_mount {
+                tops.push((path, path));
+            }
+        }
+        for path in machine.iter().flat_map(|view| view.mounted_paths()) {
+            if tops.iter().all(|(top, _)| *top != path) {
                 tops.push((path, path));
             }
         }
@@ -194,10 +227,34 @@ impl ChunkRun {
             }
         }
 
-        let shown = real_paths.iter();
-        shown
-            .map(|(at, real)| shown_path(workspace, real, at))
-            .collect()
+        let mut shown = Vec::new();
+        for (at, real) in &real_paths {
+            shown.push(shown_path(workspace, machine, real, at)?);
+        }
+        if let Some(view) = machine {
+            shown.extend(self.shown_named_inputs(view)?);
+        }
+        Ok(shown)
+    }
+
+    /// The inputs in place of a cached run. They are compared as a whole, so their reads need not
+    /// pass through the mount.
+    fn shown_named_inputs(&self, view: &MachineView) -> Result<Vec<ShownDirectory>, NulByte> {
+        let named = self.miss.iter().flat_map(|miss| &miss.named_inputs);
+
+        let mut shown = Vec::new();
+        for path in named.filter(|it| view.is_native(it)) {
+            let in_place = Some(InPlace {
+                is_optional: false,
+                masked: c_paths(view.hidden_in(path))?,
+                is_input: true,
+            });
+            shown.push(ShownDirectory {
+                in_place,
+                ..again(path, path)?
+            });
+        }
+        Ok(shown)
     }
 
     /// In copy mode, a sandbox mounts only the shared directories that its `/tmp` would hide.
@@ -211,7 +268,7 @@ impl ChunkRun {
         for path in directories.filter(|path| is_in_tmp(path)) {
             let in_place = Some(InPlace {
                 is_optional: true,
-                masked: Vec::new(),
+                ..InPlace::default()
             });
             shown.push(ShownDirectory {
                 in_place,
@@ -298,7 +355,12 @@ impl ChunkRun {
 
         let roots = workspace.roots.iter().map(|root| as_path(&root.path));
         let hidden = workspace.hidden.iter().map(|path| as_path(path));
+
+        let homes = self.staged.machine.iter().map(|view| &view.homes);
+        let homes = homes.flat_map(|it| [it.variable.as_deref(), it.listed.as_deref()]);
+
         Ok(Some(WorkspaceAreas {
+            homes: c_paths(homes.flatten())?,
             work,
             outer,
             dropped: c_paths(points.chain(cache.as_deref()))?,

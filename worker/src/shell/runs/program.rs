@@ -287,7 +287,7 @@ fn host_file(run: &ChunkRun, pattern: Option<&[u8]>) -> Result<Option<CString>, 
     let Some(pattern) = pattern else {
         return Ok(None);
     };
-    Ok(Some(c_path(&run.path_on_machine(pattern)?)?))
+    Ok(Some(c_path(&run.path_on_machine(pattern))?))
 }
 
 /// Makes this worker's executable the program of a transfer.
@@ -432,13 +432,13 @@ mod tests {
         let spec = JobSpec {
             array: ArraySpec::parse("5-9:2").expect("an array"),
             command: Invocation {
-                arguments: vec![b"echo".to_vec(), b"{} %{CHUNK} _".to_vec()],
+                arguments: vec![b"echo".to_vec(), b"{} {{#}} _".to_vec()],
                 environment: [
                     (b"LANG".to_vec(), b"de".to_vec()),
                     (b"ZG_CHUNK".to_vec(), b"no".to_vec()),
                 ]
                 .into(),
-                chunk_environment: [(b"TASK".to_vec(), b"%{JOB}_%{CHUNK}@%{NODE}".to_vec())].into(),
+                chunk_environment: [(b"TASK".to_vec(), b"{zg.job}_{#}@{zg.node}".to_vec())].into(),
                 replace: Some(b"_".to_vec()),
                 ..Invocation::default()
             },
@@ -450,7 +450,7 @@ mod tests {
         };
         let start = start_of(a_job(spec.clone()), true);
         assert_eq!(start.program.as_c_str(), c"echo");
-        assert_eq!(start.arguments[1].as_c_str(), c"{} %{CHUNK} b c");
+        assert_eq!(start.arguments[1].as_c_str(), c"{} {#} b c");
         let values = [
             "ZG_CHUNK",
             "ZG_ENTRY",
@@ -491,7 +491,7 @@ mod tests {
     fn a_relative_directory_starts_at_the_submit_directory() {
         let spec = JobSpec {
             host: HostAccess {
-                cwd: Some(b"a/%{CHUNK}".to_vec()),
+                cwd: Some(b"a/{#}".to_vec()),
                 ..HostAccess::default()
             },
             command: Invocation {

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::str::FromStr;
 
 use ledger::action::text::{base64, from_base64};
-use wire::job::Variables;
+use wire::job::{TemplateNames, Variables};
 
 use crate::ClientError;
 
@@ -69,18 +69,30 @@ impl<T: Into<OsString>> From<T> for Variable {
 }
 
 impl Variable {
+    /// Creates an environment variable that has exactly this value in a job with these `names`.
+    pub fn literal(
+        name: impl Into<Text>,
+        value: impl Into<Text>,
+        names: &TemplateNames<'_>,
+    ) -> Self {
+        Self {
+            name: name.into(),
+            value: Some(Text(names.escape(&value.into().0))),
+        }
+    }
+
     /// If two environment variables have the same name, the later one wins.
-    pub(crate) fn collect(field: &str, list: Vec<Self>) -> Result<Variables, ClientError> {
+    pub(crate) fn collect(list: Vec<Self>) -> Result<Variables, ClientError> {
         let mut variables = Variables::new();
         for Self { name, value } in list {
             if name.0.is_empty() {
                 return Err(ClientError::field(
-                    field,
+                    "env",
                     "an environment variable has no name; use NAME=VALUE",
                 ));
             }
             let local = || {
-                ClientError::local_form(field, format!("the value of ${name}"), "give the value")
+                ClientError::local_form("env", format!("the value of ${name}"), "give the value")
             };
             let value = value.ok_or_else(local)?;
             variables.insert(name.0, value.0);

@@ -1,5 +1,6 @@
 //! `zg job table`.
 
+use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
 
 use clap::Args;
@@ -8,20 +9,23 @@ use client::quantity::size_text;
 use client::report::Failure;
 use client::result_table::{ColumnKind, ResultRow, ResultTable};
 use client::selected::select_chunks;
-use client::{ChunkSelector, ReadError, shape};
+use client::{Connection, JobSelector, ReadError, Selector, shape};
 use serde_json::json;
 use terminal::context::{CommandResult, Context};
 use terminal::output::{Output, eprint, print};
+use wire::record::{ChunkRecord, JobRecord};
 
 /// Print a table of a job's results
 ///
 /// Each chunk is a row, with its parameters, state, time, memory and last line of output. If that
 /// line is a JSON object, such as {"loss": 0.17}, its fields become columns too. The table is
-/// aligned on a terminal, and written as CSV to a pipe or a file.
+/// aligned on a terminal, and written as CSV to a pipe or a file. Several jobs share one table,
+/// which begins with the column `job`.
 #[derive(Args)]
 pub struct TableCommand {
-    /// A job or some of its chunks, e.g. 36, 36.failed or 36.1-3
-    chunks: ChunkSelector,
+    /// Jobs or some of their chunks, e.g. 36, 36-38, last, a name, 36.failed or 36.1-3
+    #[arg(required = true)]
+    job: Vec<Selector>,
     /// Sort by a column, in ascending order; missing values and NaN come last
     #[arg(long, value_name = "COLUMN")]
     sort: Option<String>,
@@ -35,9 +39,8 @@ impl TableCommand {
         let connection = &mut context.connect()?;
         let output = &context.output;
 
-        let job = connection.job(&self.chunks.job)?;
-        let chunks = select_chunks(connection, &job, &self.chunks)?;
-        let mut table = connection.result_table(&job, chunks)?;
+        let selected = select(connection, &self.job)?;
+        let mut table = connection.result_table(selected)?;
         if let Some(column) = &self.sort {
             let sorted = table.sort(column, self.descending);
             sorted.map_err(|error| Failure::from(error).hint(""))?;
@@ -64,14 +67,45 @@ impl TableCommand {
                 "zg: the last lines have too many different fields, so some are only in last_line\n",
             );
         }
-        for (number, why) in &table.unreadable {
+        for chunk in &table.unreadable {
             eprint(&format!(
-                "zg: cannot read the output of {}.{number}: {why}\n",
-                job.number
+                "zg: cannot read the output of {}.{}: {}\n",
+                chunk.job, chunk.number, chunk.reason
             ));
         }
         Ok(u8::from(!table.unreadable.is_empty()))
     }
+}
+
+/// Returns the selected jobs with their selected chunks, each once and in numeric order.
+fn select(
+    connection: &mut Connection,
+    words: &[Selector],
+) -> Result<Vec<(JobRecord, Vec<ChunkRecord>)>, Failure> {
+    let mut selected = BTreeMap::new();
+    let mut whole_jobs = Vec::new();
+    for word in words {
+        match word {
+            Selector::Jobs(jobs) => whole_jobs.push(jobs.clone()),
+            Selector::Chunks(selector) => {
+                let job = connection.job(&selector.job)?;
+                let more = select_chunks(connection, &job, selector)?;
+
+                let (_, chunks) = selected.entry(job.number).or_insert((job, Vec::new()));
+                chunks.extend(more);
+                chunks.sort_by_key(|chunk| chunk.chunk);
+                chunks.dedup_by_key(|chunk| chunk.chunk);
+            }
+        }
+    }
+
+    if !whole_jobs.is_empty() {
+        for job in connection.select_parts(&JobSelector::union(&whole_jobs), true)? {
+            let chunks = connection.chunks(job.job)?;
+            selected.insert(job.number, (job, chunks));
+        }
+    }
+    Ok(selected.into_values().collect())
 }
 
 fn write_csv(table: &ResultTable) -> Result<(), csv::Error> {

@@ -69,7 +69,7 @@ impl RunCommand {
         self.job.check()?;
         self.attendance.check(true)?;
         if self.job.dry_run {
-            self.job.print_commands(&context.output)
+            self.job.print_commands(context)
         } else {
             self.run(context, Defaults::AttendedWorkspace)
         }
@@ -265,7 +265,7 @@ pub fn run_request(context: &Context, mut request: JobRequest, input: TaskInput)
         attach,
         ignore_failures: false,
     }
-    .run(context, Defaults::Nothing)
+    .run(context, Defaults::Slurm)
 }
 
 /// The combined outcome of the printed chunks of all jobs.

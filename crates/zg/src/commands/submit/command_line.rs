@@ -1,18 +1,21 @@
 //! The part of the command line that `zg submit` and `zg run` share.
 
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::PathBuf;
 
 use clap::Args;
 use client::report::Failure;
-use client::request::{COMMON, Referents, Text};
+use client::request::{COMMON, CacheChoice, Referents, StoredSource, Text};
 use client::{Connection, JobRequest, ReadError};
 use submit::draft::{self, Defaults, DraftBuilder, PreparedJobs};
 use submit::graph_file;
 use submit::table::{Cells, LocalRows, RemoteRows};
-use terminal::context::CommandResult;
+use terminal::context::{CommandResult, Context};
 use terminal::output::Output;
-use wire::job::{ChunkValues, replace as replace_all, shell_word};
+use wire::job::{
+    ChunkValues, Substitute, TableFactor, TemplateNames, replace as replace_all, shell_word,
+};
 
 #[derive(Args)]
 pub struct JobCommandLine {
@@ -22,9 +25,11 @@ pub struct JobCommandLine {
     /// Project files and software are uploaded when the program reads them; you are asked before
     /// any other file is uploaded. System programs must be installed on the workers.
     ///
-    /// Arguments are passed as typed, except that the {columns} of the job's table are replaced.
-    /// $ZG_CHUNK is the number of the chunk. New and changed files are kept as results, and /tmp is
-    /// private. For pipes and shell variables, use --shell '...'.
+    /// Arguments are passed as typed, except that placeholders are replaced: the {columns} of the
+    /// job's table, {#} for the number of the chunk, and values such as {zg.job}.
+    ///
+    /// New and changed files are kept as results, and /tmp is private. For pipes and shell
+    /// variables, use --shell '...'.
     #[arg(trailing_var_arg = true, value_name = "COMMAND")]
     pub command: Vec<Text>,
     #[command(flatten)]
@@ -39,13 +44,14 @@ pub struct JobCommandLine {
         help_heading = "Command and environment"
     )]
     pub file: Option<PathBuf>,
-    /// Rerun only the unfinished chunks of an earlier job
+    /// Rerun only the unfinished or changed chunks of an earlier job or graph
     ///
-    /// The results of its finished chunks are kept, and the other chunks run with your current
-    /// files. Rows are matched by their values. JOB defaults to your newest job with the same
-    /// command and project directory.
+    /// A finished row keeps its result if its values, its own input files, its job: inputs and any
+    /// {#} in its command are unchanged, whatever happened to the code. A row's own files are those
+    /// of --each-file, and of --input or --stdin with a placeholder. JOB defaults to your newest
+    /// job from this directory with the same command, or your newest graph with the same name.
     #[arg(long, value_name = "JOB", num_args = 0..=1, require_equals = true, default_missing_value = "")]
-    #[arg(conflicts_with = "file", help_heading = COMMON)]
+    #[arg(help_heading = COMMON)]
     pub resume: Option<String>,
     /// Print the command of each chunk without submitting the job
     #[arg(long, conflicts_with_all = ["file", "resume"], help_heading = "Command and environment")]
@@ -78,7 +84,8 @@ impl JobCommandLine {
         output: &Output,
     ) -> Result<PreparedJobs, Failure> {
         if let Some(file) = &self.file {
-            return graph_file::prepare(connection, file, self.request, defaults, output);
+            let resume = self.resume.as_deref();
+            return graph_file::prepare(connection, file, self.request, resume, defaults, output);
         }
         let mut builder = DraftBuilder::new(connection, defaults, output);
         let request = draft::with_script_options(
@@ -88,24 +95,32 @@ impl JobCommandLine {
             },
             output,
         )?;
-        match &self.resume {
-            Some(word) => builder.add_resumed(request, word)?,
-            None => builder.add(request)?,
+        builder.add(request)?;
+        if let Some(word) = &self.resume {
+            builder.resume(word)?;
         }
         builder.finish()
     }
 
     /// `--dry-run`: prints each chunk's command as a line for a shell.
-    pub fn print_commands(self, output: &Output) -> CommandResult {
-        let mut request = draft::with_script_options(
+    pub fn print_commands(self, context: &Context) -> CommandResult {
+        let output = &context.output;
+        let request = draft::with_script_options(
             JobRequest {
                 command: self.command,
                 ..self.request
             },
             output,
         )?;
-        let rows = LocalRows::read(&mut request, &mut DryRun)?;
+        let mut request = draft::with_followed_chunks(request);
+        let mut remote = DryRun::inherit_rows(&mut request, context)?;
+        let rows = LocalRows::read(&mut request, &mut remote)?;
+        rows.check_paths(&request)?;
         rows.warn(&request, output);
+        if request.is_cached() && request.cache != Some(CacheChoice::Refresh) {
+            output
+                .note("zg: --dry-run cannot know which chunks --cache will reuse, so it lists all");
+        }
 
         let JobRequest {
             command,
@@ -126,7 +141,13 @@ impl JobCommandLine {
             noop,
             ..JobRequest::default()
         };
-        let invocation = invocation.to_draft(&Referents::default())?.spec.command;
+        let mut invocation = invocation.to_draft(&Referents::default())?.spec.command;
+        for argument in &mut invocation.arguments {
+            rows.names()
+                .check(argument)
+                .map_err(|error| Failure::usage(error.to_string()))?;
+            *argument = without_run_values(argument, &rows.names());
+        }
 
         let mut stdout = io::BufWriter::new(io::stdout().lock());
         let mut commands = Vec::new();
@@ -161,6 +182,18 @@ impl JobCommandLine {
     }
 }
 
+/// Escapes the placeholders such as `{zg.job}`, whose values a dry run cannot know.
+fn without_run_values(template: &[u8], names: &TemplateNames<'_>) -> Vec<u8> {
+    let mut escaped = template.to_vec();
+    for found in names.find(template).iter().rev() {
+        if matches!(found.by, Substitute::Run { .. }) {
+            escaped.insert(found.range.end, b'}');
+            escaped.insert(found.range.start, b'{');
+        }
+    }
+    escaped
+}
+
 /// Quotes an argument for a shell, unless its only special character is `=`.
 fn quote(word: &[u8]) -> Vec<u8> {
     let is_plain = shell_word(&replace_all(word, b"=", b""), false).first() != Some(&b'\'');
@@ -171,12 +204,38 @@ fn quote(word: &[u8]) -> Vec<u8> {
     }
 }
 
-/// A dry run does not use the cluster.
-struct DryRun;
+/// A dry run uses the cluster only for the table that the job inherits.
+#[derive(Default)]
+struct DryRun {
+    /// The stored factors of that table, by their input paths.
+    factors: BTreeMap<Vec<u8>, Vec<u8>>,
+}
+
+impl DryRun {
+    fn inherit_rows(request: &mut JobRequest, context: &Context) -> Result<Self, Failure> {
+        let mut remote = Self::default();
+        if !request.table.0.is_empty() || request.each_parents().is_empty() {
+            return Ok(remote);
+        }
+
+        let mut connection = context.connect()?;
+        let own_inputs = request.input.len();
+        connection.inherit_rows(request, &Referents::default())?;
+        for source in request.input[own_inputs..]
+            .iter()
+            .filter_map(StoredSource::parse)
+        {
+            let bytes = connection.read_bytes(source.address)?;
+            remote.factors.insert(source.path, bytes);
+        }
+        Ok(remote)
+    }
+}
 
 impl RemoteRows for DryRun {
-    fn stored(&mut self, _: usize) -> Result<Vec<u8>, Failure> {
-        Err(Failure::usage("--dry-run cannot read a stored table"))
+    fn stored(&mut self, position: usize) -> Result<Vec<u8>, Failure> {
+        let factor = self.factors.remove(&TableFactor::input_path(position));
+        factor.ok_or_else(|| Failure::usage("--dry-run cannot read a stored table"))
     }
 
     fn download(&mut self, url: &Text) -> Result<Vec<u8>, Failure> {

@@ -11,12 +11,12 @@ use client::selected::find_chunk;
 use client::{Connection, JobDraft, SentFiles, first_difference};
 use serde_json::{Value, json};
 use submit::difference::{changed_input, changed_variables, unless_gone};
-use wire::ChunkState;
-use wire::job::{TableRow, as_path};
+use wire::job::{RowIdentities, RowIdentity, TableRow, as_path};
 use wire::reads::{Access, Read, ReadRecord};
 use wire::record::JobRecord;
 use wire::result::ChunkResult;
 use wire::stream::ClientStdin;
+use wire::{ChunkState, Hash};
 
 /// Maximum number of chunks whose records are read. The remaining chunks are assumed to have the
 /// same reason as the last one read.
@@ -36,7 +36,7 @@ enum RunReason {
 
 pub struct Reuse {
     reused: u64,
-    /// The number of the earlier job that the job is compared with.
+    /// The number of the earlier job that the job is compared with, if all reasons refer to it.
     earlier: Option<u64>,
     /// The number of chunks that ran for each reason, and what has changed for them.
     ran: BTreeMap<RunReason, (u64, BTreeSet<String>)>,
@@ -100,6 +100,11 @@ impl Reuse {
             let group = reuse.ran.entry(reason).or_default();
             group.0 += 1;
             group.1.extend(changed);
+        }
+
+        // A miss refers to the newest result with the same key, which may belong to an older job.
+        if !misses.known.is_empty() {
+            reuse.earlier = None;
         }
         Ok(Some(reuse))
     }
@@ -191,20 +196,36 @@ struct JobComparison {
     table: client::LoadedTable,
     /// The first difference that concerns all chunks.
     shared: Option<String>,
-    /// The index and state of each chunk of the earlier job, by its row, or by its number if it has
-    /// no table.
-    counterparts: BTreeMap<Vec<u8>, (u32, ChunkState)>,
+    identities: RowIdentities,
+    /// The chunks of the earlier job.
+    counterparts: BTreeMap<ChunkIdentity, Counterpart>,
     /// The files of the earlier job and of this job.
     files: Option<(SentFiles, SentFiles)>,
 }
 
-/// The identity that two chunks with the same work share, apart from their inputs.
-fn identity(row: &TableRow, number: u64) -> Vec<u8> {
-    if row.0.is_empty() {
-        number.to_string().into()
-    } else {
-        row.name()
+/// What makes chunks of two jobs correspond.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum ChunkIdentity {
+    Number(u64),
+    Row(RowIdentity),
+}
+
+impl ChunkIdentity {
+    fn of(draft: &JobDraft, identities: &RowIdentities, number: u64, row: &TableRow) -> Self {
+        if draft.spec.table.is_empty() {
+            Self::Number(number)
+        } else {
+            Self::Row(identities.of(&draft.spec.table, number, row))
+        }
     }
+}
+
+/// A chunk of the earlier job.
+struct Counterpart {
+    index: u32,
+    number: u64,
+    state: ChunkState,
+    cells: BTreeMap<String, Vec<u8>>,
 }
 
 impl JobComparison {
@@ -216,14 +237,20 @@ impl JobComparison {
         let before = connection.definition(earlier)?;
         let table = connection.load_table(&draft)?;
         let earlier_table = connection.load_table(&before)?;
+        let earlier_identities = earlier_table.identities()?;
 
         let mut counterparts = BTreeMap::new();
         find_chunk(connection, earlier, |chunk| {
             let number = earlier.array.number(chunk.chunk);
-            counterparts.insert(
-                identity(&earlier_table.row(number).ok()?, number),
-                (chunk.chunk, chunk.state),
-            );
+            let row = earlier_table.row(number).ok()?;
+            let identity = ChunkIdentity::of(&before, &earlier_identities, number, &row);
+            let counterpart = Counterpart {
+                index: chunk.chunk,
+                number,
+                state: chunk.state,
+                cells: row.0.into_iter().collect(),
+            };
+            counterparts.insert(identity, counterpart);
             None::<()>
         })?;
 
@@ -236,6 +263,7 @@ impl JobComparison {
         Ok(Self {
             number: earlier.number,
             draft,
+            identities: table.identities()?,
             table,
             shared,
             counterparts,
@@ -243,11 +271,16 @@ impl JobComparison {
         })
     }
 
+    fn counterpart(&self, number: u64, row: &TableRow) -> Option<&Counterpart> {
+        let identity = ChunkIdentity::of(&self.draft, &self.identities, number, row);
+        self.counterparts.get(&identity)
+    }
+
     /// The name of the chunk with this index, if the earlier job did not have it.
     fn new_row(&self, chunk: u32) -> Result<Option<String>, Failure> {
         let number = self.draft.spec.array.number(chunk);
         let row = self.table.row(number)?;
-        if self.counterparts.contains_key(&identity(&row, number)) {
+        if self.counterpart(number, &row).is_some() {
             return Ok(None);
         }
 
@@ -265,6 +298,7 @@ impl JobComparison {
             return (RunReason::Changed, Some(printable(path)));
         };
         let shown = printable(&now.shown(path));
+        let of_worker = format!("the worker's {}", printable(path));
         let exists_in = |files: &SentFiles| files.workspace.find(as_path(path)).node().is_some();
 
         let (reason, name) = match read.access {
@@ -295,12 +329,9 @@ impl JobComparison {
                 let first = first_difference(&contents[0], &contents[1]);
                 (RunReason::Changed, first.map_or(shown, printable))
             }
-            Access::Machine => (
-                RunReason::Changed,
-                format!("the worker's {}", printable(path)),
-            ),
-            Access::ChunkNumber => (RunReason::Changed, format!("$ZG_CHUNK for {shown}")),
-            Access::ChunkCount => (RunReason::Changed, format!("$ZG_CHUNK_COUNT for {shown}")),
+            Access::Machine if read.found == Some(Hash::NIL) => (RunReason::Gone, of_worker),
+            Access::Machine | Access::MachineEntry => (RunReason::Changed, of_worker),
+            Access::MachineListing => (RunReason::Changed, format!("the names in {of_worker}")),
         };
         (reason, Some(name))
     }
@@ -310,9 +341,11 @@ impl JobComparison {
         let number = self.draft.spec.array.number(chunk);
         let row = self.table.row(number)?;
         let name = printable(&row.name());
-        let (earlier, state) = &self.counterparts[&identity(&row, number)];
+        let earlier = self.counterpart(number, &row).expect("the row is not new");
 
-        if let Some(changed) = self.changed_file(*earlier, chunk)?.or(self.shared.clone()) {
+        let changed = self.changed_file(earlier.index, chunk)?;
+        let changed = changed.or(self.shared.clone());
+        if let Some(changed) = changed.or_else(|| self.changed_value(earlier, number, &row)) {
             return Ok((RunReason::Changed, Some(changed)));
         }
 
@@ -321,10 +354,10 @@ impl JobComparison {
         Ok(
             match results
                 .iter()
-                .find(|input| input.is_same_chunk)
+                .find(|input| input.is_same_chunk())
                 .or(results.first())
             {
-                _ if *state != ChunkState::Finished => (
+                _ if earlier.state != ChunkState::Finished => (
                     RunReason::Other(format!("they had not finished in job {}", self.number)),
                     None,
                 ),
@@ -355,6 +388,22 @@ impl JobComparison {
         )
     }
 
+    /// Names a cell of a row that differs, or its number if the job uses that.
+    fn changed_value(&self, earlier: &Counterpart, number: u64, row: &TableRow) -> Option<String> {
+        let spec = &self.draft.spec;
+        let name = printable(&self.table.name(number)?);
+
+        let mut columns = row.0.iter().map(|it| &it.0).chain(earlier.cells.keys());
+        let is_changed = |it: &&String| earlier.cells.get(*it).map(Vec::as_slice) != row.cell(it);
+        if let Some(column) = columns.find(is_changed) {
+            return Some(format!("{{{column}}} of {name}"));
+        }
+
+        let names = spec.template_names();
+        let has_number = spec.templates().any(|text| names.has_number(text));
+        (has_number && earlier.number != number).then(|| format!("{{#}} of {name}"))
+    }
+
     fn changed_file(&self, earlier: u32, chunk: u32) -> Result<Option<String>, Failure> {
         let Some((before, now)) = &self.files else {
             return Ok(None);
@@ -368,7 +417,7 @@ impl JobComparison {
 fn changed_option(earlier: &JobDraft, new: &JobDraft) -> Option<String> {
     let before = &earlier.spec;
     let now = &new.spec;
-    let has_count = before.keys_chunk_count() && before.array.count() != now.array.count();
+    let has_count = before.table.is_empty() && before.array.count() != now.array.count();
     let parts = [
         (
             before.command.arguments != now.command.arguments || earlier.program != new.program,

@@ -1,0 +1,157 @@
+//! Answers the kernel's requests for the worker's own directories (`crate::mount::machine`).
+//!
+//! These directories may be on a file server that does not respond. So each request is answered by
+//! a thread of its own, and fails early if its program is being stopped.
+
+use std::os::unix::fs::FileExt;
+use std::sync::Arc;
+use std::thread;
+
+use rustix::io::Errno;
+use wire::job::as_path;
+
+use super::{FileServer, ReadRequest};
+use crate::lock;
+use crate::mount::kernel::{Kernel, Validity};
+use crate::mount::machine::{MachineListing, MachineNode};
+use crate::mount::trace::is_listing;
+
+impl<K: Kernel> FileServer<K> {
+    /// Calls `work` with an inode's node in a new thread, and then `answer` with its result. `fail`
+    /// answers instead if there is an error.
+    fn on_machine<R: Send + 'static, T: 'static>(
+        self: &Arc<Self>,
+        inode: u64,
+        reader: u32,
+        reply: R,
+        fail: fn(R, i32),
+        work: impl FnOnce(&Self, &MachineNode) -> Result<T, Errno> + Send + 'static,
+        answer: fn(&Self, R, T),
+    ) {
+        let Some(node) = lock(&self.machine).node(inode) else {
+            return fail(reply, libc::ENOENT);
+        };
+
+        let server = self.clone();
+        let own = node.clone();
+        let interrupt = |(reply, fail): (R, fn(R, i32))| fail(reply, libc::EIO);
+        let reply = self.waiting.add(reader, (reply, fail), interrupt);
+        let kept = reply.clone();
+        let thread = thread::Builder::new().name("machine".into());
+        let started = thread.spawn(move || match (work(&server, &own), reply.take()) {
+            (Ok(done), Some((reply, _))) => answer(&server, reply, done),
+            (Err(error), Some((reply, _))) => fail(reply, error.raw_os_error()),
+            (_, None) => {}
+        });
+
+        if let Err(error) = started {
+            tracing::error!(%error, "cannot read a directory of the worker");
+            lock(&self.machine).failed(inode, &node.path);
+            if let Some(reply) = kept.take() {
+                interrupt(reply);
+            }
+        }
+    }
+
+    pub(in crate::mount) fn lookup_on_machine(
+        self: &Arc<Self>,
+        reader: u32,
+        parent: u64,
+        name: &[u8],
+        reply: K::LookupReply,
+    ) {
+        let name = as_path(name).to_owned();
+        let look = move |server: &Self, directory: &MachineNode| {
+            let is_listed = lock(&server.machine).listing(parent).is_some();
+            let is_used = !(is_listed && is_listing(reader));
+
+            let path = directory.path.join(name);
+            let found = directory.view.entry(&path);
+            let attr = lock(&server.machine).looked_up(parent, path, found, is_used)?;
+            Ok((
+                attr,
+                if is_used {
+                    Validity::Forever
+                } else {
+                    Validity::Once
+                },
+            ))
+        };
+
+        let answer = |_: &Self, reply, (attr, validity): (Option<_>, _)| {
+            K::found(reply, attr.as_ref(), validity);
+        };
+        self.on_machine(parent, reader, reply, K::fail_lookup, look, answer);
+    }
+
+    /// Calls `then` with the names in a directory, or with the error number for the program.
+    pub(in crate::mount) fn list_on_machine<F>(self: &Arc<Self>, inode: u64, reader: u32, then: F)
+    where
+        F: FnOnce(Result<&MachineListing, i32>) + Send + 'static,
+    {
+        let known = lock(&self.machine).listing(inode);
+        if let Some(listing) = known {
+            return then(Ok(&listing));
+        }
+
+        let list = move |server: &Self, directory: &MachineNode| {
+            let found = directory.view.listing(&directory.path);
+            lock(&server.machine).listed(inode, &directory.path, found)
+        };
+        let fail = |then: F, error| then(Err(error));
+        let answer = |_: &Self, then: F, listing: Arc<MachineListing>| then(Ok(&listing));
+        self.on_machine(inode, reader, then, fail, list, answer);
+    }
+
+    pub(in crate::mount) fn open_on_machine(
+        self: &Arc<Self>,
+        inode: u64,
+        reader: u32,
+        reply: K::OpenReply,
+    ) {
+        let open = move |server: &Self, node: &MachineNode| {
+            let opened = node.view.open_file(&node.path, &node.entry);
+            opened.inspect_err(|_| lock(&server.machine).failed(inode, &node.path))
+        };
+
+        let answer = |server: &Self, reply, file| {
+            let handle = lock(&server.machine).add_open(file);
+            K::opened(reply, handle, true);
+        };
+        self.on_machine(inode, reader, reply, K::fail_open, open, answer);
+    }
+
+    pub(in crate::mount) fn read_on_machine(
+        self: &Arc<Self>,
+        handle: u64,
+        request: ReadRequest,
+        reply: K::ReadReply,
+    ) {
+        let ReadRequest {
+            inode,
+            reader,
+            offset,
+            size,
+        } = request;
+        let read = move |server: &Self, node: &MachineNode| {
+            let file = lock(&server.machine).open_file(handle).ok_or(Errno::BADF)?;
+
+            let length = node.entry.length.saturating_sub(offset).min(size.into());
+            let mut bytes = vec![0; length as usize];
+            if let Err(error) = file.read_exact_at(&mut bytes, offset) {
+                lock(&server.machine).failed(inode, &node.path);
+                return Err(Errno::from_io_error(&error).unwrap_or(Errno::STALE));
+            }
+            Ok(bytes)
+        };
+
+        let answer = |_: &Self, reply, bytes: Vec<u8>| K::read(reply, &bytes);
+        self.on_machine(inode, reader, reply, K::fail_read, read, answer);
+    }
+
+    pub(in crate::mount) fn release_on_machine(&self, handle: u64) {
+        // Closing a file may wait for its file server, so the table must not be locked meanwhile.
+        let file = lock(&self.machine).remove_open(handle);
+        drop(file);
+    }
+}
