@@ -232,6 +232,7 @@ fn mutants(file: &Value, words: &[String]) -> Vec<Value> {
         "submit_dir",
         "places",
         "input",
+        "in_place_inputs",
         "table",
         "cwd",
         "host_stdin",
@@ -359,6 +360,18 @@ fn no_change_of_a_workspace_reveals_a_canary() {
 
 #[test]
 #[ignore = "ci"]
+fn no_change_of_a_cached_job_reveals_a_canary() {
+    as_root!(Program("crun"), Program("/bin/busybox"), Program("cc"));
+    hunt_on_root_worker(|hunt| {
+        let mut file = hunt.job_file("--cache=refresh --param p=d/f");
+        file["places"]["workspace"]["in_place"] = json!(["/srv/shared"]);
+        file["in_place_inputs"] = json!(["/srv/shared/input"]);
+        file
+    });
+}
+
+#[test]
+#[ignore = "ci"]
 fn no_change_of_a_job_with_an_image_reveals_a_canary() {
     as_root!(Program("crun"), Program("/bin/busybox"), Program("cc"));
     hunt_on_root_worker(|hunt| {
@@ -410,7 +423,9 @@ fn worker_without_root(dev: &Dev, home: &Path) -> (Process, PathBuf) {
 
     let directory = home.join("worker");
     let mut command = xtask::isolated_command(program, home);
-    command.args(["--name", "own", "--dir"]).arg(&directory);
+    // Its mount would be in a namespace of its own, where the test could not plant a canary.
+    command.args(["--name", "own", "--no-fuse", "--dir"]);
+    command.arg(&directory);
     command.env("ZG_JOIN", invitation).env("HOME", home);
     command.uid(NOBODY).gid(NOBODY);
 
