@@ -241,6 +241,13 @@ impl MachineView {
         border.is_some_and(|begins| *begins)
     }
 
+    /// True if the mount of a directory's parent shows it already. It then needs no mount of its
+    /// own, which would fail on a worker that lacks the directory.
+    pub fn comes_with_parent(&self, path: &Path) -> bool {
+        let has_parent = path.parent().is_some_and(|parent| self.has(parent));
+        has_parent && self.real_path(path) == Some(path) && !self.is_on_way(path)
+    }
+
     /// True for a mount point and its ancestors.
     pub fn is_on_way(&self, path: &Path) -> bool {
         self.points_below(path).next().is_some()

@@ -229,7 +229,9 @@ impl ChunkRun {
 
         let mut shown = Vec::new();
         for (at, real) in &real_paths {
-            shown.push(shown_path(workspace, machine, real, at)?);
+            if !machine.is_some_and(|view| view.comes_with_parent(real)) {
+                shown.push(shown_path(workspace, machine, real, at)?);
+            }
         }
         if let Some(view) = machine {
             shown.extend(self.shown_named_inputs(view)?);
