@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use super::with_attacker;
 use crate::support::{
-    Dev, Process, ZG, an_image, copy_program, descendants, run, shell, until, worker_of,
+    Dev, Machine, Process, ZG, an_image, copy_program, descendants, run, shell, until, worker_of,
 };
 
 const CANARY: &str = "flagged-canary";
@@ -423,9 +423,7 @@ fn worker_without_root(dev: &Dev, home: &Path) -> (Process, PathBuf) {
 
     let directory = home.join("worker");
     let mut command = xtask::isolated_command(program, home);
-    // Its mount would be in a namespace of its own, where the test could not plant a canary.
-    command.args(["--name", "own", "--no-fuse", "--dir"]);
-    command.arg(&directory);
+    command.args(["--name", "own", "--dir"]).arg(&directory);
     command.env("ZG_JOIN", invitation).env("HOME", home);
     command.uid(NOBODY).gid(NOBODY);
 
@@ -448,6 +446,8 @@ fn no_changed_job_reveals_a_canary_on_a_worker_without_root() {
     add_canary_key();
     let dev = with_attacker();
     let home = open_directory_in("/var/lib");
+    // The worker's mount would be in a namespace of its own, where this test could find no canary.
+    Machine::of_test().close_fuse();
     let (_worker, directory) = worker_without_root(&dev, home.path());
 
     let mut hunt = Hunt::new(&dev, "--node own --cpus 0.5");

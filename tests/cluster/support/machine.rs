@@ -83,6 +83,13 @@ impl Machine {
         machine
     }
 
+    /// Lets only root open `/dev/fuse`.
+    pub fn close_fuse(&self) {
+        if self.has_own_mounts {
+            set_fuse_mode(0o600);
+        }
+    }
+
     /// Continues as `nobody`, unless this is an ordinary user already or the only user that exists.
     pub fn drop_root(&self) {
         if !geteuid().is_root() || Command::new("/bin/true").uid(NOBODY).status().is_err() {
@@ -90,7 +97,8 @@ impl Machine {
         }
 
         if self.has_own_mounts && Need::Fuse.is_met() {
-            open_fuse_to_all();
+            // Most distributions let all users open it.
+            set_fuse_mode(0o666);
         }
         give_away(self.private.path().parent().expect("it has its own"));
 
@@ -162,8 +170,8 @@ fn mount_tmpfs(directory: &Path) {
     .expect("we are root");
 }
 
-/// Lets all users open `/dev/fuse` in this thread's mounts, as most distributions do.
-fn open_fuse_to_all() {
+/// Sets the permissions of `/dev/fuse` in this thread's mounts.
+fn set_fuse_mode(mode: u32) {
     // `/tmp` may forbid devices.
     let directory = short_directory();
     mount_tmpfs(directory.path());
@@ -172,7 +180,7 @@ fn open_fuse_to_all() {
     let device = fs::metadata(FUSE).expect("it exists").rdev();
     // Root of a user namespace cannot create devices.
     if mknodat(CWD, &path, FileType::CharacterDevice, Mode::empty(), device).is_ok() {
-        fs::set_permissions(&path, Permissions::from_mode(0o666)).expect("it is ours");
+        fs::set_permissions(&path, Permissions::from_mode(mode)).expect("it is ours");
         mount_bind(&path, FUSE).expect("we are root");
     }
 
