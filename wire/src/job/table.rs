@@ -133,13 +133,6 @@ impl JobTable {
             .any(|factor| matches!(factor.rows, FactorRows::Listed { .. }))
     }
 
-    /// Returns true if `row` has to read a stored file.
-    pub fn is_stored(&self) -> bool {
-        self.factors
-            .iter()
-            .any(|factor| matches!(factor.rows, FactorRows::Stored(_)))
-    }
-
     /// Returns row `number` of a table that has passed `JobSpec::check`. `read` returns a piece
     /// `(offset, length)` of the stored factor at a position.
     pub fn row<E: From<String>>(
