@@ -1,6 +1,7 @@
 //! Errors and progress messages for the user: why a command failed, what to try next, and what is
 //! being done. Libraries produce them, and the caller prints them.
 
+use std::fmt;
 use std::borrow::Cow;
 use std::io;
 use std::path::Path;
@@ -144,6 +145,20 @@ impl Failure {
                 .collect();
             format!("{}\n", lines.join("\n  "))
         }
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
+        to.write_str(&self.sentences())
+    }
+}
+
+impl std::error::Error for Failure {}
+
+impl From<node::quantity::ParseError> for Failure {
+    fn from(error: node::quantity::ParseError) -> Self {
+        Self::usage(error.to_string())
     }
 }
 

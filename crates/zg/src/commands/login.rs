@@ -43,7 +43,7 @@ impl LoginCommand {
     }
 }
 
-fn parse_cluster_name(text: &str) -> Result<String, String> {
+fn parse_cluster_name(text: &str) -> Result<String, Failure> {
     let is_allowed =
         |character: char| character.is_ascii_alphanumeric() || "._-".contains(character);
     let is_valid =
@@ -51,7 +51,7 @@ fn parse_cluster_name(text: &str) -> Result<String, String> {
     if is_valid {
         Ok(text.into())
     } else {
-        Err("use letters, digits, '.', '_' and '-', but not the name dev".into())
+        Err(Failure::usage("use letters, digits, '.', '_' and '-', but not the name dev"))
     }
 }
 

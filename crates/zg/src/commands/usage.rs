@@ -1,5 +1,6 @@
 //! `zg usage`: resource usage and its cost.
 
+use client::report::Failure;
 use clap::Args;
 use client::escape::printable;
 use client::quantity::parse_duration_ms;
@@ -79,14 +80,13 @@ fn parse_holder(text: &str) -> Result<AccountId, wire::ProjectNameError> {
     AccountId::from_display(text).or_else(|_| AccountId::from_project(text))
 }
 
-fn parse_days(text: &str) -> Result<u32, String> {
-    let time_us = parse_duration_ms(text)
-        .map_err(|error| error.to_string())?
+fn parse_days(text: &str) -> Result<u32, Failure> {
+    let time_us = parse_duration_ms(text)?
         .saturating_mul(1_000);
     let days = u32::try_from(time_us / DAY_US)
         .ok()
         .filter(|days| *days > 0 && time_us.is_multiple_of(DAY_US));
-    days.ok_or_else(|| "usage is recorded per day: give whole days, such as 1d or 30d".into())
+    days.ok_or_else(|| Failure::usage("usage is recorded per day: give whole days, such as 1d or 30d"))
 }
 
 fn usage_table(output: &Output, by: UsageGroup, rows: &[UsageRecord]) -> String {

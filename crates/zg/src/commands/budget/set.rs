@@ -1,5 +1,6 @@
 //! `zg budget set`.
 
+use client::report::Failure;
 use clap::Args;
 use terminal::context::{CommandResult, Context};
 use wire::AccountId;
@@ -52,13 +53,11 @@ impl SetCommand {
 }
 
 /// Parses hours to microseconds.
-fn parse_hours(text: &str) -> Result<u64, String> {
+fn parse_hours(text: &str) -> Result<u64, Failure> {
     let hours = text
         .parse::<f64>()
         .ok()
-        .filter(|hours| (0.0..=1e9).contains(hours));
-    Ok(
-        (hours.ok_or("give a number of hours, such as 1000 or 0.5")? * HOUR_US as f64).round()
-            as u64,
-    )
+        .filter(|hours| (0.0..=1e9).contains(hours))
+ .ok_or_else(|| Failure::usage("give a number of hours, such as 1000 or 0.5"))?;
+ Ok((hours * HOUR_US as f64).round() as u64)
 }

@@ -1,5 +1,6 @@
 //! `zg job list`.
 
+use client::report::Failure;
 use clap::Args;
 use client::shape;
 use serde_json::Value;
@@ -74,7 +75,7 @@ impl ListCommand {
     }
 }
 
-fn parse_state(word: &str) -> Result<JobState, String> {
+fn parse_state(word: &str) -> Result<JobState, Failure> {
     let words = || {
         JobState::ALL
             .iter()
@@ -82,5 +83,5 @@ fn parse_state(word: &str) -> Result<JobState, String> {
             .collect::<Vec<_>>()
             .join(", ")
     };
-    JobState::from_word(word).ok_or_else(|| format!("expected one of {}", words()))
+    JobState::from_word(word).ok_or_else(|| Failure::usage(format!("expected one of {}", words())))
 }

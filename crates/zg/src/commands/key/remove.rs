@@ -1,5 +1,6 @@
 //! `zg key remove`.
 
+use client::report::Failure;
 use clap::Args;
 use client::Connection;
 use client::escape::printable;
@@ -133,8 +134,8 @@ fn text(output: &Output, what: &str, others: &[JoinedKey<'_>]) -> String {
     text
 }
 
-pub fn parse_key(text: &str) -> Result<ClientKey, String> {
+pub fn parse_key(text: &str) -> Result<ClientKey, Failure> {
     wire::parse_z85(text)
         .map(ClientKey)
-        .ok_or_else(|| "expected a key of 40 characters".into())
+        .ok_or_else(|| Failure::usage("expected a key of 40 characters"))
 }

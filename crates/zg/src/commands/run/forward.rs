@@ -50,13 +50,13 @@ impl Drop for OpenConnections {
 }
 
 impl FromStr for ForwardedPort {
-    type Err = &'static str;
+    type Err = Failure;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let (local, remote) = text.split_once(':').unwrap_or((text, text));
         match (local.parse(), remote.parse()) {
             (Ok(local @ 1..), Ok(remote @ 1..)) => Ok(Self { local, remote }),
-            _ => Err("expected a port from 1 to 65535, or LOCAL:PORT"),
+            _ => Err(Failure::usage("expected a port from 1 to 65535, or LOCAL:PORT")),
         }
     }
 }

@@ -296,34 +296,33 @@ impl RunCommand {
     }
 }
 
-pub fn parse_seconds(text: &str) -> Result<u64, String> {
-    let seconds = parse_duration_ms(text).map_err(|error| error.to_string())? / 1_000;
+pub fn parse_seconds(text: &str) -> Result<u64, Failure> {
+    let seconds = parse_duration_ms(text)? / 1_000;
     if seconds == 0 {
-        Err("it must be at least 1s".into())
+        Err(Failure::usage("it must be at least 1s"))
     } else {
         Ok(seconds)
     }
 }
 
 /// Parses a volume to its size in GiB and its path.
-fn parse_volume(text: &str) -> Result<(u64, String), String> {
+fn parse_volume(text: &str) -> Result<(u64, String), Failure> {
     let (size, path) = text
         .split_once(':')
         .filter(|(_, path)| path.starts_with('/'))
-        .ok_or("use a form such as 10GiB:/data")?;
+        .ok_or_else(|| Failure::usage("use a form such as 10GiB:/data"))?;
     Ok((
-        parse_size(size)
-            .map_err(|error| error.to_string())?
+        parse_size(size)?
             .div_ceil(GIB)
             .max(1),
         path.into(),
     ))
 }
 
-fn parse_variable(text: &str) -> Result<(String, String), String> {
+fn parse_variable(text: &str) -> Result<(String, String), Failure> {
     text.split_once('=')
         .map(|(name, value)| (name.into(), value.into()))
-        .ok_or_else(|| "use NAME=VALUE".into())
+        .ok_or_else(|| Failure::usage("use NAME=VALUE"))
 }
 
 /// Returns true if a program listens behind this address. The worker accepts every connection, and

@@ -1,5 +1,6 @@
 //! `zg token add`.
 
+use client::report::Failure;
 use clap::Args;
 use client::quantity::parse_duration_ms;
 use terminal::context::{CommandResult, Context};
@@ -52,15 +53,13 @@ impl AddCommand {
 #[derive(Clone)]
 pub struct Lifetime(Option<Duration>);
 
-fn parse_lifetime(text: &str) -> Result<Lifetime, String> {
+fn parse_lifetime(text: &str) -> Result<Lifetime, Failure> {
     let valid = (text != "never")
         .then(|| parse_duration_ms(text))
-        .transpose();
-    valid
-        .map(|valid| Lifetime(valid.map(Duration::from_millis)))
-        .map_err(|error| error.to_string())
+        .transpose()?;
+Ok(Lifetime(valid.map(Duration::from_millis)))
 }
 
-fn parse_scope(text: &str) -> Result<Scope, String> {
-    Scope::from_word(text).ok_or_else(|| "expected read, write or admin".into())
+fn parse_scope(text: &str) -> Result<Scope, Failure> {
+    Scope::from_word(text).ok_or_else(|| Failure::usage("expected read, write or admin"))
 }

@@ -116,22 +116,22 @@ fn parse_owner(text: &str) -> Result<QuotaOwner, wire::UserNameError> {
     }
 }
 
-fn parser(kind: QuotaKind) -> impl Fn(&str) -> Result<QuotaChoice, String> + Clone {
+fn parser(kind: QuotaKind) -> impl Fn(&str) -> Result<QuotaChoice, Failure> + Clone {
     move |text| {
         let amount = match (text, kind) {
             ("default", _) => return Ok(None),
             ("none", _) => return Ok(Some(QuotaSetting { amount: None })),
             (_, QuotaKind::Cpus | QuotaKind::Gpus | QuotaKind::Weight) => parse_thousandths(text)
-                .ok_or_else(|| format!("'{text}' is not a number such as 8 or 0.5")),
+                .ok_or_else(|| Failure::usage(format!("'{text}' is not a number such as 8 or 0.5"))),
             (_, QuotaKind::Stored | QuotaKind::State) => {
-                parse_size(text).map_err(|error| error.to_string())
+                parse_size(text).map_err(Failure::from)
             }
             (_, QuotaKind::Jobs) => text
                 .parse()
-                .map_err(|_| format!("'{text}' is not a whole number")),
-            (_, QuotaKind::Time) => parse_duration_ms(text).map_err(|error| error.to_string()),
+                .map_err(|_| Failure::usage(format!("'{text}' is not a whole number"))),
+            (_, QuotaKind::Time) => parse_duration_ms(text).map_err(Failure::from),
         };
-        let amount = amount.map_err(|why| format!("{why}. Other values: none, default"))?;
+        let amount = amount.map_err(|failure| failure.hint("Other values: none, default"))?;
         Ok(Some(QuotaSetting {
             amount: Some(amount),
         }))

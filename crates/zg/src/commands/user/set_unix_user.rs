@@ -1,5 +1,6 @@
 //! `zg user set-unix-user`.
 
+use client::report::Failure;
 use clap::Args;
 use terminal::context::{CommandResult, Context};
 use wire::AccountId;
@@ -44,11 +45,11 @@ impl SetUnixUserCommand {
 /// The Unix user of an account, or `None` if it has none.
 type UnixUserChoice = Option<NamedUser>;
 
-fn parse_unix_user(text: &str) -> Result<UnixUserChoice, String> {
+fn parse_unix_user(text: &str) -> Result<UnixUserChoice, Failure> {
     if text == "none" {
         return Ok(None);
     }
     text.parse()
         .map(Some)
-        .map_err(|error| format!("{error}, or none"))
+        .map_err(|error| Failure::usage(format!("{error}, or none")))
 }
