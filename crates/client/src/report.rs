@@ -1,8 +1,8 @@
 //! Errors and progress messages for the user: why a command failed, what to try next, and what is
 //! being done. Libraries produce them, and the caller prints them.
 
-use std::fmt;
 use std::borrow::Cow;
+use std::fmt;
 use std::io;
 use std::path::Path;
 use std::process::ExitCode;

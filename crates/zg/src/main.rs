@@ -19,7 +19,7 @@ use terminal::output::{Output, has_print_failed, print_failure};
 use terminal::status_line;
 
 use commands::TopLevelCommand;
-use commands::run::run_request;
+use commands::job::run::run_request;
 
 /// Run arrays of programs on many machines
 #[derive(Parser)]

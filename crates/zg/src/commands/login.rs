@@ -51,7 +51,9 @@ fn parse_cluster_name(text: &str) -> Result<String, Failure> {
     if is_valid {
         Ok(text.into())
     } else {
-        Err(Failure::usage("use letters, digits, '.', '_' and '-', but not the name dev"))
+        Err(Failure::usage(
+            "use letters, digits, '.', '_' and '-', but not the name dev",
+        ))
     }
 }
 

@@ -14,7 +14,7 @@ mod events;
 mod executor;
 mod file;
 mod invite;
-mod job;
+pub mod job;
 mod join;
 mod key;
 mod ledger;
@@ -23,7 +23,6 @@ mod man;
 mod node;
 mod project;
 mod restore;
-pub mod run;
 mod secret;
 mod serve_files;
 mod server;
@@ -32,7 +31,6 @@ mod shell;
 mod slurm;
 mod status;
 mod store;
-mod submit;
 mod task;
 mod token;
 mod top;
@@ -47,8 +45,8 @@ use terminal::context::{CommandResult, Context};
 
 #[derive(Subcommand)]
 pub enum TopLevelCommand {
-    Run(Box<run::RunCommand>),
-    Submit(Box<submit::SubmitCommand>),
+    Run(Box<job::run::RunCommand>),
+    Submit(Box<job::submit::SubmitCommand>),
     Shell(Box<shell::ShellCommand>),
     List(job::list::ListCommand),
     Ls(job::ls::LsCommand),

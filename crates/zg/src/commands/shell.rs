@@ -5,18 +5,14 @@ use std::io::{self, IsTerminal};
 use clap::Args;
 use terminal::context::{CommandResult, Context};
 
-use super::run::RunCommand;
+use super::job::run::RunCommand;
+use super::job::shell::shell_command;
 
 const EXAMPLES: &str = "\
 Examples:
   zg shell
   zg shell --gpus 1 --time-limit 2h
   zg shell --get .";
-
-/// Skips startup files, because the environment variables are already set and the files would need
-/// the user's consent. Disables the history, which would become a result file.
-const START_SHELL: &str = "command -v bash > /dev/null && HISTFILE= PS1='\\u@\\h:\\w (zg)\\$ ' \
-                           exec bash --norc; exec sh";
 
 /// Open a shell on a worker, with your files
 ///
@@ -28,11 +24,6 @@ const START_SHELL: &str = "command -v bash > /dev/null && HISTFILE= PS1='\\u@\\h
 pub struct ShellCommand {
     #[command(flatten)]
     run: RunCommand,
-}
-
-/// The command that starts the best shell available on a worker.
-pub fn shell_command() -> [&'static str; 3] {
-    ["sh", "-c", START_SHELL]
 }
 
 impl ShellCommand {

@@ -1,9 +1,9 @@
 //! `zg usage`: resource usage and its cost.
 
-use client::report::Failure;
 use clap::Args;
 use client::escape::printable;
 use client::quantity::parse_duration_ms;
+use client::report::Failure;
 use client::shape;
 use client::usage::{DAYS_DEFAULT, cost_text, efficiency, hours, hours_text};
 use serde_json::{Value, json};
@@ -81,12 +81,13 @@ fn parse_holder(text: &str) -> Result<AccountId, wire::ProjectNameError> {
 }
 
 fn parse_days(text: &str) -> Result<u32, Failure> {
-    let time_us = parse_duration_ms(text)?
-        .saturating_mul(1_000);
+    let time_us = parse_duration_ms(text)?.saturating_mul(1_000);
     let days = u32::try_from(time_us / DAY_US)
         .ok()
         .filter(|days| *days > 0 && time_us.is_multiple_of(DAY_US));
-    days.ok_or_else(|| Failure::usage("usage is recorded per day: give whole days, such as 1d or 30d"))
+    days.ok_or_else(|| {
+        Failure::usage("usage is recorded per day: give whole days, such as 1d or 30d")
+    })
 }
 
 fn usage_table(output: &Output, by: UsageGroup, rows: &[UsageRecord]) -> String {

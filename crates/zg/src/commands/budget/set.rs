@@ -1,7 +1,7 @@
 //! `zg budget set`.
 
-use client::report::Failure;
 use clap::Args;
+use client::report::Failure;
 use terminal::context::{CommandResult, Context};
 use wire::AccountId;
 use wire::usage::{Budget, BudgetPeriod, BudgetUnit, HOUR_US};
@@ -58,6 +58,6 @@ fn parse_hours(text: &str) -> Result<u64, Failure> {
         .parse::<f64>()
         .ok()
         .filter(|hours| (0.0..=1e9).contains(hours))
- .ok_or_else(|| Failure::usage("give a number of hours, such as 1000 or 0.5"))?;
- Ok((hours * HOUR_US as f64).round() as u64)
+        .ok_or_else(|| Failure::usage("give a number of hours, such as 1000 or 0.5"))?;
+    Ok((hours * HOUR_US as f64).round() as u64)
 }

@@ -1,7 +1,7 @@
 //! `zg job list`.
 
-use client::report::Failure;
 use clap::Args;
+use client::report::Failure;
 use client::shape;
 use serde_json::Value;
 use terminal::context::{CommandResult, Context};

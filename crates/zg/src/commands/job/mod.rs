@@ -14,9 +14,11 @@ mod release;
 mod remove;
 mod requeue;
 mod resubmit;
+pub mod run;
 mod set;
 mod share;
-mod shell;
+pub mod shell;
+pub mod submit;
 pub mod table;
 mod timeline;
 pub mod wait;
@@ -24,13 +26,10 @@ pub mod wait;
 use clap::Subcommand;
 use terminal::context::{CommandResult, Context};
 
-use super::run::RunCommand;
-use super::submit::SubmitCommand;
-
 #[derive(Subcommand)]
 pub enum JobCommand {
-    Run(Box<RunCommand>),
-    Submit(Box<SubmitCommand>),
+    Run(Box<run::RunCommand>),
+    Submit(Box<submit::SubmitCommand>),
     List(list::ListCommand),
     Info(info::InfoCommand),
     #[command(visible_alias = "progress")]

@@ -8,7 +8,7 @@ use terminal::context::{CommandResult, Context};
 use terminal::output::Output;
 use wire::ChunkState;
 
-use crate::commands::submit::attend::Attendance;
+use super::submit::attend::Attendance;
 
 /// Submit a job, or some of its chunks, again as a new job
 ///

@@ -1,9 +1,8 @@
 //! `zg job shell`: opens a shell in a running chunk, or in a recreation of a chunk that has ended.
 
 use std::ffi::OsString;
-use std::io;
 use std::os::unix::ffi::OsStringExt;
-use std::thread;
+use std::{io, thread};
 
 use clap::Args;
 use client::escape::printable;
@@ -21,8 +20,7 @@ use wire::record::{ChunkRecord, JobRecord};
 use wire::stream::{SessionCommand, StreamPurpose};
 use wire::{ChunkState, Duration, ErrorCode};
 
-use crate::commands::run::PreparedRun;
-use crate::commands::shell::shell_command;
+use super::run::PreparedRun;
 use crate::ui::screen::{
     RestoreTerminal, TerminalMode, is_interactive, terminal_size, terminal_type,
 };
@@ -30,6 +28,11 @@ use crate::ui::session::{receive_output, send_input, send_keys};
 
 /// Interval at which signals are checked while a session runs.
 const SIGNAL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Skips startup files, because the environment variables are already set and the files would need
+/// the user's consent. Disables the history, which would become a result file.
+const START_SHELL: &str = "command -v bash > /dev/null && HISTFILE= PS1='\\u@\\h:\\w (zg)\\$ ' \
+                           exec bash --norc; exec sh";
 
 /// Open a shell in a running chunk, or with the files of a chunk that has ended
 ///
@@ -88,6 +91,11 @@ impl ShellCommand {
             words,
         )
     }
+}
+
+/// The command that starts the best shell available on a worker.
+pub fn shell_command() -> [&'static str; 3] {
+    ["sh", "-c", START_SHELL]
 }
 
 /// Runs a command with the files, environment and permissions of a running program. Returns its

@@ -1,9 +1,9 @@
 //! `zg key remove`.
 
-use client::report::Failure;
 use clap::Args;
 use client::Connection;
 use client::escape::printable;
+use client::report::Failure;
 use serde_json::{Value, json};
 use terminal::context::{CommandResult, Context};
 use terminal::output::Output;

@@ -311,12 +311,7 @@ fn parse_volume(text: &str) -> Result<(u64, String), Failure> {
         .split_once(':')
         .filter(|(_, path)| path.starts_with('/'))
         .ok_or_else(|| Failure::usage("use a form such as 10GiB:/data"))?;
-    Ok((
-        parse_size(size)?
-            .div_ceil(GIB)
-            .max(1),
-        path.into(),
-    ))
+    Ok((parse_size(size)?.div_ceil(GIB).max(1), path.into()))
 }
 
 fn parse_variable(text: &str) -> Result<(String, String), Failure> {

@@ -1,8 +1,8 @@
 //! `zg token add`.
 
-use client::report::Failure;
 use clap::Args;
 use client::quantity::parse_duration_ms;
+use client::report::Failure;
 use terminal::context::{CommandResult, Context};
 use wire::{AccountId, Duration, Scope};
 
@@ -57,7 +57,7 @@ fn parse_lifetime(text: &str) -> Result<Lifetime, Failure> {
     let valid = (text != "never")
         .then(|| parse_duration_ms(text))
         .transpose()?;
-Ok(Lifetime(valid.map(Duration::from_millis)))
+    Ok(Lifetime(valid.map(Duration::from_millis)))
 }
 
 fn parse_scope(text: &str) -> Result<Scope, Failure> {

@@ -122,10 +122,10 @@ fn parser(kind: QuotaKind) -> impl Fn(&str) -> Result<QuotaChoice, Failure> + Cl
             ("default", _) => return Ok(None),
             ("none", _) => return Ok(Some(QuotaSetting { amount: None })),
             (_, QuotaKind::Cpus | QuotaKind::Gpus | QuotaKind::Weight) => parse_thousandths(text)
-                .ok_or_else(|| Failure::usage(format!("'{text}' is not a number such as 8 or 0.5"))),
-            (_, QuotaKind::Stored | QuotaKind::State) => {
-                parse_size(text).map_err(Failure::from)
-            }
+                .ok_or_else(|| {
+                    Failure::usage(format!("'{text}' is not a number such as 8 or 0.5"))
+                }),
+            (_, QuotaKind::Stored | QuotaKind::State) => parse_size(text).map_err(Failure::from),
             (_, QuotaKind::Jobs) => text
                 .parse()
                 .map_err(|_| Failure::usage(format!("'{text}' is not a whole number"))),

@@ -1,7 +1,7 @@
 //! `zg user set-unix-user`.
 
-use client::report::Failure;
 use clap::Args;
+use client::report::Failure;
 use terminal::context::{CommandResult, Context};
 use wire::AccountId;
 use wire::owner::NamedUser;

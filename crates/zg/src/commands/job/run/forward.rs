@@ -56,7 +56,9 @@ impl FromStr for ForwardedPort {
         let (local, remote) = text.split_once(':').unwrap_or((text, text));
         match (local.parse(), remote.parse()) {
             (Ok(local @ 1..), Ok(remote @ 1..)) => Ok(Self { local, remote }),
-            _ => Err(Failure::usage("expected a port from 1 to 65535, or LOCAL:PORT")),
+            _ => Err(Failure::usage(
+                "expected a port from 1 to 65535, or LOCAL:PORT",
+            )),
         }
     }
 }

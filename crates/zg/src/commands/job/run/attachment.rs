@@ -13,7 +13,7 @@ use wire::stream::ClientStdin;
 use wire::{ChunkRange, ChunkState, Duration, JobId, SignalTarget};
 
 use super::forward::{ForwardedPort, OpenConnections, PortListener};
-use crate::commands::submit::attend::HEADING;
+use crate::commands::job::submit::attend::HEADING;
 use crate::ui::printer::Printer;
 use crate::ui::screen::{terminal_size, terminal_type};
 use crate::ui::stdin::{self, OwnInput};

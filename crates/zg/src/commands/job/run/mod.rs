@@ -15,15 +15,14 @@ use terminal::job::survive_restarts;
 use terminal::output::{Output, eprint};
 use wire::{ErrorCode, JobState};
 
-use super::job::get::GetReport;
+use super::get::GetReport;
 use super::submit::agreement::{AgreementOption, OpenAgreement, check_served};
 use super::submit::attend::{self, Attendance, HEADING};
 use super::submit::command_line::JobCommandLine;
 use crate::help;
 use crate::ui::file_requests::{self, WithoutTerminal};
 use crate::ui::printer::{self, PrintOptions, Printer};
-use crate::ui::progress;
-use crate::ui::progress::JobSummary;
+use crate::ui::progress::{self, JobSummary};
 use crate::ui::screen::{RestoreTerminal, TerminalMode};
 use crate::ui::wait::{note_reuse, wait_for_transfers};
 use attachment::{AttachOptions, Interruption};
