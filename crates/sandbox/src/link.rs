@@ -23,21 +23,16 @@ use rustix::io::{Errno, retry_on_intr};
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use wire::SandboxLevel;
 
-use crate::clock::now;
-use crate::descriptors;
-use crate::group::{Group, Memory};
-use crate::outcome::RunEnd;
-use crate::pack::PackOrder;
-use crate::process_tree as tree;
-use crate::protocol::{
-    RUNS_MAX, SlotCommand, SlotReport, SlotSettings, StartProgram, TooLong, first_frame, frame_size,
-};
-
-/// The running executable, even after its file has been replaced by a newer version.
-pub const WORKER_EXECUTABLE: &str = "/proc/self/exe";
-/// The name under which helper processes are started. It selects the worker if the executable is
-/// `zg`.
-pub const WORKER_NAME: &str = "zg-worker";
+use crate::cgroup::{Group, Memory};
+use crate::linux::clock::now;
+use crate::linux::descriptors;
+use crate::linux::process_tree as tree;
+use crate::protocol::outcome::RunEnd;
+use crate::protocol::pack::PackOrder;
+use crate::protocol::paths::WORKER_NAME;
+use crate::protocol::settings::SlotSettings;
+use crate::protocol::start::StartProgram;
+use crate::protocol::{RUNS_MAX, SlotCommand, SlotReport, TooLong, first_frame, frame_size};
 
 /// How long a slot process may take to exit after its link is closed. This is longer than the time
 /// that the slot process itself waits for killed processes.
@@ -119,7 +114,7 @@ enum LinkState {
 }
 
 impl SlotLink {
-    /// Starts a slot process from a worker's executable, usually [`WORKER_EXECUTABLE`].
+    /// Starts a slot process from a worker's executable, usually `WORKER_EXECUTABLE`.
     pub fn spawn(executable: &Path, settings: SlotSettings) -> io::Result<SlotLink> {
         let group = Group::at(
             settings

@@ -4,17 +4,23 @@
 //! Running a short program costs one read, two pipes, one `clone` and `execve`, calls of `wait4`
 //! until no child is left, and one write. `/proc` is walked only if processes remain after the main
 //! process has ended. They are killed before the end is reported, unless they are in the grace
-//! period after a SIGTERM (`grace.rs`).
+//! period after a SIGTERM (`process/grace_period.rs`).
 //!
 //! A program that is one of the inputs is read from the input mount while it starts, and no
 //! commands are read meanwhile. If its run must be stopped while storage is unavailable, the worker
 //! fails that read (`worker/src/mount/waiting.rs`), as it does for running programs.
 
-mod connected;
+mod container;
 mod copying;
 mod end;
+mod freezer;
+mod grace_period;
+pub(crate) mod lease;
 mod packing;
+pub(crate) mod setup;
+mod spawn;
 mod start;
+mod stdio;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ffi::{CString, OsStr};
@@ -34,25 +40,26 @@ use rustix::thread::{CpuSet, sched_getaffinity};
 
 use wire::SandboxLevel;
 
-pub use connected::set_terminal_size;
+pub use stdio::connected::set_terminal_size;
 
-use crate::clock::now;
-use crate::copier::Copier;
-use crate::deletions::DeletionWatch;
-use crate::grace::{self, Grace};
-use crate::group::shown::ShownUsage;
-use crate::group::{CpuTime, Group, GroupExit, Memory, OomScore};
-use crate::host_file::ErrorFile;
-use crate::lease::{self, SlotLease};
-use crate::outcome::{RunEnd, Usage};
-use crate::pack;
-use crate::process_tree::{self as tree, ProcessTree};
+use crate::cgroup::mount::ShownUsage;
+use crate::cgroup::{CpuTime, Group, GroupExit, Memory, OomScore};
+use crate::collect;
+use crate::collect::deletion_watch::DeletionWatch;
+use crate::copy_mode::Copier;
+use crate::linux::clock::now;
+use crate::linux::process_tree::{self as tree, ProcessTree};
+use crate::protocol::outcome::{RunEnd, Usage};
+use crate::protocol::start::StartProgram;
 use crate::protocol::{
-    Malformed, RUNS_MAX, SlotCommand, SlotReport, StartError, StartProgram, first_frame, frame_size,
+    Malformed, RUNS_MAX, SlotCommand, SlotReport, StartError, first_frame, frame_size,
 };
-use crate::sandbox::{Entered, Sandbox};
-use crate::setup::{READ_SIZE, Terminations, all_signals_but, prepare, receive_settings, wait_for};
-use crate::streams::Streams;
+use crate::rootfs::{Entered, Sandbox};
+use grace_period::Grace;
+use lease::SlotLease;
+use setup::{READ_SIZE, Terminations, all_signals_but, prepare, receive_settings, wait_for};
+use stdio::redirect::ErrorFile;
+use stdio::spool::Streams;
 
 /// How long a `Started` report is delayed. If the run ends in that time, both reports are sent
 /// together and wake the worker only once.
@@ -396,7 +403,7 @@ impl SlotProcess {
         let timeouts = [
             (is_new, OUTPUT_DELAY),
             (has_delayed, STARTED_DELAY),
-            (is_ending, grace::CHECK_INTERVAL),
+            (is_ending, grace_period::CHECK_INTERVAL),
             (checks_memory, MEMORY_CHECK_INTERVAL),
         ];
         timeouts
@@ -548,7 +555,7 @@ impl SlotProcess {
                     .filter(|packer| packer.number == number)
                 {
                     packer.kill_at.get_or_insert(now() + PACKER_STOP_TIME_MAX);
-                    signal_child(packer.pid, pack::STOP);
+                    signal_child(packer.pid, collect::STOP);
                 }
             }
             SlotCommand::Join { session, start } => self.join(session, &start),

@@ -2,21 +2,24 @@
 //!
 //! The link is a socket pair. Each frame is a little-endian `u32` length, followed by that many
 //! bytes of a record.
+//!
+//! These modules hold plain data. They make no system calls, and import nothing else of this crate.
 
-use std::ffi::CString;
-use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
+pub(crate) mod c_string;
+pub(crate) mod credentials;
+pub mod outcome;
+pub(crate) mod pack;
+pub(crate) mod paths;
+pub mod relocation;
+pub(crate) mod settings;
+pub(crate) mod start;
 
-use wire::stream::TerminalSize;
-use wire::{Record, SandboxLevel, bytes_text, choice_record};
+use wire::{Record, choice_record};
 
-use crate::c_text::CText;
-use crate::copier::CopyOrder;
-use crate::credentials::Credentials;
-use crate::namespace::NamespaceFiles;
-use crate::outcome::{RunEnd, Usage};
-use crate::pack::PackOrder;
-use crate::spawn::EXIT_CODE_NOT_STARTABLE;
+use outcome::{EXIT_CODE_NOT_STARTABLE, RunEnd, Usage};
+use pack::PackOrder;
+use settings::SlotSettings;
+use start::StartProgram;
 
 /// Maximum size of a frame in bytes. The kernel accepts at most 6 MiB of arguments and environment
 /// together.
@@ -35,223 +38,6 @@ pub const ENGINE_AWAY: i32 = libc::EHOSTDOWN;
 
 /// Size of a frame's length field.
 const LENGTH_SIZE: usize = 4;
-
-/// The settings that a slot process needs before it is ready. All paths are host paths.
-#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
-pub struct SlotSettings {
-    #[bilrost(1)]
-    pub level: SandboxLevel,
-    /// The slot's directory. It contains `zg`, `overlay` and `spool`.
-    #[bilrost(tag(2), encoding(CText))]
-    pub directory: CString,
-    /// Files and directories that programs must not see.
-    #[bilrost(tag(3), encoding(unpacked<CText>))]
-    pub hidden: Vec<CString>,
-    /// The directories of the slot's cgroup; empty if it has none.
-    #[bilrost(tag(4), encoding(unpacked<CText>))]
-    pub group: Vec<CString>,
-    /// True if the slot's programs belong to a different account than the worker. See `foreign.rs`.
-    #[bilrost(5)]
-    pub is_foreign: bool,
-    /// The namespaces in which a worker that is not root has mounted the inputs. The sandbox is
-    /// made inside them.
-    #[bilrost(6)]
-    pub namespaces: Option<NamespaceFiles>,
-}
-
-/// The command to start a program. Paths are paths on the machine, unless a field says that the
-/// program sees them.
-#[derive(Clone, Debug, PartialEq, Eq, Default, bilrost::Message)]
-pub struct StartProgram {
-    /// Number of the run. A link reuses it only after the run was reported as failed.
-    #[bilrost(1)]
-    pub run: u64,
-    /// A path that the program sees, or a name to look up in the `PATH` of `variables`, as a shell
-    /// does.
-    #[bilrost(tag(2), encoding(CText))]
-    pub program: CString,
-    /// The complete `argv`, including `argv[0]`.
-    #[bilrost(tag(3), encoding(unpacked<CText>))]
-    pub arguments: Vec<CString>,
-    /// The complete environment, with each environment variable as `NAME=value`.
-    #[bilrost(tag(4), encoding(unpacked<CText>))]
-    pub variables: Vec<CString>,
-    /// The working directory that the program sees; must exist.
-    #[bilrost(tag(5), encoding(CText))]
-    pub directory: CString,
-    /// The path of standard input in `stdin_files`. If `stdin_files` is unset, the program reads
-    /// `/dev/null`.
-    #[bilrost(tag(6), encoding(CText))]
-    pub stdin: CString,
-    /// The spool file for standard output.
-    #[bilrost(tag(7), encoding(CText))]
-    pub stdout: CString,
-    /// The spool file for standard error.
-    #[bilrost(tag(8), encoding(CText))]
-    pub stderr: CString,
-    /// A file that the program itself appends its standard output to, instead of the spool file.
-    #[bilrost(tag(9), encoding(CText))]
-    pub stdout_file: Option<CString>,
-    /// Like `stdout_file`, for standard error.
-    #[bilrost(tag(10), encoding(CText))]
-    pub stderr_file: Option<CString>,
-    /// A directory whose subdirectory `work` has the inputs for the program's working directory.
-    #[bilrost(tag(11), encoding(CText))]
-    pub inputs: Option<CString>,
-    /// A directory that the program sees as `/zg/bin`.
-    #[bilrost(tag(12), encoding(CText))]
-    pub program_directory: Option<CString>,
-    /// A directory that the program sees as `/zg/prev`.
-    #[bilrost(tag(13), encoding(CText))]
-    pub previous: Option<CString>,
-    /// Show the machine's `/tmp` instead of a private one.
-    #[bilrost(14)]
-    pub host_tmp: bool,
-    /// The user of the run; `None` = the user of the slot process.
-    #[bilrost(15)]
-    pub user: Option<Credentials>,
-    /// True if `program` is a container runtime. It runs as the user of the slot process, and
-    /// starts the run's program as `user`. It gets only pipes for standard output and error.
-    #[bilrost(16)]
-    pub is_runtime: bool,
-    /// Incremented whenever the worker changes the slot's directory.
-    #[bilrost(17)]
-    pub changes: u64,
-    /// For a run in a container, a directory that contains `lower`, `points`, `upper`, `work` and
-    /// `root`. The program (the container runtime) starts in this directory, with an overlay
-    /// mounted at `root`. `lower` and `points` are the read-only layers, and changes go to `upper`.
-    #[bilrost(tag(18), encoding(CText))]
-    pub container: Option<CString>,
-    /// The `argv` of a command that removes the run's leftovers outside this slot, or empty. It
-    /// runs after all processes of the run have ended, for whatever reason, and before the end is
-    /// reported.
-    #[bilrost(tag(19), encoding(unpacked<CText>))]
-    pub sweeper: Vec<CString>,
-    /// Memory limit for all processes of the run together, in bytes.
-    #[bilrost(20)]
-    pub memory: Option<u64>,
-    /// Limit for standard output and error together, in bytes.
-    #[bilrost(21)]
-    pub output_size_max: u64,
-    /// Numbers of the CPUs that the program may use; empty = all.
-    #[bilrost(tag(22), encoding(packed))]
-    pub cpus: Vec<u32>,
-    /// Limit on the program's CPU time, in thousandths of a CPU. Enforced by the slot's cgroup.
-    #[bilrost(23)]
-    pub cpus_milli: u32,
-    /// The input directory that contains `stdin`. Symlinks below it are not followed.
-    #[bilrost(tag(24), encoding(CText))]
-    pub stdin_files: Option<CString>,
-    /// Further directories to show in the sandbox, in this order.
-    #[bilrost(25)]
-    pub shown: Vec<ShownDirectory>,
-    /// Device files that the program must not open: the GPUs of other runs.
-    #[bilrost(tag(26), encoding(unpacked<CText>))]
-    pub denied_devices: Vec<CString>,
-    /// A file that is opened as the run's user, instead of `stdin`.
-    #[bilrost(tag(27), encoding(CText))]
-    pub stdin_file: Option<CString>,
-    /// Truncate `stdout_file` and `stderr_file` first.
-    #[bilrost(28)]
-    pub truncates: bool,
-    /// The umask for the program and for creating `stdout_file` and `stderr_file`. `None` keeps the
-    /// slot process's umask.
-    #[bilrost(29)]
-    pub umask: Option<u32>,
-    /// When the run's lease expires, in microseconds of `CLOCK_BOOTTIME`. After that, the run is
-    /// frozen or is not started.
-    #[bilrost(30)]
-    pub lease_end: Option<u64>,
-    /// Copy `inputs` into the slot's working directory, instead of mounting an overlay.
-    #[bilrost(31)]
-    pub copy: Option<CopyOrder>,
-    /// Without a sandbox: the directory of the machine at which the overlay is mounted.
-    #[bilrost(tag(32), encoding(CText))]
-    pub machine_overlay: Option<CString>,
-    /// The directory below `inputs` that the program sees as `/zg/in`; `None` = `work`.
-    #[bilrost(tag(33), encoding(CText))]
-    pub work_inputs: Option<CString>,
-    /// Directories that together have the same content as `inputs`, but are faster to read. If
-    /// there are any, they are the lower layers of the overlay, the topmost first.
-    #[bilrost(tag(36), encoding(unpacked<CText>))]
-    pub layers: Vec<CString>,
-    /// The home directory in the `/etc/passwd` entry of a user who exists only in the cluster.
-    #[bilrost(tag(34), encoding(CText))]
-    pub home: Option<CString>,
-    #[bilrost(37)]
-    pub connected: Connected,
-    /// The memory limit that the program can read, in bytes: `memory`, or else all memory that the
-    /// worker offers.
-    #[bilrost(38)]
-    pub shown_memory: u64,
-    /// Addresses and their host names, which override the machine's entries in the sandbox's
-    /// `/etc/hosts`.
-    #[bilrost(39)]
-    pub hosts: Vec<(String, String)>,
-    /// The directory below `/zg` that receives the new files of the working directory.
-    #[bilrost(tag(40), encoding(CText))]
-    pub work_place: CString,
-}
-
-/// The standard streams of a program that are connected to the worker. The worker receives their
-/// other ends with the `Opened` report.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Default, bilrost::Oneof, bilrost::Message)]
-pub enum Connected {
-    #[default]
-    #[bilrost(empty)]
-    Nothing,
-    /// Standard input is a pipe. For a session, standard output and error are pipes too.
-    #[bilrost(tag(1), message)]
-    Pipes,
-    /// Standard input, output and error are a terminal of the given size.
-    #[bilrost(2)]
-    Terminal(TerminalSize),
-    /// Standard input is a Unix socket. In a container, so is standard output, because a Docker
-    /// Engine copies each stream in one direction.
-    ///
-    /// The program first receives one byte. If its sandbox has an overlay, that byte carries two
-    /// read-only directories with the layout of `/zg`: the files that were changed, and the inputs.
-    #[bilrost(tag(3), message)]
-    Socket,
-}
-
-impl StartProgram {
-    pub fn has_terminal(&self) -> bool {
-        matches!(self.connected, Connected::Terminal(_))
-    }
-}
-
-/// A directory or file that programs see at an absolute path.
-#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
-pub struct ShownDirectory {
-    /// The input directory that contains `source`, which is then read-only. Symlinks below it are
-    /// not followed. If `None`, `source` is a real path in the sandbox, or with `in_place` any
-    /// host path.
-    #[bilrost(tag(1), encoding(CText))]
-    pub files: Option<CString>,
-    #[bilrost(tag(2), encoding(CText))]
-    pub source: CString,
-    #[bilrost(tag(3), encoding(CText))]
-    pub at: CString,
-    #[bilrost(4)]
-    pub in_place: Option<InPlace>,
-}
-
-/// The settings for a directory that comes from the machine's own file system.
-#[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
-pub struct InPlace {
-    /// True if the directory is skipped unless the run's user can open it.
-    #[bilrost(1)]
-    pub is_optional: bool,
-    /// The files and directories to cover if they exist, relative to the directory.
-    #[bilrost(tag(2), encoding(unpacked<CText>))]
-    pub masked: Vec<CString>,
-    /// True for an input of a cached run, which may be a file too. It is read-only, and is skipped
-    /// if it cannot be opened without following a symlink, because the run sees the same path
-    /// through its overlay.
-    #[bilrost(3)]
-    pub is_input: bool,
-}
 
 /// A command from the worker to a slot process.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
@@ -383,21 +169,6 @@ impl StartError {
     }
 }
 
-/// Converts an argument or environment variable for a [`StartProgram`].
-pub fn c_string(bytes: impl Into<Vec<u8>>) -> Result<CString, NulByte> {
-    CString::new(bytes).map_err(|error| NulByte(error.into_vec()))
-}
-
-/// Converts a path for a [`StartProgram`].
-pub fn c_path(path: &Path) -> Result<CString, NulByte> {
-    c_string(path.as_os_str().as_bytes())
-}
-
-/// A string contains a NUL byte, and so cannot be passed to the kernel.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("'{}' contains a NUL byte", bytes_text(.0))]
-pub struct NulByte(Vec<u8>);
-
 /// The command does not fit into a frame. To the user, this is equivalent to the kernel's E2BIG.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("arguments and environment take {size} bytes, more than a program can receive")]
@@ -475,8 +246,14 @@ impl SlotReport {
 
 #[cfg(test)]
 mod tests {
+    use std::ffi::CString;
+
+    use wire::SandboxLevel;
+
+    use super::credentials::Credentials;
+    use super::pack::{PackScope, WorkingDirectory};
+    use super::start::{Connected, CopyOrder, InPlace, ShownDirectory};
     use super::*;
-    use crate::pack::{PackScope, WorkingDirectory};
 
     fn string(bytes: &[u8]) -> CString {
         CString::new(bytes).expect("no NUL in it")

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use node::channel::{Receiver, RecvTimeoutError};
 use rustix::process::geteuid;
-use sandbox::namespace::NamespaceFiles;
+use sandbox::NamespaceFiles;
 use wire::{FileId, JobId, NodeId};
 
 use super::files::FileServer;

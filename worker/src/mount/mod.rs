@@ -18,7 +18,7 @@ use std::thread;
 use content::workspace::Workspace;
 use node::channel::{self, Orders};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use sandbox::namespace::NamespaceFiles;
+use sandbox::NamespaceFiles;
 use wire::record::InputCounts;
 use wire::workspace::LayerReads;
 use wire::{FileId, JobId};

@@ -19,8 +19,8 @@ use node::remove::remove_tree;
 use rustix::fs::{Mode, OFlags};
 use rustix::mount::{MountFlags, mount};
 use rustix::process::{getgid, getuid};
-use sandbox::namespace::{NamespaceFiles, enter_mount_namespace, enter_user_namespace};
-use sandbox::{c_path, c_string, descriptors};
+use sandbox::namespace::{enter_mount_namespace, enter_user_namespace};
+use sandbox::{NamespaceFiles, c_path, c_string, descriptors};
 
 use super::mount_table::MountKind;
 use crate::subprocess;

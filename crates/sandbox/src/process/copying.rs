@@ -5,10 +5,11 @@
 
 use super::start::in_slot;
 use super::{RunningProgram, SlotProcess};
-use crate::clock::now;
-use crate::copier::Copier;
-use crate::outcome::RunEnd;
-use crate::protocol::{SlotReport, StartError, StartProgram};
+use crate::copy_mode::Copier;
+use crate::linux::clock::now;
+use crate::protocol::outcome::RunEnd;
+use crate::protocol::start::StartProgram;
+use crate::protocol::{SlotReport, StartError};
 
 impl SlotProcess {
     pub(super) fn start_copying(&mut self, start: StartProgram) {

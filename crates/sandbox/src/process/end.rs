@@ -7,14 +7,14 @@ use std::time::Duration;
 use libc::pid_t;
 use rustix::process::{Pid, WaitOptions, waitpid};
 
+use super::grace_period::Grace;
+use super::spawn::launch_plain;
+use super::stdio::spool::Overflow;
 use super::{RunningProgram, SlotProcess};
-use crate::clock::now;
-use crate::grace::Grace;
-use crate::outcome::RunEnd;
-use crate::process_tree as tree;
+use crate::linux::clock::now;
+use crate::linux::process_tree as tree;
 use crate::protocol::SlotReport;
-use crate::spawn::launch_plain;
-use crate::streams::Overflow;
+use crate::protocol::outcome::RunEnd;
 
 /// How long to wait for killed processes. Any that remain are stuck in the kernel, most likely on a
 /// dead mount: the run is reported as ended, and they are reaped whenever they end.

@@ -6,11 +6,12 @@ use std::io;
 use rustix::process::Signal;
 
 use super::{RunningPacker, SlotProcess, signal_child};
-use crate::additions::Additions;
-use crate::credentials::AsUser;
-use crate::pack::{self, PackOrder, PackScope};
-use crate::process_tree as tree;
+use crate::collect;
+use crate::collect::fast_path::Additions;
+use crate::linux::process_tree as tree;
 use crate::protocol::SlotReport;
+use crate::protocol::pack::{PackOrder, PackScope};
+use crate::security::user::AsUser;
 
 impl SlotProcess {
     pub(super) fn pack(&mut self, order: &PackOrder) {
@@ -34,7 +35,7 @@ impl SlotProcess {
         let additions = Additions::find(&files.slot, files.inputs.as_ref())?;
 
         let _acting = AsUser::of(order.user.as_ref()).ok()?;
-        let pack = pack::to_bytes(order, &files, &additions).ok()?;
+        let pack = collect::to_bytes(order, &files, &additions).ok()?;
         let is_reset = additions.remove().is_ok();
         Some(SlotReport::PackSent { pack, is_reset })
     }
@@ -50,7 +51,7 @@ impl SlotProcess {
             if let Some(memory) = self.memory.as_mut().filter(|_| !is_live) {
                 memory.limit(None)?;
             }
-            pack::start(
+            collect::start(
                 order,
                 self.sandbox.open_for_packer(order)?,
                 &self.sandbox.create_pack(order)?,

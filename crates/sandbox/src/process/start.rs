@@ -10,15 +10,17 @@ use rustix::fs::{FileType, OFlags, fstat};
 use rustix::io::Errno;
 use rustix::thread::{CpuSet, sched_setaffinity};
 
-use super::connected::ConnectedStreams;
+use super::spawn::{launch, not_startable};
+use super::stdio::connected::ConnectedStreams;
+use super::stdio::redirect::{self, ErrorFile};
 use super::{RunningProgram, SlotProcess, inherited};
-use crate::clock::now;
-use crate::credentials::AsUser;
-use crate::group::OomScore;
-use crate::host_file::{self, ErrorFile};
-use crate::input::InputDirectory;
-use crate::protocol::{ENGINE_AWAY, SlotReport, StartError, StartProgram};
-use crate::spawn::{EXIT_CODE_NOT_STARTABLE, launch, not_startable};
+use crate::cgroup::OomScore;
+use crate::linux::clock::now;
+use crate::protocol::outcome::EXIT_CODE_NOT_STARTABLE;
+use crate::protocol::start::StartProgram;
+use crate::protocol::{ENGINE_AWAY, SlotReport, StartError};
+use crate::rootfs::input::InputDirectory;
+use crate::security::user::AsUser;
 
 impl SlotProcess {
     pub(super) fn start(&mut self, start: &StartProgram) {
@@ -159,7 +161,7 @@ impl SlotProcess {
 
     fn open_host_stdin(&self, start: &StartProgram, path: &CStr) -> Result<OwnedFd, Errno> {
         let _acting = AsUser::of(start.user.as_ref())?;
-        host_file::open_input(&self.sandbox, path)
+        redirect::open_input(&self.sandbox, path)
     }
 
     /// Opens `start.stdin` in the directory of inputs `files`.
@@ -192,7 +194,7 @@ impl SlotProcess {
                 .map_err(in_slot);
         };
 
-        let opened = host_file::open_output(&self.sandbox, file, start).map_err(|errno| {
+        let opened = redirect::open_output(&self.sandbox, file, start).map_err(|errno| {
             not_startable(&format!("cannot write standard {what} to"), file, errno)
         })?;
         if start.is_runtime {

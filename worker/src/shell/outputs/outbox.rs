@@ -1,7 +1,7 @@
 //! Holds the outputs of runs until they are confirmed, and turns them into bundles.
 //!
 //! A bundle consists of an index of the outputs, standard output, standard error, and the contents
-//! of the output files. The files come from the run's pack (`crates/sandbox/src/pack.rs`), so only
+//! of the output files. The files come from the run's pack (`crates/sandbox/src/collect.rs`), so only
 //! names that the worker has chosen are opened here. Notes at the end of standard error list what
 //! was not kept.
 

@@ -135,7 +135,7 @@ impl UnpackedImage {
         slot: &Path,
     ) -> Result<Vec<BindMount>, ProgramError> {
         // With inputs, crun starts with an overlay mounted in the container's directory; see
-        // `sandbox::container`.
+        // `crates/sandbox/src/process/container.rs`.
         let workspace = start
             .machine_overlay
             .as_ref()

@@ -1,7 +1,7 @@
 //! The copies of inputs in slots, for copy mode and for machines where no overlay can be mounted.
 //!
 //! A slot keeps its copy for the next chunk of the job, and its process restores any changed files
-//! (`crates/sandbox/src/copier.rs`). The core starts only as many chunks as there is disk space for
+//! (`crates/sandbox/src/copy_mode.rs`). The core starts only as many chunks as there is disk space for
 //! their copies.
 
 use std::sync::Arc;

@@ -1,0 +1,128 @@
+//! The packer: a child of the slot process that copies the files of a run into one file, the pack.
+//!
+//! A program chooses the names of its files, and may replace any of them with a symlink at any
+//! moment. So no privileged process opens them. The packer runs as the run's user, inside its
+//! sandbox if there is one, and has no capabilities and only its own descriptors. It can read only
+//! files that the program could have read too, and if it blocks, it delays only its own slot.
+//!
+//! A few small files are packed without a new process: see `collect/fast_path.rs`.
+
+mod area;
+mod deletion_marks;
+pub(crate) mod deletion_watch;
+pub(crate) mod fast_path;
+mod find;
+mod host_writes;
+mod leftover;
+pub(crate) mod manifest;
+mod pack;
+mod shared_inputs;
+mod unchanged;
+mod workspace;
+mod written;
+
+use std::fs::File;
+use std::io::{self, Read, Seek};
+use std::mem::MaybeUninit;
+use std::os::fd::{AsRawFd, OwnedFd};
+
+use libc::pid_t;
+use rustix::fs::{MemfdFlags, memfd_create};
+use rustix::process::Signal;
+
+use crate::cgroup::GroupExit;
+use crate::protocol::pack::{OuterArea, PackOrder, WorkspaceAreas};
+use crate::security::child;
+use fast_path::Additions;
+use pack::SourceFiles;
+
+/// Makes the packer stop reading and report the remaining files as omitted. This is not SIGTERM,
+/// which a batch system sends to all processes at once.
+pub(crate) const STOP: Signal = Signal::XCPU;
+
+/// The descriptors that the slot process opens for the packer. No program can change any of these
+/// paths.
+pub(crate) struct PackFiles {
+    /// The directory that programs see as `/zg`, without the inputs.
+    pub(crate) slot: OwnedFd,
+    /// The changes that a container has made to its image.
+    pub(crate) container: Option<OwnedFd>,
+    /// See `PackOrder::inputs`.
+    pub(crate) inputs: Option<OwnedFd>,
+    /// See `StartProgram::machine_overlay`.
+    pub(crate) machine_overlay: Option<OwnedFd>,
+    /// The stamps of the copies, if the run has some.
+    pub(crate) stamps: Option<File>,
+    /// The record of `collect/deletion_watch.rs`, if the run has one and another attempt may follow.
+    pub(crate) deletions: Option<File>,
+    /// True if this process sees the files as the program did.
+    pub(crate) is_in_sandbox: bool,
+}
+
+/// Starts the packer and returns its process id. The packer exits with 0 if it has written the
+/// complete pack and its manifest. With `exit`, the packer leaves the slot's cgroup, so that it
+/// does not count against the memory of a running program.
+pub(crate) fn start(
+    order: &PackOrder,
+    files: PackFiles,
+    pack: &File,
+    exit: Option<&GroupExit>,
+) -> io::Result<pid_t> {
+    child::fork(|| {
+        if let Some(exit) = exit {
+            exit.leave();
+        }
+
+        let mut needed = vec![pack.as_raw_fd(), files.slot.as_raw_fd()];
+        for file in [&files.container, &files.inputs, &files.machine_overlay] {
+            needed.extend(file.as_ref().map(AsRawFd::as_raw_fd));
+        }
+        for file in [&files.stamps, &files.deletions] {
+            needed.extend(file.as_ref().map(AsRawFd::as_raw_fd));
+        }
+        child::confine(order.user.as_ref(), needed)?;
+
+        pack::pack(order, &files, pack, SourceFiles::Consumed)
+    })
+}
+
+/// Packs in this process, and returns the pack. Does not modify any of the `additions`.
+pub(crate) fn to_bytes(
+    order: &PackOrder,
+    files: &PackFiles,
+    additions: &Additions,
+) -> io::Result<Vec<u8>> {
+    // A limit on the CPU time of this process sends the same signal.
+    check_time()?;
+
+    // The ancestors of the working directory need not be searched again.
+    let mut order = order.clone();
+    if let Some(WorkspaceAreas { work, outer, .. }) = &mut order.workspace {
+        let work = work.as_ref().map(OuterArea::place);
+        outer.retain(|outer| additions.has_below(outer.place(), work));
+    }
+
+    let mut pack = File::from(memfd_create(c"pack", MemfdFlags::CLOEXEC)?);
+    pack::pack(&order, files, &pack, SourceFiles::Kept)?;
+
+    let mut bytes = Vec::new();
+    pack.rewind()?;
+    pack.read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+/// Fails once the packer has received [`STOP`]. Like all signals in a slot process, that signal is
+/// blocked and stays pending.
+fn check_time() -> io::Result<()> {
+    let mut pending = MaybeUninit::uninit();
+    // SAFETY: `sigpending` initialises the set.
+    let is_stopped = unsafe {
+        libc::sigpending(pending.as_mut_ptr());
+        libc::sigismember(pending.as_ptr(), STOP.as_raw()) == 1
+    };
+    if is_stopped {
+        Err(io::Error::other("there was no time left to read it"))
+    } else {
+        Ok(())
+    }
+}

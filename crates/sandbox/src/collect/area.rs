@@ -1,0 +1,403 @@
+//! An area is a directory that outputs are collected from. This module opens its files and
+//! symlinks.
+//!
+//! Names are opened beneath the directory, without following symlinks. Symlinks are resolved by the
+//! kernel: in a sandbox exactly as for the program, and elsewhere only as long as they stay in the
+//! run's directories.
+
+use std::collections::BTreeSet;
+use std::ffi::OsStr;
+use std::fs::{self, File, Metadata, Permissions};
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
+use rustix::io::Errno;
+use wire::job::TMP_DIRECTORIES;
+
+use super::check_time;
+use crate::protocol::paths::{SLOT, WORKSPACE};
+
+/// Pause before a file is opened again while another process holds a lease on it.
+const LEASE_PAUSE: Duration = Duration::from_millis(10);
+
+const BENEATH: ResolveFlags = ResolveFlags::BENEATH.union(ResolveFlags::NO_SYMLINKS);
+
+pub(super) struct Area {
+    directory: OwnedFd,
+    /// True if the directory belongs to the run alone and the run has ended. The packer may then
+    /// modify the directory's contents.
+    pub(super) is_disposable: bool,
+    symlinks: SymlinkScope,
+    /// Paths that no listing contains: the copies of inputs that are unchanged.
+    pub(super) unlisted: BTreeSet<Vec<u8>>,
+    /// The name of the area itself among the results. All names in the area begin with this prefix.
+    pub(super) prefix: Vec<u8>,
+    /// For a part of a workspace, its path on the user's machine.
+    pub(super) origin: Option<PathBuf>,
+}
+
+/// How the symlinks of an area are resolved.
+pub(super) enum SymlinkScope {
+    /// From the root directory, in which the area has the path `area`. `project_dirs` are the other
+    /// paths of `/zg/work`, and `roots` are the workspace's root paths.
+    Sandbox {
+        area: PathBuf,
+        project_dirs: Vec<PathBuf>,
+        roots: Vec<PathBuf>,
+    },
+    /// Beneath `base`, in which the area has the path `area`. The program saw `base` at the path
+    /// `seen`.
+    Beneath {
+        base: OwnedFd,
+        area: PathBuf,
+        seen: PathBuf,
+    },
+}
+
+impl Area {
+    pub(super) fn new(directory: OwnedFd, is_disposable: bool, symlinks: SymlinkScope) -> Self {
+        if is_disposable {
+            allow(&directory, 0o700);
+        }
+        Self {
+            directory,
+            is_disposable,
+            symlinks,
+            unlisted: BTreeSet::new(),
+            prefix: Vec::new(),
+            origin: None,
+        }
+    }
+
+    /// The path of a name in the area's directory.
+    pub(super) fn inner<'a>(&self, name: &'a [u8]) -> &'a Path {
+        let inner = name.strip_prefix(&self.prefix[..]).unwrap_or(name);
+        path(inner.strip_prefix(b"/").unwrap_or(inner))
+    }
+
+    /// The path of a name on the user's machine, if the area is part of a workspace.
+    pub(super) fn origin_of(&self, name: &[u8]) -> Option<PathBuf> {
+        let joined = self.origin.as_ref()?.join(self.inner(name));
+        Some(joined.components().collect())
+    }
+
+    /// The path of a name in the sandbox, if this process is in one.
+    pub(super) fn seen(&self, name: &[u8]) -> Option<PathBuf> {
+        match &self.symlinks {
+            SymlinkScope::Sandbox { area, .. } => Some(area.join(self.inner(name))),
+            SymlinkScope::Beneath { .. } => None,
+        }
+    }
+
+    /// True if a path returned by `resolve` is in the job's workspace.
+    pub(super) fn is_in_workspace(&self, real: &Path) -> bool {
+        let slot = match &self.symlinks {
+            SymlinkScope::Sandbox { .. } => Some(SLOT.into()),
+            SymlinkScope::Beneath { base, .. } => real_path(base),
+        };
+        let inner = slot.and_then(|slot| real.strip_prefix(slot).ok());
+        self.origin.is_some()
+            && inner.is_some_and(|it| it.starts_with("work") || it.starts_with(WORKSPACE))
+    }
+
+    /// Opens a name without reading it. An empty name refers to the area itself.
+    fn find(&self, name: &[u8]) -> io::Result<File> {
+        open(
+            &self.directory,
+            self.inner(name),
+            OFlags::PATH | OFlags::NOFOLLOW,
+            BENEATH,
+        )
+    }
+
+    pub(super) fn metadata(&self, name: &[u8]) -> io::Result<Metadata> {
+        self.find(name)?.metadata()
+    }
+
+    pub(super) fn symlink_target(&self, name: &[u8]) -> io::Result<Vec<u8>> {
+        Ok(rustix::fs::readlinkat(self.find(name)?, c"", Vec::new())?.into_bytes())
+    }
+
+    /// Lists the names in a directory, in arbitrary order.
+    pub(super) fn names(
+        &self,
+        name: &[u8],
+    ) -> io::Result<impl Iterator<Item = io::Result<Vec<u8>>>> {
+        if self.is_disposable {
+            allow(&self.find(name)?, 0o700);
+        }
+        let directory = open(
+            &self.directory,
+            self.inner(name),
+            OFlags::RDONLY | OFlags::DIRECTORY,
+            BENEATH,
+        )?;
+        let names = rustix::fs::Dir::new(directory)?
+            .map(|entry| Ok(entry?.file_name().to_bytes().to_vec()));
+        Ok(names.filter(move |entry| match entry.as_deref() {
+            Ok(b"." | b"..") => false,
+            Ok(entry) => !self.unlisted.contains(&joined(name, entry)),
+            Err(_) => true,
+        }))
+    }
+
+    /// Opens a regular file for reading.
+    pub(super) fn open_file(&self, name: &[u8]) -> io::Result<File> {
+        if self.is_disposable {
+            allow(&self.find(name)?, 0o400);
+        }
+        open_regular(|flags| open(&self.directory, self.inner(name), flags, BENEATH))
+    }
+
+    /// Deletes a file and returns it, open for reading and writing. Only for a disposable area.
+    pub(super) fn take_file(&self, name: &[u8]) -> io::Result<File> {
+        allow(&self.find(name)?, 0o600);
+        let file = open_regular(|flags| {
+            open(
+                &self.directory,
+                self.inner(name),
+                flags | OFlags::RDWR,
+                BENEATH,
+            )
+        })?;
+        let parent = self.find(parent_of(name))?;
+        let last = path(name).file_name().expect("a file has a name");
+        rustix::fs::unlinkat(parent, last, rustix::fs::AtFlags::empty())?;
+        Ok(file)
+    }
+
+    /// The path of the area, in the terms of [`Area::resolve`].
+    pub(super) fn real_path(&self) -> Option<PathBuf> {
+        self.path_of(&self.open_linked(b"", b".", OFlags::PATH).ok()?)
+    }
+
+    /// The real path of a file. If a file in `/zg` has several paths, returns the one in `/zg`.
+    fn path_of(&self, file: &File) -> Option<PathBuf> {
+        let real = real_path(file)?;
+        let SymlinkScope::Sandbox {
+            project_dirs,
+            roots,
+            ..
+        } = &self.symlinks
+        else {
+            return Some(real);
+        };
+        let within = |seen: &Path, own: &str| {
+            Some(
+                Path::new(SLOT)
+                    .join(own)
+                    .join(real.strip_prefix(seen).ok()?),
+            )
+        };
+        let in_work = project_dirs
+            .iter()
+            .find_map(|project_dir| within(project_dir, "work"));
+        let in_workspace = || {
+            let is_shown = roots.iter().any(|root| real.starts_with(root));
+            within(Path::new("/"), WORKSPACE).filter(|_| is_shown)
+        };
+        let in_tmp = || {
+            TMP_DIRECTORIES
+                .iter()
+                .find_map(|tmp| within(Path::new(tmp), "tmp"))
+        };
+        Some(
+            in_work
+                .or_else(in_workspace)
+                .or_else(in_tmp)
+                .unwrap_or(real.clone()),
+        )
+    }
+
+    /// Returns the real path and the metadata of a symlink's target. If the target is itself a
+    /// symlink, it is followed only if `follows` is set.
+    pub(super) fn resolve(
+        &self,
+        symlink: &[u8],
+        target: &[u8],
+        follows: bool,
+    ) -> Option<(PathBuf, Metadata)> {
+        let flags = if follows {
+            OFlags::PATH
+        } else {
+            OFlags::PATH | OFlags::NOFOLLOW
+        };
+        let file = self.open_linked(symlink, target, flags).ok()?;
+        Some((self.path_of(&file)?, file.metadata().ok()?))
+    }
+
+    /// Opens the regular file that a symlink points to, if it still has the path that `resolve`
+    /// returned.
+    pub(super) fn open_target(
+        &self,
+        symlink: &[u8],
+        target: &[u8],
+        real: &Path,
+    ) -> io::Result<File> {
+        if self.is_disposable && real.starts_with(SLOT) {
+            allow(&self.open_linked(symlink, target, OFlags::PATH)?, 0o400);
+        }
+        let file = open_regular(|flags| self.open_linked(symlink, target, flags))?;
+        if self.path_of(&file).as_deref() == Some(real) {
+            Ok(file)
+        } else {
+            Err(io::Error::other("it has changed"))
+        }
+    }
+
+    /// True if a file with this real path disappears with the run, or is in the area itself.
+    pub(super) fn is_of_run(&self, real: &Path) -> bool {
+        match &self.symlinks {
+            SymlinkScope::Sandbox { .. } => {
+                real.starts_with(SLOT) || self.real_path().is_some_and(|own| real.starts_with(own))
+            }
+            SymlinkScope::Beneath { .. } => true,
+        }
+    }
+
+    /// True if a symlink's target is deleted when the run ends. `real` is the path that `resolve`
+    /// returned.
+    pub(super) fn is_fleeting(&self, target: &[u8], real: Option<&Path>) -> bool {
+        let is_private = |path: &Path| {
+            [SLOT, "/tmp", "/var/tmp", "/dev/shm"]
+                .iter()
+                .any(|own| path.starts_with(own))
+        };
+        match (real, &self.symlinks) {
+            (Some(real), _) => self.is_of_run(real) || is_private(real),
+            (None, SymlinkScope::Sandbox { .. }) => false,
+            // The symlink cannot be followed from this process.
+            (None, SymlinkScope::Beneath { base, .. }) => {
+                is_private(path(target))
+                    || real_path(base).is_some_and(|base| path(target).starts_with(base))
+            }
+        }
+    }
+
+    fn open_linked(&self, symlink: &[u8], target: &[u8], flags: OFlags) -> io::Result<File> {
+        let parent = self.inner(parent_of(symlink));
+        let target = path(target);
+        match &self.symlinks {
+            SymlinkScope::Sandbox { area, .. } => open(
+                CWD,
+                &area.join(parent).join(target),
+                flags,
+                ResolveFlags::NO_MAGICLINKS,
+            ),
+            SymlinkScope::Beneath { base, area, seen } => {
+                // Without a sandbox, the program saw the real path.
+                let in_base = target
+                    .strip_prefix(seen)
+                    .ok()
+                    .or_else(|| target.strip_prefix(real_path(base)?).ok());
+                let whole = in_base.map_or_else(
+                    || area.join(parent).join(target),
+                    |rest| Path::new(".").join(rest),
+                );
+                open(
+                    base,
+                    &whole,
+                    flags,
+                    ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS,
+                )
+            }
+        }
+    }
+}
+
+/// Opens a directory beneath another one, without following symlinks.
+pub(super) fn open_directory(base: &OwnedFd, name: &Path) -> io::Result<OwnedFd> {
+    Ok(open(
+        base,
+        &Path::new(".").join(name),
+        OFlags::PATH | OFlags::DIRECTORY,
+        BENEATH,
+    )?
+    .into())
+}
+
+/// Opens a directory as the program would, but does not follow the magic symlinks to the open files
+/// of processes.
+pub(super) fn open_directory_of_machine(name: &Path) -> io::Result<OwnedFd> {
+    Ok(open(
+        CWD,
+        name,
+        OFlags::PATH | OFlags::DIRECTORY,
+        ResolveFlags::NO_MAGICLINKS,
+    )?
+    .into())
+}
+
+fn open(
+    base: impl std::os::fd::AsFd,
+    name: &Path,
+    flags: OFlags,
+    resolve: ResolveFlags,
+) -> io::Result<File> {
+    loop {
+        match openat2(&base, name, flags | OFlags::CLOEXEC, Mode::empty(), resolve) {
+            // A lease is being broken, or a rename elsewhere has disturbed the lookup.
+            Err(Errno::AGAIN) => {
+                check_time()?;
+                std::thread::sleep(LEASE_PAUSE);
+            }
+            opened => return Ok(opened?.into()),
+        }
+    }
+}
+
+/// Opens a regular file by calling `open` with the flags to use. Fails on a named pipe instead of
+/// blocking.
+fn open_regular(open: impl FnOnce(OFlags) -> io::Result<File>) -> io::Result<File> {
+    let file = open(OFlags::NONBLOCK | OFlags::NOCTTY)?;
+    if file.metadata()?.is_file() {
+        Ok(file)
+    } else {
+        Err(io::Error::other("it is not a regular file"))
+    }
+}
+
+/// Gives the owner of a file or directory these permissions. If that fails, so does the access that
+/// follows.
+pub(super) fn allow(file: &impl AsRawFd, bits: u32) {
+    let path = descriptor_path(file);
+    if let Ok(metadata) = fs::metadata(&path)
+        && !metadata.is_symlink()
+        && metadata.mode() & bits != bits
+    {
+        let _ = fs::set_permissions(path, Permissions::from_mode(metadata.mode() | bits));
+    }
+}
+
+fn real_path(file: &impl AsRawFd) -> Option<PathBuf> {
+    fs::read_link(descriptor_path(file)).ok()
+}
+
+fn descriptor_path(file: &impl AsRawFd) -> String {
+    format!("/proc/self/fd/{}", file.as_raw_fd())
+}
+
+pub(super) fn path(name: &[u8]) -> &Path {
+    Path::new(if name.is_empty() {
+        OsStr::new(".")
+    } else {
+        OsStr::from_bytes(name)
+    })
+}
+
+pub(super) fn parent_of(name: &[u8]) -> &[u8] {
+    &name[..name.iter().rposition(|byte| *byte == b'/').unwrap_or(0)]
+}
+
+pub(super) fn joined(directory: &[u8], name: &[u8]) -> Vec<u8> {
+    if directory.is_empty() {
+        name.to_vec()
+    } else {
+        [directory, b"/", name].concat()
+    }
+}

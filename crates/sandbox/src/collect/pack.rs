@@ -1,0 +1,489 @@
+//! Copies the outputs of a run into its pack, and hashes them while copying.
+//!
+//! Small files are copied first, so that one huge file cannot use up the size limit or the time
+//! before them. Files that cannot be copied are listed in the manifest, and the chunk then does not
+//! count as finished.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{self, ErrorKind, Seek, SeekFrom};
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::Path;
+
+use content::Hasher;
+use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
+use rustix::io::Errno;
+use wire::limit::MIB;
+use wire::result::OutputEntry;
+use wire::{EntryKind, Hash, bytes_text};
+
+use super::area::{Area, allow};
+use super::deletion_marks::{add_deleted, add_deleted_previous};
+use super::find::{Finder, FoundOutput};
+use super::host_writes::refuse_changes;
+use super::leftover::{Leftovers, PYTHON_CACHE};
+use super::manifest::{MANIFEST_SIZE_MAX, PackManifest, PackedFile, components, shown};
+use super::workspace::note_hidden;
+use super::written::{WrittenAreas, existing, slot_area};
+use super::{PackFiles, check_time};
+use crate::protocol::pack::{PackOrder, PackScope, SharedInputs};
+use crate::protocol::paths::{SLOT_DIRECTORIES, WORKSPACE};
+
+/// Holes are skipped only if they total at least `HOLES_SIZE_MIN` bytes. At most `HOLES_MAX` of
+/// them are skipped, and the others are stored as zeros.
+const HOLES_SIZE_MIN: u64 = MIB as u64;
+const HOLES_MAX: usize = 1000;
+/// Bytes per read.
+const STEP: u64 = MIB as u64;
+/// A disposable file is unlinked before it is copied, and its disk space is freed in steps of this
+/// size. Outputs therefore do not need twice their size on disk.
+const RELEASE_SIZE: u64 = 8 * STEP;
+/// Minimum size of a file that is unlinked before it is copied, in bytes. Smaller files are not
+/// worth the extra system calls.
+const TAKEN_SIZE_MIN: u64 = 64 * 1024;
+/// Upper bound for the bytes of an entry in the manifest, without its name, target and holes.
+const ENTRY_SIZE: usize = 96;
+
+/// What happens to the large files of a finished run when they are packed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum SourceFiles {
+    Kept,
+    /// The files are deleted while they are copied.
+    Consumed,
+}
+
+/// Writes the pack with its manifest.
+pub(super) fn pack(
+    order: &PackOrder,
+    files: &PackFiles,
+    mut pack: &File,
+    sources: SourceFiles,
+) -> io::Result<()> {
+    let mut manifest = PackManifest::default();
+    let mut writer = PackWriter {
+        pack,
+        sources,
+        order,
+        length: 0,
+        listed: 0,
+        buffer: Vec::new(),
+    };
+
+    let is_live = order.scope == PackScope::Save;
+    if !is_live {
+        allow(&files.slot, 0o700);
+        writer.copy_error_file(
+            &slot_area(order, files, Path::new(""), true)?,
+            &mut manifest,
+        );
+    }
+
+    if order.scope != PackScope::ErrorFile {
+        let out = existing(
+            slot_area(order, files, Path::new("out"), !is_live),
+            "$ZG_OUTPUT_DIR",
+            &mut manifest,
+        );
+        let written = if is_live {
+            WrittenAreas::default()
+        } else {
+            WrittenAreas::open(order, files, &mut manifest)
+        };
+
+        let finder = find(order, out.as_ref(), &written, &mut manifest);
+        let deleted = [finder.deleted, written.deleted.clone()].concat();
+        let shadowed = finder.shadowed;
+        writer.copy_outputs(finder.found.into_values().collect(), &mut manifest);
+        writer.compare_shadowed(shadowed, &mut manifest);
+        add_deleted(deleted, &mut manifest);
+        if let Some(record) = &files.deletions {
+            add_deleted_previous(order, record, &mut manifest)?;
+        }
+    }
+
+    if order.scope == PackScope::Results && files.is_in_sandbox {
+        refuse_changes(order, files, &mut manifest);
+    }
+
+    if !is_live && !order.shared_inputs.iter().all(SharedInputs::are_unchanged) {
+        manifest.fail(
+            "a program of this job has changed $ZG_INPUT_DIR, which its chunks share on a worker \
+             without a sandbox. Change only the files in the working directory"
+                .to_owned(),
+        );
+    }
+
+    if !is_live && order.relocation.is_some() {
+        refuse_files_beside(
+            &slot_area(order, files, Path::new(""), false)?,
+            order,
+            &mut manifest,
+        )?;
+    }
+
+    // A save replaces the previous save, which may contain the file that is missing here.
+    if is_live && manifest.is_incomplete {
+        return Err(io::Error::other("the save is incomplete"));
+    }
+
+    pack.set_len(writer.length)?;
+    pack.seek(SeekFrom::End(0))?;
+    manifest.append_to(pack)
+}
+
+/// Fails a run in copy mode that has written to `..`, which is its slot. Those files would be lost.
+fn refuse_files_beside(
+    slot: &Area,
+    order: &PackOrder,
+    manifest: &mut PackManifest,
+) -> io::Result<()> {
+    for name in slot.names(b"")? {
+        let name = name?;
+        let mut known = SLOT_DIRECTORIES.iter().chain(&["error", WORKSPACE]);
+        let is_of_agent = order.is_partial && name == wire::gang::AGENT_DIRECTORY.as_bytes();
+        if !is_of_agent && !known.any(|known| known.as_bytes() == name) {
+            manifest.fail(format!(
+                "it has created ../{}, which is outside the project directory. Write results \
+                 inside that directory",
+                String::from_utf8_lossy(&name)
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Finds the outputs, and the files in the working directory whose names collide with them.
+fn find<'a, 'm>(
+    order: &'a PackOrder,
+    out: Option<&'a Area>,
+    written: &'a WrittenAreas,
+    manifest: &'m mut PackManifest,
+) -> Finder<'a, 'm> {
+    let is_live = order.scope == PackScope::Save;
+    let keeps_caches = order
+        .patterns
+        .iter()
+        .any(|pattern| pattern.to_string_lossy().contains(PYTHON_CACHE));
+    let leftovers = Leftovers {
+        areas: written.work.iter().chain(&written.outer).collect(),
+        keeps_caches,
+        order,
+    };
+    let mut finder = Finder {
+        found: BTreeMap::new(),
+        shadowed: Vec::new(),
+        leftovers,
+        manifest,
+        is_live,
+        is_full: false,
+        deleted: Vec::new(),
+        hidden: BTreeSet::new(),
+    };
+
+    if let Some(out) = out {
+        finder.add_all(out);
+    }
+
+    let work = written.work.as_ref().map(|work| &work.changes);
+    let mut is_success = order.scope == PackScope::Results;
+    for pattern in order.patterns.iter().filter(|_| !is_live) {
+        let is_matched = work.is_some_and(|work| finder.add_matches(work, pattern.as_bytes()));
+        if !is_matched && order.scope == PackScope::Results && !order.is_partial {
+            finder.manifest.fail(format!(
+                "no output matches '{}'",
+                bytes_text(pattern.as_bytes())
+            ));
+            is_success = false;
+        }
+    }
+
+    // If the program failed, or a pattern was mistyped, the other files may be wanted too.
+    if order.patterns.is_empty() || !is_success {
+        let outer = written.outer.iter().map(|outer| &outer.changes);
+        for area in work
+            .filter(|work| work.is_disposable)
+            .into_iter()
+            .chain(outer)
+        {
+            finder.add_all(area);
+        }
+    }
+
+    note_hidden(&finder.hidden, finder.manifest);
+    finder.drop_input_directories();
+    let is_declared =
+        |area: &Area| out.is_some_and(|out| std::ptr::eq(out, area)) || !order.patterns.is_empty();
+    let is_required =
+        |area: &Area| order.scope == PackScope::Results && area.is_disposable && is_declared(area);
+    finder.settle_symlinks(
+        &out.into_iter().chain(work).collect::<Vec<_>>(),
+        is_required,
+    );
+    finder
+}
+
+struct PackWriter<'a> {
+    pack: &'a File,
+    sources: SourceFiles,
+    order: &'a PackOrder,
+    /// Bytes of the files that were copied completely.
+    length: u64,
+    /// Upper bound for the size of the copied files' entries in the manifest, in bytes.
+    listed: usize,
+    buffer: Vec<u8>,
+}
+
+impl PackWriter<'_> {
+    fn copy_error_file(&mut self, slot: &Area, manifest: &mut PackManifest) {
+        let Some(metadata) = slot
+            .metadata(b"error")
+            .ok()
+            .filter(|metadata| metadata.is_file())
+        else {
+            return;
+        };
+        let length = metadata.len().min(self.order.size_max);
+        if length < metadata.len() {
+            manifest.fail(format!(
+                "$ZG_ERROR_FILE is truncated: {} bytes are lost",
+                metadata.len() - length
+            ));
+        }
+        match slot
+            .open_file(b"error")
+            .and_then(|file| self.append(&file, length, &[], false))
+        {
+            Ok(_) => manifest.error_length = length,
+            Err(error) => manifest.leave_out(b"$ZG_ERROR_FILE", error),
+        }
+    }
+
+    fn copy_outputs(&mut self, mut found: Vec<FoundOutput<'_>>, manifest: &mut PackManifest) {
+        found.sort_by_key(|output| output.entry.length);
+        for mut output in found {
+            let offset = self.length;
+            match self.copy(&mut output) {
+                Ok(()) => manifest.files.push(PackedFile {
+                    entry: output.entry,
+                    offset,
+                }),
+                Err(error)
+                    if self.order.scope == PackScope::Save
+                        && error.kind() == ErrorKind::NotFound => {}
+                Err(error) => manifest.leave_out(&output.entry.name, error),
+            }
+        }
+        manifest
+            .files
+            .sort_by(|a, b| components(&a.entry.name).cmp(components(&b.entry.name)));
+    }
+
+    /// Copies the content of an output, if it has any, and completes its entry.
+    fn copy(&mut self, output: &mut FoundOutput<'_>) -> io::Result<()> {
+        let FoundOutput {
+            entry,
+            area,
+            linked,
+        } = output;
+        self.list(ENTRY_SIZE + entry.name.len() + entry.target.len())?;
+        if entry.kind != EntryKind::File {
+            return Ok(());
+        }
+
+        let file = match linked {
+            Some((target, real)) => area.open_target(&entry.name, target, real)?,
+            None => area.open_file(&entry.name)?,
+        };
+        // A running program may have replaced the file since it was found.
+        let metadata = file.metadata()?;
+        entry.length = metadata.len();
+        if metadata
+            .blocks()
+            .saturating_mul(512)
+            .saturating_add(HOLES_SIZE_MIN)
+            <= entry.length
+        {
+            entry.holes = holes(&file, entry.length)?;
+            self.list(entry.holes.len() * 20)?;
+        }
+
+        let length = entry.stored_length();
+        let space = self.order.size_max - self.length;
+        if length > space {
+            let why = format!(
+                "it has {length} bytes, but only {space} are left of the limit for outputs"
+            );
+            return Err(io::Error::other(why));
+        }
+
+        let may_take = self.sources == SourceFiles::Consumed
+            && area.is_disposable
+            && linked.is_none()
+            && metadata.nlink() == 1
+            && length >= TAKEN_SIZE_MIN;
+        entry.hash = match may_take.then(|| area.take_file(&entry.name).ok()).flatten() {
+            Some(taken) => self.append(&taken, entry.length, &entry.holes, true)?,
+            None => self.append(&file, entry.length, &entry.holes, false)?,
+        };
+        Ok(())
+    }
+
+    /// Reserves bytes in the manifest.
+    fn list(&mut self, size: usize) -> io::Result<()> {
+        // The remaining space is reserved for the notes.
+        if self.listed + size > MANIFEST_SIZE_MAX - MIB {
+            return Err(io::Error::other("the list of the outputs is too long"));
+        }
+        self.listed += size;
+        Ok(())
+    }
+
+    /// Appends a file without its holes, and returns the hash of all its `length` bytes. If
+    /// `is_taken` is set, the file has been unlinked, and its disk space is freed while it is read.
+    fn append(
+        &mut self,
+        file: &File,
+        length: u64,
+        holes: &[(u64, u64)],
+        is_taken: bool,
+    ) -> io::Result<Hash> {
+        let pack = self.pack;
+        let free_bytes_min = self.order.free_bytes_min;
+        let mut end = self.length;
+        let mut released = 0;
+        let hashed = self.read(file, length, holes, |at, bytes| {
+            pack.write_all_at(bytes, end)?;
+            let has_passed_step = (end + bytes.len() as u64) / RELEASE_SIZE > end / RELEASE_SIZE;
+            end += bytes.len() as u64;
+            if !has_passed_step {
+                return Ok(());
+            }
+
+            let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+            // A small file's disk space is freed in one step at the end.
+            if is_taken && length <= 2 * RELEASE_SIZE {
+                return Ok(());
+            }
+            if is_taken
+                && (at == released || fallocate(file, punch, released, at - released).is_ok())
+            {
+                released = at;
+                return Ok(());
+            }
+
+            let disk = fstatvfs(pack)?;
+            let is_full = disk.f_bavail.saturating_mul(disk.f_frsize) < free_bytes_min;
+            if is_full {
+                Err(io::Error::other("the disk of the worker is full"))
+            } else {
+                Ok(())
+            }
+        });
+
+        match hashed {
+            Ok(_) => self.length = end,
+            Err(_) => pack.set_len(self.length)?,
+        }
+        // Closing the file would not free its disk space, because an overlay still refers to it.
+        if is_taken {
+            let _ = file.set_len(0);
+        }
+        hashed
+    }
+
+    /// Hashes a file, and passes the bytes outside its holes to `take`, with their position.
+    fn read(
+        &mut self,
+        file: &File,
+        length: u64,
+        holes: &[(u64, u64)],
+        mut take: impl FnMut(u64, &[u8]) -> io::Result<()>,
+    ) -> io::Result<Hash> {
+        self.buffer
+            .resize(self.buffer.len().max(length.min(STEP) as usize), 0);
+
+        let mut hasher = Hasher::default();
+        let mut at = 0;
+        for (hole, hole_length) in holes.iter().copied().chain([(length, 0)]) {
+            while at < hole {
+                check_time()?;
+                let bytes = &mut self.buffer[..(hole - at).min(STEP) as usize];
+                file.read_exact_at(bytes, at)
+                    .map_err(|error| match error.kind() {
+                        ErrorKind::UnexpectedEof => io::Error::other("it is still being written"),
+                        _ => error,
+                    })?;
+                hasher.update(bytes);
+                take(at, bytes)?;
+                at += bytes.len() as u64;
+            }
+
+            self.buffer[..hole_length.min(STEP) as usize].fill(0);
+            while at < hole + hole_length {
+                check_time()?;
+                let zeros = &self.buffer[..(hole + hole_length - at).min(STEP) as usize];
+                hasher.update(zeros);
+                at += zeros.len() as u64;
+            }
+        }
+        Ok(hasher.finish())
+    }
+
+    /// Reports the files in the working directory that are lost because the output directory has
+    /// files with the same names. Nothing is lost if the two files are identical.
+    fn compare_shadowed(&mut self, shadowed: Vec<FoundOutput<'_>>, manifest: &mut PackManifest) {
+        for FoundOutput { entry, area, .. } in shadowed {
+            let position = manifest
+                .files
+                .binary_search_by(|it| components(&it.entry.name).cmp(components(&entry.name)));
+            let is_same =
+                position.is_ok_and(|at| self.is_same(area, &entry, &manifest.files[at].entry));
+            if is_same && entry.kind == EntryKind::Symlink {
+                let name = shown(&entry.name);
+                manifest.note(format!(
+                    "the symlink '{name}' is not kept: $ZG_OUTPUT_DIR has a file with this name"
+                ));
+            } else if !is_same {
+                let why =
+                    "$ZG_OUTPUT_DIR has another file with this name. Rename or delete one of them";
+                manifest.leave_out(&entry.name, why);
+            }
+        }
+    }
+
+    fn is_same(&mut self, area: &Area, entry: &OutputEntry, kept: &OutputEntry) -> bool {
+        match entry.kind {
+            // A symlink has no content of its own.
+            EntryKind::Symlink => true,
+            EntryKind::Directory => false,
+            // The file in the output directory may have been a symlink to this file, and been
+            // replaced by its content.
+            EntryKind::File => {
+                let hash = area
+                    .open_file(&entry.name)
+                    .and_then(|file| self.read(&file, entry.length, &[], |_, _| Ok(())));
+                hash.is_ok_and(|hash| hash == kept.hash)
+            }
+        }
+    }
+}
+
+/// The first `HOLES_MAX` holes of a file.
+fn holes(file: &File, length: u64) -> io::Result<Vec<(u64, u64)>> {
+    let mut holes = Vec::new();
+    let mut at = 0;
+    while at < length && holes.len() < HOLES_MAX {
+        // There is always a hole at the end of a file.
+        let begin = rustix::fs::seek(file, rustix::fs::SeekFrom::Hole(at))?.min(length);
+        let end = match rustix::fs::seek(file, rustix::fs::SeekFrom::Data(begin)) {
+            Ok(end) => end.min(length),
+            Err(Errno::NXIO) => length,
+            Err(errno) => return Err(errno.into()),
+        };
+        if end > begin {
+            holes.push((begin, end - begin));
+        }
+        at = end.max(begin);
+    }
+    Ok(holes)
+}

@@ -1,0 +1,207 @@
+//! Opens the directories that a run has written to: its working directory and the rest of its
+//! workspace.
+
+use std::ffi::CString;
+use std::io::{self, ErrorKind};
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
+
+use super::PackFiles;
+use super::area::{Area, SymlinkScope, open_directory, open_directory_of_machine, path};
+use super::leftover::WorkArea;
+use super::manifest::PackManifest;
+use super::unchanged::unlist_unchanged;
+use crate::copy_mode::stamp::Stamps;
+use crate::protocol::pack::{OuterArea, PackOrder, WorkingDirectory};
+use crate::protocol::paths::{SLOT, WORKSPACE};
+
+#[derive(Default)]
+pub(super) struct WrittenAreas {
+    /// The working directory; `None` if no outputs are collected from it.
+    pub(super) work: Option<WorkArea>,
+    pub(super) outer: Vec<WorkArea>,
+    /// The workspace paths whose copies were deleted.
+    pub(super) deleted: Vec<PathBuf>,
+}
+
+impl WrittenAreas {
+    pub(super) fn open(order: &PackOrder, files: &PackFiles, manifest: &mut PackManifest) -> Self {
+        let mut written = Self::default();
+        let stamps = files.stamps.as_ref().map(Stamps::read);
+        let workspace = order.workspace.as_ref();
+
+        let work = if order.directory == WorkingDirectory::Slot {
+            let part = workspace.and_then(|workspace| workspace.work.as_ref());
+            let area = written.open_in_slot(order, files, part, Vec::new(), stamps.as_ref());
+            area.map(Some)
+        } else {
+            let inputs = None;
+            foreign_area(order, files).map(|area| area.map(|changes| WorkArea { changes, inputs }))
+        };
+        written.work = existing(work, "the working directory", manifest).flatten();
+
+        for part in workspace.iter().flat_map(|workspace| &workspace.outer) {
+            let area =
+                written.open_in_slot(order, files, Some(part), part.prefix(), stamps.as_ref());
+            written.outer.extend(existing(area, "the view", manifest));
+        }
+        written
+    }
+
+    /// Opens a part of the workspace, or else `/zg/work`.
+    fn open_in_slot(
+        &mut self,
+        order: &PackOrder,
+        files: &PackFiles,
+        part: Option<&OuterArea>,
+        prefix: Vec<u8>,
+        stamps: Option<&Stamps>,
+    ) -> io::Result<WorkArea> {
+        let place = part.map_or(Path::new("work"), OuterArea::place);
+        let mut area = WorkArea {
+            changes: slot_area(order, files, place, true)?,
+            inputs: input_area(files, place),
+        };
+
+        area.changes.origin = part.map(|part| part.origin().to_owned());
+        if let Some(inputs) = &mut area.inputs {
+            inputs.prefix.clone_from(&prefix);
+        }
+        area.changes.prefix = prefix;
+
+        if let Some(stamps) = stamps {
+            // The stamps of the workspace have absolute paths.
+            let inner = match place.strip_prefix(WORKSPACE) {
+                Ok(inner) => Path::new("/").join(inner),
+                Err(_) => place.iter().skip(1).collect(),
+            };
+            let deleted = unlist_unchanged(&mut area, &inner, stamps, order);
+            self.deleted.extend(deleted);
+        }
+        Ok(area)
+    }
+}
+
+/// Returns an area if it could be opened. A program may delete a directory that it does not need.
+pub(super) fn existing<T>(
+    opened: io::Result<T>,
+    what: &str,
+    manifest: &mut PackManifest,
+) -> Option<T> {
+    match opened {
+        Ok(area) => return Some(area),
+        Err(error) if error.kind() == ErrorKind::NotFound => {}
+        Err(error) if matches!(error.raw_os_error(), Some(libc::ELOOP | libc::ENOTDIR)) => {
+            manifest.fail(format!(
+                "{what} is not kept: it was replaced by a symlink or a file"
+            ));
+        }
+        Err(error) => manifest.fail(format!("{what} is not kept: {error}")),
+    }
+    None
+}
+
+/// The directory at this path in `/zg`.
+pub(super) fn slot_area(
+    order: &PackOrder,
+    files: &PackFiles,
+    place: &Path,
+    is_disposable: bool,
+) -> io::Result<Area> {
+    let symlinks = if files.is_in_sandbox {
+        SymlinkScope::Sandbox {
+            area: seen_path(order, place),
+            project_dirs: paths(&order.project_dirs),
+            roots: paths(
+                order
+                    .workspace
+                    .as_ref()
+                    .map_or(&[], |workspace| &workspace.roots),
+            ),
+        }
+    } else {
+        let base = files.machine_overlay.as_ref().unwrap_or(&files.slot);
+        SymlinkScope::Beneath {
+            base: base.try_clone()?,
+            area: place.into(),
+            seen: SLOT.into(),
+        }
+    };
+
+    let directory = open_directory(&files.slot, place)?;
+    Ok(Area::new(directory, is_disposable, symlinks))
+}
+
+/// The path against which a sandboxed program resolved the relative symlinks in a directory.
+fn seen_path(order: &PackOrder, place: &Path) -> PathBuf {
+    let work = order
+        .workspace
+        .as_ref()
+        .and_then(|workspace| workspace.work.as_ref());
+    let has_own_path = |work: &OuterArea| {
+        let mut project_dirs = order.project_dirs.iter();
+        project_dirs.any(|project_dir| work.origin().starts_with(path(project_dir.as_bytes())))
+    };
+    match work.filter(|work| work.place() == place && has_own_path(work)) {
+        Some(work) => work.origin().to_owned(),
+        None => Path::new(SLOT).join(place),
+    }
+}
+
+fn paths(texts: &[CString]) -> Vec<PathBuf> {
+    texts.iter().map(|it| path(it.as_bytes()).into()).collect()
+}
+
+/// The inputs that a directory of `/zg` began with.
+pub(super) fn input_area(files: &PackFiles, place: &Path) -> Option<Area> {
+    let directory = open_directory(files.inputs.as_ref()?, place).ok()?;
+    let symlinks = beneath(&directory, Path::new("/zg/in")).ok()?;
+    Some(Area::new(directory, false, symlinks))
+}
+
+fn beneath(directory: &OwnedFd, seen: &Path) -> io::Result<SymlinkScope> {
+    Ok(SymlinkScope::Beneath {
+        base: directory.try_clone()?,
+        area: PathBuf::new(),
+        seen: seen.into(),
+    })
+}
+
+/// Opens a working directory on the host or in an image. Returns `None` if no outputs are collected
+/// from it.
+fn foreign_area(order: &PackOrder, files: &PackFiles) -> io::Result<Option<Area>> {
+    if order.patterns.is_empty() {
+        return Ok(None);
+    }
+
+    let area = match &order.directory {
+        WorkingDirectory::Slot => return Ok(None),
+        WorkingDirectory::Machine(seen) => {
+            let seen = path(seen.as_bytes());
+            let directory = open_directory_of_machine(seen)?;
+            let symlinks = if files.is_in_sandbox {
+                SymlinkScope::Sandbox {
+                    area: seen.into(),
+                    project_dirs: Vec::new(),
+                    roots: Vec::new(),
+                }
+            } else {
+                beneath(&directory, seen)?
+            };
+            Area::new(directory, false, symlinks)
+        }
+        WorkingDirectory::Container(seen) => {
+            let seen = path(seen.as_bytes());
+            let directory = match (seen.strip_prefix(SLOT), &files.container) {
+                (Ok(in_slot), _) => open_directory(&files.slot, in_slot)?,
+                (Err(_), Some(changes)) => {
+                    open_directory(changes, seen.strip_prefix("/").unwrap_or(seen))?
+                }
+                (Err(_), None) => return Ok(None),
+            };
+            let symlinks = beneath(&directory, seen)?;
+            Area::new(directory, true, symlinks)
+        }
+    };
+    Ok(Some(area))
+}

@@ -1,0 +1,62 @@
+//! Path and descriptor helpers shared by all code that mounts file systems.
+
+use std::fmt::Display;
+use std::fs;
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::path::Path;
+
+use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
+use rustix::io::Errno;
+use rustix::mount::MountFlags;
+
+/// The flags of the file systems that a sandbox mounts.
+pub(crate) const PRIVATE: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV);
+
+pub(crate) fn descriptor_path(file: &impl AsRawFd) -> String {
+    format!("/proc/self/fd/{}", file.as_raw_fd())
+}
+
+/// Opens a path as if `root` were the root directory.
+pub(crate) fn open_in_root(
+    root: &OwnedFd,
+    path: &Path,
+    flags: OFlags,
+    mode: Mode,
+) -> Result<OwnedFd, Errno> {
+    let open = || {
+        openat2(
+            root,
+            path,
+            flags,
+            mode,
+            ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS,
+        )
+    };
+    // The kernel fails to resolve `..` if anything on the machine is renamed or mounted at the same
+    // moment, so retry.
+    std::iter::repeat_with(open)
+        .take(100)
+        .find(|opened| !matches!(opened, Err(Errno::AGAIN)))
+        .unwrap_or_else(open)
+}
+
+pub(crate) fn is_directory(path: &Path) -> bool {
+    fs::symlink_metadata(path).is_ok_and(|metadata| metadata.is_dir())
+}
+
+pub(crate) fn open_path(path: &Path) -> io::Result<OwnedFd> {
+    rustix::fs::open(
+        path,
+        OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC,
+        Mode::empty(),
+    )
+    .map_err(|error| failed("open", path.display(), error))
+}
+
+pub(crate) fn failed(what: &str, path: impl Display, error: Errno) -> io::Error {
+    io::Error::new(
+        io::Error::from(error).kind(),
+        format!("cannot {what} {path}: {}", io::Error::from(error)),
+    )
+}

@@ -1,0 +1,235 @@
+//! Startup of a slot process: prepares the process and receives its settings.
+
+use std::io::{self, ErrorKind, Read};
+use std::mem::MaybeUninit;
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::os::unix::net::UnixStream;
+
+use libc::sigset_t;
+use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
+use rustix::io::fcntl_dupfd_cloexec;
+use rustix::process::{
+    Pid, Signal, WaitOptions, chdir, getpid, kill_process, nice, set_child_subreaper, setsid,
+    waitpid,
+};
+use rustix::stdio::{dup2_stdin, dup2_stdout, stdin};
+
+use crate::protocol::settings::SlotSettings;
+use crate::protocol::{Malformed, SlotCommand, first_frame, frame_size};
+
+/// Niceness of programs relative to the worker, so that busy slots do not delay heartbeats.
+const NICENESS: i32 = 5;
+
+/// Size of the read buffer in bytes, enough for a typical `StartProgram`.
+pub(crate) const READ_SIZE: usize = 4 * 1024;
+
+/// The kernel lacks a system call that slot processes need.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "a worker needs close_range and openat2 of Linux 5.9 or later, but on {release} they fail: {error}"
+)]
+pub struct UnsupportedKernel {
+    release: String,
+    error: io::Error,
+}
+
+/// Fails if the kernel lacks the newest system call that slot processes need.
+pub fn check_kernel() -> Result<(), UnsupportedKernel> {
+    // SAFETY: no descriptor has this number, so nothing is closed.
+    let closed =
+        check(unsafe { libc::syscall(libc::SYS_close_range, u32::MAX, u32::MAX, 0) } as i32);
+    let opened = openat2(
+        CWD,
+        c"/",
+        OFlags::PATH | OFlags::CLOEXEC,
+        Mode::empty(),
+        ResolveFlags::empty(),
+    );
+
+    closed
+        .and(opened.map(drop).map_err(io::Error::from))
+        .map_err(|error| {
+            let release = rustix::system::uname()
+                .release()
+                .to_string_lossy()
+                .into_owned();
+            UnsupportedKernel { release, error }
+        })
+}
+
+/// Turns this new process into a slot process, and returns its link, which it received as standard
+/// input.
+pub(crate) fn prepare() -> io::Result<UnixStream> {
+    isolate_from_signals()?;
+    // The worker opens files with close-on-exec, but a library that it uses might not.
+    // SAFETY: this process has not opened a file yet, so no owner of one loses it.
+    check(unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, 0) } as i32)?;
+
+    // A separate session shields this process from terminal signals meant for the worker. Fails
+    // only if this process already leads a process group, which has the same effect.
+    let _ = setsid();
+    set_child_subreaper(Some(getpid()))?;
+    rustix::thread::set_name(c"zg-slot")?;
+    // A failure is harmless.
+    let _ = nice(NICENESS);
+
+    // Keys in the worker's session keyring would pass from one account to the next. Without
+    // keyrings, this fails.
+    // SAFETY: a null name is valid, and means a new keyring.
+    unsafe {
+        libc::syscall(
+            libc::SYS_keyctl,
+            libc::KEYCTL_JOIN_SESSION_KEYRING,
+            std::ptr::null::<libc::c_char>(),
+        )
+    };
+    // A working directory would keep its file system from being unmounted.
+    chdir(c"/")?;
+
+    let link = fcntl_dupfd_cloexec(stdin(), 3)?;
+    let null = rustix::fs::open(c"/dev/null", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty())?;
+    dup2_stdin(&null)?;
+    dup2_stdout(&null)?;
+
+    // If the kernel schedules tasks by session (autogroup), a process's niceness counts only within
+    // its session, so the session's niceness must be set too. Other kernels do not have this file.
+    let _ = std::fs::write("/proc/self/autogroup", NICENESS.to_string());
+    Ok(UnixStream::from(link))
+}
+
+/// Waits for the process in the sandbox, and returns its exit code. Forwards SIGTERM to it.
+pub(crate) fn wait_for(child: Pid) -> io::Result<i32> {
+    let awaited = signals(&[libc::SIGCHLD, libc::SIGTERM]);
+    loop {
+        if let Some((_, status)) = waitpid(Some(child), WaitOptions::NOHANG)? {
+            return Ok(status.exit_status().unwrap_or(1));
+        }
+        // SAFETY: the set outlives the call, which accepts a null pointer for the details.
+        if unsafe { libc::sigwaitinfo(&awaited, std::ptr::null_mut()) } == libc::SIGTERM {
+            kill_process(child, Signal::TERM)?;
+        }
+    }
+}
+
+/// The SIGTERMs that a slot process receives.
+pub(crate) struct Terminations(OwnedFd);
+
+impl Terminations {
+    pub(crate) fn open() -> io::Result<Self> {
+        // SAFETY: the set outlives the call, and nothing else owns the new descriptor.
+        unsafe {
+            let file = libc::signalfd(
+                -1,
+                &signals(&[libc::SIGTERM]),
+                libc::SFD_CLOEXEC | libc::SFD_NONBLOCK,
+            );
+            Ok(Self(OwnedFd::from_raw_fd(check(file)?)))
+        }
+    }
+
+    /// Consumes a pending SIGTERM. Returns true if it came from outside the sandbox, where no
+    /// program runs.
+    pub(crate) fn take(&self) -> bool {
+        // SAFETY: the structure consists of integers, and the call writes at most its size.
+        unsafe {
+            let mut signal: libc::signalfd_siginfo = std::mem::zeroed();
+            let length = libc::read(
+                self.0.as_raw_fd(),
+                (&raw mut signal).cast(),
+                size_of_val(&signal),
+            );
+            // A process can forge the sender of a queued signal, but not the code of `kill`.
+            length > 0 && signal.ssi_pid == 0 && signal.ssi_code == libc::SI_USER
+        }
+    }
+}
+
+impl AsRawFd for Terminations {
+    fn as_raw_fd(&self) -> RawFd {
+        self.0.as_raw_fd()
+    }
+}
+
+fn signals(numbers: &[i32]) -> sigset_t {
+    let mut set = MaybeUninit::uninit();
+    // SAFETY: `sigemptyset` initialises the set.
+    unsafe {
+        libc::sigemptyset(set.as_mut_ptr());
+        for number in numbers {
+            libc::sigaddset(set.as_mut_ptr(), *number);
+        }
+        set.assume_init()
+    }
+}
+
+/// Reads the first command. Returns the bytes that follow it.
+pub(crate) fn receive_settings(link: &mut UnixStream) -> io::Result<(SlotSettings, Vec<u8>)> {
+    let mut incoming = Vec::new();
+    loop {
+        if let Some(body) = first_frame(&incoming).map_err(io::Error::other)? {
+            let SlotCommand::Open(settings) =
+                SlotCommand::decode(body).map_err(io::Error::other)?
+            else {
+                return Err(io::Error::other(Malformed));
+            };
+            let size = frame_size(body);
+            incoming.drain(..size);
+            return Ok((settings, incoming));
+        }
+
+        let mut bytes = [0; READ_SIZE];
+        match link.read(&mut bytes)? {
+            0 => return Err(ErrorKind::UnexpectedEof.into()),
+            length => incoming.extend_from_slice(&bytes[..length]),
+        }
+    }
+}
+
+/// Blocks all signals and resets their actions. A service manager that signals the whole service
+/// must not end slots before the worker has drained them, and programs must start without ignored
+/// signals.
+fn isolate_from_signals() -> io::Result<()> {
+    extern "C" fn wake(_signal: i32) {}
+    let all = all_signals_but(None);
+    // SAFETY: the handler does nothing, so it may run anywhere; the sets outlive the calls; a
+    // zeroed `sigaction` is valid. The calls for signals that cannot be changed fail harmlessly.
+    unsafe {
+        check(libc::sigprocmask(
+            libc::SIG_SETMASK,
+            &all,
+            std::ptr::null_mut(),
+        ))?;
+        for signal in 1..=libc::SIGRTMAX() {
+            libc::signal(signal, libc::SIG_DFL);
+        }
+        // With the default action, SIGCHLD would not interrupt a wait.
+        let mut action: libc::sigaction = std::mem::zeroed();
+        action.sa_sigaction = wake as extern "C" fn(i32) as libc::sighandler_t;
+        check(libc::sigaction(
+            libc::SIGCHLD,
+            &action,
+            std::ptr::null_mut(),
+        ))?;
+    }
+    Ok(())
+}
+
+pub(crate) fn all_signals_but(spared: Option<i32>) -> sigset_t {
+    let mut set = MaybeUninit::uninit();
+    // SAFETY: `sigfillset` initialises the set.
+    unsafe {
+        libc::sigfillset(set.as_mut_ptr());
+        if let Some(signal) = spared {
+            libc::sigdelset(set.as_mut_ptr(), signal);
+        }
+        set.assume_init()
+    }
+}
+
+fn check(returned: i32) -> io::Result<i32> {
+    if returned < 0 {
+        Err(io::Error::last_os_error())
+    } else {
+        Ok(returned)
+    }
+}

@@ -1,0 +1,722 @@
+//! The sandbox of a slot: its own root directory, process ids and shared memory.
+//!
+//! A slot process sets it up once, before it starts programs. It becomes process 1 of a new PID
+//! namespace, so no program outlives it or sees processes of other slots. Its root directory is a
+//! small tmpfs in which the machine's directories appear, except for `/tmp` and the files of the
+//! cluster:
+//!
+//! ```text
+//! /zg          the slot's directory: work/, out/, tmp/, and the mount points in/, bin/ and prev/
+//! /tmp         a symlink to /zg/tmp, so that programs can rename files between it and their outputs
+//! /proc, /dev/shm, /dev/pts, /run/lock   private to the sandbox
+//! /sys/fs/cgroup   only the slot's own cgroup (`cgroup/mount.rs`)
+//! /etc/passwd, /etc/group   with an entry for the user, if the machine has none
+//! /etc/hosts   with the workers of the chunk, if it has members or is a Slurm job
+//! /.host       the machine's root directory, hidden below another one; only the slot process has it open
+//! ```
+//!
+//! For a job with inputs, the slot process also mounts an overlay at `/zg`. It shows the inputs in
+//! `/zg/work`. Files that a program writes go to the slot's directory. To start programs quickly,
+//! the overlay stays mounted for the next run of the same job, unless an input was changed or much
+//! was written (`collect/fast_path.rs`). In copy mode, and where overlays do not work, the slot has copies
+//! of the inputs instead (`copy_mode.rs`).
+//!
+//! A job's workspace is in the same overlay, below `/zg/view`. Its parts are mounted at the paths
+//! that they have on the user's machine (`rootfs/bind_mount.rs`). None of these paths is a directory
+//! that this process reads from (`wire::job::can_be_covered`).
+//!
+//! A cached run has the machine's own directories in that overlay too, below `/zg/machine`, and they
+//! are mounted over the real ones. The worker's mount then sees what the run reads there.
+//!
+//! The sandbox for jobs of other accounts exposes much less of the machine (`rootfs/foreign.rs`), and its
+//! programs are further confined by seccomp and Landlock (`security/seccomp_landlock.rs`).
+//!
+//! Root has all privileges that the setup needs. Other users get them in a user namespace that maps
+//! only their own id. Programs must not keep these privileges: with `CAP_SYS_ADMIN` they could
+//! uncover `/.host`.
+
+mod bind_mount;
+mod etc_hosts;
+mod foreign;
+mod host_path;
+pub(crate) mod input;
+mod ipc;
+mod mount_point;
+pub mod overlay;
+mod pivot_root;
+
+use std::ffi::{CStr, CString, OsStr};
+use std::fs;
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
+use std::path::{Component, Path, PathBuf};
+
+use rustix::fs::fstatvfs;
+use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, StatVfsMountFlags, openat2, statvfs};
+use rustix::io::Errno;
+use rustix::mount::{MountFlags, UnmountFlags, mount_bind_recursive, mount_remount, unmount};
+use rustix::process::{Pid, Signal, set_parent_process_death_signal};
+use rustix::thread::{UnshareFlags, unshare_unsafe};
+use wire::SandboxLevel;
+use wire::job::{TMP_DIRECTORIES, as_path};
+
+use crate::cgroup::mount::{ShownGroups, ShownLimit, ShownUsage};
+use crate::collect::PackFiles;
+use crate::collect::deletion_watch::DeletionWatch;
+use crate::copy_mode::CopyFiles;
+use crate::linux::directory_state::{DirState, Snapshot, directory_state};
+use crate::linux::path::{PRIVATE, descriptor_path, failed, is_directory, open_path};
+use crate::protocol::credentials::{CLUSTER_USER_HOME, CLUSTER_USER_NAME, Credentials, USER_FILES};
+use crate::protocol::pack::{PackOrder, PackScope, WorkingDirectory};
+use crate::protocol::paths::{CONTAINER_GROUPS, DELETIONS, SLOT, STAMPS};
+use crate::protocol::settings::SlotSettings;
+use crate::protocol::start::{ShownDirectory, StartProgram};
+use crate::security::capabilities::forbid_new_privileges;
+use crate::security::seccomp_landlock::SeccompLandlock;
+use crate::security::user::AsUser;
+use input::InputDirectory;
+use ipc::{QueueDirectory, has_ipc_objects};
+use mount_point::MountPoints;
+use overlay::{Overlay, remove_overlay};
+use pivot_root::{cover, make_root, mount_in_memory, unshare};
+
+/// World-writable directories that are replaced by private tmpfs mounts.
+const MEMORY_DIRECTORIES: [&str; 2] = ["/dev/shm", "/run/lock"];
+/// Process ids below this are not used again after the ids have wrapped around.
+const PID_MIN: u32 = 300;
+
+/// The result of `enter`, which forks and returns a different variant in each process.
+#[expect(
+    clippy::large_enum_variant,
+    reason = "there is one value, which is used at once"
+)]
+pub(crate) enum Entered {
+    /// The original process. Its child is process 1 of the sandbox: once it has ended, no process
+    /// is left there.
+    Outside(Pid),
+    /// Process 1 of the sandbox, or the original process at level `none`.
+    Inside(Sandbox),
+}
+
+/// A sandbox, seen from its process 1. At level `none` it only mounts the overlay.
+#[derive(Debug)]
+pub(crate) struct Sandbox {
+    /// The slot's directory on the machine.
+    slot: PathBuf,
+    hidden: Vec<PathBuf>,
+    /// The machine's root directory; `None` at level `none`.
+    host: Option<OwnedFd>,
+    pub(crate) groups: ShownGroups,
+    limit: Option<ShownLimit>,
+    queues: Option<QueueDirectory>,
+    /// The file that sets the last process id, and the number of ids. `None` if the kernel has no
+    /// such file.
+    pids: Option<(fs::File, u32)>,
+    /// Device and inode of the files that cover `USER_FILES`, and the user's home in them.
+    user_files: Option<([(u64, u64); 2], String)>,
+    /// The `MEMORY_DIRECTORIES` that exist on this machine.
+    memory_directories: Vec<PathBuf>,
+    /// A snapshot of `memory_directories` from when they were last empty.
+    memory_state: Option<Snapshot>,
+    mounts: SandboxMounts,
+    /// The root directories of `mounts`, in the order in which they were mounted. Paths would not
+    /// be safe, because a program could redirect them to another mount.
+    mounted: Vec<OwnedFd>,
+    /// The paths that `mounted` had when they were mounted.
+    mounted_at: Vec<PathBuf>,
+    points: MountPoints,
+    /// See `StartProgram::machine_overlay`.
+    machine_overlay: Option<PathBuf>,
+    /// The seccomp and Landlock confinement. Set if the programs belong to a different account than
+    /// the worker.
+    pub(crate) seccomp_landlock: Option<SeccompLandlock>,
+}
+
+/// The settings that determine the mounts for a run.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct SandboxMounts {
+    inputs: Option<CString>,
+    layers: Vec<CString>,
+    work_inputs: Option<CString>,
+    has_copies: bool,
+    program: Option<CString>,
+    previous: Option<CString>,
+    host_tmp: bool,
+    shown: Vec<ShownDirectory>,
+    denied_devices: Vec<CString>,
+    hosts: Vec<(String, String)>,
+    /// `StartProgram::changes`, or 0 without inputs. An overlay must be mounted again after the
+    /// worker has changed the slot's directory below it.
+    changes: u64,
+}
+
+impl Sandbox {
+    /// Creates a sandbox and forks a child into it. This process must have only one thread.
+    pub(crate) fn enter(settings: &SlotSettings) -> io::Result<Entered> {
+        let SlotSettings {
+            level,
+            directory,
+            hidden,
+            is_foreign,
+            ..
+        } = settings;
+        let path = |path: &CString| PathBuf::from(OsStr::from_bytes(path.to_bytes()));
+        let group: Vec<PathBuf> = settings.group.iter().map(path).collect();
+        let mut sandbox = Self {
+            slot: path(directory),
+            hidden: hidden.iter().map(path).collect(),
+            host: None,
+            groups: ShownGroups::find(&group),
+            limit: None,
+            queues: None,
+            pids: None,
+            user_files: None,
+            memory_directories: MEMORY_DIRECTORIES
+                .iter()
+                .map(PathBuf::from)
+                .filter(|path| is_directory(path))
+                .collect(),
+            memory_state: None,
+            mounts: SandboxMounts::default(),
+            mounted: Vec::new(),
+            mounted_at: Vec::new(),
+            points: MountPoints::default(),
+            machine_overlay: None,
+            seccomp_landlock: None,
+        };
+        if *level == SandboxLevel::None {
+            return Ok(Entered::Inside(sandbox));
+        }
+
+        unshare(settings)?;
+        // SAFETY: this process has one thread, so no other one can hold a lock that the child would
+        // wait for.
+        let child = unsafe { libc::fork() };
+        if child < 0 {
+            return Err(io::Error::last_os_error());
+        }
+        if let Some(child) = Pid::from_raw(child) {
+            return Ok(Entered::Outside(child));
+        }
+
+        set_parent_process_death_signal(Some(Signal::KILL))?;
+        let (host, limit) = make_root(
+            &sandbox.slot,
+            &sandbox.hidden,
+            &sandbox.memory_directories,
+            &sandbox.groups,
+            *is_foreign,
+        )?;
+        sandbox.host = Some(host);
+        sandbox.limit = limit;
+        sandbox.seccomp_landlock = is_foreign.then(SeccompLandlock::new).transpose()?;
+        sandbox.pids = open_pids();
+        sandbox.queues = QueueDirectory::open().ok();
+        Self::try_mounting()?;
+
+        forbid_new_privileges()?;
+        Ok(Entered::Inside(sandbox))
+    }
+
+    /// Returns the path by which this process reaches a file of the machine.
+    pub(crate) fn host_path(&self, path: &CStr) -> CString {
+        match &self.host {
+            Some(host) => {
+                let prefix = format!("/proc/self/fd/{}", host.as_raw_fd());
+                CString::new([prefix.as_bytes(), path.to_bytes()].concat())
+                    .expect("both contain no NUL")
+            }
+            None => path.to_owned(),
+        }
+    }
+
+    /// False at level `none`, where programs see the whole machine.
+    pub(crate) fn confines(&self) -> bool {
+        self.host.is_some()
+    }
+
+    pub(crate) fn create_pack(&self, order: &PackOrder) -> io::Result<fs::File> {
+        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+        let path = self.host_path(&order.pack);
+        Ok(rustix::fs::open(&*path, flags, Mode::RUSR | Mode::WUSR)?.into())
+    }
+
+    /// Opens the upper and the lower directory of a run's overlay. Returns nothing if the run has no
+    /// overlay that this process has mounted.
+    pub(crate) fn open_layers(&self, start: &StartProgram) -> io::Result<Vec<OwnedFd>> {
+        let has_overlay = start.copy.is_none() && !start.is_runtime;
+        let Some(inputs) = start.inputs.as_ref().filter(|_| has_overlay) else {
+            return Ok(Vec::new());
+        };
+
+        let upper = c_path(&self.slot.join("zg"));
+        let mut layers = Vec::new();
+        for path in [&upper, inputs] {
+            let mut directory = InputDirectory::open(&self.host_path(path))?;
+            if self.confines() {
+                directory = directory.detach()?;
+            }
+            layers.push(directory.open_below(c".", OFlags::PATH | OFlags::DIRECTORY)?);
+        }
+        Ok(layers)
+    }
+
+    /// Returns `None` if the run gets no files of earlier attempts.
+    pub(crate) fn watch_deletions(
+        &self,
+        start: &StartProgram,
+    ) -> io::Result<Option<DeletionWatch>> {
+        let Some(previous) = &start.previous else {
+            return Ok(None);
+        };
+
+        let previous = self.on_host(as_path(previous.to_bytes()));
+        let work = as_path(start.work_place.to_bytes());
+        DeletionWatch::begin(&self.on_host(&self.slot), &previous, work).map(Some)
+    }
+
+    /// Opens the files that the packer starts with.
+    pub(crate) fn open_for_packer(&self, order: &PackOrder) -> io::Result<PackFiles> {
+        let container = match order.directory {
+            WorkingDirectory::Container(_) => {
+                open_path(&self.on_host(&self.slot.join("container/upper"))).ok()
+            }
+            WorkingDirectory::Slot | WorkingDirectory::Machine(_) => None,
+        };
+        let slot = open_path(&self.on_host(&self.slot.join("zg")))?;
+        let inputs = order
+            .inputs
+            .as_ref()
+            .and_then(|inputs| open_path(as_path(self.host_path(inputs).to_bytes())).ok());
+        let overlay = order.machine_overlay.as_ref();
+        let overlay = overlay.and_then(|path| open_path(as_path(path.to_bytes())).ok());
+        let has_copies = order.has_copies && order.directory == WorkingDirectory::Slot;
+        let stamps = has_copies.then(|| self.open_stamps()).transpose()?;
+        let is_passed_on = matches!(order.scope, PackScope::Save | PackScope::PartialOutputs);
+        let deletions = is_passed_on.then(|| self.on_host(&self.slot.join(DELETIONS)));
+
+        Ok(PackFiles {
+            deletions: deletions.and_then(|path| fs::File::open(path).ok()),
+            machine_overlay: overlay,
+            stamps,
+            slot,
+            container,
+            inputs,
+            is_in_sandbox: self.confines(),
+        })
+    }
+
+    /// Randomizes the next process id. Each sandbox numbers its processes independently, and
+    /// programs use their ids as seeds or to name temporary files in shared directories.
+    fn shuffle_pids(&self) {
+        let Some((last, count)) = &self.pids else {
+            return;
+        };
+        let mut random = [0; 4];
+        if rustix::rand::getrandom(&mut random, rustix::rand::GetRandomFlags::empty()).is_ok() {
+            let pid = PID_MIN + u32::from_ne_bytes(random) % (count - PID_MIN);
+            let _ = last.write_at(pid.to_string().as_bytes(), 0);
+        }
+    }
+
+    /// Covers the user database with a copy that has this user. The kernel removes such a mount
+    /// whenever the machine's file is replaced, so each run checks for it.
+    fn add_user(&mut self, user: &Credentials, home: &str) -> io::Result<()> {
+        let identify = || {
+            USER_FILES
+                .map(|path| fs::metadata(path).map_or((0, 0), |file| (file.dev(), file.ino())))
+        };
+        if self.user_files == Some((identify(), home.to_owned())) {
+            return Ok(());
+        }
+
+        let [passwd, group] = USER_FILES.map(|path| fs::read_to_string(path).unwrap_or_default());
+        for (path, content) in
+            USER_FILES
+                .iter()
+                .zip(user.added_to([&passwd, &group], CLUSTER_USER_NAME, home))
+        {
+            let copy = self.on_host(
+                &self
+                    .slot
+                    .join(Path::new(path).file_name().expect("it has a name")),
+            );
+            let _ = unmount(*path, UnmountFlags::DETACH);
+            fs::write(&copy, content)?;
+            fs::set_permissions(&copy, fs::Permissions::from_mode(0o644))?;
+            // If the machine does not have the file, there is nothing to mount over. Programs still
+            // have `USER`.
+            let _ = mount_bind_recursive(&copy, *path);
+        }
+
+        self.user_files = Some((identify(), home.to_owned()));
+        Ok(())
+    }
+
+    /// Resets the file that reports a run's memory usage to 0, and returns it.
+    pub(crate) fn reset_usage(&self, start: &StartProgram) -> io::Result<Option<ShownUsage>> {
+        let usage = match &start.container {
+            Some(container) => {
+                let at = as_path(container.to_bytes()).join(CONTAINER_GROUPS);
+                self.groups.show_usage(&at)?
+            }
+            None => self.limit.as_ref().and_then(|limit| limit.usage.clone()),
+        };
+
+        if let Some(usage) = &usage {
+            usage.set(0)?;
+        }
+        Ok(usage)
+    }
+
+    /// Creates the mounts for a run. Reuses the previous run's mounts if they are the same.
+    pub(crate) fn prepare(&mut self, start: &StartProgram) -> io::Result<()> {
+        if self.host.is_none() {
+            if let Some((inputs, at)) = start.inputs.as_ref().zip(start.machine_overlay.as_ref()) {
+                let at = as_path(at.to_bytes());
+                // An earlier start of this run may have failed.
+                remove_overlay(at);
+                self.mount_overlay(inputs, &start.layers, at)?;
+                self.machine_overlay = Some(at.to_owned());
+            }
+            return Ok(());
+        }
+
+        self.shuffle_pids();
+        if let Some(limit) = &mut self.limit {
+            limit.set(start.shown_memory)?;
+        }
+        if let Some(user) = start.user.as_ref().filter(|user| user.is_of_cluster) {
+            let home = start.home.as_ref().and_then(|home| home.to_str().ok());
+            let home = home.filter(|home| !home.contains([':', '\n']));
+            self.add_user(user, home.unwrap_or(CLUSTER_USER_HOME))?;
+        }
+
+        let directory = Path::new(OsStr::from_bytes(start.directory.to_bytes()));
+        let mounts = SandboxMounts {
+            inputs: start.inputs.clone(),
+            layers: start.layers.clone(),
+            work_inputs: start.work_inputs.clone(),
+            has_copies: start.copy.is_some(),
+            program: start.program_directory.clone(),
+            previous: start.previous.clone(),
+            host_tmp: start.host_tmp,
+            shown: start.shown.clone(),
+            denied_devices: start.denied_devices.clone(),
+            hosts: start.hosts.clone(),
+            changes: if start.inputs.is_none() {
+                0
+            } else {
+                start.changes
+            },
+        };
+
+        // A mount point may have been deleted on the host, which also removes the mount.
+        if self.mounts != mounts || !self.has_all_mounts() || !self.are_devices_denied() {
+            self.hide()?;
+            self.show(&mounts, start.user.as_ref())?;
+            self.mounts = mounts;
+            self.mounted_at = self.mount_paths();
+        }
+
+        let mut shown = start.shown.iter().map(|shown| as_path(shown.at.to_bytes()));
+        let is_of_machine =
+            !directory.starts_with(SLOT) && !shown.any(|at| directory.starts_with(at));
+        if !start.host_tmp
+            && is_of_machine
+            && self.show_below_tmp(directory, start.user.as_ref())?
+        {
+            // The worker deletes the mount point after each run, so the next one starts afresh.
+            self.mounts.changes = u64::MAX;
+        }
+        Ok(())
+    }
+
+    fn show(&mut self, mounts: &SandboxMounts, user: Option<&Credentials>) -> io::Result<()> {
+        self.show_hosts(&mounts.hosts)?;
+        for device in &mounts.denied_devices {
+            self.deny_device(as_path(device.to_bytes()))?;
+        }
+        if let Some(inputs) = &mounts.inputs {
+            if !mounts.has_copies {
+                self.mount_overlay(inputs, &mounts.layers, Path::new(SLOT))?;
+                self.mounted.push(open_path(Path::new(SLOT))?);
+            }
+            let work = mounts.work_inputs.as_deref().unwrap_or(c"work");
+            let work = InputDirectory::open(&self.host_path(inputs))?
+                .open_below(work, OFlags::PATH | OFlags::DIRECTORY)?;
+            let point = open_path(Path::new("/zg/in"))?;
+            self.mounted.push(mount_point::bind(&work, &point)?);
+            if !statvfs("/zg/in")?
+                .f_flag
+                .contains(StatVfsMountFlags::RDONLY)
+            {
+                // Without FUSE, these are plain copies that all chunks of the job share.
+                mount_remount(
+                    "/zg/in",
+                    MountFlags::BIND | MountFlags::RDONLY | PRIVATE,
+                    c"",
+                )?;
+            }
+        }
+
+        if let Some(previous) = &mounts.previous {
+            self.bind(previous, "/zg/prev".into())?;
+            mount_remount(
+                "/zg/prev",
+                MountFlags::BIND | MountFlags::RDONLY | PRIVATE,
+                c"",
+            )?;
+        }
+        if let Some(program) = &mounts.program {
+            self.bind(program, "/zg/bin".into())?;
+        }
+        if mounts.host_tmp {
+            self.show_below_tmp(Path::new("/tmp"), user)?;
+        }
+
+        self.show_all(mounts, user)
+    }
+
+    /// Mounts a device file onto itself without access to devices, so that opening it fails.
+    fn deny_device(&mut self, path: &Path) -> io::Result<()> {
+        let device = match rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()) {
+            Ok(device) => device,
+            // The driver creates some of its files only when they are first used.
+            Err(Errno::NOENT) => return Ok(()),
+            Err(error) => return Err(failed("open", path.display(), error)),
+        };
+
+        let mount = mount_point::bind(&device, &device)?;
+        self.mounted.push(mount.try_clone()?);
+        // A user namespace cannot clear the flags that the mount has inherited.
+        let is_noexec = fstatvfs(&mount)?.f_flag.contains(StatVfsMountFlags::NOEXEC);
+        let inherited = if is_noexec {
+            MountFlags::NOEXEC
+        } else {
+            MountFlags::empty()
+        };
+        mount_remount(
+            descriptor_path(&mount),
+            MountFlags::BIND | PRIVATE | inherited,
+            c"",
+        )
+        .map_err(|error| failed("hide", path.display(), error))
+    }
+
+    /// False if a denied device file has been created or recreated since the mounts were set up.
+    fn are_devices_denied(&self) -> bool {
+        let is_denied = |path: &CString| match statvfs(&**path) {
+            Ok(mount) => mount.f_flag.contains(StatVfsMountFlags::NODEV),
+            Err(_) => true,
+        };
+        self.mounts.denied_devices.iter().all(is_denied)
+    }
+
+    /// True if the directories of the job are still at their paths.
+    fn has_all_mounts(&self) -> bool {
+        // The machine's `/etc/hosts` may have changed since it was copied.
+        if !self.mounts.hosts.is_empty() {
+            return false;
+        }
+        self.mount_paths() == self.mounted_at
+    }
+
+    /// The current paths of `mounted`. Empty for a run without directories of its own.
+    fn mount_paths(&self) -> Vec<PathBuf> {
+        let mounted = self.mounted.iter();
+        let mounted = mounted.filter(|_| !self.mounts.shown.is_empty());
+        mounted
+            .filter_map(|it| fs::read_link(descriptor_path(it)).ok())
+            .collect()
+    }
+
+    /// Mounts a directory of the machine if the private `/tmp` would hide it, and returns whether
+    /// it did. If the directory is missing or forbidden, the error is reported when the program
+    /// starts.
+    fn show_below_tmp(&mut self, directory: &Path, user: Option<&Credentials>) -> io::Result<bool> {
+        let acting = AsUser::of(user)?;
+        let (found, real) = match self.open_directory(directory) {
+            Ok(found) => found,
+            // In the sandbox, the directory would seem to be missing.
+            Err(Errno::ACCESS) if below_tmp(directory).is_some() => {
+                return Err(failed("enter", directory.display(), Errno::ACCESS));
+            }
+            Err(_) => return Ok(false),
+        };
+        // A symlink elsewhere may point to a directory below `/tmp`.
+        let Some(below) = below_tmp(directory).or_else(|| below_tmp(&real)) else {
+            return Ok(false);
+        };
+
+        let at = Path::new("/zg/tmp").join(below);
+        fs::create_dir_all(&at)?;
+        let point = openat2(
+            CWD,
+            &at,
+            OFlags::PATH | OFlags::CLOEXEC,
+            Mode::empty(),
+            ResolveFlags::NO_SYMLINKS,
+        )?;
+        drop(acting);
+
+        let mounted = mount_point::bind(&found, &point);
+        self.mounted.push(mounted.map_err(|error| {
+            io::Error::other(format!("cannot mount {}: {error}", directory.display()))
+        })?);
+
+        // Cover the hidden paths inside the directory. These mounts are removed together with the
+        // directory's mount.
+        for path in self
+            .hidden
+            .iter()
+            .filter_map(|path| path.strip_prefix(&real).ok())
+        {
+            cover(&at.join(path))?;
+        }
+        Ok(true)
+    }
+
+    /// Removes all mounts of the last run.
+    fn hide(&mut self) -> io::Result<()> {
+        // This value matches no real run: if a mount fails, the next run must not reuse the
+        // incomplete mounts.
+        self.mounts = SandboxMounts {
+            changes: u64::MAX,
+            ..SandboxMounts::default()
+        };
+
+        while let Some(mount) = self.mounted.pop() {
+            match unmount(descriptor_path(&mount), UnmountFlags::DETACH) {
+                // The mount point was deleted after the run, and the mount with it.
+                Ok(()) | Err(Errno::NOENT | Errno::INVAL) => {}
+                Err(error) => return Err(failed("unmount", "a directory of the last run", error)),
+            }
+        }
+        self.points.forget_unmounted();
+        Ok(())
+    }
+
+    fn bind(&mut self, from: &CStr, to: PathBuf) -> io::Result<()> {
+        let host = self.host_path(from);
+        mount_bind_recursive(&*host, &to)
+            .map_err(|error| failed("mount", from.to_string_lossy(), error))?;
+        self.mounted.push(open_path(&to)?);
+        Ok(())
+    }
+
+    /// Mounts the slot's directory at a path, as the writable layer above `inputs`.
+    fn mount_overlay(&self, inputs: &CStr, layers: &[CString], at: &Path) -> io::Result<()> {
+        let on_host = |path: &CStr| as_path(self.host_path(path).to_bytes()).to_owned();
+        let mut lower: Vec<PathBuf> = layers.iter().map(|layer| on_host(layer)).collect();
+        if lower.is_empty() {
+            lower.push(on_host(inputs));
+        }
+
+        let overlay = Overlay {
+            lower,
+            upper: self.on_host(&self.slot.join("zg")),
+            work: self.on_host(&self.slot.join("overlay")),
+        };
+        overlay.mount(at)
+    }
+
+    /// Checks that the system calls for mounting a job's directories work. They are newer than
+    /// `mount`, and a system call filter may not allow them.
+    fn try_mounting() -> io::Result<()> {
+        let directory = open_path(Path::new("/zg/in"))?;
+        let mount = mount_point::bind(&directory, &directory)
+            .map_err(|error| io::Error::other(format!("cannot mount a directory: {error}")))?;
+        Ok(unmount(descriptor_path(&mount), UnmountFlags::DETACH)?)
+    }
+
+    /// Opens the files that the copier starts with. Removes the mounts of the last run first,
+    /// because the copier may replace their directories.
+    pub(crate) fn open_for_copier(&mut self, inputs: &CStr) -> io::Result<CopyFiles> {
+        self.hide()?;
+
+        let inputs = self.host_path(inputs);
+        Ok(CopyFiles {
+            slot: open_path(&self.on_host(&self.slot.join("zg")))?,
+            inputs: open_path(as_path(inputs.to_bytes()))?,
+            stamps: self.open_stamps()?,
+        })
+    }
+
+    fn open_stamps(&self) -> io::Result<fs::File> {
+        let mut options = fs::File::options();
+        options.read(true).write(true).create(true).truncate(false);
+        options.open(self.on_host(&self.slot.join(STAMPS)))
+    }
+
+    /// Removes the overlay that a run without a sandbox has left on the machine.
+    pub(crate) fn close(&mut self) {
+        if let Some(at) = self.machine_overlay.take() {
+            remove_overlay(&at);
+        }
+    }
+
+    fn on_host(&self, path: &Path) -> PathBuf {
+        PathBuf::from(OsStr::from_bytes(self.host_path(&c_path(path)).to_bytes()))
+    }
+
+    /// Deletes files in `MEMORY_DIRECTORIES`, and the shared memory, semaphores and message queues
+    /// of the last run.
+    pub(crate) fn clean_memory(&mut self) -> io::Result<()> {
+        if self.host.is_none() {
+            return Ok(());
+        }
+        if !self.memory_state.as_ref().is_some_and(Snapshot::is_current) {
+            for directory in self
+                .memory_directories
+                .iter()
+                .filter(|directory| has_entries(directory))
+            {
+                unmount(directory, UnmountFlags::DETACH)?;
+                mount_in_memory(directory)?;
+            }
+            self.memory_state = Snapshot::take(self.memory_directories.clone());
+        }
+
+        if self.queues.as_ref().is_some_and(QueueDirectory::has_queues) || has_ipc_objects() {
+            // SAFETY: only unsharing the descriptor table would be unsafe.
+            unsafe { unshare_unsafe(UnshareFlags::NEWIPC) }?;
+            self.queues = QueueDirectory::open().ok();
+        }
+        Ok(())
+    }
+}
+
+fn open_pids() -> Option<(fs::File, u32)> {
+    let count: u32 = fs::read_to_string("/proc/sys/kernel/pid_max")
+        .ok()?
+        .trim()
+        .parse()
+        .ok()?;
+    let last = fs::File::options()
+        .write(true)
+        .open("/proc/sys/kernel/ns_last_pid")
+        .ok()?;
+    (count > PID_MIN).then_some((last, count))
+}
+
+fn has_entries(directory: &Path) -> bool {
+    matches!(directory_state(directory), Ok(DirState::Filled))
+}
+
+/// Returns the path relative to `/tmp` or `/var/tmp` if it is below one of them, and has no `..`.
+fn below_tmp(path: &Path) -> Option<&Path> {
+    let below = TMP_DIRECTORIES
+        .iter()
+        .find_map(|tmp| path.strip_prefix(tmp).ok())?;
+    below
+        .components()
+        .all(|component| matches!(component, Component::Normal(_)))
+        .then_some(below)
+}
+
+fn c_path(path: &Path) -> CString {
+    CString::new(path.as_os_str().as_bytes()).expect("paths contain no NUL")
+}

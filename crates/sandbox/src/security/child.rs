@@ -1,0 +1,82 @@
+//! Children of a slot process that work on the files of a run: the packer and the copier.
+//!
+//! Such a child runs as the run's user, and has no capabilities and only its own descriptors. Any
+//! file that it reaches through a symlink was also accessible to the program.
+
+use std::io;
+use std::os::fd::RawFd;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use libc::pid_t;
+use rustix::process::{
+    DumpableBehavior, Signal, geteuid, set_dumpable_behavior, set_parent_process_death_signal,
+};
+use rustix::thread::{CapabilitySet, CapabilitySets, set_capabilities, set_no_new_privs};
+
+use super::user::assume_for_good;
+use crate::protocol::credentials::Credentials;
+
+/// Calls `work` in a new process, and returns the process id. The process exits with 0 if `work`
+/// succeeds.
+pub(crate) fn fork(work: impl FnOnce() -> io::Result<()>) -> io::Result<pid_t> {
+    // SAFETY: the only other thread of a slot process copies streams. The child takes none of its
+    // locks, and the C library keeps the allocator usable after a fork.
+    let pid = unsafe { libc::fork() };
+    if pid < 0 {
+        return Err(io::Error::last_os_error());
+    }
+    if pid > 0 {
+        return Ok(pid);
+    }
+
+    let outcome = catch_unwind(AssertUnwindSafe(work));
+    // SAFETY: `_exit` runs no code that belongs to the parent.
+    unsafe { libc::_exit(i32::from(!matches!(outcome, Ok(Ok(()))))) }
+}
+
+/// Drops all privileges and descriptors that the run's program does not have, except the `needed`
+/// descriptors.
+pub(crate) fn confine(user: Option<&Credentials>, needed: Vec<RawFd>) -> io::Result<()> {
+    close_all_but(needed)?;
+
+    if let Some(user) = user {
+        assume_for_good(user)?;
+    }
+    // Only operators' programs run as root. They can write any file, so this process has to be able
+    // to read it.
+    let kept = if geteuid().is_root() {
+        CapabilitySet::DAC_OVERRIDE
+    } else {
+        CapabilitySet::empty()
+    };
+    set_capabilities(
+        None,
+        CapabilitySets {
+            effective: kept,
+            permitted: kept,
+            inheritable: CapabilitySet::empty(),
+        },
+    )?;
+
+    set_no_new_privs(true)?;
+    // Changing the user resets both of these settings, so they come last.
+    set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
+    Ok(set_parent_process_death_signal(Some(Signal::KILL))?)
+}
+
+/// Closes all descriptors except the `needed` ones and standard input and output, which are
+/// `/dev/null`.
+fn close_all_but(mut needed: Vec<RawFd>) -> io::Result<()> {
+    rustix::stdio::dup2_stderr(rustix::stdio::stdout())?;
+    needed.sort_unstable();
+    let mut first = 3;
+    for end in needed.into_iter().chain([RawFd::MAX]) {
+        // SAFETY: this process ends with `_exit`, so the owners of these descriptors never use them
+        // again.
+        if first < end && unsafe { libc::syscall(libc::SYS_close_range, first, end - 1, 0) } < 0 {
+            return Err(io::Error::last_os_error());
+        }
+        first = end.saturating_add(1);
+    }
+    Ok(())
+}
