@@ -2,7 +2,7 @@
 //!
 //! `zg dev` and `zg server init` create one for processes on this machine. `zg cluster init`
 //! creates one whose subdirectories are copied to other machines. Further processes join with an
-//! invitation, and get the same kind of directory: see `crates/node/src/directory.rs`.
+//! invitation, and get the same kind of directory: see `crates/node/src/membership/directory.rs`.
 
 mod directory;
 mod plan;

@@ -6,72 +6,47 @@
 //! threads reach the loop through an `Inbox`, and wake it with the endpoint's `Bell`. An endpoint
 //! delivers only messages that `admission` has accepted, so a core can trust the role and node of
 //! every sender.
+//!
+//! The folders are layers, from the lowest: `system`, `network`, `security`, `settings`,
+//! `transport` and `membership`. Other crates name a module without its folder.
 
-mod address;
-pub mod admission;
-mod allow_list;
-mod announce;
-pub mod bell;
-pub mod certificate;
-pub mod channel;
-pub mod clock;
-pub mod connections;
-mod contacts;
-mod context;
-pub mod dial;
-pub mod directory;
-pub mod disk;
-pub mod endpoint;
-mod error;
-pub mod exhaustion;
 pub mod file_systems;
-pub mod format;
-pub mod frame;
-pub mod identity;
-mod inbound;
-pub mod invitation;
-pub mod join;
-mod join_error;
 pub mod log;
+mod system;
+mod network;
+mod security;
+mod transport;
+mod membership;
 pub mod metrics;
-mod peer;
 pub mod program;
 pub mod quantity;
-mod queue;
-pub mod remove;
-mod resolver;
 pub mod settings;
-pub mod signal;
-mod socket;
-pub mod ssh;
-pub mod tcp_table;
-mod traffic;
-pub mod trial;
-mod tunnel;
-mod unread;
-pub mod users;
-mod zap;
 
 // Only libzmq calls libsodium, so it would not be linked without this import.
 #[cfg(feature = "static-zmq")]
 use libsodium_sys as _;
 
-pub use address::{HostAddress, PlainToken, TokenCheck, bracketed, with_host, with_token};
-pub use announce::{Announcer, interface_with, is_loopback, is_plain_host_name, parse_host};
-pub use bell::Bell;
-pub use certificate::{Certificate, CertificateError};
-pub use channel::{Inbox, Outbox};
-pub use clock::Clock;
-pub use contacts::{load as saved_contacts, move_master};
-pub use context::AbortOnPanic;
-pub use endpoint::{Bind, Endpoint, EndpointConfig};
-pub use error::{EndpointError, Removed, SendError, StartAfresh, StartInstalled};
-pub use frame::{Frame, Frames};
-pub use identity::{IdentityError, NodeIdentity};
-pub use invitation::Invitation;
-pub use join_error::JoinError;
+pub use network::address::{HostAddress, PlainToken, TokenCheck, bracketed, with_host, with_token};
+pub use network::announce::{Announcer, interface_with, is_loopback, is_plain_host_name, parse_host};
+pub use system::bell::Bell;
+pub use security::certificate::{Certificate, CertificateError};
+pub use system::channel::{Inbox, Outbox};
+pub use system::clock::Clock;
+pub use transport::contacts::{load as saved_contacts, move_master};
+pub use transport::context::AbortOnPanic;
+pub use transport::endpoint::{Bind, Endpoint, EndpointConfig};
+pub use transport::error::{EndpointError, Removed, SendError, StartAfresh, StartInstalled};
+pub use transport::frame::{Frame, Frames};
+pub use membership::identity::{IdentityError, NodeIdentity};
+pub use membership::invitation::Invitation;
+pub use membership::join_error::JoinError;
 pub use metrics::{Exporter, Metrics, MetricsError};
-pub use peer::{Identity, PeerClass};
+pub use transport::peer::{Identity, PeerClass};
 pub use settings::SettingsError;
-pub use ssh::Via;
-pub use traffic::Traffic;
+pub use network::ssh::Via;
+pub use transport::traffic::Traffic;
+pub use system::{bell, channel, clock, disk, exhaustion, remove, signal, tcp_table, trial, users};
+pub use network::{dial, ssh};
+pub use security::{certificate};
+pub use transport::{admission, connections, endpoint, frame};
+pub use membership::{directory, identity, invitation, join};

@@ -12,11 +12,12 @@ use clap::{ArgMatches, Args, Command, FromArgMatches};
 use tracing::Level;
 use wire::{ClientKey, Role};
 
-use crate::directory::{ProcessDir, default_dir};
-use crate::invitation::{InvitationFile, JOIN_VARIABLE};
-use crate::join::JoinOptions;
-use crate::ssh::Via;
-use crate::{JoinError, Removed, StartAfresh, StartInstalled, log, signal, trial};
+use crate::membership::directory::{ProcessDir, default_dir};
+use crate::membership::invitation::{InvitationFile, JOIN_VARIABLE};
+use crate::membership::join::JoinOptions;
+use crate::network::ssh::Via;
+use crate::system::{signal, trial};
+use crate::{JoinError, Removed, StartAfresh, StartInstalled, log};
 
 /// The exit code of a node that was removed from its cluster. Supervisors do not restart it.
 pub const EXIT_CODE_REMOVED: u8 = 78;
@@ -78,7 +79,7 @@ impl PlaceArguments {
         invitation: impl FnOnce() -> Result<InvitationFile, JoinError>,
     ) -> Result<PathBuf, JoinError> {
         let dir = self.dir_of(role);
-        crate::format::check(&dir.0)?;
+        crate::membership::identity::format::check(&dir.0)?;
 
         if dir.is_complete() {
             dir.certificate(role, "")?;
@@ -115,7 +116,7 @@ impl RoleArguments {
         // The settings of a running process stay as they are.
         let _lock = dir
             .is_complete()
-            .then(|| crate::identity::lock(&dir.0))
+            .then(|| crate::membership::identity::lock(&dir.0))
             .transpose()?;
         self.place
             .settle(role, via, || InvitationFile::load(self.join.as_deref()))

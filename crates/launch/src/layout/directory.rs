@@ -44,7 +44,7 @@ pub fn open_kept(dir: &Path) -> Result<PathBuf, Failure> {
 /// Fails if a subdirectory of `dir` is a data directory in another format.
 pub fn check_formats(dir: &Path) -> Result<(), Failure> {
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
-        node::format::check(&entry.path()).map_err(node::JoinError::from)?;
+        node::identity::format::check(&entry.path()).map_err(node::JoinError::from)?;
     }
     Ok(())
 }

@@ -9,7 +9,7 @@ use wire::file_systems::{Machine, MachineMount};
 use wire::job::{is_of_system, without_dots};
 
 use super::{Mount, MountTable};
-use crate::announce::{interface_addresses, loopback_ip};
+use crate::network::announce::{interface_addresses, loopback_ip};
 
 /// Directories of the system with mounts that come and go. Nothing in them is ever shared.
 const UNDESCRIBED: [&str; 8] = [
@@ -38,7 +38,7 @@ impl MountTable {
         let addresses = interface_addresses().into_iter().take(ADDRESSES_MAX);
         let mut machine = Machine {
             boot: first_word("/proc/sys/kernel/random/boot_id"),
-            host_name: crate::directory::host_name(),
+            host_name: crate::membership::directory::host_name(),
             machine_id: first_word("/etc/machine-id")
                 .and_then(|id| id.get(..MACHINE_ID_DIGITS).map(str::to_owned)),
             addresses: addresses.map(|address| address.to_string()).collect(),

@@ -16,10 +16,10 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use wire::{Instant, Role};
 
 use super::text::{Metrics, labels};
-use crate::bell::Bell;
-use crate::channel::{self, Inbox, Outbox, Receiver, Sender};
-use crate::clock::Clock;
-use crate::disk;
+use crate::system::bell::Bell;
+use crate::system::channel::{self, Inbox, Outbox, Receiver, Sender};
+use crate::system::clock::Clock;
+use crate::system::disk;
 
 /// Metrics younger than this are served from the cache.
 const AGE_MAX: Duration = Duration::from_secs(1);

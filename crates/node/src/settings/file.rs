@@ -10,9 +10,9 @@ use serde::{Serialize, Serializer};
 use wire::{ClientKey, NodeId, Role, z85};
 
 use super::Server;
-use crate::address::ANY_HOST;
-use crate::certificate::Certificate;
-use crate::ssh::Via;
+use crate::network::address::ANY_HOST;
+use crate::security::certificate::Certificate;
+use crate::network::ssh::Via;
 
 /// The value of the setting `certificate`: a file beside the settings.
 pub(crate) const CERTIFICATE: &str = "own.key_secret";

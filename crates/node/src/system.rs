@@ -1,0 +1,12 @@
+//! The services of the operating system: clocks, threads, signals, processes, disks and users.
+
+pub mod bell;
+pub mod channel;
+pub mod clock;
+pub mod disk;
+pub mod exhaustion;
+pub mod remove;
+pub mod signal;
+pub mod tcp_table;
+pub mod trial;
+pub mod users;
