@@ -52,9 +52,8 @@ pub fn run(path: &Path, source: &str) {
 /// Detaches this process from the worker's session, so that signals to the worker do not end it.
 fn detach() {
     let _ = (setsid(), chdir(c"/"));
-    for signal in [libc::SIGINT, libc::SIGTERM, libc::SIGHUP, libc::SIGQUIT] {
-        // SAFETY: no handler is installed.
-        unsafe { libc::signal(signal, libc::SIG_IGN) };
+    for signal in [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP, Signal::SIGQUIT] {
+        node::signal::ignore(signal);
     }
 }
 

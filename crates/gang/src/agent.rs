@@ -16,11 +16,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{env, process, thread};
 
+use node::signal::{self, Received, SignalQueue};
+
+use crate::signal::{RELAYED, blocked_signals, exit_like};
 use crate::on::EXIT_CODE_FAILED;
 use crate::server::{Server, exit_code_of};
 use crate::stale::Exchange;
 use crate::variables::{ROSTER_VARIABLE, own_directory};
-use crate::{Roster, channel, each, signal};
+use crate::{Roster, channel, each};
 
 /// How long to retry while this member's port is in use, or another member's port is unreachable.
 const PORT_WAIT: Duration = Duration::from_secs(15);
@@ -65,16 +68,16 @@ fn run(words: &[OsString]) -> io::Result<Infallible> {
     let exchange = files.map(|files| Exchange::new(&roster, files, &new_file));
     let server = Server::new(roster, words.to_vec(), exchange);
 
-    start_threads(&server, listener);
+    start_threads(&server, listener)?;
     if server.roster.rank == 0 {
-        signal::exit_like(lead(&server)?);
+        exit_like(lead(&server)?);
     }
 
     while !IS_STOPPING.load(Ordering::SeqCst) {
         thread::park();
     }
     wait_for_sessions(&server);
-    signal::exit_like(ExitStatus::from_raw(libc::SIGTERM))
+    exit_like(ExitStatus::from_raw(libc::SIGTERM))
 }
 
 /// Runs the job as member 0.
@@ -107,7 +110,7 @@ fn lead(server: &Arc<Server>) -> io::Result<ExitStatus> {
 fn run_command(server: &Server) -> io::Result<ExitStatus> {
     let null = File::open("/dev/null")?;
     let mut command = server.job_command();
-    signal::unblock_in(&mut command);
+    node::child::unblock_signals(&mut command, blocked_signals());
     let mut child = command.spawn().unwrap_or_else(|error| {
         eprintln!(
             "zg: cannot run {}: {error}",
@@ -190,8 +193,8 @@ fn retry<T>(attempt: impl Fn() -> io::Result<T>) -> io::Result<T> {
     outcome
 }
 
-fn start_threads(server: &Arc<Server>, listener: TcpListener) {
-    signal::block();
+fn start_threads(server: &Arc<Server>, listener: TcpListener) -> io::Result<()> {
+    let signals = SignalQueue::block(blocked_signals())?;
 
     let serving = server.clone();
     thread::spawn(move || serving.serve(&listener));
@@ -202,16 +205,15 @@ fn start_threads(server: &Arc<Server>, listener: TcpListener) {
     let main = thread::current();
     thread::spawn(move || {
         loop {
-            let number = signal::next().number;
+for Received { number, .. } in signals.wait(None) {
             let job_pid = server.job_pid.load(Ordering::SeqCst);
             if number == libc::SIGTERM {
                 IS_STOPPING.store(true, Ordering::SeqCst);
                 main.unpark();
-            } else if signal::RELAYED < number && job_pid != 0 {
-                let _ = signal::send(job_pid, number - signal::RELAYED);
-            }
-        }
-    });
+            } else if RELAYED < number && job_pid != 0 {
+                let _ = signal::send(job_pid, number - RELAYED);
+}}}});
+Ok(())
 }
 
 fn wait_for_sessions(server: &Server) {

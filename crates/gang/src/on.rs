@@ -5,11 +5,13 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode, ExitStatus, Stdio};
 use std::{io, thread};
 
+use node::signal::SignalQueue;
 use clap::Parser;
 
+use crate::signal::{blocked_signals, exit_like};
 use crate::message::{Message, RemoteCommand};
 use crate::session::Session;
-use crate::{OwnMember, signal};
+use crate::{OwnMember};
 
 /// The exit code that ssh uses for its own errors.
 pub(crate) const EXIT_CODE_FAILED: u8 = 255;
@@ -57,7 +59,7 @@ impl OnCommand {
     /// on` itself fails.
     pub fn execute(self) -> u8 {
         match self.run() {
-            Ok(status) => signal::exit_like(status),
+            Ok(status) => exit_like(status),
             Err(error) => {
                 eprintln!("zg on {}: {error}", self.words[0].display());
                 EXIT_CODE_FAILED
@@ -90,14 +92,15 @@ impl OnCommand {
         };
         let mut session = Session::start(&member.roster, rank, command)?;
 
-        signal::block();
+        let signals = SignalQueue::block(blocked_signals())?;
         let sender = session.sender.clone();
         thread::spawn(move || {
             loop {
-                let received = signal::next();
+                for received in signals.wait(None) {
                 if received.sender != Some(member.slot) {
                     // The main thread reports a lost connection.
                     let _ = sender.send(&Message::Signal(received.number));
+}
                 }
             }
         });

@@ -16,15 +16,17 @@ use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::Duration;
 
+use node::signal;
 use rustix::fs::Mode;
 use rustix::process::{Resource, getrlimit, setrlimit, umask};
 
+use crate::signal::blocked_signals;
 use crate::channel::{self, Receiver, Sender};
 use crate::lines::{forward, forward_lines, write_lines};
 use crate::message::{Message, RemoteCommand};
 use crate::stale::Exchange;
 use crate::variables::ROSTER_VARIABLE;
-use crate::{Roster, input, signal};
+use crate::{Roster, input};
 
 /// Maximum number of connections that have not sent a request yet. Anybody can open one, so the
 /// oldest is closed when the limit is reached.
@@ -165,7 +167,7 @@ impl Server {
         let (output, stdout) = io::pipe()?;
         let (error, stderr) = io::pipe()?;
         command.current_dir(directory).stdout(stdout).stderr(stderr);
-        signal::unblock_in(command.process_group(0));
+        node::child::unblock_signals(command.process_group(0), blocked_signals());
         inherit_settings(&mut command, remote);
 
         let child = command.spawn().map_err(|error| {

@@ -3,12 +3,11 @@
 //! Each worker signals the processes of its own member. `zg on` therefore forwards only signals
 //! from other senders, so that no program receives a signal twice.
 
-use std::io;
-use std::mem::MaybeUninit;
-use std::os::unix::process::{CommandExt, ExitStatusExt};
-use std::process::{Command, ExitStatus};
+use std::os::unix::process::ExitStatusExt;
+use std::process::ExitStatus;
 
-use rustix::process::Pid;
+use node::signal::{SigSet, Signal};
+use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 use wire::SignalTarget;
 
 use crate::Roster;
@@ -18,14 +17,14 @@ use crate::Roster;
 pub(crate) const RELAYED: i32 = 34;
 
 /// The signals that keep their effect on the agent and on `zg on`.
-const UNBLOCKED: [i32; 7] = [
-    libc::SIGCHLD,
-    libc::SIGCONT,
-    libc::SIGPIPE,
-    libc::SIGTSTP,
-    libc::SIGTTIN,
-    libc::SIGTTOU,
-    libc::SIGWINCH,
+const UNBLOCKED: [Signal; 7] = [
+    Signal::SIGCHLD,
+    Signal::SIGCONT,
+    Signal::SIGPIPE,
+    Signal::SIGTSTP,
+    Signal::SIGTTIN,
+    Signal::SIGTTOU,
+    Signal::SIGWINCH,
 ];
 
 /// Translates a signal requested by the job's owner into the signal that the worker sends to a
@@ -40,68 +39,13 @@ pub fn signal_for_member(roster: &Roster, number: u8, target: SignalTarget) -> (
     }
 }
 
-pub(crate) struct Received {
-    pub number: i32,
-    /// The sending process. `None` for the kernel, or for a process outside the sandbox.
-    pub sender: Option<Pid>,
-}
-
-fn blocked_set() -> libc::sigset_t {
-    let mut set = MaybeUninit::uninit();
-    // SAFETY: `sigfillset` initializes the set.
-    unsafe {
-        libc::sigfillset(set.as_mut_ptr());
-        for number in UNBLOCKED {
-            libc::sigdelset(set.as_mut_ptr(), number);
-        }
-        set.assume_init()
+/// Returns the signals that the agent and `zg on` block and read.
+pub(crate) fn blocked_signals() -> SigSet {
+    let mut signals = SigSet::all();
+    for signal in UNBLOCKED {
+        signals.remove(signal);
     }
-}
-
-fn change_mask(how: i32) {
-    // SAFETY: the set is valid, and the old set is not requested.
-    unsafe { libc::pthread_sigmask(how, &blocked_set(), std::ptr::null_mut()) };
-}
-
-/// Blocks signals so that `next` can wait for them. Must be called before any thread is started.
-pub(crate) fn block() {
-    change_mask(libc::SIG_BLOCK);
-}
-
-pub(crate) fn unblock_in(command: &mut Command) {
-    // SAFETY: the closure calls only functions that are safe after a fork.
-    unsafe {
-        command.pre_exec(|| {
-            change_mask(libc::SIG_UNBLOCK);
-            Ok(())
-        })
-    };
-}
-
-/// Waits for a blocked signal.
-pub(crate) fn next() -> Received {
-    loop {
-        let mut info = MaybeUninit::<libc::siginfo_t>::zeroed();
-        // SAFETY: both pointers are valid, and all zeros are a valid `siginfo_t`.
-        let received = unsafe {
-            Received {
-                number: libc::sigwaitinfo(&blocked_set(), info.as_mut_ptr()),
-                sender: Pid::from_raw(info.assume_init().si_pid().max(0)),
-            }
-        };
-        if 0 < received.number {
-            return received;
-        }
-    }
-}
-
-/// Sends a signal to a process, or with a negative `pid` to a process group.
-pub(crate) fn send(pid: i32, number: i32) -> io::Result<()> {
-    // SAFETY: the call has no pointers.
-    match unsafe { libc::kill(pid, number) } {
-        0 => Ok(()),
-        _ => Err(io::Error::last_os_error()),
-    }
+    signals
 }
 
 /// Exits this process with the exit code or signal in `status`.
@@ -110,12 +54,7 @@ pub(crate) fn exit_like(status: ExitStatus) -> ! {
         std::process::exit(status.code().unwrap_or(1));
     };
 
-    // SAFETY: none of these calls has a pointer. The first prevents a core dump.
-    unsafe {
-        libc::prctl(libc::PR_SET_DUMPABLE, 0);
-        libc::signal(number, libc::SIG_DFL);
-        libc::raise(number);
-    }
-    change_mask(libc::SIG_UNBLOCK);
-    std::process::exit(128 + number)
+    // This process must not dump its core.
+    let _ = set_dumpable_behavior(DumpableBehavior::NotDumpable);
+    node::signal::end_by(number, blocked_signals())
 }

@@ -155,8 +155,7 @@ impl Background {
         for name in SESSION_VARIABLES {
             command.env_remove(name);
         }
-        // SAFETY: the closure makes one system call, and allocates nothing.
-        unsafe { command.pre_exec(|| Ok(setsid().map(drop)?)) };
+        node::child::start_session(&mut command);
 
         command.spawn().map(drop).map_err(|error| {
             let message = format!("cannot start the {}: {error}", self.kind);

@@ -17,6 +17,7 @@ use master::shell::programs::KeptProgram;
 use node::Clock;
 use node::directory::ProcessDir;
 use node::program::{EXIT_CODE_REMOVED, SERVER_KEYS_VARIABLE};
+use node::signal::SigSet;
 use rustix::process::{
     Pid, Signal, getpid, getppid, kill_process, set_parent_process_death_signal,
 };
@@ -249,10 +250,8 @@ impl NodeProcess {
         let keys = self.plan.server_keys.iter().map(|key| wire::z85(&key.0));
         command.env(SERVER_KEYS_VARIABLE, Vec::from_iter(keys).join(","));
 
-        let parent = getpid();
-        // SAFETY: between fork and exec, the closure makes only async-signal-safe calls and
-        // allocates nothing.
-        unsafe { command.pre_exec(move || follow_parent(parent)) };
+        node::child::kill_with_parent(&mut command);
+        node::child::unblock_signals(&mut command, SigSet::all());
         let child = command.spawn().map_err(|error| failed("zg", error))?;
         self.state = ProcessState::Running { child, since: now };
         Ok(())
@@ -314,17 +313,6 @@ impl NodeProcess {
         self.pause = (self.pause * 2).min(RESTART_PAUSE_MAX);
         Ok(report)
     }
-}
-
-/// Runs in the child between fork and exec. Makes the kernel kill the child when the parent dies,
-/// and restores the default handling of signals.
-fn follow_parent(parent: Pid) -> io::Result<()> {
-    set_parent_process_death_signal(Some(Signal::KILL))?;
-    // The parent may have died before the call.
-    if getppid() != Some(parent) {
-        return Err(io::Error::from_raw_os_error(libc::ESRCH));
-    }
-    Signals::restore()
 }
 
 /// Sends SIGTERM, and SIGKILL after a timeout or a second Ctrl-C. Returns when all processes have

@@ -2,7 +2,9 @@
 
 pub mod bell;
 pub mod channel;
+pub mod child;
 pub mod clock;
+pub(crate) mod interfaces;
 pub mod disk;
 pub mod exhaustion;
 pub mod remove;

@@ -7,31 +7,26 @@ use std::io::{self, BufRead, BufReader, IsTerminal, Read, Write};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
-use std::sync::atomic::{AtomicI32, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use client::report::Failure;
 use rustix::fs::Access;
-use rustix::process::{Pid, Signal};
+use node::signal::{self, Signal};
 use terminal::context::CommandResult;
 use terminal::output::eprint;
 use wire::ErrorCode;
 
 /// The signals that `srun` passes on to its tasks.
 const PASSED: [Signal; 7] = [
-    Signal::HUP,
-    Signal::INT,
-    Signal::QUIT,
-    Signal::USR1,
-    Signal::USR2,
-    Signal::ALARM,
-    Signal::TERM,
+    Signal::SIGHUP,
+    Signal::SIGINT,
+    Signal::SIGQUIT,
+    Signal::SIGUSR1,
+    Signal::SIGUSR2,
+    Signal::SIGALRM,
+    Signal::SIGTERM,
 ];
-
-/// For each signal, the process ID of its sender if the signal has arrived and has not been
-/// forwarded yet, and 0 otherwise.
-static SENDERS: [AtomicI32; 32] = [const { AtomicI32::new(0) }; 32];
 
 const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(50);
 /// Time from SIGTERM to SIGKILL at the step's time limit.
@@ -83,7 +78,7 @@ pub fn program(name: &OsStr, directory: &Path) -> OsString {
 
 /// Runs the tasks, and returns their highest exit code.
 pub fn run(tasks: Vec<StepTask>, supervision: &Supervision) -> CommandResult {
-    catch_signals();
+    signal::record_senders(&PASSED);
     let is_input_shared = tasks
         .iter()
         .filter(|task| matches!(task.input, TaskInput::Own))
@@ -135,14 +130,7 @@ fn start(
     if !io::stdin().is_terminal() {
         command.process_group(0);
     }
-    // SAFETY: the closure makes one system call.
-    unsafe {
-        command.pre_exec(|| {
-            Ok(rustix::process::set_parent_process_death_signal(Some(
-                Signal::KILL,
-            ))?)
-        })
-    };
+    node::child::kill_with_parent(&mut command);
 
     let program = command.get_program().display().to_string();
     let failed = |error: io::Error| {
@@ -223,7 +211,7 @@ fn supervise(children: Vec<Child>, nodes: &[String], supervision: &Supervision) 
                     nodes[rank],
                     end_text(status)
                 ));
-                signals.extend(ends_together.then_some(Signal::KILL));
+                signals.extend(ends_together.then_some(Signal::SIGKILL));
             }
             code = code.max(
                 status
@@ -239,19 +227,19 @@ fn supervise(children: Vec<Child>, nodes: &[String], supervision: &Supervision) 
                 "srun: *** STEP ON {} CANCELLED DUE TO TIME LIMIT ***\n",
                 nodes[0]
             ));
-            signals.push(Signal::TERM);
+            signals.push(Signal::SIGTERM);
         }
         signals.extend(
             time_limit
                 .filter(|limit| elapsed >= *limit + GRACE)
-                .map(|_| Signal::KILL),
+                .map(|_| Signal::SIGKILL),
         );
 
         for signal in signals {
-            for pid in running.iter().map(|(_, child)| Pid::from_child(child)) {
+            for pid in running.iter().map(|(_, child)| child.id() as i32) {
                 // The process group may have just exited.
-                let _ = rustix::process::kill_process_group(pid, signal)
-                    .or_else(|_| rustix::process::kill_process(pid, signal));
+                let _ = signal::send(-pid, signal as i32)
+                    .or_else(|_| signal::send(pid, signal as i32));
             }
         }
     }
@@ -268,28 +256,12 @@ fn end_text(status: ExitStatus) -> String {
     }
 }
 
-fn catch_signals() {
-    extern "C" fn note(signal: libc::c_int, info: *mut libc::siginfo_t, _: *mut libc::c_void) {
-        // SAFETY: the kernel passes a valid pointer.
-        SENDERS[signal as usize].store(unsafe { (*info).si_pid() }, Ordering::Relaxed);
-    }
-    for signal in PASSED {
-        // SAFETY: all zeros are a valid `sigaction`, and the handler only stores to an atomic.
-        unsafe {
-            let mut action: libc::sigaction = std::mem::zeroed();
-            action.sa_sigaction = note as *const () as usize;
-            action.sa_flags = libc::SA_SIGINFO | libc::SA_RESTART;
-            libc::sigaction(signal.as_raw(), &action, std::ptr::null_mut());
-        }
-    }
-}
-
 /// Returns true once for each signal that a process of the job has sent. The worker and a terminal
 /// signal the tasks directly, so their signals are not forwarded.
 fn is_for_tasks(signal: Signal) -> bool {
-    let sender = SENDERS[signal.as_raw() as usize].swap(0, Ordering::Relaxed);
-    sender != 0
-        && match std::fs::read(format!("/proc/{sender}/environ")) {
+    let Some(sender) = signal::take_sender(signal) else { return false; };
+
+match std::fs::read(format!("/proc/{sender}/environ")) {
             // The environment of a process that has exited is empty.
             Ok(variables) => {
                 variables.is_empty()

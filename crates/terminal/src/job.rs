@@ -1,5 +1,6 @@
 //! Waiting for a job and requeueing it, as both `zg` and Slurm's commands do.
 
+use node::signal::{self, Signal};
 use client::cluster::start_command;
 use client::report::Failure;
 use client::selected::select_chunks;
@@ -45,8 +46,7 @@ pub fn requeue(
 
     // A program that requeues its own chunk must see this command succeed, even though all its
     // processes get SIGTERM.
-    // SAFETY: no handler is installed.
-    unsafe { libc::signal(libc::SIGTERM, libc::SIG_IGN) };
+    signal::ignore(Signal::SIGTERM);
 
     match connection.requeue(job.job, &chunks)? {
         0 => {

@@ -62,8 +62,7 @@ fn main() -> ExitCode {
     }
 
     // Rust ignores SIGPIPE. `zg job list | head` must end quietly, like other programs.
-    // SAFETY: no other thread runs yet, and the default action needs no handler.
-    unsafe { libc::signal(libc::SIGPIPE, libc::SIG_DFL) };
+    node::signal::restore_default(node::signal::Signal::SIGPIPE);
     if let Some(code) = slurm::main(run_request) {
         return exit_with(code);
     }

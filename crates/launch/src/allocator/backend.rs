@@ -7,13 +7,14 @@ use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
 
+use node::signal::SigSet;
 use client::report::Failure;
 use node::Clock;
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde::Deserialize;
 
 use super::planner::{Allocation, AllocationState};
-use crate::supervisor::{Signals, last_lines};
+use crate::supervisor::last_lines;
 
 const BUILT_IN: [(&str, &str); 2] = [
     ("slurm", include_str!("slurm.toml")),
@@ -158,8 +159,7 @@ impl Backend {
         command
             .envs(self.variables.iter().cloned())
             .envs(variables.iter().copied());
-        // SAFETY: between fork and exec, `Signals::restore` makes only async-signal-safe calls.
-        unsafe { command.pre_exec(Signals::restore) };
+        node::child::unblock_signals(&mut command, SigSet::all());
         run_with_timeout(&mut command, input).map_err(|error| error.to_string())
     }
 }

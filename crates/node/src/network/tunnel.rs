@@ -16,10 +16,11 @@ use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::sockopt::socket_peercred;
-use rustix::process::{Signal, getpid, set_parent_process_death_signal};
+use rustix::process::getpid;
 use wire::NodeId;
 
 use crate::network::ssh::{Prompts, Via};
+use crate::system::{child, signal};
 
 /// Pause after a connection has ended. libzmq would start ssh twenty times a second.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -86,7 +87,7 @@ impl Drop for Tunnel {
 }
 
 fn serve(state: &TunnelState, via: &Via, target: &str) {
-    crate::system::signal::block_broken_pipe();
+    signal::block_broken_pipe();
 
     let mut has_failed = false;
     while !state.is_closed.load(Ordering::Relaxed) {
@@ -127,8 +128,7 @@ fn start_ssh(via: &Via, target: &str) -> Result<Child, String> {
         .stdout(Stdio::piped())
         .stderr(Stdio::null())
         .process_group(0);
-    // SAFETY: the closure makes one system call, and allocates nothing.
-    unsafe { ssh.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::KILL))?)) };
+    child::kill_with_parent(&mut ssh);
     ssh.spawn()
         .map_err(|error| format!("cannot start ssh: {error}"))
 }

@@ -18,10 +18,10 @@ const ASLEEP: u8 = 2;
 
 /// Wakes one poll loop. Clones wake the same loop.
 #[derive(Clone, Debug)]
-pub struct Bell(pub(crate) Arc<BellState>);
+pub struct Bell(Arc<BellState>);
 
 #[derive(Debug)]
-pub(crate) struct BellState {
+struct BellState {
     eventfd: OwnedFd,
     state: AtomicU8,
 }
@@ -34,9 +34,14 @@ impl Bell {
         })))
     }
 
-    /// Makes the loop check its channels soon. Push the item before calling this.
+    /// Makes the loop check its channels soon. Push the item before calling this. It uses only
+    /// atomics and write(2), so signal handlers may call it.
     pub fn ring(&self) {
-        self.0.ring();
+        if self.0.state.swap(RUNG, Ordering::SeqCst) == ASLEEP {
+            // This fails only if the eventfd's counter is at its maximum, and then it is readable
+            // anyway.
+            let _ = rustix::io::write(&self.0.eventfd, &1u64.to_ne_bytes());
+        }
     }
 
     /// Prepares for sleep; call this before the loop sleeps. Returns false if the bell was rung
@@ -62,17 +67,6 @@ impl Bell {
     /// Returns a descriptor that becomes readable when the bell rings during sleep.
     pub(crate) fn fd(&self) -> RawFd {
         self.0.eventfd.as_raw_fd()
-    }
-}
-
-impl BellState {
-    /// Rings the bell. Uses only atomics and write(2), so signal handlers may call it.
-    pub(crate) fn ring(&self) {
-        if self.state.swap(RUNG, Ordering::SeqCst) == ASLEEP {
-            // This fails only if the eventfd's counter is at its maximum, and then it is readable
-            // anyway.
-            let _ = rustix::io::write(&self.eventfd, &1u64.to_ne_bytes());
-        }
     }
 }
 

@@ -78,21 +78,8 @@ fn spawn_agent(cluster: &Cluster) -> io::Result<()> {
     command.stdout(Stdio::null()).stderr(Stdio::null());
 
     // The process outlives the terminal, and must not keep the caller's pipes and locks open.
-    let detach = || {
-        // SAFETY: these system calls take no pointers.
-        unsafe {
-            libc::setsid();
-            libc::syscall(
-                libc::SYS_close_range,
-                3,
-                u32::MAX,
-                libc::CLOSE_RANGE_CLOEXEC,
-            );
-        }
-        Ok(())
-    };
-    // SAFETY: `detach` makes only system calls, which is allowed between fork and exec.
-    unsafe { command.pre_exec(detach) };
+    node::child::start_session(&mut command);
+    node::child::close_inherited_files(&mut command);
 
     let mut child = command.spawn()?;
     thread::spawn(move || child.wait());

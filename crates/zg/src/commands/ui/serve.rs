@@ -11,6 +11,7 @@ use std::{env, io};
 
 use client::report::Failure;
 use gateway::PersonalGateway;
+use node::signal::{self, Signal};
 use serde_json::json;
 use tempfile::TempDir;
 use terminal::context::{CommandResult, Context};
@@ -45,8 +46,9 @@ pub fn on_loopback(context: &Context, job: Option<&str>) -> CommandResult {
     let on_submitted =
         move || file_requests::start_serving_files(&cluster, &Output::new(false, false, true));
 
-    ignore(libc::SIGPIPE);
-    stop_on_hangup();
+    signal::ignore(Signal::SIGPIPE);
+    // The directories must also be deleted if the terminal is closed.
+    signal::terminate_on_hangup();
     gateway
         .serve_on_loopback(on_ready, on_submitted)
         .map_err(failed)?;
@@ -55,8 +57,8 @@ pub fn on_loopback(context: &Context, job: Option<&str>) -> CommandResult {
 
 pub fn on_socket(context: &Context) -> CommandResult {
     // A Ctrl-C is meant for the parent, which then cancels its jobs through this process.
-    for signal in [libc::SIGINT, libc::SIGHUP, libc::SIGTERM, libc::SIGPIPE] {
-        ignore(signal);
+    for signal in [Signal::SIGINT, Signal::SIGHUP, Signal::SIGTERM, Signal::SIGPIPE] {
+        signal::ignore(signal);
     }
 
     let connection = context.connect()?;
@@ -139,26 +141,6 @@ fn private_dir(parent: &Path) -> Result<TempDir, Failure> {
         .permissions(Permissions::from_mode(0o700))
         .tempdir_in(parent)
         .map_err(|error| Failure::unwritable(parent, &error))
-}
-
-fn ignore(signal: libc::c_int) {
-    // SAFETY: ignoring a signal needs no handler.
-    unsafe { libc::signal(signal, libc::SIG_IGN) };
-}
-
-/// Lets a closed terminal act like SIGTERM, so that the directories are deleted. `nohup` still
-/// works.
-fn stop_on_hangup() {
-    extern "C" fn terminate(_: libc::c_int) {
-        // SAFETY: a signal handler may call `raise`.
-        unsafe { libc::raise(libc::SIGTERM) };
-    }
-
-    let handler = terminate as extern "C" fn(libc::c_int) as libc::sighandler_t;
-    // SAFETY: the handler is async-signal-safe.
-    if unsafe { libc::signal(libc::SIGHUP, handler) } == libc::SIG_IGN {
-        ignore(libc::SIGHUP);
-    }
 }
 
 fn failed(error: gateway::Error) -> Failure {
