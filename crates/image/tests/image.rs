@@ -167,11 +167,11 @@ fn layers_of_an_oci_layout_may_be_compressed() {
     let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
     gzip.write_all(&layer).expect("it packs");
     let zstd =
-        ruzstd::encoding::compress_to_vec(&layer[..], ruzstd::encoding::CompressionLevel::Fastest);
+        zstd::encode_all(&layer[..], 1).expect("it packs");
     // Several frames and a skippable one, as in seekable layers.
     let (head, tail) = layer.split_at(1_000);
     let pack = |bytes| {
-        ruzstd::encoding::compress_to_vec(bytes, ruzstd::encoding::CompressionLevel::Fastest)
+        zstd::encode_all(bytes, 1).expect("it packs")
     };
     let frames = [
         pack(head),
@@ -191,10 +191,7 @@ fn a_whole_archive_may_be_compressed() {
     let archive = image_of(vec![Layer::default().file("a", "text")]);
     let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
     gzip.write_all(&archive).expect("it packs");
-    let zstd = ruzstd::encoding::compress_to_vec(
-        &archive[..],
-        ruzstd::encoding::CompressionLevel::Fastest,
-    );
+    let zstd = zstd::encode_all(&archive[..], 1).expect("it packs");
     for packed in [gzip.finish().expect("it packs"), zstd] {
         let site = Site::new();
         site.unpack(&packed).expect("it unpacks");

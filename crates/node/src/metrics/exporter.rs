@@ -268,7 +268,7 @@ fn text(about: &About, latest: Option<&OwnerMetrics>) -> String {
         [(build, 1)],
     );
 
-    let process = ProcessUsage::read();
+    let process = ProcessUsage::read().unwrap_or_default();
     metrics.family(
         "process_cpu_seconds",
         "counter",
@@ -329,32 +329,16 @@ struct ProcessUsage {
 }
 
 impl ProcessUsage {
-    fn read() -> Self {
-        let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-        // The name of the program may contain anything; the numbers follow its last parenthesis.
-        // See proc(5).
-        let fields: Vec<&str> = stat
-            .rsplit(')')
-            .next()
-            .unwrap_or_default()
-            .split_whitespace()
-            .collect();
-        let field = |number: usize| {
-            fields
-                .get(number - 3)
-                .and_then(|field| field.parse::<u64>().ok())
-                .unwrap_or(0)
-        };
-        let seconds = |count: u64| count as f64 / rustix::param::clock_ticks_per_second() as f64;
-        let system = std::fs::read_to_string("/proc/stat").unwrap_or_default();
-        let booted_at = system
-            .lines()
-            .find_map(|line| line.strip_prefix("btime ")?.parse::<f64>().ok());
-        Self {
-            cpu_seconds: seconds(field(14) + field(15)),
-            started_at: booted_at.unwrap_or(0.0) + seconds(field(22)),
-            resident_bytes: field(24) * rustix::param::page_size() as u64,
-        }
+    fn read() -> procfs::ProcResult<Self> {
+        let stat = procfs::process::Process::myself()?.stat()?;
+        let booted_at = procfs::boot_time_secs().unwrap_or(0) as f64;
+
+        let seconds = |ticks: u64| ticks as f64 / procfs::ticks_per_second() as f64;
+        Ok(Self {
+            cpu_seconds: seconds(stat.utime + stat.stime),
+            resident_bytes: stat.rss * procfs::page_size(),
+            started_at: booted_at + seconds(stat.starttime),
+        })
     }
 }
 

@@ -6,13 +6,13 @@
 //! addresses of the machine.
 
 use std::cell::OnceCell;
-use std::ffi::CStr;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 
 use wire::limit::NAME_SIZE_MAX;
 
 use crate::network::address::{ANY_HOST, HostAddress, is_host_name};
 use crate::network::resolver::resolve;
+use crate::system::interfaces::interface_addresses;
 
 /// Maximum number of announced hosts. Each one costs a peer a connection attempt.
 const HOSTS_MAX: usize = 8;
@@ -172,74 +172,6 @@ fn source_towards(target: IpAddr) -> Option<IpAddr> {
     // Connecting a UDP socket only selects the local address; nothing is sent.
     socket.connect((target, 9)).ok()?;
     Some(socket.local_addr().ok()?.ip())
-}
-
-/// Returns the addresses at which other machines may reach this one. IPv4 addresses come first, and
-/// within each family, interfaces with a carrier come first.
-pub(crate) fn interface_addresses() -> Vec<IpAddr> {
-    let mut found = interfaces();
-    found.retain(|interface| match interface.ip {
-        IpAddr::V4(ip) => !ip.is_loopback() && !ip.is_link_local(),
-        IpAddr::V6(ip) => !ip.is_loopback() && !ip.is_unicast_link_local(),
-    });
-    found.sort_by_key(|interface| (interface.ip.is_ipv6(), !interface.has_link));
-    found.into_iter().map(|interface| interface.ip).collect()
-}
-
-/// Returns the name of the network interface that has this address.
-pub fn interface_with(ip: IpAddr) -> Option<String> {
-    let found = interfaces().into_iter().find(|it| it.ip == ip);
-    found.map(|interface| interface.name)
-}
-
-/// An address of a network interface that is up.
-struct Interface {
-    name: String,
-    ip: IpAddr,
-    has_link: bool,
-}
-
-fn interfaces() -> Vec<Interface> {
-    let mut found = Vec::new();
-    let mut list = std::ptr::null_mut();
-    // SAFETY: the list is read only between the two calls.
-    unsafe {
-        if libc::getifaddrs(&raw mut list) != 0 {
-            return Vec::new();
-        }
-        for interface in std::iter::successors(list.as_ref(), |it| it.ifa_next.as_ref()) {
-            let has_flag = |flag: libc::c_int| interface.ifa_flags & flag as libc::c_uint != 0;
-            if let Some(ip) = ip_of(interface.ifa_addr).filter(|_| has_flag(libc::IFF_UP)) {
-                found.push(Interface {
-                    name: CStr::from_ptr(interface.ifa_name).to_string_lossy().into(),
-                    ip,
-                    has_link: has_flag(libc::IFF_RUNNING),
-                });
-            }
-        }
-        libc::freeifaddrs(list);
-    }
-    found
-}
-
-/// # Safety
-///
-/// `address` must be null, or point to a socket address of the family that it names.
-unsafe fn ip_of(address: *const libc::sockaddr) -> Option<IpAddr> {
-    // SAFETY: see above.
-    unsafe {
-        match i32::from(address.as_ref()?.sa_family) {
-            libc::AF_INET => {
-                let address = address.cast::<libc::sockaddr_in>().read_unaligned();
-                Some(Ipv4Addr::from(u32::from_be(address.sin_addr.s_addr)).into())
-            }
-            libc::AF_INET6 => {
-                let address = address.cast::<libc::sockaddr_in6>().read_unaligned();
-                Some(Ipv6Addr::from(address.sin6_addr.s6_addr).into())
-            }
-            _ => None,
-        }
-    }
 }
 
 #[cfg(test)]

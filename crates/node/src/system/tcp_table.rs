@@ -1,10 +1,8 @@
 //! The kernel's table of the TCP sockets in this network namespace.
 
-use std::fs;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
-/// The state `TCP_LISTEN`, as the table prints it.
-const LISTENING: &str = "0A";
+use procfs::net::{TcpState, tcp, tcp6};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TcpSocket {
@@ -19,45 +17,24 @@ pub struct TcpSocket {
 
 /// Returns all sockets, of IPv4 and IPv6. An IPv4 address is never given in its IPv6 form.
 pub fn sockets() -> Vec<TcpSocket> {
+    // A kernel without IPv6 does not have the second table.
+    let tables = [tcp(), tcp6()].map(Result::unwrap_or_default);
+
     let mut sockets = Vec::new();
-    for path in ["/proc/net/tcp", "/proc/net/tcp6"] {
-        // A kernel without IPv6 does not have the second table.
-        let table = fs::read_to_string(path).unwrap_or_default();
-        sockets.extend(table.lines().filter_map(parse_line));
+    for entry in tables.into_iter().flatten() {
+        sockets.push(TcpSocket {
+            local: canonical(entry.local_address),
+            remote: canonical(entry.remote_address),
+            is_listening: entry.state == TcpState::Listen,
+            user: entry.uid,
+            inode: entry.inode,
+        });
     }
     sockets
 }
 
-fn parse_line(line: &str) -> Option<TcpSocket> {
-    let fields: Vec<&str> = line.split_whitespace().collect();
-    let [_, local, remote, state, _, _, _, user, _, inode, ..] = fields[..] else {
-        return None;
-    };
-    Some(TcpSocket {
-        local: parse_address(local)?,
-        remote: parse_address(remote)?,
-        is_listening: state == LISTENING,
-        user: user.parse().ok()?,
-        inode: inode.parse().ok()?,
-    })
-}
-
-/// Parses an address from the table. The address is printed as 32-bit words in the byte order of
-/// this machine.
-fn parse_address(text: &str) -> Option<SocketAddr> {
-    let (host, port) = text.split_once(':')?;
-
-    let mut bytes = Vec::new();
-    for word in host.as_bytes().chunks(8) {
-        let word = u32::from_str_radix(str::from_utf8(word).ok()?, 16).ok()?;
-        bytes.extend(word.to_ne_bytes());
-    }
-    let host = match <[u8; 4]>::try_from(&bytes[..]) {
-        Ok(bytes) => IpAddr::from(bytes),
-        Err(_) => IpAddr::from(<[u8; 16]>::try_from(&bytes[..]).ok()?),
-    };
-    let port = u16::from_str_radix(port, 16).ok()?;
-    Some(SocketAddr::new(host.to_canonical(), port))
+fn canonical(address: SocketAddr) -> SocketAddr {
+    SocketAddr::new(address.ip().to_canonical(), address.port())
 }
 
 #[cfg(test)]

@@ -1,15 +1,11 @@
 //! The user database of this machine, as the C library sees it: files, LDAP and so on.
 
-use std::ffi::{CStr, CString};
+use std::ffi::CString;
 use std::io;
-use std::mem::MaybeUninit;
-use std::ptr;
+use std::os::unix::ffi::OsStringExt;
 
-use rustix::process::geteuid;
-
-/// Size of the first buffer for an entry, in bytes. A group with many members needs more.
-const ENTRY_SIZE: usize = 16 * 1024;
-const ENTRY_SIZE_MAX: usize = 64 * 1024 * 1024;
+use nix::errno::Errno;
+use nix::unistd::{self, Gid, Group, Uid};
 
 /// An entry of the user database.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -22,7 +18,8 @@ pub struct User {
 }
 
 impl User {
-    /// Returns the ids of all the user's groups, including the primary group.
+    /// Returns the ids of all the user's groups, including the primary group. The function
+    /// in `nix` would repeat the query, which may go to a server, for each doubling of its list.
     pub fn groups(&self) -> Vec<u32> {
         let mut groups = vec![0; 64];
         loop {
@@ -45,79 +42,45 @@ impl User {
     }
 }
 
-/// Looks up a user by name.
+/// Looks up a user by name. A name that is not UTF-8 is never found.
 pub fn by_name(name: &[u8]) -> io::Result<Option<User>> {
-    let name = CString::new(name)?;
-    look_up(
-        // SAFETY: `look_up` passes pointers that are valid for the call, and the buffer's size.
-        |entry, buffer, size, found| unsafe {
-            libc::getpwnam_r(name.as_ptr(), entry, buffer, size, found)
-        },
-        copy_user,
-    )
-}
+    let Ok(name) = str::from_utf8(name) else {
+        return Ok(None);
+    };
+    let Some(user) = found(unistd::User::from_name(name))? else {
+        return Ok(None);
+    };
 
-fn by_id(id: u32) -> io::Result<Option<User>> {
-    look_up(
-        // SAFETY: `look_up` passes pointers that are valid for the call, and the buffer's size.
-        |entry, buffer, size, found| unsafe { libc::getpwuid_r(id, entry, buffer, size, found) },
-        copy_user,
-    )
+    Ok(Some(User {
+        name: CString::new(user.name)?,
+        id: user.uid.as_raw(),
+        group: user.gid.as_raw(),
+        home: CString::new(user.dir.into_os_string().into_vec())?,
+    }))
 }
 
 /// Returns the name of the user that this process runs as. Returns `None` if the database has no
-/// entry for it.
+/// entry for it, or if the name is not UTF-8.
 pub fn own_name() -> Option<Vec<u8>> {
-    let own = by_id(geteuid().as_raw()).ok()??;
-    Some(own.name.into_bytes())
+    let name = unistd::User::from_uid(Uid::effective()).ok()??.name;
+    (!name.contains(char::REPLACEMENT_CHARACTER)).then(|| name.into_bytes())
 }
 
 /// Returns true if a user or a group has this id.
 pub fn is_in_use(id: u32) -> io::Result<bool> {
-    let group = look_up(
-        // SAFETY: `look_up` passes pointers that are valid for the call, and the buffer's size.
-        |entry, buffer, size, found| unsafe { libc::getgrgid_r(id, entry, buffer, size, found) },
-        |_: &libc::group| (),
-    )?;
-    Ok(group.is_some() || by_id(id)?.is_some())
+    let is_group = match Group::from_gid(Gid::from_raw(id)) {
+        // The group has more members than `nix` reads.
+        Err(Errno::ERANGE) => true,
+        group => found(group)?.is_some(),
+    };
+    Ok(is_group || found(unistd::User::from_uid(Uid::from_raw(id)))?.is_some())
 }
 
-fn copy_user(entry: &libc::passwd) -> User {
-    User {
-        // SAFETY: `look_up` passes a filled entry, whose texts are still in its buffer.
-        name: unsafe { CStr::from_ptr(entry.pw_name) }.to_owned(),
-        id: entry.pw_uid,
-        group: entry.pw_gid,
-        // SAFETY: as above.
-        home: unsafe { CStr::from_ptr(entry.pw_dir) }.to_owned(),
-    }
-}
-
-/// Reads an entry with a function such as `getpwnam_r`, and returns the result of calling `copy` on
-/// it.
-fn look_up<Entry, T>(
-    read: impl Fn(*mut Entry, *mut libc::c_char, usize, *mut *mut Entry) -> i32,
-    copy: impl FnOnce(&Entry) -> T,
-) -> io::Result<Option<T>> {
-    let mut entry = MaybeUninit::<Entry>::uninit();
-    let mut buffer = vec![0; ENTRY_SIZE];
-    let mut found = ptr::null_mut();
-
-    loop {
-        let size = buffer.len();
-        match read(
-            entry.as_mut_ptr(),
-            buffer.as_mut_ptr(),
-            size,
-            &raw mut found,
-        ) {
-            // SAFETY: `found` is null, or points to the entry, which the call has filled.
-            0 => return Ok(unsafe { found.as_ref() }.map(copy)),
-            // A container may have no database at all.
-            libc::ENOENT => return Ok(None),
-            libc::ERANGE if size < ENTRY_SIZE_MAX => buffer.resize(2 * size, 0),
-            errno => return Err(io::Error::from_raw_os_error(errno)),
-        }
+fn found<T>(entry: nix::Result<Option<T>>) -> io::Result<Option<T>> {
+    match entry {
+        // A container may have no database at all.
+        Err(Errno::ENOENT) => Ok(None),
+        entry => Ok(entry?),
     }
 }
 

@@ -202,7 +202,7 @@ pub fn files_max() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
-fn borrow(descriptor: RawFd) -> ManuallyDrop<TcpStream> {
+pub(super) fn borrow(descriptor: RawFd) -> ManuallyDrop<TcpStream> {
     // SAFETY: the stream is never dropped, and transfers no data. If the descriptor is closed or is
     // no socket any more, the calls on it fail.
     ManuallyDrop::new(unsafe { TcpStream::from_raw_fd(descriptor) })

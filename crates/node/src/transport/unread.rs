@@ -5,10 +5,12 @@
 //! memory with a single message.
 
 use std::collections::BTreeMap;
+use std::net::Shutdown;
 use std::os::fd::RawFd;
 
 use wire::Duration;
 
+use crate::transport::connections::borrow;
 use crate::transport::socket::{Monitor, bytes_received};
 
 /// Maximum number of unread bytes per connection. Flow control between peers keeps them well below
@@ -95,8 +97,8 @@ impl Unread {
                 return true;
             }
             tracing::warn!(unread, "closed a connection with too much unread data");
-            // SAFETY: only ends the transfer. libzmq notices, and closes the descriptor.
-            unsafe { libc::shutdown(*connection, libc::SHUT_RDWR) };
+            // This only ends the transfer. libzmq notices, and closes the descriptor.
+            let _ = borrow(*connection).shutdown(Shutdown::Both);
             false
         });
     }
