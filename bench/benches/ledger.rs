@@ -7,7 +7,6 @@
 
 #![allow(clippy::disallowed_methods)]
 
-use std::sync::mpsc::sync_channel;
 use std::time::{Duration, Instant};
 
 use ledger::action::{self, encode};
@@ -165,7 +164,7 @@ fn main() {
     let (mut ledger, _) = Ledger::new(&genesis, NOW);
 
     // Signing takes as long as verifying, so it runs in another thread.
-    let (sender, commands) = sync_channel::<Vec<u8>>(10_000);
+    let (sender, commands) = node::channel::bounded::<Vec<u8>>(10_000);
     let signer = std::thread::spawn(move || {
         let mut people = People {
             chance: Chance(88_172_645_463_325_252),

@@ -199,7 +199,8 @@ pub(crate) fn fit_end(config: &mut Config, job: Option<&BatchJob>) -> Result<(),
         .until
         .as_deref()
         .map(|until| parse_end(until, now))
-        .transpose()?;
+        .transpose()
+        .map_err(|error| error.to_string())?;
     match job.time_left(now) {
         Ok(Some(left)) => {
             let end = WallTime(now.0 + working_time(left).as_micros() as u64);

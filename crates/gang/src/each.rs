@@ -3,9 +3,10 @@
 use std::io;
 use std::process::ExitStatus;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
+
+use node::channel::unbounded;
 
 use crate::Roster;
 use crate::message::RemoteCommand;
@@ -18,7 +19,7 @@ const FAILURE_WAIT: Duration = Duration::from_secs(2);
 /// Returns the status of the first command that fails, or success. If `is_stopping` is set, it
 /// waits for all commands to exit.
 pub(crate) fn run(roster: &Roster, is_stopping: &AtomicBool) -> io::Result<ExitStatus> {
-    let (tx, rx) = mpsc::channel();
+    let (tx, rx) = unbounded();
     for rank in 0..roster.peers.len() {
         let command = RemoteCommand {
             is_task: true,

@@ -5,10 +5,10 @@
 
 use std::io::{self, Read, Write};
 use std::process::ChildStdin;
-use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
+use node::channel::{Receiver, RecvTimeoutError, bounded};
 use rustix::io::{ioctl_fionread, pread};
 use rustix::pipe::{SpliceFlags, tee};
 
@@ -22,7 +22,7 @@ const INPUTS_MAX: usize = 16;
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Sends the standard input of this process. `taken` receives an item for each `Taken` message.
-pub(crate) fn send(sender: &Sender, taken: &mpsc::Receiver<()>) -> io::Result<()> {
+pub(crate) fn send(sender: &Sender, taken: &Receiver<()>) -> io::Result<()> {
     let mut input = io::stdin();
     if let Some(first) = peek() {
         if sender.send(&Message::Peeked(vec![first])).is_err() || taken.recv().is_err() {
@@ -57,8 +57,8 @@ fn peek() -> Option<u8> {
 }
 
 /// Starts a thread that writes the messages `Peeked` and `Input` to a command.
-pub(crate) fn receive(stdin: Option<ChildStdin>, sender: Sender) -> mpsc::SyncSender<Message> {
-    let (tx, rx) = mpsc::sync_channel(INPUTS_MAX);
+pub(crate) fn receive(stdin: Option<ChildStdin>, sender: Sender) -> node::channel::Sender<Message> {
+    let (tx, rx) = bounded(INPUTS_MAX);
     if let Some(stdin) = stdin {
         thread::spawn(move || write(stdin, &rx, &sender));
     }
@@ -67,7 +67,7 @@ pub(crate) fn receive(stdin: Option<ChildStdin>, sender: Sender) -> mpsc::SyncSe
 
 fn write(
     mut stdin: ChildStdin,
-    messages: &mpsc::Receiver<Message>,
+    messages: &Receiver<Message>,
     sender: &Sender,
 ) -> io::Result<()> {
     for message in messages {

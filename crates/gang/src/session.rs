@@ -3,8 +3,9 @@
 use std::io;
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
-use std::sync::mpsc;
 use std::thread;
+
+use node::channel::unbounded;
 
 use crate::channel::{self, Receiver, Sender};
 use crate::lines::write_lines;
@@ -15,7 +16,7 @@ pub(crate) struct Session {
     pub sender: Sender,
     receiver: Receiver,
     /// See `input::send`.
-    taken: Option<mpsc::Sender<()>>,
+    taken: Option<node::channel::Sender<()>>,
 }
 
 impl Session {
@@ -32,7 +33,7 @@ impl Session {
 
     /// Sends the standard input of this process to the command, on another thread.
     pub fn feed(&mut self) {
-        let (tx, rx) = mpsc::channel();
+        let (tx, rx) = unbounded();
         self.taken = Some(tx);
 
         let sender = self.sender.clone();

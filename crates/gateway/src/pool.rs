@@ -8,7 +8,6 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
@@ -17,6 +16,7 @@ use axum::body::{Body, Bytes};
 use client::{Cluster, Connection};
 use ledger::Name;
 use tokio::runtime::Handle;
+use node::channel::{Receiver, Sender, bounded};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -229,12 +229,11 @@ async fn answered<T>(answer: oneshot::Receiver<Result<T, Problem>>) -> Result<T,
 
 /// A queue of queries, served by several connections with one thread each.
 #[derive(Clone)]
-pub struct SharedConnections(SyncSender<QueuedQuery>);
+pub struct SharedConnections(Sender<QueuedQuery>);
 
 impl SharedConnections {
     fn start(cluster: &Arc<Cluster>, connections: usize, timeout: Duration) -> Self {
-        let (sender, queue) = sync_channel(QUEUE_MAX);
-        let queue = Arc::new(Mutex::new(queue));
+        let (sender, queue) = bounded(QUEUE_MAX);
         for _ in 0..connections {
             let cluster = cluster.clone();
             let queue = queue.clone();
@@ -256,10 +255,9 @@ impl SharedConnections {
     }
 }
 
-fn run_queries(cluster: &Cluster, queue: &Mutex<Receiver<QueuedQuery>>, timeout: Duration) {
+fn run_queries(cluster: &Cluster, queue: &Receiver<QueuedQuery>, timeout: Duration) {
     let mut connection = None;
-    // One idle thread waits in `recv`, the others for the mutex.
-    while let Ok(query) = { queue.lock().unwrap_or_else(PoisonError::into_inner).recv() } {
+    for query in queue {
         if connection.is_none() {
             connection = Connection::open(cluster.clone())
                 .inspect_err(|error| tracing::error!("{error}"))

@@ -27,7 +27,7 @@ pub mod settings;
 use libsodium_sys as _;
 
 pub use network::address::{HostAddress, PlainToken, TokenCheck, bracketed, with_host, with_token};
-pub use network::announce::{Announcer, is_loopback, is_plain_host_name, parse_host};
+pub use network::announce::{Announcer, HostError, is_loopback, is_plain_host_name, parse_host};
 pub use system::bell::Bell;
 pub use security::certificate::{Certificate, CertificateError};
 pub use system::channel::{Inbox, Outbox};

@@ -201,7 +201,7 @@ pub fn execute(role: Role, run: impl FnOnce() -> Result<(), Box<dyn Error>>) -> 
                 CHECK_PASSED,
             );
             let why = tried.map_or_else(
-                |why| why,
+                |why| why.to_string(),
                 |()| again(&installed, &installed, None).exec().to_string(),
             );
             error = format!("cannot start {}: {why}", installed.display()).into();

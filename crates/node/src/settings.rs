@@ -21,15 +21,19 @@ pub enum SettingsError {
         path: PathBuf,
         source: std::io::Error,
     },
-    /// `detail` shows the line with its key and value.
     #[error("invalid settings {}: {detail}", path.display())]
-    Parse { path: PathBuf, detail: String },
+    Parse { path: PathBuf, detail: TomlError },
     #[error(
         "{MASTERS_VARIABLE}: '{entry}' is not a master address: expected comma-separated ENDPOINT KEY pairs, such as \
          tcp://10.0.0.1:7001 Yne@$w-vo<fVvi]a<NY6T1ed:M$fCG*[IaLV{{hID"
     )]
     Masters { entry: String },
 }
+
+/// TOML that is invalid, or does not fit its type. The text shows the line with its key and value.
+#[derive(Debug, PartialEq, thiserror::Error)]
+#[error("{}", .0.to_string().trim_end())]
+pub struct TomlError(toml::de::Error);
 
 /// Environment variable that overrides the masters in the settings: `ENDPOINT KEY,ENDPOINT KEY`.
 pub const MASTERS_VARIABLE: &str = "ZG_MASTERS";
@@ -68,8 +72,8 @@ pub fn load<T: DeserializeOwned>(path: impl AsRef<Path>) -> Result<T, SettingsEr
 fn parse_known<T: DeserializeOwned>(
     text: &str,
     mut on_unknown: impl FnMut(&str),
-) -> Result<T, String> {
-    let mut table = DeTable::parse(text).map_err(|error| error.to_string())?;
+) -> Result<T, TomlError> {
+    let mut table = DeTable::parse(text).map_err(TomlError)?;
     loop {
         let mut error = match T::deserialize(toml::de::Deserializer::from(table.clone())) {
             Ok(settings) => return Ok(settings),
@@ -82,7 +86,7 @@ fn parse_known<T: DeserializeOwned>(
             Some(span) if remove_key(table.get_mut(), &span) => on_unknown(&text[span]),
             Some(_) | None => {
                 error.set_input(Some(text));
-                return Err(error.to_string());
+                return Err(TomlError(error));
             }
         }
     }
@@ -106,8 +110,8 @@ fn remove_key(table: &mut DeTable<'_>, span: &Range<usize>) -> bool {
 }
 
 /// Parses TOML. The error shows the invalid line.
-pub fn parse<T: DeserializeOwned>(text: &str) -> Result<T, String> {
-    toml::from_str(text).map_err(|error| error.to_string().trim_end().to_owned())
+pub fn parse<T: DeserializeOwned>(text: &str) -> Result<T, TomlError> {
+    toml::from_str(text).map_err(TomlError)
 }
 
 /// Resolves relative `paths` against the directory of the settings file.
@@ -230,8 +234,7 @@ mod tests {
 
         assert!(
             parse_known::<Nested>("a = 1\nn = 300", |_| {})
-                .unwrap_err()
-                .contains("n = 300")
+                .unwrap_err().to_string().contains("n = 300")
         );
     }
 

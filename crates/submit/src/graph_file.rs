@@ -72,7 +72,7 @@ fn read(path: &Path) -> Result<Map<String, Value>, Failure> {
     let parsed: Result<Value, String> = if text.trim_start().starts_with('{') {
         serde_json::from_str(&text).map_err(|error| error.to_string())
     } else {
-        node::settings::parse(&text)
+        node::settings::parse(&text).map_err(|error| error.to_string())
     };
     match parsed {
         Ok(Value::Object(values)) => Ok(values),

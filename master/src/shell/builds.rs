@@ -133,6 +133,7 @@ impl BuildChecks {
                     &snapshot,
                     "",
                 )
+                .map_err(|error| error.to_string())
             };
             let _ = outbox.send((
                 ticket,

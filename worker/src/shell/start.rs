@@ -367,7 +367,8 @@ fn offer(
             .until
             .as_deref()
             .map(|until| node::clock::parse_end(until, now))
-            .transpose()?,
+            .transpose()
+            .map_err(|error| error.to_string())?,
         limits_memory: groups.limits_memory(),
         limits_cpus: groups.limits_cpus(),
         allocation: config

@@ -9,7 +9,8 @@ use wire::file_systems::{Machine, MachineMount};
 use wire::job::{is_of_system, without_dots};
 
 use super::{Mount, MountTable};
-use crate::network::announce::{interface_addresses, loopback_ip};
+use crate::network::announce::loopback_ip;
+use crate::system::interfaces::interface_addresses;
 
 /// Directories of the system with mounts that come and go. Nothing in them is ever shared.
 const UNDESCRIBED: [&str; 8] = [

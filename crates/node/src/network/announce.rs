@@ -101,8 +101,17 @@ fn with_other_hosts(socket: HostAddress<'_>, first: &str, others: &[IpAddr]) -> 
     socket.with_hosts(&hosts)
 }
 
+/// A text that cannot be the address of a machine.
+#[derive(Debug, thiserror::Error)]
+pub enum HostError {
+    #[error("other machines cannot connect to it: use this machine's address")]
+    Unspecified,
+    #[error("expected a host name or an IP address, without a port")]
+    Malformed,
+}
+
 /// Checks the value of `--address`.
-pub fn parse_host(text: &str) -> Result<String, String> {
+pub fn parse_host(text: &str) -> Result<String, HostError> {
     let host = text.trim_matches(['[', ']']);
     let is_name = is_host_name(host)
         && !host
@@ -110,12 +119,10 @@ pub fn parse_host(text: &str) -> Result<String, String> {
             .all(|byte| byte.is_ascii_digit() || byte == b'.');
 
     match host.parse::<IpAddr>() {
-        Ok(ip) if ip.is_unspecified() => {
-            Err("other machines cannot connect to it: use this machine's address".into())
-        }
+        Ok(ip) if ip.is_unspecified() => Err(HostError::Unspecified),
         Ok(_) => Ok(host.to_owned()),
         Err(_) if is_name => Ok(host.to_owned()),
-        Err(_) => Err("expected a host name or an IP address, without a port".into()),
+        Err(_) => Err(HostError::Malformed),
     }
 }
 

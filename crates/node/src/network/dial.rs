@@ -62,7 +62,7 @@ pub fn dial(endpoint: &str, via: &Via) -> Dialed {
             let dialed = if via.is_direct() {
                 dial_directly(&target)
             } else {
-                tunnel::probe(&via, &target, TIMEOUT).map_or_else(Dialed::Closed, |()| Dialed::Open)
+                match tunnel::probe(&via, &target, TIMEOUT) { Ok(()) => Dialed::Open, Err(error) => Dialed::Closed(error.to_string()), }
             };
             let _ = tx.send((position, dialed));
         });

@@ -9,7 +9,7 @@ use std::io::{self, ErrorKind, Read, Seek};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::sync::LazyLock;
 use std::{env, fmt};
 
@@ -38,8 +38,33 @@ const SHARED_OPTIONS: [&str; 4] = [
 #[error("cannot reach {host} with ssh: {why}")]
 pub struct SshError {
     pub host: String,
-    /// The last line of ssh's error output.
-    pub why: String,
+    pub why: SshFailure,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum SshFailure {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error("cannot start ssh: {0}")]
+    Start(io::Error),
+    /// `last_line` is the end of ssh's error output.
+    #[error("{}", last_line.clone().unwrap_or_else(|| status.to_string()))]
+    Exited {
+        status: ExitStatus,
+        last_line: Option<String>,
+    },
+}
+
+/// A text that is not a host in the form that ssh accepts.
+#[derive(Debug, thiserror::Error)]
+#[error("expected HOST or USER@HOST; set other options in ~/.ssh/config")]
+pub struct DestinationError;
+
+/// An invalid host in a list of hosts.
+#[derive(Debug, thiserror::Error)]
+#[error("'{host}': {DestinationError}")]
+pub struct ViaError {
+    host: String,
 }
 
 /// Whether ssh may ask for a password, or about an unknown host.
@@ -56,11 +81,11 @@ pub enum Prompts {
 pub struct Via(Vec<String>);
 
 impl TryFrom<Vec<String>> for Via {
-    type Error = String;
+    type Error = ViaError;
 
-    fn try_from(hosts: Vec<String>) -> Result<Self, String> {
+    fn try_from(hosts: Vec<String>) -> Result<Self, ViaError> {
         for host in &hosts {
-            parse_destination(host).map_err(|why| format!("'{host}': {why}"))?;
+            parse_destination(host).map_err(|_| ViaError { host: host.clone() })?;
         }
         Ok(Self(hosts))
     }
@@ -73,10 +98,10 @@ impl fmt::Display for Via {
 }
 
 /// Validates a host in the form that ssh accepts.
-pub fn parse_destination(text: &str) -> Result<String, String> {
+pub fn parse_destination(text: &str) -> Result<String, DestinationError> {
     let is_allowed = |it: char| it.is_ascii_alphanumeric() || "._-@:/[]%".contains(it);
     if text.is_empty() || text.starts_with('-') || !text.chars().all(is_allowed) {
-        return Err("expected HOST or USER@HOST; set other options in ~/.ssh/config".into());
+        return Err(DestinationError);
     }
     Ok(text.to_owned())
 }
@@ -140,7 +165,7 @@ impl SshSession {
 
         let dir = control_dir().map_err(|error| SshError {
             host: host.to_owned(),
-            why: error.to_string(),
+            why: error.into(),
         })?;
         Ok(Self {
             host: host.to_owned(),
@@ -154,16 +179,13 @@ impl SshSession {
 
     /// Connects, unless this user is connected already.
     pub fn open(&self, prompts: Prompts) -> Result<(), SshError> {
-        let started = self
-            .start(prompts)
-            .unwrap_or_else(|error| Err(error.to_string()));
-        started.map_err(|why| SshError {
+        self.start(prompts).map_err(|why| SshError {
             host: self.host.clone(),
             why,
         })
     }
 
-    fn start(&self, prompts: Prompts) -> io::Result<Result<(), String>> {
+    fn start(&self, prompts: Prompts) -> Result<(), SshFailure> {
         // The file serves as the lock and receives ssh's error output. A pipe would be kept open by
         // ssh's background process.
         let path = self.socket.with_extension("log");
@@ -174,7 +196,7 @@ impl SshSession {
             .open(&path)?;
         log.lock()?;
         if self.is_open() {
-            return Ok(Ok(()));
+            return Ok(());
         }
 
         // ssh would not replace the socket of a connection that was killed.
@@ -192,15 +214,15 @@ impl SshSession {
             .stderr(File::options().append(true).open(&path)?);
         let status = ssh
             .status()
-            .map_err(|error| io::Error::other(format!("cannot start ssh: {error}")))?;
+            .map_err(SshFailure::Start)?;
         if status.success() {
-            return Ok(Ok(()));
+            return Ok(());
         }
 
         let mut errors = Vec::new();
         log.rewind()?;
         log.read_to_end(&mut errors)?;
-        Ok(Err(last_line(&errors).unwrap_or_else(|| status.to_string())))
+        Err(SshFailure::Exited { status, last_line: last_line(&errors) })
     }
 
     /// Closes the shared connection, which also ends everything that uses it.

@@ -19,7 +19,7 @@ use rustix::net::sockopt::socket_peercred;
 use rustix::process::getpid;
 use wire::NodeId;
 
-use crate::network::ssh::{Prompts, Via};
+use crate::network::ssh::{Prompts, SshError, Via};
 use crate::system::{child, signal};
 
 /// Pause after a connection has ended. libzmq would start ssh twenty times a second.
@@ -27,6 +27,19 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// Pause after ssh has failed to connect. Many hosts ban a client that fails more often.
 const FAILURE_PAUSE: Duration = Duration::from_secs(5);
 const BUFFER_SIZE: usize = 64 << 10;
+
+/// A port cannot be reached through ssh.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TunnelError {
+    #[error(transparent)]
+    Session(#[from] SshError),
+    #[error("cannot start ssh: {0}")]
+    Start(io::Error),
+    #[error("{via} cannot connect to it, or does not allow forwarding")]
+    Refused { via: Via },
+    #[error("timed out, through {via}")]
+    TimedOut { via: Via },
+}
 
 /// A tunnel to one port. It ends when it is dropped.
 pub(crate) struct Tunnel {
@@ -118,8 +131,8 @@ fn serve(state: &TunnelState, via: &Via, target: &str) {
 }
 
 /// Starts `ssh -W`, which is killed when the calling thread ends.
-fn start_ssh(via: &Via, target: &str) -> Result<Child, String> {
-    let session = via.session(Prompts::Never).map_err(|it| it.to_string())?;
+fn start_ssh(via: &Via, target: &str) -> Result<Child, TunnelError> {
+    let session = via.session(Prompts::Never)?;
 
     // ssh gets its own process group, so that it survives the Ctrl-C after which zg still has to
     // cancel the job.
@@ -130,7 +143,7 @@ fn start_ssh(via: &Via, target: &str) -> Result<Child, String> {
         .process_group(0);
     child::kill_with_parent(&mut ssh);
     ssh.spawn()
-        .map_err(|error| format!("cannot start ssh: {error}"))
+        .map_err(TunnelError::Start)
 }
 
 /// Copies bytes in both directions, until one end closes the connection.
@@ -170,7 +183,7 @@ fn copy(mut from: impl Read, mut to: impl Write, count: &AtomicU64) {
 
 /// Checks that a node listens at `HOST:PORT`. A node starts its handshake as soon as a peer
 /// connects.
-pub(crate) fn probe(via: &Via, target: &str, timeout: Duration) -> Result<(), String> {
+pub(crate) fn probe(via: &Via, target: &str, timeout: Duration) -> Result<(), TunnelError> {
     let mut ssh = start_ssh(via, target)?;
     let mut output = ssh.stdout.take().expect("it is piped");
 
@@ -183,9 +196,7 @@ pub(crate) fn probe(via: &Via, target: &str, timeout: Duration) -> Result<(), St
 
     match (is_open, has_ended) {
         (true, _) => Ok(()),
-        (false, true) => Err(format!(
-            "{via} cannot connect to it, or does not allow forwarding"
-        )),
-        (false, false) => Err(format!("timed out, through {via}")),
+(false, true) => Err(TunnelError::Refused { via: via.clone() }),
+(false, false) => Err(TunnelError::TimedOut { via: via.clone() }),
     }
 }

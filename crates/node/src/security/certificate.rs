@@ -40,11 +40,30 @@ pub enum CertificateError {
     #[error("certificate {}: {source}", path.display())]
     Io { path: PathBuf, source: io::Error },
     #[error("certificate {}: {what}", path.display())]
-    Malformed { path: PathBuf, what: String },
+    Malformed { path: PathBuf, what: Malformation },
     #[error("certificate {} has a secret key but mode {mode:04o}: run chmod 600 on it", path.display())]
     Exposed { path: PathBuf, mode: u32 },
     #[error("cannot write secret certificate {}: there is no secret key", path.display())]
     NoSecret { path: PathBuf },
+}
+
+/// What is wrong with the text of a certificate.
+#[derive(Debug, thiserror::Error)]
+pub enum Malformation {
+    #[error("larger than {SIZE_MAX} bytes")]
+    TooLarge,
+    #[error("missing closing quote in {value}")]
+    OpenQuote { value: String },
+    #[error("{name} '{value}' is not 40 characters of Z85")]
+    Key { name: String, value: String },
+    #[error("no public-key in section curve")]
+    NoPublicKey,
+    #[error("unknown role '{word}' in metadata")]
+    Role { word: String },
+    #[error("node '{text}' in metadata is not a uuid")]
+    Node { text: String },
+    #[error("metadata {name:?} = {value:?} contains a character that is not allowed")]
+    Character { name: String, value: String },
 }
 
 impl Certificate {
@@ -124,7 +143,7 @@ impl Certificate {
         if attributes.len() > SIZE_MAX {
             return Err(CertificateError::Malformed {
                 path: path.to_owned(),
-                what: format!("larger than {SIZE_MAX} bytes"),
+                what: Malformation::TooLarge,
             });
         }
 
@@ -160,8 +179,8 @@ impl Certificate {
         save(path.as_ref(), self, 0o600)
     }
 
-    /// Parses the text of a file. The error describes what is wrong.
-    pub fn parse(text: &str) -> Result<Certificate, String> {
+    /// Parses the text of a file.
+    pub fn parse(text: &str) -> Result<Certificate, Malformation> {
         let mut section = "";
         let mut public = None;
         let mut secret = None;
@@ -189,7 +208,7 @@ impl Certificate {
             }
         }
 
-        let public = ClientKey(public.ok_or("no public-key in section curve")?);
+        let public = ClientKey(public.ok_or(Malformation::NoPublicKey)?);
         let certificate = Certificate {
             public,
             secret,
@@ -200,12 +219,12 @@ impl Certificate {
         if let Some(word) = certificate.metadata.get("role")
             && certificate.role().is_none()
         {
-            return Err(format!("unknown role '{word}' in metadata"));
+            return Err(Malformation::Role { word: word.clone() });
         }
         if let Some(text) = certificate.metadata.get("node")
             && certificate.node().is_none()
         {
-            return Err(format!("node '{text}' in metadata is not a uuid"));
+            return Err(Malformation::Node { text: text.clone() });
         }
         Ok(certificate)
     }
@@ -250,7 +269,7 @@ fn save(path: &Path, certificate: &Certificate, mode: u32) -> Result<(), Certifi
         .find(|(name, value)| !is_line(name) || !is_line(value))
     {
         let what =
-            format!("metadata {name:?} = {value:?} contains a character that is not allowed");
+            Malformation::Character { name: name.clone(), value: value.clone() };
         return Err(CertificateError::Malformed {
             path: path.to_owned(),
             what,
@@ -265,12 +284,12 @@ fn save(path: &Path, certificate: &Certificate, mode: u32) -> Result<(), Certifi
 }
 
 /// Parses a ZPL value: quoted, or plain text up to a comment.
-fn unquote(value: &str) -> Result<&str, String> {
+fn unquote(value: &str) -> Result<&str, Malformation> {
     for quote in ['"', '\''] {
         if let Some(rest) = value.strip_prefix(quote) {
             let (inside, _) = rest
                 .split_once(quote)
-                .ok_or_else(|| format!("missing closing quote in {value}"))?;
+                .ok_or_else(|| Malformation::OpenQuote { value: value.to_owned() })?;
             return Ok(inside);
         }
     }
@@ -278,8 +297,8 @@ fn unquote(value: &str) -> Result<&str, String> {
     Ok(value.split(" #").next().unwrap_or("").trim_end())
 }
 
-fn key(name: &str, value: &str) -> Result<[u8; 32], String> {
-    parse_z85(value).ok_or_else(|| format!("{name} '{value}' is not 40 characters of Z85"))
+fn key(name: &str, value: &str) -> Result<[u8; 32], Malformation> {
+    parse_z85(value).ok_or_else(|| Malformation::Key { name: name.to_owned(), value: value.to_owned() })
 }
 
 #[cfg(test)]
@@ -392,7 +411,7 @@ curve
 
     #[test]
     fn an_invalid_certificate_is_refused_with_its_reason() {
-        let error = |text: &str| Certificate::parse(text).unwrap_err();
+        let error = |text: &str| Certificate::parse(text).unwrap_err().to_string();
         assert!(error("").contains("public-key"));
         assert!(error("curve\n  public-key = \"short\"").contains("short"));
         let curve = "curve\n  public-key = \"Yne@$w-vo<fVvi]a<NY6T1ed:M$fCG*[IaLV{hID\"\n";

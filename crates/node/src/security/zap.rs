@@ -69,9 +69,10 @@ pub(crate) fn serve(
             continue;
         };
         let (status, text, user) = match authenticate(&zap_request, domains) {
-            Ok(key) => ("200", "OK", z85(&key.0)),
-            Err(reason) => {
-                log_refusal(&zap_request, reason, &mut refused);
+            Ok(key) => ("200", "OK".to_owned(), z85(&key.0)),
+            Err(refusal) => {
+ let reason = refusal.to_string();
+ log_refusal(&zap_request, &reason, &mut refused);
                 ("300", reason, String::new())
             }
         };
@@ -88,7 +89,24 @@ pub(crate) fn serve(
     }
 }
 
-fn authenticate(zap_request: &[Vec<u8>], domains: &Domains) -> Result<ClientKey, &'static str> {
+/// The reason why a connection is refused.
+#[derive(PartialEq, Debug, thiserror::Error)]
+enum Refusal {
+    #[error("the request has too few frames")]
+    TooFewFrames,
+    #[error("not ZAP 1.0")]
+    Version,
+    #[error("only CURVE is admitted")]
+    Mechanism,
+    #[error("a CURVE key has 32 bytes")]
+    KeySize,
+    #[error("unknown domain")]
+    UnknownDomain,
+    #[error("unknown key")]
+    UnknownKey,
+}
+
+fn authenticate(zap_request: &[Vec<u8>], domains: &Domains) -> Result<ClientKey, Refusal> {
     let [
         version,
         _request,
@@ -99,29 +117,29 @@ fn authenticate(zap_request: &[Vec<u8>], domains: &Domains) -> Result<ClientKey,
         credentials @ ..,
     ] = zap_request
     else {
-        return Err("the request has too few frames");
+        return Err(Refusal::TooFewFrames);
     };
 
     if version != b"1.0" {
-        return Err("not ZAP 1.0");
+        return Err(Refusal::Version);
     }
     let (b"CURVE", [key]) = (&mechanism[..], credentials) else {
-        return Err("only CURVE is admitted");
+        return Err(Refusal::Mechanism);
     };
     let key = ClientKey(
         key.as_slice()
             .try_into()
-            .map_err(|_| "a CURVE key has 32 bytes")?,
+            .map_err(|_| Refusal::KeySize)?,
     );
 
     let list = std::str::from_utf8(domain)
         .ok()
         .and_then(|domain| domains.find(domain))
-        .ok_or("unknown domain")?;
+        .ok_or(Refusal::UnknownDomain)?;
     if list.find(key).is_some() || list.is_answered(key) {
         Ok(key)
     } else {
-        Err("unknown key")
+        Err(Refusal::UnknownKey)
     }
 }
 

@@ -137,13 +137,9 @@ impl ProcessSettings {
 }
 
 /// Returns the settings `new`, with the values that `old` has for these keys.
-pub fn carry_over(new: &str, old: &str, keys: &[&str]) -> Result<String, String> {
-    let parse = |text: &str| {
-        text.parse::<toml::Table>()
-            .map_err(|error| error.to_string())
-    };
-    let mut new = parse(new)?;
-    let mut old = parse(old)?;
+pub fn carry_over(new: &str, old: &str, keys: &[&str]) -> Result<String, toml::de::Error> {
+    let mut new: toml::Table = new.parse()?;
+    let mut old: toml::Table = old.parse()?;
     new.extend(keys.iter().filter_map(|key| old.remove_entry(*key)));
     Ok(new.to_string())
 }

@@ -5,9 +5,9 @@
 //! items.
 
 pub use crossbeam::channel::{
-    Receiver, RecvTimeoutError, Sender, TryRecvError, TrySendError, unbounded,
+    Receiver, RecvTimeoutError, Sender, TryRecvError, TrySendError, bounded, unbounded,
 };
-use crossbeam::channel::{SendError, bounded};
+use crossbeam::channel::SendError;
 
 use crate::Bell;
 

@@ -26,9 +26,20 @@ impl Clock {
     }
 }
 
+/// A text that cannot be the end time of a worker.
+#[derive(Debug, thiserror::Error)]
+pub enum EndError {
+    #[error("the end '{text}' has passed already")]
+    Passed { text: String },
+    #[error(
+        "'{text}' is not a valid end time: use a duration such as 8h, or a time as in @$(date -d 18:00 +%s)"
+    )]
+    Malformed { text: String },
+}
+
 /// Parses the end time of a worker: a duration from `now`, or `@` followed by seconds since 1970
 /// UTC.
-pub fn parse_end(text: &str, now: WallTime) -> Result<WallTime, String> {
+pub fn parse_end(text: &str, now: WallTime) -> Result<WallTime, EndError> {
     let end = match text.strip_prefix('@') {
         Some(seconds) => seconds
             .parse::<u64>()
@@ -40,10 +51,8 @@ pub fn parse_end(text: &str, now: WallTime) -> Result<WallTime, String> {
     };
     match end.map(WallTime) {
         Some(end) if end > now => Ok(end),
-        Some(_) => Err(format!("the end '{text}' has passed already")),
-        None => Err(format!(
-            "'{text}' is not a valid end time: use a duration such as 8h, or a time as in @$(date -d 18:00 +%s)"
-        )),
+Some(_) => Err(EndError::Passed { text: text.into() }),
+None => Err(EndError::Malformed { text: text.into() }),
     }
 }
 

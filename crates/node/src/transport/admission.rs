@@ -105,11 +105,24 @@ pub fn admit(
 
     match permission(grant, class, kind) {
         Ok(()) => Ok(Admitted { kind, node }),
-        Err(detail) => refuse(ErrorCode::NotAllowed, Some(kind), detail),
+        Err(denial) => refuse(ErrorCode::NotAllowed, Some(kind), denial.to_string()),
     }
 }
 
-fn permission(grant: Grant, class: PeerClass, kind: Kind) -> Result<(), String> {
+/// The reason why a peer may not send a kind of message.
+#[derive(Debug, thiserror::Error)]
+enum Denial {
+    #[error("the certificate has role {role} but no node, so it may not send {kind:?}")]
+    NoNode { role: Role, kind: Kind },
+    #[error("only masters may use this socket")]
+    NotMaster,
+    #[error("role {role} may not send {kind:?}")]
+    OtherRole { role: Role, kind: Kind },
+    #[error("a certificate without a role may not send {kind:?}")]
+    NoRole { kind: Kind },
+}
+
+fn permission(grant: Grant, class: PeerClass, kind: Kind) -> Result<(), Denial> {
     let role = match grant {
         Grant::Local => return Ok(()),
         Grant::Server { role } => Some(role),
@@ -126,9 +139,7 @@ fn permission(grant: Grant, class: PeerClass, kind: Kind) -> Result<(), String> 
             role: Some(role),
             node: None,
         } if !kind.is_seed_level() => {
-            return Err(format!(
-                "the certificate has role {role} but no node, so it may not send {kind:?}"
-            ));
+return Err(Denial::NoNode { role, kind });
         }
         Grant::Certificate {
             role: _,
@@ -137,17 +148,15 @@ fn permission(grant: Grant, class: PeerClass, kind: Kind) -> Result<(), String> 
     };
 
     if class == PeerClass::Raft && role != Some(Role::Master) {
-        return Err("only masters may use this socket".into());
+        return Err(Denial::NotMaster);
     }
     if kind.is_seed_level() || role.is_some_and(|role| kind.senders().contains(&role)) {
         return Ok(());
     }
 
     match role {
-        Some(role) => Err(format!("role {role} may not send {kind:?}")),
-        None => Err(format!(
-            "a certificate without a role may not send {kind:?}"
-        )),
+Some(role) => Err(Denial::OtherRole { role, kind }),
+None => Err(Denial::NoRole { kind }),
     }
 }
 

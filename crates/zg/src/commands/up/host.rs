@@ -240,12 +240,12 @@ impl Host {
         destination
             .map(SshSession::of)
             .transpose()
-            .map_err(|error| error.why)
+            .map_err(|error| error.why.to_string())
     }
 
     fn connect(&mut self, prompts: Prompts) -> Result<(), String> {
         match self.session()? {
-            Some(session) => session.open(prompts).map_err(|error| error.why),
+            Some(session) => session.open(prompts).map_err(|error| error.why.to_string()),
             None => Ok(()),
         }
     }
