@@ -53,7 +53,12 @@ pub fn run(path: &Path, source: &str) {
 /// Detaches this process from the worker's session, so that signals to the worker do not end it.
 fn detach() {
     let _ = (setsid(), chdir(c"/"));
-    for signal in [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP, Signal::SIGQUIT] {
+    for signal in [
+        Signal::SIGINT,
+        Signal::SIGTERM,
+        Signal::SIGHUP,
+        Signal::SIGQUIT,
+    ] {
         node::signal::ignore(signal);
     }
 }

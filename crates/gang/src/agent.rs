@@ -18,9 +18,9 @@ use std::{env, process, thread};
 
 use node::signal::{self, Received, SignalQueue};
 
-use crate::signal::{RELAYED, blocked_signals, exit_like};
 use crate::on::EXIT_CODE_FAILED;
 use crate::server::{Server, exit_code_of};
+use crate::signal::{RELAYED, blocked_signals, exit_like};
 use crate::stale::Exchange;
 use crate::variables::{ROSTER_VARIABLE, own_directory};
 use crate::{Roster, channel, each};
@@ -205,15 +205,18 @@ fn start_threads(server: &Arc<Server>, listener: TcpListener) -> io::Result<()> 
     let main = thread::current();
     thread::spawn(move || {
         loop {
-for Received { number, .. } in signals.wait(None) {
-            let job_pid = server.job_pid.load(Ordering::SeqCst);
-            if number == libc::SIGTERM {
-                IS_STOPPING.store(true, Ordering::SeqCst);
-                main.unpark();
-            } else if RELAYED < number && job_pid != 0 {
-                let _ = signal::send(job_pid, number - RELAYED);
-}}}});
-Ok(())
+            for Received { number, .. } in signals.wait(None) {
+                let job_pid = server.job_pid.load(Ordering::SeqCst);
+                if number == libc::SIGTERM {
+                    IS_STOPPING.store(true, Ordering::SeqCst);
+                    main.unpark();
+                } else if RELAYED < number && job_pid != 0 {
+                    let _ = signal::send(job_pid, number - RELAYED);
+                }
+            }
+        }
+    });
+    Ok(())
 }
 
 fn wait_for_sessions(server: &Server) {

@@ -65,11 +65,7 @@ pub(crate) fn receive(stdin: Option<ChildStdin>, sender: Sender) -> node::channe
     tx
 }
 
-fn write(
-    mut stdin: ChildStdin,
-    messages: &Receiver<Message>,
-    sender: &Sender,
-) -> io::Result<()> {
+fn write(mut stdin: ChildStdin, messages: &Receiver<Message>, sender: &Sender) -> io::Result<()> {
     for message in messages {
         if let Message::Peeked(bytes) = message {
             stdin.write_all(&bytes)?;

@@ -5,13 +5,13 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode, ExitStatus, Stdio};
 use std::{io, thread};
 
-use node::signal::SignalQueue;
 use clap::Parser;
+use node::signal::SignalQueue;
 
-use crate::signal::{blocked_signals, exit_like};
+use crate::OwnMember;
 use crate::message::{Message, RemoteCommand};
 use crate::session::Session;
-use crate::{OwnMember};
+use crate::signal::{blocked_signals, exit_like};
 
 /// The exit code that ssh uses for its own errors.
 pub(crate) const EXIT_CODE_FAILED: u8 = 255;
@@ -97,10 +97,10 @@ impl OnCommand {
         thread::spawn(move || {
             loop {
                 for received in signals.wait(None) {
-                if received.sender != Some(member.slot) {
-                    // The main thread reports a lost connection.
-                    let _ = sender.send(&Message::Signal(received.number));
-}
+                    if received.sender != Some(member.slot) {
+                        // The main thread reports a lost connection.
+                        let _ = sender.send(&Message::Signal(received.number));
+                    }
                 }
             }
         });

@@ -20,10 +20,10 @@ use node::signal;
 use rustix::fs::Mode;
 use rustix::process::{Resource, getrlimit, setrlimit, umask};
 
-use crate::signal::blocked_signals;
 use crate::channel::{self, Receiver, Sender};
 use crate::lines::{forward, forward_lines, write_lines};
 use crate::message::{Message, RemoteCommand};
+use crate::signal::blocked_signals;
 use crate::stale::Exchange;
 use crate::variables::ROSTER_VARIABLE;
 use crate::{Roster, input};

@@ -15,8 +15,8 @@ use std::time::Duration;
 use axum::body::{Body, Bytes};
 use client::{Cluster, Connection};
 use ledger::Name;
-use tokio::runtime::Handle;
 use node::channel::{Receiver, Sender, bounded};
+use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 

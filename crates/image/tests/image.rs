@@ -166,13 +166,10 @@ fn layers_of_an_oci_layout_may_be_compressed() {
     let config = config(std::slice::from_ref(&layer), "{}");
     let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
     gzip.write_all(&layer).expect("it packs");
-    let zstd =
-        zstd::encode_all(&layer[..], 1).expect("it packs");
+    let zstd = zstd::encode_all(&layer[..], 1).expect("it packs");
     // Several frames and a skippable one, as in seekable layers.
     let (head, tail) = layer.split_at(1_000);
-    let pack = |bytes| {
-        zstd::encode_all(bytes, 1).expect("it packs")
-    };
+    let pack = |bytes| zstd::encode_all(bytes, 1).expect("it packs");
     let frames = [
         pack(head),
         b"\x50\x2a\x4d\x18\x03\0\0\0abc".to_vec(),

@@ -6,7 +6,6 @@
 
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
-use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -14,7 +13,7 @@ use std::time::Duration;
 use client::report::Failure;
 use node::Clock;
 use node::directory::ProcessDir;
-use rustix::process::{Pid, Signal, geteuid, kill_process, setsid};
+use rustix::process::{Pid, Signal, geteuid, kill_process};
 use wire::ErrorCode;
 
 use crate::ready::PROBE_INTERVAL;

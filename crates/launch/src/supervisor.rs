@@ -18,9 +18,7 @@ use node::Clock;
 use node::directory::ProcessDir;
 use node::program::{EXIT_CODE_REMOVED, SERVER_KEYS_VARIABLE};
 use node::signal::SigSet;
-use rustix::process::{
-    Pid, Signal, getpid, getppid, kill_process, set_parent_process_death_signal,
-};
+use rustix::process::{Pid, Signal, kill_process};
 use tracing::Level;
 use wire::{ClientKey, ErrorCode, Instant, Role};
 

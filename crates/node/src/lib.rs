@@ -12,42 +12,44 @@
 
 pub mod file_systems;
 pub mod log;
-mod system;
-mod network;
-mod security;
-mod transport;
 mod membership;
 pub mod metrics;
+mod network;
 pub mod program;
 pub mod quantity;
+mod security;
 pub mod settings;
+mod system;
+mod transport;
 
 // Only libzmq calls libsodium, so it would not be linked without this import.
 #[cfg(feature = "static-zmq")]
 use libsodium_sys as _;
 
+pub use membership::identity::{IdentityError, NodeIdentity};
+pub use membership::invitation::Invitation;
+pub use membership::join_error::JoinError;
+pub use membership::{directory, identity, invitation, join};
+pub use metrics::{Exporter, Metrics, MetricsError};
 pub use network::address::{HostAddress, PlainToken, TokenCheck, bracketed, with_host, with_token};
 pub use network::announce::{Announcer, HostError, is_loopback, is_plain_host_name, parse_host};
-pub use system::bell::Bell;
+pub use network::ssh::Via;
+pub use network::{dial, ssh};
+pub use security::certificate;
 pub use security::certificate::{Certificate, CertificateError};
+pub use settings::SettingsError;
+pub use system::bell::Bell;
 pub use system::channel::{Inbox, Outbox};
 pub use system::clock::Clock;
+pub use system::interfaces::interface_with;
+pub use system::{
+    bell, channel, child, clock, disk, exhaustion, remove, signal, tcp_table, trial, users,
+};
 pub use transport::contacts::{load as saved_contacts, move_master};
 pub use transport::context::AbortOnPanic;
 pub use transport::endpoint::{Bind, Endpoint, EndpointConfig};
 pub use transport::error::{EndpointError, Removed, SendError, StartAfresh, StartInstalled};
 pub use transport::frame::{Frame, Frames};
-pub use membership::identity::{IdentityError, NodeIdentity};
-pub use membership::invitation::Invitation;
-pub use membership::join_error::JoinError;
-pub use metrics::{Exporter, Metrics, MetricsError};
 pub use transport::peer::{Identity, PeerClass};
-pub use settings::SettingsError;
-pub use network::ssh::Via;
 pub use transport::traffic::Traffic;
-pub use system::{bell, channel, child, clock, disk, exhaustion, remove, signal, tcp_table, trial, users};
-pub use network::{dial, ssh};
-pub use security::{certificate};
 pub use transport::{admission, connections, endpoint, frame};
-pub use membership::{directory, identity, invitation, join};
-pub use system::interfaces::interface_with;

@@ -234,7 +234,9 @@ mod tests {
 
         assert!(
             parse_known::<Nested>("a = 1\nn = 300", |_| {})
-                .unwrap_err().to_string().contains("n = 300")
+                .unwrap_err()
+                .to_string()
+                .contains("n = 300")
         );
     }
 

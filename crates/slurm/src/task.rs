@@ -11,8 +11,8 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use client::report::Failure;
-use rustix::fs::Access;
 use node::signal::{self, Signal};
+use rustix::fs::Access;
 use terminal::context::CommandResult;
 use terminal::output::eprint;
 use wire::ErrorCode;
@@ -238,8 +238,8 @@ fn supervise(children: Vec<Child>, nodes: &[String], supervision: &Supervision) 
         for signal in signals {
             for pid in running.iter().map(|(_, child)| child.id() as i32) {
                 // The process group may have just exited.
-                let _ = signal::send(-pid, signal as i32)
-                    .or_else(|_| signal::send(pid, signal as i32));
+                let _ =
+                    signal::send(-pid, signal as i32).or_else(|_| signal::send(pid, signal as i32));
             }
         }
     }
@@ -259,16 +259,18 @@ fn end_text(status: ExitStatus) -> String {
 /// Returns true once for each signal that a process of the job has sent. The worker and a terminal
 /// signal the tasks directly, so their signals are not forwarded.
 fn is_for_tasks(signal: Signal) -> bool {
-    let Some(sender) = signal::take_sender(signal) else { return false; };
+    let Some(sender) = signal::take_sender(signal) else {
+        return false;
+    };
 
-match std::fs::read(format!("/proc/{sender}/environ")) {
-            // The environment of a process that has exited is empty.
-            Ok(variables) => {
-                variables.is_empty()
-                    || variables
-                        .split(|byte| *byte == 0)
-                        .any(|it| it.starts_with(b"ZG_JOB_ID="))
-            }
-            Err(error) => error.kind() != io::ErrorKind::PermissionDenied,
+    match std::fs::read(format!("/proc/{sender}/environ")) {
+        // The environment of a process that has exited is empty.
+        Ok(variables) => {
+            variables.is_empty()
+                || variables
+                    .split(|byte| *byte == 0)
+                    .any(|it| it.starts_with(b"ZG_JOB_ID="))
         }
+        Err(error) => error.kind() != io::ErrorKind::PermissionDenied,
+    }
 }

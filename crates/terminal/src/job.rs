@@ -1,10 +1,10 @@
 //! Waiting for a job and requeueing it, as both `zg` and Slurm's commands do.
 
-use node::signal::{self, Signal};
 use client::cluster::start_command;
 use client::report::Failure;
 use client::selected::select_chunks;
 use client::{ChunkSelector, ClientError, Connection, array_text};
+use node::signal::{self, Signal};
 use wire::ErrorCode;
 use wire::record::JobRecord;
 

@@ -7,9 +7,9 @@ use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
 
-use node::signal::SigSet;
 use client::report::Failure;
 use node::Clock;
+use node::signal::SigSet;
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde::Deserialize;
 

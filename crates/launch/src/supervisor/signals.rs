@@ -24,7 +24,10 @@ impl Signals {
 
         let blocked = Signal::SIGINT | Signal::SIGTERM | Signal::SIGHUP | Signal::SIGCHLD;
         let queue = SignalQueue::block(blocked).map_err(|error| {
-            Failure::new(ErrorCode::System, format!("cannot receive signals: {error}"))
+            Failure::new(
+                ErrorCode::System,
+                format!("cannot receive signals: {error}"),
+            )
         })?;
         Ok(Signals {
             queue,

@@ -19,11 +19,11 @@ use std::{env, fs};
 
 use wire::{ClientKey, Hash, NodeId, Role};
 
-use crate::security::certificate::Certificate;
-use crate::system::disk::{parent, replace_file};
 use crate::membership::join_error::JoinError;
+use crate::security::certificate::Certificate;
 use crate::settings::Server;
 use crate::settings::file::{CERTIFICATE, RECEIPT_KEY, masters_line};
+use crate::system::disk::{parent, replace_file};
 
 pub const SETTINGS: &str = "settings.toml";
 pub const CERTIFICATES: &str = "certificates";

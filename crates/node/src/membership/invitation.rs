@@ -13,8 +13,8 @@ use std::{env, fs};
 use serde::Deserialize;
 use wire::{ClientKey, Role, parse_z85, z85};
 
-use crate::security::certificate::Certificate;
 use crate::membership::join_error::JoinError;
+use crate::security::certificate::Certificate;
 use crate::settings::file::masters_line;
 use crate::settings::{self, Server};
 

@@ -8,18 +8,18 @@ use wire::{
     NodeId, PeerId, Record, Role, ToClient, bytes_text,
 };
 
-use crate::network::announce::{Announcer, is_loopback};
-use crate::security::certificate::Certificate;
-use crate::system::clock::Clock;
 use crate::membership::directory::{ProcessDir, SETTINGS, host_name};
-use crate::transport::endpoint::{Endpoint, EndpointConfig};
-use crate::transport::frame::Frame;
 use crate::membership::invitation::Invitation;
 use crate::membership::join_error::{JoinError, TIMEOUT};
-use crate::transport::peer::PeerClass;
+use crate::network::announce::{Announcer, is_loopback};
+use crate::network::ssh::Via;
+use crate::security::certificate::Certificate;
 use crate::settings::Server;
 use crate::settings::file::{MasterEntry, ProcessSettings, binds_on_all_interfaces, free_port};
-use crate::network::ssh::Via;
+use crate::system::clock::Clock;
+use crate::transport::endpoint::{Endpoint, EndpointConfig};
+use crate::transport::frame::Frame;
+use crate::transport::peer::PeerClass;
 
 const RESEND_INTERVAL: Duration = Duration::from_millis(500);
 

@@ -6,9 +6,9 @@ use std::path::PathBuf;
 
 use wire::{Duration, Role};
 
+use crate::membership::identity::IdentityError;
 use crate::security::certificate::CertificateError;
 use crate::transport::error::EndpointError;
-use crate::membership::identity::IdentityError;
 
 /// Time after which joining fails.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);

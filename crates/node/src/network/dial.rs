@@ -6,9 +6,9 @@ use std::thread;
 use std::time::Duration;
 
 use crate::network::address::{HostAddress, bracketed};
-use crate::system::channel::unbounded;
 use crate::network::ssh::Via;
 use crate::network::tunnel;
+use crate::system::channel::unbounded;
 
 /// Time limit of the lookup, and of each connection.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -62,7 +62,10 @@ pub fn dial(endpoint: &str, via: &Via) -> Dialed {
             let dialed = if via.is_direct() {
                 dial_directly(&target)
             } else {
-                match tunnel::probe(&via, &target, TIMEOUT) { Ok(()) => Dialed::Open, Err(error) => Dialed::Closed(error.to_string()), }
+                match tunnel::probe(&via, &target, TIMEOUT) {
+                    Ok(()) => Dialed::Open,
+                    Err(error) => Dialed::Closed(error.to_string()),
+                }
             };
             let _ = tx.send((position, dialed));
         });

@@ -212,9 +212,7 @@ impl SshSession {
             .stdout(Stdio::null())
             // Unlike a copy of the descriptor, this does not hold the lock.
             .stderr(File::options().append(true).open(&path)?);
-        let status = ssh
-            .status()
-            .map_err(SshFailure::Start)?;
+        let status = ssh.status().map_err(SshFailure::Start)?;
         if status.success() {
             return Ok(());
         }
@@ -222,7 +220,10 @@ impl SshSession {
         let mut errors = Vec::new();
         log.rewind()?;
         log.read_to_end(&mut errors)?;
-        Err(SshFailure::Exited { status, last_line: last_line(&errors) })
+        Err(SshFailure::Exited {
+            status,
+            last_line: last_line(&errors),
+        })
     }
 
     /// Closes the shared connection, which also ends everything that uses it.

@@ -142,8 +142,7 @@ fn start_ssh(via: &Via, target: &str) -> Result<Child, TunnelError> {
         .stderr(Stdio::null())
         .process_group(0);
     child::kill_with_parent(&mut ssh);
-    ssh.spawn()
-        .map_err(TunnelError::Start)
+    ssh.spawn().map_err(TunnelError::Start)
 }
 
 /// Copies bytes in both directions, until one end closes the connection.
@@ -196,7 +195,7 @@ pub(crate) fn probe(via: &Via, target: &str, timeout: Duration) -> Result<(), Tu
 
     match (is_open, has_ended) {
         (true, _) => Ok(()),
-(false, true) => Err(TunnelError::Refused { via: via.clone() }),
-(false, false) => Err(TunnelError::TimedOut { via: via.clone() }),
+        (false, true) => Err(TunnelError::Refused { via: via.clone() }),
+        (false, false) => Err(TunnelError::TimedOut { via: via.clone() }),
     }
 }

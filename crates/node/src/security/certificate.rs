@@ -268,8 +268,10 @@ fn save(path: &Path, certificate: &Certificate, mode: u32) -> Result<(), Certifi
         .iter()
         .find(|(name, value)| !is_line(name) || !is_line(value))
     {
-        let what =
-            Malformation::Character { name: name.clone(), value: value.clone() };
+        let what = Malformation::Character {
+            name: name.clone(),
+            value: value.clone(),
+        };
         return Err(CertificateError::Malformed {
             path: path.to_owned(),
             what,
@@ -289,7 +291,9 @@ fn unquote(value: &str) -> Result<&str, Malformation> {
         if let Some(rest) = value.strip_prefix(quote) {
             let (inside, _) = rest
                 .split_once(quote)
-                .ok_or_else(|| Malformation::OpenQuote { value: value.to_owned() })?;
+                .ok_or_else(|| Malformation::OpenQuote {
+                    value: value.to_owned(),
+                })?;
             return Ok(inside);
         }
     }
@@ -298,7 +302,10 @@ fn unquote(value: &str) -> Result<&str, Malformation> {
 }
 
 fn key(name: &str, value: &str) -> Result<[u8; 32], Malformation> {
-    parse_z85(value).ok_or_else(|| Malformation::Key { name: name.to_owned(), value: value.to_owned() })
+    parse_z85(value).ok_or_else(|| Malformation::Key {
+        name: name.to_owned(),
+        value: value.to_owned(),
+    })
 }
 
 #[cfg(test)]

@@ -71,8 +71,8 @@ pub(crate) fn serve(
         let (status, text, user) = match authenticate(&zap_request, domains) {
             Ok(key) => ("200", "OK".to_owned(), z85(&key.0)),
             Err(refusal) => {
- let reason = refusal.to_string();
- log_refusal(&zap_request, &reason, &mut refused);
+                let reason = refusal.to_string();
+                log_refusal(&zap_request, &reason, &mut refused);
                 ("300", reason, String::new())
             }
         };
@@ -126,11 +126,7 @@ fn authenticate(zap_request: &[Vec<u8>], domains: &Domains) -> Result<ClientKey,
     let (b"CURVE", [key]) = (&mechanism[..], credentials) else {
         return Err(Refusal::Mechanism);
     };
-    let key = ClientKey(
-        key.as_slice()
-            .try_into()
-            .map_err(|_| Refusal::KeySize)?,
-    );
+    let key = ClientKey(key.as_slice().try_into().map_err(|_| Refusal::KeySize)?);
 
     let list = std::str::from_utf8(domain)
         .ok()

@@ -11,8 +11,8 @@ use wire::{ClientKey, NodeId, Role, z85};
 
 use super::Server;
 use crate::network::address::ANY_HOST;
-use crate::security::certificate::Certificate;
 use crate::network::ssh::Via;
+use crate::security::certificate::Certificate;
 
 /// The value of the setting `certificate`: a file beside the settings.
 pub(crate) const CERTIFICATE: &str = "own.key_secret";

@@ -4,10 +4,10 @@
 //! through its `Bell`. A channel to helpers can be `unbounded` if the core limits the number of
 //! items.
 
+use crossbeam::channel::SendError;
 pub use crossbeam::channel::{
     Receiver, RecvTimeoutError, Sender, TryRecvError, TrySendError, bounded, unbounded,
 };
-use crossbeam::channel::SendError;
 
 use crate::Bell;
 

@@ -51,8 +51,8 @@ pub fn parse_end(text: &str, now: WallTime) -> Result<WallTime, EndError> {
     };
     match end.map(WallTime) {
         Some(end) if end > now => Ok(end),
-Some(_) => Err(EndError::Passed { text: text.into() }),
-None => Err(EndError::Malformed { text: text.into() }),
+        Some(_) => Err(EndError::Passed { text: text.into() }),
+        None => Err(EndError::Malformed { text: text.into() }),
     }
 }
 

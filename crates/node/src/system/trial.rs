@@ -20,9 +20,14 @@ const REASON_SIZE_MAX: usize = 180;
 pub enum TrialError {
     Io(#[from] io::Error),
     TimedOut,
-    WrongOutput { printed: String, expected: String },
+    WrongOutput {
+        printed: String,
+        expected: String,
+    },
     /// The program has failed, and `last_line` is the end of its error output.
-    Reported { last_line: String },
+    Reported {
+        last_line: String,
+    },
     Exited(ExitStatus),
 }
 
@@ -73,7 +78,7 @@ pub fn try_program(command: &mut Command, input: &[u8], expected: &str) -> Resul
         }
         if clock.now() >= deadline {
             child.kill().and_then(|()| child.wait())?;
-return Err(TrialError::TimedOut);
+            return Err(TrialError::TimedOut);
         }
         std::thread::park_timeout(POLL_INTERVAL);
     };
@@ -89,7 +94,9 @@ return Err(TrialError::TimedOut);
             printed: printed.trim().to_owned(),
             expected: expected.to_owned(),
         }),
-        Some(line) => Err(TrialError::Reported { last_line: line.to_owned() }),
+        Some(line) => Err(TrialError::Reported {
+            last_line: line.to_owned(),
+        }),
         None => Err(TrialError::Exited(status)),
     }
 }

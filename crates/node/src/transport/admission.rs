@@ -139,7 +139,7 @@ fn permission(grant: Grant, class: PeerClass, kind: Kind) -> Result<(), Denial> 
             role: Some(role),
             node: None,
         } if !kind.is_seed_level() => {
-return Err(Denial::NoNode { role, kind });
+            return Err(Denial::NoNode { role, kind });
         }
         Grant::Certificate {
             role: _,
@@ -155,8 +155,8 @@ return Err(Denial::NoNode { role, kind });
     }
 
     match role {
-Some(role) => Err(Denial::OtherRole { role, kind }),
-None => Err(Denial::NoRole { kind }),
+        Some(role) => Err(Denial::OtherRole { role, kind }),
+        None => Err(Denial::NoRole { kind }),
     }
 }
 

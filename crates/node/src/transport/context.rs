@@ -12,9 +12,9 @@ use std::thread::JoinHandle;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+use crate::security::zap::{self, Domains};
 use crate::system::bell::eventfd;
 use crate::transport::error::EndpointError;
-use crate::security::zap::{self, Domains};
 
 /// Earlier releases have vulnerabilities that unauthenticated peers can exploit.
 const VERSION_MIN: (i32, i32, i32) = (4, 3, 4);

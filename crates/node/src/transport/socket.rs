@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use wire::{BootNonce, ClientKey, Duration, Instant, NodeId};
 
 use crate::network::address::PlainToken;
-use crate::transport::frame::{Frame, Frames, ZmqMessage};
 use crate::network::tunnel::Tunnel;
+use crate::transport::frame::{Frame, Frames, ZmqMessage};
 
 /// Makes libzmq refuse a connection unless the ZAP handler answers for it. The `zmq` crate lacks
 /// this option.

@@ -7,8 +7,8 @@ use std::path::Path;
 
 use wire::DATA_FORMAT;
 
-use crate::system::disk::replace_file;
 use super::{IdentityError, read_line};
+use crate::system::disk::replace_file;
 
 const FORMAT: &str = "FORMAT";
 

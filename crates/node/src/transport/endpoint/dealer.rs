@@ -11,12 +11,12 @@ use wire::{ClientKey, Instant, PeerId, Role};
 
 use super::Endpoint;
 use crate::network::address::{HostAddress, Protection, SocketAddress};
+use crate::network::tunnel::Tunnel;
 use crate::transport::admission::Grant;
 use crate::transport::error::EndpointError;
 use crate::transport::peer::{Identity, PeerClass};
 use crate::transport::queue::SendQueue;
 use crate::transport::socket::{self, ConnectionChange, Monitor, PolledSocket};
-use crate::network::tunnel::Tunnel;
 
 /// While a connection to a host name is down, the name is resolved again at this interval.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(1);

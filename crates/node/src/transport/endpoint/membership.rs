@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use wire::{Contacts, Duration, Instant, MasterAddress, MasterLink, PeerId, Role};
 
 use super::{Endpoint, REFRESH_INTERVAL};
-use crate::transport::error::{EndpointError, Removed, StartAfresh};
-use crate::transport::peer::PeerClass;
 use crate::settings;
 use crate::transport::contacts;
+use crate::transport::error::{EndpointError, Removed, StartAfresh};
+use crate::transport::peer::PeerClass;
 
 /// Periods without a leader that are shorter than this are not logged. An election takes less time.
 const LEADERLESS_MIN: Duration = Duration::from_secs(3);

@@ -6,9 +6,9 @@ use wire::{ClientKey, ErrorCode, Kind, MasterLink, PeerId, Role, ToClient};
 
 use super::Endpoint;
 use crate::network::address::Protection;
-use crate::transport::admission::{self, Grant, Refusal};
 use crate::security::allow_list::{AllowList, KeyHolder};
 use crate::security::certificate::parse_z85;
+use crate::transport::admission::{self, Grant, Refusal};
 use crate::transport::connections::Holder;
 use crate::transport::frame::{Frame, ZmqMessage};
 use crate::transport::inbound::InboundPeer;

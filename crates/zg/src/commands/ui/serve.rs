@@ -57,7 +57,12 @@ pub fn on_loopback(context: &Context, job: Option<&str>) -> CommandResult {
 
 pub fn on_socket(context: &Context) -> CommandResult {
     // A Ctrl-C is meant for the parent, which then cancels its jobs through this process.
-    for signal in [Signal::SIGINT, Signal::SIGHUP, Signal::SIGTERM, Signal::SIGPIPE] {
+    for signal in [
+        Signal::SIGINT,
+        Signal::SIGHUP,
+        Signal::SIGTERM,
+        Signal::SIGPIPE,
+    ] {
         signal::ignore(signal);
     }
 
