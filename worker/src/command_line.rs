@@ -20,10 +20,10 @@ use node::quantity::{parse_duration_ms, parse_size};
 use wire::Role;
 
 use crate::config::EphemeralSettings;
-use crate::ephemeral::{self, BatchJob, EphemeralDir};
+use crate::host::ephemeral::{self, BatchJob, EphemeralDir};
+use crate::host::subprocess;
 use crate::mount::mount_and_send;
-use crate::shell::ShellError;
-use crate::{Config, shell, subprocess};
+use crate::{Config, ShellError, shell};
 
 /// Default of `--idle`.
 const IDLE_MAX: Duration = Duration::from_secs(300);
@@ -192,7 +192,7 @@ pub fn main(mut arguments: Vec<OsString>) -> ExitCode {
         [word, rest @ ..] if word == "transfer" => remote::main(rest),
         [word, mount, source] if word == "watch" && source.to_str().is_some() => {
             node::log::init("zg-worker");
-            crate::watch::run(Path::new(mount), &source.to_string_lossy());
+            crate::mount::watchdog::run(Path::new(mount), &source.to_string_lossy());
             ExitCode::SUCCESS
         }
         [word, path, source] if word == "mount" && source.to_str().is_some() => {
@@ -200,7 +200,7 @@ pub fn main(mut arguments: Vec<OsString>) -> ExitCode {
         }
         [word, rest @ ..] if word == "member" => gang::agent::main(rest),
         [word, rest @ ..] if word == "on" => gang::on::main(rest),
-        [word, port] if word == "connect" => subprocess::finish(crate::port::connect(port)),
+        [word, port] if word == "connect" => subprocess::finish(crate::stream::port::connect(port)),
         [word, directory] if word == "try-overlay" => {
             subprocess::finish(sandbox::overlay::try_in(Path::new(directory)))
         }

@@ -6,19 +6,24 @@
 pub mod command_line;
 pub mod config;
 pub mod core;
-pub mod ephemeral;
 pub mod fetcher;
+pub mod host;
 pub mod listing;
 pub mod mount;
-mod port;
+mod output;
+mod plan;
+mod run;
 pub mod shell;
-mod subprocess;
-pub mod watch;
+mod stage;
+mod stream;
 
 pub use command_line::main;
 pub use config::Config;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// An error that ends the worker. It is only printed.
+pub type ShellError = Box<dyn std::error::Error>;
 
 /// Locks a mutex, even if a thread has panicked while it held the lock.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -2,8 +2,16 @@
 //!
 //! One thread owns the core, the endpoint and the slots. It leaves slow work to helper threads,
 //! which fetch inputs (stagers), store outputs (uploader) and delete leftover files (sweeper).
-//! `inputs`, `runs`, `outputs` and `streams` each have their own state; the other modules serve
-//! them.
+//! The files below `shell/` connect the core to the worker's other folders, none of which knows the
+//! loop.
+
+mod disk;
+mod inputs;
+mod metrics;
+mod outputs;
+mod runs;
+mod start;
+mod streams;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Write};
@@ -14,46 +22,29 @@ use std::sync::{Arc, Mutex};
 use content::LocalIdentity;
 use node::metrics::{About, Exporter};
 use node::{Certificate, Clock, Endpoint, NodeIdentity, PeerClass, signal};
-use wire::capabilities::MissingCapability;
 use wire::{Duration, Instant, JobId, MasterAddress, PeerId, Role};
 
+use crate::ShellError;
 use crate::config::Config;
 use crate::core::{Action, Event, JobDetails, Parcel, ServerAddress, Worker};
-
-mod dialer;
-pub(crate) mod directory;
-mod disk;
-mod health;
-mod inputs;
-mod metrics;
-mod missing_capabilities;
-mod order_queue;
-mod outputs;
-pub(crate) mod runs;
-mod scope;
-mod scratch;
-mod start;
-mod storage;
-mod streams;
-mod sweep;
-mod user_ids;
-
-use directory::Directory;
-use disk::DiskMonitor;
-use inputs::InputState;
-use inputs::stage::StageOrder;
-use outputs::{OutputState, ReadRequest};
-use runs::RunState;
-use runs::chunk_run::ChunkRun;
-use runs::user::UserError;
-use scratch::Scratch;
-use storage::StorageList;
-use streams::StreamState;
-use sweep::Sweeper;
+use crate::host::directory::{self, Directory};
+use crate::host::disk::DiskMonitor;
+use crate::host::health_command::HealthCheck;
+use crate::host::scratch::{self, Scratch};
+use crate::host::startup::{Startup, cannot_start_threads};
+use crate::host::storage::StorageList;
+use crate::host::sweep::Sweeper;
+use crate::host::unreachable_addresses::Dialer;
+use crate::host::user_ids;
+use crate::output::{OutputState, ReadRequest};
+use crate::plan::chunk_run::ChunkRun;
+use crate::plan::user::UserError;
+use crate::run::RunState;
+use crate::stage::InputState;
+use crate::stage::stage::StageOrder;
+use crate::stream::StreamState;
 
 const EVENTS_PER_TURN_MAX: usize = 256;
-/// Maximum number of reports from helper threads that are queued for the main loop.
-const REPORTS_MAX: usize = 1024;
 /// How long to wait at exit until the masters have confirmed all results.
 const CONFIRMATION_WAIT: Duration = Duration::from_secs(1);
 /// How long to wait at exit for the upload of the last outputs.
@@ -63,23 +54,14 @@ const LINGER: Duration = Duration::from_millis(200);
 /// Smaller changes of the offset between the clocks are not reported to the core.
 const CLOCK_ERROR_MAX_US: u64 = 10_000;
 
-pub use missing_capabilities::mount_fix;
-
-/// An error that ends the worker. It is only printed.
-pub type ShellError = Box<dyn std::error::Error>;
-
-fn cannot_start_threads(error: io::Error) -> ShellError {
-    format!("cannot start the threads: {error}").into()
-}
-
 fn slots_failed(error: io::Error) -> ShellError {
     format!("slots: {error}").into()
 }
 
 /// Deletes the files that a stopped worker has outside of its own directory.
 pub fn remove_scratch(config: &Config) -> io::Result<()> {
-    let scratch = scratch::Scratch::previous(config);
-    directory::Directory::vacate(&scratch)?;
+    let scratch = Scratch::previous(config);
+    Directory::vacate(&scratch)?;
     scratch::remove_if_made(&scratch)
 }
 
@@ -124,11 +106,11 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
 
     let mut membership = Ok(());
     let mut probe = node::disk::DiskProbe::start(&scratch.path).map_err(cannot_start_threads)?;
-    let mut dialer = dialer::Dialer::start(config.via.clone()).map_err(cannot_start_threads)?;
+    let mut dialer = Dialer::start(config.via.clone()).map_err(cannot_start_threads)?;
     let health = config
         .health_command
         .clone()
-        .map(|command| health::HealthCheck::start(command, bell.clone()))
+        .map(|command| HealthCheck::start(command, bell.clone()))
         .transpose()
         .map_err(cannot_start_threads)?;
 
@@ -137,7 +119,7 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
             // The reader may have closed the pipe by now, which must not stop the worker.
             let _ = writeln!(io::stdout(), "{line}");
         }
-        if let Some(outcome) = health.as_ref().and_then(health::HealthCheck::change) {
+        if let Some(outcome) = health.as_ref().and_then(HealthCheck::change) {
             shell.step(Event::HealthChecked {
                 failure: outcome.err().map(|failure| failure.to_string()),
             })?;
@@ -184,22 +166,6 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
         }
         membership => membership,
     }
-}
-
-/// The state that the parts of the shell share during startup.
-struct Startup<'a> {
-    config: &'a Config,
-    ourselves: LocalIdentity,
-    /// The first of the Unix ids that accounts get.
-    user_id_first: u32,
-    scratch: &'a Scratch,
-    directory: Directory,
-    /// The capabilities found to be missing so far.
-    missing_capabilities: Vec<MissingCapability>,
-    storage: StorageList,
-    /// Locked while a program file is written and while a process is started.
-    gate: Arc<Mutex<()>>,
-    bell: node::Bell,
 }
 
 /// A connection to a load balancer.
@@ -301,7 +267,7 @@ impl Shell {
         }
 
         inputs.images.close();
-        inputs::volumes::unmount_all(&directory);
+        crate::stage::volumes::unmount_all(&directory);
         drop(inputs);
         endpoint.close(LINGER);
     }
@@ -675,10 +641,4 @@ impl Shell {
             tracing::warn!(path = %path.display(), %error, "cannot delete: left until the next start");
         }
     }
-}
-
-/// Total memory of this machine, in bytes.
-pub(crate) fn machine_memory() -> u64 {
-    let info = rustix::system::sysinfo();
-    info.totalram * u64::from(info.mem_unit)
 }

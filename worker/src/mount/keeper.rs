@@ -19,7 +19,8 @@ use super::files::FileServer;
 use super::mount_table::{self, MountKind, remove_directories, unmount_all};
 use super::namespace::MountNamespace;
 use super::session::{FuseConnection, Fuser, NameInvalidator};
-use crate::{lock, subprocess};
+use crate::host::subprocess;
+use crate::lock;
 
 /// Kernel readahead for sequential reads, in KiB: the size of the kernel's largest request.
 const READ_AHEAD_KIB: u32 = 1024;

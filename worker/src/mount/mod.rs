@@ -2,7 +2,7 @@
 //! under its id.
 //!
 //! While the file system is mounted, every process that accesses it waits for an answer from this
-//! worker. If the worker is killed or stopped, a watchdog process (`crate::watch`) unmounts it. A
+//! worker. If the worker is killed or stopped, a watchdog process (`watchdog`) unmounts it. A
 //! keeper thread sends the watchdog a heartbeat each second, and mounts again if another process
 //! has unmounted the file system. Threads of the worker never access paths below the mount, since
 //! they could wait for themselves.
@@ -39,6 +39,7 @@ mod policy;
 mod session;
 mod trace;
 mod waiting;
+pub mod watchdog;
 mod workspace;
 
 use files::FileServer;

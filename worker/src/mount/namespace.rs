@@ -23,7 +23,7 @@ use sandbox::namespace::{enter_mount_namespace, enter_user_namespace};
 use sandbox::{NamespaceFiles, c_path, c_string, descriptors};
 
 use super::mount_table::MountKind;
-use crate::subprocess;
+use crate::host::subprocess;
 
 /// The kernel's device for FUSE.
 pub const FUSE_DEVICE: &str = "/dev/fuse";

@@ -1,298 +1,15 @@
-//! The inputs of programs: how they are fetched, cached and shown.
-//!
-//! Helper threads (stagers) prepare the files of a job before its first run, and the files of a
-//! single run before it starts. The contents of mounted files are fetched when a program reads
-//! them.
+//! Passes the results of staging, and the failures of the mount, to the core.
 
-pub(super) mod cache;
-pub(super) mod copy_mode;
-mod copy_size;
-mod deleted;
-mod fetch_ahead;
-mod input_tree;
-mod keys;
-mod layout;
-mod machine;
-mod masters;
-mod mounting;
-mod objects;
-mod previous;
-mod put_list;
-mod read_hints;
-pub(super) mod reads;
-mod results;
-pub(super) mod reuse;
-mod secrets;
-mod selection;
-pub(super) mod stage;
-mod stamps;
-mod visible;
-pub(super) mod volumes;
-mod watched;
-mod workspace;
-mod written;
+use sandbox::SlotEvent;
+use wire::JobId;
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-
-use content::{FetcherSettings, LocalIdentity, Store};
-use node::channel::{self, Inbox, Outbox};
-use wire::record::InputCounts;
-use wire::{Duration, Instant, JobId, NodeId};
-
-use self::reads::WorkspaceTrace;
-use super::directory::Directory;
-use super::order_queue::OrderQueue;
-use super::runs::chunk_run::ChunkRun;
-use super::runs::error::NoRuntime;
-use super::runs::hidden_paths;
-use super::runs::images::Images;
-use super::runs::runtime::ContainerRuntime;
-use super::runs::user::UserRules;
-use super::storage::StorageList;
-use super::{REPORTS_MAX, Shell, ShellError, Startup, cannot_start_threads};
-use crate::Config;
-use crate::core::{Disturbance, Event, Refusal};
-use crate::fetcher::FetcherHandle;
-use crate::mount::Mount;
-use cache::{Cache, CacheLimits};
-use masters::{MasterQueries, MasterQuery, OpenQueries, QueryInbox};
-use mounting::{Mounted, mount};
-use read_hints::ReadHints;
-use secrets::RecentSecrets;
-use stage::{
-    JOB_STAGERS, RUN_STAGERS, StageOrder, StagedFiles, StagedJob, StagingContext, StagingResult,
-};
-
-/// Interval at which the pending reads of programs that are being stopped are failed.
-const READS_CHECK_INTERVAL: Duration = Duration::from_millis(250);
-
-/// The state of the inputs. Dropping it unmounts them.
-pub(super) struct InputState {
-    pub(super) cache: Arc<Cache>,
-    pub(super) images: Arc<Images>,
-    pub(super) fetcher: FetcherHandle,
-    pub(super) mount: Option<Arc<Mount>>,
-    /// For each job whose files cannot be fetched, the reason.
-    pub(super) stage_failures: BTreeMap<JobId, String>,
-    pub(super) staged_jobs: BTreeMap<JobId, Arc<StagedJob>>,
-    pub(super) stager: OrderQueue<StageOrder>,
-    pub(super) run_stager: OrderQueue<StageOrder>,
-    pub(super) has_masters: bool,
-    secrets: Arc<RecentSecrets>,
-    staged: Inbox<StagingResult>,
-    /// Queries from the stagers to the masters.
-    queries: QueryInbox,
-    open_queries: OpenQueries,
-    /// Counts last reported to the core.
-    reported_counts: InputCounts,
-    /// Time at which the reads of ending programs were last checked.
-    reads_checked_at: Instant,
-    _mounted: Mounted,
-}
-
-impl InputState {
-    /// Opens the cache, mounts the inputs, notes the mount point in the directory, and starts the
-    /// stagers.
-    pub(super) fn open(
-        startup: &mut Startup<'_>,
-        runtime: Result<ContainerRuntime, NoRuntime>,
-    ) -> Result<Self, ShellError> {
-        let cache = open_cache(startup.config, &startup.directory, startup.ourselves.node)?;
-        let fetcher = start_fetcher(&startup.ourselves, &cache, &startup.storage)?;
-        let mount = mount(startup, &cache, &fetcher)
-            .map_err(|missing| startup.missing_capabilities.push(missing))
-            .ok();
-
-        startup.directory.mount = mount.as_ref().map(|mount| mount.path().to_owned());
-        let hidden = hidden_paths(startup).into();
-
-        let Startup {
-            config,
-            directory,
-            storage,
-            gate,
-            bell,
-            ..
-        } = startup;
-        let mounted = Mounted(mount.clone());
-        if mount.is_some() {
-            // Read the files of local storage nodes in place only if inputs are mounted. Otherwise
-            // a program could write to the store through a hard link.
-            cache.store.borrow_from(&config.storage_dirs);
-        }
-
-        let (staged_tx, staged) = channel::to_owner(REPORTS_MAX, bell);
-        let (queries_tx, queries) = channel::to_owner(REPORTS_MAX, bell);
-        let has_masters = !config.masters.is_empty();
-        let masters = has_masters.then(|| MasterQueries::new(queries_tx));
-        if let Some(masters) = &masters {
-            volumes::sweep(directory.clone(), masters.clone()).map_err(cannot_start_threads)?;
-            let interval = config.sweep_interval;
-            deleted::sweep(cache.clone(), mount.clone(), masters.clone(), interval)
-                .map_err(cannot_start_threads)?;
-        }
-
-        let read_hints = match (&masters, &mount) {
-            (Some(masters), Some(mount)) => {
-                let started = ReadHints::start(masters.clone(), mount);
-                Some(started.map_err(cannot_start_threads)?)
-            }
-            _ => None,
-        };
-
-        let images = Arc::new(Images::new(
-            runtime,
-            directory.images(),
-            config.free_bytes_min,
-        ));
-        let secrets = Arc::new(RecentSecrets::default());
-        let context = StagingContext {
-            directory: directory.clone(),
-            cache: cache.clone(),
-            images: images.clone(),
-            secrets: secrets.clone(),
-            objects: Arc::default(),
-            fetcher: fetcher.clone(),
-            mount: mount.clone(),
-            storage: storage.clone(),
-            masters,
-            read_hints,
-            may_learn_storage: has_masters,
-            hidden,
-            user_rules: UserRules::new(config, startup.user_id_first, config.sandbox),
-            timeout: config.stage_timeout,
-            free_bytes_min: config.free_bytes_min,
-            has_reflinks: startup.scratch.has_reflinks,
-            gate: gate.clone(),
-        };
-
-        Ok(Self {
-            cache,
-            images,
-            fetcher,
-            mount,
-            stage_failures: BTreeMap::new(),
-            staged_jobs: BTreeMap::new(),
-            stager: start_stagers(&context, JOB_STAGERS, &staged_tx)?,
-            run_stager: start_stagers(&context, RUN_STAGERS, &staged_tx)?,
-            has_masters,
-            secrets,
-            staged,
-            queries,
-            open_queries: OpenQueries::new(),
-            reported_counts: InputCounts::default(),
-            reads_checked_at: Instant::default(),
-            _mounted: mounted,
-        })
-    }
-
-    pub(super) fn counts(&self) -> InputCounts {
-        let counts = match &self.mount {
-            Some(mount) => mount.counts(),
-            None => InputCounts {
-                bytes_fetched: self.fetcher.bytes_fetched(),
-                ..InputCounts::default()
-            },
-        };
-        let cache_bytes = self
-            .cache
-            .used_now()
-            .unwrap_or(self.reported_counts.cache_bytes);
-        InputCounts {
-            cache_bytes,
-            cache_bytes_max: self.cache.size_max(),
-            ..counts
-        }
-    }
-
-    /// The time of the next check for reads of ending programs. `None` without a mount.
-    pub(super) fn reads_check_due(&self) -> Option<Instant> {
-        self.mount
-            .is_some()
-            .then_some(self.reads_checked_at + READS_CHECK_INTERVAL)
-    }
-
-    /// Fails the reads of programs that are being stopped. `ending` has the process ids of their
-    /// slot processes.
-    pub(super) fn fail_reads(&mut self, ending: &[u32], now: Instant) {
-        self.reads_checked_at = now;
-        if let Some(mount) = &self.mount {
-            mount.fail_reads_of_ending(ending);
-        }
-    }
-
-    /// The workspace paths that a finished cached run has accessed. `None` if its workspace is not
-    /// mounted.
-    pub(super) fn take_trace(&self, run: &ChunkRun) -> Option<WorkspaceTrace> {
-        let mount = self.mount.as_ref()?;
-        let (used, machine) = mount.take_trace(run.inputs)?;
-        Some(WorkspaceTrace {
-            used,
-            machine,
-            workspace: mount.workspace_of(run.job.id)?,
-        })
-    }
-
-    /// Frees some disk space. Returns false if the cache has nothing left to evict.
-    pub(super) fn give_way(&self) -> bool {
-        let has_shrunk = self.cache.give_way();
-        if let Some(mount) = &self.mount {
-            mount.close_idle_files();
-        }
-        has_shrunk
-    }
-
-    /// Forwards the masters' answer to the stager that sent the query.
-    pub(super) fn on_answered(&mut self, request: u64, answer: Result<Vec<u8>, Refusal>) {
-        if let Some(asker) = self.open_queries.remove(&request) {
-            // An error means that the thread has ended.
-            let _ = asker.send(answer);
-        }
-    }
-}
-
-fn open_cache(
-    config: &Config,
-    directory: &Directory,
-    node: NodeId,
-) -> Result<Arc<Cache>, ShellError> {
-    let cache_limits = CacheLimits {
-        size_max: config
-            .cache_size_max
-            .unwrap_or_else(|| node::disk::total_bytes(directory.root()) / 2),
-        disk: directory.cache(),
-        // The cache shrinks before the disk counts as almost full.
-        free_bytes_min: config
-            .free_bytes_min
-            .saturating_add(config.free_bytes_min / 2),
-    };
-    let store = Store::open_cache(&directory.cache(), node)?;
-    Ok(Arc::new(Cache::new(store, cache_limits)?))
-}
-
-fn start_fetcher(
-    ourselves: &LocalIdentity,
-    cache: &Arc<Cache>,
-    storage: &StorageList,
-) -> Result<FetcherHandle, ShellError> {
-    let settings = FetcherSettings {
-        spreads: true,
-        ..FetcherSettings::default()
-    };
-    let fetcher = FetcherHandle::start(ourselves, cache.clone(), settings)?;
-    fetcher.set_replicas(storage.addresses());
-    Ok(fetcher)
-}
-
-fn start_stagers(
-    context: &StagingContext,
-    count: usize,
-    done: &Outbox<StagingResult>,
-) -> Result<OrderQueue<StageOrder>, ShellError> {
-    let orders = context.start(count, done).map_err(cannot_start_threads)?;
-    Ok(OrderQueue::new(orders))
-}
+use super::Shell;
+use crate::ShellError;
+use crate::core::{Disturbance, Event, SlotIndex};
+use crate::mount::Missed;
+use crate::stage::masters::MasterQuery;
+use crate::stage::mounting::mount;
+use crate::stage::stage::{StagedFiles, StagingResult};
 
 impl Shell {
     /// Passes the results and queries of the stagers to the core.
@@ -378,5 +95,74 @@ impl Shell {
         if let Some(mount) = &self.inputs.mount {
             mount.withdraw(job);
         }
+    }
+
+    /// Reports to the core the runs that may have missed an input or read wrong data. Called before
+    /// the `ended` runs are reported.
+    pub(super) fn check_inputs(
+        &mut self,
+        ended: &[(SlotIndex, SlotEvent)],
+    ) -> Result<(), ShellError> {
+        let Some(mount) = self.inputs.mount.clone() else {
+            return Ok(());
+        };
+
+        let mut missed = Vec::new();
+        let mut has_inputs = false;
+        for (slot, _) in ended.iter().filter(|(_, event)| event.is_end()) {
+            let Some(current) = &self.runs.slots.at(*slot).current else {
+                continue;
+            };
+
+            has_inputs |= current.mount.is_some();
+            if current.mount.is_some() && current.mount != mount.current() {
+                // The run may have started without its inputs, or lost them.
+                missed.push(Event::Disturbed {
+                    run: current.run.id,
+                    by: Disturbance::Temporary,
+                });
+            }
+        }
+        if has_inputs {
+            mount.check_open_files();
+        }
+
+        for (who, error) in mount.take_missed() {
+            match who {
+                Missed::Process(process) => {
+                    let Some(current) = self.runs.slots.run_of(process) else {
+                        continue;
+                    };
+                    current.note = Some(format!("cannot read an input: {error}"));
+                    let run = current.run.id;
+                    missed.push(Event::Disturbed {
+                        run,
+                        by: error.kind,
+                    });
+
+                    // The program may swallow the error, and then wait for one file after another.
+                    if current.isolation.workspace.is_some() && error.kind != Disturbance::Temporary
+                    {
+                        missed.push(Event::Abandoned { run });
+                    }
+                }
+                Missed::Job(job) => {
+                    let by = error.kind;
+                    let note = format!("cannot read an input: {error}");
+                    for current in self.runs.slots.runs_of_workspace(job) {
+                        current.note = Some(note.clone());
+                    }
+                    missed.push(match self.runs.slots.run_with_own_inputs(job) {
+                        Some(run) => Event::Disturbed { run, by },
+                        None => Event::JobDisturbed { job, by },
+                    });
+                }
+            }
+        }
+
+        for event in missed {
+            self.step(event)?;
+        }
+        Ok(())
     }
 }

@@ -1,130 +1,185 @@
-//! The outputs of programs: how they are collected from slots, wait in the outbox, and are
-//! uploaded.
+//! Collects and saves the outputs of runs, and passes the results of uploads to the core.
 
-pub(super) mod collect;
-pub(super) mod left;
-mod merge;
-mod merged_names;
-pub(super) mod outbox;
-mod output_reader;
-mod upload;
-
-use std::collections::BTreeMap;
-use std::io;
 use std::sync::Arc;
 
-use node::channel::{self, Inbox};
-use wire::WallTime;
+use sandbox::{PackOrder, PackScope};
 
-use super::inputs::InputState;
-use super::order_queue::OrderQueue;
-use super::{REPORTS_MAX, Shell, ShellError, Startup};
-use crate::core::{Action, Event, LeftRun};
-use collect::OutputLimits;
-use left::collect_left;
-use outbox::RunOutputs;
-use output_reader::OutputReader;
-pub(super) use output_reader::{ReadRequest, read_spool};
-use upload::{OutboxDisk, Uploaded, Uploader};
-
-/// The state of the outputs.
-pub(super) struct OutputState {
-    pub(super) limits: OutputLimits,
-    /// Bytes of outputs that the outbox holds in memory.
-    pub(super) outbox_memory: usize,
-    pub(super) reader: OutputReader,
-    outbox: BTreeMap<u64, Arc<RunOutputs>>,
-    /// The outputs of the runs that the earlier process of this worker left.
-    left: Inbox<RunOutputs>,
-    uploader: OrderQueue<Arc<RunOutputs>>,
-    uploaded: Inbox<Uploaded>,
-    merger: merge::Merger,
-    merged: Inbox<merge::Merged>,
-}
-
-impl OutputState {
-    /// Starts the helper threads. Also returns the runs that the earlier process of this worker
-    /// left.
-    pub(super) fn start(
-        startup: &Startup<'_>,
-        inputs: &InputState,
-        now: WallTime,
-    ) -> io::Result<(Self, Vec<LeftRun>)> {
-        let Startup {
-            config,
-            ourselves,
-            directory,
-            storage,
-            bell,
-            ..
-        } = startup;
-
-        let (uploaded_tx, uploaded) = channel::to_owner(REPORTS_MAX, bell);
-        let disk = OutboxDisk {
-            root: directory.root().to_owned(),
-            free_bytes_min: config.free_bytes_min,
-        };
-        let uploader = Uploader::start(
-            ourselves.clone(),
-            storage.clone(),
-            config.output_size_max,
-            disk,
-            inputs.cache.clone(),
-            uploaded_tx,
-        )?;
-
-        let limits = OutputLimits {
-            size_max: config.output_size_max,
-            free_bytes_min: config.free_bytes_min / 2,
-        };
-        let (left_tx, left) = channel::to_owner(REPORTS_MAX, bell);
-        let left_runs = collect_left(directory, limits, now, &left_tx)?;
-
-        let (done, merged) = channel::to_owner(wire::gang::PEERS_MAX as usize, bell);
-        let merger = merge::Merger {
-            directory: directory.clone(),
-            cache: inputs.cache.clone(),
-            fetcher: inputs.fetcher.clone(),
-            limits,
-            done,
-        };
-
-        let outputs = Self {
-            merger,
-            merged,
-            limits,
-            outbox_memory: 0,
-            reader: OutputReader::start(ourselves.node, bell)?,
-            outbox: BTreeMap::new(),
-            left,
-            uploader: OrderQueue::new(uploader),
-            uploaded,
-        };
-        Ok((outputs, left_runs))
-    }
-
-    /// Puts the outputs of a run into the outbox.
-    fn keep(&mut self, outputs: RunOutputs) {
-        self.outbox_memory += outputs.memory();
-        self.outbox.insert(outputs.run.id, Arc::new(outputs));
-    }
-
-    /// See `Action::Merge`.
-    pub(super) fn merge(&mut self, run: u64, ends: Vec<wire::gang::MemberEnd>, is_success: bool) {
-        self.merger
-            .start(self.outbox[&run].clone(), ends, is_success);
-    }
-
-    pub(super) fn upload(&mut self, run: u64) {
-        let outputs = self
-            .outbox
-            .get(&run)
-            .expect("outputs are collected before they are uploaded");
-        self.uploader.push(outputs.clone());
-    }
-}
+use super::{Pending, Shell};
+use crate::ShellError;
+use crate::core::{Action, Disturbance, Event, Parcel, SlotIndex, Take};
+use crate::output::collect::{
+    OUTBOX_MEMORY_MAX, PackError, collect_streams, has_something, may_pack_in_slot, pack_order,
+    scope_of, stream_in_slot, stream_lengths,
+};
+use crate::output::merge;
+use crate::output::outbox::{Pack, READ_SIZE_MAX, RunOutputs};
+use crate::output::upload::Uploaded;
+use crate::plan::chunk_run::ChunkRun;
 
 impl Shell {
+    /// Collects the outputs of a run that has ended, and cleans its slot.
+    pub(super) fn collect(&mut self, index: SlotIndex, take: Take) {
+        let slot = self.runs.slots.at(index);
+        slot.is_clean = false;
+        let is_untouched = slot.is_untouched();
+        let current = slot.current.as_mut().expect("the slot has a run");
+        current.has_started = false;
+        current.take = Some(take);
+        let Some(scope) = scope_of(&slot.path, is_untouched, current, take) else {
+            return self.finish_collecting(index, None, false);
+        };
+
+        let order = pack_order(
+            &slot.path,
+            current,
+            current.run.id,
+            scope,
+            &self.directory,
+            self.outputs.limits,
+        );
+        let may_send = may_pack_in_slot(current) && self.outputs.outbox_memory < OUTBOX_MEMORY_MAX;
+        let started = order.and_then(|order| {
+            let order = PackOrder { may_send, ..order };
+            self.runs.slots.pack(index, order).map_err(PackError::Slot)
+        });
+        if let Err(why) = started {
+            self.finish_collecting(index, Some(Err(why)), false);
+        }
+    }
+
+    /// Uploads the outputs that a running program has written so far, using `save` as their run
+    /// number. Unchanged streams are skipped unless output files are saved too.
+    pub(super) fn save(&mut self, index: SlotIndex, save: u64, has_files: bool) {
+        let slot = self.runs.slots.at(index);
+        let current = slot
+            .current
+            .as_mut()
+            .expect("only a run in a slot is saved");
+        let mut outputs = RunOutputs {
+            is_live: true,
+            ..RunOutputs::new(ChunkRun {
+                id: save,
+                ..current.run.clone()
+            })
+        };
+
+        // Until the program has started, the spool files contain the output of the previous run.
+        if current.has_started {
+            let lengths = stream_lengths(&slot.path);
+            let has_files = has_files && has_something(&slot.path, "out");
+            if lengths != current.saved || has_files {
+                outputs.stdout = stream_in_slot(&slot.path, "stdout", lengths.0);
+                outputs.stderr = stream_in_slot(&slot.path, "stderr", lengths.1);
+                current.saving = Some((save, lengths));
+            }
+            if has_files {
+                let order = pack_order(
+                    &slot.path,
+                    current,
+                    save,
+                    PackScope::Save,
+                    &self.directory,
+                    self.outputs.limits,
+                );
+                outputs.pack = Some(Pack::File(self.directory.outbox(save, "pack")));
+                if !order.is_ok_and(|order| self.runs.slots.pack(index, order).is_ok()) {
+                    self.pending.push_back(Pending::NotSaved { save });
+                }
+            }
+        }
+
+        let outputs = Arc::new(outputs);
+        self.outputs.outbox.insert(save, outputs.clone());
+        if outputs.pack.is_none() {
+            self.outputs.uploader.push(outputs);
+        }
+    }
+
+    /// Continues with a run or a save whose packer has ended.
+    pub(super) fn on_packed(&mut self, index: SlotIndex, number: u64, is_interrupted: bool) {
+        if self
+            .runs
+            .slots
+            .at(index)
+            .current
+            .as_ref()
+            .is_some_and(|current| current.run.id == number)
+        {
+            if is_interrupted {
+                self.pending.push_back(Pending::Event(Event::Disturbed {
+                    run: number,
+                    by: Disturbance::Temporary,
+                }));
+            }
+            let pack = Pack::File(self.directory.outbox(number, "pack"));
+            return self.finish_collecting(index, Some(Ok(pack)), false);
+        }
+
+        match self.outputs.outbox.get(&number) {
+            // A save replaces the previous one, so an incomplete save is worse than none.
+            Some(_) if is_interrupted => {
+                tracing::warn!(
+                    slot = index,
+                    "cannot save all files of a running program: its previous save stays"
+                );
+                self.pending.push_back(Pending::NotSaved { save: number });
+            }
+            Some(outputs) => self.outputs.uploader.push(outputs.clone()),
+            // The run has ended meanwhile.
+            None => self.discard(&self.directory.outbox(number, "pack")),
+        }
+    }
+
+    /// Records which saves are stored, so that unchanged streams are not saved again.
+    pub(super) fn on_uploaded(&mut self, parcels: &[Parcel]) {
+        for parcel in parcels.iter().filter(|parcel| parcel.bundle.is_some()) {
+            self.runs.slots.on_saved(parcel.run);
+        }
+    }
+
+    /// Moves the outputs of the slot's run to the outbox, and frees the slot. `packed` is `None` if
+    /// no packer was needed, and an error if none could be started. For `is_reset`, see
+    /// `SlotReport::PackSent`.
+    pub(super) fn finish_collecting(
+        &mut self,
+        index: SlotIndex,
+        packed: Option<Result<Pack, PackError>>,
+        is_reset: bool,
+    ) {
+        let read_size_max = if self.outputs.outbox_memory < OUTBOX_MEMORY_MAX {
+            READ_SIZE_MAX
+        } else {
+            0
+        };
+
+        let slot = self.runs.slots.at(index);
+        // The packer deletes large files below the overlay, and may leave nothing to clean. The
+        // same overlay would still show those files, and the next program would write into them.
+        slot.changes += u64::from(packed.is_some() && !is_reset);
+        let current = slot.current.take().expect("the slot has a run");
+        slot.workspace_kept_for = is_reset.then_some(current.run.inputs);
+
+        let mut outputs = collect_streams(&slot.path, &current, read_size_max, &self.directory);
+        match packed {
+            None => {}
+            Some(Ok(pack)) => outputs.pack = Some(pack),
+            Some(Err(why)) => outputs.failure = Some(format!("cannot collect the outputs: {why}")),
+        }
+
+        // The packer has compared the outputs with the inputs, so its lookups count too.
+        outputs.is_result = current.take == Some(Take::Everything) && current.run.roster.is_none();
+        if outputs.is_reusable() {
+            outputs.trace = self.inputs.take_trace(&current.run);
+        }
+
+        let is_head = current.run.roster.as_ref().is_some_and(|it| it.rank == 0);
+        let is_kept = is_head || !outputs.is_empty();
+        if is_kept {
+            self.outputs.keep(outputs);
+        }
+        self.free_slot(index, &current, is_kept);
+    }
+
     /// Forwards the results of the helper threads.
     pub(super) fn poll_outputs(&mut self) -> Result<(), ShellError> {
         while let Ok(outputs) = self.outputs.left.try_recv() {

@@ -1,271 +1,750 @@
-//! The runs of programs: the slots that they run in, their users and their containers.
+//! The life of a run in its slot: start, end, and cleanup.
 
-pub(super) mod chunk_run;
-pub(super) mod container;
-mod copies;
-pub(super) mod current_run;
-pub(super) mod environment;
-pub(super) mod error;
-pub(super) mod gpus;
-pub(super) mod images;
-pub(super) mod isolation;
-mod life;
-pub(crate) mod places;
-mod ports;
-pub(super) mod program;
-pub(super) mod runtime;
-mod slot;
-mod slots;
-pub(super) mod user;
-
-use std::collections::BTreeMap;
 use std::io;
-use std::net::IpAddr;
-use std::path::PathBuf;
-use std::sync::Arc;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 
-use rustix::process::geteuid;
-use rustix::thread::{CpuSet, sched_getaffinity};
-use sandbox::Groups;
-use wire::Instant;
-use wire::capabilities::{Capability, MissingCapability};
-use wire::{Executor, JobId, SandboxLevel};
+use sandbox::overlay::remove_overlay;
+use sandbox::{ENGINE_AWAY, SlotEvent, SlotReport, StartError, StartProgram};
+use wire::stream::SessionCommand;
+use wire::{Duration, JobId};
 
-use super::inputs::copy_mode::moves_files;
-use super::sweep::Sweeper;
-use super::{Startup, missing_capabilities};
-use crate::core::{CoreConfig, JobDetails};
-use crate::mount::Mount;
-use crate::mount::mount_table::MountKind;
-use chunk_run::shows_inputs;
-use environment::BaseEnvironment;
-use gpus::Gpus;
-use isolation::{Isolation, WorkLayer, WorkspaceMode};
-use slots::{SlotNeeds, SlotPool};
-use user::{UnixUser, UserError, UserRules};
+use crate::ShellError;
+use crate::core::{Disturbance, Event, RunEnd, SlotIndex, StartTrouble, Usage};
+use crate::fetcher::InputError;
+use crate::output::left::RunRecord;
+use crate::output::outbox::Pack;
+use crate::plan::chunk_run::{ChunkRun, working_directory};
+use crate::plan::isolation::{Isolation, WorkLayer};
+use crate::plan::program::SlotPlace;
+use crate::run::container;
+use crate::run::copies::SlotCopy;
+use crate::run::current_run::CurrentRun;
+use crate::run::slots::{CommandError, SlotNeeds};
+use crate::shell::{Pending, Shell};
+use crate::stage::images::UnpackedImage;
+use crate::stage::stage::StageOrder;
 
-/// The state of the runs. Dropping it waits until all slot processes have ended.
-pub(super) struct RunState {
-    pub(super) slots: SlotPool,
-    /// The sandbox level of programs, unless their job disables the sandbox.
-    pub(super) level: SandboxLevel,
-    /// True if overlays work in the scratch directory.
-    has_overlay: bool,
-    has_mount: bool,
-    /// True if a Docker Engine runs the containers.
-    has_engine: bool,
-    /// True if this worker can build the sandbox for jobs of other accounts.
-    pub(crate) isolates: bool,
-    pub(super) user_rules: UserRules,
-    /// The Unix users of the jobs that were staged.
-    pub(super) users: BTreeMap<JobId, Option<UnixUser>>,
-    pub(super) environment: BaseEnvironment,
-    /// Reserved containers are reached at this address.
-    host: IpAddr,
-    ports: ports::MemberPorts,
-    /// Maximum memory that all programs may use together, in bytes.
-    memory: u64,
-    /// When the running programs are measured next.
-    pub(super) measure_at: Instant,
-}
+/// Interval at which the CPU time and memory of running programs are read.
+const MEASURE_INTERVAL: Duration = Duration::from_millis(500);
+/// The reason given for a run that was stopped before its start.
+const NOT_STARTED: &str = "the program was not started";
+/// The reason why the job of another account is refused.
+const NOT_FOR_SALE: &str = "cannot run the program: this worker has no sandbox, user ids or cgroups \
+                            for the jobs of other accounts. Its owner must start it as root";
 
-impl RunState {
-    /// Finds the sandbox level, and starts the processes of one slot per CPU.
-    pub(super) fn open(
-        startup: &mut Startup<'_>,
-        settings: &CoreConfig,
-        gpus: Arc<Gpus>,
-        groups: Groups,
-        mount: Option<Arc<Mount>>,
-        host: IpAddr,
-        announced_ip: IpAddr,
-        sweeper: &mut Sweeper,
-    ) -> io::Result<Self> {
-        let hidden = hidden_paths(startup);
-        let mut slots = SlotPool::new(startup.gate.clone(), &hidden, groups, mount.clone())?;
-        let mount = mount.and_then(|mount| mount.current());
-        slots.open(0, &startup.directory);
+impl Shell {
+    /// Puts a run into its slot, and starts it once its files are staged.
+    pub(super) fn start(
+        &mut self,
+        index: SlotIndex,
+        mut run: ChunkRun,
+        cpus: Vec<u32>,
+        lease_end: Option<u64>,
+    ) {
+        run.node = self.runs.environment.name.clone();
+        let isolation = self.runs.isolation_of(&run.job);
+        run.name_hosts(isolation.has_sandbox());
 
-        let level = find_level(startup, &mut slots, mount, sweeper)?;
-        tracing::info!(%level, "selected the sandbox level for programs");
-        let has_overlay = find_overlay(startup, level);
-        let isolates = slots.can_isolate(0, level, sweeper)?;
-
-        for slot in 0..settings.slots {
-            slots.open(slot, &startup.directory);
-            slots.make_ready(slot, SlotNeeds::idle(level, mount), sweeper)?;
+        let slot = self.runs.slots.open(index, &self.directory);
+        // The worker may have been rented out before it was restarted with different settings.
+        if run.job.is_foreign && !self.runs.isolates {
+            slot.current = Some(CurrentRun::new(run, isolation));
+            return self.abandon(index, NOT_FOR_SALE.to_owned());
+        }
+        if let Some(why) = self.inputs.stage_failures.get(&run.job.id).cloned() {
+            slot.current = Some(CurrentRun::new(run, isolation));
+            return self.abandon(index, format!("cannot fetch the inputs: {why}"));
+        }
+        if let Some(staged) = self.inputs.staged_jobs.get(&run.job.id) {
+            run.staged = staged.clone();
+            run.shared_inputs.extend(staged.shared_inputs.clone());
+        }
+        if let Some(why) = run.staged.unfit.clone() {
+            slot.current = Some(CurrentRun::new(run, isolation));
+            return self.abandon(index, format!("cannot run the program: {why}"));
+        }
+        if isolation.has_inputs_for_each(&run) {
+            run.inputs = JobId::now();
         }
 
-        let environment = BaseEnvironment::new(
-            startup.ourselves.node,
-            &startup.config.name,
-            announced_ip,
-            gpus,
+        let row = run.staged.row(&run.job.spec.table, run.chunk_number());
+        let lacks_row = row.is_none();
+        if let Some(row) = row {
+            run.set_row(row);
+        }
+
+        // Never start a run without its image: the command would run directly on this machine.
+        let image = run.job.spec.inputs.image.map(|position| {
+            self.inputs
+                .images
+                .at(run.job.inputs[position as usize])
+                .expect("the image of a staged job is unpacked")
+        });
+        let foreign_directory = foreign_directory(&run, &slot.path, isolation, image.as_deref());
+
+        let has_secrets = run.job.spec.command.needed_secrets().next().is_some();
+        run.proof = has_secrets.then(|| self.core.proof_for(index)).flatten();
+        let needs_files = lacks_row
+            || run.inputs != run.job.id
+            || run.job.additions.service.is_some()
+            || run.job.spec.cache.is_some()
+            || has_secrets;
+        let may_have_previous = run.attempt > 1 && self.inputs.has_masters;
+        let order = (needs_files || may_have_previous)
+            .then(|| StageOrder::Run(Box::new(run.clone()), isolation));
+        let is_staging = order.is_some();
+        let current = CurrentRun {
+            image,
+            foreign_directory,
+            cpus,
+            lease_end,
+            is_staging,
+            ..CurrentRun::new(run, isolation)
+        };
+        self.runs.slots.at(index).current = Some(current);
+        let Some(order) = order else {
+            return self.try_start(index);
+        };
+        self.inputs.run_stager.push(order);
+    }
+
+    /// Handles the result of staging a run: its files are ready, or its inputs could not be
+    /// fetched.
+    pub(super) fn on_run_staged(
+        &mut self,
+        run: u64,
+        inputs: JobId,
+        result: Result<ChunkRun, InputError>,
+    ) -> Result<(), ShellError> {
+        let Some(slot) = self
+            .runs
+            .slots
+            .slot_of(run)
+            .filter(|slot| self.runs.slots.current(*slot).is_staging)
+        else {
+            self.discard(&self.directory.previous(run));
+            // The run has ended before its own inputs were published.
+            if !self.jobs.contains_key(&inputs) {
+                self.release_inputs(inputs);
+                self.discard(&self.directory.job(inputs));
+            }
+            return Ok(());
+        };
+
+        self.runs.slots.current(slot).is_staging = false;
+        match result {
+            Ok(run) => {
+                self.pending.extend(
+                    run.keyed
+                        .map(|keyed| Pending::Event(Event::Keyed { run: run.id, keyed })),
+                );
+                let is_reused = run.keyed.is_some_and(|keyed| keyed.mark.is_reused);
+                self.runs.slots.current(slot).run = run;
+                if is_reused {
+                    self.end_unstarted(slot, RunEnd::Code(0), NOT_STARTED.to_owned());
+                } else {
+                    self.try_start(slot);
+                }
+            }
+            Err(InputError { why, kind }) => {
+                self.discard(&self.directory.previous(run));
+                self.pending
+                    .push_back(Pending::Event(Event::Disturbed { run, by: kind }));
+                self.abandon(slot, format!("cannot fetch the inputs: {why}"));
+            }
+        }
+        self.settle()
+    }
+
+    /// Starts a session command beside the program of a slot.
+    pub(super) fn join(
+        &mut self,
+        index: SlotIndex,
+        session: u64,
+        command: &SessionCommand,
+    ) -> Result<(), Box<dyn std::error::Error>> {
+        let slot = self.runs.slots.at(index);
+        let current = slot.current.as_ref().expect("the slot has a run");
+        let start = self.runs.environment.join(
+            &current.run,
+            &self.directory,
+            (&slot.path, current.isolation),
+            current.image.as_deref(),
+            (session, command),
+        )?;
+        Ok(self.runs.slots.join(index, session, start)?)
+    }
+
+    /// Starts the slot's current run, or reports why it cannot be started.
+    pub(super) fn try_start(&mut self, index: SlotIndex) {
+        let current = self.runs.slots.current(index);
+        if let Some(mount) = self
+            .inputs
+            .mount
+            .as_ref()
+            .filter(|_| current.run.job.has_inputs() && !current.run.staged.is_written)
+        {
+            current.mount = mount.current();
+            if current.mount.is_none() {
+                return self.start_failed(
+                    index,
+                    StartTrouble::NoMount,
+                    "its inputs cannot be mounted".to_owned(),
+                );
+            }
+        }
+
+        current.not_started = None;
+        let needs = needs_of(current);
+
+        // Reserve the memory of a run with a limit by first lowering the limit of the shared slots.
+        // This can fail, because they may have grown since they were measured.
+        if let Err(error) = self.runs.slots.limit_shared(self.runs.memory)
+            && !needs.is_shared
+        {
+            self.runs.measure_at = self.now;
+            return self.start_failed(
+                index,
+                StartTrouble::MemoryInUse,
+                format!("its memory is not free: {error}"),
+            );
+        }
+
+        let slot = self.runs.slots.at(index);
+        let run = &slot.current.as_ref().expect("the slot has a run").run;
+        let has_other_workspace = slot.workspace_kept_for.is_some_and(|it| it != run.inputs);
+        if has_other_workspace || slot.copy.as_ref().is_some_and(|copy| !copy.serves(run)) {
+            slot.forget_copy();
+        }
+
+        match self.runs.slots.make_ready(index, needs, &mut self.sweeper) {
+            Ok(true) => {}
+            Ok(false) => {
+                return self.start_failed(
+                    index,
+                    StartTrouble::SlotNotReady,
+                    NOT_STARTED.to_owned(),
+                );
+            }
+            Err(error) => return self.slot_failed(index, &error),
+        }
+
+        let job = self.runs.slots.current(index).run.job.clone();
+        let user = match self.runs.user_of(&job) {
+            Ok(user) => user,
+            Err(why) => return self.abandon(index, format!("cannot run the program: {why}")),
+        };
+        self.runs.slots.current(index).run.user.clone_from(&user);
+        let slot = self.runs.slots.at(index);
+        let user = user.map(|user| (user.ids.user, user.ids.group));
+        if let Err(error) = slot.give_to(user) {
+            return self.slot_failed(index, &error);
+        }
+        if let Err(why) = slot.open_port(self.runs.host) {
+            return self.abandon(index, why.to_string());
+        }
+
+        let has_copies = self.runs.slots.current(index).isolation.layer == WorkLayer::Copies;
+        if has_copies && !self.make_space_for_copy(index) {
+            let why = "the program was not started: not enough disk space for a copy of its inputs";
+            return self.start_failed(index, StartTrouble::SlotNotReady, why.to_owned());
+        }
+        self.send_start(index);
+    }
+
+    /// Builds the command for the run of a prepared slot, and sends it to the slot process.
+    fn send_start(&mut self, index: SlotIndex) {
+        let slot = self.runs.slots.at(index);
+        let current = slot.current.as_ref().expect("the slot has a run");
+        let has_copies = current.isolation.layer == WorkLayer::Copies;
+        let copy = has_copies.then(|| SlotCopy::of(&current.run));
+        let place = SlotPlace {
+            path: &slot.path,
+            isolation: current.isolation,
+            changes: slot.changes,
+            cpus: &current.cpus,
+            copy: copy
+                .as_ref()
+                .map(|copy| copy.order(slot.copy.as_ref(), current.relocation(&slot.path))),
+            output_size_max: self.outputs.limits.size_max,
+            worker_memory: self.runs.memory,
+        };
+        let start = match self.runs.environment.start(
+            &current.run,
+            &self.directory,
+            &place,
+            current.image.as_deref(),
+        ) {
+            Ok(start) => StartProgram {
+                lease_end: current.lease_end,
+                ..start
+            },
+            Err(why) => return self.abandon(index, format!("cannot run the program: {why}")),
+        };
+
+        if let Some(copy) = copy {
+            let current = slot.current.as_mut().expect("the slot has a run");
+            current.bytes_being_copied = match slot.copy {
+                Some(_) => current.run.own_copy_size,
+                None => copy.size,
+            };
+            slot.copy = Some(copy);
+        }
+
+        let current = slot.current.as_ref().expect("the slot has a run");
+        if let Some((workspace, link)) = current
+            .run
+            .staged
+            .mounted_workspace()
+            .zip(slot.link.as_ref())
+        {
+            workspace.note_start(link.pid());
+        }
+
+        let program = start.program.to_string_lossy().into_owned();
+        self.runs.slots.current(index).ids.clone_from(&start.user);
+        let why = match self.runs.slots.start(index, start) {
+            Ok(()) => return,
+            Err(CommandError::TooLong) => {
+                format!("cannot run {program}: its arguments and environment are too long")
+            }
+            Err(error) => format!("cannot run {program}: {error}"),
+        };
+        self.abandon(index, why);
+    }
+
+    fn slot_failed(&mut self, index: SlotIndex, error: &io::Error) {
+        tracing::error!(slot = index, %error, "the slot is not usable");
+        self.start_failed(
+            index,
+            StartTrouble::SlotNotReady,
+            format!("the slot is not usable: {error}"),
         );
-        Ok(Self {
-            slots,
-            level,
-            has_overlay,
-            has_mount: mount.is_some(),
-            has_engine: settings.containers == Some(Executor::Docker),
-            user_rules: UserRules::new(
-                startup.config,
-                startup.user_id_first,
-                level != SandboxLevel::None,
-            ),
-            users: BTreeMap::new(),
-            environment,
-            host,
-            ports: BTreeMap::new(),
-            isolates,
-            memory: settings.memory,
-            measure_at: Instant(0),
+    }
+
+    /// Reports that the slot's current run cannot be started now. The core decides whether to try
+    /// again.
+    fn start_failed(&mut self, index: SlotIndex, trouble: StartTrouble, why: String) {
+        let current = self.runs.slots.current(index);
+        current.not_started = Some(why);
+        // Close the port: it may lead to a container that never started.
+        current.port = None;
+        let event = Event::StartFailed {
+            run: current.run.id,
+            trouble,
+            at: self.clock.wall(),
+        };
+        self.pending.push_back(Pending::Event(event));
+    }
+
+    /// Reports that the slot's current run can never be started.
+    fn abandon(&mut self, index: SlotIndex, why: String) {
+        self.end_unstarted(index, RunEnd::NOT_STARTABLE, why);
+    }
+
+    fn end_unstarted(&mut self, index: SlotIndex, end: RunEnd, why: String) {
+        let current = self.runs.slots.current(index);
+        current.not_started = Some(why);
+        let event = Event::Exited {
+            run: current.run.id,
+            end,
+            usage: Usage::default(),
+            at: self.clock.wall(),
+        };
+        self.pending.push_back(Pending::Event(event));
+    }
+
+    /// Ends the slot's run if it waits for its files.
+    pub(super) fn cancel_staging(&mut self, slot: SlotIndex, signal: i32) {
+        let current = self.runs.slots.at(slot).current.as_mut();
+        if let Some(current) = current.filter(|current| current.is_staging) {
+            current.is_staging = false;
+            current.run.has_ended.store(true, Ordering::Relaxed);
+            tracing::info!(slot, "the run was ended before its program started");
+            self.end_unstarted(slot, RunEnd::Signal(signal as u8), NOT_STARTED.to_owned());
+        }
+    }
+
+    /// Sends a signal that the job's owner has asked for.
+    pub(super) fn signal(
+        &mut self,
+        index: SlotIndex,
+        run: u64,
+        number: u8,
+        target: wire::SignalTarget,
+    ) {
+        let slot = self.runs.slots.at(index);
+        let (number, target) = match slot.current.as_ref().and_then(|it| it.run.roster.as_ref()) {
+            Some(roster) => gang::signal_for_member(roster, number, target),
+            None => (number, target),
+        };
+        slot.signal(run, number, target);
+    }
+
+    pub(super) fn kill(&mut self, slot: SlotIndex, run: u64) {
+        self.cancel_staging(slot, libc::SIGKILL);
+        self.runs.slots.at(slot).kill(run);
+    }
+
+    pub(super) fn on_slot_event(
+        &mut self,
+        slot: SlotIndex,
+        event: SlotEvent,
+    ) -> Result<(), ShellError> {
+        match event {
+            SlotEvent::Reported(SlotReport::Ready) => Ok(()),
+            SlotEvent::Reported(SlotReport::Started { run, pid }) => {
+                tracing::debug!(run, pid, slot, "started");
+                let current = self.runs.slots.at(slot).current.as_mut();
+                if let Some(current) = current.filter(|current| current.run.id == run) {
+                    current.has_started = true;
+                    current.bytes_being_copied = 0;
+                    current.run.secrets.clear();
+
+                    let job = current.run.job.id;
+                    let chunk = current.run.chunk;
+                    self.runs.close_ports(job, chunk);
+                    self.serve_waiting_streams(slot, run);
+                }
+                Ok(())
+            }
+            SlotEvent::Reported(SlotReport::Exited {
+                run,
+                end,
+                usage,
+                memory_peak_bytes,
+            }) => self.on_program_exited(slot, run, end, usage, memory_peak_bytes),
+            SlotEvent::Reported(SlotReport::Opened {
+                run,
+                session,
+                count,
+            }) => {
+                let link = self.runs.slots.at(slot).link.as_mut();
+                let files = link.map(|link| link.take_files(count)).unwrap_or_default();
+                self.on_streams_opened(slot, run, session, files)
+            }
+            SlotEvent::Reported(SlotReport::Left {
+                run,
+                session,
+                exit_code,
+            }) => {
+                self.streams.on_session_ended(run, session, exit_code);
+                Ok(())
+            }
+            SlotEvent::Reported(SlotReport::Failed { run, error }) => {
+                self.on_start_failed(slot, run, error)
+            }
+            SlotEvent::Reported(SlotReport::Packed {
+                number,
+                is_interrupted,
+            }) => {
+                self.on_packed(slot, number, is_interrupted);
+                self.settle()
+            }
+            SlotEvent::Reported(SlotReport::PackSent { pack, is_reset }) => {
+                self.finish_collecting(slot, Some(Ok(Pack::Bytes(pack))), is_reset);
+                self.settle()
+            }
+            SlotEvent::Reported(SlotReport::Interrupted { run }) => {
+                tracing::warn!(
+                    slot,
+                    run,
+                    "killed a run whose lease has ended: it has a tracer, so it cannot be frozen"
+                );
+                let by = Disturbance::Temporary;
+                self.step(Event::Disturbed { run, by })
+            }
+            SlotEvent::Reported(SlotReport::Signaled) => self.step(Event::SlotSignaled { slot }),
+            SlotEvent::Died { unfinished, .. } if unfinished.is_empty() => {
+                self.on_idle_process_ended(slot)
+            }
+            SlotEvent::Died {
+                unfinished: _,
+                status,
+                died_before_ready: true,
+                is_out_of_memory: _,
+            } => {
+                tracing::error!(slot, %status, "a slot process died before it was ready");
+                self.slot_failed(
+                    slot,
+                    &io::Error::other("the slot process died before it was ready"),
+                );
+                self.settle()
+            }
+            SlotEvent::Died {
+                unfinished,
+                status,
+                died_before_ready: false,
+                is_out_of_memory,
+            } => {
+                tracing::error!(slot, %status, "a slot process died: its run was killed");
+                for run in unfinished {
+                    self.on_run_lost(slot, run, is_out_of_memory)?;
+                }
+                Ok(())
+            }
+        }
+    }
+
+    /// Ends a run whose slot process has died.
+    fn on_run_lost(
+        &mut self,
+        slot: SlotIndex,
+        run: u64,
+        is_out_of_memory: bool,
+    ) -> Result<(), ShellError> {
+        let state = self.runs.slots.at(slot);
+        state.leftover_container = state
+            .current
+            .as_ref()
+            .and_then(|current| current.image.clone());
+        if let Err(why) = state.remove_leftover_container() {
+            tracing::warn!(
+                slot,
+                why = why.to_string(),
+                "cannot remove a container: trying again before the slot is used"
+            );
+        }
+
+        let end = if is_out_of_memory {
+            self.note_out_of_memory(slot, None);
+            RunEnd::OutOfMemory
+        } else {
+            let current = self.runs.slots.current(slot);
+            // Only a program without a sandbox can kill its slot process.
+            if current.isolation.is_confined() || current.bytes_being_copied > 0 {
+                self.pending.push_back(Pending::Event(Event::Disturbed {
+                    run,
+                    by: Disturbance::Temporary,
+                }));
+            }
+            RunEnd::Signal(libc::SIGKILL as u8)
+        };
+        self.exited(run, end, Usage::default())
+    }
+
+    /// Handles the end of a slot process that ran no program.
+    fn on_idle_process_ended(&mut self, index: SlotIndex) -> Result<(), ShellError> {
+        let slot = self.runs.slots.at(index);
+        if slot.has_process() {
+            // An earlier event has already started a new slot process.
+            return Ok(());
+        }
+
+        if !std::mem::take(&mut slot.is_replaced) {
+            tracing::error!(slot = index, "a slot process died");
+        }
+        if let Some(run) = slot
+            .current
+            .as_ref()
+            .filter(|current| current.take.is_some())
+            .map(|current| current.run.id)
+        {
+            self.on_packed(index, run, true);
+            return self.settle();
+        }
+        self.step(Event::SlotProcessEnded { slot: index })
+    }
+
+    fn on_program_exited(
+        &mut self,
+        index: SlotIndex,
+        run: u64,
+        mut end: RunEnd,
+        mut usage: Usage,
+        memory_peak_bytes: Option<u64>,
+    ) -> Result<(), ShellError> {
+        if self.runs.slots.current(index).image.is_some() {
+            let path = &self.runs.slots.at(index).path;
+            let used = container::usage(path);
+            if let Some(used) = &used {
+                usage = Usage {
+                    cpu_us: used.cpu_us,
+                    max_rss_kib: used.memory_bytes / 1024,
+                    ..usage
+                };
+            }
+            if let RunEnd::Code(code) = end {
+                match container::program_end(path, code, used.as_ref()) {
+                    Ok(program_end) => end = program_end,
+                    Err(error) => return self.on_start_failed(index, run, error),
+                }
+            }
+        }
+
+        if end == RunEnd::OutOfMemory {
+            self.note_out_of_memory(index, memory_peak_bytes);
+        }
+        if end == RunEnd::OutputTooLarge {
+            let note = "killed: standard output and error are too large, or the disk is full. The rest is lost";
+            self.runs.slots.current(index).note = Some(note.to_owned());
+        }
+
+        if end != RunEnd::Code(0) {
+            self.runs.slots.current(index).note_hidden_paths();
+            // The run may have failed because it filled the disk.
+            self.check_disk()?;
+            if let Some(usage) = self.disk.usage_when_full(run) {
+                self.step(Event::FailedOnFullDisk { run, usage: &usage })?;
+            }
+        }
+        self.exited(run, end, usage)
+    }
+
+    /// Handles a program that the slot process could not start.
+    fn on_start_failed(
+        &mut self,
+        slot: SlotIndex,
+        run: u64,
+        error: StartError,
+    ) -> Result<(), ShellError> {
+        let StartError {
+            exit_code,
+            errno,
+            message,
+        } = error;
+
+        // The copy may be incomplete, and would no longer match its stamps.
+        let state = self.runs.slots.at(slot);
+        let was_copying = state.copy.is_some();
+        state.forget_copy();
+        self.runs.slots.current(slot).bytes_being_copied = 0;
+
+        let trouble = match errno {
+            // The copier was killed, or another run has taken its disk space.
+            libc::EINTR | libc::ENOSPC | libc::EDQUOT if was_copying => StartTrouble::NoResources,
+            libc::EAGAIN | libc::ENOMEM | libc::EMFILE | libc::ENFILE | libc::EBUSY => {
+                StartTrouble::NoResources
+            }
+            ENGINE_AWAY => StartTrouble::EngineAway,
+            _ => {
+                self.end_unstarted(slot, RunEnd::NotStarted { exit_code }, message);
+                return self.settle();
+            }
+        };
+
+        tracing::warn!(slot, run, message, "cannot start a program now");
+        self.start_failed(slot, trouble, message);
+        self.settle()
+    }
+
+    fn exited(&mut self, run: u64, end: RunEnd, usage: Usage) -> Result<(), ShellError> {
+        self.check_stdin(run);
+        // A disturbance of the run may be pending.
+        self.settle()?;
+        self.step(Event::Exited {
+            run,
+            end,
+            usage,
+            at: self.clock.wall(),
         })
     }
 
-    /// Decides how the runs of a job are isolated.
-    pub(super) fn isolation_of(&self, job: &JobDetails) -> Isolation {
-        let has_image = job.spec.inputs.image.is_some();
-        let level = if job.spec.host.no_sandbox || has_image {
-            SandboxLevel::None
-        } else {
-            self.level
+    /// Adds a note to standard error that the run was killed for lack of memory. `peak` is its peak
+    /// memory in bytes, if known.
+    fn note_out_of_memory(&mut self, slot: SlotIndex, peak: Option<u64>) {
+        let current = self.runs.slots.current(slot);
+        let note = match (current.run.memory, peak) {
+            (None, _) => {
+                "killed: the memory for chunks without a limit has run out. Reserve some with --mem"
+                    .to_owned()
+            }
+            (Some(limit), None) => format!("killed: out of memory (limit: {limit} bytes)"),
+            (Some(limit), Some(peak)) => {
+                format!("killed: out of memory: {peak} bytes used (limit: {limit} bytes)")
+            }
         };
-
-        let has_namespace = level != SandboxLevel::None || has_image && !self.has_engine;
-        let layer = match (self.has_overlay, has_namespace) {
-            _ if !shows_inputs(job) => WorkLayer::Overlay,
-            // Only copies can be adapted to another path.
-            _ if moves_files(&job.spec) => WorkLayer::Copies,
-            (true, true) => WorkLayer::Overlay,
-            (true, false) if geteuid().is_root() => WorkLayer::MachineOverlay,
-            _ => WorkLayer::Copies,
-        };
-
-        let mut isolation = Isolation {
-            level,
-            has_image,
-            layer,
-            workspace: None,
-        };
-        let can_mount = self.has_mount && layer != WorkLayer::Copies && isolation.is_confined();
-        let mode = if job.spec.project.is_copy || !can_mount {
-            WorkspaceMode::Copied
-        } else if has_image {
-            WorkspaceMode::ProjectDir
-        } else {
-            WorkspaceMode::Whole
-        };
-        isolation.workspace = job.spec.project.workspace.is_some().then_some(mode);
-        isolation
+        tracing::info!(slot, run = current.run.id, note, "out of memory");
+        current.note = Some(note);
     }
 
-    /// See `WorkerOffer::copies_workspaces`.
-    pub(super) fn copies_workspaces(&self) -> bool {
-        !self.has_mount || !self.has_overlay || self.level == SandboxLevel::None
-    }
-
-    /// The user of a job's programs. The user database may be slow, so it is read once for each
-    /// job.
-    pub(super) fn user_of(&mut self, job: &JobDetails) -> Result<Option<UnixUser>, UserError> {
-        if let Some(user) = self.users.get(&job.id) {
-            return Ok(user.clone());
+    /// Releases what a run has used, once its outputs are collected, and cleans its slot.
+    pub(super) fn free_slot(&mut self, index: SlotIndex, current: &CurrentRun, is_kept: bool) {
+        let run = &current.run;
+        let slot = self.runs.slots.at(index);
+        if current.is_recorded
+            && let Some(Err(error)) = slot.record.as_ref().map(RunRecord::clear)
+        {
+            tracing::warn!(%error, "cannot record the run of a slot");
+            slot.record = None;
+        }
+        if current.image.is_some() && !run.job.spec.command.secrets.is_empty() {
+            container::remove_settings(&slot.path);
         }
 
-        let user = self.user_rules.user_of(job)?;
-        self.users.insert(job.id, user.clone());
-        Ok(user)
+        if let Some(overlay) = current.isolation.machine_overlay(&slot.path) {
+            remove_overlay(&overlay);
+        }
+        // An interrupted run may have left large files among the copies.
+        if slot.copy.is_some() && (current.is_ending || !slot.has_process()) {
+            slot.forget_copy();
+        }
+
+        if run.has_previous {
+            let deletions = slot.path.join(sandbox::DELETIONS);
+            self.discard(&deletions);
+            self.discard(&self.directory.previous(run.id));
+        }
+        if run.inputs != run.job.id {
+            self.release_inputs(run.inputs);
+            self.discard(&self.directory.job(run.inputs));
+        }
+        if run.memory.is_some() {
+            // This can fail only while another run waits for its memory, and that run tries again.
+            let _ = self.runs.slots.limit_shared(self.runs.memory);
+        }
+
+        self.clean(index, run.id, is_kept);
+    }
+
+    /// Reports the resource usage of the running programs, if a measurement is due.
+    pub(super) fn measure_runs(&mut self) -> Result<(), ShellError> {
+        if self.now < self.runs.measure_at {
+            return Ok(());
+        }
+        self.runs.measure_at = self.now + MEASURE_INTERVAL;
+        let loads = self.runs.slots.measure(self.now);
+        self.step(Event::Measured { loads: &loads })
+    }
+
+    /// Cleans the slot and reports the result to the core.
+    pub(super) fn clean(&mut self, slot: SlotIndex, run: u64, is_kept: bool) {
+        let event = match self.runs.slots.at(slot).clean(&mut self.sweeper) {
+            Ok(()) => Event::Collected { run, is_kept },
+            Err(error) => {
+                tracing::error!(slot, run, %error, "cannot clean the slot");
+                Event::CleanFailed { run, is_kept }
+            }
+        };
+        self.pending.push_back(Pending::Event(event));
     }
 }
 
-/// Tries the sandbox in the first slot.
-fn find_level(
-    startup: &mut Startup<'_>,
-    slots: &mut SlotPool,
-    mount: Option<u64>,
-    sweeper: &mut Sweeper,
-) -> io::Result<SandboxLevel> {
-    if !startup.config.sandbox {
-        let missing = missing_capabilities::turned_off(Capability::Sandbox, "sandbox");
-        startup.missing_capabilities.push(missing);
-        return Ok(SandboxLevel::None);
-    }
-
-    let best = if geteuid().is_root() {
-        SandboxLevel::Full
-    } else {
-        SandboxLevel::User
-    };
-    let Some(why) = slots.try_process(0, SlotNeeds::idle(best, mount), sweeper)? else {
-        return Ok(best);
-    };
-    startup
-        .missing_capabilities
-        .push(missing_capabilities::failed(Capability::Sandbox, why));
-
-    match slots.try_process(0, SlotNeeds::idle(SandboxLevel::None, mount), sweeper)? {
-        None => Ok(SandboxLevel::None),
-        Some(why) => Err(io::Error::other(why)),
-    }
+/// The working directory of a run in the slot at `slot`, unless it is the slot's own.
+fn foreign_directory(
+    run: &ChunkRun,
+    slot: &Path,
+    isolation: Isolation,
+    image: Option<&UnpackedImage>,
+) -> Option<PathBuf> {
+    let zg = isolation.zg_directory(slot);
+    // A wrong path is reported when the program starts.
+    let own = run.scratch_directory(&zg);
+    let directory = working_directory(run, &zg, image).unwrap_or_else(|_| own.clone());
+    let is_own = directory == own || run.project_dir(&zg, image).is_some();
+    (!is_own).then_some(directory)
 }
 
-/// True if mounting an overlay works on this machine.
-fn find_overlay(startup: &mut Startup<'_>, level: SandboxLevel) -> bool {
-    let missing = match &startup.scratch.overlay {
-        Err(error) => missing_capabilities::failed(Capability::Overlay, error),
-        Ok(()) if level != SandboxLevel::None || geteuid().is_root() => return true,
-        Ok(()) => MissingCapability {
-            fix: "give it a sandbox".to_owned(),
-            ..missing_capabilities::failed(Capability::Overlay, "without root, it needs a sandbox")
-        },
-    };
-    startup.missing_capabilities.push(missing);
-    false
-}
-
-/// Returns the numbers of the CPUs that programs may use: the `chosen` ones, or else all CPUs
-/// available to this process.
-pub(super) fn usable_cpus(chosen: &[u32]) -> io::Result<Vec<u32>> {
-    let usable = sched_getaffinity(None)?;
-    let usable: Vec<u32> = (0..CpuSet::MAX_CPU)
-        .filter(|cpu| usable.is_set(*cpu))
-        .map(|cpu| cpu as u32)
-        .collect();
-    if let Some(cpu) = chosen.iter().find(|cpu| !usable.contains(cpu)) {
-        return Err(io::Error::other(format!(
-            "the setting `cpus` has {cpu}, but only {usable:?} can be used"
-        )));
+fn needs_of(current: &CurrentRun) -> SlotNeeds {
+    let CurrentRun { run, isolation, .. } = current;
+    SlotNeeds {
+        level: isolation.level,
+        mount: current.mount,
+        places: run.places().filter(|_| isolation.has_sandbox()),
+        exposed_job: (!isolation.is_confined()).then_some(run.job.id),
+        account: Some(run.job.user.id()),
+        is_shared: run.memory.is_none(),
+        is_foreign: run.job.is_foreign,
     }
-    Ok(if chosen.is_empty() {
-        usable
-    } else {
-        chosen.to_vec()
-    })
-}
-
-/// Returns the cluster's files and directories on this machine, which the sandbox hides. Programs
-/// must not see keys or the files of other jobs.
-pub(super) fn hidden_paths(startup: &Startup<'_>) -> Vec<PathBuf> {
-    let Startup {
-        config, directory, ..
-    } = startup;
-    let mut paths = ["/etc/ziggurat", "/var/lib/ziggurat", "/run/ziggurat"]
-        .map(PathBuf::from)
-        .to_vec();
-    paths.extend([
-        node::directory::state_dir(),
-        directory.own().to_owned(),
-        directory.root().to_owned(),
-        config.certificate.clone(),
-    ]);
-    paths.extend(config.certificates_dir.clone());
-    if let Some(mount) = &directory.mount {
-        paths.extend(MountKind::ALL.map(|kind| kind.path(mount)));
-    }
-    paths.extend(config.storage_dirs.iter().chain(&config.hidden).cloned());
-    // Resolve symbolic links now, because inside the sandbox they may point elsewhere.
-    paths
-        .iter()
-        .filter_map(|path| path.canonicalize().ok())
-        .collect()
 }

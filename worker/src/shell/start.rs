@@ -2,39 +2,37 @@
 //! shell.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
-use std::thread;
+use std::{fs, thread};
 
 use content::LocalIdentity;
 use node::file_systems::MountTable;
 use node::{Announcer, Bind, Clock, Endpoint, EndpointConfig, HostAddress, PeerClass, signal};
 use rustix::process::geteuid;
 use sandbox::Groups;
-use wire::WallTime;
 use wire::capabilities::{Capabilities, Capability, MissingCapability};
 use wire::record::WorkerOffer;
-use wire::{Duration, NodeId, SandboxLevel};
+use wire::{Duration, NodeId, SandboxLevel, WallTime};
 
-use super::directory::Directory;
-use super::disk::DiskMonitor;
-use super::inputs::InputState;
-use super::outputs::OutputState;
-use super::runs::error::NoRuntime;
-use super::runs::gpus::Gpus;
-use super::runs::runtime::ContainerRuntime;
-use super::runs::{self, RunState};
-use super::scratch::{Medium, Scratch, remove_if_made};
-use super::streams::StreamState;
-use super::sweep::Sweeper;
-use super::{
-    Shell, ShellError, Startup, cannot_start_threads, machine_memory, missing_capabilities, scope,
-    slots_failed,
-};
+use super::{Shell, slots_failed};
+use crate::ShellError;
 use crate::config::Config;
 use crate::core::{CoreConfig, ServerAddress, Worker};
+use crate::host::container_runtime::ContainerRuntime;
+use crate::host::directory::Directory;
+use crate::host::disk::DiskMonitor;
+use crate::host::gpus::Gpus;
+use crate::host::scratch::{Medium, Scratch, remove_if_made};
+use crate::host::startup::{Startup, cannot_start_threads};
+use crate::host::sweep::Sweeper;
+use crate::host::{machine_memory, missing_capabilities, systemd_scope};
+use crate::output::OutputState;
+use crate::plan::error::NoRuntime;
+use crate::run::{self, RunState};
+use crate::stage::InputState;
+use crate::stream::StreamState;
 
 /// Time without a leader after which an ephemeral worker leaves.
 const EPHEMERAL_LEADERLESS_MAX: Duration = Duration::from_secs(300);
@@ -104,7 +102,7 @@ impl Shell {
         let runtime = find_runtime(config, node);
         let containers = runtime.as_ref().ok().map(ContainerRuntime::executor);
         let masters = endpoint.connect_masters(&config.masters, &config.dir)?;
-        let cpus = runs::usable_cpus(&config.cpus).map_err(slots_failed)?;
+        let cpus = run::usable_cpus(&config.cpus).map_err(slots_failed)?;
         let gpus = Arc::new(Gpus::find(config)?);
         let offer = offer(config, &gpus, &groups, clock.wall())?;
         let ends_at = offer
@@ -151,7 +149,7 @@ impl Shell {
         settings.capabilities = capabilities(&mut startup);
         settings.serves_one_account = serves_one_account(config, runs.level)?;
         settings.checks_users = runs.user_rules.is_root;
-        settings.holds_results = super::scope::may_signal_all();
+        settings.holds_results = crate::host::systemd_scope::may_signal_all();
         settings.offer.isolates = runs.isolates;
         settings.offer.copies_workspaces = runs.copies_workspaces();
         if runs.user_rules.is_root && runs.level != SandboxLevel::None {
@@ -217,10 +215,11 @@ fn open_groups(config: &Config, node: NodeId) -> Result<Groups, MissingCapabilit
     }
 
     let opened = Groups::open(node).or_else(|error| {
-        if !scope::may_leave_group() {
+        if !systemd_scope::may_leave_group() {
             return Err(error.to_string());
         }
-        scope::enter(node).map_err(|error| format!("cannot create a systemd scope: {error}"))?;
+        systemd_scope::enter(node)
+            .map_err(|error| format!("cannot create a systemd scope: {error}"))?;
         Groups::open(node).map_err(|error| error.to_string())
     });
     opened.map_err(|why| missing_capabilities::failed(Capability::Cgroups, why))

@@ -1,174 +1,20 @@
-//! The streams of clients to running chunks.
-//!
-//! One thread moves the bytes of all streams to and from their relays (`relay_thread.rs`). Each
-//! stream has further threads that connect it to its run: to the output (`follow.rs`), to standard
-//! input (`stdin.rs`), or to a session command (`session.rs`). The main loop only decides which
-//! stream belongs to which run, so that no client can delay it.
+//! Connects the streams of clients to the runs in the slots.
 
-mod follow;
-mod relay_thread;
-mod session;
-mod stdin;
-
-use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::OwnedFd;
-use std::os::unix::net::UnixStream;
-use std::sync::Arc;
-use std::thread;
 
-use content::LocalIdentity;
-use node::channel::{self, Inbox, Outbox};
-use rustix::event::{PollFd, PollFlags, poll};
-use rustix::io::Errno;
 use sandbox::WORKER_NAME;
-use stream::StreamSettings;
-use stream::records::RecordSocket;
-use wire::stream::{ClientStdin, SILENCE_MAX, SOCKET_SILENCE_MAX, SessionCommand, StreamPurpose};
+use wire::stream::{SessionCommand, StreamPurpose};
 use wire::{FixedPart, StreamId, StreamOpened};
 
-use super::{Pending, REPORTS_MAX, Shell, ShellError, Startup};
+use super::{Pending, Shell};
+use crate::ShellError;
 use crate::core::{Action, Disturbance, Event, SlotIndex, StreamRequest};
-use follow::{Followers, SpoolWatcher};
-use relay_thread::{RelayOrder, RelayThread};
-use session::Session;
-use stdin::RunStdin;
-
-/// Maximum number of a run's streams that read its output. Users that the job is shared with may
-/// open them too.
-const OUTPUT_STREAMS_MAX: usize = 16;
-/// Maximum number of a run's sessions and forwarded connections.
-const SESSIONS_MAX: usize = 64;
-
-pub(super) struct StreamState {
-    ourselves: LocalIdentity,
-    /// The relay thread. Like `watcher`, it is started when it is first needed.
-    relays: Option<RelayThread>,
-    watcher: Option<SpoolWatcher>,
-    runs: BTreeMap<u64, RunStreams>,
-    /// The streams that the relay thread has, each with the token that it holds.
-    open: BTreeMap<StreamId, std::sync::Weak<()>>,
-    last_session: u64,
-    reporter: Outbox<StreamReport>,
-    reports: Inbox<StreamReport>,
-}
-
-/// The streams of one run.
-#[derive(Default)]
-struct RunStreams {
-    /// The streams that wait for the program to start.
-    waiting: Vec<(StreamId, StreamPurpose)>,
-    /// All of the run's streams, each with a flag that is true if it reads the output.
-    all: Vec<(StreamId, bool)>,
-    /// True once a client has a stream to standard input.
-    has_client: bool,
-    stdin: Option<RunStdin>,
-    followers: Followers,
-    sessions: BTreeMap<u64, Session>,
-}
-
-/// A report from a stream's thread to the main loop.
-enum StreamReport {
-    /// See `RunStdin::failure`.
-    StdinFailed { run: u64 },
-    /// The client of a session has disconnected.
-    Abandoned { run: u64, session: u64 },
-}
-
-impl StreamState {
-    pub(super) fn new(startup: &Startup<'_>) -> Self {
-        let (reporter, reports) = channel::to_owner(REPORTS_MAX, &startup.bell);
-        Self {
-            ourselves: startup.ourselves.clone(),
-            relays: None,
-            watcher: None,
-            runs: BTreeMap::new(),
-            open: BTreeMap::new(),
-            last_session: 0,
-            reporter,
-            reports,
-        }
-    }
-
-    fn is_open(&self, stream: StreamId) -> bool {
-        self.open
-            .get(&stream)
-            .is_some_and(|token| token.strong_count() > 0)
-    }
-
-    fn order(&self, order: RelayOrder) {
-        let relays = self.relays.as_ref();
-        relays
-            .expect("it starts with the first stream")
-            .order(order);
-    }
-
-    /// Adds a stream that waits for its run. Returns false if the run has too many of its kind.
-    fn add(
-        &mut self,
-        stream: StreamId,
-        run: u64,
-        purpose: StreamPurpose,
-        client_stdin: ClientStdin,
-    ) -> io::Result<bool> {
-        if self.relays.is_none() {
-            self.relays = Some(RelayThread::start(&self.ourselves)?);
-        }
-        self.open.retain(|_, token| token.strong_count() > 0);
-
-        let streams = self.runs.entry(run).or_default();
-        streams.all.retain(|(id, _)| self.open.contains_key(id));
-        let is_output = purpose == StreamPurpose::Output;
-        let count = streams.all.iter().filter(|it| it.1 == is_output).count();
-        let has_capacity = match purpose {
-            StreamPurpose::Output => count < OUTPUT_STREAMS_MAX,
-            StreamPurpose::Session(_) | StreamPurpose::Port(_) => count < SESSIONS_MAX,
-            StreamPurpose::Stdin => {
-                client_stdin.is_streamed() && !std::mem::replace(&mut streams.has_client, true)
-            }
-        };
-        if !has_capacity {
-            return Ok(false);
-        }
-
-        let is_socket = purpose == StreamPurpose::Stdin && client_stdin == ClientStdin::Socket;
-        let settings = StreamSettings {
-            silence_max: if is_socket {
-                SOCKET_SILENCE_MAX
-            } else {
-                SILENCE_MAX
-            },
-            token: Arc::default(),
-        };
-        streams.all.push((stream, is_output));
-        streams.waiting.push((stream, purpose));
-        self.open.insert(stream, Arc::downgrade(&settings.token));
-        self.order(RelayOrder::Add(stream, settings));
-        Ok(true)
-    }
-
-    /// Creates a socket pair for a stream, and returns the end for the stream's threads.
-    fn connect(&self, stream: StreamId) -> io::Result<RecordSocket> {
-        let (of_relay, own) = UnixStream::pair()?;
-        self.order(RelayOrder::SetSocket(stream, of_relay.into()));
-        Ok(RecordSocket::new(own))
-    }
-
-    pub(super) fn on_session_ended(&mut self, run: u64, session: u64, exit_code: u8) {
-        let streams = self.runs.get_mut(&run);
-        if let Some(session) = streams.and_then(|streams| streams.sessions.remove(&session)) {
-            session.end(exit_code);
-        }
-    }
-
-    /// Ends the streams of a run whose program has ended. They still deliver what they have read.
-    pub(super) fn end_run(&mut self, run: u64) {
-        let waiting = self.runs.remove(&run).map(|streams| streams.waiting);
-        for (stream, _) in waiting.unwrap_or_default() {
-            self.order(RelayOrder::Abort(stream));
-        }
-    }
-}
+use crate::stream::StreamReport;
+use crate::stream::follow::SpoolWatcher;
+use crate::stream::relay_thread::RelayOrder;
+use crate::stream::session::Session;
+use crate::stream::stdin::RunStdin;
 
 impl Shell {
     pub(super) fn open_stream(&mut self, request: StreamRequest) -> Result<(), ShellError> {
@@ -368,35 +214,4 @@ impl Shell {
         }
         Ok(())
     }
-}
-
-fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
-    thread::Builder::new()
-        .name(name.into())
-        .spawn(work)
-        .map(drop)
-}
-
-/// Writes to a non-blocking pipe or terminal. Returns false if it has no reader, or if the stream
-/// of `socket` ends while it is full.
-fn write_all(file: &OwnedFd, mut bytes: &[u8], socket: &RecordSocket) -> bool {
-    while !bytes.is_empty() {
-        match rustix::io::write(file, bytes) {
-            Ok(length) => bytes = &bytes[length..],
-            Err(Errno::INTR) => {}
-            Err(Errno::AGAIN) => {
-                let mut polled = [
-                    PollFd::new(file, PollFlags::OUT),
-                    PollFd::new(socket.socket(), PollFlags::empty()),
-                ];
-                let _ = poll(&mut polled, None);
-                let ended = PollFlags::HUP | PollFlags::ERR;
-                if polled.iter().any(|it| it.revents().intersects(ended)) {
-                    return false;
-                }
-            }
-            Err(_) => return false,
-        }
-    }
-    true
 }

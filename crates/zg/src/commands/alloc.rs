@@ -17,7 +17,7 @@ use wire::allocator::AllocatorPlan;
 use wire::file_systems::Machine;
 use wire::record::WorkerOffer;
 use worker::command_line::{IdleLimit, WorkerOptions, parse_label, parse_pool};
-use worker::ephemeral::working_time;
+use worker::host::ephemeral::working_time;
 
 const MIB: u64 = 1 << 20;
 /// The longest time that a worker is expected to take until it receives its first chunk.
@@ -168,7 +168,10 @@ impl AllocCommand {
         // The nodes of a batch system are assumed to be like this one. Containers are not.
         let (machine, mount_fix) = match self.image {
             Some(_) => (Machine::default(), Some(CONTAINER_MOUNT_FIX.to_owned())),
-            None => (batch_node(), worker::shell::mount_fix()),
+            None => (
+                batch_node(),
+                worker::host::missing_capabilities::mount_fix(),
+            ),
         };
         let offer = WorkerOffer {
             machine,

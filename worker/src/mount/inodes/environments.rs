@@ -21,7 +21,7 @@ use wire::job::as_path;
 use super::{
     HOLLOW_BIT, Inode, InodeTable, InputTree, JobInodes, Lookup, OWNER_SHIFT, parsed, split,
 };
-use crate::shell::directory::WORKSPACE_PLACE;
+use crate::host::directory::WORKSPACE_PLACE;
 
 /// The name of the hollow copy of `zg` in the directory of a job.
 pub const HOLLOW_NAME: &str = ".hollow";

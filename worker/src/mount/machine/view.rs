@@ -28,7 +28,7 @@ use wire::reads::{Access, BYTECODE_DIRECTORY};
 use wire::tree::{EntryKind, EntryTime};
 use wire::workspace::JobWorkspace;
 
-use crate::shell::runs::places::{in_place_directories, in_place_directory_of};
+use crate::plan::places::{in_place_directories, in_place_directory_of};
 
 /// Top-level directories that are in the view only where a job uses them in place.
 const UNTRACED: [&str; 3] = ["/tmp", "/var", "/run"];

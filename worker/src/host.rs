@@ -1,0 +1,24 @@
+//! The machine that a worker runs on: what it offers, where files go on its disk, and its health.
+
+pub(crate) mod container_runtime;
+pub(crate) mod directory;
+pub(crate) mod disk;
+pub mod ephemeral;
+pub(crate) mod gpus;
+pub(crate) mod health_command;
+pub mod missing_capabilities;
+pub(crate) mod order_queue;
+pub(crate) mod scratch;
+pub(crate) mod startup;
+pub(crate) mod storage;
+pub(crate) mod subprocess;
+pub(crate) mod sweep;
+pub(crate) mod systemd_scope;
+pub(crate) mod unreachable_addresses;
+pub(crate) mod user_ids;
+
+/// Total memory of this machine, in bytes.
+pub(crate) fn machine_memory() -> u64 {
+    let info = rustix::system::sysinfo();
+    info.totalram * u64::from(info.mem_unit)
+}

@@ -1,0 +1,287 @@
+//! Adds the outputs of the other members of a gang to those of member 0.
+//!
+//! Their streams follow its own, and their files are appended to its pack. If those of one member
+//! are missing, no files are kept: the next attempt would take them for a whole checkpoint.
+
+use std::fs::{self, File};
+use std::io::{self, Seek, SeekFrom, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::thread;
+
+use content::PathPattern;
+use node::Outbox;
+use node::disk::free_bytes;
+use sandbox::{PackManifest, PackedFile};
+use wire::gang::{MemberEnd, rank_directory};
+use wire::result::Bundle;
+use wire::{Cause, Duration, FileAddress, bytes_text};
+
+use super::collect::OutputLimits;
+use super::merged_names::{MergedNames, Place, parents};
+use super::outbox::{Pack, Piece, RunOutputs};
+use crate::fetcher::{FetcherHandle, InputError};
+use crate::host::directory::Directory;
+use crate::listing::{OutputScope, StoredReader, outputs_of_each};
+use crate::stage::cache::Cache;
+
+/// Bytes that are fetched at once.
+const PIECE_SIZE: u64 = 16 << 20;
+/// How long storage may be unreachable before the chunk has to run again.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(300);
+
+#[derive(Clone)]
+pub(crate) struct Merger {
+    pub directory: Directory,
+    pub cache: Arc<Cache>,
+    pub fetcher: FetcherHandle,
+    pub limits: OutputLimits,
+    pub done: Outbox<Merged>,
+}
+
+pub(crate) struct Merged {
+    pub outputs: RunOutputs,
+    /// True if files are missing through no fault of the job.
+    pub is_interrupted: bool,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum MergeError {
+    #[error("{}", .0.why)]
+    Fetch(InputError),
+    #[error(transparent)]
+    Write(#[from] io::Error),
+    #[error("together they exceed the limit of {0} bytes")]
+    TooLarge(u64),
+}
+
+impl Merger {
+    /// Merges on a thread of its own, because large files take long.
+    pub fn start(&self, own: Arc<RunOutputs>, ends: Vec<MemberEnd>, is_success: bool) {
+        let merger = self.clone();
+        let outputs = copy_of(&own);
+        let thread = thread::Builder::new().name("merger".into());
+        let started = thread.spawn(move || {
+            merger
+                .done
+                .send(merger.merge(outputs, &ends, is_success))
+                .is_ok()
+        });
+
+        if let Err(error) = started {
+            let error = MergeError::Fetch(InputError::temporary(error.to_string()));
+            let _ = self.done.send(failed(copy_of(&own), &error));
+        }
+    }
+
+    fn merge(&self, mut outputs: RunOutputs, ends: &[MemberEnd], is_success: bool) -> Merged {
+        outputs.is_result = is_success;
+        note_ends(&mut outputs, ends);
+
+        let bundles = ends.iter().map(|end| end.result?.bundle);
+        let bundles: Vec<Bundle> = bundles.map(Option::unwrap_or_default).collect();
+        let mut merged = self.add_streams(&mut outputs, &bundles);
+        if ends.iter().all(|end| end.result.is_some()) {
+            merged = merged.and_then(|()| self.add_files(&mut outputs, &bundles));
+        } else {
+            drop_files(&mut outputs);
+        }
+
+        match merged {
+            Ok(()) => Merged {
+                outputs,
+                is_interrupted: false,
+            },
+            Err(error) => failed(outputs, &error),
+        }
+    }
+
+    fn add_streams(&self, outputs: &mut RunOutputs, bundles: &[Bundle]) -> Result<(), MergeError> {
+        for bundle in bundles {
+            for (name, piece, address) in [
+                ("stdout", &mut outputs.stdout, bundle.stdout()),
+                ("stderr", &mut outputs.stderr, bundle.stderr()),
+            ] {
+                let Some(address) = address else { continue };
+
+                let path = self.directory.outbox(outputs.run.id, name);
+                let mut file = match piece {
+                    Piece::Bytes(bytes) => open_at_end(&path, bytes)?,
+                    Piece::File { .. } => open_at_end(&path, &[])?,
+                };
+                let fetched = self.fetch(address, &mut file);
+                let length = file.stream_position()?;
+                *piece = Piece::File { path, length };
+                fetched?;
+            }
+        }
+        Ok(())
+    }
+
+    fn add_files(&self, outputs: &mut RunOutputs, bundles: &[Bundle]) -> Result<(), MergeError> {
+        let own = outputs
+            .pack
+            .as_ref()
+            .map(|it| it.manifest(self.limits.size_max));
+        let mut manifest = own.transpose()?.unwrap_or_default();
+        let others = outputs_of_each(bundles, OutputScope::All, &self.reader());
+
+        let path = self.directory.outbox(outputs.run.id, "pack");
+        let mut pack = match outputs.pack.replace(Pack::File(path.clone())) {
+            Some(Pack::Bytes(bytes)) => open_at_end(&path, &bytes)?,
+            Some(Pack::File(_)) | None => open_at_end(&path, &[])?,
+        };
+
+        let mut names = MergedNames::new(manifest.files.iter().map(|file| &file.entry));
+        for (files, rank) in others.map_err(MergeError::Fetch)?.into_iter().zip(1..) {
+            let mut moved = Vec::new();
+            for (name, mut entry, address) in files {
+                let place = if outputs.is_result {
+                    names.add(&mut entry, rank)
+                } else {
+                    names.add_below_rank(&mut entry, rank)
+                };
+                match place {
+                    Place::Own => {}
+                    Place::BelowRank => moved.push(name),
+                    Place::Shared => continue,
+                    Place::Taken => {
+                        let name = bytes_text(&entry.name);
+                        manifest.fail(format!(
+                            "a file of member {rank} is not kept: '{name}' exists"
+                        ));
+                        continue;
+                    }
+                }
+
+                let offset = pack.stream_position()?;
+                manifest.files.push(PackedFile { entry, offset });
+                if let Some(address) = address {
+                    self.fetch(address, &mut pack)?;
+                }
+            }
+            if outputs.is_result {
+                outputs.notes.extend(moved_note(&moved, rank));
+            }
+        }
+
+        if outputs.is_result {
+            check_patterns(&mut manifest, &outputs.run.output_patterns());
+        }
+        manifest.sort();
+        Ok(manifest.append_to(&pack)?)
+    }
+
+    /// Appends a piece of a stored file.
+    fn fetch(&self, address: FileAddress, to: &mut File) -> Result<(), MergeError> {
+        let (offset, length) = address.piece.unwrap_or_default();
+        if self.limits.size_max < to.stream_position()?.saturating_add(length) {
+            return Err(MergeError::TooLarge(self.limits.size_max));
+        }
+
+        for start in (0..length).step_by(PIECE_SIZE as usize) {
+            if free_bytes(self.directory.root()) < self.limits.free_bytes_min {
+                return Err(io::Error::from(io::ErrorKind::StorageFull).into());
+            }
+
+            let piece = Some((offset.saturating_add(start), PIECE_SIZE.min(length - start)));
+            let read = self.reader().read_all(&[FileAddress { piece, ..address }]);
+            to.write_all(&read.map_err(MergeError::Fetch)?[0])?;
+        }
+        Ok(())
+    }
+
+    fn reader(&self) -> StoredReader<'_> {
+        StoredReader {
+            fetcher: &self.fetcher,
+            cache: &*self.cache,
+            timeout: FETCH_TIMEOUT,
+        }
+    }
+}
+
+/// Outputs that refer to the same files in the outbox.
+fn copy_of(own: &RunOutputs) -> RunOutputs {
+    RunOutputs {
+        stdout: own.stdout.clone(),
+        stderr: own.stderr.clone(),
+        notes: own.notes.clone(),
+        pack: own.pack.clone(),
+        failure: own.failure.clone(),
+        ..RunOutputs::new(own.run.clone())
+    }
+}
+
+/// Opens or creates a file in the outbox, and appends `bytes`.
+fn open_at_end(path: &Path, bytes: &[u8]) -> io::Result<File> {
+    let mut file = File::options()
+        .append(true)
+        .create(true)
+        .mode(0o600)
+        .custom_flags(libc::O_NOFOLLOW)
+        .open(path)?;
+    file.write_all(bytes)?;
+    file.seek(SeekFrom::End(0))?;
+    Ok(file)
+}
+
+fn drop_files(outputs: &mut RunOutputs) {
+    if let Some(Pack::File(path)) = outputs.pack.take() {
+        let _ = fs::remove_file(path);
+    }
+}
+
+fn failed(mut outputs: RunOutputs, error: &MergeError) -> Merged {
+    drop_files(&mut outputs);
+    outputs.failure = Some(format!("cannot join the outputs of the members: {error}"));
+    Merged {
+        outputs,
+        is_interrupted: matches!(error, MergeError::Fetch(_)),
+    }
+}
+
+/// Names the members that have ended the attempt.
+fn note_ends(outputs: &mut RunOutputs, ends: &[MemberEnd]) {
+    let peers = outputs.run.roster.iter().flat_map(|it| &it.peers);
+    for ((rank, peer), end) in peers.enumerate().skip(1).zip(ends) {
+        let what = match end.result.map(|result| result.cause) {
+            Some(Cause::None | Cause::Canceled | Cause::Timeout) => continue,
+            Some(cause) => format!("has ended the attempt: {cause}"),
+            None => "was lost, so the files of this attempt are not kept".into(),
+        };
+        outputs
+            .notes
+            .push(format!("member {rank} on {} {what}", peer.worker));
+    }
+}
+
+fn moved_note(names: &[Vec<u8>], rank: u32) -> Option<String> {
+    let first = bytes_text(names.first()?);
+    let more = match names.len() - 1 {
+        0 => String::new(),
+        count => format!(" and {count} more"),
+    };
+    Some(format!(
+        "members have written different files with one name. Those of member {rank} are in {}/: \
+         '{first}'{more}",
+        rank_directory(rank)
+    ))
+}
+
+/// Each pattern of `--output` must match a file of some member.
+fn check_patterns(manifest: &mut PackManifest, patterns: &[Vec<u8>]) {
+    for pattern in patterns {
+        let text = String::from_utf8_lossy(pattern);
+        let matcher = PathPattern::new(text.trim_start_matches("./").trim_end_matches('/'));
+        let mut names = manifest
+            .files
+            .iter()
+            .flat_map(|file| parents(&file.entry.name).chain([&file.entry.name[..]]));
+        if !matcher
+            .is_ok_and(move |matcher| names.any(|name| matcher.matches(wire::job::as_path(name))))
+        {
+            manifest.fail(format!("no output matches '{text}'"));
+        }
+    }
+}

@@ -1,0 +1,271 @@
+//! The keys of `--cache`: a hash of everything that a chunk's program gets from its job, except for
+//! its workspace. Only the workspace files that the program reads count (`reads.rs`).
+//!
+//! A key covers contents, never times or the ids of trees and stored files, so equal work has the
+//! same key in any job and on any kind of worker. Each part has a name and a length, so that
+//! different parts never give the same bytes.
+
+use std::collections::BTreeMap;
+
+use content::{Hasher, Wanted};
+use wire::environment_variables::is_ours;
+use wire::job::{JobSpec, MountKind, Project};
+use wire::stream::ClientStdin;
+use wire::tree::Tree;
+use wire::{ChunkRange, EntryKind, Hash, Record};
+
+use super::layout::stored_input;
+use super::objects::{PlacedObject, objects_of};
+use super::stage::{InputFile, Stager};
+use crate::core::JobDetails;
+use crate::fetcher::InputError;
+use crate::listing::PAGE_CHUNKS;
+use crate::plan::chunk_run::ChunkRun;
+
+#[derive(Default)]
+pub(super) struct KeyHasher(Hasher);
+
+impl KeyHasher {
+    pub(super) fn add(&mut self, name: &str, parts: &[&[u8]]) {
+        self.0.update(&(parts.len() as u64).to_le_bytes());
+        for part in [name.as_bytes()].iter().chain(parts) {
+            self.0.update(&(part.len() as u64).to_le_bytes());
+            self.0.update(part);
+        }
+    }
+
+    pub(super) fn finish(self) -> Hash {
+        self.0.finish()
+    }
+
+    /// Adds an entry to the key. Only the executable bit of the mode is included.
+    pub(super) fn add_entry(&mut self, path: &[u8], kind: EntryKind, mode: u32, content: &[u8]) {
+        let is_executable = kind == EntryKind::File && mode & 0o100 != 0;
+        self.add(
+            "input",
+            &[path, &[kind as u8, is_executable.into()], content],
+        );
+    }
+
+    /// Adds the entries of a tree below `path`, depth first.
+    fn add_tree(&mut self, path: &[u8], tree: &Tree<impl AsRef<[u8]>>) {
+        let entries = tree.entries();
+        let mut open: Vec<(Vec<u8>, usize)> = tree
+            .children(&entries[0])
+            .rev()
+            .map(|at| (path.to_vec(), at))
+            .collect();
+        while let Some((directory, at)) = open.pop() {
+            let entry = &entries[at];
+            let path = [&directory, &b"/"[..], tree.name(entry)].concat();
+            self.add_entry(
+                &path,
+                entry.kind(),
+                entry.mode(),
+                &[&entry.hash().0, tree.target(entry)].concat(),
+            );
+            open.extend(
+                tree.children(entry)
+                    .rev()
+                    .map(|child| (path.clone(), child)),
+            );
+        }
+    }
+}
+
+impl Stager {
+    /// Hashes the parts that all chunks of a job share, among them the inputs `files`.
+    pub(super) fn shared_key(
+        &self,
+        job: &JobDetails,
+        files: &[InputFile],
+    ) -> Result<Hash, InputError> {
+        let JobSpec {
+            command,
+            inputs,
+            host,
+            project,
+            ..
+        } = &job.spec;
+        let mut key = KeyHasher::default();
+        key.add(
+            "flags",
+            &[&[command.is_noop, host.no_sandbox, host.host_tmp].map(u8::from)],
+        );
+        if let Some(umask) = host.umask {
+            key.add("umask", &[&umask.to_le_bytes()]);
+        }
+        for (name, value) in command
+            .environment
+            .iter()
+            .filter(|(name, _)| !is_ours(name))
+        {
+            key.add("variable", &[name, value]);
+        }
+
+        // The files of individual chunks and of the workspace are accounted for separately.
+        let mut mounts = project.mounts.clone();
+        mounts.retain(|mount| mount.kind != MountKind::ChunkFiles);
+        key.add(
+            "project",
+            &[&Project {
+                mounts,
+                chunk_inputs: Vec::new(),
+                workspace: job.spec.keyed_workspace(),
+                ..project.clone()
+            }
+            .to_record()],
+        );
+
+        key.add("program", &[&job.program]);
+        // A run that has read the client's stdin has no key. A run with empty input may have read
+        // its input, so the two cases need different keys.
+        if inputs.client_stdin != ClientStdin::Unused {
+            key.add("unread standard input", &[]);
+        }
+        if let Some(position) = inputs.stdin {
+            key.add("standard input", &[&inputs.files[position as usize].path]);
+        }
+        for (name, position) in [("stored program", inputs.program), ("image", inputs.image)] {
+            if let Some(position) = position {
+                key.add(
+                    name,
+                    &[&self.content_of(&stored_input(job, position as usize))?.0],
+                );
+            }
+        }
+        self.add_inputs(&mut key, files)?;
+        Ok(key.finish())
+    }
+
+    /// The key of a run whose row is known. `files` are the inputs that only its chunk gets, and
+    /// `secrets` is `JobSecrets::digest`.
+    pub(super) fn chunk_key(
+        &self,
+        run: &ChunkRun,
+        shared: Hash,
+        files: &[InputFile],
+        secrets: Option<Hash>,
+    ) -> Result<Hash, InputError> {
+        let spec = &run.job.spec;
+        let values = run.values();
+        let mut key = KeyHasher::default();
+        key.add("job", &[&shared.0]);
+        for argument in spec.command.arguments_with(&values) {
+            key.add("argument", &[&argument]);
+        }
+        for (name, pattern) in &spec.command.chunk_environment {
+            key.add("variable", &[name, &values.with_placeholders(pattern)]);
+        }
+        for (name, value) in run.chunk_variables() {
+            key.add("variable", &[name.as_bytes(), value.as_bytes()]);
+        }
+        if let Some(digest) = secrets {
+            key.add("secrets", &[&digest.0]);
+        }
+        for pattern in run.output_patterns() {
+            key.add("output", &[&pattern]);
+        }
+
+        // The order of the columns does not matter.
+        for (column, cell) in BTreeMap::from_iter(run.row.0.iter().cloned()) {
+            key.add("cell", &[column.as_bytes(), &cell]);
+        }
+
+        // A copy has only the files of its own row, but its reads cover the files of all rows.
+        for input in run.local_inputs().filter(|_| spec.project.is_copy) {
+            key.add("copied", &[&values.argument(&input.path)]);
+        }
+
+        for PlacedObject { to, object } in objects_of(run)? {
+            let size = object.size.unwrap_or(u64::MAX).to_le_bytes();
+            key.add(
+                "object",
+                &[&to, object.url.as_bytes(), object.version.as_bytes(), &size],
+            );
+        }
+
+        self.add_inputs(&mut key, files)?;
+        Ok(key.finish())
+    }
+
+    fn add_inputs(&self, key: &mut KeyHasher, files: &[InputFile]) -> Result<(), InputError> {
+        let mut inputs: Vec<&InputFile> = files.iter().collect();
+        inputs.sort_by_key(|input| &input.path);
+        inputs.into_iter().try_for_each(|input| {
+            self.add_input(key, input)
+                .map_err(|error| error.about(input.address))
+        })
+    }
+
+    fn add_input(&self, key: &mut KeyHasher, input: &InputFile) -> Result<(), InputError> {
+        if !input.is_tree {
+            key.add_entry(
+                &input.path,
+                EntryKind::File,
+                input.mode,
+                &self.content_of(input)?.0,
+            );
+            return Ok(());
+        }
+
+        key.add("tree", &[&input.path]);
+
+        self.for_each_page(input, |page| {
+            key.add_tree(&input.path, page);
+            Ok(())
+        })
+    }
+
+    /// Visits an input that is a tree. The listing of an array's results is visited as several
+    /// trees.
+    fn for_each_page(
+        &self,
+        input: &InputFile,
+        mut visit: impl FnMut(&Tree<Vec<u8>>) -> Result<(), InputError>,
+    ) -> Result<(), InputError> {
+        let decode = |bytes| Tree::decode(bytes).map_err(|error| error.to_string());
+        let Some(listing) = &input.listing else {
+            return visit(&decode(self.read_tree(input)?)?);
+        };
+
+        for first in (0..listing.count()).step_by(PAGE_CHUNKS as usize) {
+            let page = ChunkRange::new(first, PAGE_CHUNKS.min(listing.count() - first));
+            visit(&decode(listing.tree(page, &self.reader())?)?)?;
+        }
+        Ok(())
+    }
+
+    /// The hash of a file's bytes. A piece whose hash is not known is read.
+    pub(super) fn content_of(&self, input: &InputFile) -> Result<Hash, InputError> {
+        if let Some(hash) = input
+            .content
+            .or(input.hash.filter(|_| input.address.piece.is_none()))
+        {
+            return Ok(hash);
+        }
+
+        let file = input.address.file;
+        let mut hasher = Hasher::default();
+        self.context.cache.need_for(self.job, file);
+        match input.address.piece {
+            Some((offset, length)) => {
+                self.copy_range(
+                    Wanted {
+                        file,
+                        hash: input.hash,
+                        length: input.file_length,
+                    },
+                    offset,
+                    length,
+                    &mut hasher,
+                )?;
+            }
+            None => drop(std::io::copy(
+                &mut self.open_whole(file, None)?,
+                &mut hasher,
+            )?),
+        }
+        Ok(hasher.finish())
+    }
+}

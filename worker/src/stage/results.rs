@@ -1,0 +1,693 @@
+//! Inputs that are results of other jobs. Their stored bytes are used in place, unless several are
+//! joined into one file. `selection.rs` has the rules that select them.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::thread;
+use std::time::Duration as StdDuration;
+
+use content::{PathPattern, hash_bytes};
+use wire::job::{
+    ChunkValues, PlaceholderValues, RESERVED_PATH, ResultChunks, ResultInput, ResultLayout,
+    ResultTable, RowIdentities, TableRow, as_path, check_distinct_paths, check_path, piece_of,
+};
+use wire::query::{ListChunks, Paging};
+use wire::record::{ChunkRecord, JobRecord};
+use wire::result::{Bundle, OutputEntry};
+use wire::segment::{Segment, SegmentRecord};
+use wire::{ArraySpec, ChunkState, EntryKind, FileAddress, FileId, JobId, bytes_text, limit};
+
+use super::layout::stored_input;
+use super::masters::MasterQueries;
+use super::selection::{Selected, Selection};
+use super::stage::{InputFile, Stager};
+use crate::core::JobDetails;
+use crate::fetcher::InputError;
+use crate::host::directory::place_of;
+use crate::listing::{
+    Listing, OutputScope, PAGE_CHUNKS, Placed, StoredReader, check_contents, compose, ended_ns,
+    join, outputs_of_each, restore,
+};
+use crate::lock;
+use crate::plan::chunk_run::ChunkRun;
+
+/// Interval at which the masters are polled until they have archived the chunk records of an array.
+const SEAL_PAUSE: StdDuration = StdDuration::from_millis(50);
+
+/// Maximum number of chunks whose results are listed before the job starts. The results of a larger
+/// array are listed when a program accesses them.
+const LISTED_MAX: u64 = 1_000;
+
+/// An input, with its path relative to `$ZG_INPUT_DIR`.
+type ResultFile = (Vec<u8>, InputFile);
+
+/// The chunks that an input selects, in their order.
+#[derive(Debug)]
+struct SelectedChunks {
+    records: Vec<ChunkRecord>,
+    directories: Vec<Vec<u8>>,
+}
+
+/// The chunks of ended jobs that inputs select for every run of a job, so that they are listed
+/// only once.
+#[derive(Debug, Default)]
+pub(super) struct KnownChunks(Mutex<Vec<(ResultInput, Arc<SelectedChunks>)>>);
+
+impl Stager {
+    /// Returns the results of other jobs that all chunks of this job get, and adds their paths to
+    /// `taken`.
+    pub(super) fn shared_results(
+        &self,
+        job: &JobDetails,
+        taken: &mut Vec<Vec<u8>>,
+    ) -> Result<Vec<InputFile>, InputError> {
+        // See `put_inputs`.
+        if job.spec.write_order().is_some() {
+            return Ok(Vec::new());
+        }
+
+        // These inputs have no placeholders, but they may have escaped ones such as `{{lr}}`.
+        let columns = job.spec.table.columns().into_iter();
+        let values = ChunkValues {
+            row: &TableRow(columns.map(|name| (name.into(), Vec::new())).collect()),
+            replace: None,
+            placeholders: PlaceholderValues::default(),
+        };
+        self.result_files(job, false, &values, &KnownChunks::default(), taken)
+    }
+
+    /// Returns the results of other jobs that only this run's chunk gets.
+    pub(super) fn chunk_results(&self, run: &ChunkRun) -> Result<Vec<InputFile>, InputError> {
+        if run.job.spec.inputs.results.is_empty() {
+            return Ok(Vec::new());
+        }
+
+        let values = ChunkValues {
+            replace: None,
+            ..run.values()
+        };
+        let mut taken = run.staged.result_paths.clone();
+        let known = &run.staged.result_chunks;
+        self.result_files(&run.job, true, &values, known, &mut taken)
+    }
+
+    fn result_files(
+        &self,
+        job: &JobDetails,
+        is_of_chunk: bool,
+        values: &ChunkValues<'_>,
+        known: &KnownChunks,
+        taken: &mut Vec<Vec<u8>>,
+    ) -> Result<Vec<InputFile>, InputError> {
+        let names = job.spec.template_names();
+        let inputs = job.spec.inputs.results.iter();
+
+        let mut files = Vec::new();
+        for wanted in inputs.filter(|it| it.varies(&names) == is_of_chunk) {
+            let other = self.masters()?.job(wanted.job)?;
+            let found = self.resolve(job, &other, wanted, values, known);
+            let about = format!("the input from job {}", other.number);
+            for (path, file) in found.map_err(|error| error.about(about))? {
+                check_path(&path).map_err(InputError::lasting)?;
+                taken.push(path);
+                files.push(file);
+            }
+        }
+
+        if files.len() > limit::INPUTS_MAX {
+            return Err(format!(
+                "the results would be {} inputs, but the limit is {}. To put them in one directory, \
+                 end the input with :DIR/",
+                files.len(),
+                limit::INPUTS_MAX
+            )
+            .into());
+        }
+        if !files.is_empty() {
+            let stored = job.spec.inputs.files.iter().map(|input| &input.path);
+            let paths = stored.chain(&*taken).map(Vec::as_slice);
+            check_distinct_paths(paths.collect()).map_err(InputError::lasting)?;
+        }
+        Ok(files)
+    }
+
+    /// Turns one `job:` input of `job` into files. `other` is the job that it names.
+    fn resolve(
+        &self,
+        job: &JobDetails,
+        other: &JobRecord,
+        wanted: &ResultInput,
+        values: &ChunkValues<'_>,
+        known: &KnownChunks,
+    ) -> Result<Vec<ResultFile>, InputError> {
+        let to = values.argument(&wanted.to);
+        if to.is_empty() != wanted.to.is_empty() {
+            return Err(format!("'{}' is empty in this row", bytes_text(&wanted.to)).into());
+        }
+        if to.starts_with(RESERVED_PATH) && !wanted.to.starts_with(RESERVED_PATH) {
+            let to = bytes_text(&to);
+            return Err(format!("'{to}' is below .zg, which is reserved. Use another name").into());
+        }
+
+        let needs_all = matches!(wanted.chunks, ResultChunks::All | ResultChunks::Merged);
+        if needs_all && other.counts.finished < other.counts.total() {
+            return Err(format!(
+                "only {} of its {} chunks have finished. To use only those: --input job:{}.finished",
+                other.counts.finished,
+                other.counts.total(),
+                other.number
+            )
+            .into());
+        }
+
+        let is_whole = wanted.chunks == ResultChunks::All && wanted.path.is_empty();
+        if is_whole && !to.is_empty() && other.counts.total() > LISTED_MAX {
+            let listing = self.listing(job, other, wanted)?;
+            return Ok(vec![(to.clone(), InputFile::of_listing(listing, &to))]);
+        }
+
+        let mut files = Vec::new();
+        let selection = self.select(job, other, wanted, values, known)?;
+        for (to, selected) in selection.place(&to).map_err(InputError::lasting)? {
+            let file = match &selected {
+                Selected::Directory(entries) => self.tree_of(entries, &to)?,
+                Selected::Files(all) => match &all[..] {
+                    [(_, entry, place)] => self.file_of(entry, *place, &to)?,
+                    all => self.joined_file(all, &to)?,
+                },
+            };
+            files.push((to, file));
+        }
+        Ok(files)
+    }
+
+    /// Lists the results that an input selects.
+    fn select(
+        &self,
+        job: &JobDetails,
+        other: &JobRecord,
+        wanted: &ResultInput,
+        values: &ChunkValues<'_>,
+        known: &KnownChunks,
+    ) -> Result<Selection, InputError> {
+        let escape = |cell: &[u8], _: &[u8]| {
+            PathPattern::escape(&String::from_utf8_lossy(cell)).into_bytes()
+        };
+        let pattern = String::from_utf8_lossy(&values.escaped(&wanted.path, escape)).into_owned();
+        if pattern.is_empty() != wanted.path.is_empty() {
+            return Err(format!("'{}' is empty in this row", bytes_text(&wanted.path)).into());
+        }
+
+        // Files that a chunk wrote outside its working directory have to be selected by name.
+        let scope = if pattern.contains(".zg") {
+            OutputScope::All
+        } else {
+            OutputScope::Inside
+        };
+        let mut selection = Selection::new(pattern, values.argument(&wanted.path));
+
+        if wanted.chunks == ResultChunks::Merged {
+            let outputs = self.merged_outputs(other, scope)?;
+            let parts = selection.parts(&[Vec::new()]);
+            for part in parts.map_err(InputError::lasting)?.iter().flatten() {
+                selection.add(b"", 0, part, &outputs);
+            }
+            return Ok(selection);
+        }
+
+        let selected = self.selected_chunks(job, other, wanted, values, known)?;
+        let SelectedChunks {
+            records,
+            directories,
+        } = &*selected;
+
+        let parts = selection.parts(directories).map_err(InputError::lasting)?;
+        let mut chunks = Vec::new();
+        for ((record, name), part) in records.iter().zip(directories).zip(parts) {
+            chunks.extend(part.map(|part| (record, name, part)));
+        }
+
+        let bundle_of = |record: &ChunkRecord| record.result.and_then(|result| result.bundle);
+        for page in chunks.chunks(PAGE_CHUNKS as usize) {
+            let bundles = Vec::from_iter(page.iter().filter_map(|it| bundle_of(it.0)));
+            let mut lists = outputs_of_each(&bundles, scope, &self.reader())?.into_iter();
+            for (record, name, part) in page {
+                let outputs = bundle_of(record).and_then(|_| lists.next());
+                selection.add(name, ended_ns(record), part, &outputs.unwrap_or_default());
+            }
+        }
+        Ok(selection)
+    }
+
+    fn selected_chunks(
+        &self,
+        job: &JobDetails,
+        other: &JobRecord,
+        wanted: &ResultInput,
+        values: &ChunkValues<'_>,
+        known: &KnownChunks,
+    ) -> Result<Arc<SelectedChunks>, InputError> {
+        if let Some((_, selected)) = lock(&known.0).iter().find(|(input, _)| input == wanted) {
+            return Ok(selected.clone());
+        }
+
+        let numbers = selected_numbers(wanted, values)?;
+        let records = self.selected_records(other, wanted, numbers.as_ref())?;
+        let directories = if numbers.as_ref().is_some_and(|it| it.count() == 1) {
+            vec![Vec::new()]
+        } else {
+            let indexes = records.iter().map(|record| record.chunk);
+            self.directories(job, other, wanted, indexes)?
+        };
+        let selected = Arc::new(SelectedChunks {
+            records,
+            directories,
+        });
+
+        let is_same_for_all = numbers.is_none() || wanted.chunks.numbers().is_some();
+        if is_same_for_all && other.state.is_terminal() {
+            lock(&known.0).push((wanted.clone(), selected.clone()));
+        }
+        Ok(selected)
+    }
+
+    /// The records of the selected chunks, in their order. Fails unless they have finished.
+    fn selected_records(
+        &self,
+        other: &JobRecord,
+        wanted: &ResultInput,
+        numbers: Option<&ArraySpec>,
+    ) -> Result<Vec<ChunkRecord>, InputError> {
+        let selected = other.array.positions(numbers.unwrap_or(&other.array));
+
+        let mut records = BTreeMap::new();
+        match selected.ranges().next() {
+            None => {
+                let number = numbers.map_or(0, |numbers| numbers.number(0));
+                return Err(format!("it has no chunk {number}").into());
+            }
+            Some(only) if selected.len() == 1 => {
+                records.insert(only.first, self.record(other, only.first)?);
+            }
+            Some(_) => self.for_each_record(other.job, |record| {
+                if selected.contains(record.chunk) {
+                    records.insert(record.chunk, record);
+                }
+            })?,
+        }
+        if (records.len() as u64) < selected.len() {
+            return Err(InputError::temporary(
+                "its records are being moved to storage",
+            ));
+        }
+
+        let is_finished = |record: &ChunkRecord| record.state == ChunkState::Finished;
+        if wanted.chunks == ResultChunks::Finished {
+            records.retain(|_, record| is_finished(record));
+        }
+        if let Some(record) = records.values().find(|record| !is_finished(record)) {
+            let number = other.array.number(record.chunk);
+            return Err(format!("its chunk {number} did not finish").into());
+        }
+        Ok(records.into_values().collect())
+    }
+
+    /// The directories of the chunks with these indexes, as `--get` names them. A job that is not
+    /// an array has one, which is empty.
+    fn directories(
+        &self,
+        job: &JobDetails,
+        other: &JobRecord,
+        wanted: &ResultInput,
+        indexes: impl Iterator<Item = u32>,
+    ) -> Result<Vec<Vec<u8>>, InputError> {
+        let Some(names) = &wanted.names else {
+            let by_number = |index| other.array.directory(index).unwrap_or_default();
+            return Ok(indexes.map(by_number).map(String::into_bytes).collect());
+        };
+
+        let table = &names.table;
+        table
+            .check_array(&other.array)
+            .map_err(InputError::lasting)?;
+        let mut factors = BTreeMap::new();
+        for (position, file) in ResultTable::stored_positions(table).zip(&names.files) {
+            let at = job.spec.input_at(&ResultTable::input_path(*file));
+            let input = stored_input(job, at.expect("the spec was checked"));
+            factors.insert(position, self.read_whole(job.id, &input)?);
+        }
+        let read = |position, piece| piece_of(&factors[&position], piece);
+
+        let layout = ResultLayout {
+            naming: names.naming,
+            template: None,
+            array: &other.array,
+            table,
+            identities: &RowIdentities::find(table, read)?,
+            hash: hash_bytes,
+        };
+        let mut directories = Vec::new();
+        for index in indexes {
+            let row = table.row(other.array.number(index), read)?;
+            directories.push(layout.directory(index, &row).unwrap_or_default());
+        }
+
+        check_directories(&directories)?;
+        Ok(directories)
+    }
+
+    /// The record of the chunk with this index.
+    fn record(&self, job: &JobRecord, chunk: u32) -> Result<ChunkRecord, InputError> {
+        let masters = self.masters()?;
+        match masters.chunk(job.job, chunk)? {
+            Some(record) => Ok(record),
+            None => self.archived(masters, job, chunk),
+        }
+    }
+
+    /// The state and the outputs of the chunk with this number, which must have ended.
+    pub(super) fn chunk_outputs(
+        &self,
+        job: &JobRecord,
+        number: u64,
+        scope: OutputScope,
+    ) -> Result<(ChunkState, Vec<Placed>), InputError> {
+        let chunk = job.array.index(number);
+        let chunk = chunk.ok_or_else(|| format!("it has no chunk {number}"))?;
+        let record = self.record(job, chunk)?;
+        if !record.state.is_terminal() {
+            return Err(format!("chunk {number} has not ended").into());
+        }
+
+        let bundle = record.result.and_then(|result| result.bundle);
+        let outputs = outputs_of_each(bundle.as_slice(), scope, &self.reader())?;
+        Ok((record.state, outputs.concat()))
+    }
+
+    /// Makes an input from one output file. A file with holes is rebuilt in the cache.
+    fn file_of(
+        &self,
+        entry: &OutputEntry,
+        place: Option<FileAddress>,
+        to: &[u8],
+    ) -> Result<InputFile, InputError> {
+        check_contents([entry].into_iter(), &self.reader())?;
+
+        let to = place_of(to);
+        let file = match place.filter(|_| entry.holes.is_empty()) {
+            Some(address) => InputFile::new(address, to),
+            None => {
+                let file = FileId::of(entry.hash);
+                self.context.cache.keep_for(self.job, file);
+                restore(entry, place, &self.reader())?;
+                InputFile::of_cached(entry.hash, entry.length, to)
+            }
+        };
+
+        Ok(InputFile {
+            mode: entry.mode & 0o777,
+            modified: Some(entry.modified()),
+            content: Some(entry.hash),
+            ..file
+        })
+    }
+
+    /// Makes one input from the contents of several files.
+    fn joined_file(&self, files: &[Placed], to: &[u8]) -> Result<InputFile, InputError> {
+        let entries = files.iter().map(|(_, entry, _)| entry);
+        check_contents(entries.clone(), &self.reader())?;
+        let total = entries.fold(0, |total: u64, entry| total.saturating_add(entry.length));
+        self.check_space("the joined results need", total)?;
+
+        let keep = |file| self.context.cache.keep_for(self.job, file);
+        let (hash, length) = join(files, &self.reader(), keep)?;
+        Ok(InputFile::of_cached(hash, length, place_of(to)))
+    }
+
+    fn tree_of(&self, outputs: &[Placed], to: &[u8]) -> Result<InputFile, InputError> {
+        check_contents(outputs.iter().map(|(_, entry, _)| entry), &self.reader())?;
+        self.unchecked_tree_of(outputs, to)
+    }
+
+    /// Builds a tree without checking whether the contents were dropped. If they were, reading them
+    /// fails.
+    pub(super) fn unchecked_tree_of(
+        &self,
+        outputs: &[Placed],
+        to: &[u8],
+    ) -> Result<InputFile, InputError> {
+        let reader = self.reader();
+        for (_, entry, place) in outputs
+            .iter()
+            .filter(|(_, entry, _)| !entry.holes.is_empty())
+        {
+            self.context
+                .cache
+                .keep_for(self.job, FileId::of(entry.hash));
+            restore(entry, *place, &reader)?;
+        }
+        Ok(InputFile::of_tree(compose(outputs, &reader)?, place_of(to)))
+    }
+
+    /// The bundles of a job's finished chunks that have files, by index.
+    pub(super) fn finished_bundles(&self, job: JobId) -> Result<BTreeMap<u32, Bundle>, InputError> {
+        let mut bundles = BTreeMap::new();
+        self.for_each_record(job, |record| {
+            let bundle = record
+                .result
+                .and_then(|result| result.bundle)
+                .filter(Bundle::has_outputs);
+            bundles.extend(
+                bundle
+                    .filter(|_| record.state == ChunkState::Finished)
+                    .map(|it| (record.chunk, it)),
+            );
+        })?;
+
+        Ok(bundles)
+    }
+
+    /// The files of all finished chunks. Fails if two chunks differ at the same path.
+    pub(super) fn merged_outputs(
+        &self,
+        job: &JobRecord,
+        scope: OutputScope,
+    ) -> Result<Vec<Placed>, InputError> {
+        let bundles: Vec<Bundle> = self.finished_bundles(job.job)?.into_values().collect();
+        let mut merged: BTreeMap<Vec<u8>, Placed> = BTreeMap::new();
+        let conflict = |name: &[u8]| {
+            format!(
+                "cannot merge the results: two chunks differ at '{}'",
+                bytes_text(name)
+            )
+        };
+        for page in bundles.chunks(PAGE_CHUNKS as usize) {
+            for output in outputs_of_each(page, scope, &self.reader())?.concat() {
+                let content =
+                    |(_, entry, _): &Placed| (entry.kind, entry.hash, entry.target.clone());
+                match merged.get(&output.0) {
+                    Some(known) if content(known) != content(&output) => {
+                        return Err(conflict(&output.0).into());
+                    }
+                    Some(_) => {}
+                    None => drop(merged.insert(output.0.clone(), output)),
+                }
+            }
+        }
+
+        for name in merged.keys() {
+            let mut above = (0..name.len())
+                .filter(|at| name[*at] == b'/')
+                .filter_map(|at| merged.get(&name[..at]));
+            if let Some((file, ..)) = above.find(|(_, entry, _)| entry.kind != EntryKind::Directory)
+            {
+                return Err(conflict(file).into());
+            }
+        }
+
+        Ok(merged.into_values().collect())
+    }
+
+    /// Calls `visit` with the record of each chunk of a job, in any order. A record that is being
+    /// archived may be visited twice.
+    pub(super) fn for_each_record(
+        &self,
+        job: JobId,
+        mut visit: impl FnMut(ChunkRecord),
+    ) -> Result<(), InputError> {
+        let masters = self.masters()?;
+        // Records move from the masters to segments, so reading the masters first cannot miss any.
+        let mut start = Some(0);
+        while let Some(first) = start {
+            let page = masters.ask(ListChunks {
+                job,
+                page: Paging::starting_at(first),
+            })?;
+            start = page.next.filter(|next| *next > first);
+            page.items.into_iter().for_each(&mut visit);
+        }
+
+        for segment in masters.list_segments(job, 0, false)? {
+            self.read_segment(&segment)?
+                .records
+                .into_iter()
+                .for_each(&mut visit);
+        }
+        Ok(())
+    }
+
+    fn read_segment(&self, segment: &SegmentRecord) -> Result<Segment, InputError> {
+        let address = FileAddress {
+            file: segment.file,
+            piece: Some((0, segment.length)),
+        };
+        let bytes = self
+            .reader()
+            .read_all(&[address])?
+            .pop()
+            .unwrap_or_default();
+        Ok(Segment::decode(&bytes).map_err(|error| error.to_string())?)
+    }
+
+    /// Reads the record of an archived chunk from its segment on storage.
+    fn archived(
+        &self,
+        masters: &MasterQueries,
+        job: &JobRecord,
+        chunk: u32,
+    ) -> Result<ChunkRecord, InputError> {
+        let segments = masters.segments(job.job, chunk)?;
+        let segment = segments
+            .into_iter()
+            .find(|segment| segment.range.contains(chunk));
+        let segment =
+            segment.ok_or_else(|| InputError::temporary("its record is being moved to storage"))?;
+
+        let record = self
+            .read_segment(&segment)?
+            .records
+            .into_iter()
+            .find(|record| record.chunk == chunk);
+        record.ok_or_else(|| format!("the record of chunk {chunk} is missing").into())
+    }
+
+    /// Returns all results of an array. They are listed only when a program accesses them.
+    fn listing(
+        &self,
+        job: &JobDetails,
+        other: &JobRecord,
+        wanted: &ResultInput,
+    ) -> Result<Listing, InputError> {
+        let count = other.array.count();
+        let names = match wanted.names {
+            Some(_) => self.directories(job, other, wanted, 0..count as u32)?,
+            None => Vec::new(),
+        };
+
+        let mut known = 0;
+        let mut waited = StdDuration::ZERO;
+        while waited < self.context.timeout {
+            let segments = self.masters()?.segments(other.job, 0)?;
+            let archived: u64 = segments.iter().map(|it| u64::from(it.range.count)).sum();
+            if archived == count {
+                let array = other.array.clone();
+                return Ok(Listing::new(other.job, array, segments, names));
+            }
+
+            if archived > known {
+                known = archived;
+                waited = StdDuration::ZERO;
+            }
+            thread::sleep(SEAL_PAUSE);
+            waited += SEAL_PAUSE;
+        }
+
+        let why = format!(
+            "the masters have not stored the records of job {} for {} s",
+            other.number,
+            waited.as_secs()
+        );
+        Err(InputError::temporary(why))
+    }
+
+    pub(crate) fn reader(&self) -> StoredReader<'_> {
+        let context = &self.context;
+        StoredReader {
+            fetcher: &context.fetcher,
+            cache: &*context.cache,
+            timeout: context.timeout,
+        }
+    }
+}
+
+/// The numbers of the chunks that an input selects, or `None` if it does not select by number.
+fn selected_numbers(
+    wanted: &ResultInput,
+    values: &ChunkValues<'_>,
+) -> Result<Option<ArraySpec>, InputError> {
+    let text = match &wanted.chunks {
+        ResultChunks::Same => values.placeholders.chunk.to_string(),
+        ResultChunks::Numbers(text) => bytes_text(&values.argument(text.as_bytes())),
+        ResultChunks::All | ResultChunks::Merged | ResultChunks::Finished => return Ok(None),
+    };
+    let numbers = ArraySpec::parse(&text);
+    Ok(Some(numbers.map_err(|_| {
+        format!("'{text}' is not the number of a chunk")
+    })?))
+}
+
+/// Fails if the directory of one chunk is at or below that of another.
+fn check_directories(directories: &[Vec<u8>]) -> Result<(), InputError> {
+    for directory in directories {
+        check_path(directory).map_err(InputError::lasting)?;
+    }
+
+    let mut paths = Vec::from_iter(directories.iter().map(|it| as_path(it)));
+    paths.sort();
+    match paths.windows(2).find(|pair| pair[1].starts_with(pair[0])) {
+        Some(pair) => Err(format!(
+            "the results of two chunks would both be in {}. Select chunks by number, or use .merged",
+            pair[0].display()
+        )
+        .into()),
+        None => Ok(()),
+    }
+}
+
+impl InputFile {
+    /// A file of which only the address is known.
+    pub(crate) fn new(address: FileAddress, path: Vec<u8>) -> Self {
+        let hash = None;
+        let file_length = None;
+        let tree = None;
+        Self {
+            address,
+            hash,
+            file_length,
+            path,
+            mode: 0o644,
+            modified: None,
+            is_tree: false,
+            tree,
+            listing: None,
+            content: None,
+        }
+    }
+
+    fn of_listing(listing: Listing, to: &[u8]) -> Self {
+        let mut input = Self::of_tree(Vec::new(), place_of(to));
+        input.address.file = listing.file;
+        input.listing = Some(Arc::new(listing));
+        input
+    }
+
+    /// A tree that exists only in memory.
+    pub(super) fn of_tree(bytes: Vec<u8>, path: Vec<u8>) -> Self {
+        let file = FileId::of(hash_bytes(&bytes));
+        Self {
+            is_tree: true,
+            tree: Some(bytes),
+            ..Self::new(FileAddress { file, piece: None }, path)
+        }
+    }
+}

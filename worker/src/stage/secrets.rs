@@ -1,0 +1,67 @@
+//! Fetches the secrets of jobs from the masters. They stay in memory only, and only until their
+//! programs have started.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+
+use wire::query::GetJobSecrets;
+use wire::secret::{SecretValues, SecretsAnswer};
+use wire::{Duration, Hash, Instant, JobId};
+
+use super::stage::Stager;
+use crate::fetcher::InputError;
+use crate::lock;
+use crate::plan::chunk_run::ChunkRun;
+
+/// How long a job's secrets are cached for further chunks. Changing or removing a secret takes
+/// effect after this time.
+const KEPT_MAX: Duration = Duration::from_secs(10);
+
+/// The secrets of one job.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct JobSecrets {
+    pub(crate) values: SecretValues,
+    /// Set if the job's program gets secrets.
+    pub(crate) digest: Option<Hash>,
+}
+
+/// The secrets of each job, with the time at which the main loop first saw them.
+#[derive(Debug, Default)]
+pub(crate) struct RecentSecrets(Mutex<BTreeMap<JobId, (JobSecrets, Option<Instant>)>>);
+
+impl RecentSecrets {
+    pub(crate) fn drop_old(&self, now: Instant) {
+        lock(&self.0).retain(|_, (_, since)| now.since(*since.get_or_insert(now)) < KEPT_MAX);
+    }
+}
+
+impl Stager {
+    pub(crate) fn secrets(&self, run: &ChunkRun) -> Result<JobSecrets, InputError> {
+        let job = run.job.id;
+        let spec = &run.job.spec;
+        if spec.command.needed_secrets().next().is_none() {
+            return Ok(JobSecrets::default());
+        }
+        if let Some((secrets, _)) = lock(&self.context.secrets.0).get(&job) {
+            return Ok(secrets.clone());
+        }
+
+        let proof = run
+            .proof
+            .clone()
+            .ok_or("the chunk was not assigned by a load balancer")?;
+        let query = GetJobSecrets { job, proof };
+        match self.masters()?.ask(query)? {
+            SecretsAnswer::Values { values, digest } => {
+                let digest = (!spec.command.secrets.is_empty()).then_some(digest);
+                let secrets = JobSecrets { values, digest };
+                lock(&self.context.secrets.0).insert(job, (secrets.clone(), None));
+                Ok(secrets)
+            }
+            SecretsAnswer::NotHeld => {
+                Err(InputError::temporary("this attempt of the chunk has ended"))
+            }
+            SecretsAnswer::Refused { why } => Err(why.into()),
+        }
+    }
+}

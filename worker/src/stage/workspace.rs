@@ -1,0 +1,369 @@
+//! Stages a job's workspace, and finds the locations of the job's other inputs in it.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use content::workspace::{CopyChoice, Found, LayerEntry, NodeContent, Workspace, WorkspaceNode};
+use wire::job::{ChunkInput, ROOT_PATH, WORK_DIRECTORY, as_path, check_path};
+use wire::query::RequestFiles;
+use wire::workspace::JobWorkspace;
+use wire::{EntryKind, FileAddress, FileId};
+
+use super::copy_mode::{input_path, moves_files};
+use super::fetch_ahead::range_of;
+use super::layout::{part_of, stored_input};
+use super::stage::{InputFile, Stager, StagingContext};
+use super::watched::watched_directories;
+use crate::core::JobDetails;
+use crate::fetcher::InputError;
+use crate::host::directory::{WORK_PLACE, WORKSPACE_PLACE, place_of};
+use crate::mount::{
+    AWAITED_SIZE_MAX, FetchedNews, InputKind, InputTree, LayerRole, MountedWorkspace,
+    PublishedInput, TreeBytes, WorkspacePlace, WorkspaceSource,
+};
+use crate::plan::chunk_run::ChunkRun;
+use crate::plan::isolation::{Isolation, WorkspaceMode, place_in_workspace};
+
+#[derive(Debug)]
+pub(super) struct StagedWorkspace {
+    pub(super) spec: JobWorkspace,
+    /// The job's own layers.
+    layers: Vec<Arc<InputTree>>,
+    pub(super) workspace: Workspace<TreeBytes>,
+    /// The position of the layer at `ROWS_LAYER_PATH`.
+    pub(super) rows_layer: Option<usize>,
+    /// The mounted workspace; `None` if the workspace is copied.
+    pub(super) mounted: Option<Arc<MountedWorkspace>>,
+    /// See `watched_directories`. Empty unless the job has members.
+    pub(super) watched: Vec<String>,
+}
+
+/// Sends the file requests of one job, from any thread.
+struct JobSource {
+    /// The staging context without its mount, because the mount owns this source.
+    context: StagingContext,
+    job: JobDetails,
+}
+
+impl WorkspaceSource for JobSource {
+    fn ask(&self, paths: Vec<Vec<u8>>, known: u32) -> Result<FetchedNews, InputError> {
+        let stager = Stager {
+            context: self.context.clone(),
+            job: self.job.id,
+        };
+        stager.request_files(&self.job, paths, known)
+    }
+}
+
+impl Stager {
+    pub(super) fn stage_workspace(
+        &self,
+        job: &JobDetails,
+        spec: &JobWorkspace,
+        isolation: Isolation,
+    ) -> Result<StagedWorkspace, InputError> {
+        let mut inputs = Vec::new();
+        for (position, input) in job.spec.inputs.files.iter().enumerate() {
+            if input.is_layer() {
+                inputs.push((stored_input(job, position), LayerRole::of(&input.path)));
+            }
+        }
+        let rows_layer = inputs.iter().position(|(_, role)| *role == LayerRole::Rows);
+        let layers = self.read_layers(job, &inputs)?;
+
+        let mut mounted = None;
+        if isolation.workspace != Some(WorkspaceMode::Copied) {
+            let mut context = self.context.clone();
+            context.mount = None;
+            let source = Box::new(JobSource {
+                context,
+                job: job.clone(),
+            });
+            mounted = Some(Arc::new(MountedWorkspace::new(
+                job.id,
+                spec.clone(),
+                source,
+            )));
+
+            if let Some(hints) = &self.context.read_hints {
+                for layer in layers.iter().filter(|layer| layer.is_environment()) {
+                    hints.note_use(job, self.owner(job), layer);
+                }
+            }
+        }
+
+        let mut workspace = Workspace::default();
+        for layer in &layers {
+            workspace.push(layer.tree().clone());
+        }
+        let members = job.spec.requirements.members;
+        let watched = members.map(|_| watched_directories(&workspace, spec));
+        let staged = StagedWorkspace {
+            watched: watched.unwrap_or_default(),
+            spec: spec.clone(),
+            layers,
+            workspace,
+            rows_layer,
+            mounted,
+        };
+        staged.check()?;
+        Ok(staged)
+    }
+
+    /// Fetches all layers in parallel, and checks all their files with one query to the masters.
+    fn read_layers(
+        &self,
+        job: &JobDetails,
+        inputs: &[(InputFile, LayerRole)],
+    ) -> Result<Vec<Arc<InputTree>>, InputError> {
+        let cache = &self.context.cache;
+        let mut missing = Vec::new();
+        for (input, _) in inputs {
+            cache.need_for(job.id, input.address.file);
+            if !cache.holds(input.address.file, input.hash) {
+                missing.extend(range_of(input).filter(|it| it.length <= AWAITED_SIZE_MAX));
+            }
+        }
+        self.context.fetcher.list(missing);
+
+        let mut layers = Vec::new();
+        let mut parts = Vec::new();
+        for (input, role) in inputs {
+            let layer = self.read_tree(input).and_then(|bytes| {
+                InputTree::decode_layer(input.address.file, TreeBytes(Arc::new(bytes)), *role)
+                    .map_err(InputError::lasting)
+            });
+            let layer = layer.map_err(|error| error.about(input.address))?;
+            parts.extend_from_slice(layer.tree().files());
+            layers.push(Arc::new(layer));
+        }
+
+        self.check_parts(job, &parts)?;
+        for part in &parts {
+            cache.need_for(job.id, part.file());
+        }
+        Ok(layers)
+    }
+
+    /// See `WorkspaceSource::ask`.
+    fn request_files(
+        &self,
+        job: &JobDetails,
+        paths: Vec<Vec<u8>>,
+        known: u32,
+    ) -> Result<FetchedNews, InputError> {
+        let news = self.masters()?.ask(RequestFiles {
+            job: job.id,
+            known,
+            paths,
+        })?;
+
+        let input = |&file: &FileId| {
+            let address = FileAddress { file, piece: None };
+            (InputFile::new(address, Vec::new()), LayerRole::Other)
+        };
+        let layers = self.read_layers(job, &Vec::from_iter(news.layers.iter().map(input)))?;
+        Ok(FetchedNews { news, layers })
+    }
+}
+
+impl StagedWorkspace {
+    /// Rejects a workspace that is missing any of the directories to be mounted.
+    fn check(&self) -> Result<(), InputError> {
+        let root = Path::new("/");
+        for path in [root].into_iter().chain(self.spec.project_dir()) {
+            if self.kind_at(path) != Some(EntryKind::Directory) {
+                return Err(format!("the workspace has no directory {}", path.display()).into());
+            }
+        }
+        Ok(())
+    }
+
+    fn kind_at(&self, path: &Path) -> Option<EntryKind> {
+        Some(
+            self.workspace
+                .entry(self.workspace.find(path).node()?.first)
+                .kind(),
+        )
+    }
+
+    pub(super) fn resolve(&self, path: &Path) -> PathBuf {
+        let roots = self.spec.roots.iter().filter(|root| root.path != root.real);
+        let aliases: BTreeMap<&Path, &Path> = roots
+            .map(|root| (as_path(&root.path), as_path(&root.real)))
+            .collect();
+        self.workspace.resolve(path, &aliases)
+    }
+
+    pub(super) fn is_of_environment(&self, at: LayerEntry) -> bool {
+        let layer = self.layers.get(at.layer);
+        layer.is_some_and(|layer| layer.is_environment())
+    }
+
+    /// Returns where the mount shows the workspace, or `None` if the workspace is copied.
+    pub(super) fn place_in_mount(&self, isolation: Isolation) -> Option<WorkspacePlace> {
+        let (place, path) = match isolation.workspace? {
+            WorkspaceMode::Whole => (WORKSPACE_PLACE, Path::new("/")),
+            WorkspaceMode::ProjectDir => (WORK_PLACE, self.spec.project_dir()?),
+            WorkspaceMode::Copied => return None,
+        };
+        Some(WorkspacePlace {
+            place: as_path(place).to_owned(),
+            path: path.to_owned(),
+        })
+    }
+
+    /// Returns the input that shows the workspace, or `None` if the workspace is copied.
+    pub(super) fn published(&self, isolation: Isolation) -> Option<PublishedInput> {
+        let WorkspacePlace { place, path } = self.place_in_mount(isolation)?;
+        Some(PublishedInput {
+            path: place.into_os_string().into_encoded_bytes(),
+            kind: InputKind::Workspace {
+                workspace: self.mounted.clone()?,
+                layers: self.layers.clone(),
+                path,
+            },
+        })
+    }
+
+    /// Moves inputs from the paths that they would have without a workspace to their paths in this
+    /// workspace.
+    pub(super) fn place_all(
+        &self,
+        job: &JobDetails,
+        isolation: Isolation,
+        inputs: &mut [InputFile],
+    ) -> Result<(), InputError> {
+        for input in inputs {
+            let place = as_path(&input.path);
+            let in_work = place.strip_prefix(as_path(WORK_PLACE)).ok();
+            let outside = input.path.strip_prefix(ROOT_PATH).map(as_path);
+            let outside = outside.filter(|_| !isolation.has_image);
+
+            let path = match (in_work.zip(self.spec.directory()), outside) {
+                (Some((inner, directory)), _) => directory.join(inner),
+                (None, Some(path)) => match path
+                    .strip_prefix(WORK_DIRECTORY)
+                    .ok()
+                    .zip(self.spec.project_dir())
+                {
+                    Some((inner, project_dir)) => project_dir.join(inner),
+                    None => path.to_owned(),
+                },
+                (None, None) => continue,
+            };
+            input.path = self.place(job, isolation, &path)?;
+        }
+        Ok(())
+    }
+
+    /// The location of an input that replaces the workspace's entry at this path.
+    fn place(
+        &self,
+        job: &JobDetails,
+        isolation: Isolation,
+        path: &Path,
+    ) -> Result<Vec<u8>, InputError> {
+        let refused = |why: &str| format!("no input can be put at {}: {why}", path.display());
+        let (parent, name) = path
+            .parent()
+            .zip(path.file_name())
+            .ok_or_else(|| refused("it has no name"))?;
+        let parent = self.resolve(parent);
+
+        // A directory that is created for the input must not replace one that the user may have.
+        let is_mounted = self.mounted.is_some() && self.spec.root_of(&parent).is_some();
+        if is_mounted && self.workspace.find(&parent) == Found::Unlisted {
+            return Err(refused("its directory was not listed").into());
+        }
+
+        let real = parent.join(name);
+        let inner = self
+            .spec
+            .project_dir()
+            .and_then(|it| real.strip_prefix(it).ok());
+        let place = match inner {
+            Some(inner) => isolation.project_dir_place(&job.spec.project).join(inner),
+            None if !isolation.has_image => place_in_workspace(&real),
+            None => return Err(refused("it is outside the project").into()),
+        };
+        Ok(input_path(&place))
+    }
+
+    /// Resolves a path, and finds the entry that has its content.
+    pub(super) fn find_stored(
+        &self,
+        path: &Path,
+    ) -> Result<(WorkspaceNode, LayerEntry), InputError> {
+        let node = self.workspace.find(&self.resolve(path)).node();
+        let node = node.ok_or_else(|| unsent(path))?;
+        match self.workspace.content(&node) {
+            NodeContent::Known(at) => Ok((node, at)),
+            NodeContent::Pending | NodeContent::Denied | NodeContent::Changed => Err(unsent(path)),
+        }
+    }
+
+    /// Makes an input from the file or directory that a path resolves to. All of it must be stored.
+    fn input_at(&self, path: &Path, place: Vec<u8>) -> Result<InputFile, InputError> {
+        let (node, at) = self.find_stored(path)?;
+        if self.workspace.entry(at).kind() != EntryKind::Directory {
+            return part_of(self.workspace.tree(at), at.position, place)
+                .ok_or_else(|| unsent(path));
+        }
+
+        let mut missing = None;
+        let tree = self.workspace.to_tree(&node, &mut |path, _, is_stored| {
+            if !is_stored {
+                missing = Some(unsent(path));
+            }
+            CopyChoice::Copy
+        });
+        missing.map_or(Ok(InputFile::of_tree(tree, place)), Err)
+    }
+
+    /// The files of a run's row that are placed at a different path than their original one.
+    pub(super) fn moved_row_inputs(&self, run: &ChunkRun) -> Result<Vec<InputFile>, InputError> {
+        let mut inputs = Vec::new();
+        for (path, wanted) in row_paths(run) {
+            if let Some(to) = &wanted.to {
+                let to = run.values().argument(to);
+                check_path(&to).map_err(InputError::lasting)?;
+                inputs.push(self.input_at(&path, place_of(&to))?);
+            }
+        }
+        Ok(inputs)
+    }
+
+    /// Adds the files of a run's row that a copied workspace omits to its other `inputs`, and moves
+    /// all of them to their final paths.
+    pub(super) fn add_row_inputs(
+        &self,
+        run: &ChunkRun,
+        isolation: Isolation,
+        inputs: &mut Vec<InputFile>,
+    ) -> Result<(), InputError> {
+        self.place_all(&run.job, isolation, inputs)?;
+
+        let spec = &run.job.spec;
+        if moves_files(spec) {
+            let copies = row_paths(run).flat_map(|(path, _)| self.row_copies(spec, &path));
+            inputs.splice(..0, copies);
+        }
+        Ok(())
+    }
+}
+
+/// The absolute path of each file of a run's row, as it was typed.
+fn row_paths(run: &ChunkRun) -> impl Iterator<Item = (PathBuf, &ChunkInput)> {
+    let spec = &run.job.spec;
+    let submit_dir = as_path(spec.command.submit_dir.as_deref().unwrap_or(b"/"));
+    run.local_inputs().map(|wanted| {
+        let path = run.values().argument(&wanted.path);
+        (submit_dir.join(as_path(&path)), wanted)
+    })
+}
+
+fn unsent(path: &Path) -> InputError {
+    format!("'{}' was not sent with the job", path.display()).into()
+}

@@ -1,0 +1,293 @@
+//! Writes inputs to the worker's disk. Used when they are not mounted.
+//!
+//! The inputs of a job are written once, and hard-linked into the directory of each chunk that has
+//! inputs of its own.
+
+use std::fs::{self, File, FileTimes, Permissions};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{PermissionsExt, fchown};
+use std::path::Path;
+
+use content::{DirectoryEntry, DirectoryHandle, Wanted, write_tree};
+use node::remove::remove_tree;
+use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
+use wire::job::{RESERVED_PATH, as_path};
+use wire::tree::{EntryTime, Tree, TreeFile};
+use wire::{ChunkRange, JobId};
+
+use super::fetch_ahead::FetchAhead;
+use super::input_tree::CacheReader;
+use super::layout::InputLayout;
+use super::stage::{InputFile, Stager};
+use crate::core::JobDetails;
+use crate::fetcher::{CachePin, InputError};
+use crate::host::directory::{WORK_PLACE, WORKSPACE_PLACE};
+use crate::listing::Listing;
+use crate::lock;
+use crate::plan::user::give;
+
+impl Stager {
+    /// Writes inputs to the directory of `self.job`, on top of hard links to the inputs of `base`.
+    pub(super) fn write_out(
+        &self,
+        job: &JobDetails,
+        layout: &InputLayout,
+        base: Option<JobId>,
+    ) -> Result<(), InputError> {
+        let staged = self.context.directory.staged_files(self.job);
+        let write = || {
+            fs::create_dir_all(staged.join("zg"))?;
+            if let Some(base) = base {
+                let shared = self.context.directory.staged_files(base);
+                for place in [WORK_PLACE, WORKSPACE_PLACE].map(as_path) {
+                    if shared.join(place).is_dir() {
+                        link_tree(&shared.join(place), &staged.join(place))?;
+                    }
+                }
+            }
+            self.copy_inputs(&layout.files, &staged)?;
+            for path in &layout.directories {
+                make_directories(&staged, as_path(path))?;
+            }
+            give(&staged, self.owner(job))?;
+            if base.is_none() {
+                protect_standard_input(job, &staged)?;
+            }
+            Ok(())
+        };
+        // The space may be needed before the job is tried again.
+        write().inspect_err(|_| drop(remove_tree(&staged)))
+    }
+
+    /// Copies inputs to the directory `staged`.
+    fn copy_inputs(&self, files: &[InputFile], staged: &Path) -> Result<(), InputError> {
+        let mut trees = Vec::with_capacity(files.len());
+        let (mut total, mut largest) = (0_u64, 0);
+        for input in files {
+            let tree = input.is_tree.then(|| self.whole_tree(input)).transpose();
+            let tree = tree.map_err(|error| error.about(input.address))?;
+            let (length, cached) = match (&tree, input.address.piece) {
+                (Some(tree), _) => {
+                    let lengths = tree
+                        .entries()
+                        .iter()
+                        .filter(|it| it.place().is_some())
+                        .map(|entry| entry.length());
+                    let cached = tree.files().iter().map(|file| file.length.get()).max();
+                    (lengths.fold(0, u64::saturating_add), cached.unwrap_or(0))
+                }
+                (None, Some((_, length))) => (length, 0),
+                (None, None) => (
+                    input.file_length.unwrap_or(0),
+                    input.file_length.unwrap_or(0),
+                ),
+            };
+            (total, largest) = (total.saturating_add(length), largest.max(cached));
+            trees.push(tree);
+        }
+        // Each file passes through the cache.
+        self.check_space("the inputs need", total.saturating_add(largest))?;
+        let mut ahead = self.fetch_ahead(files.iter())?;
+
+        let root = DirectoryHandle::open(staged)?;
+        for (input, tree) in files.iter().zip(trees) {
+            clear_way(staged, &input.path)?;
+            ahead.reach(input.address.file);
+            let written =
+                root.entry(&input.path)
+                    .map_err(InputError::from)
+                    .and_then(|to| match tree {
+                        Some(tree) => {
+                            let listing = input.listing.as_deref();
+                            self.write_tree(&tree, listing, &to, &input.path, &mut ahead)
+                        }
+                        None => self.write_input(input, &to),
+                    });
+            written.map_err(|error| error.about(input.address))?;
+        }
+        Ok(())
+    }
+
+    /// Reads an input that is a tree, or lists all results of an array.
+    pub(super) fn whole_tree(&self, input: &InputFile) -> Result<Tree<Vec<u8>>, InputError> {
+        let bytes = match &input.listing {
+            Some(listing) => listing.tree(ChunkRange::new(0, listing.count()), &self.reader())?,
+            None => self.read_tree(input)?,
+        };
+        Ok(Tree::decode(bytes).map_err(|error| error.to_string())?)
+    }
+
+    fn write_tree(
+        &self,
+        tree: &Tree<Vec<u8>>,
+        listing: Option<&Listing>,
+        to: &DirectoryEntry,
+        name: &[u8],
+        ahead: &mut FetchAhead<'_>,
+    ) -> Result<(), InputError> {
+        let open = |stored: &TreeFile| {
+            ahead.reach(stored.file());
+            let _pin = CachePin::new(&*self.context.cache, stored.file());
+            listing.map_or(Ok(()), |listing| {
+                listing.restore(stored.file(), &self.reader())
+            })?;
+            self.open_whole(stored.file(), Some(stored.hash))
+                .map_err(|error| error.about(stored.file()))
+        };
+        let mut from = CacheReader {
+            gate: &self.context.gate,
+            open,
+        };
+        write_tree(tree, &to.create_directory()?, as_path(name), &mut from)
+    }
+
+    fn write_input(&self, input: &InputFile, to: &DirectoryEntry) -> Result<(), InputError> {
+        let (mode, modified) = (input.mode | 0o400, input.modified.unwrap_or_default());
+        if input.file_length == Some(0) {
+            return Ok(self.write_file(to, mode, modified, |_| Ok(()))?);
+        }
+        let Some((offset, length)) = input.address.piece else {
+            let mut from = self.open_whole(input.address.file, input.hash)?;
+            return Ok(self.write_file(to, mode, modified, |to| io::copy(&mut from, to).map(drop))?);
+        };
+        let wanted = Wanted {
+            file: input.address.file,
+            hash: input.hash,
+            length: input.file_length,
+        };
+        if mode & 0o111 == 0 {
+            let mut file = to.create_file(0o600)?;
+            self.copy_range(wanted, offset, length, &mut file)?;
+            return Ok(finish_file(&file, mode, modified)?);
+        }
+        // Fetch the file first: no slot process can start while an executable file is being
+        // written.
+        self.context.cache.with_all_blocks(wanted.file, || {
+            self.copy_range(wanted, offset, length, &mut io::sink())?;
+            let write = |to: &mut File| {
+                self.copy_range(wanted, offset, length, to)
+                    .map_err(io::Error::other)
+            };
+            Ok(self.write_file(to, mode, modified, write)?)
+        })
+    }
+
+    /// Writes a new file.
+    pub(super) fn write_file(
+        &self,
+        to: &DirectoryEntry,
+        mode: u32,
+        modified: EntryTime,
+        write: impl FnOnce(&mut File) -> io::Result<()>,
+    ) -> io::Result<()> {
+        // A process forked meanwhile would inherit the open file, and a file that is open for
+        // writing cannot be executed.
+        let _gate = (mode & 0o111 != 0).then(|| lock(&self.context.gate));
+        let mut file = to.create_file(0o600)?;
+        write(&mut file)?;
+        finish_file(&file, mode, modified)
+    }
+}
+
+fn finish_file(file: &File, mode: u32, modified: EntryTime) -> io::Result<()> {
+    file.set_permissions(Permissions::from_mode(mode))?;
+    file.set_times(FileTimes::new().set_modified(content::entry_time(modified)))
+}
+
+/// Creates the directories of a relative path, replacing any symlink or file. No program can reach
+/// `root` yet.
+fn make_directories(root: &Path, path: &Path) -> io::Result<()> {
+    let mut at = root.to_owned();
+    for name in path {
+        at.push(name);
+        match fs::symlink_metadata(&at) {
+            Ok(found) if found.is_dir() => continue,
+            Ok(_) => fs::remove_file(&at)?,
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
+        fs::create_dir(&at)?;
+    }
+    Ok(())
+}
+
+/// Frees a path for an input.
+fn clear_way(root: &Path, path: &[u8]) -> io::Result<()> {
+    let path = as_path(path);
+    make_directories(root, path.parent().expect("an input has a name"))?;
+    remove_tree(&root.join(path))
+}
+
+/// Creates the directory `to` with hard links to the files below `from`.
+fn link_tree(from: &Path, to: &Path) -> io::Result<()> {
+    fs::create_dir(to)?;
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        let copy = to.join(entry.file_name());
+        if entry.file_type()?.is_dir() {
+            link_tree(&entry.path(), &copy)?
+        } else {
+            fs::hard_link(entry.path(), copy)?
+        }
+    }
+    let metadata = fs::symlink_metadata(from)?;
+    let directory = File::open(to)?;
+    directory.set_permissions(metadata.permissions())?;
+    directory.set_times(FileTimes::new().set_modified(metadata.modified()?))
+}
+
+/// Makes the copy of a job's standard input read-only. All chunks share it, and could open it again
+/// for writing.
+fn protect_standard_input(job: &JobDetails, staged: &Path) -> io::Result<()> {
+    let Some(input) = job
+        .spec
+        .inputs
+        .stdin
+        .and_then(|at| job.spec.inputs.files.get(at as usize))
+    else {
+        return Ok(());
+    };
+    // A file among the visible inputs belongs to the user, who may change it in the working
+    // directory.
+    if !input.path.starts_with(RESERVED_PATH) {
+        return Ok(());
+    }
+
+    // A crafted job can put a symlink from one of its trees at this path.
+    let file = File::from(openat2(
+        File::open(staged)?,
+        as_path(&input.path),
+        OFlags::RDONLY | OFlags::CLOEXEC,
+        Mode::empty(),
+        ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS,
+    )?);
+    fchown(&file, Some(rustix::process::geteuid().as_raw()), None)?;
+    file.set_permissions(Permissions::from_mode(0o444))
+}
+
+#[cfg(test)]
+mod tests {
+    use wire::job::{Input, JobSpec};
+
+    use super::*;
+
+    #[test]
+    fn a_symlink_in_place_of_standard_input_changes_no_file_of_the_machine() {
+        let staged = tempfile::tempdir().expect("a directory");
+        let private = tempfile::NamedTempFile::new().expect("a file");
+        fs::create_dir(staged.path().join(".zg")).expect("created");
+        std::os::unix::fs::symlink(&private, staged.path().join(".zg/link")).expect("linked");
+
+        let mut spec = JobSpec::default();
+        spec.inputs.stdin = Some(0);
+        spec.inputs.files.push(Input {
+            path: b".zg/link".to_vec(),
+            ..Input::default()
+        });
+        let job = JobDetails::of_spec(JobId([1; 16]), 1, spec);
+
+        assert!(protect_standard_input(&job, staged.path()).is_err());
+        let metadata = fs::metadata(&private).expect("it is there");
+        assert_eq!(metadata.permissions().mode() & 0o777, 0o600);
+    }
+}
