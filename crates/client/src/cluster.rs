@@ -17,7 +17,6 @@ use wire::{ClientKey, NodeId, Role};
 
 use crate::ClientError;
 use crate::dev_notes::running_dev;
-pub use crate::dev_notes::{forget_running, note_running, notes_dir};
 use crate::escape::quoted;
 use crate::key::Secret;
 use crate::known_clusters::KnownClusters;

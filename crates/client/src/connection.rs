@@ -328,6 +328,20 @@ impl Connection {
         self.index = self.index.max(self.position.index);
     }
 
+    /// Sends a request that changes the state, and returns the number of changed items.
+    pub(crate) fn commit(
+        &mut self,
+        build: impl FnOnce(u64) -> Vec<u8>,
+    ) -> Result<u64, ClientError> {
+        let frame = self.request(build)?;
+        let ToClient::Committed(committed, _) = ToClient::decode(&frame)? else {
+            return Err(ClientError::Protocol(
+                "unexpected message in answer to a change".into(),
+            ));
+        };
+        Ok(committed.changed)
+    }
+
     /// Sends `count` state-changing requests concurrently. Returns the number of items that each
     /// request changed.
     pub(crate) fn commit_each(

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use content::PutError;
 use node::quantity::ParseError;
 use wire::job::SpecError;
-use wire::{ArraySpecError, DecodeError, Duration, ErrorCode, FileAddress};
+use wire::{ArraySpecError, DecodeError, Duration, ErrorCode, FileAddress, FileId};
 
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
@@ -225,5 +225,12 @@ pub(crate) fn put_failed(error: PutError) -> ClientError {
         error @ (PutError::Protocol { .. } | PutError::Deadline { .. }) => {
             ClientError::Protocol(error.to_string())
         }
+    }
+}
+
+pub(crate) fn file_unknown(file: FileId) -> ClientError {
+    ClientError::Refused {
+        code: ErrorCode::FileUnknown,
+        detail: format!("no file {file}"),
     }
 }

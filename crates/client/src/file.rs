@@ -1,4 +1,4 @@
-//! Describes and uploads files, and lists the outputs of chunks.
+//! Describes and uploads files.
 //!
 //! File contents travel directly between client and storage nodes. The masters only record that a
 //! file exists, after they have checked the storage nodes' receipts.
@@ -13,12 +13,8 @@ use wire::result::{Bundle, OutputEntry, OutputIndex};
 use wire::{ErrorCode, FileAddress, FileClass, FileId, Hash};
 
 use crate::batch::{Staged, Trust};
-use crate::error::put_failed;
+use crate::error::{file_unknown, put_failed};
 use crate::{ClientError, Connection, ReadList};
-
-/// Maximum size of a chunk's output index (the list of its output files), in bytes. An entry takes
-/// about 100 bytes.
-const OUTPUT_INDEX_SIZE_MAX: u64 = 256 << 20;
 
 /// The source of an input.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -107,113 +103,6 @@ impl Connection {
             .map(|_| ())
     }
 
-    /// Lists the outputs of each chunk. A list that cannot be read, for example because its file is
-    /// lost, does not affect the others: the inner `Err` has the reason.
-    pub fn outputs_of(
-        &mut self,
-        chunks: &[ChunkRecord],
-    ) -> Result<Vec<Result<Vec<OutputEntry>, String>>, ClientError> {
-        let bundle = |chunk: &ChunkRecord| {
-            chunk
-                .result
-                .and_then(|result| result.bundle)
-                .filter(Bundle::has_outputs)
-        };
-        let bundles: Vec<Bundle> = chunks.iter().filter_map(bundle).collect();
-        let mut list = self.index_list(&bundles);
-
-        let mut lists = Vec::with_capacity(chunks.len());
-        let mut outage = None;
-        for bundle in chunks.iter().map(bundle) {
-            let Some(bundle) = bundle else {
-                lists.push(Ok(Vec::new()));
-                continue;
-            };
-            if let Some(why) = &outage {
-                lists.push(Err(String::clone(why)));
-                continue;
-            }
-
-            lists.push(match self.output_index(&mut list, &bundle) {
-                Ok(index) => Ok(index.map_or(Vec::new(), |index| index.outputs)),
-                Err(error) if error.affects_all() => return Err(error),
-                Err(error @ ClientError::NoStorage { .. }) => {
-                    Err(outage.insert(error.to_string()).clone())
-                }
-                Err(error) => Err(error.to_string()),
-            });
-        }
-        Ok(lists)
-    }
-
-    /// Reads the output index of each bundle that has one.
-    pub(crate) fn output_indexes(
-        &mut self,
-        bundles: &[Bundle],
-    ) -> Result<Vec<Option<OutputIndex>>, ClientError> {
-        let mut list = self.index_list(bundles);
-        let read = |bundle| self.output_index(&mut list, bundle);
-        bundles.iter().map(read).collect()
-    }
-
-    fn index_list(&mut self, bundles: &[Bundle]) -> ReadList {
-        let ranges = bundles.iter().filter_map(index_range);
-        self.read_list(ranges.filter(|range| range.length <= OUTPUT_INDEX_SIZE_MAX))
-    }
-
-    fn output_index(
-        &mut self,
-        list: &mut ReadList,
-        bundle: &Bundle,
-    ) -> Result<Option<OutputIndex>, ClientError> {
-        let Some(range) = index_range(bundle) else {
-            return Ok(None);
-        };
-        if range.length > OUTPUT_INDEX_SIZE_MAX {
-            return Err(ClientError::Protocol(format!(
-                "an output index has {} bytes, the limit is {OUTPUT_INDEX_SIZE_MAX}",
-                range.length
-            )));
-        }
-
-        let mut bytes = Vec::new();
-        self.read_range(list, range, &mut bytes)?;
-        Ok(Some(OutputIndex::decode(&bytes)?))
-    }
-
-    /// Begins a transfer of several files. Until `end_transfer`, progress is reported relative to
-    /// `total` bytes.
-    pub(crate) fn begin_transfer(&mut self, total: u64) {
-        self.transfer = Some((0, total));
-    }
-
-    /// Counts the bytes of a finished file of the current transfer.
-    pub(crate) fn add_transferred(&mut self, bytes: u64) {
-        if let Some((transferred, _)) = &mut self.transfer {
-            *transferred += bytes;
-            self.report_progress(0, None);
-        }
-    }
-
-    pub(crate) fn end_transfer(&mut self) {
-        self.transfer = None;
-    }
-
-    pub(crate) fn report_progress(&mut self, done: u64, total: Option<u64>) {
-        let (done, total) = match self.transfer {
-            Some((before, all)) => (before + done, Some(all)),
-            None => (done, total),
-        };
-        if let Some(on_progress) = &mut self.on_progress {
-            on_progress(done, total);
-        }
-    }
-}
-
-/// It is safe to read from a damaged replica: a damaged index fails to decode, or its hashes do not
-/// match the files.
-fn index_range(bundle: &Bundle) -> Option<StoredRange> {
-    StoredRange::of_piece(bundle.index()?, RangeCheck::Caller)
 }
 
 /// Copies everything that `reader` returns to a temporary file, for `Connection::store`.
@@ -237,9 +126,3 @@ pub(crate) fn whole(hash: Hash, length: u64) -> Staged {
     }
 }
 
-pub(crate) fn file_unknown(file: FileId) -> ClientError {
-    ClientError::Refused {
-        code: ErrorCode::FileUnknown,
-        detail: format!("no file {file}"),
-    }
-}

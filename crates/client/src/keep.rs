@@ -1,4 +1,4 @@
-//! Pins, deletes and verifies stored files, and deletes the records of jobs.
+//! Pins, deletes and verifies stored files.
 
 use wire::change::PinStep;
 use wire::limit::NAME_SIZE_MAX;
@@ -65,31 +65,6 @@ impl Connection {
             }
             .frame(sender, &step.to_record())
         })
-    }
-
-    /// Deletes the records of a job that has ended.
-    pub fn forget_job(&mut self, job: JobId) -> Result<(), ClientError> {
-        let sender = self.cluster.node;
-        let fixed = ForgetJob {
-            job_uuid: job,
-            ..ForgetJob::DEFAULT
-        };
-        self.commit(|request| ForgetJob { request, ..fixed }.frame(sender, &[]))
-            .map(drop)
-    }
-
-    /// Sends a request that changes the state, and returns the number of changed items.
-    pub(crate) fn commit(
-        &mut self,
-        build: impl FnOnce(u64) -> Vec<u8>,
-    ) -> Result<u64, ClientError> {
-        let frame = self.request(build)?;
-        let ToClient::Committed(committed, _) = ToClient::decode(&frame)? else {
-            return Err(ClientError::Protocol(
-                "unexpected message in answer to a change".into(),
-            ));
-        };
-        Ok(committed.changed)
     }
 
     /// Makes every storage node verify its replicas of these files. Damaged replicas are replaced

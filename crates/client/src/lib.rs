@@ -22,6 +22,13 @@ mod graph;
 mod index;
 mod inspect;
 mod job;
+mod file_query;
+mod job_change;
+mod job_directory;
+mod job_query;
+mod job_submit;
+mod output_index;
+mod progress;
 mod keep;
 pub mod key;
 pub mod known_clusters;
@@ -37,7 +44,6 @@ pub mod report;
 pub mod request;
 mod requeue;
 mod rerun;
-mod result_input;
 pub mod result_table;
 mod results;
 mod resume;
@@ -61,7 +67,9 @@ pub use file::{InputSource, stage_reader};
 pub use follow::{FollowedOutput, Follower, LiveEvent};
 pub use graph::{GraphDraft, Resumption};
 pub use index::{HashIndex, ResultDirectories, cache_directory, replace_cached};
-pub use job::{HINTS_LAYER_PATH, JobDraft, LISTING_LAYER_PATH, Submitted};
+pub use job::{HINTS_LAYER_PATH, JobDraft, LISTING_LAYER_PATH};
+pub use job_submit::Submitted;
+pub use job_directory::{directory_name, directory_of};
 pub use keep::{Checked, FileCheck};
 pub use ledger::escaped;
 pub use node::quantity::{self, ParseError};
@@ -71,7 +79,7 @@ pub use request::JobRequest;
 pub use rerun::{Rerun, resubmit_command};
 pub use results::{
     Destination, Fetched, PartialOutputChoice, ResultDirectoryNames, ResultEntry, ResultPages,
-    ResultSelector, directory_name, directory_of,
+    ResultSelector, result_pages,
 };
 pub use resume::NotResumable;
 pub use selector::{ChunkSelector, JobSelector, Selector, array_text, split_job};

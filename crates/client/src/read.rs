@@ -12,7 +12,7 @@ use wire::limit::BLOCK_SIZE;
 use wire::record::NodeRecord;
 use wire::{ErrorCode, FileAddress, FileId, Instant};
 
-use crate::file::file_unknown;
+use crate::error::file_unknown;
 use crate::storage::STORAGE_SILENCE_MAX;
 use crate::{ClientError, Connection, ReadError};
 

@@ -10,7 +10,7 @@ use wire::{
     Record, Role, ToClient,
 };
 
-pub use crate::failure::{FailureGroup, Failures, cause, cause_text};
+use crate::failure::Failures;
 use crate::quantity::age_text;
 use crate::usage::{hours, hours_text};
 use crate::{ClientError, Connection};

@@ -17,6 +17,9 @@ use crate::error::OUTAGES;
 use crate::escape::printable;
 use crate::{ClientError, OnProgress, ReadError};
 
+/// Maximum number of names that a note lists.
+const LISTED_MAX: usize = 5;
+
 /// Why a command failed.
 #[derive(Debug)]
 pub struct Failure {
@@ -343,6 +346,16 @@ pub trait Notes {
 
     /// Returns a callback for the progress of one transfer, if that is wanted.
     fn transfer_progress(&self, clock: Clock) -> Option<OnProgress>;
+}
+
+/// Formats the first few names, followed by the number of remaining names.
+pub fn listed(names: impl IntoIterator<Item = String>) -> String {
+    let mut names = names.into_iter();
+    let first: Vec<String> = names.by_ref().take(LISTED_MAX).collect();
+    match names.count() {
+        0 => first.join(", "),
+        count => format!("{} and {count} more", first.join(", ")),
+    }
 }
 
 #[cfg(test)]

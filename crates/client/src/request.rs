@@ -10,6 +10,7 @@
 //!    refuses values that are still local. That step and its reverse are in `spec.rs`.
 
 mod cache;
+mod definition;
 mod graph;
 mod inherit;
 mod input;
@@ -32,10 +33,10 @@ use serde::{Deserialize, Serialize};
 
 pub use cache::CacheChoice;
 pub use graph::{GraphJob, GraphRequest};
-pub use input::{FutureResults, ParentTable, StoredSource};
+pub use input::{FutureResults, StoredSource};
 pub use lookup::DATADIR_PATH;
 pub use project::ProjectRequest;
-pub use referents::{ParentJob, ParentRows, Referents};
+pub use referents::{ParentJob, ParentRows, ParentTable, Referents};
 pub use table::{TABLE, TableSource, TableSources, split_column};
 pub use value::{
     AccountName, After, Array, Begin, Causes, Count, Cpus, Delay, GpuAmount, Interval, JobPriority,

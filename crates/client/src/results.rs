@@ -13,6 +13,6 @@ mod selector;
 
 pub use destination::Destination;
 pub use fetch::Fetched;
-pub use listing::{PartialOutputChoice, ResultEntry, ResultPages, directory_name, directory_of};
+pub use listing::{PartialOutputChoice, ResultEntry, ResultPages, result_pages};
 pub use names::ResultDirectoryNames;
 pub use selector::ResultSelector;

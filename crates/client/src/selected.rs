@@ -1,4 +1,4 @@
-//! Finds the chunks and results that the user has selected, with a hint if there are none.
+//! Finds the chunks and jobs that the user has selected, with a hint if there are none.
 
 use wire::ErrorCode;
 use wire::record::{ChunkRecord, JobRecord};
@@ -68,32 +68,6 @@ pub fn find_chunk<T>(
         }
     }
     Ok(None)
-}
-
-/// Starts listing the selected results.
-pub fn result_pages<'a>(
-    job: &'a JobRecord,
-    results: &'a ResultSelector,
-    partial_outputs: PartialOutputChoice,
-) -> Result<ResultPages<'a>, Failure> {
-    let has_attempt = matches!(partial_outputs, PartialOutputChoice::Attempt(Some(_)));
-    if has_attempt && job.counts.total() > 1 && !results.is_single() {
-        let message = "--attempt needs a single chunk";
-        return Err(Failure::usage(message).hint(format!(
-            "For example: {}.{}",
-            job.number,
-            job.array.number(0)
-        )));
-    }
-    ResultPages::new(job, results, partial_outputs).map_err(|number| {
-        let message = format!(
-            "job {} has no chunk {number}; its array is {}",
-            job.number,
-            array_text(&job.array)
-        );
-        Failure::new(ErrorCode::NotFound, message)
-            .hint(format!("See: zg chunk list {}", job.number))
-    })
 }
 
 /// A job, and the directory of its results if it was selected as a part of a graph.

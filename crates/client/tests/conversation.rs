@@ -657,7 +657,7 @@ fn a_wait_ends_with_the_job_or_at_its_own_limit() {
 /// Signs a command for a master that answers with these errors, and then accepts it. Returns the
 /// reply, and the commands that were sent.
 fn sign_despite(errors: &'static [&str]) -> (Reply, Vec<Vec<u8>>) {
-    let (commands_tx, commands) = std::sync::mpsc::channel();
+    let (commands_tx, commands) = node::channel::unbounded();
     let mut errors = errors.iter();
     let script: Script = Box::new(move |message, _| {
         let Message::LedgerCommand(fixed, command) = message else {

@@ -366,7 +366,8 @@ impl<'a> DraftBuilder<'a> {
             self.connection,
             self.notes,
             self.earlier,
-            &self.prepared,
+            &self.prepared.graph.jobs,
+            &self.prepared.tables,
             &self.named,
             &self.imports,
         )?;

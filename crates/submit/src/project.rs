@@ -13,6 +13,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use client::report::listed;
 use client::report::{Failure, Notes};
 use client::request::Text;
 use client::{FileSet, JobRequest};
@@ -35,8 +36,6 @@ pub(crate) use command_paths::CommandPaths;
 pub(crate) use plain::{placed_inputs, refusal};
 pub use variables::{is_own_variable, settle_variables};
 
-/// Maximum number of paths that a note lists.
-const LISTED_MAX: usize = 5;
 /// If a cached job uses more inputs in place, it names the directories of the files instead.
 const IN_PLACE_INPUTS_MAX: usize = 64;
 
@@ -242,16 +241,6 @@ pub(crate) fn mount(path: &Path, kind: MountKind) -> JobMount {
     JobMount {
         path: path.as_os_str().as_bytes().to_vec(),
         kind,
-    }
-}
-
-/// Formats the first few names, followed by the number of remaining names.
-pub fn listed(names: impl IntoIterator<Item = String>) -> String {
-    let mut names = names.into_iter();
-    let first: Vec<String> = names.by_ref().take(LISTED_MAX).collect();
-    match names.count() {
-        0 => first.join(", "),
-        count => format!("{} and {count} more", first.join(", ")),
     }
 }
 

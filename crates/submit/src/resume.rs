@@ -18,7 +18,6 @@ use wire::job::{ChunkValues, JobSpec, PlaceholderValues, RowIdentities, RowIdent
 use wire::record::{ChunkRecord, JobRecord};
 use wire::{ChunkState, ErrorCode};
 
-use crate::draft::PreparedJobs;
 use crate::transfer::Import;
 pub use fingerprints::{FINGERPRINTS_PATH, Fingerprints, files_in_cells};
 use parents::Parents;
@@ -139,15 +138,16 @@ pub fn decide(
     connection: &mut Connection,
     notes: &dyn Notes,
     earlier: Vec<Option<EarlierJob>>,
-    prepared: &PreparedJobs,
+    jobs: &[JobDraft],
+    tables: &[LoadedTable],
     named: &[Vec<PathBuf>],
     imports: &[Import],
 ) -> Result<Vec<Resumption>, Failure> {
     let mut parents = Parents::new(imports);
     let mut resumed = Vec::new();
     for (position, earlier) in earlier.into_iter().enumerate() {
-        let new = &prepared.graph.jobs[position];
-        let table = &prepared.tables[position];
+        let new = &jobs[position];
+        let table = &tables[position];
         let kept = match &earlier {
             Some(earlier) => kept_chunks(connection, notes, &mut parents, earlier, new, table)?,
             None => BTreeMap::new(),

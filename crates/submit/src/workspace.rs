@@ -7,6 +7,7 @@ pub mod agent;
 mod bytecode;
 pub(crate) mod git;
 pub(crate) mod kinds;
+mod other_host;
 mod parts;
 pub(crate) mod places;
 pub(crate) mod plan;

@@ -7,7 +7,7 @@ use wire::job::{
 };
 use wire::{ArraySpec, DependencyKind, FileAddress, FileId, JobId, ResultNaming};
 
-use super::referents::{ParentJob, Referents};
+use super::referents::{ParentJob, ParentTable, Referents};
 use super::value::Text;
 use crate::{ClientError, JobDraft, Staged, array_text, split_job};
 
@@ -295,41 +295,6 @@ fn push(draft: &mut JobDraft, staged: Staged, path: Vec<u8>, executable: bool) -
 fn add_used(spec: &mut JobSpec, job: JobId) {
     if !spec.inputs.uses.contains(&job) {
         spec.inputs.uses.push(job);
-    }
-}
-
-/// The table that names the result directories of a job.
-#[derive(Debug, Clone)]
-pub struct ParentTable {
-    names: ResultTable,
-    /// The inputs with its stored factors, as a job that uses the results has them.
-    factors: Vec<(FileId, Input)>,
-}
-
-impl ParentTable {
-    /// Returns `None` if the directories are named by numbers.
-    pub(super) fn of(draft: &JobDraft) -> Option<Self> {
-        let spec = &draft.spec;
-        if spec.table.is_empty() || spec.outputs.naming == ResultNaming::Numbers {
-            return None;
-        }
-
-        let mut factors = Vec::new();
-        for position in ResultTable::stored_positions(&spec.table) {
-            let at = spec.input_at(&TableFactor::input_path(position))?;
-            let input = Input {
-                path: ResultTable::input_path(draft.inputs[at]),
-                ..spec.inputs.files[at].clone()
-            };
-            factors.push((draft.inputs[at], input));
-        }
-
-        let names = ResultTable {
-            naming: spec.outputs.naming,
-            table: spec.table.clone(),
-            files: factors.iter().map(|(file, _)| *file).collect(),
-        };
-        Some(Self { names, factors })
     }
 }
 

@@ -7,8 +7,8 @@ use wire::job::{JobSpec, is_url};
 use wire::query::{ListCachedJobs, Paging};
 use wire::{FileAddress, JobId};
 
-use super::input::{ParentTable, address_of};
-use super::referents::{LAST, ParentJob, ParentRows, Referents};
+use super::input::address_of;
+use super::referents::{LAST, ParentJob, ParentRows, ParentTable, Referents};
 use super::spec::payment;
 use super::{After, CacheChoice, FutureResults, JobRequest, StoredSource, Text};
 use crate::{ClientError, Connection, InputSource, JobDraft, directory_name};

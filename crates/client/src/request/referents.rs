@@ -2,16 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use wire::job::Dependency;
+use wire::job::{Dependency, Input, ResultTable, TableFactor};
 use wire::record::JobRecord;
 use wire::{
     AccountId, ArraySpec, DependencyKind, FileAddress, FileId, JobId, ResultNaming, WallTime,
 };
 
-use super::input::ParentTable;
 use super::table::TableSources;
 use super::value::{After, Text};
-use crate::{ClientError, Staged, directory_of};
+use crate::{ClientError, JobDraft, Staged, directory_of};
 
 /// The selector for the newest job. Only `zg` accepts it in a request, because a program cannot
 /// know which job it will select.
@@ -68,6 +67,41 @@ pub struct ParentRows {
     pub(super) inputs: Vec<Text>,
     pub(super) array: ArraySpec,
     pub(super) naming: ResultNaming,
+}
+
+/// The table that names the result directories of a job.
+#[derive(Debug, Clone)]
+pub struct ParentTable {
+    pub(super) names: ResultTable,
+    /// The inputs with its stored factors, as a job that uses the results has them.
+    pub(super) factors: Vec<(FileId, Input)>,
+}
+
+impl ParentTable {
+    /// Returns `None` if the directories are named by numbers.
+    pub(super) fn of(draft: &JobDraft) -> Option<Self> {
+        let spec = &draft.spec;
+        if spec.table.is_empty() || spec.outputs.naming == ResultNaming::Numbers {
+            return None;
+        }
+
+        let mut factors = Vec::new();
+        for position in ResultTable::stored_positions(&spec.table) {
+            let at = spec.input_at(&TableFactor::input_path(position))?;
+            let input = Input {
+                path: ResultTable::input_path(draft.inputs[at]),
+                ..spec.inputs.files[at].clone()
+            };
+            factors.push((draft.inputs[at], input));
+        }
+
+        let names = ResultTable {
+            naming: spec.outputs.naming,
+            table: spec.table.clone(),
+            files: factors.iter().map(|(file, _)| *file).collect(),
+        };
+        Some(Self { names, factors })
+    }
 }
 
 impl Referents {

@@ -4,9 +4,10 @@ use wire::record::{ChunkRecord, JobRecord};
 use wire::result::OutputEntry;
 use wire::{ChunkState, EntryKind, ErrorCode, FileAddress};
 
+use crate::report::Failure;
 use super::ResultDirectoryNames;
 use super::selector::{Match, ResultSelector};
-use crate::{ClientError, Connection};
+use crate::{ClientError, Connection, array_text};
 
 /// Number of chunks whose outputs are listed in one page.
 const CHUNKS_PER_PAGE: u32 = 1_000;
@@ -264,27 +265,29 @@ fn follow<'a>(
     find(&symlink.follow(|name| Some(find(name)?.0))?)
 }
 
-/// The default name of the results directory for a job with this name. `None` if the name is empty
-/// or would make a hidden directory, such as `.ssh`.
-pub fn directory_name(name: &[u8]) -> Option<Vec<u8>> {
-    if matches!(name, [] | [b'.', ..]) {
-        return None;
-    }
-    // A job name may contain any bytes.
-    Some(
-        name.iter()
-            .map(|byte| {
-                if matches!(byte, b'/' | b':' | 0) {
-                    b'_'
-                } else {
-                    *byte
-                }
-            })
-            .collect(),
-    )
-}
 
-/// Like `directory_name`, with `job-NUMBER` for a job whose name is unsuitable.
-pub fn directory_of(job: &JobRecord) -> Vec<u8> {
-    directory_name(&job.name).unwrap_or_else(|| format!("job-{}", job.number).into_bytes())
+/// Starts listing the selected results.
+pub fn result_pages<'a>(
+    job: &'a JobRecord,
+    results: &'a ResultSelector,
+    partial_outputs: PartialOutputChoice,
+) -> Result<ResultPages<'a>, Failure> {
+    let has_attempt = matches!(partial_outputs, PartialOutputChoice::Attempt(Some(_)));
+    if has_attempt && job.counts.total() > 1 && !results.is_single() {
+        let message = "--attempt needs a single chunk";
+        return Err(Failure::usage(message).hint(format!(
+            "For example: {}.{}",
+            job.number,
+            job.array.number(0)
+        )));
+    }
+    ResultPages::new(job, results, partial_outputs).map_err(|number| {
+        let message = format!(
+            "job {} has no chunk {number}; its array is {}",
+            job.number,
+            array_text(&job.array)
+        );
+        Failure::new(ErrorCode::NotFound, message)
+            .hint(format!("See: zg chunk list {}", job.number))
+    })
 }

@@ -1,15 +1,40 @@
-//! Finds the home directory and the project directory.
+//! Finds the home directory, the project directory, and the directory of this computer's records.
 
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::fs::DirBuilder;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use wire::job::can_be_covered;
+
+/// The directory of the records, relative to the home. `XDG_STATE_HOME` is ignored, because it may
+/// differ between the shells and login nodes that serve a job.
+const RECORDS_PATH: &str = ".local/state/ziggurat/jobs";
 
 /// The real path of the user's home directory, unless it is missing or is a directory that every
 /// machine has.
 pub(crate) fn home() -> Option<PathBuf> {
     let home = std::env::home_dir()?.canonicalize().ok()?;
     (home.is_dir() && can_be_covered(&home)).then_some(home)
+}
+
+/// The real path of the home directory.
+pub(super) fn real_home() -> Option<PathBuf> {
+    std::env::home_dir()?.canonicalize().ok()
+}
+
+/// The directory of the records. It is in the cache if the user has no writable home.
+pub(super) fn records_directory() -> Option<PathBuf> {
+    let user = rustix::process::getuid().as_raw();
+    let is_own = |path: &PathBuf| path.metadata().is_ok_and(|it| it.uid() == user);
+    let create = |path: PathBuf| {
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(&path);
+        created.ok().map(|()| path).filter(is_own)
+    };
+
+    let home = real_home().filter(is_own);
+    let in_home = home.and_then(|home| create(home.join(RECORDS_PATH)));
+    in_home.or_else(|| create(client::cache_directory()?.join("jobs")))
 }
 
 /// The enclosing repository, or else the directory itself, unless that is too broad to be a

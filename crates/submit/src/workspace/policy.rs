@@ -31,6 +31,7 @@ use serde::{Deserialize, Serialize};
 use wire::job::as_path;
 use wire::workspace::looks_private;
 
+use super::places::records_directory;
 use super::git;
 use super::rules::{Rule, UserRules, shipped_rules};
 use super::software::is_environment;
@@ -403,7 +404,7 @@ fn own_directories() -> impl Iterator<Item = PathBuf> {
     let others = [node::directory::state_dir(), client::cluster::notes_dir()];
     let kernel = KERNEL_DIRECTORIES.map(PathBuf::from);
     let own = settings.into_iter().chain(client::cache_directory());
-    let records = super::records::records_directory();
+    let records = records_directory();
     own.chain(records).chain(others).chain(kernel)
 }
 

@@ -22,6 +22,7 @@ use tempfile::NamedTempFile;
 use wire::workspace::WorkspaceOrigin;
 use wire::{Hash, JobId, WallTime};
 
+use super::places::{real_home, records_directory};
 use super::policy::Grants;
 
 /// Maximum number of a project's other commands whose hints are used.
@@ -30,28 +31,6 @@ const OTHER_HINTS_MAX: usize = 8;
 const HINTS_AGE_MAX: Duration = Duration::from_secs(30 * 86_400);
 /// Records are kept at least this long after their last submit, so that jobs can be resubmitted.
 const RECORD_AGE_MIN: Duration = Duration::from_secs(90 * 86_400);
-/// The directory of the records, relative to the home. `XDG_STATE_HOME` is ignored, because it may
-/// differ between the shells and login nodes that serve a job.
-const RECORDS_PATH: &str = ".local/state/ziggurat/jobs";
-
-/// The real path of the home directory.
-pub(super) fn real_home() -> Option<PathBuf> {
-    std::env::home_dir()?.canonicalize().ok()
-}
-
-/// The directory of the records. It is in the cache if the user has no writable home.
-pub(super) fn records_directory() -> Option<PathBuf> {
-    let user = rustix::process::getuid().as_raw();
-    let is_own = |path: &PathBuf| path.metadata().is_ok_and(|it| it.uid() == user);
-    let create = |path: PathBuf| {
-        let created = DirBuilder::new().recursive(true).mode(0o700).create(&path);
-        created.ok().map(|()| path).filter(is_own)
-    };
-
-    let home = real_home().filter(is_own);
-    let in_home = home.and_then(|home| create(home.join(RECORDS_PATH)));
-    in_home.or_else(|| create(client::cache_directory()?.join("jobs")))
-}
 
 /// Identifies this home, with this key for a cluster. Login nodes that share the home have the same
 /// ID, and computers that only have copies of the key do not.

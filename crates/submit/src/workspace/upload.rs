@@ -15,7 +15,7 @@ use wire::tree::EntryState;
 use wire::workspace::{FileRequest, JobWorkspace, WorkspaceUpload};
 use wire::{EntryKind, JobId};
 
-use super::agent::OtherHost;
+use super::other_host::OtherHost;
 use super::git;
 use super::parts::size_of_file;
 use super::policy::UploadPolicy;
