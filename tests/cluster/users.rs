@@ -135,7 +135,7 @@ fn a_token_has_the_rights_of_its_account() {
     );
     std::fs::create_dir_all(dir.join("keys")).expect("made");
     std::fs::copy(dev.cluster.join("cluster.toml"), dir.join("cluster.toml")).expect("copied");
-    let secret = client::key::parse(reader.trim()).expect("a token is a key");
+    let secret = client::cluster::key::parse(reader.trim()).expect("a token is a key");
     let own = node::Certificate::from_secret(secret)
         .with("role", "client")
         .with("node", wire::NodeId([7; 16]));

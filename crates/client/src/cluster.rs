@@ -4,11 +4,18 @@
 //! own certificate, `keys/client.key_secret`. A directory that `zg dev` created also contains the
 //! keys, settings, logs and data of all nodes.
 
+pub mod dev_notes;
+pub mod key;
+pub mod known;
+
 use std::fs;
 use std::io::{ErrorKind, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use dev_notes::running_dev;
+use key::Secret;
+use known::KnownClusters;
 use node::settings::Server;
 use node::settings::file::client_settings;
 use node::{Certificate, Via};
@@ -16,10 +23,7 @@ use serde::Deserialize;
 use wire::{ClientKey, NodeId, Role};
 
 use crate::ClientError;
-use crate::dev_notes::running_dev;
 use crate::escape::quoted;
-use crate::key::Secret;
-use crate::known_clusters::KnownClusters;
 
 /// The environment variable with the path of the cluster directory.
 pub const CLUSTER_VARIABLE: &str = "ZG_CLUSTER";

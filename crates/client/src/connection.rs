@@ -12,7 +12,10 @@
 //! The last known leader is first in `cluster.toml`. Connections to the others are opened only if
 //! it fails.
 
+mod progress;
+mod query;
 mod resend;
+pub(crate) mod storage;
 
 use std::collections::BTreeMap;
 

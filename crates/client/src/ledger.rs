@@ -1,13 +1,15 @@
 //! Sends signed commands to the ledger and reads its state.
 
-use ledger::action;
+pub mod argument;
+pub mod task;
+
 use ledger::action::text::{from_uuid, hex};
-use ledger::{Kind, Name, Rejection, Reply, View};
+use ledger::{Kind, Name, Rejection, Reply, View, action};
 use serde_json::Value;
 use wire::query::{LedgerAnswer, ReadJournal, ViewLedger};
 use wire::{FileAddress, FixedPart, LedgerCommand, ToClient};
 
-use crate::key::Secret;
+use crate::cluster::key::Secret;
 use crate::{ClientError, Connection};
 
 impl Connection {

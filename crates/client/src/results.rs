@@ -7,9 +7,12 @@
 
 mod destination;
 mod fetch;
+mod index;
 mod listing;
 mod names;
 mod selector;
+mod shell_job;
+pub mod table;
 
 pub use destination::Destination;
 pub use fetch::Fetched;

@@ -17,7 +17,7 @@ use std::sync::Mutex;
 
 use axum::http::header::{AUTHORIZATION, COOKIE, HOST, ORIGIN};
 use axum::http::{HeaderMap, Method};
-use client::key::{self, Secret};
+use client::cluster::key::{self, Secret};
 use crypto_box::aead::OsRng;
 use ledger::action::text::{from_hex, hex};
 use node::{Certificate, Clock};
@@ -290,7 +290,7 @@ fn owner_of(token: AccessToken, record: AccountRecord) -> Result<TokenOwner, Pro
     let KeyRecord { scope, ends_at, .. } = *record.keys.first().ok_or_else(unknown)?;
 
     Ok(TokenOwner {
-        account: client::usage::name_in_ledger(record.account),
+        account: client::admin::usage::name_in_ledger(record.account),
         is_operator: record.is_operator(),
         scope,
         ends_at,

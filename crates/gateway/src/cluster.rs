@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use client::usage::DAYS_DEFAULT;
-use client::{Connection, shape};
+use client::admin::usage::DAYS_DEFAULT;
+use client::{Connection, json};
 use wire::query::{ChunkOfJob, ListBudgets};
 use wire::quota::QuotaKind;
 use wire::record::{AccountRecord, JobRecord, NodeRecord};
@@ -18,11 +18,11 @@ use crate::reply::{self, ApiResult};
 pub fn status(connection: &mut Connection, _: &Call) -> ApiResult {
     let status = connection.status()?;
     let nodes = connection.nodes()?;
-    reply::json(shape::status(&status, &nodes))
+    reply::json(json::status(&status, &nodes))
 }
 
 pub fn caller(connection: &mut Connection, call: &Call) -> ApiResult {
-    reply::json(shape::CallerJson {
+    reply::json(json::CallerJson {
         account: connection.own_account()?.name().map(str::to_owned),
         ledger_id: call.caller.account.to_string(),
         scope: call.caller.scope.word(),
@@ -34,7 +34,7 @@ pub fn nodes(connection: &mut Connection, _: &Call) -> ApiResult {
         connection
             .nodes()?
             .iter()
-            .map(shape::node)
+            .map(json::node)
             .collect::<Vec<_>>(),
     )
 }
@@ -45,7 +45,7 @@ fn select(connection: &mut Connection, call: &Call) -> Result<NodeRecord, Proble
 }
 
 pub fn node(connection: &mut Connection, call: &Call) -> ApiResult {
-    reply::json(shape::node(&select(connection, call)?))
+    reply::json(json::node(&select(connection, call)?))
 }
 
 pub fn chunks(connection: &mut Connection, call: &Call) -> ApiResult {
@@ -58,9 +58,9 @@ pub fn chunks(connection: &mut Connection, call: &Call) -> ApiResult {
             job = Some(connection.job_by_id(id)?);
         }
         let job = job.as_ref().expect("read above");
-        rows.push(shape::ChunkJson {
+        rows.push(json::ChunkJson {
             job: Some(job.number),
-            ..shape::chunk(&job.array, &chunk, Some(&[]))
+            ..json::chunk(&job.array, &chunk, Some(&[]))
         });
     }
     reply::json(rows)
@@ -79,7 +79,7 @@ fn set_drained(connection: &mut Connection, call: &Call, is_drained: bool) -> Ap
     let is_changed = connection
         .drain_node(node, is_drained)
         .map_err(Problem::of_change)?;
-    reply::json(shape::DrainedNodeJson {
+    reply::json(json::DrainedNodeJson {
         id: node.to_string(),
         changed: is_changed,
     })
@@ -100,12 +100,12 @@ pub fn shares(connection: &mut Connection, _: &Call) -> ApiResult {
     let mut rows = Vec::new();
     for (owner, jobs) in jobs_by_owner {
         let held = held_by(&jobs);
-        rows.push(shape::AccountShareJson {
+        rows.push(json::AccountShareJson {
             account: owner.name().map(str::to_owned),
-            held: shape::HeldJson {
-                cpus: shape::whole(held.cpus_milli),
+            held: json::HeldJson {
+                cpus: json::whole(held.cpus_milli),
                 memory_bytes: held.memory,
-                gpus: shape::whole(held.gpus_milli),
+                gpus: json::whole(held.gpus_milli),
             },
             // The chunks of a lost worker may still count as running.
             share: (held.dominant_share(&capacity) as f64 / 1e9).min(1.0),
@@ -162,7 +162,7 @@ fn weight(account: &AccountRecord) -> f64 {
         .uses
         .iter()
         .find(|entry| entry.kind == QuotaKind::Weight);
-    shape::whole(setting.and_then(|entry| entry.limit).unwrap_or(WHOLE))
+    json::whole(setting.and_then(|entry| entry.limit).unwrap_or(WHOLE))
 }
 
 pub fn usage(connection: &mut Connection, call: &Call) -> ApiResult {
@@ -193,7 +193,7 @@ pub fn usage(connection: &mut Connection, call: &Call) -> ApiResult {
         days.unwrap_or(DAYS_DEFAULT),
         of,
     )?;
-    reply::json(rows.iter().map(shape::usage_row).collect::<Vec<_>>())
+    reply::json(rows.iter().map(json::usage_row).collect::<Vec<_>>())
 }
 
 pub fn budgets(connection: &mut Connection, _: &Call) -> ApiResult {
@@ -201,7 +201,7 @@ pub fn budgets(connection: &mut Connection, _: &Call) -> ApiResult {
         connection
             .list(ListBudgets::default())?
             .iter()
-            .map(shape::budget)
+            .map(json::budget)
             .collect::<Vec<_>>(),
     )
 }

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use axum::body::{Body, Bytes};
 use axum::response::Response;
-use client::{ClientError, Cluster, Connection, shape};
+use client::{ClientError, Cluster, Connection, json};
 use serde_json::{Value, json};
 use tokio::sync::broadcast;
 use tokio_stream::StreamExt;
@@ -164,9 +164,9 @@ impl Feed {
                 status_sent_at = Some(connection.clock().now());
                 let status = connection.status()?;
                 let nodes = connection.nodes()?;
-                let nodes_json: Vec<_> = nodes.iter().map(shape::node).collect();
+                let nodes_json: Vec<_> = nodes.iter().map(json::node).collect();
                 let status =
-                    json!({ "status": shape::status(&status, &nodes), "nodes": nodes_json });
+                    json!({ "status": json::status(&status, &nodes), "nodes": nodes_json });
                 self.send(FeedMessage::new("status", None, &status));
             }
 
@@ -219,7 +219,7 @@ fn changes(known: Option<&KnownJobs>, jobs: &KnownJobs) -> Vec<FeedMessage> {
     };
     let changed = jobs.iter().filter(|(id, job)| known.get(id) != Some(job));
     let mut messages: Vec<_> = changed
-        .map(|(_, job)| FeedMessage::new("job", None, &shape::job(job).into()))
+        .map(|(_, job)| FeedMessage::new("job", None, &json::job(job).into()))
         .collect();
     // A live job is no longer listed: it was deleted, or it has ended and is not among the newest.
     if known

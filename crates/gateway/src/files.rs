@@ -7,7 +7,7 @@ use axum::http::header::{
     RANGE,
 };
 use axum::response::IntoResponse;
-use client::{Connection, InputSource, shape};
+use client::{Connection, InputSource, json};
 use wire::query::{ListFiles, Page};
 use wire::record::FileRecord;
 use wire::{ErrorCode, FileAddress, FileId};
@@ -24,7 +24,7 @@ pub fn list(connection: &mut Connection, call: &Call) -> ApiResult {
         page: call.paging()?,
     })?;
     call.page(
-        files.iter().map(shape::file).collect::<Vec<_>>(),
+        files.iter().map(json::file).collect::<Vec<_>>(),
         next.map(|next| next.to_string()),
     )
 }
@@ -47,7 +47,7 @@ fn record(connection: &mut Connection, file: FileId) -> Result<FileRecord, Probl
 
 pub fn info(connection: &mut Connection, call: &Call) -> ApiResult {
     let file = address(call)?.file;
-    reply::json(shape::file(&record(connection, file)?))
+    reply::json(json::file(&record(connection, file)?))
 }
 
 /// The content types of downloads. Only images get a specific type, because the dashboard displays
@@ -175,7 +175,7 @@ fn upload(call: &Call) -> &ReceivedFile {
 
 /// Returns the response to an upload that is not complete yet.
 fn incomplete(upload: &ReceivedFile) -> ApiResult {
-    let body = shape::PartialUploadJson {
+    let body = json::PartialUploadJson {
         received: upload.received,
         length: upload.length,
     };
@@ -195,7 +195,7 @@ pub fn put_new(connection: &mut Connection, call: &Call) -> ApiResult {
     let created = |file, length, hash| {
         reply::created(
             &format!("/api/v1/files/{file}"),
-            shape::put_file(file, length, hash),
+            json::put_file(file, length, hash),
         )
     };
     if let Some(file) = upload.stored
@@ -225,7 +225,7 @@ pub fn put(connection: &mut Connection, call: &Call) -> ApiResult {
         };
         // The file is stored already, so the client need not send the rest.
         upload.remove();
-        return reply::json(shape::put_file(named.file, record.length, record.hash));
+        return reply::json(json::put_file(named.file, record.length, record.hash));
     }
 
     let staged = connection.describe(&InputSource::Local(upload.path.clone()))?;
@@ -251,7 +251,7 @@ pub fn put(connection: &mut Connection, call: &Call) -> ApiResult {
     };
     Ok((
         status,
-        axum::Json(shape::put_file(staged.file, staged.length, staged.hash)),
+        axum::Json(json::put_file(staged.file, staged.length, staged.hash)),
     )
         .into_response())
 }
@@ -259,7 +259,7 @@ pub fn put(connection: &mut Connection, call: &Call) -> ApiResult {
 pub fn delete(connection: &mut Connection, call: &Call) -> ApiResult {
     let file = address(call)?.file;
     let is_deleted = connection.delete_file(file).map_err(Problem::of_change)?;
-    reply::json(shape::DeletedFileJson {
+    reply::json(json::DeletedFileJson {
         id: file.to_string(),
         deleted: is_deleted,
     })

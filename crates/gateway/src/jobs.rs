@@ -9,8 +9,7 @@ use axum::http::header::CONTENT_DISPOSITION;
 use client::request::{GraphJob, GraphRequest, Referents};
 use client::{
     ClientError, Connection, FollowedOutput, GraphDraft, JobRequest, OutputCursor,
-    PartialOutputChoice, ReadOutcome, Rerun, ResultPages, ResultSelector, Streams, Submitted,
-    shape,
+    PartialOutputChoice, ReadOutcome, Rerun, ResultPages, ResultSelector, Streams, Submitted, json,
 };
 use serde_json::{Map, Value};
 use wire::change::JobStep;
@@ -44,7 +43,7 @@ pub fn list(connection: &mut Connection, call: &Call) -> ApiResult {
     };
     let Page { items: jobs, next } = connection.ask(&query)?;
     call.page(
-        jobs.iter().map(shape::job).collect::<Vec<_>>(),
+        jobs.iter().map(json::job).collect::<Vec<_>>(),
         next.map(|next| next.to_string()),
     )
 }
@@ -55,7 +54,7 @@ fn job(connection: &mut Connection, call: &Call) -> Result<JobRecord, Problem> {
 
 pub fn info(connection: &mut Connection, call: &Call) -> ApiResult {
     let record = connection.job_or_graph(call.part("id"))?;
-    let mut value = shape::job(&record);
+    let mut value = json::job(&record);
     value.spec = Some(
         connection
             .request_of(&record)?
@@ -178,7 +177,7 @@ pub fn cancel(connection: &mut Connection, call: &Call) -> ApiResult {
         .map_err(Problem::of_change)?
         .iter()
         .sum();
-    reply::json(shape::CanceledJobJson {
+    reply::json(json::CanceledJobJson {
         id: job.job.to_string(),
         number: job.number,
         canceled,
@@ -189,7 +188,7 @@ pub fn explain(connection: &mut Connection, call: &Call) -> ApiResult {
     let job = job(connection, call)?;
     let reason = connection.wait_reason(&job)?;
     let failures = connection.failures(&job)?;
-    reply::json(shape::explanation(&job, reason.as_ref(), &failures))
+    reply::json(json::explanation(&job, reason.as_ref(), &failures))
 }
 
 pub fn hold(connection: &mut Connection, call: &Call) -> ApiResult {
@@ -207,7 +206,7 @@ fn change(connection: &mut Connection, call: &Call, step: JobStep) -> ApiResult 
             .change_job(job.job, step)
             .map_err(Problem::of_change)?;
     }
-    reply::json(shape::job(&connection.job_by_id(record.job)?))
+    reply::json(json::job(&connection.job_by_id(record.job)?))
 }
 
 pub fn resubmit(connection: &mut Connection, call: &Call) -> ApiResult {
@@ -251,7 +250,7 @@ fn submitted(submitted: &Submitted) -> ApiResult {
     let path = format!("/api/v1/jobs/{}", submitted.job);
     reply::created(
         &path,
-        shape::SubmittedJobJson {
+        json::SubmittedJobJson {
             id: submitted.job.to_string(),
             number: submitted.number,
         },
@@ -269,7 +268,7 @@ pub fn inputs(connection: &mut Connection, call: &Call) -> ApiResult {
     })?;
     let rows: Vec<_> = inputs
         .iter()
-        .map(|StoredInput { file, input }| shape::job_input(*file, input))
+        .map(|StoredInput { file, input }| json::job_input(*file, input))
         .collect();
     call.page(rows, next.map(|next| next.to_string()))
 }
@@ -310,12 +309,12 @@ pub fn table(connection: &mut Connection, call: &Call) -> ApiResult {
     if call.flag("details")? {
         chunks.extend(table.rows.iter().map(|row| row.chunk.clone()));
     }
-    reply::json(shape::ResultTableJson {
-        columns: shape::result_columns(&table),
+    reply::json(json::ResultTableJson {
+        columns: json::result_columns(&table),
         rows: table
             .rows
             .iter()
-            .map(|row| shape::result_row(&table, row))
+            .map(|row| json::result_row(&table, row))
             .collect(),
         chunks: rows(connection, &job, &chunks)?,
         unreadable: table.unreadable.iter().map(|chunk| chunk.number).collect(),
@@ -393,11 +392,11 @@ fn rows(
     connection: &mut Connection,
     job: &JobRecord,
     chunks: &[ChunkRecord],
-) -> Result<Vec<shape::ChunkJson>, Problem> {
+) -> Result<Vec<json::ChunkJson>, Problem> {
     let row = |(chunk, outputs): (&ChunkRecord, Result<Vec<_>, String>)| {
         let outputs =
             outputs.inspect_err(|error| tracing::warn!("cannot list output files: {error}"));
-        shape::chunk(&job.array, chunk, outputs.as_deref().ok())
+        json::chunk(&job.array, chunk, outputs.as_deref().ok())
     };
     Ok(chunks
         .iter()

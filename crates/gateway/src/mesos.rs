@@ -104,7 +104,8 @@ impl Contributors {
 
     /// Returns the attributes and contributions of a node.
     fn of(&self, node: &NodeRecord) -> (Value, Value) {
-        let account = client::usage::name_in_ledger(node.account.unwrap_or_default()).to_string();
+        let account =
+            client::admin::usage::name_in_ledger(node.account.unwrap_or_default()).to_string();
         let role = if node.role == Role::Worker {
             "worker"
         } else {

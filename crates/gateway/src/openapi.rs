@@ -3,12 +3,11 @@
 use std::collections::BTreeMap;
 
 use axum::http::StatusCode;
-use client::argument::describe;
+use client::ledger::argument::describe;
 use ledger::{Kind, action};
 use schemars::generate::SchemaSettings;
-use schemars::json_schema;
 use schemars::transform::RecursiveTransform;
-use schemars::{Schema, SchemaGenerator};
+use schemars::{Schema, SchemaGenerator, json_schema};
 use serde_json::{Map, Value, json};
 
 use crate::call::{BodyKind, Route, Success};

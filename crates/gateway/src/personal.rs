@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use axum::extract::Request;
 use client::Connection;
-use client::usage::name_in_ledger;
+use client::admin::usage::name_in_ledger;
 use wire::query::GetOwnAccount;
 use wire::{ErrorCode, Scope};
 

@@ -2,19 +2,17 @@
 //! OpenAPI document, come from this list.
 
 use axum::http::Method;
-use client::request::{GraphRequest, JobRequest};
-use client::shape::{
+use client::json::{
     AccountShareJson, CallerJson, CanceledJobJson, ChunkJson, ClusterStatusJson, DeletedFileJson,
     DrainedNodeJson, ExplanationJson, FileRecordJson, JobInputJson, JobJson, NodeJson,
     PartialUploadJson, ResultTableJson, StoredFileJson, SubmittedJobJson,
 };
+use client::request::{GraphRequest, JobRequest};
 use wire::Scope;
 
 use crate::call::{BodyKind, Route, Success, get, post, stream};
-use crate::field::FieldType::{Flag, List, Pattern, Text, Word};
-use crate::field::{
-    AFTER, ApiField, COUNT, FieldType, LAST, LIMIT, NUMBER, derived, optional, required,
-};
+use crate::field::FieldType::{self, Flag, List, Pattern, Text, Word};
+use crate::field::{AFTER, ApiField, COUNT, LAST, LIMIT, NUMBER, derived, optional, required};
 use crate::schema::ledger::EVENT;
 use crate::{cluster, files, jobs, ledger, mesos, metrics, tasks};
 
@@ -86,9 +84,9 @@ static CLUSTER: &[Route] = &[
         .returns(derived::<Vec<AccountShareJson>>()),
     get("list_usage", "/api/v1/usage", "Get the total resources that jobs have allocated and used", cluster::usage)
         .parameters(USAGE)
-        .returns(derived::<Vec<client::shape::UsageRowJson>>()),
+        .returns(derived::<Vec<client::json::UsageRowJson>>()),
     get("list_budgets", "/api/v1/budgets", "List budgets and their usage", cluster::budgets)
-        .returns(derived::<Vec<client::shape::BudgetJson>>()),
+        .returns(derived::<Vec<client::json::BudgetJson>>()),
     post("drain_node", "/api/v1/nodes/{id}/drain", "Drain a node: it accepts no new work", cluster::drain)
         .scope(Scope::Admin)
         .parameters(&[NODE_ID])

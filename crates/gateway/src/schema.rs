@@ -1,5 +1,5 @@
 //! The types of the JSON that the seeds prescribe, for the OpenAPI document. The engine's own
-//! objects derive theirs: see `client::shape`.
+//! objects derive theirs: see `client::json`.
 //!
 //! The cluster tests check every response against these types, which keeps the document accurate.
 

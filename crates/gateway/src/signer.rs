@@ -3,8 +3,8 @@
 
 use std::sync::Mutex;
 
-use client::key::{self, Secret};
-use client::usage::name_in_ledger;
+use client::admin::usage::name_in_ledger;
+use client::cluster::key::{self, Secret};
 use client::{Cluster, Connection};
 use ledger::{GATEWAY_ACCOUNT, Kind, Name, action};
 use serde_json::Value;

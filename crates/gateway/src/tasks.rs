@@ -8,7 +8,7 @@
 use axum::http::header::LOCATION;
 use axum::http::{Method, StatusCode};
 use client::Connection;
-use client::task::{ResultFilter, STATUSES, TaskStop};
+use client::ledger::task::{ResultFilter, STATUSES, TaskStop};
 use ledger::tasks::TIMES_MAX;
 use ledger::{Kind, Name};
 use serde_json::{Map, Value, json};

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use client::key::Secret;
+use client::cluster::key::Secret;
 use ledger::Name;
 use wire::{Scope, WallTime};
 

@@ -12,7 +12,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use client::key;
+use client::cluster::key;
 use client::report::Failure;
 use ledger::GATEWAY_ACCOUNT;
 use ledger::action::text::hex;

@@ -154,7 +154,7 @@ impl Choice {
             .flat_map(|names| names.split(','))
             .collect();
         jobs.retain(|job| {
-            let owner = client::shape::owner(job);
+            let owner = client::json::owner(job);
             let is_of_user =
                 is_own || users.is_empty() || users.contains(&owner.as_deref().unwrap_or(&own));
             let has_name = names.is_empty() || names.iter().any(|name| name.as_bytes() == job.name);

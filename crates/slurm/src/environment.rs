@@ -3,7 +3,7 @@
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 
-use submit::project::is_own_variable;
+use submit::environment::is_own_variable;
 
 use crate::own_path;
 

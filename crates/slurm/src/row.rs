@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use client::report::Failure;
-use client::{ClientError, Connection, JobRequest, shape};
+use client::{ClientError, Connection, JobRequest, json};
 use wire::record::{ChunkRecord, JobRecord, RunLoad};
 use wire::{ArraySpec, ChunkRange, ChunkSet, ChunkState, ErrorCode, JobId, JobState, NodeId};
 
@@ -210,7 +210,7 @@ pub fn tag(job: &JobRecord, key: &str) -> String {
         _ => job
             .project
             .map(|project| project.to_string())
-            .or_else(|| shape::owner(job))
+            .or_else(|| json::owner(job))
             .unwrap_or_else(user_name),
     })
 }

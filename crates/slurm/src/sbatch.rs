@@ -9,7 +9,7 @@ use client::report::Failure;
 use client::request::{ProgramBytes, Text};
 use client::{Connection, JobRequest, Submitted};
 use submit::draft::{self, Defaults};
-use submit::script;
+use submit::local::script;
 use terminal::context::CommandResult;
 use terminal::job::{survive_restarts, wait_failure};
 use terminal::output::{eprint, print};

@@ -66,7 +66,7 @@ pub fn state_of(chunk: &ChunkRecord) -> SlurmState {
         ChunkState::Stopping => "CG",
         ChunkState::Finished => "CD",
         ChunkState::Canceled | ChunkState::Aborted => "CA",
-        ChunkState::Failed => match client::reason::cause(chunk) {
+        ChunkState::Failed => match client::explain::failures::cause(chunk) {
             Some("timeout") => "TO",
             Some("oom") => "OOM",
             Some("worker_lost" | "requeued" | "interrupted") => "NF",

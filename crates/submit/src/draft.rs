@@ -4,6 +4,7 @@
 //!
 //! This order ensures that mistakes are found before the first byte is uploaded.
 
+pub mod graph_file;
 mod inputs;
 mod rows;
 mod upload;
@@ -23,15 +24,15 @@ use wire::job::{ObjectList, TemplateNames, as_path, is_url, split_template};
 use wire::workspace::LAYERS_PATH;
 use wire::{FileAddress, limit};
 
-use crate::command::Program;
-use crate::local::{TO_WRITE, absolute_pattern, is_stdin, refuse_url};
-use crate::project::{self, Here, LocalOptions};
-use crate::resume::{EarlierJob, FINGERPRINTS_PATH, Fingerprints};
+use crate::environment;
+use crate::local::program::Program;
+use crate::local::{TO_WRITE, absolute_pattern, is_stdin, refuse_url, script};
+use crate::plan::{self, Here, LocalOptions};
+use crate::resume::{self, EarlierJob, FINGERPRINTS_PATH, Fingerprints};
 use crate::table::LocalRows;
-use crate::transfer::{Import, check_destination};
+use crate::url::{Import, check_destination};
 use crate::workspace::sharing::Sharing;
 use crate::workspace::{UserRules, computer_id};
-use crate::{resume, script};
 pub use inputs::with_followed_chunks;
 
 /// The files and environment variables that a job gets by default.
@@ -240,7 +241,7 @@ impl<'a> DraftBuilder<'a> {
             && !is_paid
             && !is_final
             && !request.noop;
-        project::settle_variables(&mut request, &rows.names())?;
+        environment::settle_variables(&mut request, &rows.names())?;
         replace_local_values(&mut request, &here.path, &rows.names())?;
 
         let has_local_files = !request.input.is_empty() || !rows.file_columns.is_empty();
@@ -275,7 +276,7 @@ impl<'a> DraftBuilder<'a> {
         }
         self.replace_single_files(&mut request)?;
 
-        let plan = project::plan(&mut request, &rows, &options, &here, self.notes)?;
+        let plan = plan::plan(&mut request, &rows, &options, &here, self.notes)?;
         let named = options.inputs.iter().map(|input| {
             let own = input.path.canonicalize().ok().filter(|_| input.is_unplaced);
             own.unwrap_or_else(|| here.path.join(&input.to))

@@ -3,15 +3,12 @@
 //!
 //! This crate prints nothing. Notes go to the caller, through [`client::report::Notes`].
 
-pub mod command;
 pub mod difference;
 pub mod draft;
-pub mod graph_file;
+pub mod environment;
 pub mod local;
-mod pattern;
-pub mod project;
+pub mod plan;
 mod resume;
-pub mod script;
 pub mod table;
-pub mod transfer;
+pub mod url;
 pub mod workspace;

@@ -1,5 +1,9 @@
 //! Reads the files of this machine that the options of a job name.
 
+pub(crate) mod pattern;
+pub mod program;
+pub mod script;
+
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -9,8 +13,6 @@ use client::InputSource;
 use client::report::Failure;
 use wire::FileAddress;
 use wire::job::{TemplateNames, is_url};
-
-use crate::pattern;
 
 /// True if a value names the standard input of this process.
 pub fn is_stdin(path: impl AsRef<Path>) -> bool {

@@ -18,7 +18,7 @@ use wire::job::{ChunkValues, JobSpec, PlaceholderValues, RowIdentities, RowIdent
 use wire::record::{ChunkRecord, JobRecord};
 use wire::{ChunkState, ErrorCode};
 
-use crate::transfer::Import;
+use crate::url::Import;
 pub use fingerprints::{FINGERPRINTS_PATH, Fingerprints, files_in_cells};
 use parents::Parents;
 

@@ -16,8 +16,7 @@ use wire::job::{
     TableFactor, TemplateNames, encode_rows, is_url,
 };
 
-use crate::local::is_stdin;
-use crate::pattern;
+use crate::local::{is_stdin, pattern};
 
 /// Maximum size in bytes of a factor that is kept in the log. A larger factor is stored as a file.
 const LISTED_SIZE_MAX: usize = 16 * 1024;

@@ -1,24 +1,23 @@
-//! The client side of a job's workspace: the files that are stored with the job (`plan.rs`), the
-//! upload policy (`policy.rs`), and the uploads in response to workers' file requests (`agent.rs`).
+//! The client side of a job's workspace: the upload policy (`policy.rs`), the scan of local
+//! directories (`scan.rs`), and the uploads in response to workers' file requests (`agent.rs`).
+//! `crate::plan` decides which files are stored with the job.
 //!
 //! See `doc/decisions/0032-workspaces.md`.
 
 pub mod agent;
-mod bytecode;
+pub(crate) mod bytecode;
 pub(crate) mod git;
 pub(crate) mod kinds;
 mod other_host;
-mod parts;
+pub(crate) mod parts;
 pub(crate) mod places;
-pub(crate) mod plan;
 pub(crate) mod policy;
-mod records;
-mod rules;
+pub(crate) mod records;
+pub(crate) mod rules;
 pub(crate) mod scan;
 pub mod sharing;
-mod software;
+pub(crate) mod software;
 mod upload;
-mod wanted;
 pub mod watch;
 
 pub use records::{Decisions, Wait, WaitCause, computer_id};

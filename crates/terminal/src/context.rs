@@ -28,7 +28,8 @@ impl Context {
         let mut cluster = Cluster::load(&dir)?;
         if let Ok(token) = std::env::var(TOKEN_VARIABLE) {
             let wrong = || Failure::usage(format!("{TOKEN_VARIABLE} is not an access token"));
-            cluster = cluster.with_token(client::key::parse(token.trim()).ok_or_else(wrong)?);
+            cluster =
+                cluster.with_token(client::cluster::key::parse(token.trim()).ok_or_else(wrong)?);
         }
 
         // ssh may ask for a password, which must not count towards the timeout of a request.

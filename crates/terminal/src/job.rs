@@ -1,8 +1,8 @@
 //! Waiting for a job and requeueing it, as both `zg` and Slurm's commands do.
 
 use client::cluster::start_command;
+use client::jobs::selection::select_chunks;
 use client::report::Failure;
-use client::selected::select_chunks;
 use client::{ChunkSelector, ClientError, Connection, array_text};
 use node::signal::{self, Signal};
 use wire::ErrorCode;

@@ -61,7 +61,7 @@ fn the_connections_of_one_account_lock_nobody_out_of_a_master() {
     as_root!();
     let dev = with_attacker();
     let token = dev.zg_as("mal", &["token", "add", "read"]);
-    let token = client::key::parse(token.expect_success().text().trim()).expect("a key");
+    let token = client::cluster::key::parse(token.expect_success().text().trim()).expect("a key");
     let nodes = connect(&dev.cluster).nodes().expect("listed");
     let master = nodes.iter().find(|node| node.role == Role::Master);
     let master = master.expect("there is one");

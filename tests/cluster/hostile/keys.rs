@@ -18,8 +18,9 @@ fn as_client(dev: &Dev, name: &'static str, certificate: &node::Certificate) -> 
 }
 
 fn with_token(dev: &Dev, name: &'static str, token: &str) -> &'static str {
-    let own =
-        node::Certificate::from_secret(client::key::parse(token.trim()).expect("a token is a key"));
+    let own = node::Certificate::from_secret(
+        client::cluster::key::parse(token.trim()).expect("a token is a key"),
+    );
     as_client(
         dev,
         name,

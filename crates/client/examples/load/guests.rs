@@ -1,6 +1,7 @@
 //! Temporary users, who are invited, submit one job, and then have their key revoked.
 
-use client::{ClientError, Cluster, Connection, JobDraft, account};
+use client::admin::account;
+use client::{ClientError, Cluster, Connection, JobDraft};
 use wire::{AccountId, ArraySpec, Duration, Role};
 
 use crate::state::Client;

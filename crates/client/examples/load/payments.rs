@@ -4,7 +4,7 @@
 //! again to the next leader took effect twice, it would also pay the time recorded in between. The
 //! total paid would then exceed the sum of the amounts in the answers.
 
-use client::key::{self, Secret};
+use client::cluster::key::{self, Secret};
 use client::{ClientError, Cluster, Connection};
 use ledger::action::{self, text};
 use ledger::{Asset, Kind, Name, Reply};

@@ -3,9 +3,9 @@
 use content::PathPattern;
 use wire::job::{
     IMAGE_PATH, Input, JobSpec, PROGRAM_PATH, ResultChunks, ResultInput, ResultTable, STDIN_PATH,
-    TableFactor, TemplateNames,
+    TemplateNames,
 };
-use wire::{ArraySpec, DependencyKind, FileAddress, FileId, JobId, ResultNaming};
+use wire::{ArraySpec, DependencyKind, FileAddress, JobId};
 
 use super::referents::{ParentJob, ParentTable, Referents};
 use super::value::Text;

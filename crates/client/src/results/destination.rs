@@ -18,8 +18,8 @@ use wire::workspace::OUTSIDE_RESULTS;
 use wire::{EntryKind, Hash};
 
 use super::listing::ResultEntry;
-use crate::index::FileStamp;
-use crate::sent::SeenFile;
+use crate::files::hash_index::FileStamp;
+use crate::jobs::input_files::SeenFile;
 use crate::{HashIndex, SentFiles};
 
 /// The subdirectory of a destination that keeps deleted files, and replaced files whose content is

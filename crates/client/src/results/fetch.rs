@@ -11,7 +11,7 @@ use wire::{EntryKind, ErrorCode, Hash};
 
 use super::destination::{Destination, Replacement};
 use super::listing::ResultEntry;
-use crate::index::FileStamp;
+use crate::files::hash_index::FileStamp;
 use crate::{ClientError, Connection, ReadError, ReadList};
 
 /// Files up to this size are read into memory, up to `BATCH_SIZE_MAX` bytes at a time.

@@ -4,9 +4,9 @@ use wire::record::{ChunkRecord, JobRecord};
 use wire::result::OutputEntry;
 use wire::{ChunkState, EntryKind, ErrorCode, FileAddress};
 
-use crate::report::Failure;
 use super::ResultDirectoryNames;
 use super::selector::{Match, ResultSelector};
+use crate::report::Failure;
 use crate::{ClientError, Connection, array_text};
 
 /// Number of chunks whose outputs are listed in one page.
@@ -264,7 +264,6 @@ fn follow<'a>(
     };
     find(&symlink.follow(|name| Some(find(name)?.0))?)
 }
-
 
 /// Starts listing the selected results.
 pub fn result_pages<'a>(

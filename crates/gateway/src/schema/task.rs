@@ -1,6 +1,6 @@
 //! Tasks, their results and the details of results. Times are in seconds since 1970.
 
-use client::task::STATUSES;
+use client::ledger::task::STATUSES;
 use ledger::TaskStatus;
 
 use crate::field::FieldType::{self, Flag, Integer, Map, Nullable, Text, Word};

@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use chrono::{DateTime, Local};
 use client::report::Failure;
-use client::{JobRequest, array_text, shape};
+use client::{JobRequest, array_text, json};
 use terminal::context::CommandResult;
 use terminal::output::print;
 use wire::job::{ChunkValues, PlaceholderValues, TableRow};
@@ -262,7 +262,7 @@ impl Row {
             "name" | "jobname" if self.is_step => "batch".into(),
             "name" | "jobname" => String::from_utf8_lossy(&job.name).into_owned(),
 
-            "user" | "username" => self.unless_step(shape::owner(job).unwrap_or_else(user_name)),
+            "user" | "username" => self.unless_step(json::owner(job).unwrap_or_else(user_name)),
             "account" => tag(job, "account"),
             "partition" => self.unless_step(tag(job, "partition")),
             "cluster" => CLUSTER.into(),

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use client::jobs::selection::not_finished;
 use client::report::Failure;
 use client::request::{After, CacheChoice, FutureResults, Referents, StoredSource, Text};
-use client::selected::not_finished;
 use client::{JobRequest, stage_reader};
 use wire::job::{
     FILE_COLUMN, FilePlace, JobMount, LINE_COLUMN, MountKind, OBJECTS_PATH, ObjectList,
@@ -15,9 +15,9 @@ use wire::{ChunkState, Record};
 
 use super::DraftBuilder;
 use crate::local::{TO_READ, inner_path, inputs, refuse_url};
-use crate::project::LocalOptions;
+use crate::plan::LocalOptions;
 use crate::table::LocalRows;
-use crate::transfer::{self, ImportedUrl, Transfers};
+use crate::url::{self, ImportedUrl, Transfers};
 
 impl DraftBuilder<'_> {
     /// Replaces each URL that all chunks share by the results of a job that imports it.
@@ -74,7 +74,7 @@ impl DraftBuilder<'_> {
             .keys()
             .filter(|url| !self.objects.by_url.contains_key(*url))
         {
-            transfer::checked_source(&url.as_str().into(), "--input")?;
+            url::checked_source(&url.as_str().into(), "--input")?;
             unlisted.push(url.as_str());
         }
         let listed = Transfers::of(request)?.list(self.connection, self.notes, &unlisted)?;
@@ -85,7 +85,7 @@ impl DraftBuilder<'_> {
         let mut list = ObjectList::default();
         for (url, must_be_single) in urls {
             let objects = &self.objects.by_url[url];
-            transfer::check_paths(objects)?;
+            url::check_paths(objects)?;
             if *must_be_single && !objects[0].path.is_empty() {
                 return Err(Failure::usage(format!(
                     "--stdin needs one object, but {url} is a prefix"
@@ -99,8 +99,8 @@ impl DraftBuilder<'_> {
         self.tables.push((content, staged));
 
         let urls = Vec::from_iter(urls.keys().map(String::as_str));
-        request.stores = transfer::stores_for(self.connection, &urls)?;
-        transfer::add_store_variables(request);
+        request.stores = url::stores_for(self.connection, &urls)?;
+        url::add_store_variables(request);
         Ok(())
     }
 

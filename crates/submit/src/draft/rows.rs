@@ -8,7 +8,7 @@ use wire::job::{RemoteObject, TableFactor};
 
 use super::DraftBuilder;
 use crate::table::{Cells, LocalRows, RemoteRows};
-use crate::transfer::{self, Transfers};
+use crate::url::{self, Transfers};
 
 impl DraftBuilder<'_> {
     /// Reads the table of a request. Its large factors become inputs.
@@ -104,7 +104,7 @@ impl RemoteRows for ClusterRows<'_, '_> {
             objects,
             ..
         } = self.builder;
-        let url = transfer::checked_source(url, "--each-file")?;
+        let url = url::checked_source(url, "--each-file")?;
 
         let mut cells = Vec::new();
         for object in Transfers::of(&self.options)?.list_one(connection, *notes, url)? {
@@ -118,7 +118,7 @@ impl RemoteRows for ClusterRows<'_, '_> {
     }
 
     fn download(&mut self, url: &Text) -> Result<Vec<u8>, Failure> {
-        let url = transfer::checked_source(url, "the table")?;
+        let url = url::checked_source(url, "the table")?;
         Transfers::of(&self.options)?.download(self.builder.connection, self.builder.notes, url)
     }
 }

@@ -8,14 +8,14 @@ use client::quantity::size_text;
 use client::report::Failure;
 use client::request::Text;
 use client::{
-    HashIndex, InputSource, JobRequest, LISTING_LAYER_PATH, LocalTree, Staged, shape, stage_reader,
+    HashIndex, InputSource, JobRequest, LISTING_LAYER_PATH, LocalTree, Staged, json, stage_reader,
 };
 use wire::ErrorCode;
 use wire::job::Project;
 
 use super::{DraftBuilder, has_project_dir};
 use crate::local::{is_stdin, source};
-use crate::project::ProjectPlan;
+use crate::plan::ProjectPlan;
 
 /// A tree or a layer whose files have been hashed.
 pub(super) struct ReadTree {
@@ -194,7 +194,7 @@ impl DraftBuilder<'_> {
                 draft.replace_input(planned.file, tree.staged());
             }
             if let Some(title) = title.as_ref().filter(|_| is_new) {
-                sent.push(format!("{title} ({})", shape::tree_text(tree.tree())));
+                sent.push(format!("{title} ({})", json::tree_text(tree.tree())));
             }
         }
 

@@ -18,7 +18,7 @@ use wire::{ArraySpec, ChunkState, DependencyKind, EntryKind, FileId, Hash, JobId
 
 use super::Row;
 use crate::difference::unless_gone;
-use crate::transfer::Import;
+use crate::url::Import;
 
 /// The jobs whose results the earlier and the new jobs use.
 pub(super) struct Parents {

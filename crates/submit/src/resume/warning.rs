@@ -9,7 +9,7 @@ use client::{Connection, JobDraft, first_difference};
 
 use super::Fingerprints;
 use crate::difference::{changed_input, changed_variables, unless_gone};
-use crate::transfer::Import;
+use crate::url::Import;
 
 /// Names the first input, environment variable or option in which two jobs differ. `named` has the
 /// workspace paths of the local files that `--input` names for all chunks.

@@ -11,17 +11,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
-use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
-use node::channel::{self, Receiver, RecvTimeoutError};
 use client::report::Failure;
 use client::{ClientError, Cluster, Connection};
+use node::channel::{self, Receiver, RecvTimeoutError};
 use node::directory::host_name;
-use node::file_systems::MountTable;
 use wire::query::ListAsking;
-use wire::workspace::{AskingJobs, FileRequest, OpenFileRequest, WorkspaceOrigin, WorkspaceUpdate};
+use wire::workspace::AskingJobs;
 use wire::{Hash, Instant, JobId};
 
 use super::places::records_directory;
@@ -260,4 +258,3 @@ fn report_upload(cluster: &Cluster, computer: Hash, done: &Receiver<()>) {
         }
     }
 }
-

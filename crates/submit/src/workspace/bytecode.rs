@@ -24,7 +24,7 @@ const MODULES_PER_PROCESS: usize = 50;
 
 /// Compiles the modules of an environment, with its own interpreter. `shown` names the environment
 /// in notes.
-pub(super) fn compile(environment: &Path, shown: &str, notes: &dyn Notes) {
+pub(crate) fn compile(environment: &Path, shown: &str, notes: &dyn Notes) {
     for library in libraries(environment) {
         let Some(record) = record_of(&library) else {
             continue;

@@ -16,7 +16,7 @@ const SECRET_WORDS: [&str; 5] = ["pass", "token", "secret", "extraheader", "apik
 const CONFIGURATIONS: [&str; 3] = [".gitconfig", ".gitmodules", ".lfsconfig"];
 
 /// The absolute paths of a repository's tracked files. There are none if git fails.
-pub(super) fn tracked_files(top: &Path) -> HashSet<PathBuf> {
+pub(crate) fn tracked_files(top: &Path) -> HashSet<PathBuf> {
     if !top.join(".git").exists() {
         return HashSet::new();
     }
@@ -25,7 +25,7 @@ pub(super) fn tracked_files(top: &Path) -> HashSet<PathBuf> {
     let search = std::env::var_os("PATH").unwrap_or_default();
     let search = std::env::split_paths(&search).filter(|it| it.is_absolute());
     let mut programs = search.map(|directory| directory.join("git"));
-    let Some(git) = programs.find(|path| crate::command::is_executable(path)) else {
+    let Some(git) = programs.find(|path| crate::local::program::is_executable(path)) else {
         return HashSet::new();
     };
 
@@ -46,7 +46,7 @@ pub(super) fn tracked_files(top: &Path) -> HashSet<PathBuf> {
 
 /// The real path of the repository, if `top` is one of its linked worktrees. The repository must
 /// name the worktree too, because a file in a project must not widen the upload policy.
-pub(super) fn repository_of_worktree(top: &Path) -> Option<PathBuf> {
+pub(crate) fn repository_of_worktree(top: &Path) -> Option<PathBuf> {
     let link = top.join(".git");
     let text = std::fs::read_to_string(&link).ok()?;
     let own = top.join(text.strip_prefix("gitdir: ")?.trim_end());
@@ -62,7 +62,7 @@ pub(super) fn repository_of_worktree(top: &Path) -> Option<PathBuf> {
 }
 
 /// True for the large parts of a repository, whose files never change once they exist.
-pub(super) fn is_in_objects(path: &Path) -> bool {
+pub(crate) fn is_in_objects(path: &Path) -> bool {
     let mut below = path.iter().skip_while(|name| !is_repository(name));
     below.any(|name| name == "objects" || name == "lfs")
 }
@@ -72,14 +72,14 @@ fn is_repository(name: &OsStr) -> bool {
     name.as_encoded_bytes().ends_with(b".git") || name == ".bare"
 }
 
-pub(super) fn is_configuration(path: &Path) -> bool {
+pub(crate) fn is_configuration(path: &Path) -> bool {
     let is_of_repository = (path.ends_with("config") || path.ends_with("config.worktree"))
         && path.iter().any(|name| is_repository(name) || name == "git");
     is_of_repository || CONFIGURATIONS.iter().any(|name| path.ends_with(name))
 }
 
 /// Returns a configuration of the same length without passwords and tokens.
-pub(super) fn without_credentials(text: &[u8]) -> Vec<u8> {
+pub(crate) fn without_credentials(text: &[u8]) -> Vec<u8> {
     let mut clean = Vec::with_capacity(text.len());
     for line in text.split_inclusive(|byte| *byte == b'\n') {
         let content = line.strip_suffix(b"\n").unwrap_or(line);

@@ -11,14 +11,14 @@ use super::rules::Rule;
 use super::scan::{EntryId, Scan};
 
 /// Maximum size of a small file, in bytes.
-pub(super) const SMALL_SIZE_MAX: u64 = 1 << 20;
+pub(crate) const SMALL_SIZE_MAX: u64 = 1 << 20;
 /// Minimum size that is counted for an entry, in bytes.
 const ENTRY_SIZE_MIN: u64 = 256;
 /// A part with more entries than this is not scanned completely.
 const ENTRIES_MAX: usize = 200_000;
 
 #[derive(Default)]
-pub(super) struct Part {
+pub(crate) struct Part {
     /// The part's first entry, after which it is named.
     pub top: Option<EntryId>,
     pub files: Vec<EntryId>,
@@ -29,7 +29,7 @@ pub(super) struct Part {
 }
 
 #[derive(Default)]
-pub(super) struct ProjectParts {
+pub(crate) struct ProjectParts {
     /// git's state, without its objects.
     pub state: Vec<Part>,
     /// The project's parts, most important first: near the current directory, tracked, small.
@@ -54,7 +54,7 @@ struct Division<'a, 'b> {
 
 /// Divides a project into parts. `repository` is that of a worktree, and `directory` is the current
 /// directory. Files that are already stored are omitted.
-pub(super) fn divide(
+pub(crate) fn divide(
     scan: &mut Scan<'_>,
     project: EntryId,
     repository: Option<EntryId>,
@@ -102,7 +102,7 @@ pub(super) fn divide(
     division.parts
 }
 
-pub(super) fn size_of_file(scan: &Scan<'_>, file: EntryId) -> u64 {
+pub(crate) fn size_of_file(scan: &Scan<'_>, file: EntryId) -> u64 {
     scan[file].metadata.len().max(ENTRY_SIZE_MIN)
 }
 

@@ -1,8 +1,8 @@
 //! Finds the home directory, the project directory, and the directory of this computer's records.
 
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
-use std::fs::DirBuilder;
 use std::collections::BTreeSet;
+use std::fs::DirBuilder;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use wire::job::can_be_covered;

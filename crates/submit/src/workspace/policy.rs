@@ -22,7 +22,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use client::known_clusters::KnownClusters;
+use client::cluster::known::KnownClusters;
 use client::request::Text;
 use client::{ClientError, GIT_IGNORE, IgnoreFiles, ZG_IGNORE};
 use content::workspace::is_part_of_venv;
@@ -31,8 +31,8 @@ use serde::{Deserialize, Serialize};
 use wire::job::as_path;
 use wire::workspace::looks_private;
 
-use super::places::records_directory;
 use super::git;
+use super::places::records_directory;
 use super::rules::{Rule, UserRules, shipped_rules};
 use super::software::is_environment;
 
@@ -101,7 +101,7 @@ pub(crate) struct Verdict {
 
 /// The policy that the entries of a directory inherit.
 #[derive(Clone, Debug)]
-pub(super) struct Scope {
+pub(crate) struct Scope {
     pub verdict: Verdict,
     /// For an environment, the verdict inherited by entries other than its usual directories.
     beside_environment: Option<Verdict>,
@@ -127,13 +127,13 @@ pub(crate) struct UploadPolicy {
     home: Option<PathBuf>,
     project: Option<PathBuf>,
     directory: Option<PathBuf>,
-    pub(super) mounts: MountTable,
+    pub(crate) mounts: MountTable,
     tracked: OnceCell<HashSet<PathBuf>>,
 }
 
 impl Scope {
     /// The scope above the root directory.
-    pub(super) fn outermost() -> Self {
+    pub(crate) fn outermost() -> Self {
         let verdict = Verdict {
             rule: Rule::Ask,
             is_chosen: false,
@@ -229,13 +229,13 @@ impl UploadPolicy {
     }
 
     /// The files of the project that git tracks.
-    pub(super) fn tracked(&self) -> &HashSet<PathBuf> {
+    pub(crate) fn tracked(&self) -> &HashSet<PathBuf> {
         let list = || self.project.as_deref().map(git::tracked_files);
         self.tracked.get_or_init(|| list().unwrap_or_default())
     }
 
     /// The paths that a rule hides completely, whether or not they exist.
-    pub(super) fn hidden_paths(&self) -> Vec<PathBuf> {
+    pub(crate) fn hidden_paths(&self) -> Vec<PathBuf> {
         let hidden = self.paths.iter().filter(|(_, own)| {
             let default = own.default.filter(|_| !own.is_input);
             own.is_ours || own.chosen.or(default) == Some(Rule::Hide)
@@ -260,18 +260,18 @@ impl UploadPolicy {
     }
 
     /// True if the names in this directory may be uploaded whatever its rule is.
-    pub(super) fn may_list(&self, directory: &Path) -> bool {
+    pub(crate) fn may_list(&self, directory: &Path) -> bool {
         let mut own = self.home.iter().chain(&self.project);
         own.any(|own| directory.starts_with(own)) || self.directory.as_deref() == Some(directory)
     }
 
-    pub(super) fn is_environment(&self, path: &Path) -> bool {
+    pub(crate) fn is_environment(&self, path: &Path) -> bool {
         is_environment(path) && !self.is_above_user(path)
     }
 
     /// Determines the policy for an entry. `metadata` describes the entry itself, and `above` is
     /// the scope of its directory.
-    pub(super) fn policy(&self, above: &Scope, path: &Path, metadata: &Metadata) -> Verdict {
+    pub(crate) fn policy(&self, above: &Scope, path: &Path, metadata: &Metadata) -> Verdict {
         let is_usual = |name: &OsStr| is_part_of_venv(name) || name == "ssl";
         let mut inherited = above
             .beside_environment
@@ -343,7 +343,7 @@ impl UploadPolicy {
     }
 
     /// Reads the ignore files of a directory.
-    pub(super) fn enter(
+    pub(crate) fn enter(
         &self,
         above: &Scope,
         path: &Path,
@@ -390,7 +390,7 @@ impl UploadPolicy {
     }
 
     /// True if the user has made something in this directory visible.
-    pub(super) fn has_exception_below(&self, directory: &Path) -> bool {
+    pub(crate) fn has_exception_below(&self, directory: &Path) -> bool {
         let prefix = [directory.as_os_str().as_bytes(), b"/"].concat();
         let after = self.paths.range(prefix.clone()..);
         after
@@ -401,7 +401,10 @@ impl UploadPolicy {
 
 fn own_directories() -> impl Iterator<Item = PathBuf> {
     let settings = KnownClusters::of_user().map(|known| known.directory().to_owned());
-    let others = [node::directory::state_dir(), client::cluster::notes_dir()];
+    let others = [
+        node::directory::state_dir(),
+        client::cluster::dev_notes::notes_dir(),
+    ];
     let kernel = KERNEL_DIRECTORIES.map(PathBuf::from);
     let own = settings.into_iter().chain(client::cache_directory());
     let records = records_directory();
@@ -415,7 +418,7 @@ fn has_own_name(path: &Path) -> bool {
 
 /// True for an invitation or a backup. This has to read the file, so it is checked only just before
 /// the file is stored.
-pub(super) fn is_own_secret(path: &Path) -> bool {
+pub(crate) fn is_own_secret(path: &Path) -> bool {
     let mut head = Vec::new();
     let _ = File::open(path).and_then(|file| file.take(32).read_to_end(&mut head));
     SECRET_BEGINNINGS

@@ -5,10 +5,10 @@
 //! If a record is lost, fewer files are uploaded, never more.
 
 use std::collections::BTreeSet;
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -100,7 +100,7 @@ fn remove(name: &str) {
 
 /// Deletes the old records of `computer`, which must have no unfinished job. The records for other
 /// clusters stay, because their jobs may be unfinished.
-pub(super) fn prune(directory: &Path, computer: Hash, now: WallTime) {
+pub(crate) fn prune(directory: &Path, computer: Hash, now: WallTime) {
     let limit = now.0.saturating_sub(RECORD_AGE_MIN.as_micros() as u64) / 1_000_000;
     let computer = short(computer);
 
@@ -122,7 +122,7 @@ pub(super) fn prune(directory: &Path, computer: Hash, now: WallTime) {
 
 /// The record from which a job's file requests are served. All paths are real.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct WorkspaceRecord {
+pub(crate) struct WorkspaceRecord {
     pub grants: Grants,
     /// The roots of the workspace. No path outside the roots is listed or uploaded.
     pub roots: Vec<Text>,
@@ -132,20 +132,20 @@ pub(super) struct WorkspaceRecord {
 
 impl WorkspaceRecord {
     /// Saves the record, and returns the hash that identifies it.
-    pub(super) fn save(&self) -> Result<Hash, Failure> {
+    pub(crate) fn save(&self) -> Result<Hash, Failure> {
         let hash = hash_bytes(&to_json(self));
         save(&format!("workspace-{}", short(hash)), self)?;
         Ok(hash)
     }
 
-    pub(super) fn load(hash: Hash) -> Option<Self> {
+    pub(crate) fn load(hash: Hash) -> Option<Self> {
         load(&format!("workspace-{}", short(hash)))
     }
 }
 
 /// A file to which the layers uploaded for one workspace are appended. It exists while an executor
 /// watches that workspace, and is deleted when this value is dropped.
-pub(super) struct UploadLog {
+pub(crate) struct UploadLog {
     path: PathBuf,
     file: File,
     /// The beginning of a layer whose rest is still being written.
@@ -158,7 +158,7 @@ impl UploadLog {
         Some(records_directory()?.join(name))
     }
 
-    pub(super) fn create(origin: &WorkspaceOrigin) -> io::Result<Self> {
+    pub(crate) fn create(origin: &WorkspaceOrigin) -> io::Result<Self> {
         let path = Self::path_of(origin).ok_or(io::ErrorKind::NotFound)?;
         let mut options = File::options();
         let file = options
@@ -176,7 +176,7 @@ impl UploadLog {
 
     /// Appends a layer if the workspace is being watched. This must happen before a worker receives
     /// the layer.
-    pub(super) fn append(origin: &WorkspaceOrigin, layer: &[u8]) -> Result<(), Failure> {
+    pub(crate) fn append(origin: &WorkspaceOrigin, layer: &[u8]) -> Result<(), Failure> {
         let Some(path) = Self::path_of(origin).filter(|path| path.exists()) else {
             return Ok(());
         };
@@ -187,7 +187,7 @@ impl UploadLog {
     }
 
     /// The next layer, if it is complete.
-    pub(super) fn next(&mut self) -> io::Result<Option<Vec<u8>>> {
+    pub(crate) fn next(&mut self) -> io::Result<Option<Vec<u8>>> {
         self.file.read_to_end(&mut self.unread)?;
 
         let Some((length, rest)) = self.unread.split_first_chunk() else {
@@ -213,7 +213,7 @@ impl Drop for UploadLog {
 /// The files that jobs with the same command have requested. This only affects which files are
 /// stored early.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Hints {
+pub(crate) struct Hints {
     pub listed: BTreeSet<Text>,
     /// The names that were looked up in directories that were not listed, even if they were absent.
     pub looked_up: BTreeSet<Text>,
@@ -222,7 +222,7 @@ pub(super) struct Hints {
 }
 
 impl Hints {
-    pub(super) fn name(computer: Hash, project_dir: &Path, command: &[&[u8]]) -> String {
+    pub(crate) fn name(computer: Hash, project_dir: &Path, command: &[&[u8]]) -> String {
         let project = hash_bytes(project_dir.as_os_str().as_bytes());
         let command = hash_bytes(&command.join(&0));
         format!(
@@ -231,13 +231,13 @@ impl Hints {
         )
     }
 
-    pub(super) fn load(name: &str) -> Self {
+    pub(crate) fn load(name: &str) -> Self {
         let hints = client::cache_directory().and_then(|cache| read(&cache.join(name)));
         hints.unwrap_or_default()
     }
 
     /// The hints of the other recent commands in the same project.
-    pub(super) fn of_others(name: &str) -> Self {
+    pub(crate) fn of_others(name: &str) -> Self {
         let project = name.rsplit_once('-').map_or(name, |(project, _)| project);
         let files = client::cache_directory().and_then(|it| fs::read_dir(it).ok());
 
@@ -262,7 +262,7 @@ impl Hints {
         hints
     }
 
-    pub(super) fn extend(&mut self, other: Self) {
+    pub(crate) fn extend(&mut self, other: Self) {
         self.listed.extend(other.listed);
         self.looked_up.extend(other.looked_up);
         self.files.extend(other.files);
@@ -270,7 +270,7 @@ impl Hints {
     }
 
     /// Merges these hints into the saved hints. A failure only causes extra file requests later.
-    pub(super) fn add_to(self, name: &str) {
+    pub(crate) fn add_to(self, name: &str) {
         let mut all = Self::load(name);
         all.extend(self);
         if let Some(cache) = client::cache_directory() {
@@ -312,7 +312,7 @@ impl Wait {
         load(&Self::name(computer)).unwrap_or_default()
     }
 
-    pub(super) fn save_all(computer: Hash, waits: &[Self]) -> Result<(), Failure> {
+    pub(crate) fn save_all(computer: Hash, waits: &[Self]) -> Result<(), Failure> {
         if waits.is_empty() {
             remove(&Self::name(computer));
             return Ok(());
@@ -337,16 +337,16 @@ impl Decisions {
         save(&format!("decisions-{job}"), self)
     }
 
-    pub(super) fn remove(job: JobId) {
+    pub(crate) fn remove(job: JobId) {
         remove(&format!("decisions-{job}"));
     }
 
-    pub(super) fn denies(&self, file: &Path) -> bool {
+    pub(crate) fn denies(&self, file: &Path) -> bool {
         self.denied.iter().any(|it| file.starts_with(it.as_path()))
     }
 }
 
-pub(super) fn texts<'a>(paths: impl IntoIterator<Item = &'a PathBuf>) -> Vec<Text> {
+pub(crate) fn texts<'a>(paths: impl IntoIterator<Item = &'a PathBuf>) -> Vec<Text> {
     paths.into_iter().map(Text::from).collect()
 }
 

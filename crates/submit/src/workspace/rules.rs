@@ -9,7 +9,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use client::Cluster;
-use client::known_clusters::KnownClusters;
+use client::cluster::known::KnownClusters;
 use client::report::Failure;
 use wire::job::as_path;
 

@@ -75,17 +75,17 @@ impl Index<EntryId> for Scan<'_> {
 
 impl LocalEntry {
     /// True for a directory whose entries can be in a workspace.
-    pub(super) fn can_be_listed(&self) -> bool {
+    pub(crate) fn can_be_listed(&self) -> bool {
         self.metadata.is_dir() && !self.is_hidden && self.verdict.rule != Rule::Shared
     }
 
     /// True for a directory that may be listed only with the user's consent.
-    pub(super) fn needs_consent_to_list(&self) -> bool {
+    pub(crate) fn needs_consent_to_list(&self) -> bool {
         self.can_be_listed() && self.is_private
     }
 
     /// True for a file that may be stored without asking the user.
-    pub(super) fn can_be_sent(&self) -> bool {
+    pub(crate) fn can_be_sent(&self) -> bool {
         self.metadata.is_file() && !self.is_hidden && self.verdict.rule == Rule::Send
     }
 
@@ -146,7 +146,7 @@ impl<'a> Scan<'a> {
         path.parent().is_some() && self.policy.mounts.is_remote_point(path)
     }
 
-    pub(super) fn ids(&self) -> impl Iterator<Item = EntryId> + use<> {
+    pub(crate) fn ids(&self) -> impl Iterator<Item = EntryId> + use<> {
         (0..self.entries.len()).map(EntryId)
     }
 
@@ -202,7 +202,7 @@ impl<'a> Scan<'a> {
     }
 
     /// The entries of a directory, by name. `None` if it cannot be listed, or needs consent.
-    pub(super) fn children(&mut self, directory: EntryId) -> Option<Vec<EntryId>> {
+    pub(crate) fn children(&mut self, directory: EntryId) -> Option<Vec<EntryId>> {
         let entry = &self[directory];
         if !entry.can_be_listed() || entry.is_private || entry.path.iter().count() >= DEPTH_MAX {
             return None;
@@ -256,7 +256,7 @@ impl<'a> Scan<'a> {
 
     /// Follows an absolute path as a program would, and shows every entry along the way. If the
     /// path does not exist, the error is the last entry that does.
-    pub(super) fn follow(&mut self, path: &Path) -> Result<EntryId, EntryId> {
+    pub(crate) fn follow(&mut self, path: &Path) -> Result<EntryId, EntryId> {
         let mut at = ROOT;
         let mut rest: Vec<OsString> = path.iter().rev().map(Into::into).collect();
         let mut symlinks = 0;
@@ -285,7 +285,7 @@ impl<'a> Scan<'a> {
     }
 
     /// Includes an entry and its ancestors in a layer.
-    pub(super) fn show(&mut self, mut id: EntryId) {
+    pub(crate) fn show(&mut self, mut id: EntryId) {
         while !self[id].is_shown {
             self.entries[id.0].is_shown = true;
             id = self[id].parent;
@@ -294,7 +294,7 @@ impl<'a> Scan<'a> {
 
     /// Shows the entry at a real path, or else that there is none, without listing its directory.
     /// Returns false if the directory cannot be searched.
-    pub(super) fn look_up(&mut self, path: &Path) -> bool {
+    pub(crate) fn look_up(&mut self, path: &Path) -> bool {
         let directory = path.parent().and_then(|it| self.find(it));
         let directory = directory.filter(|id| self[*id].can_be_listed());
         let name = path.file_name().filter(|it| it.len() <= NAME_SIZE_MAX);
@@ -314,7 +314,7 @@ impl<'a> Scan<'a> {
     }
 
     /// Shows all entries of a directory, and returns them.
-    pub(super) fn list(&mut self, directory: EntryId) -> Option<Vec<EntryId>> {
+    pub(crate) fn list(&mut self, directory: EntryId) -> Option<Vec<EntryId>> {
         let children = self.children(directory)?;
         self.show(directory);
         self.entries[directory.0].is_present = true;
@@ -324,12 +324,12 @@ impl<'a> Scan<'a> {
         Some(children)
     }
 
-    pub(super) fn mark_changed(&mut self, file: EntryId) {
+    pub(crate) fn mark_changed(&mut self, file: EntryId) {
         self.entries[file.0].has_changed = true;
     }
 
     /// Stores a file if its rule allows that. Returns true if it is stored.
-    pub(super) fn store(&mut self, file: EntryId, layer: usize) -> bool {
+    pub(crate) fn store(&mut self, file: EntryId, layer: usize) -> bool {
         if self[file].is_present || !self[file].can_be_sent() {
             return self[file].is_present;
         }
@@ -346,7 +346,7 @@ impl<'a> Scan<'a> {
     }
 
     /// Stores a file, or all files of a directory that may be uploaded.
-    pub(super) fn store_all(&mut self, top: EntryId, layer: usize) {
+    pub(crate) fn store_all(&mut self, top: EntryId, layer: usize) {
         self.entries[top.0].layer.get_or_insert(layer);
 
         let mut open = vec![top];
@@ -363,7 +363,7 @@ impl<'a> Scan<'a> {
 
     /// Builds `count` layers. The last one has the entries that are in no other layer. `is_outside`
     /// is true for a directory that is only an ancestor of the workspace.
-    pub(super) fn to_layers(
+    pub(crate) fn to_layers(
         &self,
         count: usize,
         is_outside: &dyn Fn(&Path) -> bool,

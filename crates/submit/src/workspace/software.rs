@@ -12,7 +12,7 @@ use wire::job::{SystemPython, is_system_software, without_dots};
 const NOT_OF_BASE: [&str; 2] = ["pkgs", "envs"];
 
 /// The Python from which a venv was made.
-pub(super) enum Interpreter {
+pub(crate) enum Interpreter {
     /// A system Python, which the workers must have.
     OfSystem(SystemPython),
     /// A separately installed Python, with the typed path and the real path of its installation.
@@ -20,19 +20,19 @@ pub(super) enum Interpreter {
 }
 
 /// True for a venv or a conda environment.
-pub(super) fn is_environment(path: &Path) -> bool {
+pub(crate) fn is_environment(path: &Path) -> bool {
     path.join("pyvenv.cfg").is_file() || path.join("conda-meta").is_dir()
 }
 
 /// True for a directory that is inside an environment, but is not part of it.
-pub(super) fn is_apart_from_environment(path: &Path) -> bool {
+pub(crate) fn is_apart_from_environment(path: &Path) -> bool {
     NOT_OF_BASE.iter().any(|name| path.ends_with(name))
         && path.with_file_name("conda-meta").is_dir()
 }
 
 /// The environments that this shell has activated. conda's base is active in most shells, whatever
 /// the work is.
-pub(super) fn active_environments() -> impl Iterator<Item = PathBuf> {
+pub(crate) fn active_environments() -> impl Iterator<Item = PathBuf> {
     let paths = ["VIRTUAL_ENV", "CONDA_PREFIX"].map(std::env::var_os);
     let paths = paths.into_iter().flatten().map(PathBuf::from);
     paths.filter(|path| {
@@ -41,7 +41,7 @@ pub(super) fn active_environments() -> impl Iterator<Item = PathBuf> {
 }
 
 /// The directory in which a program is installed. pyenv's programs are in `shims`.
-pub(super) fn prefix_of(program: &Path) -> Option<&Path> {
+pub(crate) fn prefix_of(program: &Path) -> Option<&Path> {
     let directory = program.parent()?;
     if directory.ends_with("bin") || directory.ends_with("shims") {
         directory.parent()
@@ -51,7 +51,7 @@ pub(super) fn prefix_of(program: &Path) -> Option<&Path> {
 }
 
 /// Returns the interpreter of a venv, or `None` if the environment is not a venv.
-pub(super) fn interpreter_of(venv: &Path) -> Option<Interpreter> {
+pub(crate) fn interpreter_of(venv: &Path) -> Option<Interpreter> {
     let settings = fs::read_to_string(venv.join("pyvenv.cfg")).ok()?;
     let mut settings = settings.lines().filter_map(|line| line.split_once('='));
     let (_, home) = settings.find(|(key, _)| key.trim() == "home")?;
@@ -92,7 +92,7 @@ pub(super) fn interpreter_of(venv: &Path) -> Option<Interpreter> {
 
 /// True for the prefix of a Python, such as one that pyenv or uv has installed. `~/.local` may be
 /// such a prefix, but contains much more.
-pub(super) fn is_python(prefix: &Path) -> bool {
+pub(crate) fn is_python(prefix: &Path) -> bool {
     !prefix.ends_with(".local") && libraries(prefix).any(|library| library.join("os.py").is_file())
 }
 
@@ -105,13 +105,13 @@ fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 }
 
 /// The directories `lib/python3.N` of an environment.
-pub(super) fn libraries(environment: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+pub(crate) fn libraries(environment: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     entries(&environment.join("lib"))
         .filter(|path| !path.is_symlink() && path.join("site-packages").is_dir())
 }
 
 /// The directories outside an environment from which it imports packages.
-pub(super) fn editables(environment: &Path) -> BTreeSet<PathBuf> {
+pub(crate) fn editables(environment: &Path) -> BTreeSet<PathBuf> {
     let (mut found, mut projects) = (BTreeSet::new(), Vec::new());
     for entry in libraries(environment).flat_map(|library| entries(&library.join("site-packages")))
     {

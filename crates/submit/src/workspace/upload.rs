@@ -15,8 +15,8 @@ use wire::tree::EntryState;
 use wire::workspace::{FileRequest, JobWorkspace, WorkspaceUpload};
 use wire::{EntryKind, JobId};
 
-use super::other_host::OtherHost;
 use super::git;
+use super::other_host::OtherHost;
 use super::parts::size_of_file;
 use super::policy::UploadPolicy;
 use super::records::{Decisions, Hints, UploadLog, Wait, WaitCause, WorkspaceRecord};

@@ -11,10 +11,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use client::admin::account;
+use client::cluster::known::KnownClusters;
 use client::escape::quoted;
-use client::known_clusters::KnownClusters;
 use client::report::Failure;
-use client::{ClientError, Cluster, Connection, account, cluster};
+use client::{ClientError, Cluster, Connection, cluster};
 use launch::layout::{Layout, Pretence, WorkerChoices};
 use launch::ready::{PROBE_INTERVAL, PROBE_TIMEOUT, READY_TIMEOUT, can_run};
 use launch::supervisor::{Processes, Signals};
@@ -142,7 +143,10 @@ impl DevCommand {
         );
         processes.stop(&signals);
 
-        let forgotten = cluster::forget_running(&cluster::notes_dir(), std::process::id());
+        let forgotten = cluster::dev_notes::forget_running(
+            &cluster::dev_notes::notes_dir(),
+            std::process::id(),
+        );
         let removed = layout.remove_if_temporary();
         result?;
         forgotten.and(removed).map_err(|error| {
@@ -245,9 +249,11 @@ fn announce(
 ) -> Result<(), Failure> {
     // The marker file lets other commands find this cluster by default. Without it, --cluster and
     // ZG_CLUSTER still work.
-    if let Err(error) =
-        cluster::note_running(&cluster::notes_dir(), std::process::id(), &layout.dir)
-    {
+    if let Err(error) = cluster::dev_notes::note_running(
+        &cluster::dev_notes::notes_dir(),
+        std::process::id(),
+        &layout.dir,
+    ) {
         eprint(&format!(
             "warning: commands without --cluster will not find this cluster: {error}\n"
         ));

@@ -1,7 +1,7 @@
 //! `zg events`.
 
 use client::escape::printable;
-use client::shape;
+use client::json;
 use serde_json::json;
 use terminal::context::{CommandResult, Context};
 use terminal::output::local_time;
@@ -13,7 +13,7 @@ pub fn execute(context: &Context) -> CommandResult {
     let account = |event: &EventRecord| event.account.name().map(str::to_owned);
     let to_json = |event: &EventRecord| {
         json!({
-            "at": shape::time(event.at),
+            "at": json::time(event.at),
             "account": account(event),
             "event": event.text,
         })

@@ -3,10 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use client::Connection;
+use client::admin::account;
 use client::escape::quoted;
 use client::quantity::parse_duration_ms;
 use client::report::Failure;
-use client::{Connection, account};
 use launch::server_dir::SERVER_ROLES;
 use node::invitation::InvitationFile;
 use terminal::context::{CommandResult, Context};

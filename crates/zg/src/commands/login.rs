@@ -3,10 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use client::Connection;
+use client::admin::account;
+use client::cluster::known::DEV;
 use client::escape::quoted;
-use client::known_clusters::DEV;
 use client::report::Failure;
-use client::{Connection, account};
 use node::invitation::InvitationFile;
 use node::{HostAddress, Invitation, Via};
 use terminal::context::{CommandResult, Context};

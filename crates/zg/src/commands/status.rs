@@ -2,7 +2,7 @@
 
 use client::escape::printable;
 use client::quantity::age_text;
-use client::{ClientError, shape};
+use client::{ClientError, json};
 use launch::upgrade::{self, NextBuild};
 use terminal::context::{CommandResult, Context};
 use terminal::output::fields;
@@ -24,7 +24,7 @@ pub fn execute(context: &Context) -> CommandResult {
     })?;
     let nodes = connection.nodes()?;
 
-    let value = shape::status(&status, &nodes).into();
+    let value = json::status(&status, &nodes).into();
     context.output.value("status", value, || {
         let mut lines = vec![("cluster", connection.cluster().dir.display().to_string())];
         lines.extend(overview(&status, &nodes));
@@ -148,7 +148,7 @@ fn name(node: &NodeRecord) -> String {
 fn name_of(id: NodeId, nodes: &[NodeRecord]) -> String {
     match nodes.iter().find(|node| node.node == id) {
         Some(node) => name(node),
-        None => shape::node_id(id).unwrap_or_else(|| "none".into()),
+        None => json::node_id(id).unwrap_or_else(|| "none".into()),
     }
 }
 

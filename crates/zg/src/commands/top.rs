@@ -7,8 +7,8 @@ use std::thread;
 use std::time::Duration as StdDuration;
 
 use client::escape::printable;
+use client::json;
 use client::quantity::{cpus_text, size_text};
-use client::shape;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
@@ -65,7 +65,7 @@ pub fn execute(context: &Context) -> CommandResult {
         let Some(keys) = &keys else {
             output.value(
                 "top",
-                json!({ "status": shape::status(&status, &nodes) }),
+                json!({ "status": json::status(&status, &nodes) }),
                 || text,
             );
             return Ok(0);

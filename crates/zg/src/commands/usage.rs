@@ -1,11 +1,11 @@
 //! `zg usage`: resource usage and its cost.
 
 use clap::Args;
+use client::admin::usage::{DAYS_DEFAULT, cost_text, efficiency, hours, hours_text};
 use client::escape::printable;
+use client::json;
 use client::quantity::parse_duration_ms;
 use client::report::Failure;
-use client::shape;
-use client::usage::{DAYS_DEFAULT, cost_text, efficiency, hours, hours_text};
 use serde_json::{Value, json};
 use terminal::context::{CommandResult, Context};
 use terminal::output::Output;
@@ -54,8 +54,8 @@ impl UsageCommand {
         let value = json!({
             "by": self.by.word(),
             "days": days,
-            "usage": rows.iter().map(shape::usage_row).map(Value::from).collect::<Value>(),
-            "budgets": budgets.iter().map(shape::budget).map(Value::from).collect::<Value>(),
+            "usage": rows.iter().map(json::usage_row).map(Value::from).collect::<Value>(),
+            "budgets": budgets.iter().map(json::budget).map(Value::from).collect::<Value>(),
             "statement": money,
         });
         output.object(value, || {
@@ -120,7 +120,7 @@ fn usage_table(output: &Output, by: UsageGroup, rows: &[UsageRecord]) -> String 
             owner,
             hours_text(hours(used.cpus_held_us)),
             percent(efficiency(used.cpu_used_us, used.cpus_held_us)),
-            hours_text(shape::usage(used).memory_gib_hours),
+            hours_text(json::usage(used).memory_gib_hours),
             percent(efficiency(used.memory_used_mib_ms, used.memory_held_mib_ms)),
             hours_text(hours(used.gpus_held_us)),
             used.finished.to_string(),

@@ -1,7 +1,7 @@
 //! Formats the quotas of accounts.
 
+use client::json;
 use client::quantity::size_text;
-use client::shape;
 use serde_json::{Value, json};
 use terminal::output::Output;
 use wire::quota::QuotaKind;
@@ -12,7 +12,7 @@ pub fn uses_json(uses: &[AccountUse]) -> Value {
     let entry = |AccountUse { kind, used, limit }: &AccountUse| {
         let number = |amount: u64| match kind {
             QuotaKind::Cpus | QuotaKind::Gpus | QuotaKind::Weight | QuotaKind::Time => {
-                json!(shape::whole(amount))
+                json!(json::whole(amount))
             }
             QuotaKind::Stored | QuotaKind::Jobs | QuotaKind::State => json!(amount),
         };

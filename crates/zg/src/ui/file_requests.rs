@@ -10,8 +10,8 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
+use client::cluster::known::KnownClusters;
 use client::escape::{printable, quoted};
-use client::known_clusters::KnownClusters;
 use client::quantity::size_text;
 use client::report::Failure;
 use client::request::Text;

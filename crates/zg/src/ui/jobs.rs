@@ -4,7 +4,7 @@ use clap::Args;
 use client::escape::printable;
 use client::quantity::{age_text, size_text};
 use client::request::Text;
-use client::{JobSelector, shape};
+use client::{JobSelector, json};
 use serde_json::{Map, Value, json};
 use terminal::output::local_time;
 use wire::WallTime;
@@ -94,7 +94,7 @@ pub fn row_json(row: &TableRow) -> Value {
 /// Formats the CPUs in use next to the CPUs requested, which are given in thousandths.
 pub fn used_cpus(load: Option<RunLoad>, asked_milli: u64) -> String {
     let used = load.map_or("-".into(), |load| {
-        format!("{:.1}", shape::whole(load.cpus_milli))
+        format!("{:.1}", json::whole(load.cpus_milli))
     });
     format!("{used}/{}", thousandths_text(asked_milli))
 }

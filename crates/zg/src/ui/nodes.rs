@@ -1,8 +1,8 @@
 //! Finds a node by the name or ID that the user typed, and describes it.
 
+use client::admin::usage::name_in_ledger;
 use client::report::Failure;
-use client::usage::name_in_ledger;
-use client::{ClientError, Connection, shape};
+use client::{ClientError, Connection, json};
 use serde_json::Value;
 use wire::health::DiskState;
 use wire::record::NodeRecord;
@@ -46,6 +46,6 @@ pub fn state_word(node: &NodeRecord) -> &'static str {
 
 /// The accounts whose jobs a worker runs.
 pub fn served(node: &NodeRecord) -> String {
-    shape::served_account(node)
+    json::served_account(node)
         .unwrap_or_else(|| if node.role == Role::Worker { "all" } else { "" }.into())
 }

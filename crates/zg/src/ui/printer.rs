@@ -6,13 +6,13 @@
 use std::io::{self, Write};
 
 use clap::Args;
-use client::reason::logged_reason;
+use client::explain::waiting::logged_reason;
 use client::report::Failure;
 use client::request::COMMON;
 use client::{
     ClientError, Connection, JobDraft, LoadedTable, ReadError, ReadList, Streams, Submitted,
 };
-use submit::command;
+use submit::local::program;
 use terminal::job::wait_failure;
 use terminal::output::{Output, eprint};
 use terminal::status_line::{self, ProgramOutput};
@@ -100,8 +100,8 @@ impl<'a> Printer<'a> {
         });
 
         Ok(Self {
-            not_found: Some(command::not_found_reason(&draft)),
-            has_unsent_program: command::is_unsent(&draft.spec.project),
+            not_found: Some(program::not_found_reason(&draft)),
+            has_unsent_program: program::is_unsent(&draft.spec.project),
             connection,
             submitted,
             array: draft.spec.array,

@@ -6,9 +6,10 @@ use std::io;
 use std::path::Path;
 
 use client::escape::{printable, quoted};
+use client::explain::waiting;
 use client::quantity::{age_text, size_text};
 use client::report::Notes;
-use client::{Connection, LoadedTable, reason};
+use client::{Connection, LoadedTable};
 use rustix::fs::{FileType, fstat};
 use terminal::output::Output;
 use terminal::status_line;
@@ -128,7 +129,7 @@ pub fn failure_text(chunk: &ChunkRecord) -> String {
         Some((Cause::Exit, Some(code))) => format!("failed with exit code {code}"),
         Some((Cause::WorkerEnded, _)) => format!("failed: {WORKER_ENDED}"),
         Some((Cause::Policy, _)) => "failed: an output is missing, or could not be kept".to_owned(),
-        _ => format!("failed: {}", reason::cause_text(chunk)),
+        _ => format!("failed: {}", client::explain::failures::cause_text(chunk)),
     }
 }
 

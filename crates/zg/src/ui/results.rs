@@ -3,10 +3,11 @@
 use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use client::escape::printable;
+use client::jobs::selection::not_finished;
 use client::report::Failure;
-use client::selected::{not_finished, result_pages};
 use client::{
     ChunkSelector, ClientError, Connection, PartialOutputChoice, ResultPages, ResultSelector,
+    result_pages,
 };
 use terminal::context::CommandResult;
 use terminal::output::{Output, eprint};

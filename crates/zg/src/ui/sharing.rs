@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use client::Connection;
 use client::escape::quoted;
-use submit::project::listed;
+use client::report::listed;
 use submit::workspace::sharing::Sharing;
 use terminal::output::Output;
 

@@ -3,11 +3,11 @@
 use std::path::Path;
 
 use client::escape::printable;
-use client::reason::ABOUT_TO_START;
+use client::explain::waiting::ABOUT_TO_START;
+use client::jobs::selection::find_chunk;
 use client::report::{Failure, Notes};
-use client::selected::find_chunk;
-use client::{ClientError, Connection, OutputCursor, Submitted, shape};
-use submit::transfer::transfer_reason;
+use client::{ClientError, Connection, OutputCursor, Submitted, json};
+use submit::url::transfer_reason;
 use submit::workspace::computer_id;
 use terminal::context::CommandResult;
 use terminal::job::{survive_restarts, wait_failure};
@@ -174,7 +174,7 @@ fn waits_for_this_computer(
 pub fn report_ended(output: &Output, ended: &[JobRecord], ignore_failures: bool) -> CommandResult {
     let failed: Vec<&JobRecord> = ended
         .iter()
-        .filter(|record| shape::job_exit(record) != Some(0))
+        .filter(|record| json::job_exit(record) != Some(0))
         .collect();
     let Some(first) = failed.first() else {
         return Ok(0);

@@ -38,7 +38,7 @@ impl FromStr for After {
             format!("unknown condition '{kind}': expected ok, any, fail or each, e.g. ok:36")
         })?;
 
-        let (job, chunk) = match crate::selector::split_job(job) {
+        let (job, chunk) = match crate::jobs::selector::split_job(job) {
             (job, Some(chunk)) => {
                 let wrong =
                     |_| format!("'{chunk}' is not a single chunk: expected a number, e.g. ok:36.2");

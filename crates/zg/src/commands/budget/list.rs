@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use clap::Args;
-use client::usage::{hours, hours_text};
-use client::{Connection, shape};
+use client::admin::usage::{hours, hours_text};
+use client::{Connection, json};
 use serde_json::Value;
 use terminal::context::{CommandResult, Context};
 use terminal::output::Output;
@@ -34,7 +34,7 @@ pub fn print_budgets(
     budgets.retain(|record| name.is_none_or(|name| record.holder == name));
     output.value(
         "budgets",
-        budgets.iter().map(shape::budget).map(Value::from).collect(),
+        budgets.iter().map(json::budget).map(Value::from).collect(),
         || match name {
             None if output.is_quiet() => {
                 let holders = budgets.iter().map(|record| record.holder.to_string());

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
-use client::selected::select_chunks;
-use client::{ChunkSelector, shape};
+use client::jobs::selection::select_chunks;
+use client::{ChunkSelector, json};
 use serde_json::Value;
 use terminal::context::{CommandResult, Context};
 use terminal::output::eprint;
@@ -42,11 +42,11 @@ impl InfoCommand {
             earlier
                 .entry(run.chunk)
                 .or_default()
-                .push(shape::chunk(&job.array, run, outputs.as_deref().ok()).into());
+                .push(json::chunk(&job.array, run, outputs.as_deref().ok()).into());
         }
         let mut details = Vec::new();
         for (chunk, outputs) in chunks.iter().zip(connection.outputs_of(&chunks)?) {
-            let mut value = Value::from(shape::chunk(&job.array, chunk, outputs.as_deref().ok()));
+            let mut value = Value::from(json::chunk(&job.array, chunk, outputs.as_deref().ok()));
             if let Err(error) = outputs {
                 let number = job.array.number(chunk.chunk);
                 eprint(&format!(

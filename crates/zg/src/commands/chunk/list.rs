@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use client::escape::printable;
+use client::jobs::selection::select_chunks;
 use client::quantity::size_text;
-use client::selected::select_chunks;
-use client::{ChunkSelector, LoadedTable, shape};
+use client::{ChunkSelector, LoadedTable, json};
 use serde_json::Value;
 use terminal::context::{CommandResult, Context};
 use terminal::output::Output;
@@ -104,7 +104,7 @@ fn cells(job: &JobRecord, chunk: &ChunkRecord, names: &BTreeMap<NodeId, String>)
     let workers: Vec<String> = chunk
         .workers()
         .iter()
-        .filter_map(|node| names.get(node).cloned().or_else(|| shape::node_id(*node)))
+        .filter_map(|node| names.get(node).cloned().or_else(|| json::node_id(*node)))
         .collect();
     let node = if workers.is_empty() {
         none()
@@ -129,7 +129,7 @@ fn cells(job: &JobRecord, chunk: &ChunkRecord, names: &BTreeMap<NodeId, String>)
         chunk.state.word().to_owned(),
         chunk.attempt.to_string(),
         end,
-        client::reason::cause(chunk).map_or_else(none, str::to_owned),
+        client::explain::failures::cause(chunk).map_or_else(none, str::to_owned),
         result
             .map(|result| result.duration_us)
             .or(run_time)

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use client::cluster::CLUSTER_VARIABLE;
+use client::cluster::known::KnownClusters;
 use client::escape::quoted;
-use client::known_clusters::KnownClusters;
 use client::report::Failure;
 use terminal::context::Context;
 

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use client::Cluster;
-use client::known_clusters::DEV;
+use client::cluster::known::DEV;
 use serde_json::json;
 use terminal::context::{CommandResult, Context};
 

@@ -86,7 +86,7 @@ impl MoveCommand {
 
 /// Parses the public key of a master, as `zg restore` prints it.
 fn parse_master_key(text: &str) -> Result<ClientKey, String> {
-    client::key::parse(text)
+    client::cluster::key::parse(text)
         .map(ClientKey)
         .ok_or_else(|| "expected the 64-digit key that zg restore printed".into())
 }

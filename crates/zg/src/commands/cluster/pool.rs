@@ -1,8 +1,8 @@
 //! `zg cluster pool`.
 
 use clap::Args;
+use client::json;
 use client::request::PoolAmount;
-use client::shape;
 use serde_json::json;
 use terminal::context::{CommandResult, Context};
 use wire::quota::QuotaChange;
@@ -27,7 +27,7 @@ impl PoolCommand {
             connection.set_quotas(changes)?;
         }
         let status = connection.status()?;
-        output.value("pools", json!(shape::status(&status, &[]).pools), || {
+        output.value("pools", json!(json::status(&status, &[]).pools), || {
             let rows = status
                 .pools
                 .iter()

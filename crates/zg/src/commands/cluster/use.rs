@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use clap::Args;
-use client::known_clusters::DEV;
+use client::cluster::known::DEV;
 use client::report::Failure;
 use terminal::context::{CommandResult, Context};
 use wire::ErrorCode;

@@ -5,9 +5,11 @@
 use std::collections::BTreeMap;
 use std::thread;
 
+use client::explain::waiting;
 use client::report::Failure;
-use client::selected::result_pages;
-use client::{ClientError, Connection, JobDraft, PartialOutputChoice, ResultSelector, reason};
+use client::{
+    ClientError, Connection, JobDraft, PartialOutputChoice, ResultSelector, result_pages,
+};
 use wire::job::{JobSpec, SELF_TEST_CREATED, SELF_TEST_INPUT};
 use wire::record::{JobRecord, NodeRecord};
 use wire::{
@@ -166,7 +168,7 @@ impl SelfTests<'_> {
             return Ok(format!("it was {}", job.state));
         };
 
-        let mut parts = vec![reason::cause_text(chunk)];
+        let mut parts = vec![client::explain::failures::cause_text(chunk)];
         parts.extend(self.connection.last_lines(chunk, OutputStream::Error, 1));
         Ok(parts.join(": "))
     }

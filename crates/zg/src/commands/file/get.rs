@@ -10,7 +10,7 @@ use clap::Args;
 use client::escape::printable;
 use client::quantity::size_text;
 use client::report::Failure;
-use client::{ClientError, Connection, ReadError, shape};
+use client::{ClientError, Connection, ReadError, json};
 use serde_json::json;
 use submit::local::{TO_WRITE, refuse_url};
 use terminal::context::{CommandResult, Context};
@@ -94,12 +94,12 @@ fn get_tree(
     }
 
     let mut value = json!({ "id": record.file.to_string(), "path": path.to_string_lossy() });
-    value["tree"] = shape::tree(&tree);
+    value["tree"] = json::tree(&tree);
     output.value("file", value, || {
         format!(
             "{} ({})",
             printable(path.as_os_str().as_bytes()),
-            shape::tree_text(&tree)
+            json::tree_text(&tree)
         )
     });
     Ok(0)

@@ -1,8 +1,8 @@
 //! `zg file info`.
 
 use clap::Args;
+use client::json;
 use client::quantity::size_text;
-use client::shape;
 use serde_json::json;
 use terminal::context::{CommandResult, Context};
 use terminal::output::{fields, local_time};
@@ -26,7 +26,7 @@ impl InfoCommand {
         let record = connection.file(file)?;
         let record = record.ok_or_else(|| unknown(file))?;
         let users = jobs_with(connection, file)?;
-        let mut value = serde_json::Value::from(shape::file(&record));
+        let mut value = serde_json::Value::from(json::file(&record));
         value["jobs"] = json!(users);
 
         let mut lines = vec![
@@ -59,8 +59,8 @@ impl InfoCommand {
         if record.class == FileClass::Tree {
             connection.on_progress = None;
             let tree = connection.tree(file, record.length)?;
-            value["tree"] = shape::tree(&tree);
-            lines.push(("contents", shape::tree_text(&tree)));
+            value["tree"] = json::tree(&tree);
+            lines.push(("contents", json::tree_text(&tree)));
         }
         output.value("file", value, || fields(&lines));
         Ok(0)

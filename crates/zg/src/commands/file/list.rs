@@ -2,7 +2,7 @@
 
 use clap::Args;
 use client::escape::printable;
-use client::shape;
+use client::json;
 use terminal::context::{CommandResult, Context};
 use terminal::output::local_time;
 use wire::record::FileRecord;
@@ -29,7 +29,7 @@ impl ListCommand {
         let total = files.len();
         files.retain(|file| all || !file.name.is_empty());
 
-        output.value("files", files.iter().map(shape::file).collect(), || {
+        output.value("files", files.iter().map(json::file).collect(), || {
             let row = |file: &FileRecord| {
                 vec![
                     file.file.to_string(),

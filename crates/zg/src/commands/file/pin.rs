@@ -2,7 +2,7 @@
 
 use clap::Args;
 use client::quantity::parse_duration_ms;
-use client::{Connection, shape};
+use client::{Connection, json};
 use terminal::context::{CommandResult, Context};
 use terminal::output::{Output, local_time};
 use wire::FileId;
@@ -39,7 +39,7 @@ pub fn set_pin(
         _ => connection.pin_file(file, seconds, None)?,
     }
     let record = connection.file(file)?.ok_or_else(|| unknown(file))?;
-    output.value("file", shape::file(&record).into(), || {
+    output.value("file", json::file(&record).into(), || {
         match record.pinned_until {
             Some(until) => format!(
                 "{file} is kept until {}, or longer if in use",

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use client::quantity::parse_duration_ms;
 use client::report::Failure;
-use client::{Connection, FileSet, HashIndex, LocalTree, SymlinkRule, Trust, WalkRules, shape};
+use client::{Connection, FileSet, HashIndex, LocalTree, SymlinkRule, Trust, WalkRules, json};
 use submit::local::{TO_READ, refuse_url};
 use terminal::context::{CommandResult, Context};
 use terminal::output::Output;
@@ -104,7 +104,7 @@ fn put(
 
     output.value(
         "file",
-        shape::put_file(staged.file, staged.length, staged.hash).into(),
+        json::put_file(staged.file, staged.length, staged.hash).into(),
         || staged.file.to_string(),
     );
     Ok(staged.file)
@@ -124,12 +124,12 @@ fn put_tree(
         output.note(&format!(
             "stored {} ({})",
             path.display(),
-            shape::tree_text(tree.tree())
+            json::tree_text(tree.tree())
         ));
     }
     let mut value =
-        serde_json::Value::from(shape::put_file(staged.file, staged.length, staged.hash));
-    value["tree"] = shape::tree(tree.tree());
+        serde_json::Value::from(json::put_file(staged.file, staged.length, staged.hash));
+    value["tree"] = json::tree(tree.tree());
     output.value("file", value, || staged.file.to_string());
     Ok(staged.file)
 }

@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 
 use clap::Args;
+use client::jobs::selection::select_chunks;
 use client::report::Failure;
-use client::selected::select_chunks;
 use client::{ChunkSelector, Connection, JobSelector, Selector, array_text};
 use serde_json::{Value, json};
 use terminal::context::{CommandResult, Context};

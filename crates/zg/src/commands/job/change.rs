@@ -1,7 +1,7 @@
 //! Shared code of the commands that change jobs.
 
 use client::report::Failure;
-use client::{Connection, JobSelector, shape};
+use client::{Connection, JobSelector, json};
 use serde_json::Value;
 use terminal::context::CommandResult;
 use terminal::output::{Output, eprint};
@@ -69,13 +69,14 @@ pub fn change(
     let is_resized = changes
         .iter()
         .any(|step| matches!(step, JobStep::SetTimeLimit(_) | JobStep::SetMemory(_)));
-    if is_resized && let Some(warning) = jobs.iter().find_map(client::usage::budget_warning) {
+    if is_resized && let Some(warning) = jobs.iter().find_map(client::admin::usage::budget_warning)
+    {
         eprint(&format!("{warning}\n"));
     }
 
     let (key, value) = one_or_all(
         selector,
-        jobs.iter().map(shape::job).map(Value::from).collect(),
+        jobs.iter().map(json::job).map(Value::from).collect(),
     );
     output.value(key, value, || {
         jobs.iter()

@@ -6,9 +6,9 @@ use std::path::PathBuf;
 
 use clap::Args;
 use client::escape::printable;
+use client::explain::waiting;
 use client::quantity::{cpus_text, size_text};
-use client::{Connection, SentFiles};
-use client::{array_text, reason, shape};
+use client::{Connection, SentFiles, array_text, json};
 use content::workspace::LayerEntry;
 use serde_json::{Map, Value, json};
 use terminal::context::{CommandResult, Context};
@@ -72,7 +72,7 @@ impl InfoCommand {
             }
             texts.push(text);
 
-            let mut value = Value::from(shape::job(job));
+            let mut value = Value::from(json::job(job));
             value["spec"] = spec.into();
             if let Some(sent) = sent {
                 let entry = |(path, files, length): (PathBuf, u64, u64)| json!({ "path": path.to_string_lossy(), "files": files, "length": length });
@@ -251,7 +251,7 @@ fn record_lines<'a>(output: &Output, job: &JobRecord) -> Vec<(&'a str, String)> 
         .iter()
         .map(|(key, value)| format!("{key}={value}"))
         .collect();
-    let reason = reason::logged_reason(job).map(|reason| reason.text);
+    let reason = waiting::logged_reason(job).map(|reason| reason.text);
 
     let lines = [
         (
@@ -283,10 +283,10 @@ fn record_lines<'a>(output: &Output, job: &JobRecord) -> Vec<(&'a str, String)> 
         ("started", job.started_at.map(local_time)),
         ("finished", job.finished_at.map(local_time)),
         ("project", job.project.map(|project| project.to_string())),
-        ("usage", client::usage::summary(&job.used)),
+        ("usage", client::admin::usage::summary(&job.used)),
         (
             "cost",
-            (job.used.cost_nanos > 0).then(|| client::usage::cost_text(job.used.cost_nanos)),
+            (job.used.cost_nanos > 0).then(|| client::admin::usage::cost_text(job.used.cost_nanos)),
         ),
         ("reused", job.reused.map(|count| format!("{count} chunks"))),
         (

@@ -1,8 +1,8 @@
 //! `zg job list`.
 
 use clap::Args;
+use client::json;
 use client::report::Failure;
-use client::shape;
 use serde_json::Value;
 use terminal::context::{CommandResult, Context};
 use wire::JobState;
@@ -45,7 +45,7 @@ impl ListCommand {
         }
         // Building the JSON of many jobs takes longer than all the rest.
         let value = if output.is_json() {
-            jobs.iter().map(shape::job).collect()
+            jobs.iter().map(json::job).collect()
         } else {
             Value::Null
         };
@@ -67,7 +67,7 @@ impl ListCommand {
                 headers.insert(1, "OWNER");
                 rows.iter_mut()
                     .zip(&jobs)
-                    .for_each(|(row, job)| row.insert(1, shape::owner(job).unwrap_or_default()));
+                    .for_each(|(row, job)| row.insert(1, json::owner(job).unwrap_or_default()));
             }
             output.table_with_expendable(&headers, &rows, LIST_EXPENDABLE)
         });

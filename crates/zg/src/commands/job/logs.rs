@@ -3,8 +3,8 @@
 use std::io::{self, Write};
 
 use clap::Args;
+use client::jobs::selection::select_chunks;
 use client::report::Failure;
-use client::selected::select_chunks;
 use client::{
     ChunkSelector, Connection, FollowedOutput, LoadedTable, OutputCursor, ReadError, ReadOutcome,
     Streams,

@@ -4,8 +4,8 @@ use std::io::{self, Write};
 
 use clap::Args;
 use client::escape::printable;
-use client::selected::parts_of;
-use client::{Connection, ReadError, ResultEntry, ResultSelector, shape};
+use client::jobs::selection::parts_of;
+use client::{Connection, ReadError, ResultEntry, ResultSelector, json};
 use terminal::context::{CommandResult, Context};
 use terminal::output::Output;
 use wire::record::JobRecord;
@@ -62,7 +62,7 @@ pub fn list_results(
                     result.path = [directory, &b"/"[..], &result.path].concat();
                 }
                 if output.is_json() {
-                    values.push(shape::result(&result));
+                    values.push(json::result(&result));
                 } else if output.is_quiet() {
                     writeln!(stdout, "{}", id(&job, &result)).map_err(ReadError::Output)?;
                 } else {

@@ -1,8 +1,8 @@
 //! `zg job resubmit`.
 
 use clap::Args;
+use client::jobs::selection::select_chunks;
 use client::report::Failure;
-use client::selected::select_chunks;
 use client::{ChunkSelector, Connection, GraphDraft, Rerun};
 use terminal::context::{CommandResult, Context};
 use terminal::output::Output;

@@ -6,9 +6,9 @@ use std::{io, thread};
 
 use clap::Args;
 use client::escape::printable;
+use client::jobs::selection::select_chunks;
 use client::records::RecordSocket;
 use client::report::Failure;
-use client::selected::select_chunks;
 use client::{
     ChunkSelector, Connection, GraphDraft, Opened, PartialOutputChoice, ReadError, ResultEntry,
     ResultPages, ResultSelector, Streams,

@@ -5,11 +5,11 @@ use std::io::{self, IsTerminal};
 
 use clap::Args;
 use client::escape::printable;
+use client::jobs::selection::select_chunks;
 use client::quantity::size_text;
 use client::report::Failure;
-use client::result_table::{ColumnKind, ResultRow, ResultTable};
-use client::selected::select_chunks;
-use client::{Connection, JobSelector, ReadError, Selector, shape};
+use client::results::table::{ColumnKind, ResultRow, ResultTable};
+use client::{Connection, JobSelector, ReadError, Selector, json};
 use serde_json::json;
 use terminal::context::{CommandResult, Context};
 use terminal::output::{Output, eprint, print};
@@ -50,10 +50,10 @@ impl TableCommand {
             let rows: Vec<_> = table
                 .rows
                 .iter()
-                .map(|row| shape::result_row(&table, row))
+                .map(|row| json::result_row(&table, row))
                 .collect();
             output.object(
-                json!({"columns": shape::result_columns(&table), "rows": rows}),
+                json!({"columns": json::result_columns(&table), "rows": rows}),
                 String::new,
             );
         } else if io::stdout().is_terminal() {

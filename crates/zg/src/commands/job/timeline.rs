@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use client::ChunkSelector;
-use client::selected::select_chunks;
+use client::jobs::selection::select_chunks;
 use serde_json::{Value, json};
 use terminal::context::{CommandResult, Context};
 use terminal::output;

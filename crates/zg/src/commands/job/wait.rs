@@ -3,7 +3,7 @@
 use clap::Args;
 use client::quantity::parse_duration_ms;
 use client::report::Failure;
-use client::{Connection, shape};
+use client::{Connection, json};
 use serde_json::Value;
 use terminal::context::{CommandResult, Context};
 use terminal::output::Output;
@@ -48,7 +48,7 @@ impl WaitCommand {
         if output.is_json() {
             let (key, value) = one_or_all(
                 selector,
-                ended.iter().map(shape::job).map(Value::from).collect(),
+                ended.iter().map(json::job).map(Value::from).collect(),
             );
             output.value(key, value, String::new);
         }

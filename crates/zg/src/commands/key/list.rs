@@ -32,7 +32,7 @@ impl ListCommand {
                 "key": wire::z85(&key.key.0),
                 "account": account.name(),
                 "role": key.role.word(),
-                "created_at": client::shape::time(key.added_at),
+                "created_at": client::json::time(key.added_at),
             })
         };
         output.value("keys", keys.iter().map(to_json).collect(), || {

@@ -2,8 +2,8 @@
 
 use clap::Args;
 use client::Connection;
+use client::admin::usage::name_in_ledger;
 use client::report::Failure;
-use client::usage::name_in_ledger;
 use serde_json::Value;
 use terminal::context::{CommandResult, Context};
 use wire::AccountId;

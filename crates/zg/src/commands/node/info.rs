@@ -1,10 +1,10 @@
 //! `zg node info`.
 
 use clap::Args;
+use client::admin::machine::ServerNodes;
 use client::escape::{printable, quoted};
-use client::machine::ServerNodes;
+use client::json;
 use client::quantity::{age_text, size_text};
-use client::shape;
 use serde_json::{Value, json};
 use terminal::context::{CommandResult, Context};
 use terminal::output::{fields, local_time};
@@ -34,7 +34,7 @@ impl InfoCommand {
         let server = servers.iter().find(|server| server.name() == name);
         if let Some(server) = server.filter(|_| nodes.iter().all(|node| node.name != *name)) {
             let rows: Vec<Vec<String>> = server.nodes().map(list::row).collect();
-            let values = server.nodes().map(shape::node).collect();
+            let values = server.nodes().map(json::node).collect();
             let output = &context.output;
             output.value("nodes", values, || list::table(output, &rows));
             return Ok(0);
@@ -48,8 +48,8 @@ impl InfoCommand {
             .map(|inputs| inputs.counts);
         let capability_report = connection.capability_report_of(node.node)?;
 
-        let mut value = Value::from(shape::node(&node));
-        value["inputs"] = inputs.as_ref().map_or(Value::Null, shape::inputs);
+        let mut value = Value::from(json::node(&node));
+        value["inputs"] = inputs.as_ref().map_or(Value::Null, json::inputs);
         value["machine"] = capability_report
             .as_ref()
             .map_or(Value::Null, capability_report_json);
@@ -167,7 +167,7 @@ fn not_enforced_rows(
     let missing_capabilities = capability_report.map_or(&[][..], |capability_report| {
         &capability_report.capabilities.missing_capabilities
     });
-    shape::gaps(node)
+    json::gaps(node)
         .into_iter()
         .filter(|(cause, _)| {
             missing_capabilities

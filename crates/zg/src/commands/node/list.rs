@@ -1,10 +1,10 @@
 //! `zg node list`.
 
 use clap::Args;
+use client::admin::machine::ServerNodes;
 use client::escape::printable;
-use client::machine::ServerNodes;
+use client::json;
 use client::quantity::{cpus_text, size_text};
-use client::shape;
 use terminal::context::{CommandResult, Context};
 use terminal::output::Output;
 use wire::record::NodeRecord;
@@ -28,7 +28,7 @@ impl ListCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
         let nodes = context.connect()?.nodes()?;
         let output = &context.output;
-        output.value("nodes", nodes.iter().map(shape::node).collect(), || {
+        output.value("nodes", nodes.iter().map(json::node).collect(), || {
             if output.is_quiet() {
                 return ids::lines(nodes.iter().map(|node| node.node));
             }

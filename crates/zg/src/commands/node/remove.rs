@@ -1,7 +1,7 @@
 //! `zg node remove`.
 
 use clap::Args;
-use client::machine::Machine;
+use client::admin::machine::Machine;
 use client::report::Failure;
 use client::{ClientError, Connection};
 use serde_json::json;

@@ -364,7 +364,7 @@ fn report(context: &Context, restored: &Restored) -> CommandResult {
         })
     };
     let value = json!({
-        "generation": restore.generation, "kept_until": client::shape::time(restore.kept_until), "jobs": state.jobs.len(),
+        "generation": restore.generation, "kept_until": client::json::time(restore.kept_until), "jobs": state.jobs.len(),
         "endpoint": endpoint, "key": key, "operator": operator, "keys": keys.iter().map(to_json).collect::<Vec<_>>(),
     });
 

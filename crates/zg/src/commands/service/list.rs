@@ -2,7 +2,7 @@
 
 use clap::Args;
 use client::Connection;
-use client::usage::name_in_ledger;
+use client::admin::usage::name_in_ledger;
 use serde_json::{Value, json};
 use terminal::context::{CommandResult, Context};
 use terminal::output::{Output, local_time};

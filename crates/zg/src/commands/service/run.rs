@@ -7,9 +7,9 @@ use std::path::Path;
 
 use clap::Args;
 use client::Connection;
+use client::admin::usage::name_in_ledger;
 use client::quantity::{parse_duration_ms, parse_size};
 use client::report::Failure;
-use client::usage::name_in_ledger;
 use ledger::{Kind, Rate};
 use serde_json::{Value, json};
 use terminal::context::{CommandResult, Context};

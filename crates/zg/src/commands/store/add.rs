@@ -3,7 +3,7 @@
 use clap::Args;
 use client::report::Failure;
 use serde_json::json;
-use submit::transfer::AwsProfile;
+use submit::url::AwsProfile;
 use terminal::context::{CommandResult, Context};
 use wire::secret::{NewSecret, SecretValue};
 use wire::store::{check_prefix, secret_name};

@@ -1,11 +1,12 @@
 //! `zg store list`.
 
-use crate::ui::ids;
 use clap::Args;
 use serde_json::{Value, json};
-use submit::transfer::stores;
+use submit::url::stores;
 use terminal::context::{CommandResult, Context};
 use terminal::output::local_time;
+
+use crate::ui::ids;
 
 /// List the prefixes of your stores
 #[derive(Args)]

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use client::escape::printable;
-use client::shape;
+use client::json;
 use serde_json::{Value, json};
 use terminal::context::{CommandResult, Context};
 use terminal::output::local_time;
@@ -39,8 +39,8 @@ impl ListCommand {
                 "key": wire::z85(&token.key.0),
                 "account": account.name(),
                 "scope": token.scope.word(),
-                "created_at": shape::time(token.added_at),
-                "expires_at": token.ends_at.and_then(shape::time),
+                "created_at": json::time(token.added_at),
+                "expires_at": token.ends_at.and_then(json::time),
                 "note": token.note,
             })
         };

@@ -1,8 +1,9 @@
 //! Creates or finds the cluster, starts its servers, and logs this computer in.
 
+use client::admin::account;
 use client::cluster::up_command;
 use client::report::Failure;
-use client::{ClientError, Cluster, Connection, account};
+use client::{ClientError, Cluster, Connection};
 use launch::ready::{READY_TIMEOUT, can_run};
 use node::Via;
 use node::dial::{Dialed, dial};

@@ -16,9 +16,9 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use client::cluster::known::DEV;
 use client::cluster::{UP_NAME, up_command};
 use client::escape::{printable, quoted};
-use client::known_clusters::DEV;
 use client::quantity::{cpus_text, size_text};
 use client::report::Failure;
 use serde_json::json;

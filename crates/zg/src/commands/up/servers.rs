@@ -1,8 +1,8 @@
 //! Completes the servers: replaces processes that have lost their data, and grows one server to
 //! three.
 
+use client::admin::machine::{Machine, ServerNodes};
 use client::cluster::up_command;
-use client::machine::{Machine, ServerNodes};
 use client::report::Failure;
 use client::{ClientError, Connection};
 use launch::ready::READY_TIMEOUT;

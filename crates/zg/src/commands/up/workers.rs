@@ -1,7 +1,7 @@
 //! Ensures that each machine has a worker.
 
 use client::Connection;
-use client::machine::Machine;
+use client::admin::machine::Machine;
 use client::report::Failure;
 use node::invitation::InvitationFile;
 use wire::{AccountId, ClientKey, Duration, Role};

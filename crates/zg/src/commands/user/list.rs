@@ -1,7 +1,7 @@
 //! `zg user list`.
 
 use clap::Args;
-use client::shape;
+use client::json;
 use serde_json::{Value, json};
 use terminal::context::{CommandResult, Context};
 use wire::KeyKind;
@@ -35,7 +35,7 @@ impl ListCommand {
                     keys.to_string(),
                     value["tokens"].to_string(),
                     value["open_invitations"].to_string(),
-                    account.created_at.and_then(shape::time).unwrap_or_default(),
+                    account.created_at.and_then(json::time).unwrap_or_default(),
                     value["ledger_id"].as_str().unwrap_or_default().to_owned(),
                 ]
             };
@@ -71,7 +71,7 @@ fn to_json(account: &AccountRecord) -> Value {
     json!({
         "name": account.account.name(),
         "ledger_id": account.account.name().map(|_| ledger::Name::of(account.account).to_string()),
-        "created_at": account.created_at.and_then(shape::time),
+        "created_at": account.created_at.and_then(json::time),
         "is_operator": account.is_operator(),
         "unix_user": account.user_name,
         "unix_id": account.user_id,

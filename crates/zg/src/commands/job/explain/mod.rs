@@ -5,9 +5,10 @@ mod reuse;
 
 use clap::Args;
 use client::escape::printable;
-use client::reason::{Failures, WaitReason};
+use client::explain::failures::Failures;
+use client::explain::waiting::WaitReason;
 use client::report::Failure;
-use client::{Connection, JobSelector, resubmit_command, shape};
+use client::{Connection, JobSelector, json, resubmit_command};
 use serde_json::Value;
 use terminal::context::{CommandResult, Context};
 use wire::Cause;
@@ -52,7 +53,7 @@ fn explain(connection: &mut Connection, job: &JobRecord) -> Result<(Value, Strin
     let failures = connection.failures(job)?;
     let reuse = Reuse::of(connection, job)?;
 
-    let mut value: Value = shape::explanation(job, reason.as_ref(), &failures).into();
+    let mut value: Value = json::explanation(job, reason.as_ref(), &failures).into();
     if let Some(reuse) = &reuse {
         value["reuse"] = reuse.json();
     }
@@ -160,7 +161,7 @@ fn failures_text(connection: &mut Connection, job: &JobRecord, failures: &Failur
 
 #[cfg(test)]
 mod tests {
-    use client::reason::FailureGroup;
+    use client::explain::failures::FailureGroup;
     use wire::JobId;
     use wire::record::ChunkCounts;
 

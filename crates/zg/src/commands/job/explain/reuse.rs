@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use client::escape::printable;
+use client::jobs::selection::find_chunk;
 use client::report::Failure;
-use client::selected::find_chunk;
 use client::{Connection, JobDraft, SentFiles, first_difference};
 use serde_json::{Value, json};
 use submit::difference::{changed_input, changed_variables, unless_gone};

@@ -4,7 +4,7 @@
 use client::report::Failure;
 use client::{Connection, JobDraft, ResultDirectoryNames};
 use submit::draft::ResultTarget;
-use submit::transfer::{ResultUrl, check_destination};
+use submit::url::{ResultUrl, check_destination};
 use terminal::output::Output;
 use wire::ResultNaming;
 use wire::job::{as_path, is_url};

@@ -15,16 +15,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use client::escape::{printable, quoted};
+use client::jobs::selection::find_chunk;
 use client::quantity::size_text;
-use client::report::{Failure, Notes};
-use client::selected::find_chunk;
+use client::report::{Failure, Notes, listed};
 use client::{
     ClientError, Connection, Destination, Fetched, ResultDirectories, ResultEntry, directory_of,
 };
 use content::DirectoryHandle;
 use serde_json::json;
 use submit::local::umask;
-use submit::project::listed;
 use terminal::output::Output;
 use wire::job::as_path;
 use wire::record::JobRecord;

@@ -13,12 +13,12 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use client::Connection;
+use client::jobs::selection::parts_of;
 use client::report::{Failure, Notes};
 use client::request::Text;
-use client::selected::parts_of;
 use serde_json::json;
 use submit::draft::ResultTarget;
-use submit::transfer::check_destination;
+use submit::url::check_destination;
 use terminal::context::{CommandResult, Context};
 use terminal::output::Output;
 use wire::ErrorCode;

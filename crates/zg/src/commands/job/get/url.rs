@@ -1,10 +1,10 @@
 //! `zg job get` with a URL as its destination. Transfer jobs write the results, without involving
 //! this machine.
 
+use client::jobs::selection::parts_of;
 use client::report::Failure;
-use client::selected::parts_of;
 use client::{Connection, JobDraft, Submitted};
-use submit::transfer::ResultUrl;
+use submit::url::ResultUrl;
 use terminal::output::Output;
 use wire::record::JobRecord;
 

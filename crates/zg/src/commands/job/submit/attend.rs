@@ -8,7 +8,7 @@ use client::request::{COMMON, JobRequest};
 use client::{Connection, GraphDraft, JobDraft, LoadedTable, ReadError, Streams, Submitted};
 use serde_json::json;
 use submit::draft::{PreparedJobs, ResultTarget};
-use submit::transfer;
+use submit::url;
 use terminal::context::CommandResult;
 use terminal::job::{survive_restarts, wait_failure};
 use terminal::output::{Output, eprint};
@@ -78,7 +78,7 @@ impl Attendance {
     /// without `--follow`.
     pub fn check(&self, prints: bool) -> Result<(), Failure> {
         if let Some(target) = self.target().filter(|it| is_url(&it.to.0)) {
-            transfer::check_destination(&target.to)?;
+            url::check_destination(&target.to)?;
         }
 
         let prints = prints || self.follow;

@@ -8,8 +8,7 @@ use clap::Args;
 use client::report::Failure;
 use client::request::{COMMON, CacheChoice, Referents, StoredSource, Text};
 use client::{Connection, JobRequest, ReadError};
-use submit::draft::{self, Defaults, DraftBuilder, PreparedJobs};
-use submit::graph_file;
+use submit::draft::{self, Defaults, DraftBuilder, PreparedJobs, graph_file};
 use submit::table::{Cells, LocalRows, RemoteRows};
 use terminal::context::{CommandResult, Context};
 use terminal::output::Output;
@@ -152,7 +151,7 @@ impl JobCommandLine {
         let mut stdout = io::BufWriter::new(io::stdout().lock());
         let mut commands = Vec::new();
         rows.for_each(u64::MAX, |values| {
-            let row = &submit::project::row_with_paths(&input, values);
+            let row = &submit::plan::row_with_paths(&input, values);
             let mut words = invocation.arguments_with(&ChunkValues { row, ..*values });
             if output.is_json() {
                 commands.push(serde_json::json!(

@@ -3,7 +3,7 @@
 use client::report::Failure;
 use client::{Connection, Submitted};
 use submit::draft::{PreparedJobs, ResultTarget};
-use submit::transfer::check_destination;
+use submit::url::check_destination;
 use terminal::context::CommandResult;
 use terminal::output::Output;
 use wire::JobId;

@@ -3,7 +3,7 @@
 
 use clap::builder::PossibleValuesParser;
 use clap::{Arg, ArgAction, ArgMatches};
-use client::argument::describe;
+use client::ledger::argument::describe;
 use ledger::Name;
 use ledger::action::{ActionField, ROLES, Type};
 use serde_json::{Map, Value};

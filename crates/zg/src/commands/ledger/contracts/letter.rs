@@ -4,7 +4,7 @@
 //! X25519.
 
 use client::Connection;
-use client::key::Secret;
+use client::cluster::key::Secret;
 use client::report::Failure;
 use crypto_box::aead::OsRng;
 use crypto_box::aead::rand_core::CryptoRngCore;

@@ -13,8 +13,9 @@ use std::marker::PhantomData;
 
 use clap::error::ErrorKind;
 use clap::{Arg, ArgMatches, Command, FromArgMatches, Subcommand};
+use client::cluster::key;
 use client::report::Failure;
-use client::{Cluster, Connection, escaped, key};
+use client::{Cluster, Connection, escaped};
 use launch::layout::OPERATOR;
 use ledger::{Kind, Name, Reply, action};
 use serde_json::{Map, Value, json};

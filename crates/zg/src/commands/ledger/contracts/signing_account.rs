@@ -3,9 +3,9 @@
 use std::io::Read;
 use std::path::Path;
 
-use client::key::{self, Secret};
+use client::admin::usage::name_in_ledger;
+use client::cluster::key::{self, Secret};
 use client::report::Failure;
-use client::usage::name_in_ledger;
 use client::{Connection, escaped};
 use ledger::action::text::{base64, from_uuid, hex};
 use ledger::action::{self, Type, canonical_json};

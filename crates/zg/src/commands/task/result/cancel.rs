@@ -1,8 +1,8 @@
 //! `zg task result cancel`.
 
 use clap::Args;
+use client::ledger::task::TaskStop;
 use client::report::Failure;
-use client::task::TaskStop;
 use terminal::context::{CommandResult, Context};
 
 use crate::ui::json_text;

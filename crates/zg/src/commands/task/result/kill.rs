@@ -1,7 +1,7 @@
 //! `zg task result kill`.
 
 use clap::Args;
-use client::task::TaskStop;
+use client::ledger::task::TaskStop;
 use terminal::context::{CommandResult, Context};
 
 use super::cancel::stop;

@@ -1,7 +1,7 @@
 //! `zg task result list`.
 
 use clap::Args;
-use client::task::ResultFilter;
+use client::ledger::task::ResultFilter;
 use terminal::context::{CommandResult, Context};
 
 use crate::ui::ids;

@@ -1,0 +1,140 @@
+//! Sends typed queries to the masters, and reads the cluster's nodes and status.
+
+use wire::capability_report::{CapabilityReport, NodeCapabilityReport};
+use wire::query::{
+    GetStatus, ListCapabilityReports, ListInputCounts, ListNodes, ListQuery, TypedQuery,
+};
+use wire::record::{NodeInputs, NodeRecord, StatusRecord};
+use wire::{ErrorCode, MasterAddress, NodeId, ToClient};
+
+use crate::{ClientError, Connection};
+
+impl Connection {
+    /// Sends a query to the masters. The response reflects everything that this connection has
+    /// changed or seen.
+    pub fn ask<Q: TypedQuery>(&mut self, query: &Q) -> Result<Q::Answer, ClientError> {
+        let sender = self.cluster.node;
+        let index = self.index;
+        let timeout = self.timeout.min(self.query_timeout);
+        let frame = self.request_within(timeout, |request| query.frame(sender, request, index))?;
+        let ToClient::Answer(_, body) = ToClient::decode(&frame)? else {
+            return Err(ClientError::Protocol(
+                "unexpected message in answer to a query".into(),
+            ));
+        };
+        Ok(Q::read_answer(body)?)
+    }
+
+    /// Returns the items of the query's page and of all following pages.
+    pub fn list<Q: ListQuery>(&mut self, query: Q) -> Result<Vec<Q::Item>, ClientError> {
+        self.list_below(query, u64::MAX)
+    }
+
+    /// Like `list`, but reads no page that starts at the key `end` or later.
+    pub(crate) fn list_below<Q: ListQuery>(
+        &mut self,
+        mut query: Q,
+        end: u64,
+    ) -> Result<Vec<Q::Item>, ClientError> {
+        let mut items = Vec::new();
+        loop {
+            let page = self.ask(&query)?;
+            items.extend(page.items);
+            let Some(next) = page.next.filter(|next| *next < end) else {
+                return Ok(items);
+            };
+            let start = query.paging().start.replace(next).unwrap_or(0);
+            if next <= start {
+                let what =
+                    format!("paging does not advance from key {start}: the next key is {next}");
+                return Err(ClientError::Protocol(what));
+            }
+        }
+    }
+
+    /// Finds a node by its name or its uuid, as `wire::select_nodes` describes.
+    pub fn find_node(&mut self, word: &str) -> Result<NodeRecord, ClientError> {
+        let nodes = self.nodes()?;
+        let found = wire::select_nodes(&nodes, word, self.own_account()?);
+
+        let (code, detail) = match found[..] {
+            [node] => return Ok(node.clone()),
+            [] if nodes.iter().any(|node| node.name == word) => (
+                ErrorCode::NodeUnknown,
+                format!("no node '{word}': name another account's worker as OWNER/{word}"),
+            ),
+            [] => (ErrorCode::NodeUnknown, format!("no node '{word}'")),
+            _ => (
+                ErrorCode::InvalidRequest,
+                format!("'{word}' matches {} nodes: use the ID of one", found.len()),
+            ),
+        };
+        Err(ClientError::Refused { code, detail })
+    }
+
+    /// Returns all nodes. New masters are added to cluster.toml, so that the next command finds
+    /// them.
+    pub fn nodes(&mut self) -> Result<Vec<NodeRecord>, ClientError> {
+        let nodes = self.list(ListNodes::default())?;
+        for address in nodes.iter().filter_map(MasterAddress::of) {
+            if self
+                .cluster
+                .masters
+                .iter()
+                .all(|known| known.key != address.key)
+            {
+                // Ignore errors: the file may belong to another user, whose own client will update
+                // it.
+                let _ = self.cluster.add_master(&address.endpoint, address.key);
+            }
+        }
+
+        self.listed_nodes.clone_from(&nodes);
+        Ok(nodes)
+    }
+
+    /// Like `nodes`, but returns the cached list if it contains a node that matches `is_wanted`.
+    pub fn nodes_with(
+        &mut self,
+        is_wanted: impl Fn(&NodeRecord) -> bool,
+    ) -> Result<Vec<NodeRecord>, ClientError> {
+        if self.listed_nodes.iter().any(is_wanted) {
+            Ok(self.listed_nodes.clone())
+        } else {
+            self.nodes()
+        }
+    }
+
+    /// Returns statistics about how programs read their inputs on each worker.
+    pub fn inputs(&mut self) -> Result<Vec<NodeInputs>, ClientError> {
+        self.list(ListInputCounts::default())
+    }
+
+    /// Returns the capability reports of all workers, or of `node`.
+    pub fn capability_reports(
+        &mut self,
+        node: Option<NodeId>,
+    ) -> Result<Vec<NodeCapabilityReport>, ClientError> {
+        let query = ListCapabilityReports {
+            node,
+            ..ListCapabilityReports::default()
+        };
+        self.list(query)
+    }
+
+    /// Returns the capability report of a worker, if the leader has one.
+    pub fn capability_report_of(
+        &mut self,
+        node: NodeId,
+    ) -> Result<Option<CapabilityReport>, ClientError> {
+        Ok(self
+            .capability_reports(Some(node))?
+            .pop()
+            .map(|found| found.capability_report))
+    }
+
+    /// Returns the state of the cluster.
+    pub fn status(&mut self) -> Result<StatusRecord, ClientError> {
+        self.ask(&GetStatus)
+    }
+}

@@ -1,0 +1,303 @@
+//! Stores local directories as trees, and writes stored trees as local directories.
+//!
+//! Files are collected first (`walk.rs`), then hashed (`pack.rs`), and read again when they are
+//! sent, so large files are never held in memory. The tree itself is stored last, so a stored tree
+//! implies that all its files are stored.
+
+mod ignore_files;
+mod layer;
+mod pack;
+mod walk;
+
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use content::{
+    DirectoryEntry, DirectoryHandle, Source, StoredRange, WriteTree, finish_entry, hash_bytes,
+    write_entry, write_tree,
+};
+use wire::tree::{Entry, SIZE_MAX, Tree, TreeFile};
+use wire::{FileAddress, FileId, Hash};
+
+use super::batch::{BatchFile, Found, Staged, Trust};
+use super::upload::whole;
+use crate::{ClientError, Connection, HashIndex, ReadError, ReadList};
+pub use ignore_files::{GIT_IGNORE, IgnoreFiles, ZG_IGNORE};
+use pack::JoinedContent;
+pub use walk::{FileSet, SymlinkRule, WalkRules};
+
+/// Maximum number of trees in a batch that shares round trips, and the maximum number of stored
+/// files and bytes of each such tree.
+const TREES_PER_BATCH_MAX: usize = 12;
+const SMALL_PARTS_MAX: usize = 32;
+const SMALL_SIZE_MAX: u64 = 32 << 20;
+
+/// Local files, as they were when they were read.
+#[derive(Debug)]
+pub struct LocalTree {
+    /// The path that identifies the tree in error messages.
+    root: PathBuf,
+    set: FileSet,
+    tree: Tree<Vec<u8>>,
+    hash: Hash,
+    contents: Vec<JoinedContent>,
+    /// The index that may have supplied hashes.
+    index: Option<PathBuf>,
+}
+
+impl LocalTree {
+    /// Hashes the files of a set that are not in `index`. `root` is the directory that they come
+    /// from.
+    pub fn read(root: &Path, mut set: FileSet, index: &mut HashIndex) -> Result<Self, ClientError> {
+        let (bytes, contents) = loop {
+            match pack::pack(&set, index, node::Clock::new().wall()) {
+                // Each file is copied at most once.
+                Err(_) if set.is_layer && set.copy_changed() => {}
+                packed => break packed?,
+            }
+        };
+        index.save();
+
+        let hash = hash_bytes(&bytes);
+        let tree = if set.is_layer {
+            Tree::decode_layer(bytes)
+        } else {
+            Tree::decode(bytes)
+        };
+        Ok(Self {
+            root: root.to_owned(),
+            set,
+            tree: tree.map_err(|error| ClientError::not_storable(root, error.to_string()))?,
+            hash,
+            contents,
+            index: index.file().map(Path::to_owned),
+        })
+    }
+
+    /// The tree as a file to store.
+    pub fn staged(&self) -> Staged {
+        let parts_length = Some(self.tree.parts_length());
+        Staged {
+            is_tree: true,
+            parts_length,
+            ..whole(self.hash, self.tree.bytes().len() as u64)
+        }
+    }
+
+    pub fn tree(&self) -> &Tree<Vec<u8>> {
+        &self.tree
+    }
+
+    fn parts(&self) -> Vec<FileId> {
+        self.contents.iter().map(|it| FileId::of(it.hash)).collect()
+    }
+
+    fn is_small(&self) -> bool {
+        self.contents.len() <= SMALL_PARTS_MAX && self.stored_length() <= SMALL_SIZE_MAX
+    }
+
+    /// Bytes to store if nothing is stored yet, including the tree.
+    pub fn stored_length(&self) -> u64 {
+        self.contents
+            .iter()
+            .map(|content| content.length)
+            .sum::<u64>()
+            + self.staged().length
+    }
+}
+
+impl Connection {
+    /// Like `put_tree`, for several trees. Small trees share their round trips. A tree that is
+    /// already stored costs one query to the masters, however large it is.
+    pub fn put_trees(&mut self, trees: &mut [&mut LocalTree]) -> Result<Vec<bool>, ClientError> {
+        let mut are_new = Vec::with_capacity(trees.len());
+        for trees in trees.chunks_mut(TREES_PER_BATCH_MAX) {
+            let outcomes = match self.put_small_trees(trees) {
+                Err(error @ ClientError::NoStorage { .. }) => return Err(error),
+                // A file may have changed. `put_tree` deals with that.
+                Err(error) if !error.affects_all() => vec![None; trees.len()],
+                outcomes => outcomes?,
+            };
+
+            for (tree, is_new) in trees.iter_mut().zip(outcomes) {
+                are_new.push(is_new.map_or_else(|| self.put_tree(tree, Trust::Known), Ok)?);
+            }
+        }
+        Ok(are_new)
+    }
+
+    /// Returns for each tree whether it was new, or `None` if it is large and not stored.
+    fn put_small_trees(
+        &mut self,
+        trees: &[&mut LocalTree],
+    ) -> Result<Vec<Option<bool>>, ClientError> {
+        let parts: Vec<Vec<FileId>> = trees.iter().map(|tree| tree.parts()).collect();
+
+        // Each file is paired with its tree and, unless it is the tree itself, with its content.
+        let mut files = Vec::new();
+        let mut origins = Vec::new();
+        for (tree, parts) in trees.iter().zip(&parts) {
+            for content in tree.contents.iter().filter(|_| tree.is_small()) {
+                let staged = whole(content.hash, content.length);
+                files.push(BatchFile { staged, parts: &[] });
+                origins.push((tree, Some(content)));
+            }
+            let staged = tree.staged();
+            files.push(BatchFile { staged, parts });
+            origins.push((tree, None));
+        }
+
+        let mut outcomes = Vec::new();
+        let mut missing = Vec::new();
+        for (at, found) in self
+            .find_each(&files, Trust::Known)?
+            .into_iter()
+            .enumerate()
+        {
+            let (tree, content) = origins[at];
+            let is_settled = tree.is_small() || matches!(found, Found::Idle | Found::Stored);
+            if is_settled && found != Found::Stored {
+                missing.push(at);
+            }
+            if content.is_none() {
+                outcomes.push(is_settled.then_some(found == Found::Nowhere));
+            }
+        }
+
+        self.upload_batch(&files, &missing, Trust::Known, |at| {
+            Ok(match origins[at] {
+                (_, Some(content)) => content.source(),
+                (tree, None) => Source::of_bytes(tree.tree.bytes().clone()),
+            })
+        })?;
+        Ok(outcomes)
+    }
+
+    /// Stores the files of a directory that are not stored yet. Returns false if the tree was
+    /// already stored. A layer is rebuilt if its files have changed since they were read.
+    pub fn put_tree(&mut self, tree: &mut LocalTree, trust: Trust) -> Result<bool, ClientError> {
+        loop {
+            match self.put_tree_once(tree, trust) {
+                Err(error) if !error.affects_all() && tree.set.is_layer => {
+                    if !tree.set.copy_changed() {
+                        return Err(error);
+                    }
+                }
+                stored => return stored,
+            }
+
+            let set = std::mem::take(&mut tree.set);
+            *tree = LocalTree::read(&tree.root, set, &mut HashIndex::at(tree.index.clone()))?;
+        }
+    }
+
+    fn put_tree_once(&mut self, tree: &LocalTree, trust: Trust) -> Result<bool, ClientError> {
+        let staged = tree.staged();
+        let parts: Vec<Staged> = tree
+            .contents
+            .iter()
+            .map(|content| whole(content.hash, content.length))
+            .collect();
+
+        self.begin_transfer(tree.stored_length());
+        let stored = self.store_each(&parts, &[], trust, |at| Ok(tree.contents[at].source()));
+        let stored = stored.and_then(|_| {
+            // Store the tree last, so that a stored tree implies that all its files are stored.
+            self.store_each(&[staged], &tree.parts(), trust, |_| {
+                Ok(Source::of_bytes(tree.tree.bytes().clone()))
+            })
+        });
+        self.end_transfer();
+
+        stored.map(|is_new| is_new[0]).map_err(|error| match error {
+            ClientError::Refused {
+                code: wire::ErrorCode::HashMismatch,
+                ..
+            } => {
+                // A file may have changed without a change to its timestamps.
+                let _ = tree.index.as_ref().map(std::fs::remove_file);
+                ClientError::changed(&tree.root)
+            }
+            other => other,
+        })
+    }
+
+    /// Reads a stored tree.
+    pub fn tree(&mut self, file: FileId, length: u64) -> Result<Tree<Vec<u8>>, ClientError> {
+        if length > SIZE_MAX {
+            return Err(ClientError::Protocol(format!(
+                "a tree has {length} bytes, the limit is {SIZE_MAX}"
+            )));
+        }
+        let bytes = self.read_bytes(FileAddress { file, piece: None })?;
+        Tree::decode(bytes).map_err(|error| ClientError::Protocol(format!("{file}: {error}")))
+    }
+
+    /// Writes a stored tree as the new directory `root`. After an error, an incomplete directory
+    /// may be left.
+    pub fn get_tree(&mut self, tree: &Tree<Vec<u8>>, root: &Path) -> Result<(), ReadError> {
+        let total = tree.files().iter().map(|file| file.length.get()).sum();
+        let created = std::fs::create_dir(root).and_then(|()| DirectoryHandle::open(root));
+        let directory = created.map_err(|error| ClientError::local(root.display(), error))?;
+
+        self.begin_transfer(total);
+        let mut fetcher = EntryFetcher {
+            list: self.read_list(content::ranges_of_tree(tree)),
+            connection: self,
+        };
+        let written = write_tree(tree, &directory, root, &mut fetcher);
+        self.end_transfer();
+        written
+    }
+}
+
+/// Fetches the contents of entries from storage.
+struct EntryFetcher<'a> {
+    connection: &'a mut Connection,
+    list: ReadList,
+}
+
+impl EntryFetcher<'_> {
+    fn fetch(&mut self, range: StoredRange, into: &mut dyn Write) -> Result<(), ReadError> {
+        self.connection.read_range(&mut self.list, range, into)?;
+        self.connection.add_transferred(range.length);
+        Ok(())
+    }
+}
+
+impl WriteTree for EntryFetcher<'_> {
+    type Error = ReadError;
+
+    fn read_pack(&mut self, pack: &TreeFile) -> Result<Vec<u8>, ReadError> {
+        let mut bytes = Vec::new();
+        let range = StoredRange::of_file(pack.hash, pack.length.get());
+        self.fetch(range, &mut bytes)?;
+        Ok(bytes)
+    }
+
+    fn write_large(
+        &mut self,
+        file: &TreeFile,
+        entry: &Entry,
+        to: &DirectoryEntry,
+        path: &Path,
+    ) -> Result<(), ReadError> {
+        let mut to = to
+            .create_file(0o600)
+            .map_err(|error| self.failed(path, error))?;
+
+        self.fetch(StoredRange::of_entry(entry, file), &mut to)?;
+        finish_entry(&to, entry).map_err(|error| self.failed(path, error))
+    }
+
+    fn write_piece(&mut self, bytes: &[u8], entry: &Entry, to: &DirectoryEntry) -> io::Result<()> {
+        write_entry(bytes, entry, to)
+    }
+
+    fn failed(&self, path: &Path, error: io::Error) -> ReadError {
+        ClientError::local(path.display(), error).into()
+    }
+}
+
+#[cfg(test)]
+mod tests;

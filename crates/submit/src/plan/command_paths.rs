@@ -1,0 +1,206 @@
+//! Finds the program of a command, and the local paths that its arguments name.
+//!
+//! Any word of any argument may be a path, because an argument may be a shell script. A false match
+//! only uploads some extra bytes, and a missed path only costs a file request.
+
+use std::collections::BTreeSet;
+use std::io::Read;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+use client::JobRequest;
+use client::report::Failure;
+use wire::job::{as_path, is_of_system, replace};
+
+use super::{Here, LocalOptions};
+use crate::local::program::search;
+use crate::table::LocalRows;
+
+/// Maximum number of chunks whose arguments are examined.
+const CHUNKS_EXAMINED_MAX: u64 = 200_000;
+/// Every machine has programs in these directories, though not the same ones.
+const SYSTEM_PROGRAMS: [&str; 6] = [
+    "/bin",
+    "/sbin",
+    "/usr/bin",
+    "/usr/sbin",
+    "/usr/local/bin",
+    "/usr/local/sbin",
+];
+
+/// The local paths that a command refers to. All paths are absolute, exist, and are outside the
+/// system directories.
+#[derive(Default)]
+pub(crate) struct CommandPaths {
+    /// The program, its interpreter, and the programs in `PATH` that the arguments name.
+    pub programs: BTreeSet<PathBuf>,
+    /// The files and directories that the arguments name.
+    pub named: BTreeSet<PathBuf>,
+    /// The program and its interpreter.
+    pub started: BTreeSet<PathBuf>,
+    /// The program, if it was typed as a relative path.
+    pub local_program: Option<PathBuf>,
+    /// See `Project::program`. A worker must not find another program of the same name.
+    pub program_to_run: Option<Vec<u8>>,
+    /// True if the program is not in `PATH`, so that only the workers may have it.
+    pub is_program_unknown: bool,
+}
+
+impl CommandPaths {
+    /// Finds the paths of a command. Without `has_workspace`, only the program is looked up.
+    pub(super) fn find(
+        request: &JobRequest,
+        rows: &LocalRows,
+        options: &LocalOptions,
+        here: &Here,
+        has_workspace: bool,
+    ) -> Result<Self, Failure> {
+        let mut paths = Self::default();
+        let names = rows.names();
+
+        // A printed definition has its program among its files.
+        let has_own_program =
+            request.program.is_some() || request.program_file.is_some() || request.places.is_some();
+        let program = request.command.first().filter(|word| !names.is_in(&word.0));
+        if let Some(program) = program.filter(|_| !has_own_program && !request.noop) {
+            paths.add_program(program.as_path(), request, options, here);
+        }
+        paths.started.clone_from(&paths.programs);
+        if !has_workspace {
+            return Ok(paths);
+        }
+
+        let arguments = request.command.iter().skip(usize::from(program.is_some()));
+        let arguments = arguments.chain(&request.shell);
+        let words: BTreeSet<Vec<u8>> = arguments.flat_map(|argument| words(&argument.0)).collect();
+        let (varying, constant): (Vec<_>, Vec<_>) = words.iter().partition(|it| names.is_in(it));
+        for word in constant {
+            paths.add_word(as_path(word), here);
+            paths.add_searched(as_path(word), request, here);
+        }
+
+        let count = if varying.is_empty() {
+            0
+        } else {
+            CHUNKS_EXAMINED_MAX
+        };
+        rows.for_each(count, |values| {
+            for word in &varying {
+                paths.add_word(as_path(&values.argument(word)), here);
+            }
+            Ok(())
+        })?;
+        Ok(paths)
+    }
+
+    fn add_program(
+        &mut self,
+        word: &Path,
+        request: &JobRequest,
+        options: &LocalOptions,
+        here: &Here,
+    ) {
+        let has_image = request.image.is_some();
+        let path = if word.as_os_str().as_bytes().contains(&b'/') {
+            let is_provided = options
+                .stored
+                .iter()
+                .any(|to| here.absolute(word).starts_with(here.path.join(to)));
+            Some(here.absolute(word)).filter(|path| path.is_file() && !is_provided)
+        } else if options.has_defaults && options.built.is_empty() && !has_image {
+            let found = search(word.as_os_str(), request).map(|path| here.absolute(&path));
+            let is_of_system = |path: &&PathBuf| {
+                SYSTEM_PROGRAMS
+                    .iter()
+                    .any(|it| path.parent() == Some(it.as_ref()))
+            };
+            let pinned = found.as_ref().filter(|path| !is_of_system(path));
+            self.program_to_run = pinned.map(|path| path.as_os_str().as_bytes().to_vec());
+            self.is_program_unknown = found.is_none();
+            found
+        } else {
+            None
+        };
+        let Some(path) = path else { return };
+
+        if word.is_relative() && word.iter().count() > 1 && request.cwd.is_none() {
+            self.local_program = Some(path.clone());
+            if has_image {
+                self.program_to_run = Some(word.as_os_str().as_bytes().to_vec());
+            }
+        }
+
+        for word in interpreter(&path).iter().flat_map(|line| words(line)) {
+            let word = as_path(&word);
+            self.add_searched(word, request, here);
+            if word.is_absolute() && word.is_file() && !is_of_system(word) {
+                self.programs.insert(word.to_owned());
+            }
+        }
+        if !is_of_system(&path) || path.starts_with(&here.path) {
+            self.programs.insert(path);
+        }
+    }
+
+    fn add_searched(&mut self, word: &Path, request: &JobRequest, here: &Here) {
+        let found = search(word.as_os_str(), request).map(|path| here.absolute(&path));
+        self.programs
+            .extend(found.filter(|path| !is_of_system(path)));
+    }
+
+    fn add_word(&mut self, word: &Path, here: &Here) {
+        let home = std::env::home_dir().unwrap_or_default();
+        let beginnings = [
+            ("~", &home),
+            ("$HOME", &home),
+            ("${HOME}", &home),
+            ("$PWD", &here.path),
+            ("${PWD}", &here.path),
+        ];
+        let expanded = beginnings
+            .iter()
+            .find_map(|(short, long)| Some(long.join(word.strip_prefix(short).ok()?)));
+
+        let path = here.absolute(expanded.as_deref().unwrap_or(word));
+        if path.exists() && (!is_of_system(&path) || word.is_relative()) {
+            self.named.insert(path);
+        }
+    }
+}
+
+/// The parts of an argument that may be paths: the whole argument, the text after `=` or after an
+/// option such as `-I`, quoted strings, and shell words.
+pub(crate) fn words(argument: &[u8]) -> BTreeSet<Vec<u8>> {
+    const ESCAPED_SPACE: &[u8] = b"\0";
+    let joined = replace(argument, br"\ ", ESCAPED_SPACE);
+    let mut words = BTreeSet::from([argument]);
+    words.extend(argument.splitn(2, |byte| *byte == b'=').skip(1));
+    words.extend(argument.split(|byte| b"'\"".contains(byte)));
+    for word in joined.split(|byte| byte.is_ascii_whitespace() || b"'\"`;|&<>()=,".contains(byte)) {
+        words.insert(word);
+        if let [b'-', b'I' | b'L' | b'f' | b'm', value @ ..] = word {
+            words.insert(value);
+        }
+    }
+    words
+        .into_iter()
+        .filter(|word| !word.is_empty())
+        .map(|word| replace(word, ESCAPED_SPACE, b" ").into())
+        .collect()
+}
+
+/// The rest of a script's first line, after `#!`.
+fn interpreter(program: &Path) -> Option<Vec<u8>> {
+    let mut head = Vec::new();
+    std::fs::File::open(program)
+        .ok()?
+        .take(256)
+        .read_to_end(&mut head)
+        .ok()?;
+    Some(
+        head.strip_prefix(b"#!")?
+            .split(|byte| *byte == b'\n')
+            .next()?
+            .to_vec(),
+    )
+}

@@ -1,0 +1,416 @@
+//! Plans the workspace of a job: its roots, and the layers that are stored before the job is
+//! acknowledged.
+
+mod copy;
+mod stored;
+mod wanted;
+
+use std::collections::BTreeSet;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+use client::report::Failure;
+use client::request::Text;
+use client::{JobRequest, LISTING_LAYER_PATH};
+use wire::job::{MountKind, TMP_DIRECTORIES, can_be_covered, is_in_tmp};
+use wire::workspace::{JobWorkspace, LAYERS_PATH, WorkspaceOrigin, WorkspaceRoot};
+
+use super::plain::placed_inputs;
+use super::{JobFiles, PlannedTree, ProjectPlan, mount};
+use crate::local::LocalInput;
+use crate::workspace::kinds::{PathKind, PathKinds};
+use crate::workspace::policy::{Grants, UploadPolicy};
+use crate::workspace::records::{Hints, WorkspaceRecord, texts};
+use crate::workspace::rules::shipped_rules;
+use crate::workspace::scan::{EntryId, Scan};
+use wanted::WantedPaths;
+
+/// Maximum bytes of a project that are stored with a job. The first limit applies if the user waits
+/// for the job, and the second to any other job.
+const ATTENDED_BUDGET: u64 = 32 << 20;
+const BUDGET: u64 = 256 << 20;
+
+struct PlannedLayer {
+    /// The layer's path among the job's inputs.
+    path: Vec<u8>,
+    /// The directory whose index has the hashes of the layer's files.
+    root: PathBuf,
+    title: Option<String>,
+}
+
+struct WorkspacePlanner<'a> {
+    files: &'a JobFiles<'a>,
+    request: &'a JobRequest,
+    wanted: &'a WantedPaths,
+    scan: Scan<'a>,
+    kinds: PathKinds,
+    /// The real path of the project, or else of the current directory.
+    project_dir: &'a Path,
+    layers: Vec<PlannedLayer>,
+    /// Bytes that may still be stored speculatively.
+    budget: u64,
+    /// The real paths of the stored environments.
+    environments: Vec<PathBuf>,
+    plan: ProjectPlan,
+}
+
+/// Plans the workspace of a job. Returns `None` if the current directory is hidden.
+pub(crate) fn plan(
+    request: &JobRequest,
+    files: &JobFiles<'_>,
+) -> Result<Option<ProjectPlan>, Failure> {
+    let listed_at = node::Clock::new().wall();
+    let directory = &files.here.path;
+    let mut wanted = WantedPaths::find(request, &files.command, directory);
+    let project_dir = wanted.project.clone().unwrap_or_else(|| directory.clone());
+
+    let words = request.command.iter().chain(&request.shell);
+    let mut words: Vec<&[u8]> = words.map(|word| &word.0[..]).collect();
+    words.push(directory.as_os_str().as_bytes());
+    let hints_name = Hints::name(files.options.computer, &project_dir, &words);
+    let mut hints = Hints::load(&hints_name);
+    let mut other_hints = Hints::of_others(&hints_name);
+    if !files.options.is_attended {
+        hints.extend(std::mem::take(&mut other_hints));
+    }
+    if request.image.is_none() {
+        wanted.add_own_environments(directory);
+    }
+
+    let (own, placed) = sort_inputs(request, files, &project_dir);
+    let kinds = kinds_of(request, files, &wanted, &own);
+    let grants = grants_of(&wanted, files, &kinds);
+    let policy = UploadPolicy::new(&files.options.rules, &grants);
+
+    let mut planner = WorkspacePlanner {
+        files,
+        request,
+        wanted: &wanted,
+        scan: Scan::new(&policy)?,
+        kinds,
+        project_dir: &project_dir,
+        layers: Vec::new(),
+        budget: if files.options.is_attended {
+            ATTENDED_BUDGET
+        } else {
+            BUDGET
+        },
+        environments: Vec::new(),
+        plan: ProjectPlan::default(),
+    };
+    let found = planner.scan.follow(directory);
+    if request.cwd.is_none() && found.map_or(true, |id| planner.scan[id].is_hidden) {
+        return Ok(None);
+    }
+
+    let roots = if files.is_copy {
+        planner.store_copy(&own)?
+    } else {
+        planner.store_early(&own, &hints, &other_hints)?;
+        planner.list_surroundings(&placed);
+        planner.roots()
+    };
+    if let Some(error) = planner.scan.error.take() {
+        return Err(error.into());
+    }
+
+    // A copy needs no file requests, so its record allows none.
+    let mut served = texts(roots.iter().map(|(_, real)| real));
+    served.extend(request.cwd.is_none().then(|| Text::from(&project_dir)));
+    served.retain(|_| !files.is_copy);
+    let record = WorkspaceRecord {
+        grants,
+        roots: served,
+        hints: hints_name,
+    };
+    let in_place = Vec::from_iter(planner.kinds.tops(PathKind::InPlace).map(Path::to_owned));
+    let origin = WorkspaceOrigin {
+        computer: files.options.computer,
+        name: node::directory::host_name(),
+        grants: record.save()?,
+        listed_at,
+        file_systems: files.options.sharing.evidence_for(&in_place),
+    };
+    planner.finish(&roots, origin, &own, &placed).map(Some)
+}
+
+/// Returns the inputs that keep their paths, and the inputs that get a new path in the working
+/// directory.
+fn sort_inputs<'a>(
+    request: &JobRequest,
+    files: &JobFiles<'a>,
+    project_dir: &Path,
+) -> (Vec<&'a LocalInput>, Vec<&'a LocalInput>) {
+    files.options.inputs.iter().partition(|input| {
+        let real = input.path.canonicalize().unwrap_or_default();
+        let is_of_worker = request.host_tmp && is_in_tmp(&real);
+        let can_appear = request.image.is_none() && can_be_covered(&real) && !is_of_worker;
+        input.is_unplaced && (real.starts_with(project_dir) || can_appear)
+    })
+}
+
+/// Adds the job's own paths to the workspace: the project wherever it is, and the home, inputs and
+/// software unless they are shared.
+fn kinds_of(
+    request: &JobRequest,
+    files: &JobFiles<'_>,
+    wanted: &WantedPaths,
+    inputs: &[&LocalInput],
+) -> PathKinds {
+    let mut kinds = files.kinds.clone();
+    if request.image.is_some() {
+        return kinds;
+    }
+
+    let here = files.here;
+    let project_dir = wanted.project.as_ref().unwrap_or(&here.path);
+    if request.cwd.is_none() {
+        for path in [project_dir].into_iter().chain(&wanted.repository) {
+            kinds.set(path, PathKind::Workspace);
+        }
+    }
+
+    let mut paths = BTreeSet::from_iter(here.typed_project_dir(project_dir));
+    paths.extend(here.typed.clone());
+    paths.extend(std::env::home_dir().filter(|_| wanted.home.is_some()));
+    let software = wanted.used.iter().chain(&wanted.active);
+    paths.extend(software.chain(&wanted.modules).cloned());
+
+    // Rows may have a million files in one directory, which then becomes the root.
+    let inputs = inputs.iter().map(|input| here.absolute(&input.path));
+    for path in inputs.chain(files.chunks.sources.iter().cloned()) {
+        match path.parent().filter(|it| can_be_covered(it)) {
+            Some(parent) if path.is_file() && !path.is_symlink() => paths.insert(parent.into()),
+            Some(_) | None => paths.insert(path),
+        };
+    }
+
+    let resolved = paths.iter();
+    let resolved = resolved.filter_map(|typed| Some((typed, typed.canonicalize().ok()?)));
+    let resolved = Vec::from_iter(resolved);
+    kinds.join(resolved.iter().map(|(_, real)| real.clone()).collect());
+    for (typed, real) in &resolved {
+        kinds.add_alias(typed, real);
+    }
+
+    if request.host_tmp {
+        for directory in TMP_DIRECTORIES {
+            kinds.remove(Path::new(directory));
+        }
+    }
+    kinds
+}
+
+fn grants_of(wanted: &WantedPaths, files: &JobFiles<'_>, kinds: &PathKinds) -> Grants {
+    let mut grants = Grants {
+        directory: Some(Text::from(&files.here.path)),
+        in_place: kinds.tops(PathKind::InPlace).map(Text::from).collect(),
+        roots: kinds.tops(PathKind::Workspace).map(Text::from).collect(),
+        ..wanted.to_grants()
+    };
+    let matched = files.grant_inputs(&mut grants);
+
+    let named = files.command.named.iter().chain(&files.command.programs);
+    let named = named.filter(|path| path.is_file()).chain(&matched);
+    grants.named = named.filter_map(|path| wanted.vouched(path)).collect();
+    grants
+}
+
+impl WorkspacePlanner<'_> {
+    /// True if a real path is in the workspace. The project directory is, even if it cannot keep
+    /// its path.
+    fn contains(&self, path: &Path) -> bool {
+        match self.kinds.of(path) {
+            Some(kind) => kind == PathKind::Workspace,
+            None => path.starts_with(self.project_dir),
+        }
+    }
+
+    /// The real path of the home directory, if it is in the workspace.
+    fn private_home(&self) -> Option<&Path> {
+        let home = self.wanted.home.as_deref();
+        home.filter(|home| self.kinds.of(home) == Some(PathKind::Workspace))
+    }
+
+    fn add_layer(&mut self, path: &[u8], root: &Path, title: Option<String>) -> usize {
+        self.layers.push(PlannedLayer {
+            path: path.to_vec(),
+            root: root.to_owned(),
+            title,
+        });
+        self.layers.len() - 1
+    }
+
+    /// Follows a path, and returns its entry if that is in the workspace.
+    fn follow(&mut self, path: &Path) -> Option<EntryId> {
+        let real = self.scan.policy.mounts.real_path(path)?;
+        let found = self.contains(&real).then(|| self.scan.follow(path).ok())?;
+        found.filter(|id| !self.scan[*id].is_hidden && self.contains(&self.scan[*id].path))
+    }
+
+    /// Lists a directory, or its nearest existing ancestor, unless that needs consent.
+    fn list(&mut self, directory: &Path) {
+        let mut above = directory.ancestors();
+        if let Some(id) = above.find_map(|path| self.follow(path)) {
+            self.scan.list(id);
+        }
+    }
+
+    /// Lists the directories that programs search, those that receive other inputs, and those on
+    /// the way to any entry.
+    fn list_surroundings(&mut self, placed: &[&LocalInput]) {
+        let files = self.files;
+        self.list(&files.here.path);
+        for path in &self.wanted.searched {
+            self.list(path);
+        }
+
+        let targets = placed.iter().map(|input| &input.to);
+        let targets = targets
+            .chain(&files.options.stored)
+            .chain(&files.chunks.targets);
+        let mut targets: BTreeSet<PathBuf> = targets.map(|to| files.here.path.join(to)).collect();
+        targets.extend(files.options.built.iter().map(|it| it.path().to_owned()));
+        if let Some(home) = self.private_home() {
+            targets.extend(shipped_rules().iter().map(|(_, inner)| home.join(inner)));
+        }
+        let parents: BTreeSet<&Path> = targets.iter().filter_map(|it| it.parent()).collect();
+        for parent in parents {
+            self.list(parent);
+            // Where a listing needs consent, the worker must still know the way.
+            for above in parent.ancestors() {
+                if self.contains(above) && !self.scan.policy.may_list(above) {
+                    self.scan.look_up(above);
+                }
+            }
+        }
+
+        // A directory of the worker needs a mount point if it lies in a root.
+        let shared = self.kinds.tops(PathKind::Shared);
+        for path in shared.chain(self.kinds.tops(PathKind::InPlace)) {
+            if path.parent().is_some_and(|parent| self.contains(parent)) {
+                let _ = self.scan.follow(path);
+            }
+        }
+
+        for id in self.scan.ids() {
+            let parent = self.scan[id].parent;
+            let is_unlisted = self.scan[id].is_shown && !self.scan[parent].is_present;
+            if is_unlisted && self.contains(&self.scan[parent].path) {
+                self.scan.list(parent);
+            }
+        }
+    }
+
+    /// Each path at which a sandbox mounts the workspace, with its real path.
+    fn roots(&mut self) -> Vec<(PathBuf, PathBuf)> {
+        let kinds = self.kinds.clone();
+        let tops = kinds.tops(PathKind::Workspace).map(|real| (real, real));
+
+        let mut roots = Vec::new();
+        for (path, real) in tops.chain(kinds.aliases()) {
+            if !kinds.is_in_place(real) {
+                let Some(id) = self.scan.find(real).filter(|id| !self.scan[*id].is_hidden) else {
+                    continue;
+                };
+                self.scan.show(id);
+            }
+            roots.push((path.to_owned(), real.to_owned()));
+        }
+        roots
+    }
+
+    fn finish(
+        mut self,
+        roots: &[(PathBuf, PathBuf)],
+        origin: WorkspaceOrigin,
+        inputs: &[&LocalInput],
+        placed: &[&LocalInput],
+    ) -> Result<ProjectPlan, Failure> {
+        let bytes = |path: &Path| path.as_os_str().as_bytes().to_vec();
+        let here = self.files.here;
+        let roots = roots.iter().map(|(path, real)| WorkspaceRoot {
+            path: bytes(path),
+            real: bytes(real),
+        });
+        let hidden = self.scan.policy.hidden_paths().into_iter().filter(|path| {
+            let is_seen = self.contains(path) || self.kinds.is_in_place(path);
+            is_seen && can_be_covered(path)
+        });
+
+        let mut workspace = JobWorkspace {
+            project_dir: self.request.cwd.is_none().then(|| bytes(self.project_dir)),
+            subdirectory: bytes(
+                here.path
+                    .strip_prefix(self.project_dir)
+                    .unwrap_or(&here.path),
+            ),
+            home: self.private_home().map(bytes),
+            roots: roots.collect(),
+            shared: self.kinds.tops(PathKind::Shared).map(bytes).collect(),
+            in_place: self.kinds.tops(PathKind::InPlace).map(bytes).collect(),
+            hidden: hidden.map(|path| bytes(&path)).collect(),
+            environments: Vec::new(),
+            origin,
+        };
+        if self.files.is_copy {
+            let linked = self.linked_in_copy(inputs);
+            workspace
+                .in_place
+                .extend(linked.iter().map(|path| bytes(path)));
+            workspace.environments = self.relocated();
+            self.plan.left_out = self.left_out_of_copy();
+        }
+
+        let has_image = self.request.image.is_some();
+        let project = &mut self.plan.project;
+        project.workspace = Some(workspace);
+        project.interpreters.clone_from(&self.wanted.interpreters);
+        if !self.wanted.used.is_empty() {
+            project.architecture = Some(std::env::consts::ARCH.into());
+        }
+        if self.kinds.of(self.project_dir) == Some(PathKind::Workspace)
+            || has_image && can_be_covered(self.project_dir)
+        {
+            project.project_dir = Some(bytes(self.project_dir));
+            let alias = here
+                .typed_project_dir(self.project_dir)
+                .filter(|_| !has_image);
+            let alias = alias.map(|alias| mount(&alias, MountKind::ProjectDir));
+            project.mounts.extend(alias);
+        }
+
+        self.add_trees(placed)?;
+        Ok(self.plan)
+    }
+
+    fn add_trees(&mut self, placed: &[&LocalInput]) -> Result<(), Failure> {
+        let directory = Some(self.files.here.path.as_path()).filter(|_| self.request.cwd.is_none());
+        let set = placed_inputs(&mut self.scan, placed, self.files, directory)?;
+        self.plan.trees.push(PlannedTree {
+            path: directory.map_or(Vec::new(), |_| [LAYERS_PATH, b"placed"].concat()),
+            root: self.project_dir.to_owned(),
+            set,
+            title: None,
+        });
+
+        self.add_layer(LISTING_LAYER_PATH, self.project_dir, None);
+        let is_outside = |path: &Path| self.files.is_copy || !self.contains(path);
+        let sets = self.scan.to_layers(self.layers.len(), &is_outside)?;
+
+        let program = self.files.command.local_program.as_ref();
+        let program = program.and_then(|path| path.canonicalize().ok());
+        for (layer, mut set) in std::mem::take(&mut self.layers).into_iter().zip(sets) {
+            if let Some(inner) = program.as_ref().and_then(|it| it.strip_prefix("/").ok()) {
+                set.make_executable(inner);
+            }
+            self.plan.trees.push(PlannedTree {
+                path: layer.path,
+                root: layer.root,
+                set,
+                title: layer.title,
+            });
+        }
+        Ok(())
+    }
+}

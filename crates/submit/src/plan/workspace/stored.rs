@@ -1,0 +1,383 @@
+//! Chooses the workspace files that are stored before the job is acknowledged.
+
+use std::path::{Path, PathBuf};
+
+use client::HINTS_LAYER_PATH;
+use client::escape::quoted;
+use client::report::{Failure, listed};
+use client::request::Text;
+use wire::workspace::{LAYERS_PATH, ROWS_LAYER_PATH, SOFTWARE_LAYER_PATH};
+
+use super::{BUDGET, WorkspacePlanner};
+use crate::local::LocalInput;
+use crate::plan::chunk_files::{chunk_directories, unreachable_files};
+use crate::workspace::bytecode;
+use crate::workspace::parts::{Part, SMALL_SIZE_MAX, divide, size_of_file};
+use crate::workspace::records::Hints;
+use crate::workspace::rules::{Rule, shipped_rules};
+use crate::workspace::scan::EntryId;
+
+/// If the user waits for the job, a part that is not stored is listed only if it has at most this
+/// many entries.
+const ATTENDED_LISTED_MAX: usize = 2_000;
+
+impl WorkspacePlanner<'_> {
+    /// Stores what the job is likely to need, so that fewer file requests are made.
+    pub(super) fn store_early(
+        &mut self,
+        inputs: &[&LocalInput],
+        hints: &Hints,
+        other_hints: &Hints,
+    ) -> Result<(), Failure> {
+        self.store_environments(hints);
+        self.store_inputs(inputs)?;
+        self.store_rows()?;
+        let left = self.store_project();
+        self.store_settings();
+        self.store_hints(hints, other_hints);
+
+        if !self.files.options.is_attended {
+            self.note_left(left);
+        }
+        Ok(())
+    }
+
+    fn store_environments(&mut self, hints: &Hints) {
+        let asked = hints.environments.iter().map(Text::as_path);
+        let used = self.wanted.used.iter().map(PathBuf::as_path);
+        for path in used.chain(asked) {
+            self.store_environment(path);
+        }
+
+        // Members that wait for files could miss the deadline by which their programs must connect
+        // to each other.
+        if !self.files.options.is_attended || self.request.nodes.is_some() {
+            for path in &self.wanted.active {
+                self.store_environment(path);
+            }
+        }
+    }
+
+    /// Each software environment has its own layer, which stays the same from job to job.
+    pub(super) fn store_environment(&mut self, path: &Path) {
+        let Some(id) = self.follow(path) else {
+            return;
+        };
+        let real = self.scan[id].path.clone();
+        if self.scan[id].verdict.rule != Rule::Send || self.environments.contains(&real) {
+            return;
+        }
+
+        let shown = self.files.here.shown(&real);
+        if self.wanted.trusted.contains(&real) {
+            bytecode::compile(&real, &shown, self.files.notes);
+        }
+
+        if !self.scan[id].is_present {
+            let number = (self.layers.len() + 1).to_string();
+            let name = [SOFTWARE_LAYER_PATH, number.as_bytes()].concat();
+            let layer = self.add_layer(&name, &real, Some(shown));
+            self.scan.store_all(id, layer);
+        }
+        self.environments.push(real);
+    }
+
+    pub(super) fn store_inputs(&mut self, inputs: &[&LocalInput]) -> Result<(), Failure> {
+        let layer = self.add_layer(&[LAYERS_PATH, b"inputs"].concat(), self.project_dir, None);
+        for input in inputs {
+            let path = self.files.here.path.join(&input.path);
+            if !self.is_in_place(&path) {
+                let id = self.follow_input(&path)?;
+                self.scan.store_all(id, layer);
+            }
+        }
+        Ok(())
+    }
+
+    /// True if chunks use an existing path in place, wherever its symlinks lead.
+    pub(super) fn is_in_place(&self, path: &Path) -> bool {
+        let real = path.canonicalize();
+        real.is_ok_and(|real| self.kinds.is_in_place(&real))
+    }
+
+    /// Fails unless a path may be uploaded.
+    fn follow_input(&mut self, path: &Path) -> Result<EntryId, Failure> {
+        let (Ok(id) | Err(id)) = self.scan.follow(path);
+        let entry = &self.scan[id];
+        if entry.verdict.rule == Rule::Send && !entry.is_hidden && !entry.is_own_secret() {
+            return Ok(id);
+        }
+        Err(crate::plan::plain::refusal(
+            &self.files.here.shown(path),
+            entry,
+        ))
+    }
+
+    pub(super) fn store_rows(&mut self) -> Result<(), Failure> {
+        let files = self.files;
+        let rows = self.add_layer(ROWS_LAYER_PATH, self.project_dir, None);
+        // In copy mode, a chunk gets only its own files of the rows' layer, but the whole project.
+        let of_project = if files.is_copy {
+            self.add_layer(
+                &[LAYERS_PATH, b"project-rows"].concat(),
+                self.project_dir,
+                None,
+            )
+        } else {
+            rows
+        };
+
+        for path in &files.chunks.sources {
+            let is_in_place = self.is_in_place(path);
+            if is_in_place && !files.chunks.moved.contains(path) {
+                continue;
+            }
+
+            let id = self.follow_input(path)?;
+            let real = &self.scan[id].path;
+            if files.chunks.at_own_paths.contains(path) && !is_in_place && !self.contains(real) {
+                chunk_directories(std::slice::from_ref(real), self.request.image.is_none())?;
+                return Err(unreachable_files());
+            }
+
+            let is_in_project = self.wanted.project.iter().any(|it| real.starts_with(it));
+            self.scan
+                .store_all(id, if is_in_project { of_project } else { rows });
+        }
+        Ok(())
+    }
+
+    /// Stores as much of the project as the budget allows, apart from the files that git ignores.
+    /// Returns the parts that it has not stored.
+    fn store_project(&mut self) -> Vec<Part> {
+        let directory = &self.files.here.path;
+        let is_attended = self.files.options.is_attended;
+        let title = Some("the project".to_owned());
+        let layer = self.add_layer(&[LAYERS_PATH, b"project"].concat(), self.project_dir, title);
+        self.store_named(layer);
+
+        let wanted = self.wanted;
+        let Some(project) = wanted.project.as_ref().and_then(|it| self.follow(it)) else {
+            self.store_modules(layer);
+            return Vec::new();
+        };
+        let repository = wanted.repository.as_ref().and_then(|it| self.follow(it));
+        let bytes_max = if is_attended { BUDGET } else { u64::MAX };
+        let parts = divide(&mut self.scan, project, repository, directory, bytes_max);
+
+        // git's state does not count, so that the other files get the whole budget.
+        for part in &parts.state {
+            self.budget += part.bytes.min(BUDGET / 4);
+        }
+        let mut left = Vec::new();
+        for part in parts.state.into_iter().chain(parts.sources) {
+            if !self.store_part(&part, layer) {
+                left.push(part);
+            }
+        }
+        for part in &parts.objects {
+            self.store_part(part, layer);
+        }
+        for part in parts.ignored {
+            self.list_part(&part);
+            left.push(part);
+        }
+        left.extend(parts.network_mounts.into_iter().map(|id| Part {
+            top: Some(id),
+            is_cut: true,
+            ..Part::default()
+        }));
+
+        for id in parts.environments.into_iter().filter(|_| !is_attended) {
+            let path = self.scan[id].path.clone();
+            self.store_environment(&path);
+        }
+        self.store_modules(layer);
+        left
+    }
+
+    /// Stores the small files with the settings of known software, such as `~/.gitconfig`. Programs
+    /// read them as they start.
+    fn store_settings(&mut self) {
+        let Some(home) = self
+            .wanted
+            .home
+            .as_ref()
+            .filter(|_| self.private_home().is_some())
+        else {
+            return;
+        };
+
+        let layer = self.add_layer(&[LAYERS_PATH, b"settings"].concat(), home, None);
+        for (_, inner) in shipped_rules().iter().filter(|it| it.0 == Rule::Send) {
+            let path = home.join(inner);
+            if let Some(id) = self.follow(&path)
+                && (inner.starts_with(".config") || self.scan[id].metadata.is_file())
+                && !is_shell_startup(inner)
+            {
+                self.scan.store_all(id, layer);
+            }
+        }
+    }
+
+    /// Stores the files and directories that the command names.
+    fn store_named(&mut self, layer: usize) {
+        let command = &self.files.command;
+        for path in command.programs.iter().chain(&command.named) {
+            let Some(id) = self.follow(path) else {
+                continue;
+            };
+
+            let real = &self.scan[id].path;
+            // A cached job gets a shared file on demand, where the limit of uploads applies.
+            if self.files.kinds.is_in_place(real) && !real.starts_with(self.project_dir) {
+                continue;
+            }
+
+            let is_around = self.files.here.path.starts_with(real);
+            let is_own = real.starts_with(self.project_dir) && !is_around;
+            if self.scan[id].metadata.is_file() {
+                self.scan.store(id, layer);
+            } else if is_own && !self.files.options.is_attended {
+                self.scan.store_all(id, layer);
+            } else {
+                self.scan.list(id);
+            }
+        }
+    }
+
+    /// Stores a part if the budget allows, and returns whether it did.
+    fn store_part(&mut self, part: &Part, layer: usize) -> bool {
+        let is_large_file =
+            part.directories.is_empty() && part.files.len() == 1 && part.bytes > SMALL_SIZE_MAX;
+        let is_deferred = self.files.options.is_attended && is_large_file;
+        if part.is_cut || part.bytes > self.budget || is_deferred {
+            self.list_part(part);
+            return false;
+        }
+
+        self.budget -= part.bytes;
+        for directory in &part.directories {
+            self.scan.list(*directory);
+        }
+        for file in &part.files {
+            self.scan.store(*file, layer);
+        }
+        true
+    }
+
+    /// Lists a part that is not stored, so that the user can change its other files while the job
+    /// waits.
+    fn list_part(&mut self, part: &Part) {
+        let is_short = part.files.len() + part.directories.len() <= ATTENDED_LISTED_MAX;
+        if part.is_cut || self.files.options.is_attended && !is_short {
+            return;
+        }
+
+        for directory in &part.directories {
+            self.scan.list(*directory);
+        }
+        for file in &part.files {
+            self.scan.show(*file);
+        }
+    }
+
+    /// Names the parts of the project that chunks can only get from this computer.
+    fn note_left(&mut self, parts: Vec<Part>) {
+        let mut names = Vec::new();
+        for part in &parts {
+            let files = part.files.iter().map(|id| &self.scan[*id]);
+            let left = Vec::from_iter(files.filter(|it| !it.is_present && it.metadata.len() > 0));
+
+            if part.directories.is_empty() && !part.is_cut {
+                names.extend(left.iter().map(|it| &it.path));
+            } else if part.is_cut || !left.is_empty() {
+                names.extend(part.top.map(|id| &self.scan[id].path));
+            }
+        }
+        if names.is_empty() {
+            return;
+        }
+
+        let names = listed(names.into_iter().map(|path| self.files.here.shown(path)));
+        self.plan.notes.push(format!(
+            "this computer must stay on if chunks read {names}; to upload that now, add --input"
+        ));
+    }
+
+    /// Stores the directories outside the project from which interpreters import.
+    fn store_modules(&mut self, layer: usize) {
+        for path in &self.wanted.modules {
+            let is_in_project = self.wanted.project.is_some() && path.starts_with(self.project_dir);
+            let is_apart = !is_in_project && !self.wanted.is_above_user(path);
+            let Some(id) = self.follow(path).filter(|_| is_apart) else {
+                continue;
+            };
+            if self.scan[id].verdict.rule == Rule::Ask {
+                if !self.files.options.is_attended {
+                    self.plan.notes.push(format!(
+                        "a chunk that imports from {} waits until you run: zg allow {}",
+                        path.display(),
+                        quoted(&self.scan[id].path)
+                    ));
+                }
+                continue;
+            }
+
+            if !self.files.options.is_attended && !self.scan.store(id, layer) {
+                let real = self.scan[id].path.clone();
+                self.budget = BUDGET;
+                for part in divide(&mut self.scan, id, None, &real, BUDGET).sources {
+                    self.store_part(&part, layer);
+                }
+            }
+        }
+    }
+
+    /// Stores the files that earlier jobs have requested. `others` are the hints of other commands,
+    /// which only fill the rest of the budget.
+    fn store_hints(&mut self, hints: &Hints, others: &Hints) {
+        let title = Some("files requested by earlier jobs".to_owned());
+        let layer = self.add_layer(HINTS_LAYER_PATH, self.project_dir, title);
+
+        for path in &hints.listed {
+            if let Some(id) = self.find_hinted(path) {
+                self.scan.list(id);
+            }
+        }
+        for path in &hints.looked_up {
+            if self.contains(path.as_path()) {
+                self.scan.look_up(path.as_path());
+            }
+        }
+        for path in &hints.files {
+            if let Some(id) = self.find_hinted(path) {
+                self.scan.store(id, layer);
+            }
+        }
+
+        for path in &others.files {
+            let id = self
+                .find_hinted(path)
+                .filter(|id| !self.scan[*id].is_present);
+            let Some(id) = id else { continue };
+            let size = size_of_file(&self.scan, id);
+            if size <= self.budget.min(SMALL_SIZE_MAX) && self.scan.store(id, layer) {
+                self.budget -= size;
+            }
+        }
+    }
+
+    fn find_hinted(&mut self, path: &Text) -> Option<EntryId> {
+        let path = path.as_path();
+        self.contains(path).then(|| self.scan.find(path))?
+    }
+}
+
+/// True for a file such as `.bashrc`, which few programs read and which may hold secrets.
+fn is_shell_startup(inner: &Path) -> bool {
+    let name = inner.as_os_str().as_encoded_bytes();
+    [&b".bash"[..], b".profile", b".z"]
+        .iter()
+        .any(|start| name.starts_with(start))
+}

@@ -1,0 +1,223 @@
+//! Derives hints for a job's workspace from its command line: the paths that it names, and its
+//! software.
+//!
+//! These are only guesses that save file requests. They never change what a program sees in a root.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use client::JobRequest;
+use client::request::Text;
+use wire::job::{SystemPython, is_of_system, without_dots};
+
+use crate::plan::command_paths::CommandPaths;
+use crate::workspace::git;
+use crate::workspace::places::{home, project_of};
+use crate::workspace::policy::Grants;
+use crate::workspace::records::texts;
+use crate::workspace::software::{
+    Interpreter, active_environments, editables, interpreter_of, is_environment, is_python,
+    prefix_of,
+};
+
+/// Environment variables that list directories of programs and libraries.
+const SEARCH_VARIABLES: [&str; 5] = [
+    "PATH",
+    "LD_LIBRARY_PATH",
+    "LIBRARY_PATH",
+    "CPATH",
+    "PKG_CONFIG_PATH",
+];
+/// Environment variables that list the directories of an interpreter and its modules.
+#[rustfmt::skip]
+const MODULE_VARIABLES: [&str; 15] = [
+    "PYTHONPATH", "PYTHONHOME", "R_HOME", "R_LIBS", "R_LIBS_USER", "R_LIBS_SITE", "PERL5LIB",
+    "JULIA_LOAD_PATH", "JULIA_DEPOT_PATH", "JAVA_HOME", "CLASSPATH", "NODE_PATH", "GEM_HOME",
+    "GEM_PATH", "GOROOT",
+];
+
+/// The paths that a job is likely to need. All paths are absolute, and are kept as typed unless
+/// they are described as real.
+#[derive(Default)]
+pub(super) struct WantedPaths {
+    /// The real paths of the home and project directories.
+    pub home: Option<PathBuf>,
+    pub project: Option<PathBuf>,
+    /// See `Grants::repository`.
+    pub repository: Option<PathBuf>,
+    /// The program, its interpreter, and the other programs that the command names.
+    pub programs: BTreeSet<PathBuf>,
+    /// The environments that contain `programs` or other named files, with their Python
+    /// installations.
+    pub used: BTreeSet<PathBuf>,
+    /// The active environments, with their Python installations.
+    pub active: BTreeSet<PathBuf>,
+    /// The real paths of the environments whose Python may be started on this computer: those that
+    /// the user has activated, and those of which the command names a program.
+    pub trusted: BTreeSet<PathBuf>,
+    pub interpreters: Vec<SystemPython>,
+    /// The directories of `SEARCH_VARIABLES`.
+    pub searched: BTreeSet<PathBuf>,
+    /// The directories of `MODULE_VARIABLES`, and of editable packages.
+    pub modules: BTreeSet<PathBuf>,
+    /// The editable packages that only a file of the project names.
+    unvouched: BTreeSet<PathBuf>,
+}
+
+impl WantedPaths {
+    pub(super) fn find(request: &JobRequest, command: &CommandPaths, directory: &Path) -> Self {
+        let home = home();
+        let project = project_of(directory, home.as_deref());
+        let repository = project.filter(|_| request.image.is_none());
+        let mut wanted = Self {
+            project: project.map(Path::to_owned),
+            repository: repository.and_then(git::repository_of_worktree),
+            home,
+            ..Self::default()
+        };
+        // An image has its own software.
+        if request.image.is_some() {
+            return wanted;
+        }
+
+        wanted.searched = directories_of(request, &SEARCH_VARIABLES, directory);
+        wanted.modules = directories_of(request, &MODULE_VARIABLES, directory);
+        wanted.programs.clone_from(&command.programs);
+
+        // Rows may have a million files in one directory, and one of them is as informative as all.
+        let mut parents = BTreeSet::new();
+        let named = command.named.iter().filter(|path| {
+            let is_plain = path.symlink_metadata().is_ok_and(|it| it.is_file());
+            !is_plain || parents.insert(path.parent())
+        });
+
+        for path in command.programs.iter().chain(named) {
+            // A pipx tool is a symlink into its venv.
+            let real = path.canonicalize().unwrap_or_default();
+            let environment = wanted.environment_of(path).or(wanted.environment_of(&real));
+            let python =
+                prefix_of(&real).filter(|it| command.programs.contains(path) && is_python(it));
+            if let Some(environment) = environment
+                .or(python)
+                .filter(|it| !is_of_system(it) || wanted.is_in_project(it))
+            {
+                wanted.add_environment(environment, true);
+                if [path, &real]
+                    .iter()
+                    .any(|it| it.starts_with(environment.join("bin")))
+                {
+                    wanted.trusted.extend(environment.canonicalize());
+                }
+            }
+        }
+        for environment in active_environments() {
+            wanted.add_environment(&environment, false);
+            wanted.trusted.extend(environment.canonicalize());
+        }
+        wanted
+    }
+
+    fn environment_of<'a>(&self, path: &'a Path) -> Option<&'a Path> {
+        let environment = path.ancestors().find(|above| is_environment(above))?;
+        (!self.is_above_user(environment)).then_some(environment)
+    }
+
+    pub(super) fn is_above_user(&self, path: &Path) -> bool {
+        let real = path.canonicalize().unwrap_or_else(|_| path.to_owned());
+        let mut own = self.home.iter().chain(&self.project);
+        own.any(|own| own.starts_with(&real))
+    }
+
+    fn is_in_project(&self, path: &Path) -> bool {
+        self.project.iter().any(|project| path.starts_with(project))
+    }
+
+    /// Adds an environment with its Python and its editable packages.
+    pub(super) fn add_environment(&mut self, environment: &Path, is_used: bool) {
+        if self.used.contains(environment) || self.is_above_user(environment) {
+            return;
+        }
+
+        let mut paths = BTreeSet::from([environment.to_owned()]);
+        match interpreter_of(environment) {
+            Some(Interpreter::OfSystem(python)) if is_used => self.interpreters.push(python),
+            Some(Interpreter::Installed(prefixes)) => paths.extend(prefixes),
+            Some(Interpreter::OfSystem(_)) | None => {}
+        }
+        paths.retain(|path| !self.is_above_user(path));
+        if is_used {
+            self.used.extend(paths);
+        } else {
+            self.active.extend(paths);
+        }
+
+        for directory in editables(environment) {
+            if self.modules.insert(directory.clone()) && self.is_in_project(environment) {
+                self.unvouched.insert(directory);
+            }
+        }
+    }
+
+    /// Adds the environments at the top of the project, which `uv run` or a script may use.
+    pub(super) fn add_own_environments(&mut self, directory: &Path) {
+        let tops = self
+            .project
+            .clone()
+            .into_iter()
+            .chain([directory.to_owned()]);
+        let entries = tops.flat_map(|top| top.read_dir().into_iter().flatten().flatten());
+        for entry in entries.filter(|it| it.file_type().is_ok_and(|kind| kind.is_dir())) {
+            if self.project.is_some() && is_environment(&entry.path()) {
+                self.add_environment(&entry.path(), false);
+            }
+        }
+    }
+
+    /// The real path of a file, unless a symlink in the project redirects it to outside the
+    /// project.
+    pub(super) fn vouched(&self, path: &Path) -> Option<PathBuf> {
+        let real = path.canonicalize().ok()?;
+        let is_own_symlink = |above: &Path| {
+            let parent = above.parent().and_then(|it| it.canonicalize().ok());
+            above.is_symlink() && parent.is_some_and(|parent| self.is_in_project(&parent))
+        };
+        let is_led_out =
+            real != path && !self.is_in_project(&real) && path.ancestors().any(is_own_symlink);
+        (!is_led_out).then_some(real)
+    }
+
+    /// The paths that the project, the environment variables and the software allow.
+    pub(super) fn to_grants(&self) -> Grants {
+        let modules = self.modules.difference(&self.unvouched);
+        let searched = self.searched.iter().chain(modules);
+        let searched = searched.filter(|path| !self.is_above_user(path));
+        let searched: BTreeSet<PathBuf> = searched.filter_map(|it| self.vouched(it)).collect();
+
+        let software = self.used.iter().chain(&self.active);
+        let software: BTreeSet<PathBuf> =
+            software.filter_map(|it| it.canonicalize().ok()).collect();
+        Grants {
+            home: self.home.as_ref().map(Text::from),
+            project: self.project.as_ref().map(Text::from),
+            repository: self.repository.as_ref().map(Text::from),
+            searched: texts(&searched),
+            software: texts(&software),
+            ..Grants::default()
+        }
+    }
+}
+
+/// The paths in these environment variables of the job, excluding system paths.
+fn directories_of(request: &JobRequest, names: &[&str], directory: &Path) -> BTreeSet<PathBuf> {
+    let mut paths = BTreeSet::new();
+    for name in names {
+        let own = request.env.iter().rfind(|it| it.name.0 == name.as_bytes());
+        let value = own.and_then(|it| Some(it.value.as_ref()?.as_os_str().to_owned()));
+        let value = value.or_else(|| std::env::var_os(name)).unwrap_or_default();
+
+        let listed = std::env::split_paths(&value).filter(|it| it != Path::new(""));
+        paths.extend(listed.map(|path| without_dots(&directory.join(path))));
+    }
+    paths.retain(|path| !is_of_system(path));
+    paths
+}
