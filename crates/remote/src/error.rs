@@ -105,6 +105,10 @@ impl TransferError {
     }
 }
 
+pub(crate) fn unusable(url: &str, why: impl Display) -> TransferError {
+    TransferError::Lasting(format!("{url}: {why}"))
+}
+
 /// Rejects environment variables that would be silently ignored, or would cause an unclear error in
 /// the libraries.
 pub(crate) fn check_variables() -> Result<(), TransferError> {

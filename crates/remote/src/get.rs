@@ -12,7 +12,8 @@ use wire::job::UNVERSIONED;
 
 use crate::error::{TransferError, answer, patiently};
 use crate::http::tag_of;
-use crate::store::{Location, ObjectFacts, RemoteStore};
+use crate::object::ObjectFacts;
+use crate::store::{Location, RemoteStore};
 
 pub(crate) struct WantedObject {
     location: Location,

@@ -11,8 +11,8 @@ use reqwest::Url;
 use serde::Deserialize;
 use wire::store::StoreSettings;
 
-use crate::error::{TransferError, answer};
-use crate::store::{ListedKey, ObjectFacts, region_of, unusable};
+use crate::error::{TransferError, answer, unusable};
+use crate::object::{ListedKey, ObjectFacts};
 
 /// The characters that an S3 signature requires to be escaped in a query.
 const IN_QUERY: &AsciiSet = &NON_ALPHANUMERIC
@@ -257,3 +257,8 @@ pub(crate) fn facts_of(
     }
     Ok((ObjectFacts::new(version, size), 0))
 }
+
+pub(crate) fn region_of(settings: &StoreSettings) -> &str {
+    settings.region.as_deref().unwrap_or("us-east-1")
+}
+

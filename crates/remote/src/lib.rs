@@ -25,6 +25,7 @@ mod error;
 mod get;
 mod http;
 mod list;
+mod object;
 mod put;
 mod store;
 

@@ -9,8 +9,9 @@ use serde_json::{Value, json};
 use tokio::task::spawn_local;
 use wire::job::MANIFEST_NAME;
 
-use crate::error::{TransferError, patiently};
-use crate::store::{ListedKey, Location, RemoteStore, unusable};
+use crate::error::{TransferError, patiently, unusable};
+use crate::object::ListedKey;
+use crate::store::{Location, RemoteStore};
 
 /// Maximum number of URLs that are listed at the same time.
 const CONCURRENT_MAX: usize = 16;

@@ -3,7 +3,6 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::env;
-use std::fmt::Display;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::time::SystemTime;
@@ -11,12 +10,13 @@ use std::time::SystemTime;
 use hdfs_native_object_store::HdfsObjectStoreBuilder;
 use object_store::aws::AmazonS3Builder;
 use object_store::path::Path;
-use object_store::{ClientOptions, GetOptions, GetRange, ObjectMeta, ObjectStore, RetryConfig};
+use object_store::{ClientOptions, GetOptions, GetRange, ObjectStore, RetryConfig};
 use tokio_stream::{Stream, StreamExt};
 use wire::store::{STORES_VARIABLE, StoreSettings};
 
-use crate::error::{TransferError, answer};
-use crate::http::{self, Http};
+use crate::error::{TransferError, answer, unusable};
+use crate::http::{self, Http, region_of};
+use crate::object::{ListedKey, ObjectFacts};
 
 thread_local! {
     /// The open stores, keyed by bucket or host and by settings, so that connections are reused.
@@ -44,19 +44,6 @@ pub(crate) struct Location {
     pub(crate) key: String,
 }
 
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct ObjectFacts {
-    /// The ETag. `None` if there is only a weak one, which different contents may share.
-    pub(crate) version: Option<String>,
-    /// The size in bytes, or `None` if the server does not report it.
-    pub(crate) size: Option<u64>,
-}
-
-pub(crate) struct ListedKey {
-    pub(crate) key: String,
-    pub(crate) facts: ObjectFacts,
-}
-
 /// A download in progress.
 pub(crate) struct Download {
     pub(crate) facts: ObjectFacts,
@@ -64,17 +51,6 @@ pub(crate) struct Download {
     /// The offset of the first byte, which is 0 if the server ignores ranges.
     pub(crate) offset: u64,
     pub(crate) pieces: Pin<Box<dyn Stream<Item = object_store::Result<Vec<u8>>>>>,
-}
-
-impl ObjectFacts {
-    pub(crate) fn new(tag: Option<String>, size: Option<u64>) -> Self {
-        let version = tag.filter(|tag| !tag.is_empty() && !tag.starts_with("W/"));
-        Self { version, size }
-    }
-
-    fn of(object: &ObjectMeta) -> Self {
-        Self::new(object.e_tag.clone(), Some(object.size))
-    }
 }
 
 impl Location {
@@ -297,16 +273,8 @@ fn open_hdfs(url: &str, host: &str) -> Result<Box<dyn ObjectStore>, TransferErro
     Ok(Box::new(store))
 }
 
-pub(crate) fn region_of(settings: &StoreSettings) -> &str {
-    settings.region.as_deref().unwrap_or("us-east-1")
-}
-
 fn client_options() -> ClientOptions {
     ClientOptions::new()
         .with_allow_http(true)
         .with_timeout_disabled()
-}
-
-pub(crate) fn unusable(url: &str, why: impl Display) -> TransferError {
-    TransferError::Lasting(format!("{url}: {why}"))
 }

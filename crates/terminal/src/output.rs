@@ -164,7 +164,7 @@ impl Output {
         rows: &[Vec<String>],
         expendable: &[&str],
     ) -> String {
-        let layout = match columns_of(std::io::stdout()) {
+        let layout = match status_line::columns_of(std::io::stdout()) {
             Some(width) => Layout::within(width, headers, rows, expendable),
             None => Layout::full(headers, rows),
         };
@@ -229,14 +229,6 @@ impl Notes for Output {
     fn transfer_progress(&self, clock: Clock) -> Option<OnProgress> {
         Output::transfer_progress(self, clock)
     }
-}
-
-/// The width of a stream, if it is a terminal that has one.
-pub fn columns_of(stream: impl std::os::fd::AsFd) -> Option<usize> {
-    rustix::termios::tcgetwinsize(stream)
-        .ok()
-        .map(|size| size.ws_col.into())
-        .filter(|columns| *columns > 0)
 }
 
 /// Formats one line for each name and value.

@@ -7,8 +7,6 @@
 use std::io::{self, IsTerminal, Write};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use crate::output::columns_of;
-
 const ERASE_LINE: &str = "\r\x1b[K";
 
 static SCREEN: Mutex<Screen> = Mutex::new(Screen {
@@ -152,3 +150,12 @@ impl<W: Write> Write for ProgramOutput<W> {
         self.stream.flush()
     }
 }
+
+/// The width of a stream, if it is a terminal that has one.
+pub(crate) fn columns_of(stream: impl std::os::fd::AsFd) -> Option<usize> {
+    rustix::termios::tcgetwinsize(stream)
+        .ok()
+        .map(|size| size.ws_col.into())
+        .filter(|columns| *columns > 0)
+}
+
