@@ -248,7 +248,9 @@ impl Importer {
     async fn fetch(&self, repository: &str) -> Result<NamedTempFile, Error> {
         let mut archive = NamedTempFile::new()?;
         if let Some(socket) = self.docker_socket.as_ref().filter(|socket| socket.exists()) {
-            let failed = |error: String| format!("Docker Engine at {}: {error}", socket.display());
+            let failed = |error: image::engine::ApiError| {
+                format!("Docker Engine at {}: {error}", socket.display())
+            };
             if let Some(mut pieces) = image::engine::export(socket, repository)
                 .await
                 .map_err(failed)?

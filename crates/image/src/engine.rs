@@ -4,6 +4,7 @@
 //! To clean up such leftovers, a container is named after its owner and its place (such as a
 //! worker's slot). Starting the next container in that place removes the old one.
 
+use std::fmt;
 use std::fs;
 use std::future::pending;
 use std::io::{self, BufWriter, Read, Write};
@@ -77,9 +78,40 @@ pub struct ContainerUsage {
     pub is_out_of_memory: bool,
 }
 
+/// A request to the engine has failed.
+#[derive(Debug, thiserror::Error)]
+pub enum EngineError {
+    #[error("the Docker Engine at {}: {error}", socket.display())]
+    Request { socket: PathBuf, error: ApiError },
+    #[error("cannot pack the image for the Docker Engine: {0}")]
+    Pack(io::Error),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+/// An error of the engine's API. Its text is the engine's own message if there is one, otherwise
+/// the library's.
+#[derive(Debug, thiserror::Error)]
+pub struct ApiError(Box<Error>);
+
+impl From<Error> for ApiError {
+    fn from(error: Error) -> Self {
+        Self(Box::new(error))
+    }
+}
+
+impl fmt::Display for ApiError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &*self.0 {
+            Error::DockerResponseServerError { message, .. } => f.write_str(message),
+            other => other.fmt(f),
+        }
+    }
+}
+
 impl Engine {
     /// Removes all containers and images of this owner.
-    pub fn sweep(&self) -> Result<(), String> {
+    pub fn sweep(&self) -> Result<(), EngineError> {
         call(&self.socket, TIMEOUT, async |docker| {
             let of_owner = [("name", vec![format!("^/{}-", self.owner)])].into();
             let listed = ListContainersOptionsBuilder::new()
@@ -114,8 +146,8 @@ impl Engine {
     }
 
     /// Imports the directory `root` as the image for `file`.
-    pub fn import(&self, file: &str, root: &Path) -> Result<(), String> {
-        let (mut reader, writer) = UnixStream::pair().map_err(|error| error.to_string())?;
+    pub fn import(&self, file: &str, root: &Path) -> Result<(), EngineError> {
+        let (mut reader, writer) = UnixStream::pair()?;
         let root = root.to_owned();
         let packer = thread::spawn(move || pack_tree(&root, BufWriter::new(writer)));
         let pieces = std::iter::from_fn(move || {
@@ -142,13 +174,12 @@ impl Engine {
         });
 
         let packed = packer.join().expect("packing does not panic");
-        imported.and_then(|()| {
-            packed.map_err(|error| format!("cannot pack the image for the Docker Engine: {error}"))
-        })
+        imported?;
+        packed.map_err(EngineError::Pack)
     }
 
     /// Removes the image that was imported for `file`.
-    pub fn forget(&self, file: &str) -> Result<(), String> {
+    pub fn forget(&self, file: &str) -> Result<(), EngineError> {
         call(&self.socket, TIMEOUT, async |docker| {
             remove_image(docker, &self.image(file)).await
         })
@@ -169,7 +200,7 @@ pub fn process(socket: &Path, container: &str) -> Option<u32> {
 }
 
 /// Removes a container, after killing it if it runs. Succeeds if it does not exist.
-pub fn remove(socket: &Path, container: &str) -> Result<(), String> {
+pub fn remove(socket: &Path, container: &str) -> Result<(), EngineError> {
     call(socket, REMOVE_TIMEOUT, async |docker| {
         remove_container(docker, container).await
     })
@@ -192,7 +223,7 @@ pub fn run(socket: &Path, container: &str) -> Option<i32> {
         Ok(Err(error)) => {
             log(&format!(
                 "the container is lost: {}",
-                at_engine(socket, &text(&error))
+                at_engine(socket, error)
             ));
             return None;
         }
@@ -200,7 +231,7 @@ pub fn run(socket: &Path, container: &str) -> Option<i32> {
         Err(error) => (AWAY, error),
     };
     // The exit code reports the error even if this fails.
-    let _ = fs::write(LOG, at_engine(socket, &text(&error)));
+    let _ = fs::write(LOG, at_engine(socket, error).to_string());
     Some(code)
 }
 
@@ -209,14 +240,14 @@ fn call<T>(
     socket: &Path,
     timeout: Duration,
     requests: impl AsyncFnOnce(&Docker) -> Result<T, Error>,
-) -> Result<T, String> {
+) -> Result<T, EngineError> {
     let requests = async { requests(&connect(socket, timeout).await?).await };
     let result = block_on(async {
         tokio::time::timeout(timeout, requests)
             .await
             .unwrap_or(Err(Error::RequestTimeoutError))
     });
-    result.map_err(|error| at_engine(socket, &text(&error)))
+    result.map_err(|error| at_engine(socket, error))
 }
 
 fn block_on<T>(future: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
@@ -226,30 +257,31 @@ fn block_on<T>(future: impl Future<Output = Result<T, Error>>) -> Result<T, Erro
         .block_on(future)
 }
 
-fn at_engine(socket: &Path, error: &str) -> String {
-    format!("the Docker Engine at {}: {error}", socket.display())
+fn at_engine(socket: &Path, error: Error) -> EngineError {
+    EngineError::Request {
+        socket: socket.to_owned(),
+        error: error.into(),
+    }
 }
 
 /// Streams the archive of an image. Returns `None` if the engine does not have the image.
 pub async fn export(
     socket: &Path,
     image: &str,
-) -> Result<Option<impl Stream<Item = Result<impl AsRef<[u8]>, String>> + Unpin>, String> {
-    let docker = connect(socket, TRANSFER_TIMEOUT)
-        .await
-        .map_err(|error| text(&error))?;
+) -> Result<Option<impl Stream<Item = Result<impl AsRef<[u8]>, ApiError>> + Unpin>, ApiError> {
+    let docker = connect(socket, TRANSFER_TIMEOUT).await?;
     match docker.inspect_image(image).await {
         Err(Error::DockerResponseServerError {
             status_code: NOT_FOUND,
             ..
         }) => return Ok(None),
-        Err(error) => return Err(text(&error)),
+        Err(error) => return Err(error.into()),
         Ok(_) => {}
     }
     Ok(Some(Box::pin(
         docker
             .export_image(image)
-            .map(|piece| piece.map_err(|error| text(&error))),
+            .map(|piece| piece.map_err(ApiError::from)),
     )))
 }
 
@@ -259,14 +291,6 @@ async fn connect(socket: &Path, timeout: Duration) -> Result<Docker, Error> {
     Docker::connect_with_unix(&socket.to_string_lossy(), timeout.as_secs(), version)?
         .negotiate_version()
         .await
-}
-
-/// The engine's own message if there is one, otherwise the library's.
-fn text(error: &Error) -> String {
-    match error {
-        Error::DockerResponseServerError { message, .. } => message.clone(),
-        other => other.to_string(),
-    }
 }
 
 async fn remove_container(docker: &Docker, container: &str) -> Result<(), Error> {

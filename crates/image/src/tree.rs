@@ -27,6 +27,36 @@ const OPAQUE: &[u8] = b".wh..wh..opq";
 /// Prefix of other marks of AUFS, the file system where this notation comes from. They are ignored.
 const MARK: &[u8] = b".wh..wh.";
 
+/// An entry of a layer cannot be added to the tree.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum EntryError {
+    #[error("the symlink has an invalid target")]
+    SymlinkTarget,
+    #[error("sparse files are not supported")]
+    Sparse,
+    #[error("the whiteout has no valid name")]
+    Whiteout,
+    #[error("its parent is not a directory")]
+    ParentNotDirectory,
+    #[error("the path has too many symlinks, or a symlink loop")]
+    SymlinkLoop,
+    #[error("name too long")]
+    NameTooLong,
+    #[error("the name contains a NUL byte")]
+    NulByte,
+    #[error(
+        "the target of the hard link, {}, does not exist in the image",
+        String::from_utf8_lossy(target)
+    )]
+    HardLinkTarget { target: Vec<u8> },
+    #[error("the path is more than {DEPTH_MAX} directories deep")]
+    TooDeep,
+    #[error("the symlinks in the path have more than {LINKED_NAMES_MAX} components")]
+    TooManyComponents,
+    #[error("{} points outside the image", String::from_utf8_lossy(path))]
+    Outside { path: Vec<u8> },
+}
+
 /// Permissions and owner, without setuid and setgid bits.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rights {
@@ -115,7 +145,7 @@ impl FileTree {
     }
 
     /// Adds an entry. Returns true if it is a regular file, which then gets the number `new_file`.
-    pub(crate) fn add(&mut self, entry: &TarEntry, new_file: usize) -> Result<bool, String> {
+    pub(crate) fn add(&mut self, entry: &TarEntry, new_file: usize) -> Result<bool, EntryError> {
         let mut path = components(&entry.name)?;
         let Some(name) = path.pop() else {
             if entry.kind == EntryType::Directory {
@@ -135,7 +165,7 @@ impl FileTree {
             }),
             EntryType::Regular | EntryType::Continuous => TreeNode::File(new_file),
             EntryType::Symlink if entry.link.is_empty() || entry.link.contains(&0) => {
-                return Err("the symlink has an invalid target".into());
+                return Err(EntryError::SymlinkTarget);
             }
             EntryType::Symlink => {
                 self.names_size += entry.link.len() as u64;
@@ -145,7 +175,7 @@ impl FileTree {
                 }
             }
             EntryType::Link => self.hard_link(&entry.link)?,
-            EntryType::GNUSparse => return Err("sparse files are not supported".into()),
+            EntryType::GNUSparse => return Err(EntryError::Sparse),
             // Devices and the like are ignored: the runtime provides /dev.
             _ => return Ok(false),
         };
@@ -179,7 +209,7 @@ impl FileTree {
     }
 
     /// Applies an entry that removes files of lower layers.
-    fn remove(&mut self, path: &[Vec<u8>], name: &[u8]) -> Result<(), String> {
+    fn remove(&mut self, path: &[Vec<u8>], name: &[u8]) -> Result<(), EntryError> {
         let layer = self.layer;
         if name == OPAQUE {
             self.directory(path)?
@@ -192,7 +222,7 @@ impl FileTree {
         }
         let name = &name[WHITEOUT.len()..];
         if matches!(name, b"" | b"." | b"..") {
-            return Err("the whiteout has no valid name".into());
+            return Err(EntryError::Whiteout);
         }
         let parent = self.directory(path)?;
         if parent
@@ -206,25 +236,21 @@ impl FileTree {
     }
 
     /// Returns the node for a hard link to `target`: the same file, or a copy of the symbolic link.
-    fn hard_link(&self, target: &[u8]) -> Result<TreeNode, String> {
-        let missing = || {
-            format!(
-                "the target of the hard link, {}, does not exist in the image",
-                String::from_utf8_lossy(target)
-            )
-        };
+    fn hard_link(&self, target: &[u8]) -> Result<TreeNode, EntryError> {
         match self.at(&self.resolve(&components(target)?, false)?) {
             Some(TreeNode::File(number)) => Ok(TreeNode::File(*number)),
             Some(TreeNode::Link { target, rights }) => Ok(TreeNode::Link {
                 target: target.clone(),
                 rights: *rights,
             }),
-            Some(TreeNode::Directory(_)) | None => Err(missing()),
+            Some(TreeNode::Directory(_)) | None => Err(EntryError::HardLinkTarget {
+                target: target.to_vec(),
+            }),
         }
     }
 
     /// Returns the directory at `path`, after following symlinks. Creates it if necessary.
-    fn directory(&mut self, path: &[Vec<u8>]) -> Result<&mut DirectoryNode, String> {
+    fn directory(&mut self, path: &[Vec<u8>]) -> Result<&mut DirectoryNode, EntryError> {
         let path = self.resolve(path, true)?;
         let layer = self.layer;
         let mut at = &mut self.root;
@@ -241,7 +267,7 @@ impl FileTree {
             match &mut at.children.entry(name).or_insert_with(new).node {
                 TreeNode::Directory(directory) => at = directory,
                 TreeNode::File(_) | TreeNode::Link { .. } => {
-                    return Err("its parent is not a directory".into());
+                    return Err(EntryError::ParentNotDirectory);
                 }
             }
         }
@@ -262,7 +288,7 @@ impl FileTree {
 
     /// Resolves the symlinks in `path`, including the last component if `follow_last` is set. The
     /// result need not exist.
-    fn resolve(&self, path: &[Vec<u8>], follow_last: bool) -> Result<Vec<Vec<u8>>, String> {
+    fn resolve(&self, path: &[Vec<u8>], follow_last: bool) -> Result<Vec<Vec<u8>>, EntryError> {
         // The components resolved so far, each with its directory if it is one.
         let mut at: Vec<(Vec<u8>, Option<&DirectoryNode>)> = Vec::new();
         let mut rest: Vec<Vec<u8>> = path.iter().rev().cloned().collect();
@@ -290,9 +316,7 @@ impl FileTree {
                     };
                     at.push((name, directory));
                     if at.len() > DEPTH_MAX {
-                        return Err(format!(
-                            "the path is more than {DEPTH_MAX} directories deep"
-                        ));
+                        return Err(EntryError::TooDeep);
                     }
                     continue;
                 }
@@ -300,7 +324,7 @@ impl FileTree {
 
             links += 1;
             if links > SYMLINKS_MAX {
-                return Err("the path has too many symlinks, or a symlink loop".into());
+                return Err(EntryError::SymlinkLoop);
             }
 
             if target.starts_with(b"/") {
@@ -313,9 +337,7 @@ impl FileTree {
             rest.extend(names.rev().map(<[u8]>::to_vec));
             linked_names += rest.len() - others;
             if linked_names > LINKED_NAMES_MAX {
-                return Err(format!(
-                    "the symlinks in the path have more than {LINKED_NAMES_MAX} components"
-                ));
+                return Err(EntryError::TooManyComponents);
             }
         }
 
@@ -337,22 +359,21 @@ impl Child {
 }
 
 /// Splits a path, which is relative to the root of the image even if it starts with a slash.
-fn components(path: &[u8]) -> Result<Vec<Vec<u8>>, String> {
+fn components(path: &[u8]) -> Result<Vec<Vec<u8>>, EntryError> {
     let names = path
         .split(|byte| *byte == b'/')
         .filter(|name| !matches!(*name, b"" | b"."));
     let names: Vec<Vec<u8>> = names.map(<[u8]>::to_vec).collect();
     if path.len() > NAME_SIZE_MAX || names.iter().any(|name| name.len() > COMPONENT_SIZE_MAX) {
-        return Err("name too long".into());
+        return Err(EntryError::NameTooLong);
     }
     if names.iter().any(|name| name == b"..") {
-        return Err(format!(
-            "{} points outside the image",
-            String::from_utf8_lossy(path)
-        ));
+        return Err(EntryError::Outside {
+            path: path.to_vec(),
+        });
     }
     if path.contains(&0) {
-        return Err("the name contains a NUL byte".into());
+        return Err(EntryError::NulByte);
     }
     Ok(names)
 }

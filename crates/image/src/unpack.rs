@@ -268,7 +268,7 @@ impl Unpacking {
             command: settings.cmd.unwrap_or_default(),
             environment: settings.env.unwrap_or_default(),
             working_directory: settings.working_dir.unwrap_or_default(),
-            user: user.map_err(ImageError::Wrong)?,
+            user: user.map_err(|error| ImageError::Wrong(error.to_string()))?,
             user_files,
         })
     }

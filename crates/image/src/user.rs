@@ -10,9 +10,18 @@ pub struct User {
     pub home: String,
 }
 
+/// The settings of an image name a user or a group that the image does not have.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum UserError {
+    #[error("user '{name}' is not in the image's /etc/passwd")]
+    User { name: String },
+    #[error("group '{name}' is not in the image's /etc/group")]
+    Group { name: String },
+}
+
 /// Resolves `USER` or `USER:GROUP`, given as names or numbers, as Docker does; empty for root.
 /// `passwd` and `group` are the contents of the image's files.
-pub(crate) fn find(name: &str, passwd: &str, group: &str) -> Result<User, String> {
+pub(crate) fn find(name: &str, passwd: &str, group: &str) -> Result<User, UserError> {
     let (user, named_group) = name
         .split_once(':')
         .map_or((name, None), |(user, group)| (user, Some(group)));
@@ -56,7 +65,7 @@ pub(crate) fn find(name: &str, passwd: &str, group: &str) -> Result<User, String
             groups: Vec::new(),
             home: "/".into(),
         },
-        (None, None) => return Err(format!("user '{user}' is not in the image's /etc/passwd")),
+        (None, None) => return Err(UserError::User { name: user.into() }),
     };
 
     if let Some(name) = named_group.filter(|group| !group.is_empty()) {
@@ -67,8 +76,7 @@ pub(crate) fn find(name: &str, passwd: &str, group: &str) -> Result<User, String
                 .and_then(|line| field(&line, 2))
         };
         let gid = name.parse().ok().or_else(named);
-        found.gid =
-            gid.ok_or_else(|| format!("group '{name}' is not in the image's /etc/group"))?;
+        found.gid = gid.ok_or_else(|| UserError::Group { name: name.into() })?;
         found.groups.clear();
     }
     Ok(found)

@@ -261,4 +261,3 @@ pub(crate) fn facts_of(
 pub(crate) fn region_of(settings: &StoreSettings) -> &str {
     settings.region.as_deref().unwrap_or("us-east-1")
 }
-

@@ -25,4 +25,3 @@ pub(crate) struct ListedKey {
     pub(crate) key: String,
     pub(crate) facts: ObjectFacts,
 }
-

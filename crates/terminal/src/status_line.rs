@@ -158,4 +158,3 @@ pub(crate) fn columns_of(stream: impl std::os::fd::AsFd) -> Option<usize> {
         .map(|size| size.ws_col.into())
         .filter(|columns| *columns > 0)
 }
-

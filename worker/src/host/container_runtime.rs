@@ -32,7 +32,9 @@ impl ContainerRuntime {
                 owner: format!("ziggurat-{node}"),
             };
             // A killed worker may have left containers.
-            engine.sweep().map_err(NoRuntime::Engine)?;
+            engine
+                .sweep()
+                .map_err(|error| NoRuntime::Engine(error.into()))?;
             return Ok(Self::Docker(engine));
         }
 

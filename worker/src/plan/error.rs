@@ -44,7 +44,7 @@ pub(crate) enum NoRuntime {
     #[error("this worker runs no containers: it must run as root")]
     NotRoot,
     #[error("this worker runs no containers: {0}")]
-    Engine(String),
+    Engine(std::sync::Arc<image::engine::EngineError>),
     #[error("this worker runs no containers: install the package {0} and restart the worker")]
     NotInstalled(&'static str),
 }

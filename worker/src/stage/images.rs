@@ -64,7 +64,7 @@ enum UnpackError {
     #[error(transparent)]
     Directory(#[from] FileError),
     #[error("{0}")]
-    Engine(String),
+    Engine(image::engine::EngineError),
 }
 
 impl Images {
@@ -142,9 +142,9 @@ impl Images {
                 // Remove it in the background, because that takes time. If it fails, the worker
                 // removes the image at its next start.
                 thread::spawn(move || {
-                    engine
-                        .forget(&file)
-                        .inspect_err(|why| tracing::warn!(why, "cannot remove an image"))
+                    engine.forget(&file).inspect_err(|why| {
+                        tracing::warn!(why = why.to_string(), "cannot remove an image")
+                    })
                 });
             } else if !is_needed {
                 discard(&self.path(*file));
@@ -159,7 +159,10 @@ impl Images {
         if let Ok(ContainerRuntime::Docker(engine)) = &self.runtime
             && let Err(why) = engine.sweep()
         {
-            tracing::warn!(why, "cannot remove images: left until the next start");
+            tracing::warn!(
+                why = why.to_string(),
+                "cannot remove images: left until the next start"
+            );
         }
     }
 
