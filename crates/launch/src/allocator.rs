@@ -20,7 +20,7 @@ use wire::query::GetOwnAccount;
 use wire::{AccountId, ErrorCode, Instant, KeyKind, NodeId};
 
 use crate::supervisor::Signals;
-use backend::Backend;
+use backend::{Backend, BackendError};
 use planner::{AllocStep, Allocation, AllocationState, Planner};
 
 /// Time until the poll that confirms a new demand.
@@ -33,6 +33,17 @@ const ORPHAN_AGE: Duration = Duration::from_secs(60);
 
 const STILL_QUEUED: &str =
     "Allocations may still be queued: cancel them yourself, or start this command again";
+
+/// Why a poll or a submit has failed.
+#[derive(Debug, thiserror::Error)]
+enum AllocError {
+    #[error(transparent)]
+    Cluster(#[from] ClientError),
+    #[error("cannot list the allocations: {0}")]
+    List(BackendError),
+    #[error(transparent)]
+    Submit(BackendError),
+}
 
 /// Waits for `pause`. Returns true if a stop signal has arrived.
 fn wait(signals: &Signals, pause: Duration) -> bool {
@@ -91,7 +102,7 @@ impl Allocator {
         // A failure at startup indicates a mistake in the options. Later failures are treated as
         // temporary.
         self.list()
-            .map_err(|why| Failure::new(ErrorCode::System, why))?;
+            .map_err(|error| Failure::new(ErrorCode::System, error.to_string()))?;
         self.connection.set_allocator(&self.plan)?;
         let name = &self.plan.name;
         let limit = self.plan.time_left_ms / 1_000;
@@ -108,7 +119,7 @@ impl Allocator {
                     interval
                 }
             });
-            let error = pause.as_ref().err().cloned();
+            let error = pause.as_ref().err().map(AllocError::to_string);
             if let Some(why) = error.as_ref().filter(|_| error != last_error) {
                 self.report(&format!("{why}; trying again"));
             }
@@ -121,17 +132,13 @@ impl Allocator {
 
     /// Polls both queues, and acts on the result. Returns true if the demand is new, and must be
     /// confirmed by another poll.
-    fn poll(&mut self) -> Result<bool, String> {
-        let of_cluster = |error: ClientError| error.to_string();
-        self.renew().map_err(of_cluster)?;
+    fn poll(&mut self) -> Result<bool, AllocError> {
+        self.renew()?;
 
         let was_idle = self.planner.is_idle();
         // The other system is not polled while there is nothing to do.
         let listed = if was_idle { Vec::new() } else { self.list()? };
-        let demand = self
-            .connection
-            .worker_demand(&self.plan.name)
-            .map_err(of_cluster)?;
+        let demand = self.connection.worker_demand(&self.plan.name)?;
 
         if let Some(job) = demand.too_long.filter(|_| demand.too_long != self.too_long) {
             let limit = self.plan.time_left_ms / 1_000;
@@ -169,16 +176,15 @@ impl Allocator {
             }
         }
 
-        self.renew()
-            .and_then(|()| self.revoke_invitations(&ended))
-            .map_err(of_cluster)?;
+        self.renew()?;
+        self.revoke_invitations(&ended)?;
         Ok(was_idle && demand.workers > 0)
     }
 
-    fn list(&self) -> Result<Vec<Allocation>, String> {
+    fn list(&self) -> Result<Vec<Allocation>, AllocError> {
         self.backend
             .list(|name| self.plan.owns(name))
-            .map_err(|why| format!("cannot list the allocations: {why}"))
+            .map_err(AllocError::List)
     }
 
     /// Records the plan again if it has changed, or before it expires.
@@ -205,14 +211,16 @@ impl Allocator {
             self.connection
                 .invite_ephemeral_worker(self.account, &name, INVITATION_LIFETIME);
         let submitted = invitation
-            .map_err(|error| error.to_string())
+            .map_err(AllocError::Cluster)
             .and_then(|invitation| {
                 let text = quoted(InvitationFile::Single(invitation).to_text());
                 let script = format!(
                     "#!/bin/sh\nexport {JOIN_VARIABLE}={text}\nexec {}\n",
                     self.worker_command
                 );
-                self.backend.submit(&name, &self.log_of(&name), &script)
+                self.backend
+                    .submit(&name, &self.log_of(&name), &script)
+                    .map_err(AllocError::Submit)
             });
         match &submitted {
             Ok(()) => {
@@ -270,8 +278,9 @@ impl Allocator {
     /// Cancels the pending allocations, and withdraws the plan.
     fn stop(&mut self) -> Result<(), Failure> {
         let list = |this: &Self| {
-            this.list()
-                .map_err(|why| Failure::new(ErrorCode::System, why).hint(STILL_QUEUED))
+            this.list().map_err(|error| {
+                Failure::new(ErrorCode::System, error.to_string()).hint(STILL_QUEUED)
+            })
         };
 
         let unused: Vec<Allocation> = list(self)?

@@ -1,15 +1,15 @@
 //! The directory of a new cluster: the files of its operator, and a directory for each process.
 //!
-//! `zg dev` and `zg server init` create one for processes on this machine. `zg cluster init`
-//! creates one whose subdirectories are copied to other machines. Further processes join with an
+//! `Layout::create` writes every such directory: for `zg dev`, for the first server of `zg server
+//! init`, `zg up` and `zg restore`, and for `zg cluster init`, whose subdirectories are copied to
+//! other machines. The commands differ only in their list of places. Further processes join with an
 //! invitation, and get the same kind of directory: see `crates/node/src/membership/directory.rs`.
 
-mod directory;
+pub(crate) mod directory;
 mod plan;
 mod share;
 
 use std::fs::{self, File};
-use std::io;
 use std::path::{Path, PathBuf};
 
 use client::cluster::key;
@@ -24,10 +24,11 @@ use rustix::process::geteuid;
 use wire::owner::NamedUser;
 use wire::{ErrorCode, Hash, NodeId, Role};
 
+use directory::write;
 use plan::FreePorts;
 use share::MachineShare;
 
-pub use directory::{check_formats, lock, open_kept, write};
+pub(crate) use directory::{check_formats, lock, open_kept};
 pub use plan::{BoundEndpoints, LOOPBACK, NodePlan, Place, PlaceKind};
 pub use share::Pretence;
 
@@ -51,45 +52,11 @@ pub struct Layout {
     pub dir: PathBuf,
     /// The processes, in the order in which they are started.
     pub nodes: Vec<NodePlan>,
-    is_temporary: bool,
     /// Held until the cluster has stopped, so that no other `zg dev` uses the directory.
     _lock: File,
 }
 
 impl Layout {
-    /// Creates or completes the cluster directory at `dir`, or creates a temporary one. `counts`
-    /// has the number of processes of each role.
-    pub fn make(
-        dir: Option<&Path>,
-        counts: &[(Role, u16)],
-        workers: WorkerChoices,
-    ) -> Result<Layout, Failure> {
-        let is_temporary = dir.is_none();
-        let dir = match dir {
-            Some(dir) => {
-                directory::check_path_length(
-                    &std::path::absolute(dir).map_err(|error| Failure::io(dir, &error))?,
-                )?;
-                directory::open_kept(dir)?
-            }
-            None => directory::create_temporary()?,
-        };
-
-        let place =
-            |role, number| Place::new(&format!("{role}{number}"), role, PlaceKind::Loopback);
-        let places = counts
-            .iter()
-            .flat_map(|(role, count)| (1..=*count).map(move |number| place(*role, number)));
-        let made = directory::check_free_space(&dir)
-            .and_then(|()| directory::check_path_length(&dir))
-            .and_then(|()| Self::fill(dir.clone(), places.collect(), workers, is_temporary, None));
-        if made.is_err() && is_temporary {
-            // Ignore errors from the cleanup, so that the original error is reported.
-            let _ = fs::remove_dir_all(&dir);
-        }
-        made
-    }
-
     /// Creates a cluster directory for processes on the machines in `places`. A restored cluster
     /// has a receipt key already.
     pub fn init(
@@ -108,20 +75,14 @@ impl Layout {
             mounts_inputs: true,
             reads_storage_dirs: false,
         };
-        Self::fill(
-            directory::open_kept(dir)?,
-            places,
-            workers,
-            false,
-            receipt_key,
-        )
+        Self::create(directory::open_kept(dir)?, places, workers, receipt_key)
     }
 
-    fn fill(
+    /// Creates or completes the cluster in the existing directory `dir`, and locks it.
+    pub(crate) fn create(
         dir: PathBuf,
         places: Vec<Place>,
         workers: WorkerChoices,
-        is_temporary: bool,
         receipt_key: Option<Hash>,
     ) -> Result<Layout, Failure> {
         if dir.to_str().is_none() {
@@ -144,7 +105,6 @@ impl Layout {
         let layout = Layout {
             nodes: nodes.collect::<Result<_, _>>()?,
             dir,
-            is_temporary,
             _lock: lock,
         };
 
@@ -159,11 +119,7 @@ impl Layout {
         layout.write_settings(&masters, workers, receipt_key, is_new)?;
 
         // Written last: a directory with a cluster.toml is complete.
-        write(
-            &layout.dir.join("cluster.toml"),
-            &masters_line(&masters),
-            0o600,
-        )?;
+        write_masters(&layout.dir, &masters)?;
         Ok(layout)
     }
 
@@ -370,16 +326,11 @@ impl Layout {
             0o600,
         )
     }
+}
 
-    pub fn remove_if_temporary(self) -> io::Result<()> {
-        // NFS cannot delete a directory in which a file is open.
-        drop(self._lock);
-        if self.is_temporary {
-            node::remove::remove_tree(&self.dir)
-        } else {
-            Ok(())
-        }
-    }
+/// Writes the `cluster.toml` of a cluster directory.
+pub(crate) fn write_masters(dir: &Path, masters: &[Server]) -> Result<(), Failure> {
+    write(&dir.join("cluster.toml"), &masters_line(masters), 0o600)
 }
 
 /// The Unix user that runs this process. A user without a passwd entry is named by its ID.
@@ -426,118 +377,19 @@ fn check_masters(dir: &Path, places: &[Place]) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::os::unix::fs::PermissionsExt;
-
-    const INPUTS: WorkerChoices = WorkerChoices {
-        sharing: None,
-        mounts_inputs: true,
-        reads_storage_dirs: true,
-    };
-
-    fn counts(masters: u16, workers: u16) -> [(Role, u16); 4] {
-        [
-            (Role::Master, masters),
-            (Role::LoadBalancer, 1),
-            (Role::Storage, 1),
-            (Role::Worker, workers),
-        ]
-    }
-
-    fn make(dir: &Path, workers: u16) -> Layout {
-        Layout::make(Some(dir), &counts(1, workers), INPUTS)
-            .unwrap_or_else(|error| panic!("{error:?}"))
-    }
-
-    #[test]
-    fn a_client_can_use_a_new_cluster_directory() {
-        let dir = tempfile::tempdir().unwrap();
-        let layout = make(&dir.path().join("c"), 2);
-        let names: Vec<&str> = layout.nodes.iter().map(|node| node.name.as_str()).collect();
-        assert_eq!(
-            names,
-            ["master1", "loadbalancer1", "storage1", "worker1", "worker2"]
-        );
-        let cluster = client::Cluster::load(&layout.dir).unwrap();
-        let master = Certificate::load(layout.dir.join("master1/own.key_secret")).unwrap();
-        assert_eq!(cluster.masters[0].key, master.public);
-        assert_eq!(
-            fs::metadata(&layout.dir).unwrap().permissions().mode() & 0o777,
-            0o700
-        );
-    }
-
-    #[test]
-    fn keys_and_ports_are_kept_at_the_next_start() {
-        let dir = tempfile::tempdir().unwrap();
-        let read = |name: &str| fs::read_to_string(dir.path().join(name)).unwrap();
-        drop(make(dir.path(), 1));
-        let files = [
-            "cluster.toml",
-            "worker1/settings.toml",
-            "worker1/own.key_secret",
-            "storage1/receipt.key",
-        ];
-        let before = files.map(read);
-        drop(make(dir.path(), 2));
-        assert_eq!(files.map(read), before);
-        assert!(dir.path().join("worker2/settings.toml").exists());
-        assert!(before[1].contains("\nfuse = true\n"), "{}", before[1]);
-        let without_mount = WorkerChoices {
-            sharing: None,
-            mounts_inputs: false,
-            reads_storage_dirs: false,
-        };
-        drop(Layout::make(Some(dir.path()), &counts(1, 1), without_mount));
-        assert!(
-            read("worker1/settings.toml").contains("\nfuse = false\n"),
-            "each start sets whether inputs are mounted"
-        );
-    }
-
-    #[test]
-    fn masters_list_each_other_and_their_number_cannot_change() {
-        let dir = tempfile::tempdir().unwrap();
-        let start = |masters| Layout::make(Some(dir.path()), &counts(masters, 1), INPUTS);
-        drop(start(3));
-        let settings: Vec<_> = (1..=3)
-            .map(|n| {
-                fs::read_to_string(dir.path().join(format!("master{n}/settings.toml"))).unwrap()
-            })
-            .collect();
-        for (n, text) in settings.iter().enumerate() {
-            for other in (0..3).filter(|other| *other != n) {
-                let endpoint = toml_value(&settings[other], "raft_bind");
-                assert!(
-                    text.contains(&format!("endpoint = \"{endpoint}\"")),
-                    "{text}"
-                );
-            }
-        }
-        assert_eq!(client::Cluster::load(dir.path()).unwrap().masters.len(), 3);
-        let refused = format!("{:?}", start(1).unwrap_err());
-        assert!(
-            refused.contains("has 3 masters, not 1") && refused.contains("--masters 3"),
-            "{refused}"
-        );
-        drop(start(3).unwrap());
-    }
-
-    fn toml_value(text: &str, key: &str) -> String {
-        let line = text
-            .lines()
-            .find_map(|line| line.strip_prefix(&format!("{key} = ")))
-            .expect("the key exists");
-        line.trim_matches('"').to_owned()
-    }
 
     #[test]
     fn a_cluster_directory_is_initialized_only_once() {
         let dir = tempfile::tempdir().unwrap();
-        let place = |role, text| Place::parse(role, text).unwrap();
+        let place = |name, role, host: &str| {
+            let host = host.to_owned();
+            let port = node::settings::file::default_port(role);
+            Place::new(name, role, PlaceKind::At { host, port })
+        };
         let places = vec![
-            place(Role::Master, "m1=10.0.0.1"),
-            place(Role::Master, "m2=10.0.0.2"),
-            place(Role::Storage, "s1=10.0.0.3"),
+            place("m1", Role::Master, "10.0.0.1"),
+            place("m2", Role::Master, "10.0.0.2"),
+            place("s1", Role::Storage, "10.0.0.3"),
         ];
         let layout = Layout::init(&dir.path().join("c"), places.clone(), None).unwrap();
         let read = |path: &str| {
@@ -559,16 +411,5 @@ mod tests {
         assert!(client::Cluster::load(&layout.dir).unwrap().masters.len() == 2);
         let refused = format!("{:?}", Layout::init(&layout.dir, places, None).unwrap_err());
         assert!(refused.contains("already contains a cluster"), "{refused}");
-    }
-
-    #[test]
-    fn a_directory_is_used_by_one_cluster_at_a_time() {
-        let dir = tempfile::tempdir().unwrap();
-        let _running = make(dir.path(), 1);
-        let refused = Layout::make(Some(dir.path()), &counts(1, 1), INPUTS).unwrap_err();
-        assert!(
-            format!("{refused:?}").contains("another zg dev"),
-            "{refused:?}"
-        );
     }
 }

@@ -3,14 +3,27 @@
 use std::time::Duration;
 
 use client::report::Failure;
-use client::{ClientError, Connection};
+use client::{ClientError, Cluster, Connection};
+use wire::record::NodeRecord;
 use wire::{NodeId, NodeState, Role};
 
 /// Interval between checks that the cluster is ready for jobs.
 pub const PROBE_INTERVAL: Duration = Duration::from_millis(20);
 /// Timeout of each request in such a check.
-pub const PROBE_TIMEOUT: Duration = Duration::from_millis(200);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(200);
 pub const READY_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Opens a connection whose requests time out quickly, because the masters may not run yet.
+pub(crate) fn connect(cluster: Cluster) -> Result<Connection, ClientError> {
+    let mut connection = Connection::open(cluster)?;
+    connection.timeout = PROBE_TIMEOUT;
+    Ok(connection)
+}
+
+/// True if the node is neither lost nor has left the cluster.
+pub(crate) fn is_alive(node: &NodeRecord) -> bool {
+    node.state != NodeState::Lost && !node.has_left
+}
 
 /// Returns true if the `expected` nodes are up and the primary load balancer has received the log.
 pub fn can_run(connection: &mut Connection, expected: &[NodeId]) -> Result<bool, Failure> {

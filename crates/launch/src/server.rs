@@ -3,6 +3,8 @@
 //! All roles run the build that the master runs, which differs from the installed one until an
 //! upgrade.
 
+mod directory;
+
 use std::fs::File;
 use std::path::Path;
 use std::time::Duration;
@@ -11,21 +13,18 @@ use client::escape::quoted;
 use client::report::Failure;
 use client::{Cluster, Connection};
 use master::shell::programs::{self, KeptProgram};
-use node::Clock;
 use node::directory::default_dir;
 use node::program::EXIT_CODE_REMOVED;
 use terminal::context::CommandResult;
-use terminal::output::print;
-use wire::{BuildName, ErrorCode, NodeId, Role};
+use wire::{BuildName, NodeId, Role};
 
 use crate::layout;
-use crate::ready::{PROBE_INTERVAL, PROBE_TIMEOUT, READY_TIMEOUT, can_run};
-use crate::server_dir::ServerDir;
-use crate::supervisor::{Processes, Signals, Supervised};
+use crate::ready::{self, PROBE_INTERVAL};
+use crate::supervisor::{Event, Signals, Supervised, Supervisor};
 use crate::unit::SystemdUnit;
 
-/// Pause between two checks of a server that is not ready after `READY_TIMEOUT`.
-const LATE_PROBE_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) use directory::node_name;
+pub use directory::{SERVER_ROLES, ServerDir};
 
 /// Pause between two checks whether the master has switched to another build.
 const BUILD_CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -35,12 +34,13 @@ const LATE: &str = "zg server: not ready yet. A majority of the servers must run
                     `zg node remove-master`, delete its directory `master`, and join with a new invitation";
 
 /// Fails if the running program would refuse the settings of a role.
-pub type CheckSettings = fn(Role, &Path) -> Result<(), String>;
+pub type CheckSettings = fn(Role, &Path) -> Result<(), Failure>;
 
 /// A server that is about to be started.
 pub struct ServerStart {
     pub dir: ServerDir,
-    service: Option<SystemdUnit>,
+    /// Set if the server is installed as a unit, instead of running in the foreground.
+    pub service: Option<SystemdUnit>,
     check_settings: CheckSettings,
     signals: Signals,
 }
@@ -67,9 +67,9 @@ impl ServerStart {
         })
     }
 
-    /// Runs the server, or installs its unit. A new server fails if one of its processes cannot
-    /// start; later, the others keep running.
-    pub fn start(self, address: Option<&str>, is_new: bool) -> CommandResult {
+    /// Runs the server, or installs its unit, and calls `on_ready` when it is up. A new server fails
+    /// if one of its processes cannot start; later, the others keep running.
+    pub fn start(&self, address: Option<&str>, is_new: bool, on_ready: impl Fn()) -> CommandResult {
         if self.dir.roles().next().is_none() {
             let message = format!("{} has no server", quoted(&self.dir.0));
             return Err(Failure::usage(message)
@@ -87,159 +87,97 @@ impl ServerStart {
         }
 
         let Some(service) = &self.service else {
-            let plan = |role: Role| Supervised {
-                name: role.word().into(),
-                role,
-                dir: self.dir.of(role),
-                log: None,
-                server_keys: self.dir.keys_beside_master(),
-            };
-            let mut processes = Processes::new("zg server", self.dir.roles().map(plan));
-            let result = self.supervise(&mut processes, is_new);
-            processes.stop(&self.signals);
-            return result;
+            return self.supervise(is_new, on_ready);
         };
-
-        service.install(&run_arguments(&self.dir))?;
-
-        let mut connection = self.connect()?;
-        service.wait_until_up(
-            || self.is_ready(connection.as_mut(), |_| true),
-            || self.signals.wait(Some(PROBE_INTERVAL)),
-        )?;
-        print(&self.ready_line());
+        self.install(service)?;
+        on_ready();
         Ok(0)
     }
 
-    fn supervise(&self, processes: &mut Processes, is_new: bool) -> CommandResult {
+    /// Installs the server's unit, and waits until its nodes are up.
+    fn install(&self, service: &SystemdUnit) -> Result<(), Failure> {
+        service.install(&self.dir.run_arguments())?;
+
+        let mut connection = self.cluster().map(ready::connect).transpose()?;
+        let roles = self.dir.roles().filter(|role| *role != Role::Gateway);
+        let nodes: Vec<NodeId> = roles
+            .filter_map(|role| self.dir.of(role).certificate(role, "").ok()?.node())
+            .collect();
+        service.wait_until_up(
+            || connection.as_mut().is_none_or(|it| is_up(it, &nodes)),
+            || self.signals.wait(Some(PROBE_INTERVAL)),
+        )
+    }
+
+    fn supervise(&self, is_new: bool, on_ready: impl Fn()) -> CommandResult {
+        let plan = |role: Role| Supervised {
+            name: role.word().into(),
+            role,
+            dir: self.dir.of(role),
+            log: None,
+            server_keys: self.dir.keys_beside_master(),
+        };
+        let mut supervisor =
+            Supervisor::new("zg server", self.dir.roles().map(plan), &self.signals);
+
         let master = master::Config::load(&self.dir.of(Role::Master).settings())
             .ok()
             .map(|config| config.dir);
         let mut build = programs::own_build().clone();
-        self.follow_master(master.as_deref(), &mut build, processes);
+        follow_master(master.as_deref(), &mut build, &mut supervisor);
         if build != *programs::own_build() {
             // The retained build only warns about bad settings, so a mistake would otherwise stop a
             // role at the switch.
-            let check = |role: Role| (self.check_settings)(role, &self.dir.of(role).settings());
-            self.dir
-                .roles()
-                .try_for_each(check)
-                .map_err(|why| Failure::new(ErrorCode::ClusterInvalid, why))?;
+            for role in self.dir.roles() {
+                (self.check_settings)(role, &self.dir.of(role).settings())?;
+            }
         }
-        processes.start_all()?;
 
-        let clock = Clock::new();
-        let mut connection = self.connect()?;
-        let late_at = clock.now() + READY_TIMEOUT;
-        let mut is_ready = false;
-        let mut is_late = false;
+        supervisor.start(self.cluster(), |it, nodes| Ok(is_up(it, nodes)), is_new)?;
         loop {
-            if !is_ready
-                && self.is_ready(connection.as_mut(), |role| {
-                    !processes.is_removed(role.word())
-                })
-            {
-                is_ready = true;
-                connection = None;
-                print(&self.ready_line());
-            }
-            if !is_ready && !is_late && clock.now() >= late_at {
-                is_late = true;
-                node::log::print(tracing::Level::WARN, LATE);
-            }
-
-            let probe = (!is_ready).then_some(if is_late {
-                LATE_PROBE_INTERVAL
-            } else {
-                PROBE_INTERVAL
-            });
-            if self.signals.wait(
-                probe
-                    .into_iter()
-                    .chain(processes.next_start())
-                    .chain([BUILD_CHECK_INTERVAL])
-                    .min(),
-            ) {
-                return Ok(0);
-            }
-
-            self.follow_master(master.as_deref(), &mut build, processes);
-            processes.restart_ended(is_new && !is_ready)?;
-            let mut nodes = self
-                .dir
-                .roles()
-                .filter(|role| *role != Role::Gateway)
-                .peekable();
-            if nodes.peek().is_some() && nodes.all(|role| processes.is_removed(role.word())) {
-                return Ok(EXIT_CODE_REMOVED);
+            match supervisor.next_event(BUILD_CHECK_INTERVAL)? {
+                Event::Ready => on_ready(),
+                Event::Late => node::log::print(tracing::Level::WARN, LATE),
+                Event::Tick => follow_master(master.as_deref(), &mut build, &mut supervisor),
+                Event::AllRemoved => return Ok(EXIT_CODE_REMOVED),
+                Event::StopRequested => return Ok(0),
             }
         }
     }
 
-    /// Switches the other roles to the build of the master with this data directory, unless that is
-    /// already `build`.
-    fn follow_master(
-        &self,
-        master: Option<&Path>,
-        build: &mut BuildName,
-        processes: &mut Processes,
-    ) {
-        let Some((dir, needed)) = master.and_then(|dir| Some((dir, programs::build_of(dir)?)))
-        else {
-            return;
-        };
-        if needed == *build {
-            return;
-        }
-        // If the binary is missing, the master reports that.
-        let kept = (needed != *programs::own_build())
-            .then(|| KeptProgram::open(dir, &needed).ok())
-            .flatten();
-        let running = if kept.is_some() {
-            &needed
-        } else {
-            programs::own_build()
-        };
-        node::log::print(
-            tracing::Level::INFO,
-            &format!("zg server: the other roles run build {running}"),
-        );
-        processes.use_program(kept, &self.signals);
-        *build = needed;
-    }
-
-    /// Connects with the gateway's key, which every server has unless its gateway was deleted.
-    fn connect(&self) -> Result<Option<Connection>, Failure> {
-        let Ok(cluster) = Cluster::load(&self.dir.of(Role::Gateway).0) else {
-            return Ok(None);
-        };
-        let mut connection = Connection::open(cluster)?;
-        connection.timeout = PROBE_TIMEOUT;
-        Ok(Some(connection))
-    }
-
-    fn is_ready(
-        &self,
-        connection: Option<&mut Connection>,
-        is_expected: impl Fn(Role) -> bool,
-    ) -> bool {
-        let roles = self
-            .dir
-            .roles()
-            .filter(|role| *role != Role::Gateway && is_expected(*role));
-        let nodes: Vec<NodeId> = roles
-            .filter_map(|role| self.dir.of(role).certificate(role, "").ok()?.node())
-            .collect();
-        connection.is_none_or(|connection| can_run(connection, &nodes).unwrap_or(false))
-    }
-
-    fn ready_line(&self) -> String {
-        format!("ready: the server in {} is up", quoted(&self.dir.0))
+    /// The cluster with the gateway's key, which every server has unless its gateway was deleted.
+    fn cluster(&self) -> Option<Cluster> {
+        Cluster::load(&self.dir.of(Role::Gateway).0).ok()
     }
 }
 
-/// Returns the arguments with which `zg` runs an existing server.
-pub fn run_arguments(dir: &ServerDir) -> Vec<String> {
-    let dir = format!("--dir={}", dir.0.display());
-    vec!["server".into(), "run".into(), dir]
+/// True if the server's nodes are up. A server keeps running whatever the masters answer.
+fn is_up(connection: &mut Connection, nodes: &[NodeId]) -> bool {
+    ready::can_run(connection, nodes).unwrap_or(false)
+}
+
+/// Switches the other roles to the build of the master with this data directory, unless that is
+/// already `build`.
+fn follow_master(master: Option<&Path>, build: &mut BuildName, supervisor: &mut Supervisor<'_>) {
+    let Some((dir, needed)) = master.and_then(|dir| Some((dir, programs::build_of(dir)?))) else {
+        return;
+    };
+    if needed == *build {
+        return;
+    }
+    // If the binary is missing, the master reports that.
+    let kept = (needed != *programs::own_build())
+        .then(|| KeptProgram::open(dir, &needed).ok())
+        .flatten();
+    let running = if kept.is_some() {
+        &needed
+    } else {
+        programs::own_build()
+    };
+    node::log::print(
+        tracing::Level::INFO,
+        &format!("zg server: the other roles run build {running}"),
+    );
+    supervisor.use_program(kept);
+    *build = needed;
 }

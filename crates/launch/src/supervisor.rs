@@ -1,7 +1,8 @@
 //! Starts, restarts and stops the processes of `zg dev` or of a server.
 //!
-//! A process that exits is reported and restarted, unless it was removed from the cluster. If the
-//! supervisor itself is killed, the kernel kills its processes.
+//! The caller loops over `Supervisor::next_event`, and decides what each event means for its
+//! command. A process that exits is reported and restarted, unless it was removed from the cluster.
+//! If the supervisor itself is killed, the kernel kills its processes.
 
 mod signals;
 
@@ -13,6 +14,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use client::report::Failure;
+use client::{Cluster, Connection};
 use master::shell::programs::KeptProgram;
 use node::Clock;
 use node::directory::ProcessDir;
@@ -20,7 +22,9 @@ use node::program::{EXIT_CODE_REMOVED, SERVER_KEYS_VARIABLE};
 use node::signal::SigSet;
 use rustix::process::{Pid, Signal, kill_process};
 use tracing::Level;
-use wire::{ClientKey, ErrorCode, Instant, Role};
+use wire::{ClientKey, ErrorCode, Instant, NodeId, Role};
+
+use crate::ready::{self, PROBE_INTERVAL, READY_TIMEOUT};
 
 pub use signals::Signals;
 
@@ -40,6 +44,8 @@ const STOP_ORDER: [&[Role]; 4] = [
     &[Role::Storage],
     &[Role::Master],
 ];
+/// Pause between two checks of a cluster that is not ready after `READY_TIMEOUT`.
+const LATE_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of log lines shown when a process exits.
 const LAST_LINES: usize = 5;
 
@@ -55,19 +61,54 @@ pub struct Supervised {
     pub server_keys: Vec<ClientKey>,
 }
 
-/// All processes of a supervisor.
-pub struct Processes {
+/// What a supervisor reports to its caller.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Event {
+    /// The cluster can run jobs. It is reported once.
+    Ready,
+    /// The cluster is not ready after `READY_TIMEOUT`. It is reported once.
+    Late,
+    /// All nodes were removed from the cluster. It is reported once.
+    AllRemoved,
+    /// A stop signal has arrived. The processes run until the supervisor is dropped.
+    StopRequested,
+    /// Time has passed, or a process has exited.
+    Tick,
+}
+
+/// Returns true if the cluster can run jobs, and these nodes are up.
+pub type Probe = fn(&mut Connection, &[NodeId]) -> Result<bool, Failure>;
+
+/// Runs a set of processes, and stops them when it is dropped.
+pub struct Supervisor<'a> {
     clock: Clock,
+    signals: &'a Signals,
     /// The name of the supervising command, for messages.
     command: &'static str,
     processes: Vec<NodeProcess>,
     /// The binary for all roles except masters, which choose their own. `None` means the running
     /// binary.
     program: Option<KeptProgram>,
+    /// Set from the start of the processes until the cluster is ready.
+    startup: Option<Startup>,
+    has_reported_removal: bool,
+}
+
+/// The wait for a cluster to become ready.
+struct Startup {
+    /// Without a connection, the cluster counts as ready.
+    connection: Option<Connection>,
+    probe: Probe,
+    /// True if a process that keeps exiting fails the start.
+    needs_all: bool,
+    /// The time of `Event::Late`, or `None` once it was reported.
+    late_at: Option<Instant>,
 }
 
 struct NodeProcess {
     plan: Supervised,
+    /// The ID in the process's certificate.
+    node: Option<NodeId>,
     state: ProcessState,
     /// Length of the log file when the process was started.
     log_start: u64,
@@ -82,9 +123,18 @@ enum ProcessState {
     Removed,
 }
 
-impl Processes {
-    pub fn new(command: &'static str, plans: impl IntoIterator<Item = Supervised>) -> Processes {
-        let process = |plan| NodeProcess {
+impl<'a> Supervisor<'a> {
+    pub fn new(
+        command: &'static str,
+        plans: impl IntoIterator<Item = Supervised>,
+        signals: &'a Signals,
+    ) -> Self {
+        let process = |plan: Supervised| NodeProcess {
+            node: plan
+                .dir
+                .certificate(plan.role, "")
+                .ok()
+                .and_then(|own| own.node()),
             plan,
             state: ProcessState::Ended {
                 start_at: Instant(0),
@@ -93,24 +143,99 @@ impl Processes {
             pause: RESTART_PAUSE,
             failed_starts: 0,
         };
-        Processes {
+        Self {
             clock: Clock::new(),
+            signals,
             command,
             processes: plans.into_iter().map(process).collect(),
             program: None,
+            startup: None,
+            has_reported_removal: false,
         }
     }
 
-    pub fn start_all(&mut self) -> Result<(), Failure> {
+    /// Starts all processes, and begins to check `cluster` with `probe`. With `needs_all`, a process
+    /// that keeps exiting before the cluster is ready is an error.
+    pub fn start(
+        &mut self,
+        cluster: Option<Cluster>,
+        probe: Probe,
+        needs_all: bool,
+    ) -> Result<(), Failure> {
         let now = self.clock.now();
-        self.processes
-            .iter_mut()
-            .try_for_each(|process| process.start(self.program.as_ref(), now))
+        for process in &mut self.processes {
+            process.start(self.program.as_ref(), now)?;
+        }
+
+        self.startup = Some(Startup {
+            connection: cluster.map(ready::connect).transpose()?,
+            probe,
+            needs_all,
+            late_at: Some(self.clock.now() + READY_TIMEOUT),
+        });
+        Ok(())
     }
 
-    /// Reports processes that have ended, and restarts them after a pause. With `is_starting`,
-    /// fails if a process keeps exiting.
-    pub fn restart_ended(&mut self, is_starting: bool) -> Result<(), Failure> {
+    /// Restarts the processes that have exited, and waits up to `pause_max` for an event.
+    pub fn next_event(&mut self, pause_max: Duration) -> Result<Event, Failure> {
+        self.restart_ended()?;
+
+        if !self.has_reported_removal && self.are_all_removed() {
+            self.has_reported_removal = true;
+            return Ok(Event::AllRemoved);
+        }
+        if let Some(event) = self.check_startup()? {
+            return Ok(event);
+        }
+
+        let next_probe = self.startup.as_ref().map(|startup| match startup.late_at {
+            Some(_) => PROBE_INTERVAL,
+            None => LATE_PROBE_INTERVAL,
+        });
+        let pauses = [Some(pause_max), next_probe, self.next_start()];
+        if self.signals.wait(pauses.into_iter().flatten().min()) {
+            return Ok(Event::StopRequested);
+        }
+        Ok(Event::Tick)
+    }
+
+    /// True from the start of the processes until `Event::Ready`.
+    pub fn is_starting(&self) -> bool {
+        self.startup.is_some()
+    }
+
+    /// Probes a cluster that is starting. Returns an event if it has become ready or late.
+    fn check_startup(&mut self) -> Result<Option<Event>, Failure> {
+        let Some(startup) = &mut self.startup else {
+            return Ok(None);
+        };
+
+        let members = nodes_among(&self.processes).filter(|process| !process.is_removed());
+        let expected: Vec<NodeId> = members.filter_map(|process| process.node).collect();
+        let is_ready = match &mut startup.connection {
+            Some(connection) => (startup.probe)(connection, &expected)?,
+            None => true,
+        };
+        if is_ready {
+            self.startup = None;
+            return Ok(Some(Event::Ready));
+        }
+
+        let now = self.clock.now();
+        Ok(startup
+            .late_at
+            .take_if(|at| *at <= now)
+            .map(|_| Event::Late))
+    }
+
+    fn are_all_removed(&self) -> bool {
+        let mut nodes = nodes_among(&self.processes).peekable();
+        nodes.peek().is_some() && nodes.all(NodeProcess::is_removed)
+    }
+
+    /// Reports processes that have ended, and restarts them after a pause.
+    fn restart_ended(&mut self) -> Result<(), Failure> {
+        let is_starting = self.startup.as_ref().is_some_and(|it| it.needs_all);
         let now = self.clock.now();
         for process in &mut self.processes {
             let ended = match &mut process.state {
@@ -135,7 +260,7 @@ impl Processes {
     }
 
     /// Time until the next restart.
-    pub fn next_start(&self) -> Option<Duration> {
+    fn next_start(&self) -> Option<Duration> {
         let now = self.clock.now();
         let waits = self
             .processes
@@ -145,13 +270,6 @@ impl Processes {
                 ProcessState::Running { .. } | ProcessState::Removed => None,
             });
         waits.min()
-    }
-
-    /// True if the process with this name was removed from the cluster.
-    pub fn is_removed(&self, name: &str) -> bool {
-        self.processes.iter().any(|process| {
-            process.plan.name == name && matches!(process.state, ProcessState::Removed)
-        })
     }
 
     /// The last line of each log.
@@ -166,23 +284,17 @@ impl Processes {
         format!("Last lines of the logs:{}", lines.collect::<String>())
     }
 
-    /// Stops all processes. Workers are stopped first, so that they can still return their chunks.
-    /// Storage nodes and masters are stopped last.
-    pub fn stop(&mut self, signals: &Signals) {
-        self.stop_waves(&STOP_ORDER, signals);
-    }
-
     /// Switches all roles except masters to another binary. Running processes are stopped, and
-    /// `restart_ended` starts them again.
-    pub fn use_program(&mut self, program: Option<KeptProgram>, signals: &Signals) {
+    /// `next_event` starts them again.
+    pub fn use_program(&mut self, program: Option<KeptProgram>) {
         self.program = program;
-        self.stop_waves(&STOP_ORDER[..STOP_ORDER.len() - 1], signals);
+        self.stop_waves(&STOP_ORDER[..STOP_ORDER.len() - 1]);
         for process in self
             .processes
             .iter_mut()
             .filter(|process| process.plan.role != Role::Master)
         {
-            if !matches!(process.state, ProcessState::Removed) {
+            if !process.is_removed() {
                 process.state = ProcessState::Ended {
                     start_at: Instant(0),
                 };
@@ -190,7 +302,7 @@ impl Processes {
         }
     }
 
-    fn stop_waves(&mut self, waves: &[&[Role]], signals: &Signals) {
+    fn stop_waves(&mut self, waves: &[&[Role]]) {
         for wave in waves {
             let mut children: Vec<&mut Child> = Vec::new();
             for process in self
@@ -202,12 +314,33 @@ impl Processes {
                     children.push(child);
                 }
             }
-            stop_children(children, &self.clock, signals);
+            stop_children(children, &self.clock, self.signals);
         }
     }
 }
 
+impl Drop for Supervisor<'_> {
+    /// Stops all processes. Workers are stopped first, so that they can still return their chunks.
+    /// Storage nodes and masters are stopped last.
+    fn drop(&mut self) {
+        self.stop_waves(&STOP_ORDER);
+    }
+}
+
+/// The processes that register with the cluster. A gateway is only a client, and the directory of a
+/// removed node may have been deleted.
+fn nodes_among(processes: &[NodeProcess]) -> impl Iterator<Item = &NodeProcess> {
+    let is_node = |plan: &Supervised| plan.role != Role::Gateway && plan.dir.is_complete();
+    processes
+        .iter()
+        .filter(move |process| is_node(&process.plan))
+}
+
 impl NodeProcess {
+    fn is_removed(&self) -> bool {
+        matches!(self.state, ProcessState::Removed)
+    }
+
     fn start(&mut self, kept: Option<&KeptProgram>, now: Instant) -> Result<(), Failure> {
         let failed = |what: &str, error: io::Error| {
             Failure::new(

@@ -5,6 +5,7 @@
 //! name, and starts only there.
 
 use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -14,7 +15,7 @@ use client::report::Failure;
 use node::Clock;
 use node::directory::host_name;
 use node::program::EXIT_CODE_REMOVED;
-use terminal::output::{eprint, print};
+use terminal::output::eprint;
 use wire::{ErrorCode, Role};
 
 use crate::ready::READY_TIMEOUT;
@@ -186,8 +187,8 @@ impl SystemdUnit {
         text.lines().map(str::to_owned).collect()
     }
 
-    /// Waits until the installed unit's nodes have registered, and then reports success. Fails with
-    /// the end of the unit's log if it keeps exiting, or takes too long.
+    /// Waits until the installed unit's nodes have registered. Fails with the end of the unit's log
+    /// if it keeps exiting, or takes too long.
     ///
     /// `pause` waits a moment, and returns true to abandon the wait.
     pub fn wait_until_up(
@@ -212,14 +213,17 @@ impl SystemdUnit {
                 check_at = clock.now() + CHECK_INTERVAL;
             }
         }
+        Ok(())
+    }
 
+    /// Says where the unit was installed, and how to read its log.
+    pub fn installed_text(&self) -> String {
         let path = self.path_of(&self.name());
-        print(&format!(
+        format!(
             "installed and started {}. {}",
             path.display(),
             self.log_hint()
-        ));
-        Ok(())
+        )
     }
 
     /// A failure of the installed unit, with the last lines of its log.
@@ -395,8 +399,17 @@ ReadWritePaths={dir}",
     }
 }
 
+/// Why a command of systemd has failed.
+#[derive(Debug, thiserror::Error)]
+enum CommandError {
+    #[error(transparent)]
+    Spawn(#[from] io::Error),
+    #[error("{}", String::from_utf8_lossy(stderr).trim().replace('\n', " "))]
+    Failed { stderr: Vec<u8> },
+}
+
 /// Keeps the units of this user running after a logout.
-fn enable_lingering() -> Result<(), String> {
+fn enable_lingering() -> Result<(), CommandError> {
     let user = rustix::process::geteuid().as_raw().to_string();
     let mut show = Command::new("loginctl");
     show.args(["show-user", "--value", "--property=Linger", &user]);
@@ -409,18 +422,15 @@ fn enable_lingering() -> Result<(), String> {
     output_of(&mut enable).map(drop)
 }
 
-/// Runs a command. Returns its output, or its error in one line.
-fn output_of(command: &mut Command) -> Result<String, String> {
-    let output = command
-        .stdin(Stdio::null())
-        .output()
-        .map_err(|error| error.to_string())?;
+/// Runs a command, and returns its output.
+fn output_of(command: &mut Command) -> Result<String, CommandError> {
+    let output = command.stdin(Stdio::null()).output()?;
     if output.status.success() {
         Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
     } else {
-        Err(String::from_utf8_lossy(&output.stderr)
-            .trim()
-            .replace('\n', " "))
+        Err(CommandError::Failed {
+            stderr: output.stderr,
+        })
     }
 }
 

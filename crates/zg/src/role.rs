@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use clap::Command;
 use client::report::Failure;
 use terminal::output::print_failure;
-use wire::Role;
+use wire::{ErrorCode, Role};
 
 /// A role that this program contains.
 struct BuiltInRole {
@@ -83,19 +83,18 @@ fn find(word: &str) -> Option<&'static BuiltInRole> {
 }
 
 /// Fails if this program would refuse the settings of a role that a server runs.
-pub fn check_settings(role: Role, path: &Path) -> Result<(), String> {
-    match role {
+pub fn check_settings(role: Role, path: &Path) -> Result<(), Failure> {
+    let refusal = match role {
         Role::LoadBalancer => loadbalancer::config::Config::load(path)
-            .map(drop)
-            .map_err(|error| error.to_string()),
-        Role::Storage => storage::Config::load(path)
-            .map(drop)
-            .map_err(|error| error.to_string()),
-        Role::Gateway => gateway::Config::load(path)
-            .map(drop)
-            .map_err(|error| error.to_string()),
-        _ => Ok(()),
-    }
+            .err()
+            .map(|it| it.to_string()),
+        Role::Storage => storage::Config::load(path).err().map(|it| it.to_string()),
+        Role::Gateway => gateway::Config::load(path).err().map(|it| it.to_string()),
+        _ => None,
+    };
+    refusal.map_or(Ok(()), |why| {
+        Err(Failure::new(ErrorCode::ClusterInvalid, why))
+    })
 }
 
 /// The roles as subcommands, for the help, the completions and the manual pages.

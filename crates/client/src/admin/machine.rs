@@ -1,12 +1,24 @@
-//! The nodes and keys of one machine, and their removal.
+//! The nodes and keys of one machine, their state, and their removal.
 //!
 //! The record of a server's master lists the keys of the server's other processes. Servers and
 //! workers are named after their machine by default, as `NAME-master` and `NAME-worker`.
 
+use wire::health::DiskState;
 use wire::record::NodeRecord;
-use wire::{AccountId, ClientKey, KeyKind, Role};
+use wire::{AccountId, ClientKey, KeyKind, NodeState, Role};
 
 use crate::{ClientError, Connection};
+
+/// The state of a node as it is shown to users.
+pub fn state_word(node: &NodeRecord) -> &'static str {
+    match node.state {
+        NodeState::Up if node.is_restarting => "restarting",
+        NodeState::Up if node.health.disk != DiskState::Ok => node.health.disk.word(),
+        NodeState::Up if node.health.failure.is_some() => "unhealthy",
+        NodeState::Up if node.health.is_suspect => "suspect",
+        state => state.word(),
+    }
+}
 
 /// The nodes of one server.
 #[derive(Clone, Debug)]

@@ -97,19 +97,19 @@ pub struct Backend {
 
 impl Backend {
     /// The listed allocations whose names `is_own` accepts.
-    pub fn list(&self, is_own: impl Fn(&str) -> bool) -> Result<Vec<Allocation>, String> {
+    pub fn list(&self, is_own: impl Fn(&str) -> bool) -> Result<Vec<Allocation>, BackendError> {
         let text = self.run(&self.templates.list, &[], "")?;
         let own = text
             .lines()
             .filter(|line| line.split_whitespace().any(&is_own));
-        let parse = |line| {
+        let parse = |line: &str| {
             let allocation = parse_line(line).filter(|allocation| is_own(&allocation.name));
-            allocation.ok_or_else(|| format!("expected ID STATE NAME, but got '{line}'"))
+            allocation.ok_or_else(|| BackendError::BadListing { line: line.into() })
         };
         own.map(parse).collect()
     }
 
-    pub fn submit(&self, name: &str, log: &Path, script: &str) -> Result<(), String> {
+    pub fn submit(&self, name: &str, log: &Path, script: &str) -> Result<(), BackendError> {
         self.run(
             &self.templates.submit,
             &[("name", name), ("log", &log.to_string_lossy())],
@@ -118,7 +118,7 @@ impl Backend {
         .map(drop)
     }
 
-    pub fn cancel(&self, allocation: &Allocation) -> Result<(), String> {
+    pub fn cancel(&self, allocation: &Allocation) -> Result<(), BackendError> {
         self.run(
             &self.templates.cancel,
             &[("id", &allocation.id), ("name", &allocation.name)],
@@ -138,19 +138,19 @@ impl Backend {
             ("log", &file.to_string_lossy()),
         ];
         self.run(template, &variables, "")
-            .unwrap_or_else(|why| why)
+            .unwrap_or_else(|error| error.to_string())
             .lines()
             .map(str::to_owned)
             .collect()
     }
 
-    /// Runs a template, and returns its standard output or the reason for its failure.
+    /// Runs a template, and returns its standard output.
     fn run(
         &self,
         template: &str,
         variables: &[(&str, &str)],
         input: &str,
-    ) -> Result<String, String> {
+    ) -> Result<String, BackendError> {
         let mut command = Command::new("/bin/sh");
         command
             .args(["-ec", template, "sh"])
@@ -160,23 +160,26 @@ impl Backend {
             .envs(self.variables.iter().cloned())
             .envs(variables.iter().copied());
         node::child::unblock_signals(&mut command, SigSet::all());
-        run_with_timeout(&mut command, input).map_err(|error| error.to_string())
+        run_with_timeout(&mut command, input)
     }
 }
 
+/// Why a command of a back end has failed.
 #[derive(Debug, thiserror::Error)]
-enum RunError {
+pub enum BackendError {
     #[error("cannot run the command: {0}")]
     Io(#[from] io::Error),
     #[error("it did not end within {} s", COMMAND_TIMEOUT.as_secs())]
     TimedOut,
     #[error("{stderr} ({status})")]
     Failed { status: ExitStatus, stderr: String },
+    #[error("expected ID STATE NAME, but got '{line}'")]
+    BadListing { line: String },
 }
 
 /// Runs a command with a timeout. Its standard streams are unnamed files, so that a process that
 /// the command leaves behind cannot block the caller.
-fn run_with_timeout(command: &mut Command, input: &str) -> Result<String, RunError> {
+fn run_with_timeout(command: &mut Command, input: &str) -> Result<String, BackendError> {
     let mut stdin = tempfile::tempfile()?;
     let stdout = tempfile::tempfile()?;
     let stderr = tempfile::tempfile()?;
@@ -197,14 +200,14 @@ fn run_with_timeout(command: &mut Command, input: &str) -> Result<String, RunErr
                 kill_process_group(Pid::from_child(&child), Signal::KILL)
                     .map_err(io::Error::from)?;
                 child.wait()?;
-                return Err(RunError::TimedOut);
+                return Err(BackendError::TimedOut);
             }
         }
     };
 
     if !status.success() {
         let stderr = read_trimmed(stderr)?;
-        return Err(RunError::Failed { status, stderr });
+        return Err(BackendError::Failed { status, stderr });
     }
     Ok(read_trimmed(stdout)?)
 }

@@ -132,7 +132,7 @@ pub fn lock(dir: &Path) -> Result<File, Failure> {
 }
 
 /// Replaces a file atomically.
-pub fn write(path: &Path, text: &str, mode: u32) -> Result<(), Failure> {
+pub(crate) fn write(path: &Path, text: &str, mode: u32) -> Result<(), Failure> {
     let write = || -> io::Result<()> {
         let mut fresh = path.as_os_str().to_owned();
         fresh.push(".new");

@@ -7,11 +7,9 @@ use std::path::Path;
 use client::report::Failure;
 use node::Certificate;
 use node::directory::ProcessDir;
-use node::settings::file::{binds_on_all_interfaces, default_port, free_port};
+use node::settings::file::{binds_on_all_interfaces, free_port};
 use serde::Deserialize;
 use wire::{ErrorCode, NodeId, Role};
-
-use crate::supervisor::Supervised;
 
 pub const LOOPBACK: &str = "127.0.0.1";
 /// The socket of a storage node for bulk transfers, in its data directory.
@@ -51,45 +49,6 @@ impl Place {
             role,
             location,
         }
-    }
-
-    /// Parses `NAME=HOST[:PORT]`.
-    pub fn parse(role: Role, text: &str) -> Result<Self, String> {
-        let example = "expected NAME=HOST or NAME=HOST:PORT, e.g. m1=10.0.0.1:7001";
-        let (name, address) = text.split_once('=').ok_or(format!("'{text}': {example}"))?;
-        let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
-        if name.is_empty()
-            || name.starts_with('.')
-            || ["keys", "accounts", "lock"].contains(&name)
-            || !name.chars().all(is_allowed)
-        {
-            return Err(format!(
-                "invalid node name '{name}': use letters, digits, '.', '_' and '-'; {example}"
-            ));
-        }
-
-        let default_port = default_port(role);
-        let (host, port) = match address.rsplit_once(':') {
-            Some((host, port)) if !host.contains(':') || host.ends_with(']') => (
-                host,
-                port.parse()
-                    .map_err(|_| format!("invalid port '{port}': {example}"))?,
-            ),
-            _ => (address, default_port),
-        };
-        let host = node::parse_host(host)
-            .map_err(|_| format!("other machines cannot connect to host '{host}': {example}"))?;
-
-        if role == Role::Gateway && host != "127.0.0.1" {
-            return Err(format!(
-                "a gateway needs TLS to listen on '{host}': use 127.0.0.1, and change its settings"
-            ));
-        }
-        // The second socket uses the next port.
-        if port == 0 || port == u16::MAX {
-            return Err(format!("port {port} cannot be used: {example}"));
-        }
-        Ok(Self::new(name, role, PlaceKind::At { host, port }))
     }
 }
 
@@ -165,18 +124,6 @@ impl NodePlan {
     pub fn endpoint(&self, bind: &str) -> String {
         node::with_host(bind, &self.host)
     }
-
-    /// The process as `zg dev` runs it, with a log beside its directory.
-    pub fn supervised(&self) -> Supervised {
-        let log = Some(self.dir.0.with_added_extension("log"));
-        Supervised {
-            name: self.name.clone(),
-            role: self.role,
-            dir: self.dir.clone(),
-            log,
-            server_keys: Vec::new(),
-        }
-    }
 }
 
 /// The addresses to bind for two sockets at a host. ZeroMQ cannot bind host names.
@@ -250,41 +197,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_place_is_a_name_and_an_address() {
-        let endpoints = |text| Place::parse(Role::Master, text).map(|place| place.location);
-        let at = |host: &str, port| {
-            Ok(PlaceKind::At {
-                host: host.into(),
-                port,
-            })
-        };
-
-        assert_eq!(endpoints("m1=10.0.0.1"), at("10.0.0.1", 7001));
-        assert_eq!(endpoints("m-1=host.example:99"), at("host.example", 99));
-        assert_eq!(endpoints("m1=[::1]:99"), at("::1", 99));
+    fn a_host_name_is_bound_on_all_interfaces() {
         assert_eq!(
             binds_at("::1", 99),
             ("tcp://[::1]:99".into(), "tcp://[::1]:100".into())
         );
         assert_eq!(binds_at("host.example", 99).0, "tcp://*:99");
-
-        for (text, value) in [
-            ("m1", "'m1'"),
-            ("=h", "''"),
-            ("a/b=h", "'a/b'"),
-            ("..=h", "'..'"),
-            ("m1=", "''"),
-            ("m1=h:x", "'x'"),
-            ("m1=h:0", "port 0"),
-            ("m1=h:65535", "port 65535"),
-            ("m1=tcp://h", "'//h'"),
-            ("m1=0.0.0.0", "'0.0.0.0'"),
-        ] {
-            let refused = endpoints(text).expect_err(text);
-            assert!(
-                refused.contains(value) && refused.contains("m1=10.0.0.1:7001"),
-                "{text}: {refused}"
-            );
-        }
     }
 }

@@ -1,23 +1,18 @@
-//! `zg backup`, and the format of its file.
-//!
-//! The file begins with the masters' `Backup`. With `--files`, stored files follow, each as its
-//! hash, its length in 8 bytes, and its content.
+//! `zg backup`.
 
 use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom, Write};
-use std::path::{Path, PathBuf};
+use std::io::{self, Seek, Write};
+use std::path::PathBuf;
 
 use clap::Args;
 use client::escape::quoted;
 use client::quantity::size_text;
 use client::report::Failure;
-use client::{Connection, ReadError};
-use content::StoredRange;
-use master::core::state::State;
-use master::core::{Backup, SnapshotHeader, decode_snapshot};
+use launch::backup::{copy_files, state_of};
+use master::core::{Backup, SnapshotHeader};
 use serde_json::json;
 use terminal::context::{CommandResult, Context};
-use wire::{ErrorCode, FileId};
+use wire::ErrorCode;
 
 /// Back up a running cluster
 ///
@@ -109,66 +104,4 @@ impl BackupCommand {
             .exit(1)
             .hint("See: zg file fsck"))
     }
-}
-
-/// Reads the beginning of a backup. Also returns the state that it contains, and that state's
-/// header.
-pub fn read(from: impl Read, path: &Path) -> Result<(Backup, State, SnapshotHeader), Failure> {
-    let backup = Backup::read(from).map_err(|error| Failure::unreadable(path, &error))?;
-    let (state, header) = state_of(&backup, path)?;
-    Ok((backup, state, header))
-}
-
-fn state_of(backup: &Backup, path: &Path) -> Result<(State, SnapshotHeader), Failure> {
-    decode_snapshot(&backup.snapshot).map_err(|error| {
-        let hint = SnapshotHeader::decode(&backup.snapshot)
-            .map(|header| format!("Use zg from build {}", header.writer));
-        let error = io::Error::other(format!("its state is unreadable: {error}"));
-        Failure::unreadable(path, &error).hint(hint.unwrap_or_default())
-    })
-}
-
-/// Appends the stored files that a state lists. Returns their number, and an error for each file
-/// that still exists but cannot be read.
-fn copy_files(
-    from: &mut Connection,
-    state: &State,
-    to: &mut File,
-    path: &Path,
-) -> Result<(u64, Vec<String>), Failure> {
-    let failed = |error: io::Error| Failure::unwritable(path, &error);
-    let mut copied = 0;
-    let mut missing = Vec::new();
-
-    let files = state.files.all_after(FileId::NIL);
-    let files: Vec<_> = files.filter(|(_, known)| !known.is_condemned).collect();
-    let ranges = files
-        .iter()
-        .map(|(_, it)| StoredRange::of_file(it.hash, it.length));
-    let mut list = from.read_list(ranges);
-
-    for (file, known) in files {
-        let start = to.stream_position().map_err(failed)?;
-        to.write_all(&[&known.hash.0[..], &known.length.to_le_bytes()].concat())
-            .map_err(failed)?;
-        let range = StoredRange::of_file(known.hash, known.length);
-        let error = match from.read_range(&mut list, range, to) {
-            Ok(_) => {
-                copied += 1;
-                continue;
-            }
-            Err(ReadError::Output(error)) => return Err(failed(error)),
-            Err(ReadError::Client(error)) if error.affects_all() => return Err(error.into()),
-            Err(ReadError::Client(error @ client::ClientError::NoStorage { .. })) => {
-                return Err(error.into());
-            }
-            Err(ReadError::Client(error)) => error,
-        };
-
-        to.set_len(start)
-            .and_then(|()| to.seek(SeekFrom::Start(start)))
-            .map_err(failed)?;
-        missing.extend(from.file(file)?.map(|_| format!("{file}: {error}")));
-    }
-    Ok((copied, missing))
 }

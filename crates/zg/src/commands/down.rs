@@ -6,15 +6,16 @@ use std::path::Path;
 use clap::Args;
 use client::cluster::up_command;
 use client::report::Failure;
+use launch::up::down::shut_down;
+use launch::up::error::HostError;
+use launch::up::host::Host;
+use launch::up::record::UpRecord;
 use serde_json::json;
 use terminal::context::{CommandResult, Context};
 use terminal::output::eprint;
 use wire::ErrorCode;
 
-use super::up::agent::{Part, Step};
-use super::up::host::{self, Host, Program, RunAs};
-use super::up::record::UpRecord;
-use super::up::{cluster_dir, failure_line, lock, remove_cluster_dir};
+use super::up::{cluster_dir, failure_line};
 
 /// Stop the cluster that `zg up` started
 ///
@@ -41,30 +42,8 @@ impl DownCommand {
         if self.purge {
             confirm(&dir, &record)?;
         }
-        let lock = lock(&dir)?;
 
-        let listed = record.machines.iter().cloned();
-        let mut hosts: Vec<Host> = listed
-            .map(|it| Host::new(it, &record.cluster, record.dir.clone()))
-            .collect();
-        stop(&mut hosts)?;
-        // An interrupted `zg up` may have recorded a host name that is not reachable.
-        hosts.retain(|host| host.is_installed || !host.listed.is_untried);
-        if self.purge {
-            host::each(&mut hosts, purge);
-        }
-        // The ssh connections are no longer needed.
-        for session in hosts
-            .iter()
-            .filter_map(|host| host.session().ok().flatten())
-        {
-            session.close();
-        }
-
-        drop(lock);
-        if self.purge {
-            forget(&dir, record, &hosts)?;
-        }
+        let hosts = shut_down(&dir, record, self.purge)?;
         Ok(self.report(context, &hosts))
     }
 
@@ -76,12 +55,13 @@ impl DownCommand {
             "stopped"
         };
         let line = |host: &Host| match &host.failure {
-            Some(why) => failure_line(host.name(), why),
+            Some(error) => failure_line(host.name(), error),
             None => format!("{}: {done}\n", host.name()),
         };
-        let values = hosts
-            .iter()
-            .map(|it| json!({"name": it.name(), "error": it.failure}));
+        let values = hosts.iter().map(|host| {
+            let error = host.failure.as_ref().map(HostError::to_string);
+            json!({"name": host.name(), "error": error})
+        });
         context.output.value("machines", values.collect(), || {
             hosts.iter().map(line).collect()
         });
@@ -117,45 +97,4 @@ fn confirm(dir: &Path, record: &UpRecord) -> Result<(), Failure> {
             up_command(dir, "down --purge")
         )),
     )
-}
-
-/// Stops the workers first, so that they can still return their chunks.
-fn stop(hosts: &mut [Host]) -> Result<(), Failure> {
-    let program = Program::running()?;
-    host::prepare_all(hosts, &program);
-
-    host::each(hosts, |host| {
-        host.prepare_root(&program)?;
-        if host.is_foreign() {
-            return Err("it belongs to another cluster now, and was not changed".into());
-        }
-        if host.of_root.is_some() {
-            host.order(RunAs::Root, Step::Stop(Part::Worker))?;
-        }
-        host.order(RunAs::User, Step::Stop(Part::Worker)).map(drop)
-    });
-    host::each(hosts, |host| {
-        host.order(RunAs::User, Step::Stop(Part::Server)).map(drop)
-    });
-    Ok(())
-}
-
-fn purge(host: &mut Host) -> Result<(), String> {
-    if host.of_root.is_some() {
-        host.purge(RunAs::Root)?;
-    }
-    host.purge(RunAs::User)
-}
-
-/// Deletes the login, and remembers only the machines that still have to be purged.
-fn forget(dir: &Path, mut record: UpRecord, hosts: &[Host]) -> Result<(), Failure> {
-    remove_cluster_dir(dir)?;
-
-    let is_left = |host: &&Host| !host.is_usable() && !host.is_foreign();
-    record.machines = Vec::from_iter(hosts.iter().filter(is_left).map(|it| it.listed.clone()));
-    if record.machines.is_empty() {
-        return Ok(());
-    }
-    record.is_purged = true;
-    record.save(dir)
 }

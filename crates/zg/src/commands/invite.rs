@@ -8,7 +8,7 @@ use client::admin::account;
 use client::escape::quoted;
 use client::quantity::parse_duration_ms;
 use client::report::Failure;
-use launch::server_dir::SERVER_ROLES;
+use launch::server::SERVER_ROLES;
 use node::invitation::InvitationFile;
 use terminal::context::{CommandResult, Context};
 use terminal::output::Output;

@@ -180,7 +180,7 @@ impl TopLevelCommand {
             Self::Service(command) => command.execute(context),
             Self::Up(command) => command.execute(context),
             Self::Down(command) => command.execute(context),
-            Self::UpAgent => up::agent::execute(),
+            Self::UpAgent => up::execute_agent(),
             Self::Server(command) => command.execute(context),
             Self::Invite(command) => command.execute(context),
             Self::Join(command) => command.execute(context),

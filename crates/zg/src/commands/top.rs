@@ -6,6 +6,7 @@ use std::io::{self, IsTerminal};
 use std::thread;
 use std::time::Duration as StdDuration;
 
+use client::admin::machine::state_word;
 use client::escape::printable;
 use client::json;
 use client::quantity::{cpus_text, size_text};
@@ -21,7 +22,6 @@ use wire::stream::TerminalSize;
 use wire::{Instant, Role, WallTime};
 
 use crate::ui::jobs::{LIST_EXPENDABLE, LIST_HEADERS, list_row, used_cpus, used_memory};
-use crate::ui::nodes::state_word;
 use crate::ui::progress::JobBar;
 use crate::ui::screen::terminal_size;
 

@@ -3,6 +3,7 @@
 pub mod accounts;
 pub mod advice;
 pub mod file_requests;
+pub mod findings;
 pub mod ids;
 pub mod jobs;
 pub mod json_text;

@@ -4,9 +4,8 @@ use client::admin::usage::name_in_ledger;
 use client::report::Failure;
 use client::{ClientError, Connection, json};
 use serde_json::Value;
-use wire::health::DiskState;
 use wire::record::NodeRecord;
-use wire::{AccountId, NodeName, NodeState, Role};
+use wire::{AccountId, NodeName, Role};
 
 /// Finds a node by its name or the beginning of its ID.
 pub fn select_node(connection: &mut Connection, word: &str) -> Result<NodeRecord, Failure> {
@@ -32,16 +31,6 @@ pub fn names_offer(word: &str, user: AccountId, row: &Value) -> bool {
     let name = row["node"].as_str().unwrap_or_default();
     row["node_id"] == word
         || owner.is_some_and(|owner| NodeName { owner, name }.matches(word, user))
-}
-
-pub fn state_word(node: &NodeRecord) -> &'static str {
-    match node.state {
-        NodeState::Up if node.is_restarting => "restarting",
-        NodeState::Up if node.health.disk != DiskState::Ok => node.health.disk.word(),
-        NodeState::Up if node.health.failure.is_some() => "unhealthy",
-        NodeState::Up if node.health.is_suspect => "suspect",
-        state => state.word(),
-    }
 }
 
 /// The accounts whose jobs a worker runs.

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use client::report::Failure;
 use launch::layout::{Layout, NodePlan, Place, PlaceKind};
+use node::settings::file::default_port;
 use serde_json::{Value, json};
 use terminal::context::{CommandResult, Context};
 use wire::Role;
@@ -23,7 +24,7 @@ pub struct InitCommand {
     dir: PathBuf,
     /// Name and address of a master, which uses PORT and PORT+1 [default port: 7001]
     #[arg(long = "master", value_name = "NAME=HOST[:PORT]", required = true,
-              value_parser = |text: &str| Place::parse(Role::Master, text))]
+              value_parser = |text: &str| parse_place(Role::Master, text))]
     masters: Vec<Place>,
     #[command(flatten)]
     others: OtherPlaces,
@@ -83,18 +84,18 @@ impl InitCommand {
 pub struct OtherPlaces {
     /// Name and address of a load balancer [default port: 7101]
     #[arg(long = "loadbalancer", value_name = "NAME=HOST[:PORT]",
-          value_parser = |text: &str| Place::parse(Role::LoadBalancer, text))]
+          value_parser = |text: &str| parse_place(Role::LoadBalancer, text))]
     load_balancers: Vec<Place>,
     /// Name and address of a storage node, which uses PORT and PORT+1 [default port: 7201]
     #[arg(long = "storage", value_name = "NAME=HOST[:PORT]",
-          value_parser = |text: &str| Place::parse(Role::Storage, text))]
+          value_parser = |text: &str| parse_place(Role::Storage, text))]
     storages: Vec<Place>,
     /// Name and address of a worker [default port: 7301]
     #[arg(long = "worker", value_name = "NAME=HOST[:PORT]",
-          value_parser = |text: &str| Place::parse(Role::Worker, text))]
+          value_parser = |text: &str| parse_place(Role::Worker, text))]
     workers: Vec<Place>,
     /// Name and address of a gateway; the host must be 127.0.0.1 [default port: 7700]
-    #[arg(long = "gateway", value_name = "NAME=HOST[:PORT]", value_parser = |text: &str| Place::parse(Role::Gateway, text))]
+    #[arg(long = "gateway", value_name = "NAME=HOST[:PORT]", value_parser = |text: &str| parse_place(Role::Gateway, text))]
     gateways: Vec<Place>,
 }
 
@@ -108,6 +109,51 @@ impl OtherPlaces {
         ]
         .concat()
     }
+}
+
+/// Parses `NAME=HOST[:PORT]`.
+fn parse_place(role: Role, text: &str) -> Result<Place, Failure> {
+    let invalid = |why: String| {
+        Failure::usage(format!(
+            "{why} expected NAME=HOST or NAME=HOST:PORT, e.g. m1=10.0.0.1:7001"
+        ))
+    };
+
+    let (name, address) = text
+        .split_once('=')
+        .ok_or_else(|| invalid(format!("'{text}':")))?;
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
+    if name.is_empty()
+        || name.starts_with('.')
+        || ["keys", "accounts", "lock"].contains(&name)
+        || !name.chars().all(is_allowed)
+    {
+        return Err(invalid(format!(
+            "invalid node name '{name}': use letters, digits, '.', '_' and '-';"
+        )));
+    }
+
+    let (host, port) = match address.rsplit_once(':') {
+        Some((host, port)) if !host.contains(':') || host.ends_with(']') => (
+            host,
+            port.parse()
+                .map_err(|_| invalid(format!("invalid port '{port}':")))?,
+        ),
+        _ => (address, default_port(role)),
+    };
+    let host = node::parse_host(host)
+        .map_err(|_| invalid(format!("other machines cannot connect to host '{host}':")))?;
+
+    if role == Role::Gateway && host != "127.0.0.1" {
+        return Err(Failure::usage(format!(
+            "a gateway needs TLS to listen on '{host}': use 127.0.0.1, and change its settings"
+        )));
+    }
+    // The second socket uses the next port.
+    if port == 0 || port == u16::MAX {
+        return Err(invalid(format!("port {port} cannot be used:")));
+    }
+    Ok(Place::new(name, role, PlaceKind::At { host, port }))
 }
 
 fn to_json(nodes: &[NodePlan]) -> Value {
@@ -130,4 +176,44 @@ fn start_steps(node: &NodePlan) -> String {
     format!(
         "copy {name}/ to the machine of {endpoint}, and run there: zg {role} {name}/settings.toml\n"
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_place_is_a_name_and_an_address() {
+        let endpoints = |text| parse_place(Role::Master, text).map(|place| place.location);
+        let at = |host: &str, port| PlaceKind::At {
+            host: host.into(),
+            port,
+        };
+
+        assert_eq!(endpoints("m1=10.0.0.1").unwrap(), at("10.0.0.1", 7001));
+        assert_eq!(
+            endpoints("m-1=host.example:99").unwrap(),
+            at("host.example", 99)
+        );
+        assert_eq!(endpoints("m1=[::1]:99").unwrap(), at("::1", 99));
+
+        for (text, value) in [
+            ("m1", "'m1'"),
+            ("=h", "''"),
+            ("a/b=h", "'a/b'"),
+            ("..=h", "'..'"),
+            ("m1=", "''"),
+            ("m1=h:x", "'x'"),
+            ("m1=h:0", "port 0"),
+            ("m1=h:65535", "port 65535"),
+            ("m1=tcp://h", "'//h'"),
+            ("m1=0.0.0.0", "'0.0.0.0'"),
+        ] {
+            let refused = endpoints(text).expect_err(text).message;
+            assert!(
+                refused.contains(value) && refused.contains("m1=10.0.0.1:7001"),
+                "{text}: {refused}"
+            );
+        }
+    }
 }

@@ -1,6 +1,6 @@
 //! `zg join`: adds this machine to a cluster, in the role that its invitation specifies.
 
-pub mod newcomer;
+mod examine;
 
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -9,17 +9,19 @@ use std::process::Command;
 use clap::Args;
 use client::escape::quoted;
 use client::report::Failure;
+use launch::newcomer::Newcomer;
 use launch::ready::PROBE_INTERVAL;
 use launch::unit::SystemdUnit;
 use node::Invitation;
 use node::invitation::{InvitationFile, JOIN_VARIABLE};
 use node::program::PlaceArguments;
 use terminal::context::{CommandResult, Context};
+use terminal::output::print;
 use wire::{ErrorCode, Role};
 use worker::command_line::WorkerOptions;
 
-use super::server::run::prepare_server;
-use newcomer::Newcomer;
+use super::server::run::{prepare_server, run_server};
+use examine::{examine_later, examine_now};
 
 /// Add this machine to a cluster, and run its server or worker
 ///
@@ -65,7 +67,7 @@ impl JoinCommand {
             InvitationFile::Single(invitation) if self.service => self.install(context, invitation),
             InvitationFile::Single(invitation) => {
                 if is_worker && !self.worker.is_ephemeral(false) {
-                    newcomer::examine_later(context, &self.place.dir_of(Role::Worker));
+                    examine_later(context, &self.place.dir_of(Role::Worker));
                 }
                 Err(self.become_role(invitation))
             }
@@ -100,9 +102,10 @@ impl JoinCommand {
                 false
             },
         )?;
+        print(&service.installed_text());
 
         if role == Role::Worker {
-            return newcomer.examine(context);
+            return examine_now(context, newcomer);
         }
         Ok(0)
     }
@@ -134,7 +137,7 @@ impl JoinCommand {
 }
 
 /// Joins a cluster with the invitations of a server's processes, and runs the server.
-pub fn join_as_server(
+fn join_as_server(
     context: &Context,
     invitations: &[Invitation],
     place: &PlaceArguments,
@@ -149,5 +152,5 @@ pub fn join_as_server(
         ));
     }
 
-    server.start(place.address.as_deref(), is_new)
+    run_server(server, place.address.as_deref(), is_new)
 }

@@ -2,13 +2,13 @@
 
 use clap::Args;
 use client::{Cluster, Connection};
+use launch::restore::master_dir::{endpoints_of, load_master, master_in, no_master};
 use node::directory::default_dir;
 use node::settings::Server;
 use terminal::context::{CommandResult, Context};
 use wire::{AccountId, Duration, Role};
 
 use crate::commands::login::log_in;
-use crate::commands::restore::master_dir::{endpoints_of, load_master, master_in, no_master};
 
 /// Create a new operator key if yours is lost
 ///

@@ -1,7 +1,7 @@
 //! `zg node info`.
 
 use clap::Args;
-use client::admin::machine::ServerNodes;
+use client::admin::machine::{ServerNodes, state_word};
 use client::escape::{printable, quoted};
 use client::json;
 use client::quantity::{age_text, size_text};
@@ -15,7 +15,7 @@ use wire::record::{InputCounts, NodeHealth, NodeRecord};
 use wire::resources::{WHOLE, thousandths_text};
 
 use super::list;
-use crate::ui::nodes::{select_node, served, state_word};
+use crate::ui::nodes::{select_node, served};
 
 /// Show the details of a node, or the processes of a server
 #[derive(Args)]

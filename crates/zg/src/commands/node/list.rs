@@ -1,7 +1,7 @@
 //! `zg node list`.
 
 use clap::Args;
-use client::admin::machine::ServerNodes;
+use client::admin::machine::{ServerNodes, state_word};
 use client::escape::printable;
 use client::json;
 use client::quantity::{cpus_text, size_text};
@@ -10,7 +10,7 @@ use terminal::output::Output;
 use wire::record::NodeRecord;
 
 use crate::ui::ids;
-use crate::ui::nodes::{served, state_word};
+use crate::ui::nodes::served;
 
 const HEADERS: [&str; 11] = [
     "NAME", "ROLE", "STATE", "DUTY", ">PID", ">CPUS", ">MEMORY", ">GPUS", "SERVES", "VERSION",

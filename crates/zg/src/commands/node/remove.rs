@@ -4,11 +4,11 @@ use clap::Args;
 use client::admin::machine::Machine;
 use client::report::Failure;
 use client::{ClientError, Connection};
+use launch::up::record::UpRecord;
 use serde_json::json;
 use terminal::context::{CommandResult, Context};
 use wire::Role;
 
-use crate::commands::up::record::UpRecord;
 use crate::ui::nodes::select_node;
 
 /// Permanently remove a machine or a node

@@ -3,13 +3,13 @@
 use clap::Args;
 use client::escape::quoted;
 use client::report::Failure;
-use launch::server_dir::ServerDir;
+use launch::server::ServerDir;
 use node::Announcer;
 use node::directory::host_name;
 use node::program::PlaceArguments;
 use terminal::context::{CommandResult, Context};
 
-use super::run::prepare_server;
+use super::run::{prepare_server, run_server};
 use crate::commands::cluster::known::use_new_cluster;
 
 /// Create a cluster, and run its first server
@@ -37,7 +37,7 @@ impl InitCommand {
         if is_new {
             create_cluster(context, &server.dir, &place)?;
         }
-        server.start(place.address.as_deref(), is_new)
+        run_server(server, place.address.as_deref(), is_new)
     }
 }
 

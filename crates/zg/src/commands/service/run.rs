@@ -7,6 +7,7 @@ use std::path::Path;
 
 use clap::Args;
 use client::Connection;
+use client::admin::machine::state_word;
 use client::admin::usage::name_in_ledger;
 use client::quantity::{parse_duration_ms, parse_size};
 use client::report::Failure;
@@ -21,7 +22,7 @@ use super::list::summary;
 use super::remove::stop;
 use crate::commands::ledger::contracts::signing_account::perform;
 use crate::ui::json_text::plain;
-use crate::ui::nodes::{names_offer, state_word};
+use crate::ui::nodes::names_offer;
 
 /// The longest wait for the container's port.
 const START_TIME_MAX: Duration = Duration::from_secs(120);

@@ -1,30 +1,25 @@
-//! Waits until the node that `zg join` starts has registered, and examines a new worker.
+//! Waits until a node that joins a cluster has registered, and examines a new worker.
 //!
 //! A worker's key may read the list of nodes and the worker's own capability report, but may not
 //! submit jobs. The self-test therefore runs only if the user is logged in to the same cluster on
 //! this machine.
 
-use std::fs;
-use std::io::{self, IsTerminal};
 use std::net::TcpStream;
 use std::thread;
 
 use client::report::Failure;
 use client::{ClientError, Cluster, Connection};
-use launch::layout::BoundEndpoints;
-use launch::ready::READY_TIMEOUT;
 use node::Via;
 use node::directory::ProcessDir;
 use node::settings::Server;
-use rustix::process::{Signal, getpid, getppid, set_parent_process_death_signal};
-use terminal::context::{CommandResult, Context};
-use terminal::output::eprint;
 use wire::capability_report::CapabilityReport;
 use wire::query::ListNodes;
 use wire::record::NodeRecord;
 use wire::{BootNonce, Duration, NodeId, NodeState, Role};
 
-use crate::commands::doctor::WorkerFindings;
+use crate::doctor::WorkerFindings;
+use crate::layout::BoundEndpoints;
+use crate::ready::{READY_TIMEOUT, is_alive};
 
 /// How long to wait for a worker to test the addresses of the cluster.
 const CAPABILITY_REPORT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -98,66 +93,46 @@ impl Newcomer {
             .is_some_and(|record| is_new_boot(&record, self.earlier_boot))
     }
 
-    /// Prints what is wrong with a worker that is up. Returns 1 if there is a problem.
-    pub fn examine(mut self, context: &Context) -> CommandResult {
+    /// Examines a worker that is up. `log_in` returns the user's own connection, if there is one.
+    pub fn examine(
+        mut self,
+        log_in: impl FnOnce() -> Option<Connection>,
+    ) -> Result<Examination, ClientError> {
         let capability_report = wait_for_capability_report(&mut self.connection, self.node)?;
         let nodes = self.connection.list(ListNodes::default())?;
 
-        let mut found = WorkerFindings::default();
-        let mut next = "";
-        if let Some(mut login) = login_to_cluster_of(context, self.node) {
-            found = WorkerFindings::examine(&mut login, &nodes, Some(self.node))?;
-        } else {
-            let record = nodes.iter().find(|node| node.node == self.node);
-            if let Some((record, capability_report)) = record.zip(capability_report) {
-                found.add_capability_report(record, &capability_report, &nodes);
-            }
-            next = "to run a test job on this worker, run zg doctor where you are logged in\n";
+        if let Some(mut login) = log_in().and_then(|login| of_same_cluster(login, self.node)) {
+            return Ok(Examination {
+                findings: WorkerFindings::examine(&mut login, &nodes, Some(self.node))?,
+                is_logged_in: true,
+            });
         }
 
-        eprint(&(found.text() + next));
-        Ok(u8::from(found.has_problem()))
+        let mut findings = WorkerFindings::default();
+        let record = nodes.iter().find(|node| node.node == self.node);
+        if let Some((record, capability_report)) = record.zip(capability_report) {
+            findings.add_capability_report(record, &capability_report, &nodes);
+        }
+        Ok(Examination {
+            findings,
+            is_logged_in: false,
+        })
     }
 }
 
-/// Starts a child process that examines the worker which this process is about to become. This
-/// happens only for a logged-in user at a terminal; the worker logs its own findings in any case.
-///
-/// Must be called before any thread is started.
-pub fn examine_later(context: &Context, dir: &ProcessDir) {
-    let is_wanted = io::stderr().is_terminal() && context.output.shows_progress();
-    if !is_wanted || Cluster::find(context.cluster.as_deref()).is_err() || is_alone_in_group() {
-        return;
-    }
-
-    let worker = getpid();
-    // SAFETY: this process has a single thread, so the child may do anything.
-    if unsafe { libc::fork() } != 0 {
-        return;
-    }
-
-    let _ = set_parent_process_death_signal(Some(Signal::TERM));
-    if getppid() == Some(worker)
-        && let Err(failure) = examine_when_up(context, dir)
-    {
-        eprint(&format!("zg join: no test job ran: {}\n", failure.message));
-    }
-    std::process::exit(0);
+/// The result of examining a new worker.
+pub struct Examination {
+    pub findings: WorkerFindings,
+    /// False if the self-test was skipped, because the user has no login to the worker's cluster.
+    pub is_logged_in: bool,
 }
 
-/// True if this process has its own cgroup. A child process in that cgroup would prevent the worker
-/// from creating cgroups below it.
-fn is_alone_in_group() -> bool {
-    let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let Some(group) = groups.lines().find_map(|line| line.strip_prefix("0::")) else {
-        return false;
-    };
-    fs::read_to_string(format!("/sys/fs/cgroup{group}/cgroup.procs"))
-        .is_ok_and(|members| members.lines().count() == 1)
-}
-
-fn examine_when_up(context: &Context, dir: &ProcessDir) -> Result<(), Failure> {
-    let mut login = context.connect()?;
+/// Waits for the worker that is starting in `dir`, and examines it with the user's connection.
+/// Returns `None` if the worker does not register in time.
+pub fn examine_when_up(
+    mut login: Connection,
+    dir: &ProcessDir,
+) -> Result<Option<WorkerFindings>, Failure> {
     login.on_waiting = None;
     let clock = login.clock();
     let started_at = clock.now();
@@ -180,11 +155,11 @@ fn examine_when_up(context: &Context, dir: &ProcessDir) -> Result<(), Failure> {
         if is_up {
             wait_for_capability_report(&mut login, node)?;
             let nodes = login.nodes()?;
-            eprint(&WorkerFindings::examine(&mut login, &nodes, Some(node))?.text());
-            break;
+            let findings = WorkerFindings::examine(&mut login, &nodes, Some(node))?;
+            return Ok(Some(findings));
         }
     }
-    Ok(())
+    Ok(None)
 }
 
 fn record_of(connection: &mut Connection, node: NodeId) -> Option<NodeRecord> {
@@ -193,12 +168,12 @@ fn record_of(connection: &mut Connection, node: NodeId) -> Option<NodeRecord> {
 }
 
 fn is_new_boot(record: &NodeRecord, earlier_boot: Option<BootNonce>) -> bool {
-    record.state != NodeState::Lost && !record.has_left && Some(record.boot) != earlier_boot
+    is_alive(record) && Some(record.boot) != earlier_boot
 }
 
 /// Waits until a worker has tested the addresses of the cluster and, unless one of them was
 /// unreachable, is ready for work.
-pub fn wait_for_capability_report(
+pub(crate) fn wait_for_capability_report(
     connection: &mut Connection,
     node: NodeId,
 ) -> Result<Option<CapabilityReport>, ClientError> {
@@ -216,9 +191,8 @@ pub fn wait_for_capability_report(
     }
 }
 
-/// The user's own connection, if it is to the same cluster as this node.
-fn login_to_cluster_of(context: &Context, node: NodeId) -> Option<Connection> {
-    let mut login = context.connect().ok()?;
+/// Returns the user's connection if it leads to the cluster of this node.
+fn of_same_cluster(mut login: Connection, node: NodeId) -> Option<Connection> {
     login.on_waiting = None;
     login.timeout = REQUEST_TIMEOUT;
     record_of(&mut login, node).map(|_| login)

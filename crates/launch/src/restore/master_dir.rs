@@ -4,12 +4,13 @@ use std::path::{Path, PathBuf};
 
 use client::escape::quoted;
 use client::report::Failure;
-use launch::layout::LOOPBACK;
 use node::directory::{ProcessDir, SETTINGS};
 use node::{Announcer, Certificate, HostAddress};
 use wire::{ErrorCode, NodeId, Role};
 
-pub fn invalid(message: impl ToString) -> Failure {
+use crate::layout::LOOPBACK;
+
+pub(super) fn invalid(message: impl ToString) -> Failure {
     Failure::new(ErrorCode::ClusterInvalid, message.to_string())
 }
 

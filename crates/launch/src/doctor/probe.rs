@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
 
 use client::cluster::start_command;
-use client::{Cluster, Connection};
+use client::{ClientError, Cluster, Connection};
 use node::Clock;
 use node::dial::{Dialed, dial, host_and_port};
 use node::settings::Server;
@@ -23,9 +23,20 @@ pub struct MasterAnswer {
     pub ahead_us: i64,
 }
 
+/// Why a master has not answered.
+#[derive(Debug, thiserror::Error)]
+pub enum AskError {
+    #[error("it does not know your key")]
+    KeyRefused,
+    #[error("the request timed out")]
+    TimedOut,
+    #[error(transparent)]
+    Client(#[from] ClientError),
+}
+
 pub struct ClusterProbe {
     /// The addresses that were queried, each with its response or error.
-    pub masters: Vec<(Server, Result<MasterAnswer, String>)>,
+    pub masters: Vec<(Server, Result<MasterAnswer, AskError>)>,
     pub addresses: BTreeMap<String, Dialed>,
     /// The cluster status and the list of nodes from the leader, if there is one.
     pub leader: Option<(StatusRecord, Vec<NodeRecord>)>,
@@ -123,7 +134,7 @@ impl ClusterProbe {
     }
 }
 
-fn connect(cluster: &Cluster, master: &Server) -> Result<Connection, client::ClientError> {
+fn connect(cluster: &Cluster, master: &Server) -> Result<Connection, ClientError> {
     let mut connection = Connection::open(Cluster {
         masters: vec![master.clone()],
         ..cluster.clone()
@@ -132,15 +143,13 @@ fn connect(cluster: &Cluster, master: &Server) -> Result<Connection, client::Cli
     Ok(connection)
 }
 
-fn ask(cluster: &Cluster, master: &Server) -> Result<MasterAnswer, String> {
-    let mut connection = connect(cluster, master).map_err(|error| error.to_string())?;
+fn ask(cluster: &Cluster, master: &Server) -> Result<MasterAnswer, AskError> {
+    let mut connection = connect(cluster, master)?;
     let before = connection.clock().wall();
     let health = connection.ask(&GetHealth).map_err(|error| match error {
-        client::ClientError::NoMaster { .. } if connection.is_key_refused() => {
-            "it does not know your key".into()
-        }
-        client::ClientError::NoMaster { .. } => "the request timed out".into(),
-        error => error.to_string(),
+        ClientError::NoMaster { .. } if connection.is_key_refused() => AskError::KeyRefused,
+        ClientError::NoMaster { .. } => AskError::TimedOut,
+        error => error.into(),
     })?;
     // The master read its clock at some point during the query.
     let nearest = health.wall.max(before).min(connection.clock().wall());

@@ -7,7 +7,8 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use client::cluster::UP_FILE;
+use client::cluster::{UP_FILE, up_command};
+use client::escape::quoted;
 use client::report::Failure;
 use node::directory::{ProcessDir, host_name};
 use serde::{Deserialize, Serialize};
@@ -41,7 +42,7 @@ pub struct ListedMachine {
 }
 
 impl UpRecord {
-    pub fn new() -> Self {
+    fn new() -> Self {
         Self {
             cluster: NodeId::random().to_string(),
             initial_master: None,
@@ -64,6 +65,29 @@ impl UpRecord {
                 format!("{}: {error}", path.display()),
             )
         })
+    }
+
+    /// Loads the record, or starts a new one if the cluster directory does not exist.
+    pub(super) fn load_or_begin(dir: &Path) -> Result<Self, Failure> {
+        match Self::load(dir)? {
+            Some(record) if record.is_purged => {
+                let message = format!(
+                    "the previous cluster has not been deleted yet on {}",
+                    record.names()
+                );
+                Err(Failure::new(ErrorCode::Exists, message).hint(format!(
+                    "Run: {}. If those machines will not come back: rm -r {}",
+                    up_command(dir, "down --purge"),
+                    quoted(dir)
+                )))
+            }
+            Some(record) => Ok(record),
+            None if dir.read_dir().is_ok_and(|mut it| it.next().is_some()) => {
+                let message = format!("{} exists, but was not created by zg up", quoted(dir));
+                Err(Failure::usage(message).hint("Give the new cluster a name: --cluster NAME"))
+            }
+            None => Ok(Self::new()),
+        }
     }
 
     pub fn save(&self, dir: &Path) -> Result<(), Failure> {

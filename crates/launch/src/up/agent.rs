@@ -1,8 +1,8 @@
 //! `zg up-agent`: the part of `zg up` and `zg down` that runs on each machine.
 //!
-//! It reads one order from standard input, carries it out, and prints the machine's resulting
-//! inventory. All its files are in the same directory as its binary, except for a server that
-//! `--dir` has placed elsewhere:
+//! It reads one order, carries it out, and responds with the machine's resulting inventory. All its
+//! files are in the same directory as its binary, except for a server that `--dir` has placed
+//! elsewhere:
 //!
 //! ```text
 //! zg         the copy of the program
@@ -16,28 +16,24 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 
 use client::report::Failure;
 use client::{Cluster, Connection};
-use launch::background::Background;
-use launch::layout::{LOOPBACK, check_formats};
-use launch::server_dir::ServerDir;
 use node::Via;
 use node::directory::{ProcessDir, default_dir, host_name};
 use node::invitation::InvitationFile;
 use node::program::PlaceArguments;
-use serde::{Deserialize, Serialize};
-use terminal::context::CommandResult;
-use terminal::output::print;
-use wire::{AccountId, Duration, NodeId, Role};
+use wire::{AccountId, NodeId, Role};
 
-/// Prefix of the line that contains the response. A login script may print other lines.
-pub const ANSWER_MARK: &str = "zg-up-answer ";
-/// Time for which the invitations of one run are valid.
-pub const INVITATION_LIFETIME: Duration = Duration::from_secs(3_600);
+use super::background::Background;
+use super::order::{
+    ANSWER_MARK, Answer, INVITATION_LIFETIME, Inventory, Order, Part, Step, StepFailure,
+};
+use crate::layout::{LOOPBACK, check_formats};
+use crate::server::{ServerDir, node_name};
 
 const CLUSTER: &str = "CLUSTER";
 const HOST: &str = "HOST";
@@ -47,101 +43,28 @@ const CREATED: &str = "CREATED";
 const DATA_PREFIX: &str = "ziggurat-";
 const LOG_LINES: usize = 4;
 
-#[derive(Serialize, Deserialize)]
-pub struct Order {
-    /// The id of the cluster.
-    pub cluster: String,
-    /// The directory below which a new server keeps its data.
-    pub dir: Option<PathBuf>,
-    pub step: Step,
-}
+/// Deletes the files that a stopped worker has outside of its directory. The caller provides it,
+/// because this crate does not depend on the worker.
+pub type RemoveScratch = fn(&ProcessDir) -> io::Result<()>;
 
-#[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Part {
-    Server,
-    Worker,
-}
-
-#[derive(Serialize, Deserialize, Clone)]
-pub enum Step {
-    Inspect,
-    /// Creates the cluster, and starts its first server.
-    CreateCluster {
-        is_on_loopback: bool,
-    },
-    /// Returns an invitation for an operator. Only the initial master's machine has the key to
-    /// create one.
-    InviteOperator,
-    /// Sets up a server or a worker from the text of an invitation, and starts it. The directories
-    /// of a server's `stale` roles are moved aside first.
-    Join {
-        invitation: String,
-        stale: Vec<String>,
-    },
-    /// Restarts a server that listened only on loopback, so that it listens on all addresses.
-    LeaveLoopback,
-    Start(Part),
-    Stop(Part),
-    /// Returns the end of a log.
-    ReadLog(Part),
-    /// Deletes the worker, so that another one can replace it.
-    RemoveWorker,
-    /// Records that the worker runs as root, for a later `zg up` from another computer.
-    NoteRootWorker,
-    Purge,
-}
-
-/// The cluster components that are installed on a machine.
-#[derive(Serialize, Deserialize, Clone, Debug, Default)]
-pub struct Inventory {
-    /// Identifies the machine. The value is the same under all of the machine's names.
-    pub identity: String,
-    /// The cluster to which the machine's server or worker belongs.
-    pub cluster: Option<String>,
-    /// The public key of each process that has a directory, in Z85, keyed by the name of its role.
-    pub keys: BTreeMap<String, String>,
-    /// True if the agent runs as root.
-    pub is_root: bool,
-    pub has_root_worker: bool,
-    pub is_initial_master: bool,
-    pub is_on_loopback: bool,
-    pub running: Vec<Part>,
-    /// The other servers of this user that the agent can see: the key of each master, and its
-    /// directory.
-    pub other_servers: BTreeMap<String, PathBuf>,
-    /// For each other `zg up` machine that shares this home directory, its cluster, keyed by
-    /// machine name.
-    pub neighbours: BTreeMap<String, String>,
-    /// The name among `neighbours` that refers to this same machine, if any.
-    pub other_name: Option<String>,
-    /// The result of the step, if it has one.
-    pub text: String,
-}
-
-impl Inventory {
-    pub fn key(&self, role: Role) -> Option<wire::ClientKey> {
-        wire::parse_z85(self.keys.get(role.word())?).map(wire::ClientKey)
-    }
-
-    pub fn has_server(&self) -> bool {
-        self.keys.keys().any(|role| role != Role::Worker.word())
-    }
-}
-
-pub fn execute() -> CommandResult {
-    let order: Order = serde_json::from_reader(io::stdin())
+/// Reads an order and carries it out. Returns the line with the response.
+pub fn respond(input: impl Read, remove_scratch: RemoveScratch) -> Result<String, Failure> {
+    let order: Order = serde_json::from_reader(input)
         .map_err(|error| Failure::usage(format!("invalid request from zg up: {error}")))?;
-    let site = Site::find(&order)?;
+    let site = Site::find(&order, remove_scratch)?;
 
-    let answer = site.carry_out(&order).map(|text| Inventory {
-        text,
-        ..site.inventory()
-    });
-    let answer: Result<Inventory, String> = answer.map_err(|failure| failure.sentences());
+    let answer: Answer = match site.carry_out(&order) {
+        Ok(text) => Ok(Inventory {
+            text,
+            ..site.inventory()
+        }),
+        Err(failure) => Err(StepFailure {
+            sentences: failure.sentences(),
+        }),
+    };
     let answer =
         serde_json::to_string(&answer).map_err(|error| Failure::usage(error.to_string()))?;
-    print(&format!("\n{ANSWER_MARK}{answer}"));
-    Ok(0)
+    Ok(format!("\n{ANSWER_MARK}{answer}"))
 }
 
 /// The directories of `zg up` on this machine.
@@ -151,10 +74,11 @@ struct Site {
     base: PathBuf,
     /// The parent of the server's directory.
     data: PathBuf,
+    remove_scratch: RemoveScratch,
 }
 
 impl Site {
-    fn find(order: &Order) -> Result<Self, Failure> {
+    fn find(order: &Order, remove_scratch: RemoveScratch) -> Result<Self, Failure> {
         let program = node::program::installed_path();
         let base = program.parent().unwrap_or(&program).to_owned();
         let Some(name) = base
@@ -178,7 +102,12 @@ impl Site {
             }
             (Err(_), _) => base.clone(),
         };
-        Ok(Self { name, base, data })
+        Ok(Self {
+            name,
+            base,
+            data,
+            remove_scratch,
+        })
     }
 
     fn server(&self) -> ServerDir {
@@ -297,7 +226,7 @@ impl Site {
         let place = PlaceArguments {
             dir: Some(self.worker().0),
             address: None,
-            name: Some(format!("{}-worker", self.name)),
+            name: Some(node_name(&self.name, Role::Worker)),
         };
         place.settle(Role::Worker, &Via::default(), || Ok(invitation))?;
         self.background(Part::Worker).start()
@@ -340,10 +269,7 @@ impl Site {
     fn remove_worker(&self) -> Result<(), Failure> {
         let worker = self.worker();
         self.background(Part::Worker).uninstall()?;
-        if let Ok(config) = worker::Config::load(&worker.settings()) {
-            worker::shell::remove_scratch(&config)
-                .map_err(|error| Failure::io(&worker.0, &error))?;
-        }
+        (self.remove_scratch)(&worker).map_err(|error| Failure::io(&worker.0, &error))?;
         remove(&worker.0)
     }
 

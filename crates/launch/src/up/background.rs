@@ -17,8 +17,7 @@ use rustix::process::{Pid, Signal, geteuid, kill_process};
 use wire::ErrorCode;
 
 use crate::ready::PROBE_INTERVAL;
-use crate::server::run_arguments;
-use crate::server_dir::ServerDir;
+use crate::server::ServerDir;
 use crate::supervisor::last_lines;
 use crate::unit::SystemdUnit;
 
@@ -49,7 +48,7 @@ impl Background {
         Self {
             kind: "server",
             dir: dir.0.clone(),
-            arguments: run_arguments(dir),
+            arguments: dir.run_arguments(),
         }
     }
 

@@ -10,8 +10,11 @@ use std::thread;
 
 use client::report::Failure;
 use node::ssh::{Prompts, SshSession, last_line};
+use wire::Role;
+use wire::record::NodeRecord;
 
-use super::agent::{ANSWER_MARK, Inventory, Order, Part, Step};
+use super::error::{HostError, Symptom};
+use super::order::{ANSWER_MARK, Answer, Inventory, Order, Part, Step};
 use super::record::ListedMachine;
 
 /// Maximum number of machines that are processed at the same time.
@@ -57,7 +60,7 @@ pub struct Host {
     /// True if the program has replaced another one.
     pub is_updated: bool,
     /// The error for which the machine is skipped from now on.
-    pub failure: Option<String>,
+    pub failure: Option<HostError>,
 }
 
 impl Host {
@@ -105,15 +108,30 @@ impl Host {
         self.of_root.as_ref().unwrap_or(&self.own)
     }
 
+    /// The record of the machine's worker among `nodes`.
+    pub fn worker_among<'a>(&self, nodes: &'a [NodeRecord]) -> Option<&'a NodeRecord> {
+        let key = self.of_worker().key(Role::Worker)?;
+        nodes.iter().find(|node| node.public_key == key)
+    }
+
+    /// Returns the error for a server or a worker that does not work, with the end of its log.
+    pub fn not_working(&mut self, part: Part, symptom: Symptom) -> HostError {
+        HostError::NotWorking {
+            part,
+            symptom,
+            log_end: self.order(self.runner(part), Step::ReadLog(part)).ok(),
+        }
+    }
+
     /// Runs `work` unless the machine has failed, and records its error as the failure.
-    pub fn attempt(&mut self, work: impl FnOnce(&mut Self) -> Result<(), String>) {
+    pub fn attempt(&mut self, work: impl FnOnce(&mut Self) -> Result<(), HostError>) {
         if self.is_usable() {
             self.failure = work(self).err();
         }
     }
 
     /// Copies the program unless it is already installed, and reads the machine's inventory.
-    pub fn prepare(&mut self, program: &Program, user: RunAs) -> Result<(), String> {
+    pub fn prepare(&mut self, program: &Program, user: RunAs) -> Result<(), HostError> {
         let found = self.run(
             r#"uname -sm; [ -x "$b/zg" ] && echo "zg $(cat "$b/zg.hash")"; true"#,
             user,
@@ -130,17 +148,17 @@ impl Host {
     }
 
     /// Like `prepare`, but for root, if the machine's worker runs or will run as root.
-    pub fn prepare_root(&mut self, program: &Program) -> Result<(), String> {
+    pub fn prepare_root(&mut self, program: &Program) -> Result<(), HostError> {
         if self.own.is_root || !(self.listed.has_root_worker || self.own.has_root_worker) {
             return Ok(());
         }
 
         self.prepare(program, RunAs::Root)
-            .map_err(|why| format!("with sudo: {why}"))?;
+            .map_err(|error| HostError::Sudo(error.into()))?;
         self.order(RunAs::User, Step::NoteRootWorker).map(drop)
     }
 
-    fn copy(&self, program: &Program, user: RunAs) -> Result<(), String> {
+    fn copy(&self, program: &Program, user: RunAs) -> Result<(), HostError> {
         let Program { bytes, hash } = program;
         let size = bytes.len();
         let receive = format!(
@@ -151,14 +169,10 @@ impl Host {
 
         let copied = self
             .run(&receive, user, bytes)
-            .map_err(|why| format!("cannot copy zg to it: {why}"))
+            .map_err(|error| HostError::NotCopied(error.into()))
             .and_then(|_| {
-                self.run(try_out, user, &[]).map_err(|why| {
-                    format!(
-                        "it cannot run this zg: {why}. Install the portable wheel, which \
-                         `cargo xtask dist wheel` builds, and run zg up again"
-                    )
-                })
+                self.run(try_out, user, &[])
+                    .map_err(|error| HostError::NotRunnable(error.into()))
             })
             // The old program stays if the new one refuses the machine's data.
             .and_then(|_| self.run_agent("zg.new", user, Step::Inspect))
@@ -171,7 +185,7 @@ impl Host {
     }
 
     /// Sends an order to the agent, and returns its response.
-    pub fn order(&mut self, user: RunAs, step: Step) -> Result<String, String> {
+    pub fn order(&mut self, user: RunAs, step: Step) -> Result<String, HostError> {
         let inventory = self.run_agent("zg", user, step)?;
 
         let text = inventory.text.clone();
@@ -183,24 +197,24 @@ impl Host {
     }
 
     /// Runs the agent for one step. `program` is the name of a file in the agent's directory.
-    fn run_agent(&self, program: &str, user: RunAs, step: Step) -> Result<Inventory, String> {
+    fn run_agent(&self, program: &str, user: RunAs, step: Step) -> Result<Inventory, HostError> {
         let order = Order {
             cluster: self.cluster.clone(),
             dir: self.dir.clone().filter(|_| user == RunAs::User),
             step,
         };
-        let order = serde_json::to_vec(&order).map_err(|error| error.to_string())?;
+        let order = serde_json::to_vec(&order).map_err(HostError::Order)?;
 
         let printed = self.run(&format!(r#"exec "$b/{program}" up-agent"#), user, &order)?;
         let answer = printed
             .lines()
             .find_map(|line| line.strip_prefix(ANSWER_MARK));
-        let answer = serde_json::from_str::<Result<Inventory, String>>(answer.unwrap_or_default());
-        answer.map_err(|error| format!("cannot parse its response: {error}"))?
+        let answer = serde_json::from_str::<Answer>(answer.unwrap_or_default());
+        Ok(answer.map_err(HostError::Response)??)
     }
 
     /// Deletes everything that `zg up` has made for this user.
-    pub fn purge(&mut self, user: RunAs) -> Result<(), String> {
+    pub fn purge(&mut self, user: RunAs) -> Result<(), HostError> {
         self.order(user, Step::Purge)?;
         self.run(
             &format!(r#"rm -f "$b/zg" || exit; {REMOVE_DIRS}; true"#),
@@ -212,7 +226,7 @@ impl Host {
 
     /// Runs a script in which `$b` is the directory of the agent. Returns its output, or the last
     /// line of its errors.
-    fn run(&self, script: &str, user: RunAs, input: &[u8]) -> Result<String, String> {
+    fn run(&self, script: &str, user: RunAs, input: &[u8]) -> Result<String, HostError> {
         // As in `node::directory::state_dir`.
         let name = self.name();
         let script = format!(
@@ -225,27 +239,29 @@ impl Host {
             (None, RunAs::User) => local("sh", &["-c", &script]),
             (None, RunAs::Root) => local("sudo", &["sh", "-c", &script]),
         };
-        let ended = run_with_input(&mut command, input)
-            .map_err(|error| format!("cannot run {}: {error}", command.get_program().display()))?;
+        let ended = run_with_input(&mut command, input).map_err(|error| HostError::Spawn {
+            program: command.get_program().display().to_string(),
+            error,
+        })?;
 
         if ended.status.success() {
             return Ok(String::from_utf8_lossy(&ended.stdout).into_owned());
         }
-        Err(last_line(&ended.stderr).unwrap_or_else(|| ended.status.to_string()))
+        Err(HostError::Script {
+            status: ended.status,
+            last_line: last_line(&ended.stderr),
+        })
     }
 
     /// Returns the ssh session to the machine, or `None` for this computer.
-    pub fn session(&self) -> Result<Option<SshSession>, String> {
+    pub fn session(&self) -> Result<Option<SshSession>, HostError> {
         let destination = self.listed.destination.as_deref();
-        destination
-            .map(SshSession::of)
-            .transpose()
-            .map_err(|error| error.why.to_string())
+        Ok(destination.map(SshSession::of).transpose()?)
     }
 
-    fn connect(&mut self, prompts: Prompts) -> Result<(), String> {
+    fn connect(&mut self, prompts: Prompts) -> Result<(), HostError> {
         match self.session()? {
-            Some(session) => session.open(prompts).map_err(|error| error.why.to_string()),
+            Some(session) => Ok(session.open(prompts)?),
             None => Ok(()),
         }
     }
@@ -258,9 +274,8 @@ pub fn prepare_all(hosts: &mut [Host], program: &Program) {
     // Prompts from ssh must appear one at a time.
     let can_answer = io::stdin().is_terminal() || std::env::var_os("SSH_ASKPASS").is_some();
     for host in hosts.iter_mut().filter(|_| can_answer) {
-        let needs_answer =
-            |why: &String| why.contains("Permission denied") || why.contains("Host key");
-        if host.failure.as_ref().is_some_and(needs_answer) {
+        let why = host.failure.as_ref().map(HostError::to_string);
+        if why.is_some_and(|why| why.contains("Permission denied") || why.contains("Host key")) {
             host.failure = host.connect(Prompts::Allowed).err();
         }
     }
@@ -268,8 +283,16 @@ pub fn prepare_all(hosts: &mut [Host], program: &Program) {
     each(hosts, |host| host.prepare(program, RunAs::User));
 }
 
+/// Reads the inventories of the machines that have a server.
+pub fn inspect_servers(hosts: &mut [Host]) {
+    each(hosts, |host| match host.own.has_server() {
+        true => host.order(RunAs::User, Step::Inspect).map(drop),
+        false => Ok(()),
+    });
+}
+
 /// Runs `work` for all machines that have not failed, several at a time.
-pub fn each(hosts: &mut [Host], work: impl Fn(&mut Host) -> Result<(), String> + Sync) {
+pub fn each(hosts: &mut [Host], work: impl Fn(&mut Host) -> Result<(), HostError> + Sync) {
     let work = &work;
     for group in hosts.chunks_mut(HOSTS_AT_ONCE) {
         thread::scope(|scope| {
@@ -281,7 +304,7 @@ pub fn each(hosts: &mut [Host], work: impl Fn(&mut Host) -> Result<(), String> +
 }
 
 /// Fails unless a line of `found` is the output of `uname -sm` on this computer.
-fn check_system(found: &str) -> Result<(), String> {
+fn check_system(found: &str) -> Result<(), HostError> {
     let own = format!(
         "Linux {}",
         rustix::system::uname().machine().to_string_lossy()
@@ -291,10 +314,10 @@ fn check_system(found: &str) -> Result<(), String> {
     }
 
     let system = found.lines().rfind(|line| !line.starts_with("zg "));
-    Err(format!(
-        "it cannot run this zg, which is for {own}: it is {}",
-        system.unwrap_or("unknown")
-    ))
+    Err(HostError::OtherSystem {
+        own,
+        found: system.unwrap_or("unknown").to_owned(),
+    })
 }
 
 fn local(program: &str, arguments: &[&str]) -> Command {

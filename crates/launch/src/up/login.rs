@@ -4,38 +4,34 @@ use client::admin::account;
 use client::cluster::up_command;
 use client::report::Failure;
 use client::{ClientError, Cluster, Connection};
-use launch::ready::{READY_TIMEOUT, can_run};
 use node::Via;
 use node::dial::{Dialed, dial};
 use node::invitation::InvitationFile;
 use wire::{Duration, ErrorCode, NodeState, Role};
 
-use super::Run;
-use super::agent::{Part, Step};
+use super::error::{HostError, Symptom};
 use super::host::{self, Host, RunAs};
-use super::servers::{POLL_INTERVAL, log_end};
-use crate::commands::ledger::contracts::signing_account::register_person;
+use super::order::{Part, Step};
+use super::{POLL_INTERVAL, UpRun};
+use crate::ready::{READY_TIMEOUT, can_run};
 
 /// Timeout of a query to masters that may not run yet.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
-impl Run<'_> {
+impl UpRun<'_> {
     fn purge_hint(&self) -> String {
         let command = up_command(&self.dir, "down --purge");
         format!("To delete its data and start again: {command}")
     }
 
     /// Returns a connection to a cluster that has a leader.
-    pub(super) fn log_in(&mut self) -> Result<Connection, Failure> {
+    pub fn log_in(&mut self) -> Result<Connection, Failure> {
         let is_logged_in = self.dir.join("cluster.toml").exists();
         if !is_logged_in {
             self.adopt_cluster()?;
         }
         for host in self.hosts.iter_mut().filter(|host| host.is_foreign()) {
-            host.failure = Some(
-                "it belongs to another cluster, which was created by zg up on another computer"
-                    .into(),
-            );
+            host.failure = Some(HostError::OtherCluster);
         }
 
         if !is_logged_in
@@ -51,9 +47,7 @@ impl Run<'_> {
             self.accept_invitation()?;
         }
 
-        let mut connection = self.wait_for_leader()?;
-        register_person(&mut connection, wire::AccountId::First);
-        Ok(connection)
+        self.wait_for_leader()
     }
 
     /// Adopts the cluster that exists on one of the machines, if this computer has none yet.
@@ -198,13 +192,10 @@ impl Run<'_> {
 
         let text = match initial_master.order(RunAs::User, Step::InviteOperator) {
             Ok(text) => text,
-            Err(why) => {
-                initial_master.failure = Some(log_end(
-                    initial_master,
-                    Part::Server,
-                    "its server does not answer",
-                ));
-                return Err(Failure::new(ErrorCode::NoLeader, why));
+            Err(error) => {
+                let failure = initial_master.not_working(Part::Server, Symptom::Silent);
+                initial_master.failure = Some(failure);
+                return Err(Failure::new(ErrorCode::NoLeader, error.to_string()));
             }
         };
         let invitation =
@@ -255,10 +246,7 @@ impl Run<'_> {
     }
 
     fn has_running_server(&mut self) -> bool {
-        host::each(&mut self.hosts, |host| match host.own.has_server() {
-            true => host.order(RunAs::User, Step::Inspect).map(drop),
-            false => Ok(()),
-        });
+        host::inspect_servers(&mut self.hosts);
         let runs = |host: &Host| host.is_usable() && host.own.running.contains(&Part::Server);
         self.hosts.iter().any(runs)
     }
@@ -279,7 +267,7 @@ impl Run<'_> {
             .iter_mut()
             .filter(|it| it.is_usable() && it.own.has_server())
         {
-            host.failure = Some(log_end(host, Part::Server, "its server has no leader"));
+            host.failure = Some(host.not_working(Part::Server, Symptom::NoLeader));
         }
 
         let message =

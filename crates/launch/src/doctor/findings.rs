@@ -4,15 +4,13 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use client::quantity::{age_text, size_text};
-use launch::upgrade::{self, NextBuild};
 use node::dial::Dialed;
-use submit::workspace::sharing::Sharing;
 use wire::health::{DiskState, Upkeep, VERSION};
 use wire::record::{JobRecord, NodeRecord, StatusRecord};
 use wire::{NodeId, NodeState, Role, WallTime};
 
 use super::probe::ClusterProbe;
-use crate::ui::sharing::words;
+use crate::upgrade::{self, NextBuild};
 
 /// Smallest difference between two clocks that is reported, in microseconds.
 const CLOCK_ERROR_MIN_US: i64 = 2_000_000;
@@ -92,22 +90,6 @@ pub fn of(probe: &ClusterProbe) -> Vec<Finding> {
     all
 }
 
-/// Reports the shared directories that jobs do not use in place, because of their Unix user.
-pub fn unused_sharing(sharing: &Sharing) -> Option<Finding> {
-    if sharing.with_other_user.is_empty() || sharing.is_only_this_computer {
-        return None;
-    }
-
-    let paths = words(&sharing.with_other_user);
-    Some(Finding::advice(
-        format!(
-            "all workers have {paths}, but chunks run as another Unix user, so files there are \
-             uploaded"
-        ),
-        format!("to use them in place: zg allow --shared {paths}"),
-    ))
-}
-
 pub fn names<'a>(nodes: impl IntoIterator<Item = &'a NodeRecord>) -> String {
     let names: Vec<String> = nodes.into_iter().map(NodeRecord::full_name).collect();
     match names.len().saturating_sub(NAMES_MAX) {
@@ -137,7 +119,11 @@ fn majority(probe: &ClusterProbe) -> Vec<Finding> {
     };
     if probe.newest().is_none() {
         let silent = probe.masters.iter().map(|(master, answer)| {
-            let why = answer.as_ref().err().cloned().unwrap_or_default();
+            let why = answer
+                .as_ref()
+                .err()
+                .map(ToString::to_string)
+                .unwrap_or_default();
             dial_finding("a master", &master.endpoint, probe).unwrap_or_else(|| {
                 let next = if why.contains("key") {
                     "with a new invitation: zg login FILE. Or on its machine: zg key recover".into()

@@ -5,20 +5,20 @@ use client::admin::machine::{Machine, ServerNodes};
 use client::cluster::up_command;
 use client::report::Failure;
 use client::{ClientError, Connection};
-use launch::ready::READY_TIMEOUT;
-use launch::server_dir::SERVER_ROLES;
 use node::invitation::InvitationFile;
 use terminal::output::eprint;
 use wire::record::NodeRecord;
-use wire::{AccountId, Duration, ErrorCode, NodeState, Role};
+use wire::{AccountId, Duration, Role};
 
-use super::Run;
-use super::agent::{INVITATION_LIFETIME, Part, Step};
+use super::error::{HostError, Symptom};
 use super::host::{self, Host, RunAs};
+use super::order::{INVITATION_LIFETIME, Part, Step};
+use super::{POLL_INTERVAL, UpRun};
+use crate::ready::{READY_TIMEOUT, is_alive};
+use crate::server::{SERVER_ROLES, node_name};
 
 /// The target number of servers, which lets the cluster survive the failure of any one server.
 const SERVERS: usize = 3;
-pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Number of polls of the masters between two checks that the process is still running on its
 /// machine.
 const POLLS_PER_INSPECTION: u32 = 10;
@@ -26,7 +26,7 @@ const POLLS_PER_INSPECTION: u32 = 10;
 /// few seconds.
 const FORGET_TIMEOUT: Duration = Duration::from_secs(15);
 
-impl Run<'_> {
+impl UpRun<'_> {
     pub(super) fn complete_servers(&mut self, connection: &mut Connection) -> Result<(), Failure> {
         // Complete servers come first, because each change to the set of masters needs a majority.
         let nodes = connection.nodes()?;
@@ -79,16 +79,13 @@ impl Run<'_> {
         self.output
             .note(&format!("zg: {} joins as a server", host.name()));
         host.attempt(|host| {
-            join_server(connection, host).map_err(|failure| failure.sentences())?;
+            join_server(connection, host).map_err(HostError::NotJoined)?;
             wait_until_up(connection, host, Part::Server)
         });
     }
 
     fn warn_of_shared_disks(&mut self) {
-        host::each(&mut self.hosts, |host| match host.own.has_server() {
-            true => host.order(RunAs::User, Step::Inspect).map(drop),
-            false => Ok(()),
-        });
+        host::inspect_servers(&mut self.hosts);
 
         let is_seen = |host: &&Host| {
             let key = host.own.keys.get(Role::Master.word());
@@ -119,7 +116,7 @@ fn master_count(connection: &mut Connection) -> Result<usize, ClientError> {
 
 /// True for a node of this role that `zg up` has made on this machine, now or earlier.
 fn is_named_after(node: &NodeRecord, host: &Host, role: Role) -> bool {
-    node.role == role && node.name == format!("{}-{role}", host.name())
+    node.role == role && node.name == node_name(host.name(), role)
 }
 
 /// The roles of a server whose directory is missing on the machine, or belongs to a node that the
@@ -141,10 +138,8 @@ fn roles_to_join(connection: &mut Connection, host: &Host) -> Result<Vec<Role>, 
 
 /// Removes a machine's lost processes from the cluster, and lets new ones join.
 fn join_server(connection: &mut Connection, host: &mut Host) -> Result<(), Failure> {
-    let failed = |why: String| Failure::new(ErrorCode::RoleFailed, why);
     let roles = roles_to_join(connection, host)?;
-    host.order(RunAs::User, Step::Stop(Part::Server))
-        .map_err(failed)?;
+    host.order(RunAs::User, Step::Stop(Part::Server))?;
 
     let nodes = connection.nodes()?;
     let mut lost = Machine::default();
@@ -178,7 +173,8 @@ fn join_server(connection: &mut Connection, host: &mut Host) -> Result<(), Failu
         invitation: InvitationFile::Server(invitations).to_text(),
         stale: stale.map(|role| role.word().to_owned()).collect(),
     };
-    host.order(RunAs::User, step).map(drop).map_err(failed)
+    host.order(RunAs::User, step)?;
+    Ok(())
 }
 
 /// Removes nodes that have just been stopped.
@@ -188,12 +184,9 @@ pub(super) fn forget_stopped(
 ) -> Result<(), ClientError> {
     let clock = connection.clock();
     let deadline = clock.now() + FORGET_TIMEOUT;
-    let is_alive = |node: &NodeRecord| {
-        node.state != NodeState::Lost
-            && !node.has_left
-            && machine.nodes.iter().any(|it| it.node == node.node)
-    };
-    while connection.nodes()?.iter().any(is_alive) && clock.now() < deadline {
+    let is_running =
+        |node: &NodeRecord| is_alive(node) && machine.nodes.iter().any(|it| it.node == node.node);
+    while connection.nodes()?.iter().any(is_running) && clock.now() < deadline {
         std::thread::sleep(POLL_INTERVAL);
     }
     connection.forget_machine(machine, false).map(drop)
@@ -204,14 +197,13 @@ pub(super) fn wait_until_up(
     connection: &mut Connection,
     host: &mut Host,
     part: Part,
-) -> Result<(), String> {
-    let (inventory, roles, word) = match part {
+) -> Result<(), HostError> {
+    let (inventory, roles) = match part {
         Part::Server => (
             &host.own,
             &[Role::Master, Role::LoadBalancer, Role::Storage][..],
-            "server",
         ),
-        Part::Worker => (host.of_worker(), &[Role::Worker][..], "worker"),
+        Part::Worker => (host.of_worker(), &[Role::Worker][..]),
     };
     let keys: Vec<_> = roles
         .iter()
@@ -222,7 +214,7 @@ pub(super) fn wait_until_up(
     let deadline = clock.now() + READY_TIMEOUT;
     for poll in 1.. {
         let mut nodes = connection.nodes().unwrap_or_default();
-        nodes.retain(|node| node.state != NodeState::Lost && !node.is_learner && !node.has_left);
+        nodes.retain(|node| is_alive(node) && !node.is_learner);
         if keys
             .iter()
             .all(|key| nodes.iter().any(|node| node.public_key == *key))
@@ -241,22 +233,11 @@ pub(super) fn wait_until_up(
                 host.of_worker()
             };
             if !inventory.running.contains(&part) {
-                return Err(log_end(host, part, &format!("its {word} has exited")));
+                return Err(host.not_working(part, Symptom::Exited));
             }
         }
         std::thread::sleep(POLL_INTERVAL);
     }
 
-    let what = format!(
-        "its {word} is not up. The machines must reach the ports 7001 to 7299 of the servers"
-    );
-    Err(log_end(host, part, &what))
-}
-
-/// Describes what has happened to a server or a worker, followed by the end of its log.
-pub(super) fn log_end(host: &mut Host, part: Part, what: &str) -> String {
-    match host.order(host.runner(part), Step::ReadLog(part)) {
-        Ok(lines) => format!("{what}\n{lines}"),
-        Err(_) => what.to_owned(),
-    }
+    Err(host.not_working(part, Symptom::NotUp))
 }

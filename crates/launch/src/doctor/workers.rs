@@ -1,8 +1,8 @@
 //! Examines workers: reads each worker's capability report, and runs a self-test on it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 
+use client::admin::machine::state_word;
 use client::{ClientError, Connection};
 use wire::capabilities::MissingCapability;
 use wire::capability_report::CapabilityReport;
@@ -12,8 +12,7 @@ use wire::{AccountId, Duration, NodeId, NodeState, Role};
 
 use super::findings::{Finding, Severity, names};
 use super::self_test::{self, Verdict};
-use crate::ui::advice;
-use crate::ui::nodes::state_word;
+use crate::ready::is_alive;
 
 /// Time limit of each request.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -165,11 +164,11 @@ impl WorkerFindings {
             .push(worker.clone());
     }
 
-    /// Drops the advice that the user of this cluster directory has already seen.
-    pub fn drop_repeated_advice(&mut self, cluster_dir: &Path) {
+    /// Keeps the problems, and the advice whose text `is_wanted` accepts.
+    pub fn retain_advice(&mut self, is_wanted: impl Fn(&str) -> bool) {
         self.workers.retain(|finding, workers| {
             let what = finding.what.replacen(WORKERS, &names(&*workers), 1);
-            finding.severity == Severity::Problem || advice::is_new(cluster_dir, &what)
+            finding.severity == Severity::Problem || is_wanted(&what)
         });
     }
 
@@ -189,23 +188,6 @@ impl WorkerFindings {
             })
             .collect()
     }
-
-    /// Formats the findings, and the number of workers that passed.
-    pub fn text(&self) -> String {
-        super::text(&self.findings()) + &self.passed_text()
-    }
-
-    pub fn passed_text(&self) -> String {
-        match self.passed.len() {
-            0 => String::new(),
-            1 => "a test job succeeded on 1 worker\n".into(),
-            count => format!("a test job succeeded on {count} workers\n"),
-        }
-    }
-}
-
-fn is_alive(node: &NodeRecord) -> bool {
-    node.state != NodeState::Lost && !node.has_left
 }
 
 fn live_node(nodes: &[NodeRecord], id: NodeId) -> Option<&NodeRecord> {

@@ -12,7 +12,7 @@ use node::directory::{ProcessDir, host_name};
 use node::join::JoinOptions;
 use node::program::PlaceArguments;
 use node::settings::Server;
-use wire::{ClientKey, Role};
+use wire::{ClientKey, Hash, Role};
 
 use crate::layout::{self, BoundEndpoints, LOOPBACK, Layout, Place, PlaceKind};
 
@@ -53,16 +53,35 @@ impl ServerDir {
 
     /// Writes the files of a new cluster.
     pub fn create_cluster(&self, place: &PlaceArguments) -> Result<Layout, Failure> {
+        let name_of = |role| node_name(&machine_name(place), role);
+        self.lay_out(name_of, place.address.as_deref(), None, None)
+    }
+
+    /// Writes the files of a cluster's first server. The master of a restored cluster prefers its
+    /// old port, and has a receipt key already.
+    pub(crate) fn lay_out(
+        &self,
+        name_of: impl Fn(Role) -> String,
+        address: Option<&str>,
+        master_port: Option<u16>,
+        receipt_key: Option<Hash>,
+    ) -> Result<Layout, Failure> {
         let place_of = |role: Role| Place {
-            name: node_name(place, role),
+            name: name_of(role),
             directory: role.word().into(),
             role,
             location: PlaceKind::Here {
-                address: place.address.clone(),
-                port: None,
+                address: address.map(str::to_owned),
+                port: master_port.filter(|_| role == Role::Master),
             },
         };
-        Layout::init(&self.0, SERVER_ROLES.map(place_of).into(), None)
+        Layout::init(&self.0, SERVER_ROLES.map(place_of).into(), receipt_key)
+    }
+
+    /// The arguments with which `zg` runs this server.
+    pub(crate) fn run_arguments(&self) -> Vec<String> {
+        let dir = format!("--dir={}", self.0.display());
+        vec!["server".into(), "run".into(), dir]
     }
 
     /// Accepts the invitations of the roles that have no directory yet. Returns false if there is
@@ -79,7 +98,7 @@ impl ServerDir {
         for invitation in &missing {
             self.check_cluster(invitation)?;
             let options = JoinOptions {
-                name: Some(node_name(place, invitation.role)),
+                name: Some(node_name(&machine_name(place), invitation.role)),
                 local_master: self.local_master()?,
                 ..place.join_options()
             };
@@ -138,6 +157,11 @@ impl ServerDir {
     }
 }
 
-fn node_name(place: &PlaceArguments, role: Role) -> String {
-    format!("{}-{role}", place.name.clone().unwrap_or_else(host_name))
+/// The name of the node of this role on a machine.
+pub fn node_name(machine: &str, role: Role) -> String {
+    format!("{machine}-{role}")
+}
+
+fn machine_name(place: &PlaceArguments) -> String {
+    place.name.clone().unwrap_or_else(host_name)
 }

@@ -6,16 +6,17 @@ use client::report::Failure;
 use node::invitation::InvitationFile;
 use wire::{AccountId, ClientKey, Duration, Role};
 
-use super::Run;
-use super::agent::{INVITATION_LIFETIME, Part, Step};
+use super::error::HostError;
 use super::host::{self, Host, RunAs};
-use super::servers::{POLL_INTERVAL, forget_stopped, wait_until_up};
-use crate::commands::join::newcomer::wait_for_capability_report;
+use super::order::{INVITATION_LIFETIME, Part, Step};
+use super::servers::{forget_stopped, wait_until_up};
+use super::{POLL_INTERVAL, UpRun};
+use crate::newcomer::wait_for_capability_report;
 
 /// Time in which a running worker notices that a server has started to listen.
 const REDIAL_TIMEOUT: Duration = Duration::from_secs(10);
 
-impl Run<'_> {
+impl UpRun<'_> {
     pub(super) fn complete_workers(&mut self, connection: &mut Connection) -> Result<(), Failure> {
         let keys = connection.connection_keys()?;
         let needs_invitation = |host: &Host| {
@@ -78,7 +79,7 @@ impl Run<'_> {
 
 /// Removes a machine's previous worker from the machine and from the cluster. That worker has lost
 /// its data, was removed from the cluster, or is being replaced by one that runs as root.
-fn remove_predecessor(connection: &mut Connection, host: &mut Host) -> Result<(), String> {
+fn remove_predecessor(connection: &mut Connection, host: &mut Host) -> Result<(), HostError> {
     let mut earlier = Machine::default();
     earlier.keys.extend(host.listed.worker_key());
     earlier.keys.extend(host.own.key(Role::Worker));
@@ -91,10 +92,10 @@ fn remove_predecessor(connection: &mut Connection, host: &mut Host) -> Result<()
         host.order(RunAs::Root, Step::RemoveWorker)?;
     }
 
-    let nodes = connection.nodes().map_err(|error| error.to_string())?;
+    let nodes = connection.nodes()?;
     let of_earlier = nodes
         .into_iter()
         .filter(|node| earlier.keys.contains(&node.public_key));
     earlier.nodes = of_earlier.collect();
-    forget_stopped(connection, &earlier).map_err(|error| error.to_string())
+    Ok(forget_stopped(connection, &earlier)?)
 }
