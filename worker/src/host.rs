@@ -3,7 +3,9 @@
 pub(crate) mod container_runtime;
 pub(crate) mod directory;
 pub(crate) mod disk;
+pub(crate) mod environment;
 pub mod ephemeral;
+pub(crate) mod file_error;
 pub(crate) mod gpus;
 pub(crate) mod health_command;
 pub mod missing_capabilities;
@@ -15,10 +17,16 @@ pub(crate) mod subprocess;
 pub(crate) mod sweep;
 pub(crate) mod systemd_scope;
 pub(crate) mod unreachable_addresses;
+pub(crate) mod user;
 pub(crate) mod user_ids;
 
 /// Total memory of this machine, in bytes.
 pub(crate) fn machine_memory() -> u64 {
     let info = rustix::system::sysinfo();
     info.totalram * u64::from(info.mem_unit)
+}
+
+/// The name that `hostname` prints.
+pub(crate) fn machine_name() -> String {
+    rustix::system::uname().nodename().to_string_lossy().into()
 }

@@ -1,10 +1,16 @@
-//! The runs of programs: the slots that they run in, their users and their containers.
+//! Executes plans: the slots that programs run in, and the sandbox, crun or Docker Engine that starts
+//! them.
 
 pub(crate) mod container;
 pub(crate) mod copies;
+mod crun;
 pub(crate) mod current_run;
+mod docker;
+pub(crate) mod error;
+mod execute;
 mod ports;
 pub(crate) mod slot;
+mod slot_process;
 pub(crate) mod slots;
 
 use std::collections::BTreeMap;
@@ -13,47 +19,49 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use image::cdi::ContainerEdits;
 use rustix::process::geteuid;
 use rustix::thread::{CpuSet, sched_getaffinity};
-use sandbox::Groups;
+use sandbox::{Connected, Groups, StartProgram};
 use wire::capabilities::{Capability, MissingCapability};
+use wire::stream::SessionCommand;
 use wire::{Executor, Instant, JobId, SandboxLevel};
 
+use crate::core::SlotIndex;
 use crate::core::{CoreConfig, JobDetails};
+use crate::host::environment::{inherited_variables, user_name};
 use crate::host::gpus::Gpus;
+use crate::host::machine_name;
 use crate::host::missing_capabilities;
 use crate::host::startup::Startup;
 use crate::host::sweep::Sweeper;
+use crate::host::user::listed_home;
+use crate::host::user::{UnixUser, UserError, UserRules};
 use crate::mount::Mount;
 use crate::mount::mount_table::MountKind;
-use crate::plan::chunk_run::shows_inputs;
-use crate::plan::environment::BaseEnvironment;
-use crate::plan::isolation::{Isolation, WorkLayer, WorkspaceMode};
-use crate::plan::user::{UnixUser, UserError, UserRules};
-use crate::stage::copy_mode::moves_files;
-use slots::{SlotNeeds, SlotPool};
+use crate::plan::host::Host;
+use crate::plan::job::JobPlan;
+use crate::plan::outputs::Outputs;
+use crate::plan::run::{RunPlan, SessionPlan};
+use crate::plan::slot::SlotNeeds;
+use error::ProgramError;
+use slots::SlotPool;
 
 /// The state of the runs. Dropping it waits until all slot processes have ended.
 pub(crate) struct RunState {
     pub(crate) slots: SlotPool,
-    /// The sandbox level of programs, unless their job disables the sandbox.
-    pub(crate) level: SandboxLevel,
-    /// True if overlays work in the scratch directory.
-    has_overlay: bool,
-    has_mount: bool,
-    /// True if a Docker Engine runs the containers.
-    has_engine: bool,
+    pub(crate) host: Host,
+    pub(crate) gpus: Arc<Gpus>,
+    plans: BTreeMap<JobId, Arc<JobPlan>>,
     /// True if this worker can build the sandbox for jobs of other accounts.
     pub(crate) isolates: bool,
     pub(crate) user_rules: UserRules,
     /// The Unix users of the jobs that were staged.
-    pub(crate) users: BTreeMap<JobId, Option<UnixUser>>,
-    pub(crate) environment: BaseEnvironment,
+    users: BTreeMap<JobId, Option<UnixUser>>,
+
     /// Reserved containers are reached at this address.
-    pub(crate) host: IpAddr,
+    pub(crate) bound_ip: IpAddr,
     ports: ports::MemberPorts,
-    /// Maximum memory that all programs may use together, in bytes.
-    pub(crate) memory: u64,
     /// When the running programs are measured next.
     pub(crate) measure_at: Instant,
 }
@@ -66,7 +74,7 @@ impl RunState {
         gpus: Arc<Gpus>,
         groups: Groups,
         mount: Option<Arc<Mount>>,
-        host: IpAddr,
+        bound_ip: IpAddr,
         announced_ip: IpAddr,
         sweeper: &mut Sweeper,
     ) -> io::Result<Self> {
@@ -85,73 +93,107 @@ impl RunState {
             slots.make_ready(slot, SlotNeeds::idle(level, mount), sweeper)?;
         }
 
-        let environment = BaseEnvironment::new(
-            startup.ourselves.node,
-            &startup.config.name,
-            announced_ip,
-            gpus,
-        );
-        Ok(Self {
-            slots,
+        let host = Host {
+            node: startup.ourselves.node.to_string(),
+            name: startup.config.name.as_str().into(),
+            machine_name: machine_name(),
+            ip: announced_ip,
+            directory: startup.directory.clone(),
+            is_root: geteuid().is_root(),
             level,
             has_overlay,
             has_mount: mount.is_some(),
             has_engine: settings.containers == Some(Executor::Docker),
+            memory: settings.memory,
+            output_size_max: startup.config.output_size_max,
+            inherited: inherited_variables(),
+            user_name: user_name(),
+            listed_home: listed_home(None).map(PathBuf::from),
+        };
+        Ok(Self {
+            slots,
+            host,
+            gpus,
+            plans: BTreeMap::new(),
             user_rules: UserRules::new(
                 startup.config,
                 startup.user_id_first,
                 level != SandboxLevel::None,
             ),
             users: BTreeMap::new(),
-            environment,
-            host,
+            bound_ip,
             ports: BTreeMap::new(),
             isolates,
-            memory: settings.memory,
+
             measure_at: Instant(0),
         })
     }
 
-    /// Decides how the runs of a job are isolated.
-    pub(crate) fn isolation_of(&self, job: &JobDetails) -> Isolation {
-        let has_image = job.spec.inputs.image.is_some();
-        let level = if job.spec.host.no_sandbox || has_image {
-            SandboxLevel::None
-        } else {
-            self.level
-        };
-
-        let has_namespace = level != SandboxLevel::None || has_image && !self.has_engine;
-        let layer = match (self.has_overlay, has_namespace) {
-            _ if !shows_inputs(job) => WorkLayer::Overlay,
-            // Only copies can be adapted to another path.
-            _ if moves_files(&job.spec) => WorkLayer::Copies,
-            (true, true) => WorkLayer::Overlay,
-            (true, false) if geteuid().is_root() => WorkLayer::MachineOverlay,
-            _ => WorkLayer::Copies,
-        };
-
-        let mut isolation = Isolation {
-            level,
-            has_image,
-            layer,
-            workspace: None,
-        };
-        let can_mount = self.has_mount && layer != WorkLayer::Copies && isolation.is_confined();
-        let mode = if job.spec.project.is_copy || !can_mount {
-            WorkspaceMode::Copied
-        } else if has_image {
-            WorkspaceMode::ProjectDir
-        } else {
-            WorkspaceMode::Whole
-        };
-        isolation.workspace = job.spec.project.workspace.is_some().then_some(mode);
-        isolation
+    /// Makes the plan that all chunks of a job share.
+    pub(crate) fn add_job(&mut self, job: &JobDetails) {
+        // A machine may get its name after the worker has started.
+        self.host.machine_name = machine_name();
+        let plan = JobPlan::new(job, &self.host);
+        self.plans.insert(job.id, Arc::new(plan));
     }
 
-    /// See `WorkerOffer::copies_workspaces`.
-    pub(crate) fn copies_workspaces(&self) -> bool {
-        !self.has_mount || !self.has_overlay || self.level == SandboxLevel::None
+    pub(crate) fn remove_job(&mut self, job: JobId) {
+        self.plans.remove(&job);
+        self.users.remove(&job);
+    }
+
+    pub(crate) fn plan_of(&self, job: JobId) -> Arc<JobPlan> {
+        let plan = self.plans.get(&job);
+        plan.expect("the core refers to known jobs only").clone()
+    }
+
+    /// Plans the run of a slot that is ready. Returns the command for its slot process, and what to
+    /// collect afterwards.
+    pub(crate) fn prepare_run(
+        &mut self,
+        index: SlotIndex,
+    ) -> Result<(StartProgram, Outputs), ProgramError> {
+        let slot = self.slots.at(index);
+        let current = slot.current.as_ref().expect("the slot has a run");
+        let edits = match current.image {
+            Some(_) => self.gpus.edits_for(&current.run.gpus)?,
+            None => ContainerEdits::default(),
+        };
+
+        let staged = current.staged_inputs(&self.host.directory);
+        let plan = RunPlan::new(&self.host, &current.run, &staged, &slot.place(&self.gpus))?;
+        let (start, outputs) =
+            execute::prepare_run(plan, &slot.path, &self.host.directory, &edits)?;
+
+        let start = StartProgram {
+            run: current.run.id,
+            changes: slot.changes,
+            lease_end: current.lease_end,
+            ..start
+        };
+        Ok((start, outputs))
+    }
+
+    /// Returns the command that starts a session (`zg job shell`) beside the program of a slot.
+    pub(crate) fn prepare_session(
+        &mut self,
+        index: SlotIndex,
+        session: u64,
+        command: &SessionCommand,
+    ) -> Result<StartProgram, ProgramError> {
+        let slot = self.slots.at(index);
+        let current = slot.current.as_ref().expect("the slot has a run");
+        let staged = current.staged_inputs(&self.host.directory);
+        let place = slot.place(&self.gpus);
+        let plan = SessionPlan::new(&self.host, &current.run, &staged, &place, command)?;
+
+        let connected = command
+            .terminal
+            .map_or(Connected::Pipes, Connected::Terminal);
+        Ok(StartProgram {
+            run: current.run.id,
+            ..execute::prepare_session(plan, session, connected, &slot.path)?
+        })
     }
 
     /// The user of a job's programs. The user database may be slow, so it is read once for each

@@ -35,12 +35,13 @@ use crate::host::startup::{Startup, cannot_start_threads};
 use crate::host::storage::StorageList;
 use crate::host::sweep::Sweeper;
 use crate::host::unreachable_addresses::Dialer;
+use crate::host::user::UserError;
 use crate::host::user_ids;
 use crate::output::{OutputState, ReadRequest};
-use crate::plan::chunk_run::ChunkRun;
-use crate::plan::user::UserError;
+use crate::plan::chunk::Chunk;
 use crate::run::RunState;
 use crate::stage::InputState;
+use crate::stage::chunk_run::ChunkRun;
 use crate::stage::stage::StageOrder;
 use crate::stream::StreamState;
 
@@ -389,8 +390,8 @@ impl Shell {
             return self.pending.push_back(Pending::Event(event));
         }
 
-        let isolation = self.runs.isolation_of(&job);
-        self.inputs.stager.push(StageOrder::Job(job, isolation));
+        let plan = self.runs.plan_of(job.id);
+        self.inputs.stager.push(StageOrder::Job(job, plan));
     }
 
     fn settle(&mut self) -> Result<(), ShellError> {
@@ -457,12 +458,13 @@ impl Shell {
             }
             Action::AddJob { details } => {
                 tracing::info!(job = %details.id, number = details.number, "new job");
+                self.runs.add_job(&details);
                 self.jobs.insert(details.id, Arc::from(details));
             }
             Action::Stage { job } => self.stage(self.details(job)),
             Action::RemoveJob { job } => {
                 self.jobs.remove(&job);
-                self.runs.users.remove(&job);
+                self.runs.remove_job(job);
                 self.discard_idle_copies(|copy| copy.job == job);
                 self.inputs.stage_failures.remove(&job);
                 self.release_inputs(job);
@@ -484,16 +486,22 @@ impl Shell {
                 lease_end,
                 gang,
             } => {
-                let run = ChunkRun::new(run, self.details(job), chunk, attempt);
-                let run = ChunkRun {
+                let run = Chunk::new(
+                    run,
+                    self.details(job),
+                    self.runs.plan_of(job),
+                    chunk,
+                    attempt,
+                );
+                let run = Chunk {
                     memory,
                     cpus_milli,
-                    gpu_indexes: self.runs.environment.gpus.indexes(&gpus),
+                    gpu_indexes: self.runs.gpus.indexes(&gpus),
                     gpus,
                     roster: gang.map(|gang| Arc::new(gang::Roster::new(&gang, &run.job.spec))),
                     ..run
                 };
-                self.start(slot, run, cpus, lease_end);
+                self.start(slot, ChunkRun::new(run), cpus, lease_end);
             }
             Action::Renew {
                 slot,
@@ -573,7 +581,7 @@ impl Shell {
     }
 
     fn bind_ports(&mut self, job: JobId, chunk: u32, cpus: u32) {
-        let bound = self.runs.bind_ports(&self.details(job), chunk, cpus);
+        let bound = self.runs.bind_ports(job, chunk, cpus);
         let address = bound
             .inspect_err(|error| tracing::warn!(%error, "cannot bind the ports of a member"))
             .ok();

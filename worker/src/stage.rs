@@ -5,7 +5,8 @@
 //! them.
 
 pub(crate) mod cache;
-pub(crate) mod copy_mode;
+pub(crate) mod chunk_run;
+mod copy_mode;
 pub(crate) mod copy_size;
 mod deleted;
 mod fetch_ahead;
@@ -45,15 +46,15 @@ use self::reads::WorkspaceTrace;
 use crate::core::Refusal;
 use crate::fetcher::FetcherHandle;
 use crate::host::container_runtime::ContainerRuntime;
+use crate::host::container_runtime::NoRuntime;
 use crate::host::directory::Directory;
 use crate::host::order_queue::{OrderQueue, REPORTS_MAX};
 use crate::host::startup::{Startup, cannot_start_threads};
 use crate::host::storage::StorageList;
+use crate::host::user::UserRules;
 use crate::mount::Mount;
-use crate::plan::chunk_run::ChunkRun;
-use crate::plan::error::NoRuntime;
-use crate::plan::user::UserRules;
 use crate::run::hidden_paths;
+use crate::stage::chunk_run::ChunkRun;
 use crate::{Config, ShellError};
 use cache::{Cache, CacheLimits};
 use images::Images;

@@ -1,14 +1,25 @@
 //! Finds the container runtime of this machine.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use image::engine::EngineError;
 use image::{Engine, PATH_DEFAULT};
 use wire::{Executor, NodeId};
 
-use crate::plan::error::NoRuntime;
-
 /// The runtime that is used without a Docker Engine.
 const RUNTIME: &str = "crun";
+
+/// Why this worker has no container runtime.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(crate) enum NoRuntime {
+    #[error("this worker runs no containers: it must run as root")]
+    NotRoot,
+    #[error("this worker runs no containers: {0}")]
+    Engine(Arc<EngineError>),
+    #[error("this worker runs no containers: install the package {0} and restart the worker")]
+    NotInstalled(&'static str),
+}
 
 /// The program or service that runs containers.
 #[derive(Clone, Debug)]

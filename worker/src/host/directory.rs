@@ -126,6 +126,16 @@ impl Directory {
         Ok(directory)
     }
 
+    /// The paths below a directory that need not exist.
+    #[cfg(test)]
+    pub(crate) fn at(root: PathBuf, mount: Option<PathBuf>) -> Self {
+        Self {
+            own: root.clone(),
+            root,
+            mount,
+        }
+    }
+
     /// Deletes the cache and the slots in a directory that is no longer the scratch directory.
     pub(crate) fn vacate(scratch: &Path) -> io::Result<()> {
         remove_workspaces(scratch);

@@ -1,10 +1,7 @@
-//! The GPUs of this worker: detects them, and decides which device files and environment variables
-//! a run gets.
+//! The GPUs of this worker: detects them, and finds the names and device files of a run's GPUs.
 //!
 //! A GPU has an index in `nvidia-smi`, a minor number in the name of its device file, and a UUID.
 //! The three orders may differ, and indexes change with the set of devices that a program can open.
-//! Many programs accept only indexes. A run that can open only its own GPUs gets their indexes,
-//! starting at zero. Any other run gets UUIDs, because its index 0 could be the GPU of another run.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -54,6 +51,17 @@ struct Gpu {
     minor: u32,
     /// The GPU's model, such as `NVIDIA A100-SXM4-40GB`; may be empty.
     model: String,
+}
+
+/// The GPUs of one run.
+#[derive(Debug)]
+pub(crate) struct RunGpus {
+    /// In the order of the GPUs' indexes.
+    pub(crate) uuids: Vec<String>,
+    /// True if a sandbox or a container can hide all other GPUs from the run.
+    pub(crate) can_hide_others: bool,
+    /// The device files that the run must not open.
+    pub(crate) denied_devices: Vec<PathBuf>,
 }
 
 #[derive(Debug, Default)]
@@ -151,17 +159,13 @@ impl Gpus {
         self.directory.join(format!("nvidia{minor}"))
     }
 
-    /// Returns the value of `CUDA_VISIBLE_DEVICES` for a run with the GPUs at `positions`, or
-    /// `None` if the machine has no GPUs. `is_confined` is true in a sandbox or a container.
-    pub(crate) fn visible_to(&self, positions: &[u32], is_confined: bool) -> Option<String> {
-        let names: Vec<String> = if is_confined && self.has_file_for_each() {
-            (0..positions.len())
-                .map(|index| index.to_string())
-                .collect()
-        } else {
-            self.own(positions).map(|gpu| gpu.uuid.clone()).collect()
-        };
-        (!self.minors.is_empty()).then(|| names.join(","))
+    /// Describes the GPUs at `positions`. Returns `None` if the machine has no GPUs.
+    pub(crate) fn of_run(&self, positions: &[u32]) -> Option<RunGpus> {
+        (!self.minors.is_empty()).then(|| RunGpus {
+            uuids: self.own(positions).map(|gpu| gpu.uuid.clone()).collect(),
+            can_hide_others: self.has_file_for_each(),
+            denied_devices: self.denied_to(positions).collect(),
+        })
     }
 
     /// True if each GPU has a device file of its own, by which it can be hidden. The parts of a
@@ -176,14 +180,12 @@ impl Gpus {
     }
 
     /// The device files that a run with these GPUs must not open.
-    pub(crate) fn denied_to<'a>(&'a self, positions: &'a [u32]) -> impl Iterator<Item = PathBuf> {
+    fn denied_to<'a>(&'a self, positions: &'a [u32]) -> impl Iterator<Item = PathBuf> {
         let others = self
             .minors
             .iter()
             .filter(|minor| !self.own(positions).any(|own| own.minor == **minor));
-        let control = CONTROL_DEVICES
-            .iter()
-            .filter(|_| positions.is_empty() && !self.minors.is_empty());
+        let control = CONTROL_DEVICES.iter().filter(|_| positions.is_empty());
         others
             .map(|minor| self.file_of(*minor))
             .chain(control.map(|name| self.directory.join(name)))

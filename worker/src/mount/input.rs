@@ -1,6 +1,5 @@
 //! The inputs that the mount shows: files, pieces of files, and trees.
 
-use std::fmt;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
@@ -13,6 +12,7 @@ use wire::{FileId, Hash};
 use super::neighbours::Neighbours;
 use super::workspace::MountedWorkspace;
 use crate::listing::Listing;
+use crate::plan::workspace::TreeBytes;
 
 /// The attributes of a visible file or directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -96,22 +96,6 @@ impl InputKind {
             Self::Workspace { layers, .. } => layers,
             Self::File { .. } | Self::Directory | Self::Listing(_) => &[],
         }
-    }
-}
-
-/// The bytes of a stored tree, in memory or memory-mapped.
-#[derive(Clone)]
-pub struct TreeBytes(pub Arc<dyn AsRef<[u8]> + Send + Sync>);
-
-impl AsRef<[u8]> for TreeBytes {
-    fn as_ref(&self) -> &[u8] {
-        (*self.0).as_ref()
-    }
-}
-
-impl fmt::Debug for TreeBytes {
-    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(to, "{} bytes", self.as_ref().len())
     }
 }
 

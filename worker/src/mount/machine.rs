@@ -19,7 +19,7 @@ use wire::{Hash, JobId};
 
 use super::inodes::ALIAS_BIT;
 use super::input::Attr;
-pub use view::{Homes, MachineEntry, MachineListing, MachineView};
+pub use view::{MachineEntry, MachineListing, MachineView};
 
 /// Set in the numbers of this table, together with `ALIAS_BIT`.
 pub(super) const MACHINE_BIT: u64 = ALIAS_BIT >> 1;
@@ -119,7 +119,7 @@ impl MachineInodes {
             job,
             inodes: BTreeSet::new(),
             listings: BTreeMap::new(),
-            reads: [(root, Some(view.root_stamp()))].into(),
+            reads: [(root, Some(view.layout.root_stamp))].into(),
             view,
         };
         self.runs.insert(run, state);
@@ -172,7 +172,7 @@ impl MachineInodes {
         let is_ignored = path.ends_with(BYTECODE_DIRECTORY) || is_in_bytecode && found == Ok(None);
 
         // A sandbox mounts the user's home over the listed one, which differs from worker to worker.
-        let listed = run.view.homes.listed.as_ref();
+        let listed = run.view.layout.homes.listed.as_ref();
         let is_directory = matches!(&found, Ok(Some(it)) if it.kind == EntryKind::Directory);
         let leads_to_home = is_directory && listed.is_some_and(|it| it.starts_with(&path));
         if is_recorded && !is_ignored && !leads_to_home {

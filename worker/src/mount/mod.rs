@@ -25,6 +25,7 @@ use wire::{FileId, JobId};
 
 use crate::fetcher::{FetcherHandle, FileCache, InputError};
 use crate::lock;
+use crate::plan::workspace::TreeBytes;
 
 mod files;
 mod inodes;
@@ -46,10 +47,10 @@ use files::FileServer;
 pub use files::Missed;
 use inodes::InodeTable;
 pub use inodes::{BaseWithdrawn, HOLLOW_NAME};
-pub use input::{Content, InputKind, InputTree, LayerRole, PublishedInput, TreeBytes};
+pub use input::{Content, InputKind, InputTree, LayerRole, PublishedInput};
 use keeper::{CurrentMount, Keeper, Withdrawn};
 pub use keeper::{MountError, MountSettings};
-pub use machine::{Homes, MachineReads, MachineView};
+pub use machine::{MachineReads, MachineView};
 pub use namespace::{FUSE_DEVICE, mount_and_send};
 pub use policy::AWAITED_SIZE_MAX;
 use session::Fuser;

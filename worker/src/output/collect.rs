@@ -13,15 +13,13 @@ use std::path::Path;
 use node::remove::metadata;
 use sandbox::directory_state::{DirState, directory_state};
 use sandbox::{
-    MACHINE, NulByte, PackOrder, PackScope, SLOT, WORKSPACE, WorkingDirectory, c_path, c_string,
+    MACHINE, NulByte, PackOrder, PackScope, WORKSPACE, WorkingDirectory, c_path, c_string,
 };
 
 use super::outbox::{Piece, READ_SIZE_MAX, RunOutputs};
 use crate::core::Take;
 use crate::host::directory::Directory;
-use crate::plan::isolation::WorkLayer;
 use crate::run::current_run::CurrentRun;
-use crate::stage::copy_mode::moves_files;
 
 /// Memory limit for small unconfirmed outputs, in bytes. Further outputs stay on disk.
 pub(crate) const OUTBOX_MEMORY_MAX: usize = 64 << 20;
@@ -63,28 +61,18 @@ pub(crate) fn scope_of(
     // If permission to check is denied, assume that there is an error file.
     let has_error_file = || !is_untouched && !matches!(metadata(&slot.join("zg/error")), Ok(None));
     let has_files = || {
-        let directories = if current.foreign_directory.is_some() {
+        let directories = if current.outputs.foreign_directory.is_some() {
             &["out", WORKSPACE][..]
         } else {
             &["out", "work", WORKSPACE, MACHINE]
         };
-        let is_declared = !current.run.job.spec.outputs.patterns.is_empty();
+        let is_declared = !current.outputs.patterns.is_empty();
         is_declared || !is_untouched && directories.iter().any(|name| has_something(slot, name))
     };
-    let has_checks = !current.run.shared_inputs.is_empty() || current.relocation(slot).is_some();
+    let has_checks =
+        !current.outputs.shared_inputs.is_empty() || current.outputs.relocation.is_some();
     let needs_packer = scope != PackScope::ErrorFile && has_files() || has_checks;
     (needs_packer || has_error_file()).then_some(scope)
-}
-
-/// True if everything that the packer would read is in the slot, which the slot process sees as
-/// `/zg`. The files of other accounts are always left to a process without privileges.
-pub(crate) fn may_pack_in_slot(current: &CurrentRun) -> bool {
-    let isolation = current.isolation;
-    isolation.has_sandbox()
-        && !isolation.has_image
-        && isolation.layer == WorkLayer::Overlay
-        && current.foreign_directory.is_none()
-        && !current.run.job.is_foreign
 }
 
 /// True unless this directory in `/zg` is empty or missing.
@@ -104,54 +92,31 @@ pub(crate) fn pack_order(
     directory: &Directory,
     limits: OutputLimits,
 ) -> Result<PackOrder, PackError> {
-    let working_directory = match &current.foreign_directory {
-        None => WorkingDirectory::Slot,
-        Some(foreign) if current.image.is_some() => WorkingDirectory::Container(c_path(foreign)?),
-        Some(foreign) => WorkingDirectory::Machine(c_path(foreign)?),
-    };
-
-    let project = &current.run.job.spec.project;
-    let place = current.isolation.project_dir_place(project);
-    let in_workspace = place
-        .starts_with(WORKSPACE)
-        .then(|| Path::new(SLOT).join(place));
-    let is_mounted = !moves_files(&current.run.job.spec);
-
-    let overlay = current.isolation.machine_overlay(slot);
-    let inputs = current
-        .run
-        .has_inputs()
-        .then(|| current.run.own_files(directory));
+    let outputs = &current.outputs;
+    let patterns = outputs.patterns.iter().map(|it| c_string(&**it));
     let (stdout, stderr) = stream_lengths(slot);
 
     Ok(PackOrder {
         number,
-        user: current.ids.clone(),
+        user: outputs.user.clone(),
         pack: c_path(&directory.outbox(number, "pack"))?,
         scope,
-        directory: working_directory,
-        patterns: current
-            .run
-            .output_patterns()
-            .into_iter()
-            .map(c_string)
-            .collect::<Result<_, _>>()?,
-        inputs: inputs.map(|files| c_path(&files.join("zg"))).transpose()?,
-        project_dirs: project
-            .project_dir_paths()
-            .chain(in_workspace.as_deref())
-            .filter(|_| is_mounted)
-            .map(c_path)
-            .collect::<Result<_, _>>()?,
-        has_copies: current.isolation.layer == WorkLayer::Copies,
-        machine_overlay: overlay.as_deref().map(c_path).transpose()?,
-        workspace: current.workspace_areas.clone(),
-        shared_inputs: current.run.shared_inputs.clone(),
-        relocation: current.relocation(slot),
+        directory: outputs
+            .foreign_directory
+            .clone()
+            .unwrap_or(WorkingDirectory::Slot),
+        patterns: patterns.collect::<Result<_, _>>()?,
+        inputs: outputs.inputs.as_deref().map(c_path).transpose()?,
+        project_dirs: outputs.project_dirs.clone(),
+        has_copies: outputs.has_copies,
+        machine_overlay: outputs.machine_overlay.as_deref().map(c_path).transpose()?,
+        workspace: outputs.workspace.clone(),
+        shared_inputs: outputs.shared_inputs.clone(),
+        relocation: outputs.relocation.clone(),
         size_max: limits.size_max.saturating_sub(stdout + stderr),
         free_bytes_min: limits.free_bytes_min,
         may_send: false,
-        is_partial: current.run.roster.is_some(),
+        is_partial: outputs.is_partial,
     })
 }
 

@@ -22,9 +22,10 @@ use super::collect::{OutputLimits, PackError, collect_streams, pack_order, scope
 use super::outbox::{Pack, READ_SIZE_MAX, RunOutputs};
 use crate::core::{COLLECT_TIME_MAX, JobDetails, LeftRun, Take};
 use crate::host::directory::Directory;
-use crate::plan::chunk_run::ChunkRun;
-use crate::plan::isolation::{Isolation, WorkLayer};
+use crate::plan::chunk::Chunk;
+use crate::plan::outputs::Outputs;
 use crate::run::current_run::CurrentRun;
+use crate::stage::chunk_run::ChunkRun;
 
 /// The file that names the run of a slot.
 #[derive(Debug)]
@@ -62,7 +63,7 @@ impl RunRecord {
     pub(crate) fn set(&self, current: &CurrentRun, started_at: WallTime) -> io::Result<()> {
         let run = &current.run;
         let mut outputs = run.job.spec.outputs.clone();
-        outputs.patterns = run.output_patterns();
+        outputs.patterns.clone_from(&current.outputs.patterns);
         // If the job has its own working directory on the machine, its outputs stay there and need
         // not be collected.
         if run.job.spec.host.cwd.is_some() {
@@ -76,9 +77,9 @@ impl RunRecord {
             attempt: run.attempt,
             started_at,
             outputs,
-            ids: current.ids.clone(),
-            has_copies: current.isolation.layer == WorkLayer::Copies,
-            workspace_areas: current.workspace_areas.clone(),
+            ids: current.outputs.user.clone(),
+            has_copies: current.outputs.has_copies,
+            workspace_areas: current.outputs.workspace.clone(),
         };
         let mut to = Writer::new();
         to.raw(&[1]).string(&written.to_record());
@@ -116,24 +117,22 @@ fn read(slot: &Path, number: u64) -> Result<Option<(CurrentRun, WallTime)>, Deco
         ..JobSpec::default()
     };
     let note = Some("the worker stopped while this program was running".to_owned());
-    let run = ChunkRun::new(
-        number,
-        Arc::new(JobDetails::of_spec(id, job_number, spec)),
-        chunk,
-        attempt,
-    );
-    let mut isolation = Isolation::NONE;
-    if has_copies {
-        isolation.layer = WorkLayer::Copies;
-    }
+    let job = Arc::new(JobDetails::of_spec(id, job_number, spec));
+    let run = Chunk::new(number, job, Arc::default(), chunk, attempt);
+    let outputs = Outputs {
+        user: ids,
+        patterns: run.output_patterns(),
+        has_copies,
+        workspace: workspace_areas,
+        ..Outputs::default()
+    };
 
     Ok(Some((
         CurrentRun {
-            ids,
+            outputs,
             take,
             note,
-            workspace_areas,
-            ..CurrentRun::new(run, isolation)
+            ..CurrentRun::new(ChunkRun::new(run))
         },
         started_at,
     )))

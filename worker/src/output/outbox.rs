@@ -16,7 +16,7 @@ use sandbox::{PackManifest, PackedFile};
 use wire::result::{Bundle, ContentsFile, OutputEntry, OutputIndex};
 use wire::{FileId, Hash};
 
-use crate::plan::chunk_run::ChunkRun;
+use crate::stage::chunk_run::ChunkRun;
 use crate::stage::reads::WorkspaceTrace;
 
 /// Bytes of standard output and error that are kept if storage has no disk space for more.
@@ -389,6 +389,7 @@ fn fit_streams(
 
 #[cfg(test)]
 mod tests {
+    use crate::plan::chunk::Chunk;
     use std::fs;
     use std::sync::Arc;
 
@@ -403,7 +404,7 @@ mod tests {
         let job = Arc::new(JobDetails::of_spec(JobId([1; 16]), 1, JobSpec::default()));
         RunOutputs {
             stdout: Piece::Bytes(b"out".to_vec()),
-            ..RunOutputs::new(ChunkRun::new(1, job, 0, 1))
+            ..RunOutputs::new(ChunkRun::new(Chunk::new(1, job, Arc::default(), 0, 1)))
         }
     }
 

@@ -1,236 +1,211 @@
 //! The environment variables of programs.
 
 use std::ffi::CString;
-use std::net::IpAddr;
-use std::os::unix::ffi::{OsStrExt, OsStringExt};
-use std::path::Path;
-use std::sync::Arc;
+use std::os::unix::ffi::OsStrExt;
 
-use sandbox::{CLUSTER_USER_HOME, SLOT, c_string};
-use wire::NodeId;
+use gang::Roster;
+use image::PATH_DEFAULT;
+use sandbox::{CLUSTER_USER_HOME, NulByte, c_string};
 use wire::environment_variables::POOL_VARIABLES;
 use wire::job::{LINE_COLUMN, MountKind, column_variable};
 use wire::resources::thousandths_text;
-use wire::workspace::JobWorkspace;
 
-use super::chunk_run::{ChunkRun, working_directory};
-use super::error::ProgramError;
-use super::isolation::Isolation;
-use crate::host::directory::Directory;
-use crate::host::gpus::{Gpus, VISIBLE_DEVICES};
-use crate::stage::copy_mode::moves_files;
-use crate::stage::images::UnpackedImage;
-
-/// Environment variables that programs inherit from the worker, each with a default in case the
-/// worker does not have it.
-const INHERITED: &[(&str, &str)] = &[("PATH", SEARCH_PATH), ("HOME", "/"), ("LANG", "C.UTF-8")];
-const SEARCH_PATH: &str = "/usr/local/bin:/usr/bin:/bin";
+use super::limits::Limits;
+use super::mounts::written_directory;
+use super::places::{in_subdirectory, moves_files, path_bytes};
+use super::planner::{Planner, shown_project_place};
+use crate::host::gpus::{RunGpus, VISIBLE_DEVICES};
 
 /// Environment variables that hold the user's name.
 const USER_VARIABLES: [&[u8]; 2] = [b"USER", b"LOGNAME"];
 
-/// The part of the environment that all programs on this worker share.
-#[derive(Debug)]
-pub(crate) struct BaseEnvironment {
-    node: String,
-    pub(crate) name: Arc<str>,
-    /// The address at which other machines reach this machine.
-    pub(crate) ip: IpAddr,
-    inherited: Vec<(Vec<u8>, Vec<u8>)>,
-    pub(crate) gpus: Arc<Gpus>,
-}
+/// Returns the complete environment, with each environment variable as `NAME=value`.
+pub(super) fn variables(planner: &Planner<'_>, limits: &Limits) -> Result<Vec<CString>, NulByte> {
+    let Planner { chunk, spec, .. } = planner;
+    let mut variables = inherited(planner);
+    set_defaults(planner, limits, &mut variables);
 
-impl BaseEnvironment {
-    pub(crate) fn new(node: NodeId, name: &str, ip: IpAddr, gpus: Arc<Gpus>) -> Self {
-        let inherited = INHERITED.iter().map(|(name, default)| {
-            let value = std::env::var_os(name).unwrap_or_else(|| (*default).into());
-            (name.as_bytes().to_vec(), value.into_vec())
-        });
-        let user = node::users::own_name().or_else(|| Some(std::env::var_os("USER")?.into_vec()));
-        let user = user
-            .iter()
-            .flat_map(|user| USER_VARIABLES.map(|name| (name.to_vec(), user.clone())));
-        Self {
-            node: node.to_string(),
-            name: name.into(),
-            ip,
-            inherited: inherited.chain(user).collect(),
-            gpus,
+    for (name, value) in &spec.command.environment {
+        variables.set(name, &planner.adjust_word(value));
+    }
+    for (name, value) in planner.staged.secrets.into_iter().flatten() {
+        variables.set(name.as_bytes(), &value.0);
+    }
+    for mount in spec.project.mounts.iter().rev() {
+        if mount.kind == MountKind::Prefix {
+            variables.search_first(&planner.adjust_path(&[&mount.path[..], b"/bin"].concat()));
         }
     }
 
-    /// Returns the complete environment. `zg` is the slot's directory as the program sees it.
-    pub(crate) fn variables(
-        &self,
-        run: &ChunkRun,
-        zg: &Path,
-        isolation: Isolation,
-        directory: &Directory,
-        image: Option<&UnpackedImage>,
-    ) -> Result<Vec<CString>, ProgramError> {
-        let spec = &run.job.spec;
-        let mut variables = self.defaults(run, zg, image);
-        let paths = run.copy_paths();
-
-        for (name, value) in &spec.command.environment {
-            variables.set(name, &paths.adjust_word(value, zg));
-        }
-        for (name, value) in &run.secrets {
-            variables.set(name.as_bytes(), &value.0);
-        }
-        for prefix in spec
-            .project
-            .mounts
-            .iter()
-            .rev()
-            .filter(|mount| mount.kind == MountKind::Prefix)
-        {
-            variables.search_first(&paths.adjust_path(&[&prefix.path[..], b"/bin"].concat(), zg));
-        }
-
-        // These come after the job's environment variables, so that the job cannot override them.
-        for (name, value) in self.run_variables(run, zg, directory, image)? {
-            variables.set(name.as_bytes(), &value);
-        }
-        for (name, value) in run.chunk_variables() {
+    // These come after the job's environment variables, so that the job cannot override them.
+    for (name, value) in run_variables(planner, limits) {
+        variables.set(name.as_bytes(), &value);
+    }
+    for (name, value) in chunk.chunk_variables() {
+        variables.set(name.as_bytes(), value.as_bytes());
+    }
+    if let Some(roster) = &chunk.roster {
+        let own = planner.zg.join(wire::gang::AGENT_DIRECTORY);
+        variables.search_last(&path_bytes(&own.join("bin")));
+        for (name, value) in roster.variables(&own) {
             variables.set(name.as_bytes(), value.as_bytes());
         }
-        if let Some(roster) = &run.roster {
-            let own = zg.join(wire::gang::AGENT_DIRECTORY);
-            variables.search_last(&path_bytes(&own.join("bin")));
-            for (name, value) in roster.variables(&own) {
+    }
+
+    if moves_files(spec)
+        && let Some(home) = planner.workspace_home()
+    {
+        variables.set(b"HOME", &home);
+    }
+
+    for (name, pattern) in &spec.command.chunk_environment {
+        // Slurm scripts test whether `SLURM_RESTART_COUNT` is set.
+        if chunk.attempt > 1 || name != b"SLURM_RESTART_COUNT" {
+            let value = chunk.values().with_placeholders(pattern);
+            variables.set(name, &planner.adjust_word(&value));
+        }
+    }
+    if let Some(gpus) = &planner.slot.gpus {
+        set_gpus(planner, gpus, &mut variables);
+    }
+    for (column, cell) in &chunk.row.0 {
+        let name = column_variable(column);
+        variables.set(name.as_bytes(), &planner.adjust_word(cell));
+    }
+    if let Some(line) = chunk.row.cell(LINE_COLUMN) {
+        variables.set(b"ZG_ENTRY", &planner.adjust_word(line));
+    }
+    if let Some(port) = chunk.job.container_port() {
+        variables.set(b"PORT", port.to_string().as_bytes());
+    }
+
+    let variables = variables.0.into_iter();
+    variables
+        .map(|(name, value)| c_string([&name[..], b"=", &value[..]].concat()))
+        .collect()
+}
+
+/// The environment variable that describes the gang and the member's files to its agent.
+pub(super) fn agent_variable(planner: &Planner<'_>, roster: &Roster) -> Result<CString, NulByte> {
+    let files = (!planner.spec.is_of_slurm()).then(|| gang::MemberFiles {
+        current: path_bytes(&planner.zg),
+        written: path_bytes(&written_directory(planner)),
+        project_dir: path_bytes(&planner.job_plan.project_place),
+        listed: planner.staged.watched.to_vec(),
+    });
+    let json = roster.to_json(files);
+    c_string(format!("{}={json}", gang::ROSTER_VARIABLE))
+}
+
+/// The environment variables of the worker. A container gets those of its image instead.
+fn inherited(planner: &Planner<'_>) -> Environment {
+    let host = planner.host;
+    let mut variables = Environment::default();
+
+    match planner.staged.image.map(|it| &it.image) {
+        None => {
+            variables.0.clone_from(&host.inherited);
+            if let Some(name) = &host.user_name {
+                variables.set_user(name);
+            }
+        }
+        Some(Ok(image)) => {
+            variables.set(b"PATH", PATH_DEFAULT.as_bytes());
+            variables.set(b"HOME", image.user.home.as_bytes());
+            for (name, value) in image.environment.iter().filter_map(|it| it.split_once('=')) {
                 variables.set(name.as_bytes(), value.as_bytes());
             }
         }
-
-        let home = spec.project.workspace.as_ref().and_then(JobWorkspace::home);
-        if let Some(home) = home.filter(|_| moves_files(spec)) {
-            variables.set(b"HOME", &paths.adjust_path(home.as_os_str().as_bytes(), zg));
-        }
-
-        for (name, pattern) in &spec.command.chunk_environment {
-            // Slurm scripts test whether `SLURM_RESTART_COUNT` is set.
-            if run.attempt > 1 || name != b"SLURM_RESTART_COUNT" {
-                let value = run.values().with_placeholders(pattern);
-                variables.set(name, &paths.adjust_word(&value, zg));
-            }
-        }
-        if let Some(visible) = self.gpus.visible_to(&run.gpus, isolation.is_confined()) {
-            if image.is_some() {
-                // CUDA images request all GPUs, and a Docker Engine with NVIDIA's runtime would add
-                // them.
-                variables.set(b"NVIDIA_VISIBLE_DEVICES", b"void");
-            }
-            variables.set(VISIBLE_DEVICES.as_bytes(), visible.as_bytes());
-            variables.set(
-                b"ZG_GPUS",
-                thousandths_text(spec.requirements.gpus_milli).as_bytes(),
-            );
-        }
-        for (column, cell) in &run.row.0 {
-            variables.set(
-                column_variable(column).as_bytes(),
-                &paths.adjust_word(cell, zg),
-            );
-        }
-        if let Some(line) = run.row.cell(LINE_COLUMN) {
-            variables.set(b"ZG_ENTRY", &paths.adjust_word(line, zg));
-        }
-        if let Some(port) = run.job.container_port() {
-            variables.set(b"PORT", port.to_string().as_bytes());
-        }
-
-        variables
-            .0
-            .into_iter()
-            .map(|(name, value)| Ok(c_string([&name[..], b"=", &value[..]].concat())?))
-            .collect()
+        Some(Err(_)) => {}
     }
+    variables
+}
 
-    /// The environment variables that a job can override.
-    fn defaults(&self, run: &ChunkRun, zg: &Path, image: Option<&UnpackedImage>) -> Environment {
-        let mut variables = Environment::default();
-        // Containers do not inherit this machine's environment variables.
-        let inherited = image.map_or(&self.inherited, |image| &image.variables);
-        for (name, value) in inherited {
-            variables.set(name, value);
-        }
-
-        if let Some(user) = &run.user {
-            // The user's home directory on this machine does not exist in a container.
-            let home = if image.is_some() {
-                CLUSTER_USER_HOME.as_bytes()
-            } else {
-                &user.home
-            };
-            variables.set(b"HOME", home);
-            for name in USER_VARIABLES {
-                variables.set(name, &user.name);
-            }
-        }
-
-        // `srun` and `sbatch` forward all environment variables, and could not distinguish these
-        // from the user's own.
-        if !run.job.spec.is_of_slurm() {
-            let cpus = (run.cpus_milli / 1000).max(1).to_string();
-            for name in POOL_VARIABLES {
-                variables.set(name.as_bytes(), cpus.as_bytes());
-            }
-        }
-
-        for (name, value) in run.roster.iter().flat_map(|it| it.default_variables()) {
-            variables.set(name.as_bytes(), value.as_bytes());
-        }
-
-        // Otherwise Python buffers its output, and loses it if the chunk is canceled.
-        variables.set(b"PYTHONUNBUFFERED", b"1");
-
-        let tmp = if zg == Path::new(SLOT) {
-            "/tmp".into()
+/// Sets the environment variables that a job can override.
+fn set_defaults(planner: &Planner<'_>, limits: &Limits, variables: &mut Environment) {
+    let chunk = planner.chunk;
+    if let Some(user) = &chunk.user {
+        // The user's home directory on this machine does not exist in a container.
+        let home = if planner.staged.image.is_some() {
+            CLUSTER_USER_HOME.as_bytes()
         } else {
-            zg.join("tmp")
+            &user.home
         };
-        variables.set(b"TMPDIR", tmp.as_os_str().as_bytes());
-        variables
+        variables.set(b"HOME", home);
+        variables.set_user(&user.name);
     }
 
-    /// The environment variables that describe a run and its directories.
-    fn run_variables(
-        &self,
-        run: &ChunkRun,
-        zg: &Path,
-        directory: &Directory,
-        image: Option<&UnpackedImage>,
-    ) -> Result<[(&'static str, Vec<u8>); 13], ProgramError> {
-        let spec = &run.job.spec;
-        let in_sandbox = zg == Path::new(SLOT);
-        let inputs = run.original_project_dir(zg, directory);
-        let previous = if in_sandbox || !run.has_previous {
-            zg.join("prev")
-        } else {
-            directory.previous(run.id)
-        };
-
-        Ok([
-            ("ZG_JOB_ID", run.job.shown_id().to_string().into()),
-            ("ZG_JOB_NUMBER", run.job.number.to_string().into()),
-            ("ZG_ATTEMPT", run.attempt.to_string().into()),
-            ("ZG_INPUT_DIR", path_bytes(&run.in_subdirectory(&inputs))),
-            ("ZG_OUTPUT_DIR", path_bytes(&zg.join("out"))),
-            ("ZG_PREVIOUS_DIR", path_bytes(&previous)),
-            ("ZG_SCRATCH_DIR", path_bytes(&run.scratch_directory(zg))),
-            ("ZG_ERROR_FILE", path_bytes(&zg.join("error"))),
-            ("ZG_CPUS", thousandths_text(run.cpus_milli.into()).into()),
-            ("ZG_MEM", run.memory.unwrap_or(0).to_string().into()),
-            ("ZG_NODE_ID", self.node.clone().into()),
-            (
-                "ZG_SUBMIT_DIR",
-                spec.command.submit_dir.clone().unwrap_or_default(),
-            ),
-            // Without `PWD`, shells would print the real path: /zg/tmp instead of /tmp.
-            ("PWD", path_bytes(&working_directory(run, zg, image)?)),
-        ])
+    // `srun` and `sbatch` forward all environment variables, and could not distinguish these
+    // from the user's own.
+    if !planner.spec.is_of_slurm() {
+        let cpus = (limits.cpus_milli / 1000).max(1).to_string();
+        for name in POOL_VARIABLES {
+            variables.set(name.as_bytes(), cpus.as_bytes());
+        }
     }
+
+    for (name, value) in chunk.roster.iter().flat_map(|it| it.default_variables()) {
+        variables.set(name.as_bytes(), value.as_bytes());
+    }
+
+    // Otherwise Python buffers its output, and loses it if the chunk is canceled.
+    variables.set(b"PYTHONUNBUFFERED", b"1");
+
+    if planner.is_confined() {
+        variables.set(b"TMPDIR", b"/tmp");
+    } else {
+        variables.set(b"TMPDIR", &path_bytes(&planner.zg.join("tmp")));
+    }
+}
+
+/// The environment variables that describe a run and its directories.
+fn run_variables(planner: &Planner<'_>, limits: &Limits) -> [(&'static str, Vec<u8>); 13] {
+    let Planner {
+        chunk, spec, zg, ..
+    } = planner;
+    let submitted = planner.inputs();
+    let submitted = submitted.map(|it| it.join(shown_project_place(chunk)));
+    let inputs = in_subdirectory(&spec.project, &planner.seen_as("in", submitted));
+    let previous = planner.seen_as("prev", planner.previous());
+
+    [
+        ("ZG_JOB_ID", chunk.job.shown_id().to_string().into()),
+        ("ZG_JOB_NUMBER", chunk.job.number.to_string().into()),
+        ("ZG_ATTEMPT", chunk.attempt.to_string().into()),
+        ("ZG_INPUT_DIR", path_bytes(&inputs)),
+        ("ZG_OUTPUT_DIR", path_bytes(&zg.join("out"))),
+        ("ZG_PREVIOUS_DIR", path_bytes(&previous)),
+        ("ZG_SCRATCH_DIR", path_bytes(&planner.scratch)),
+        ("ZG_ERROR_FILE", path_bytes(&zg.join("error"))),
+        ("ZG_CPUS", thousandths_text(limits.cpus_milli.into()).into()),
+        ("ZG_MEM", limits.memory.unwrap_or(0).to_string().into()),
+        ("ZG_NODE_ID", planner.host.node.clone().into()),
+        (
+            "ZG_SUBMIT_DIR",
+            spec.command.submit_dir.clone().unwrap_or_default(),
+        ),
+        // Without `PWD`, shells would print the real path: /zg/tmp instead of /tmp.
+        ("PWD", path_bytes(&planner.directory)),
+    ]
+}
+
+/// Many programs accept only indexes. A run that can open only its own GPUs gets their indexes,
+/// starting at zero. Any other run gets UUIDs, because its index 0 could be the GPU of another run.
+fn set_gpus(planner: &Planner<'_>, gpus: &RunGpus, variables: &mut Environment) {
+    if planner.staged.image.is_some() {
+        // CUDA images request all GPUs, and a Docker Engine with NVIDIA's runtime would add them.
+        variables.set(b"NVIDIA_VISIBLE_DEVICES", b"void");
+    }
+
+    let names = if planner.is_confined() && gpus.can_hide_others {
+        (0..gpus.uuids.len()).map(|it| it.to_string()).collect()
+    } else {
+        gpus.uuids.clone()
+    };
+    variables.set(VISIBLE_DEVICES.as_bytes(), names.join(",").as_bytes());
+
+    let count = thousandths_text(planner.spec.requirements.gpus_milli);
+    variables.set(b"ZG_GPUS", count.as_bytes());
 }
 
 /// Environment variables in the order in which they were first set. Later values override earlier
@@ -243,6 +218,12 @@ impl Environment {
         match self.0.iter_mut().find(|(known, _)| known == name) {
             Some((_, known)) => *known = value.to_vec(),
             None => self.0.push((name.to_vec(), value.to_vec())),
+        }
+    }
+
+    fn set_user(&mut self, user: &[u8]) {
+        for name in USER_VARIABLES {
+            self.set(name, user);
         }
     }
 
@@ -262,13 +243,4 @@ impl Environment {
             *search = [directory, b":", search].concat();
         }
     }
-}
-
-/// The `PATH` of a program whose job sets none.
-pub(crate) fn default_search_path() -> Vec<u8> {
-    std::env::var_os("PATH").map_or_else(|| SEARCH_PATH.into(), OsStringExt::into_vec)
-}
-
-pub(crate) fn path_bytes(path: &Path) -> Vec<u8> {
-    path.as_os_str().as_bytes().to_vec()
 }

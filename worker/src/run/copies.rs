@@ -6,11 +6,9 @@
 
 use std::sync::Arc;
 
-use sandbox::relocation::Relocation;
-use sandbox::{CopyOrder, c_string};
 use wire::JobId;
 
-use crate::plan::chunk_run::ChunkRun;
+use crate::stage::chunk_run::ChunkRun;
 use crate::stage::stage::StagedJob;
 
 /// The copy in the working directory of a slot.
@@ -21,7 +19,7 @@ pub(crate) struct SlotCopy {
     /// inputs.
     staged: Arc<StagedJob>,
     /// See `ChunkRun::own_paths`.
-    own_paths: Vec<Vec<u8>>,
+    pub(super) own_paths: Vec<Vec<u8>>,
     /// The copy's disk usage, in bytes.
     pub(crate) size: u64,
 }
@@ -39,21 +37,5 @@ impl SlotCopy {
     /// True if this run can reuse the copy.
     pub(crate) fn serves(&self, run: &ChunkRun) -> bool {
         Arc::ptr_eq(&self.staged, &run.staged)
-    }
-
-    /// Returns the command that turns an earlier copy of the job's inputs, if there is one, into
-    /// this copy.
-    pub(crate) fn order(
-        &self,
-        earlier: Option<&Self>,
-        relocation: Option<Relocation>,
-    ) -> CopyOrder {
-        let of_earlier = earlier.into_iter().flat_map(|copy| &copy.own_paths);
-        let paths = self.own_paths.iter().chain(of_earlier);
-        let renewed = paths.map(|path| c_string(&**path).expect("the path was checked"));
-        CopyOrder {
-            renewed: renewed.collect(),
-            relocation,
-        }
     }
 }

@@ -1,33 +1,30 @@
 //! The run in a slot, and its progress.
 
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use image::Port;
-use sandbox::relocation::Relocation;
-use sandbox::{Credentials, WorkspaceAreas};
+use image::{Engine, Port};
 use wire::record::RunTotals;
 
 use crate::core::Take;
-use crate::plan::chunk_run::ChunkRun;
-use crate::plan::isolation::Isolation;
-use crate::stage::images::UnpackedImage;
+use crate::host::container_runtime::ContainerRuntime;
+use crate::host::directory::Directory;
+use crate::plan::outputs::Outputs;
+use crate::plan::staged::StagedInputs;
+use crate::plan::staged::UnpackedImage;
+use crate::stage::chunk_run::ChunkRun;
 
 /// The run that occupies a slot.
 #[derive(Debug)]
 pub(crate) struct CurrentRun {
     pub(crate) run: ChunkRun,
-    /// The user that the program was started as; `None` = the worker's user.
-    pub(crate) ids: Option<Credentials>,
+    /// What the packer collects. Set when the program is started.
+    pub(crate) outputs: Outputs,
     /// Which outputs are collected. Set once the program has ended.
     pub(crate) take: Option<Take>,
     /// True once the run was sent SIGTERM or SIGKILL.
     pub(crate) is_ending: bool,
     /// The container image that the program runs in.
     pub(crate) image: Option<Arc<UnpackedImage>>,
-    /// Working directory of the program, unless it is the slot's own; for a container, the path
-    /// inside it.
-    pub(crate) foreign_directory: Option<PathBuf>,
     /// The open port of a reserved container.
     pub(crate) port: Option<Port>,
     /// The reason why the program could not be started.
@@ -44,9 +41,6 @@ pub(crate) struct CurrentRun {
     pub(crate) totals: Option<RunTotals>,
     /// The number of the mount that has the run's inputs; see `Mount::current`.
     pub(crate) mount: Option<u64>,
-    pub(crate) isolation: Isolation,
-    /// The locations of the workspace's files in the slot, if the job has a workspace.
-    pub(crate) workspace_areas: Option<WorkspaceAreas>,
     /// Number of bytes that the run's copier has to write. Applies only until the program has
     /// started.
     pub(crate) bytes_being_copied: u64,
@@ -63,16 +57,14 @@ pub(crate) struct CurrentRun {
 }
 
 impl CurrentRun {
-    pub(crate) fn new(run: ChunkRun, isolation: Isolation) -> Self {
-        let workspace_areas = run.workspace_areas(isolation);
+    pub(crate) fn new(run: ChunkRun) -> Self {
         Self {
-            workspace_areas: workspace_areas.expect("the paths of a workspace were checked"),
             run,
-            ids: None,
+            outputs: Outputs::default(),
             take: None,
             is_ending: false,
             image: None,
-            foreign_directory: None,
+
             port: None,
             not_started: None,
             note: None,
@@ -81,7 +73,7 @@ impl CurrentRun {
             has_started: false,
             totals: None,
             mount: None,
-            isolation,
+
             bytes_being_copied: 0,
             cpus: Vec::new(),
             lease_end: None,
@@ -109,9 +101,15 @@ impl CurrentRun {
         ));
     }
 
-    /// Returns the relocation if the job's files have other paths, in the slot at `slot`.
-    pub(crate) fn relocation(&self, slot: &Path) -> Option<Relocation> {
-        let zg = self.isolation.zg_directory(slot);
-        self.run.copy_paths().relocation(&zg)
+    pub(super) fn staged_inputs(&self, directory: &Directory) -> StagedInputs<'_> {
+        self.run.staged_inputs(self.image.as_deref(), directory)
+    }
+
+    /// The Docker Engine that runs the program, if any.
+    pub(crate) fn engine(&self) -> Option<&Engine> {
+        match &self.image.as_ref()?.runtime {
+            Ok(ContainerRuntime::Docker(engine)) => Some(engine),
+            Ok(ContainerRuntime::Crun(_)) | Err(_) => None,
+        }
     }
 }

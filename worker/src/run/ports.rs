@@ -9,8 +9,7 @@ use wire::gang::MemberAddress;
 use wire::{Hash, JobId};
 
 use super::RunState;
-use crate::core::JobDetails;
-use crate::plan::chunk_run::machine_name;
+use crate::host::machine_name;
 
 /// The reserved ports, by job and chunk. The program's port is closed first, so it is free by the
 /// time the agent has bound its own port.
@@ -19,11 +18,11 @@ pub(super) type MemberPorts = BTreeMap<(JobId, u32), [TcpListener; 2]>;
 impl RunState {
     pub(crate) fn bind_ports(
         &mut self,
-        job: &JobDetails,
+        job: JobId,
         chunk: u32,
         cpus: u32,
     ) -> io::Result<MemberAddress> {
-        let ip = self.environment.ip;
+        let ip = self.host.ip;
         let of_program = gang::agent::listen(ip, 0)?;
         let of_agent = gang::agent::listen(ip, 0)?;
 
@@ -31,16 +30,16 @@ impl RunState {
         getrandom(&mut nonce.0, GetRandomFlags::empty())?;
 
         let address = MemberAddress {
-            name: self.environment.name.to_string(),
+            name: self.host.name.to_string(),
             host_name: machine_name(),
             ip: ip.to_string(),
             port: of_agent.local_addr()?.port(),
             free_port: of_program.local_addr()?.port(),
             cpus,
-            has_sandbox: self.isolation_of(job).has_sandbox(),
+            has_sandbox: self.plan_of(job).has_sandbox(),
             nonce,
         };
-        self.ports.insert((job.id, chunk), [of_program, of_agent]);
+        self.ports.insert((job, chunk), [of_program, of_agent]);
         Ok(address)
     }
 

@@ -3,10 +3,9 @@
 use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::{fs, io};
 
-use image::Port;
+use image::{Engine, Port};
 use node::remove::{metadata, remove_tree};
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_NOW, utimensat};
 use rustix::process::geteuid;
@@ -14,15 +13,17 @@ use sandbox::directory_state::{Snapshot, is_untouched};
 use sandbox::{Group, SLOT_DIRECTORIES, STAMPS, SlotLink, WORKSPACE};
 use wire::{Hash, Instant, JobId, NodeId, WallTime};
 
-use super::container::{self, CONTAINER};
 use super::copies::SlotCopy;
 use super::current_run::CurrentRun;
+use super::{crun, docker};
 use crate::core::SlotIndex;
 use crate::host::directory::{Held, held_by_tree, make_empty_now, overlay_of, restore_mode};
+use crate::host::gpus::Gpus;
 use crate::host::sweep::Sweeper;
 use crate::output::left::RunRecord;
 use crate::output::outbox::READ_SIZE_MAX;
-use crate::stage::images::UnpackedImage;
+use crate::plan::container::CONTAINER;
+use crate::plan::slot::SlotPlace;
 
 /// The port of a reserved container cannot be opened.
 #[derive(Debug, thiserror::Error)]
@@ -69,9 +70,9 @@ pub(crate) struct Slot {
     pub(super) cpu_time_read: Option<(u64, Instant)>,
     /// Number of times that the worker has changed the directory that programs see as `/zg`.
     pub(crate) changes: u64,
-    /// Set if the slot process died during a container run: the container may still be running and
-    /// writing here.
-    pub(crate) leftover_container: Option<Arc<UnpackedImage>>,
+    /// Set if the slot process died during a run in this Docker Engine: the container may still be
+    /// running and writing here.
+    pub(crate) leftover_container: Option<Engine>,
     pub(crate) record: Option<RunRecord>,
     /// Set while the slot's working directory has copies of inputs, which cleaning then leaves
     /// there.
@@ -106,6 +107,17 @@ impl Slot {
             record: None,
             copy: None,
             workspace_kept_for: None,
+        }
+    }
+
+    /// Describes the slot to the plan of its run.
+    pub(super) fn place(&self, gpus: &Gpus) -> SlotPlace<'_> {
+        let current = self.current.as_ref().expect("the slot has a run");
+        SlotPlace {
+            path: &self.path,
+            cpus: &current.cpus,
+            gpus: gpus.of_run(&current.run.gpus),
+            earlier_paths: self.copy.as_ref().map_or(&[], |copy| &copy.own_paths),
         }
     }
 
@@ -199,14 +211,9 @@ impl Slot {
     /// Opens the port of a reserved container on this address of the machine.
     pub(crate) fn open_port(&mut self, host: IpAddr) -> Result<(), PortError> {
         let current = self.current.as_mut().expect("the slot has a run");
-        let service = current
-            .run
-            .job
-            .additions
-            .service
-            .as_ref()
-            .filter(|_| current.port.is_none());
-        let Some((service, image)) = service.zip(current.image.as_ref()) else {
+        let service = current.run.job.additions.service.as_ref();
+        let Some(service) = service.filter(|_| current.port.is_none() && current.image.is_some())
+        else {
             return Ok(());
         };
 
@@ -216,7 +223,11 @@ impl Slot {
             .job
             .container_port()
             .expect("it is a reserved container");
-        let port = Port::open(address, inside, image.process_finder(&self.path));
+        let finder = match current.engine() {
+            Some(engine) => docker::process_finder(engine, &self.path),
+            None => crun::process_finder(&self.path),
+        };
+        let port = Port::open(address, inside, finder);
         current.port = Some(port.map_err(|source| PortError { address, source })?);
         Ok(())
     }
@@ -224,7 +235,7 @@ impl Slot {
     pub(crate) fn remove_leftover_container(&mut self) -> io::Result<()> {
         self.leftover_container
             .as_ref()
-            .map_or(Ok(()), |image| image.remove_container(&self.path))?;
+            .map_or(Ok(()), |engine| docker::remove(engine, &self.path))?;
         self.leftover_container = None;
         Ok(())
     }
@@ -354,7 +365,7 @@ impl Slot {
             }
         }
 
-        container::clean(&self.path, sweeper)?;
+        crun::clean(&self.path, sweeper)?;
         if is_same {
             return Ok(());
         }

@@ -17,9 +17,8 @@ use sandbox::{
     c_string,
 };
 use wire::record::RunLoad;
-use wire::{Hash, Instant, JobId, SandboxLevel, WallTime};
+use wire::{Instant, JobId, SandboxLevel, WallTime};
 
-use super::container::CONTAINER;
 use super::current_run::CurrentRun;
 use super::slot::Slot;
 use crate::core::SlotIndex;
@@ -27,6 +26,8 @@ use crate::host::directory::{Directory, HELD_ENTRIES_MAX, Held};
 use crate::host::sweep::Sweeper;
 use crate::lock;
 use crate::mount::Mount;
+use crate::plan::container::CONTAINER;
+use crate::plan::slot::SlotNeeds;
 
 /// Maximum number of times in a row that a slot process may die before it is ready. After that the
 /// worker exits, because this machine cannot run anything, and other workers get its chunks. Deaths
@@ -37,43 +38,6 @@ const READY_MAX: usize = 64;
 
 /// Memory of a slot process in the shared cgroup, in bytes. It does not count against the programs.
 const SLOT_MEMORY: u64 = 4 << 20;
-
-/// The next run's requirements for its slot.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct SlotNeeds {
-    pub(crate) level: SandboxLevel,
-    /// The number of the mount with the run's inputs, if it has any. A slot process sees only those
-    /// mounts that existed when it was started.
-    pub(crate) mount: Option<u64>,
-    /// The user id of the run's account. Another account gets a new process and new directories,
-    /// because a program can leave things in both, and can keep a directory open from another slot.
-    pub(crate) account: Option<u32>,
-    /// Identifies the absolute paths at which the run mounts directories, if there are any. The
-    /// sandbox creates mount points for these paths and never removes them, so a run with other
-    /// paths gets a new process.
-    pub(crate) places: Option<Hash>,
-    /// The run's job, if the run has no sandbox. See `Slot::rename_for`.
-    pub(crate) exposed_job: Option<JobId>,
-    /// True if the run has no memory limit, so that its slot must be in the shared cgroup.
-    pub(crate) is_shared: bool,
-    /// See `SlotSettings::is_foreign`.
-    pub(crate) is_foreign: bool,
-}
-
-impl SlotNeeds {
-    /// The needs of a slot that has no run yet.
-    pub(crate) fn idle(level: SandboxLevel, mount: Option<u64>) -> Self {
-        Self {
-            level,
-            mount,
-            account: None,
-            places: None,
-            exposed_job: None,
-            is_shared: true,
-            is_foreign: false,
-        }
-    }
-}
 
 /// Why a start command could not be sent to a slot process.
 #[derive(Debug, thiserror::Error)]
@@ -235,7 +199,7 @@ impl SlotPool {
             .values_mut()
             .filter_map(|slot| slot.current.as_mut());
         runs.filter(move |current| {
-            current.run.job.id == job && current.isolation.workspace.is_some()
+            current.run.job.id == job && current.run.plan.workspace.is_some()
         })
     }
 
@@ -328,17 +292,10 @@ impl SlotPool {
     pub(crate) fn measure(&mut self, now: Instant) -> BTreeMap<u64, RunLoad> {
         let mut loads = BTreeMap::new();
         for slot in self.slots.values_mut() {
-            let is_here = |current: &&mut CurrentRun| {
-                !current
-                    .image
-                    .as_ref()
-                    .is_some_and(|image| image.has_engine())
-            };
             let current = slot
                 .current
                 .as_mut()
-                .filter(|current| current.has_started)
-                .filter(is_here);
+                .filter(|current| current.has_started && !current.run.plan.has_engine());
             let group = current.as_ref().and(slot.group.as_ref());
             let read = group.and_then(Group::cpu_time_used).map(|used| (used, now));
             let before = std::mem::replace(&mut slot.cpu_time_read, read);

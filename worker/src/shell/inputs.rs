@@ -141,7 +141,7 @@ impl Shell {
                     });
 
                     // The program may swallow the error, and then wait for one file after another.
-                    if current.isolation.workspace.is_some() && error.kind != Disturbance::Temporary
+                    if current.run.plan.workspace.is_some() && error.kind != Disturbance::Temporary
                     {
                         missed.push(Event::Abandoned { run });
                     }

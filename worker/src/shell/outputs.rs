@@ -8,13 +8,12 @@ use super::{Pending, Shell};
 use crate::ShellError;
 use crate::core::{Action, Disturbance, Event, Parcel, SlotIndex, Take};
 use crate::output::collect::{
-    OUTBOX_MEMORY_MAX, PackError, collect_streams, has_something, may_pack_in_slot, pack_order,
-    scope_of, stream_in_slot, stream_lengths,
+    OUTBOX_MEMORY_MAX, PackError, collect_streams, has_something, pack_order, scope_of,
+    stream_in_slot, stream_lengths,
 };
 use crate::output::merge;
 use crate::output::outbox::{Pack, READ_SIZE_MAX, RunOutputs};
 use crate::output::upload::Uploaded;
-use crate::plan::chunk_run::ChunkRun;
 
 impl Shell {
     /// Collects the outputs of a run that has ended, and cleans its slot.
@@ -37,7 +36,8 @@ impl Shell {
             &self.directory,
             self.outputs.limits,
         );
-        let may_send = may_pack_in_slot(current) && self.outputs.outbox_memory < OUTBOX_MEMORY_MAX;
+        let may_send =
+            current.outputs.may_pack_in_slot && self.outputs.outbox_memory < OUTBOX_MEMORY_MAX;
         let started = order.and_then(|order| {
             let order = PackOrder { may_send, ..order };
             self.runs.slots.pack(index, order).map_err(PackError::Slot)
@@ -55,12 +55,11 @@ impl Shell {
             .current
             .as_mut()
             .expect("only a run in a slot is saved");
+        let mut run = current.run.clone();
+        run.id = save;
         let mut outputs = RunOutputs {
             is_live: true,
-            ..RunOutputs::new(ChunkRun {
-                id: save,
-                ..current.run.clone()
-            })
+            ..RunOutputs::new(run)
         };
 
         // Until the program has started, the spool files contain the output of the previous run.

@@ -1,11 +1,10 @@
 //! The life of a run in its slot: start, end, and cleanup.
 
 use std::io;
-use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
 use sandbox::overlay::remove_overlay;
-use sandbox::{ENGINE_AWAY, SlotEvent, SlotReport, StartError, StartProgram};
+use sandbox::{ENGINE_AWAY, SlotEvent, SlotReport, StartError};
 use wire::stream::SessionCommand;
 use wire::{Duration, JobId};
 
@@ -14,15 +13,13 @@ use crate::core::{Disturbance, Event, RunEnd, SlotIndex, StartTrouble, Usage};
 use crate::fetcher::InputError;
 use crate::output::left::RunRecord;
 use crate::output::outbox::Pack;
-use crate::plan::chunk_run::{ChunkRun, working_directory};
-use crate::plan::isolation::{Isolation, WorkLayer};
-use crate::plan::program::SlotPlace;
+use crate::plan::slot::SlotNeeds;
 use crate::run::container;
 use crate::run::copies::SlotCopy;
 use crate::run::current_run::CurrentRun;
-use crate::run::slots::{CommandError, SlotNeeds};
+use crate::run::slots::CommandError;
 use crate::shell::{Pending, Shell};
-use crate::stage::images::UnpackedImage;
+use crate::stage::chunk_run::ChunkRun;
 use crate::stage::stage::StageOrder;
 
 /// Interval at which the CPU time and memory of running programs are read.
@@ -42,18 +39,16 @@ impl Shell {
         cpus: Vec<u32>,
         lease_end: Option<u64>,
     ) {
-        run.node = self.runs.environment.name.clone();
-        let isolation = self.runs.isolation_of(&run.job);
-        run.name_hosts(isolation.has_sandbox());
+        run.name_hosts(&self.runs.host);
 
         let slot = self.runs.slots.open(index, &self.directory);
         // The worker may have been rented out before it was restarted with different settings.
         if run.job.is_foreign && !self.runs.isolates {
-            slot.current = Some(CurrentRun::new(run, isolation));
+            slot.current = Some(CurrentRun::new(run));
             return self.abandon(index, NOT_FOR_SALE.to_owned());
         }
         if let Some(why) = self.inputs.stage_failures.get(&run.job.id).cloned() {
-            slot.current = Some(CurrentRun::new(run, isolation));
+            slot.current = Some(CurrentRun::new(run));
             return self.abandon(index, format!("cannot fetch the inputs: {why}"));
         }
         if let Some(staged) = self.inputs.staged_jobs.get(&run.job.id) {
@@ -61,10 +56,10 @@ impl Shell {
             run.shared_inputs.extend(staged.shared_inputs.clone());
         }
         if let Some(why) = run.staged.unfit.clone() {
-            slot.current = Some(CurrentRun::new(run, isolation));
+            slot.current = Some(CurrentRun::new(run));
             return self.abandon(index, format!("cannot run the program: {why}"));
         }
-        if isolation.has_inputs_for_each(&run) {
+        if run.plan.has_chunk_inputs {
             run.inputs = JobId::now();
         }
 
@@ -81,7 +76,6 @@ impl Shell {
                 .at(run.job.inputs[position as usize])
                 .expect("the image of a staged job is unpacked")
         });
-        let foreign_directory = foreign_directory(&run, &slot.path, isolation, image.as_deref());
 
         let has_secrets = run.job.spec.command.needed_secrets().next().is_some();
         run.proof = has_secrets.then(|| self.core.proof_for(index)).flatten();
@@ -91,16 +85,16 @@ impl Shell {
             || run.job.spec.cache.is_some()
             || has_secrets;
         let may_have_previous = run.attempt > 1 && self.inputs.has_masters;
-        let order = (needs_files || may_have_previous)
-            .then(|| StageOrder::Run(Box::new(run.clone()), isolation));
+        let order =
+            (needs_files || may_have_previous).then(|| StageOrder::Run(Box::new(run.clone())));
         let is_staging = order.is_some();
         let current = CurrentRun {
             image,
-            foreign_directory,
+
             cpus,
             lease_end,
             is_staging,
-            ..CurrentRun::new(run, isolation)
+            ..CurrentRun::new(run)
         };
         self.runs.slots.at(index).current = Some(current);
         let Some(order) = order else {
@@ -164,15 +158,7 @@ impl Shell {
         session: u64,
         command: &SessionCommand,
     ) -> Result<(), Box<dyn std::error::Error>> {
-        let slot = self.runs.slots.at(index);
-        let current = slot.current.as_ref().expect("the slot has a run");
-        let start = self.runs.environment.join(
-            &current.run,
-            &self.directory,
-            (&slot.path, current.isolation),
-            current.image.as_deref(),
-            (session, command),
-        )?;
+        let start = self.runs.prepare_session(index, session, command)?;
         Ok(self.runs.slots.join(index, session, start)?)
     }
 
@@ -183,7 +169,7 @@ impl Shell {
             .inputs
             .mount
             .as_ref()
-            .filter(|_| current.run.job.has_inputs() && !current.run.staged.is_written)
+            .filter(|_| current.run.job.has_inputs() && !current.run.plan.writes_inputs)
         {
             current.mount = mount.current();
             if current.mount.is_none() {
@@ -196,11 +182,11 @@ impl Shell {
         }
 
         current.not_started = None;
-        let needs = needs_of(current);
+        let needs = SlotNeeds::of(&current.run, current.run.machine_layout(), current.mount);
 
         // Reserve the memory of a run with a limit by first lowering the limit of the shared slots.
         // This can fail, because they may have grown since they were measured.
-        if let Err(error) = self.runs.slots.limit_shared(self.runs.memory)
+        if let Err(error) = self.runs.slots.limit_shared(self.runs.host.memory)
             && !needs.is_shared
         {
             self.runs.measure_at = self.now;
@@ -241,11 +227,11 @@ impl Shell {
         if let Err(error) = slot.give_to(user) {
             return self.slot_failed(index, &error);
         }
-        if let Err(why) = slot.open_port(self.runs.host) {
+        if let Err(why) = slot.open_port(self.runs.bound_ip) {
             return self.abandon(index, why.to_string());
         }
 
-        let has_copies = self.runs.slots.current(index).isolation.layer == WorkLayer::Copies;
+        let has_copies = self.runs.slots.current(index).run.plan.copies_inputs();
         if has_copies && !self.make_space_for_copy(index) {
             let why = "the program was not started: not enough disk space for a copy of its inputs";
             return self.start_failed(index, StartTrouble::SlotNotReady, why.to_owned());
@@ -255,36 +241,16 @@ impl Shell {
 
     /// Builds the command for the run of a prepared slot, and sends it to the slot process.
     fn send_start(&mut self, index: SlotIndex) {
-        let slot = self.runs.slots.at(index);
-        let current = slot.current.as_ref().expect("the slot has a run");
-        let has_copies = current.isolation.layer == WorkLayer::Copies;
-        let copy = has_copies.then(|| SlotCopy::of(&current.run));
-        let place = SlotPlace {
-            path: &slot.path,
-            isolation: current.isolation,
-            changes: slot.changes,
-            cpus: &current.cpus,
-            copy: copy
-                .as_ref()
-                .map(|copy| copy.order(slot.copy.as_ref(), current.relocation(&slot.path))),
-            output_size_max: self.outputs.limits.size_max,
-            worker_memory: self.runs.memory,
-        };
-        let start = match self.runs.environment.start(
-            &current.run,
-            &self.directory,
-            &place,
-            current.image.as_deref(),
-        ) {
-            Ok(start) => StartProgram {
-                lease_end: current.lease_end,
-                ..start
-            },
+        let (start, outputs) = match self.runs.prepare_run(index) {
+            Ok(prepared) => prepared,
             Err(why) => return self.abandon(index, format!("cannot run the program: {why}")),
         };
 
-        if let Some(copy) = copy {
-            let current = slot.current.as_mut().expect("the slot has a run");
+        let slot = self.runs.slots.at(index);
+        let current = slot.current.as_mut().expect("the slot has a run");
+        current.outputs = outputs;
+        if start.copy.is_some() {
+            let copy = SlotCopy::of(&current.run);
             current.bytes_being_copied = match slot.copy {
                 Some(_) => current.run.own_copy_size,
                 None => copy.size,
@@ -292,7 +258,6 @@ impl Shell {
             slot.copy = Some(copy);
         }
 
-        let current = slot.current.as_ref().expect("the slot has a run");
         if let Some((workspace, link)) = current
             .run
             .staged
@@ -303,7 +268,7 @@ impl Shell {
         }
 
         let program = start.program.to_string_lossy().into_owned();
-        self.runs.slots.current(index).ids.clone_from(&start.user);
+
         let why = match self.runs.slots.start(index, start) {
             Ok(()) => return,
             Err(CommandError::TooLong) => {
@@ -498,7 +463,7 @@ impl Shell {
         state.leftover_container = state
             .current
             .as_ref()
-            .and_then(|current| current.image.clone());
+            .and_then(|current| current.engine().cloned());
         if let Err(why) = state.remove_leftover_container() {
             tracing::warn!(
                 slot,
@@ -513,7 +478,7 @@ impl Shell {
         } else {
             let current = self.runs.slots.current(slot);
             // Only a program without a sandbox can kill its slot process.
-            if current.isolation.is_confined() || current.bytes_being_copied > 0 {
+            if !current.run.plan.exposes_slot() || current.bytes_being_copied > 0 {
                 self.pending.push_back(Pending::Event(Event::Disturbed {
                     run,
                     by: Disturbance::Temporary,
@@ -673,7 +638,7 @@ impl Shell {
             container::remove_settings(&slot.path);
         }
 
-        if let Some(overlay) = current.isolation.machine_overlay(&slot.path) {
+        if let Some(overlay) = run.plan.machine_overlay(&slot.path) {
             remove_overlay(&overlay);
         }
         // An interrupted run may have left large files among the copies.
@@ -692,7 +657,7 @@ impl Shell {
         }
         if run.memory.is_some() {
             // This can fail only while another run waits for its memory, and that run tries again.
-            let _ = self.runs.slots.limit_shared(self.runs.memory);
+            let _ = self.runs.slots.limit_shared(self.runs.host.memory);
         }
 
         self.clean(index, run.id, is_kept);
@@ -718,33 +683,5 @@ impl Shell {
             }
         };
         self.pending.push_back(Pending::Event(event));
-    }
-}
-
-/// The working directory of a run in the slot at `slot`, unless it is the slot's own.
-fn foreign_directory(
-    run: &ChunkRun,
-    slot: &Path,
-    isolation: Isolation,
-    image: Option<&UnpackedImage>,
-) -> Option<PathBuf> {
-    let zg = isolation.zg_directory(slot);
-    // A wrong path is reported when the program starts.
-    let own = run.scratch_directory(&zg);
-    let directory = working_directory(run, &zg, image).unwrap_or_else(|_| own.clone());
-    let is_own = directory == own || run.project_dir(&zg, image).is_some();
-    (!is_own).then_some(directory)
-}
-
-fn needs_of(current: &CurrentRun) -> SlotNeeds {
-    let CurrentRun { run, isolation, .. } = current;
-    SlotNeeds {
-        level: isolation.level,
-        mount: current.mount,
-        places: run.places().filter(|_| isolation.has_sandbox()),
-        exposed_job: (!isolation.is_confined()).then_some(run.job.id),
-        account: Some(run.job.user.id()),
-        is_shared: run.memory.is_none(),
-        is_foreign: run.job.is_foreign,
     }
 }

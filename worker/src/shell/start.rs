@@ -21,6 +21,7 @@ use crate::ShellError;
 use crate::config::Config;
 use crate::core::{CoreConfig, ServerAddress, Worker};
 use crate::host::container_runtime::ContainerRuntime;
+use crate::host::container_runtime::NoRuntime;
 use crate::host::directory::Directory;
 use crate::host::disk::DiskMonitor;
 use crate::host::gpus::Gpus;
@@ -29,7 +30,6 @@ use crate::host::startup::{Startup, cannot_start_threads};
 use crate::host::sweep::Sweeper;
 use crate::host::{machine_memory, missing_capabilities, systemd_scope};
 use crate::output::OutputState;
-use crate::plan::error::NoRuntime;
 use crate::run::{self, RunState};
 use crate::stage::InputState;
 use crate::stream::StreamState;
@@ -145,14 +145,14 @@ impl Shell {
 
         let now = clock.now();
         settings.left = left;
-        settings.sandbox = runs.level;
+        settings.sandbox = runs.host.level;
         settings.capabilities = capabilities(&mut startup);
-        settings.serves_one_account = serves_one_account(config, runs.level)?;
+        settings.serves_one_account = serves_one_account(config, runs.host.level)?;
         settings.checks_users = runs.user_rules.is_root;
         settings.holds_results = crate::host::systemd_scope::may_signal_all();
         settings.offer.isolates = runs.isolates;
-        settings.offer.copies_workspaces = runs.copies_workspaces();
-        if runs.user_rules.is_root && runs.level != SandboxLevel::None {
+        settings.offer.copies_workspaces = runs.host.copies_workspaces();
+        if runs.user_rules.is_root && runs.host.level != SandboxLevel::None {
             settings.offer.machine.user = None;
         }
         settings.offer.host = announced_host(&announcer, &control);

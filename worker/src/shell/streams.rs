@@ -148,7 +148,7 @@ impl Shell {
 
         let current = self.runs.slots.current(slot);
         let client_stdin = current.run.client_stdin();
-        let has_engine = current.image.as_ref().is_some_and(|it| it.has_engine());
+        let has_engine = current.run.plan.has_engine();
         let on_failure = move || {
             let _ = reporter.send(StreamReport::StdinFailed { run });
         };

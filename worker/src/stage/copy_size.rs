@@ -3,9 +3,9 @@
 use content::NeededData;
 
 use super::layout::InputLayout;
-use super::stage::{InputFile, StagedJob, Stager};
+use super::stage::{InputFile, Stager};
 use crate::fetcher::InputError;
-use crate::plan::isolation::{Isolation, WorkLayer};
+use crate::plan::job::JobPlan;
 
 /// The unit in which most file systems allocate space, in bytes.
 const DISK_BLOCK_SIZE: u64 = 4096;
@@ -15,11 +15,10 @@ impl Stager {
     pub(super) fn copy_size(
         &self,
         layout: &InputLayout,
-        staged: &StagedJob,
-        isolation: Isolation,
+        plan: &JobPlan,
     ) -> Result<u64, InputError> {
-        let has_reflinks = self.context.has_reflinks && staged.is_written;
-        if isolation.layer != WorkLayer::Copies || has_reflinks {
+        let has_reflinks = self.context.has_reflinks && plan.writes_inputs;
+        if !plan.copies_inputs() || has_reflinks {
             return Ok(0);
         }
 

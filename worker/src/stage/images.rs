@@ -6,32 +6,24 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
-use image::{Image, ImageError, PATH_DEFAULT, UnpackLimits};
+use image::{Image, ImageError, UnpackLimits};
 use node::disk::free_bytes;
 use node::remove::remove_tree;
 use wire::{FileId, JobId};
 
 use crate::fetcher::InputError;
 use crate::host::container_runtime::ContainerRuntime;
+use crate::host::container_runtime::NoRuntime;
+use crate::host::file_error::FileError;
 use crate::lock;
-use crate::plan::error::{FileError, NoRuntime, UnusableImage};
+use crate::plan::error::UnusableImage;
+use crate::plan::staged::UnpackedImage;
 
 /// Limits of an unpacked image.
 const LIMITS: UnpackLimits = UnpackLimits {
     bytes_max: 256 << 30,
     entries_max: 4_000_000,
 };
-
-/// An image that was unpacked, or found to be unusable.
-#[derive(Debug)]
-pub(crate) struct UnpackedImage {
-    pub(crate) runtime: Result<ContainerRuntime, NoRuntime>,
-    pub(crate) root: PathBuf,
-    /// The image, or why it cannot be used.
-    pub(crate) image: Result<Image, UnusableImage>,
-    /// Environment variables from the image, by name and value.
-    pub(crate) variables: Vec<(Vec<u8>, Vec<u8>)>,
-}
 
 /// The images of all current jobs.
 #[derive(Debug)]
@@ -115,11 +107,11 @@ impl Images {
             tracing::warn!(%file, why = why.to_string(), "cannot use a container image");
         }
 
-        *unpacked = Some(Arc::new(UnpackedImage::new(
-            self.runtime.clone(),
-            self.path(file).join("rootfs"),
+        *unpacked = Some(Arc::new(UnpackedImage {
+            runtime: self.runtime.clone(),
+            root: self.path(file).join("rootfs"),
             image,
-        )));
+        }));
         Ok(())
     }
 
@@ -207,43 +199,27 @@ impl Images {
     }
 }
 
-impl UnpackedImage {
-    fn new(
-        runtime: Result<ContainerRuntime, NoRuntime>,
-        root: PathBuf,
-        image: Result<Image, UnusableImage>,
-    ) -> Self {
-        let mut variables = Vec::new();
-        if let Ok(image) = &image {
-            let given = image
-                .environment
-                .iter()
-                .filter_map(|variable| variable.split_once('='));
-            // The image's own environment variables come last and override the defaults.
-            let default = [("PATH", PATH_DEFAULT), ("HOME", &image.user.home)].into_iter();
-            variables.extend(
-                default
-                    .chain(given)
-                    .map(|(name, value)| (name.into(), value.into())),
-            );
-        }
-        Self {
-            runtime,
-            root,
-            image,
-            variables,
-        }
-    }
-
-    /// True if a Docker Engine runs the image's containers.
-    pub(crate) fn has_engine(&self) -> bool {
-        matches!(self.runtime, Ok(ContainerRuntime::Docker(_)))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn without_a_container_runtime_no_image_is_fetched() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let runtime = Err(NoRuntime::NotInstalled("crun"));
+        let images = Images::new(runtime, dir.path().to_owned(), 0);
+        let file = FileId([1; 16]);
+
+        images
+            .fetch(JobId([1; 16]), file, || panic!("no runtime needs it"))
+            .expect("this is not an error");
+
+        let unpacked = images.at(file).expect("known");
+        assert!(matches!(
+            unpacked.runtime,
+            Err(NoRuntime::NotInstalled("crun"))
+        ));
+    }
 
     #[test]
     fn an_image_is_unpacked_once_and_deleted_with_its_last_job() {

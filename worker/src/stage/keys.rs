@@ -20,7 +20,7 @@ use super::stage::{InputFile, Stager};
 use crate::core::JobDetails;
 use crate::fetcher::InputError;
 use crate::listing::PAGE_CHUNKS;
-use crate::plan::chunk_run::ChunkRun;
+use crate::stage::chunk_run::ChunkRun;
 
 #[derive(Default)]
 pub(super) struct KeyHasher(Hasher);

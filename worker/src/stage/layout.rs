@@ -15,14 +15,18 @@ use wire::tree::{Entry, EntryKind, EntryTime, Tree};
 use wire::workspace::JobWorkspace;
 use wire::{FileAddress, FileId, JobId, bytes_text};
 
-use super::copy_mode::{CopyPaths, input_path, moves_files};
+use super::copy_mode::input_path;
 use super::stage::{InputFile, StagedJob, Stager};
 use crate::core::JobDetails;
 use crate::fetcher::InputError;
 use crate::host::directory::{WORK_PLACE, WORKSPACE_PLACE, place_of};
 use crate::mount::PublishedInput;
-use crate::plan::chunk_run::ChunkRun;
-use crate::plan::isolation::{Isolation, WorkspaceMode, place_in_workspace};
+use crate::plan::copy_paths::CopyPaths;
+use crate::plan::job::JobPlan;
+use crate::plan::job::WorkspaceMode;
+use crate::plan::places::moves_files;
+use crate::plan::places::place_in_workspace;
+use crate::stage::chunk_run::ChunkRun;
 
 /// Maximum size of a file of a table that is read into memory, in bytes.
 const TABLE_SIZE_MAX: u64 = 2 << 30;
@@ -105,7 +109,7 @@ impl Stager {
     pub(super) fn job_layout(
         &self,
         job: &JobDetails,
-        isolation: Isolation,
+        plan: &JobPlan,
     ) -> Result<(InputLayout, StagedJob), InputError> {
         let mut staged = StagedJob {
             modified: (SEALED_AT.as_secs() as i64).into(),
@@ -155,14 +159,14 @@ impl Stager {
             return Ok((InputLayout::new(job, files), staged));
         };
 
-        let workspace = self.stage_workspace(job, spec, isolation)?;
-        workspace.place_all(job, isolation, &mut files)?;
-        if isolation.workspace == Some(WorkspaceMode::Copied) {
+        let workspace = self.stage_workspace(job, spec, plan)?;
+        workspace.place_all(plan, &mut files)?;
+        if plan.workspace == Some(WorkspaceMode::Copied) {
             files.splice(..0, workspace.shared_copy(&job.spec));
         }
 
         let mut layout = InputLayout::new(job, files);
-        layout.workspace = workspace.published(isolation);
+        layout.workspace = workspace.published(plan);
         staged.modified = just_after(EntryTime::of_nanoseconds(
             spec.origin.listed_at.0.saturating_mul(1_000),
         ));
@@ -197,10 +201,9 @@ impl Stager {
         &self,
         run: &ChunkRun,
         mut files: Vec<InputFile>,
-        isolation: Isolation,
     ) -> Result<InputLayout, InputError> {
         match &run.staged.workspace {
-            Some(workspace) => workspace.add_row_inputs(run, isolation, &mut files)?,
+            Some(workspace) => workspace.add_row_inputs(run, &mut files)?,
             None => CopyPaths::new(&run.job.spec, None).place_plain_inputs(&mut files),
         }
 

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use wire::job::{JobSpec, SystemPython, as_path, is_system_software};
 
-use crate::plan::isolation::{Isolation, WorkspaceMode};
+use crate::plan::job::JobPlan;
 
 /// Why this machine cannot run the software of a job.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -21,10 +21,9 @@ pub(crate) enum Unfit {
 }
 
 /// Checks that this machine can run the job. The error gives the reason if it cannot.
-pub(super) fn check(spec: &JobSpec, isolation: Isolation) -> Result<(), Unfit> {
+pub(super) fn check(spec: &JobSpec, plan: &JobPlan) -> Result<(), Unfit> {
     let project = &spec.project;
-    let can_mount = isolation.is_confined() && isolation.workspace != Some(WorkspaceMode::Copied);
-    if project.needs_mount(isolation.has_image) && !can_mount {
+    if plan.lacks_mount {
         return Err(Unfit::NoMount);
     }
 
@@ -95,17 +94,7 @@ mod tests {
     fn another_processor_does_not_fit() {
         let mut spec = JobSpec::default();
         spec.project.architecture = Some("m68k".into());
-        let checked = check(&spec, Isolation::NONE);
+        let checked = check(&spec, &JobPlan::default());
         assert!(checked.is_err_and(|why| why.to_string().contains("built for m68k")));
-    }
-
-    #[test]
-    fn a_project_runs_without_a_sandbox_only_in_copy_mode() {
-        let mut spec = JobSpec::default();
-        spec.project.project_dir = Some(b"/home/ann/p".to_vec());
-        assert!(matches!(check(&spec, Isolation::NONE), Err(Unfit::NoMount)));
-
-        spec.project.is_copy = true;
-        assert!(check(&spec, Isolation::NONE).is_ok());
     }
 }

@@ -30,7 +30,7 @@ use crate::host::directory::place_of;
 use crate::host::subprocess;
 use crate::listing::cache_upload_number;
 use crate::lock;
-use crate::plan::chunk_run::ChunkRun;
+use crate::stage::chunk_run::ChunkRun;
 
 /// Maximum number of fetched objects that a worker remembers.
 const FETCHED_MAX: usize = 100_000;
@@ -87,8 +87,9 @@ pub(super) fn objects_of(run: &ChunkRun) -> Result<Vec<PlacedObject>, InputError
 /// Removes the store settings from a run's secrets, so that its program does not get them. Returns
 /// them as the value of `STORES_VARIABLE`.
 pub(super) fn take_stores(run: &mut ChunkRun) -> SecretValue {
+    let job = run.job.clone();
     let mut lines = Vec::new();
-    for prefix in &run.job.spec.command.stores {
+    for prefix in &job.spec.command.stores {
         let settings = run.secrets.remove(&secret_name(prefix));
         lines.extend(
             settings

@@ -21,9 +21,9 @@ use wire::{EntryKind, FileAddress, Hash, bytes_text};
 
 use super::stage::Stager;
 use crate::fetcher::InputError;
+use crate::host::user::give;
 use crate::listing::{OutputScope, Placed, outputs_of_each};
-use crate::plan::chunk_run::ChunkRun;
-use crate::plan::user::give;
+use crate::stage::chunk_run::ChunkRun;
 use checkpoint::{Checkpoint, PartialOutputs};
 
 /// A shortened file with more than this many bytes of holes counts as truncated without a

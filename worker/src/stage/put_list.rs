@@ -13,7 +13,7 @@ use super::stage::{InputFile, Stager};
 use crate::fetcher::InputError;
 use crate::host::directory::place_of;
 use crate::listing::{OutputScope, PAGE_CHUNKS, Placed, outputs_of_each};
-use crate::plan::chunk_run::ChunkRun;
+use crate::stage::chunk_run::ChunkRun;
 
 /// The input with the files.
 const RESULTS_PATH: &str = "results";

@@ -17,8 +17,9 @@ use super::keys::KeyHasher;
 use super::reuse::{CacheMiss, CachedJob};
 use super::workspace::StagedWorkspace;
 use crate::lock;
-use crate::mount::{MachineReads, MachineView, TreeBytes, UsedPaths};
-use crate::plan::chunk_run::ChunkRun;
+use crate::mount::{MachineReads, MachineView, UsedPaths};
+use crate::plan::workspace::TreeBytes;
+use crate::stage::chunk_run::ChunkRun;
 
 /// Maximum encoded size of a read in a record, without its path, in bytes.
 const READ_SIZE: usize = 64;
@@ -151,7 +152,7 @@ impl<'a> RunReads<'a> {
 
         let has_moved = self
             .machine
-            .is_some_and(|it| it.has(path) && !it.is_on_way(path));
+            .is_some_and(|it| it.layout.has(path) && !it.layout.is_on_way(path));
         self.found(access, path).filter(|_| !has_moved)
     }
 

@@ -29,7 +29,7 @@ use crate::listing::{
     join, outputs_of_each, restore,
 };
 use crate::lock;
-use crate::plan::chunk_run::ChunkRun;
+use crate::stage::chunk_run::ChunkRun;
 
 /// Interval at which the masters are polled until they have archived the chunk records of an array.
 const SEAL_PAUSE: StdDuration = StdDuration::from_millis(50);

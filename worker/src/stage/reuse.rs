@@ -17,8 +17,7 @@ use super::stamps::{NamedPaths, Stamps};
 use super::visible::VisibleFiles;
 use crate::core::{JobDetails, KeyedRun};
 use crate::fetcher::InputError;
-use crate::plan::chunk_run::ChunkRun;
-use crate::plan::isolation::Isolation;
+use crate::stage::chunk_run::ChunkRun;
 
 /// Maximum number of results with the same key that are compared.
 const CANDIDATES_MAX: usize = 8;
@@ -113,7 +112,6 @@ impl Stager {
         run: &mut ChunkRun,
         cached: &CachedJob,
         key: Hash,
-        isolation: Isolation,
     ) -> Result<(), InputError> {
         let user = self.context.user_rules.user_of(&run.job).ok();
         let is_of_cluster = user.iter().flatten().any(|it| it.ids.is_of_cluster);
@@ -122,8 +120,8 @@ impl Stager {
         };
         let named = access.as_user(|| {
             let hidden = &self.context.hidden;
-            let visible = VisibleFiles::new(&run.job, isolation, hidden, is_of_cluster);
-            cached.stamps.of_run(run, isolation, &visible)
+            let visible = VisibleFiles::new(&run.job, &run.plan, hidden, is_of_cluster);
+            cached.stamps.of_run(run, &visible)
         });
         let named = named.unwrap_or_else(NamedPaths::unknown);
 

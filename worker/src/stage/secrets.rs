@@ -11,7 +11,7 @@ use wire::{Duration, Hash, Instant, JobId};
 use super::stage::Stager;
 use crate::fetcher::InputError;
 use crate::lock;
-use crate::plan::chunk_run::ChunkRun;
+use crate::stage::chunk_run::ChunkRun;
 
 /// How long a job's secrets are cached for further chunks. Changing or removing a secret takes
 /// effect after this time.

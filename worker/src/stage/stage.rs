@@ -15,8 +15,7 @@ use content::{DirectoryHandle, Fetching, NeededData, SEALED_AT, Wanted};
 use node::channel::{self, Outbox};
 use node::disk::free_bytes;
 use node::remove::remove_tree;
-use rustix::process::geteuid;
-use sandbox::{SLOT, SharedInputs};
+use sandbox::SharedInputs;
 use wire::job::{JobTable, ObjectList, RowIdentities, TableRow, as_path, piece_of};
 use wire::limit::{BLOCK_SIZE, MIB};
 use wire::store::STORES_VARIABLE;
@@ -24,6 +23,7 @@ use wire::tree::{EntryTime, SIZE_MAX, Tree, TreeFile};
 use wire::{Duration, FileAddress, FileId, Hash, JobId};
 
 use super::cache::Cache;
+use super::chunk_run::ChunkRun;
 use super::images::Images;
 use super::layout::InputLayout;
 use super::machine::{self, Unfit};
@@ -37,19 +37,20 @@ use super::volumes;
 use super::workspace::StagedWorkspace;
 use crate::core::{Disturbance, JobDetails};
 use crate::fetcher::{CachePin, FetcherHandle, InputError};
-use crate::host::directory::{Directory, HELD_ENTRIES_MAX, WORK_PLACE, held_by_tree};
+use crate::host::directory::{Directory, HELD_ENTRIES_MAX, held_by_tree};
 use crate::host::disk::mebibytes;
 use crate::host::storage::StorageList;
+use crate::host::user::UserRules;
+use crate::host::user::listed_home;
 use crate::listing::Listing;
 use crate::mount::{
-    AWAITED_SIZE_MAX, Content, Homes, InputKind, InputTree, MachineView, Mount, MountedWorkspace,
-    PublishedInput, TreeBytes,
+    AWAITED_SIZE_MAX, Content, InputKind, InputTree, MachineView, Mount, MountedWorkspace,
+    PublishedInput,
 };
-use crate::plan::chunk_run::{ChunkRun, shows_inputs};
-use crate::plan::isolation::{Isolation, WorkLayer, WorkspaceMode};
-use crate::plan::places::listed_home;
-use crate::plan::program::program_name;
-use crate::plan::user::UserRules;
+use crate::plan::command::program_name;
+use crate::plan::job::JobPlan;
+use crate::plan::machine::Homes;
+use crate::plan::workspace::TreeBytes;
 
 /// Number of threads that stage jobs. One slow input must not delay all other jobs.
 pub(crate) const JOB_STAGERS: usize = 2;
@@ -69,10 +70,10 @@ const FAILURE_PAUSE: Duration = Duration::from_secs(1);
 /// An order to the stager threads.
 pub(crate) enum StageOrder {
     /// Prepare the files that all runs of a job share.
-    Job(Arc<JobDetails>, Isolation),
+    Job(Arc<JobDetails>, Arc<JobPlan>),
     /// Prepare the files of a run: its row, its own inputs, the files left by earlier attempts, and
     /// its secrets.
-    Run(Box<ChunkRun>, Isolation),
+    Run(Box<ChunkRun>),
 }
 
 /// The result of staging a job, or the files for a run.
@@ -98,8 +99,6 @@ pub(crate) struct StagedJob {
     /// Size of a copy of the inputs in the working directory in bytes, if the job's runs use
     /// copies.
     pub(crate) copy_size: u64,
-    /// True if the job's inputs are written to the disk instead of mounted.
-    pub(crate) is_written: bool,
     /// Set if programs could change the inputs that all chunks share.
     pub(crate) shared_inputs: Option<SharedInputs>,
     /// See `Mount::publish`.
@@ -130,31 +129,11 @@ impl StagedJob {
         self.workspace.as_ref()?.mounted.as_ref()
     }
 
-    /// True if the job's layers have anything below this directory of the workspace.
-    pub(crate) fn has_entries_in(&self, directory: &Path) -> bool {
-        self.workspace.as_ref().is_some_and(|staged| {
-            let node = staged.workspace.find(directory).node();
-            node.is_some_and(|node| staged.workspace.children(&node, 0).next().is_some())
-        })
-    }
-
-    pub(crate) fn watched_directories(&self) -> &[String] {
-        self.workspace
-            .as_ref()
-            .map_or(&[], |workspace| &workspace.watched)
-    }
-
     /// Returns the row of a chunk, unless that has to be fetched.
     pub(crate) fn row(&self, table: &JobTable, number: u64) -> Option<TableRow> {
         let read =
             |position, piece| piece_of(self.factors.get(&position).ok_or_else(String::new)?, piece);
         table.row(number, read).ok()
-    }
-
-    /// True if the workspace has a layer with the files of rows.
-    pub(crate) fn has_rows_layer(&self) -> bool {
-        let workspace = self.workspace.as_ref();
-        workspace.is_some_and(|it| it.rows_layer.is_some())
     }
 
     fn unfit(why: Unfit) -> Self {
@@ -231,8 +210,8 @@ impl StagingContext {
             context: self.clone(),
             job: JobId::NIL,
         };
-        let (run, isolation) = match order {
-            StageOrder::Run(run, isolation) if run.job.spec.has_objects() => (run, isolation),
+        let run = match order {
+            StageOrder::Run(run) if run.job.spec.has_objects() => run,
             order => return done.send(stager.fulfil(order)).is_ok(),
         };
 
@@ -246,10 +225,7 @@ impl StagingContext {
         };
         let own = done.clone();
         let thread = thread::Builder::new().name("objects".into());
-        let started = thread.spawn(move || {
-            own.send(stager.fulfil(StageOrder::Run(run, isolation)))
-                .is_ok()
-        });
+        let started = thread.spawn(move || own.send(stager.fulfil(StageOrder::Run(run))).is_ok());
         started.is_ok() || done.send(failed).is_ok()
     }
 }
@@ -298,23 +274,17 @@ impl InputFile {
 impl Stager {
     fn fulfil(&mut self, order: StageOrder) -> StagingResult {
         let staged = match order {
-            StageOrder::Job(job, isolation) => StagingResult {
+            StageOrder::Job(job, plan) => StagingResult {
                 job: job.id,
                 inputs: job.id,
                 run: None,
-                result: self
-                    .run(&job, isolation)
-                    .map(Arc::new)
-                    .map(StagedFiles::Job),
+                result: self.run(&job, &plan).map(Arc::new).map(StagedFiles::Job),
             },
-            StageOrder::Run(run, isolation) => StagingResult {
+            StageOrder::Run(run) => StagingResult {
                 job: run.job.id,
                 inputs: run.inputs,
                 run: Some(run.id),
-                result: self
-                    .prepare(*run, isolation)
-                    .map(Box::new)
-                    .map(StagedFiles::Run),
+                result: self.prepare(*run).map(Box::new).map(StagedFiles::Run),
             },
         };
 
@@ -325,28 +295,25 @@ impl Stager {
     }
 
     /// Stages a job. The error describes what could not be fetched.
-    fn run(&mut self, job: &JobDetails, isolation: Isolation) -> Result<StagedJob, InputError> {
+    fn run(&mut self, job: &JobDetails, plan: &JobPlan) -> Result<StagedJob, InputError> {
         self.job = job.id;
         let directory = self.context.directory.job(job.id);
         // An earlier attempt may have been interrupted.
         let created = remove_tree(&directory).and_then(|()| fs::create_dir(&directory));
         created.map_err(|error| InputError::temporary(error).about(directory.display()))?;
 
-        if let Err(why) = machine::check(&job.spec, isolation) {
+        if let Err(why) = machine::check(&job.spec, plan) {
             return Ok(StagedJob::unfit(why));
         }
 
         // Submitting the job may have stored a damaged input again.
         self.context.fetcher.retry_damaged();
-        let (layout, mut staged) = self.job_layout(job, isolation)?;
+        let (layout, mut staged) = self.job_layout(job, plan)?;
         staged.factors = self.small_factors(job);
-        staged.machine = self.machine_view(job, isolation)?.map(Arc::new);
+        staged.machine = self.machine_view(job, plan)?.map(Arc::new);
 
-        // A non-root worker's mount is in a namespace that only sandboxes enter.
-        let can_enter = isolation.is_confined() || geteuid().is_root();
-        staged.is_written = self.context.mount.is_none() || !can_enter;
-        staged.copy_size = self.copy_size(&layout, &staged, isolation)?;
-        let shown = self.show(job, layout, &staged, isolation, None)?;
+        staged.copy_size = self.copy_size(&layout, plan)?;
+        let shown = self.show(job, layout, &staged, plan, None)?;
         staged.shared_inputs = shown.shared_inputs;
         staged.environments = shown.environments;
         self.check_space_for_copy(staged.copy_size)?;
@@ -359,7 +326,7 @@ impl Stager {
     }
 
     /// Prepares the files of a run.
-    fn prepare(&mut self, mut run: ChunkRun, isolation: Isolation) -> Result<ChunkRun, InputError> {
+    fn prepare(&mut self, mut run: ChunkRun) -> Result<ChunkRun, InputError> {
         self.job = run.inputs;
         let row = self.row(&run).map_err(|error| error.about("the table"))?;
         run.set_row(row);
@@ -370,7 +337,7 @@ impl Stager {
         let staged = run.staged.clone();
         if let Some(cached) = &staged.cached {
             let key = self.chunk_key(&run, cached.shared, &files, secrets.digest)?;
-            self.look_for_result(&mut run, cached, key, isolation)?;
+            self.look_for_result(&mut run, cached, key)?;
             if run.miss.is_none() {
                 return Ok(run);
             }
@@ -383,15 +350,15 @@ impl Stager {
             run.secrets.insert(STORES_VARIABLE.into(), stores);
         }
 
-        if isolation.has_inputs_for_each(&run) {
-            let layout = self.chunk_layout(&run, files, isolation)?;
+        if run.plan.has_chunk_inputs {
+            let layout = self.chunk_layout(&run, files)?;
             run.own_paths = layout.in_slot().map(|(path, _)| path.to_vec()).collect();
-            run.own_copy_size = self.copy_size(&layout, &run.staged, isolation)?;
+            run.own_copy_size = self.copy_size(&layout, &run.plan)?;
             let base = Some(run.job.id);
-            let shown = self.show(&run.job, layout, &run.staged, isolation, base)?;
+            let shown = self.show(&run.job, layout, &run.staged, &run.plan, base)?;
             run.shared_inputs.extend(shown.shared_inputs);
             run.own_environments = Some(shown.environments);
-            self.trace(&run, isolation)?;
+            self.trace(&run)?;
         }
         if let Some(service) = &run.job.additions.service {
             volumes::provide(&self.context.directory, run.job.id, service)?;
@@ -409,29 +376,24 @@ impl Stager {
             }
         }
 
-        self.replace_urls(&mut run, isolation);
+        self.replace_urls(&mut run);
         Ok(run)
     }
 
     /// Replaces the URLs that a run's program gets with the paths of the fetched objects.
-    fn replace_urls(&self, run: &mut ChunkRun, isolation: Isolation) {
-        let inputs = if isolation.is_confined() {
-            Path::new(SLOT).join("in")
-        } else {
-            run.own_files(&self.context.directory)
-                .join(as_path(WORK_PLACE))
-        };
-        let inputs = inputs.as_os_str().as_encoded_bytes();
-
+    fn replace_urls(&self, run: &mut ChunkRun) {
+        let directory = run.object_directory(&self.context.directory);
+        let directory = directory
+            .as_ref()
+            .map(|it| it.as_os_str().as_encoded_bytes());
         let urls = urls_of(run);
-        let is_elsewhere = run.job.spec.host.cwd.is_some();
-        run.row.replace_urls(&urls, is_elsewhere.then_some(inputs));
+        run.row.replace_urls(&urls, directory);
     }
 
     /// Makes the mount record which paths a cached run accesses.
-    fn trace(&self, run: &ChunkRun, isolation: Isolation) -> Result<(), InputError> {
+    fn trace(&self, run: &ChunkRun) -> Result<(), InputError> {
         let workspace = run.staged.workspace.as_ref().filter(|_| run.miss.is_some());
-        let place = workspace.and_then(|workspace| workspace.place_in_mount(isolation));
+        let place = workspace.and_then(|workspace| workspace.place_in_mount(&run.plan));
 
         let Some((mount, place)) = self.context.mount.as_ref().zip(place) else {
             return Ok(());
@@ -450,12 +412,10 @@ impl Stager {
     fn machine_view(
         &self,
         job: &JobDetails,
-        isolation: Isolation,
+        plan: &JobPlan,
     ) -> Result<Option<MachineView>, InputError> {
-        let is_traced = job.spec.cache.is_some()
-            && !job.is_foreign
-            && isolation.workspace == Some(WorkspaceMode::Whole);
-        let Some(workspace) = job.spec.project.workspace.as_ref().filter(|_| is_traced) else {
+        let workspace = job.spec.project.workspace.as_ref();
+        let Some(workspace) = workspace.filter(|_| plan.traces_machine) else {
             return Ok(None);
         };
 
@@ -480,7 +440,7 @@ impl Stager {
         job: &JobDetails,
         mut layout: InputLayout,
         staged: &StagedJob,
-        isolation: Isolation,
+        plan: &JobPlan,
         base: Option<JobId>,
     ) -> Result<ShownInputs, InputError> {
         // An input replaces whatever the inputs of its ancestor directories have at its path.
@@ -491,8 +451,8 @@ impl Stager {
             input.modified.get_or_insert(staged.modified);
         }
 
-        if let Some(mount) = self.context.mount.as_ref().filter(|_| !staged.is_written) {
-            if isolation.layer == WorkLayer::Copies {
+        if let Some(mount) = self.context.mount.as_ref().filter(|_| !plan.writes_inputs) {
+            if plan.copies_inputs() {
                 self.fetch_ahead(layout.in_slot().map(|(_, input)| input))?;
             }
             return Ok(ShownInputs {
@@ -503,7 +463,7 @@ impl Stager {
 
         self.write_out(job, &layout, base)?;
         let mut shown = ShownInputs::default();
-        if !isolation.is_confined() && shows_inputs(job) {
+        if plan.checks_inputs {
             let written = self.context.directory.staged_files(self.job);
             shown.shared_inputs = Some(SharedInputs::record(&written.join("zg"))?);
         }

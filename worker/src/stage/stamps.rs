@@ -20,11 +20,10 @@ use wire::{DependencyKind, EntryKind, Hash};
 use super::keys::KeyHasher;
 use super::reads::unknown_reads;
 use super::visible::{VisibleFiles, names_in};
+use crate::host::environment::default_search_path;
 use crate::lock;
-use crate::plan::chunk_run::ChunkRun;
-use crate::plan::environment::default_search_path;
-use crate::plan::isolation::Isolation;
 use crate::plan::places::in_place_directory_of;
+use crate::stage::chunk_run::ChunkRun;
 
 /// Maximum number of entries below a path that is compared. A run that names a larger directory is
 /// not reused.
@@ -64,13 +63,8 @@ pub(super) struct Stamps {
 
 impl Stamps {
     /// Finds and stamps the paths that a run names.
-    pub(super) fn of_run(
-        &self,
-        run: &ChunkRun,
-        isolation: Isolation,
-        visible: &VisibleFiles,
-    ) -> NamedPaths {
-        if isolation.has_image || run.job.spec.is_transfer() {
+    pub(super) fn of_run(&self, run: &ChunkRun, visible: &VisibleFiles) -> NamedPaths {
+        if run.plan.is_project_only || run.job.spec.is_transfer() {
             return NamedPaths::default();
         }
 
@@ -80,11 +74,7 @@ impl Stamps {
         let fresh = Self::default();
         let known = if follows_chunks { &fresh } else { self };
 
-        let machine = Machine {
-            run,
-            isolation,
-            visible,
-        };
+        let machine = Machine { run, visible };
         let mut stamped = BTreeSet::from_iter(machine.program());
         let mut inputs = BTreeSet::new();
         for path in machine.inputs() {
@@ -164,7 +154,7 @@ impl Stamps {
 /// The worker's machine, as one run sees it.
 struct Machine<'a> {
     run: &'a ChunkRun,
-    isolation: Isolation,
+
     visible: &'a VisibleFiles,
 }
 
@@ -279,7 +269,7 @@ impl Machine<'_> {
             || path.starts_with("/var")
             || path.starts_with("/run");
         let is_visible = if is_in_tmp(path) {
-            !self.isolation.has_sandbox()
+            !self.run.plan.has_sandbox()
         } else {
             !is_of_os
         };

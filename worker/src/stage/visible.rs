@@ -11,7 +11,7 @@ use rustix::fs::{CWD, Dir, Mode, OFlags, ResolveFlags, openat2};
 use wire::job::{as_path, is_in_tmp, is_system_software};
 
 use crate::core::JobDetails;
-use crate::plan::isolation::Isolation;
+use crate::plan::job::JobPlan;
 use crate::plan::places::{in_place_directories, in_place_directory_of};
 
 /// The files in these directories have no lasting content, or belong to a single sandbox.
@@ -33,7 +33,7 @@ impl VisibleFiles {
     /// `hidden` are the real paths that every sandbox of this worker hides.
     pub(super) fn new(
         job: &JobDetails,
-        isolation: Isolation,
+        plan: &JobPlan,
         hidden: &[PathBuf],
         is_user_of_cluster: bool,
     ) -> Self {
@@ -41,7 +41,7 @@ impl VisibleFiles {
             is_foreign: job.is_foreign,
             ..Self::default()
         };
-        if !isolation.has_sandbox() {
+        if !plan.has_sandbox() {
             return visible;
         }
 

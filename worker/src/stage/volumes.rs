@@ -24,7 +24,7 @@ use wire::{JobId, JobState, WallTime};
 use super::masters::MasterQueries;
 use crate::fetcher::InputError;
 use crate::host::directory::Directory;
-use crate::plan::error::FileError;
+use crate::host::file_error::FileError;
 
 /// How often to look for volumes that are no longer reserved.
 const SWEEP_PAUSE: Duration = Duration::from_secs(10);

@@ -8,8 +8,8 @@ use wire::EntryKind;
 use wire::job::as_path;
 use wire::workspace::JobWorkspace;
 
-use crate::mount::TreeBytes;
-use crate::plan::isolation::place_in_workspace;
+use crate::plan::places::place_in_workspace;
+use crate::plan::workspace::TreeBytes;
 
 /// Maximum total size of the names, in bytes. They are passed to the agent in an environment
 /// variable, which Linux limits to 128 KiB.

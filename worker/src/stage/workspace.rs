@@ -1,16 +1,15 @@
 //! Stages a job's workspace, and finds the locations of the job's other inputs in it.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use content::workspace::{CopyChoice, Found, LayerEntry, NodeContent, Workspace, WorkspaceNode};
+use content::workspace::{CopyChoice, Found, LayerEntry, Workspace, WorkspaceNode};
 use wire::job::{ChunkInput, ROOT_PATH, WORK_DIRECTORY, as_path, check_path};
 use wire::query::RequestFiles;
 use wire::workspace::JobWorkspace;
 use wire::{EntryKind, FileAddress, FileId};
 
-use super::copy_mode::{input_path, moves_files};
+use super::copy_mode::input_path;
 use super::fetch_ahead::range_of;
 use super::layout::{part_of, stored_input};
 use super::stage::{InputFile, Stager, StagingContext};
@@ -20,10 +19,15 @@ use crate::fetcher::InputError;
 use crate::host::directory::{WORK_PLACE, WORKSPACE_PLACE, place_of};
 use crate::mount::{
     AWAITED_SIZE_MAX, FetchedNews, InputKind, InputTree, LayerRole, MountedWorkspace,
-    PublishedInput, TreeBytes, WorkspacePlace, WorkspaceSource,
+    PublishedInput, WorkspacePlace, WorkspaceSource,
 };
-use crate::plan::chunk_run::ChunkRun;
-use crate::plan::isolation::{Isolation, WorkspaceMode, place_in_workspace};
+use crate::plan::job::JobPlan;
+use crate::plan::job::WorkspaceMode;
+use crate::plan::places::moves_files;
+use crate::plan::places::place_in_workspace;
+use crate::plan::workspace::StoredWorkspace;
+use crate::plan::workspace::TreeBytes;
+use crate::stage::chunk_run::ChunkRun;
 
 #[derive(Debug)]
 pub(super) struct StagedWorkspace {
@@ -61,7 +65,7 @@ impl Stager {
         &self,
         job: &JobDetails,
         spec: &JobWorkspace,
-        isolation: Isolation,
+        plan: &JobPlan,
     ) -> Result<StagedWorkspace, InputError> {
         let mut inputs = Vec::new();
         for (position, input) in job.spec.inputs.files.iter().enumerate() {
@@ -73,7 +77,7 @@ impl Stager {
         let layers = self.read_layers(job, &inputs)?;
 
         let mut mounted = None;
-        if isolation.workspace != Some(WorkspaceMode::Copied) {
+        if plan.workspace != Some(WorkspaceMode::Copied) {
             let mut context = self.context.clone();
             context.mount = None;
             let source = Box::new(JobSource {
@@ -188,12 +192,16 @@ impl StagedWorkspace {
         )
     }
 
+    pub(super) fn stored(&self) -> StoredWorkspace<'_> {
+        StoredWorkspace {
+            spec: &self.spec,
+            layers: &self.workspace,
+            rows_layer: self.rows_layer,
+        }
+    }
+
     pub(super) fn resolve(&self, path: &Path) -> PathBuf {
-        let roots = self.spec.roots.iter().filter(|root| root.path != root.real);
-        let aliases: BTreeMap<&Path, &Path> = roots
-            .map(|root| (as_path(&root.path), as_path(&root.real)))
-            .collect();
-        self.workspace.resolve(path, &aliases)
+        self.stored().resolve(path)
     }
 
     pub(super) fn is_of_environment(&self, at: LayerEntry) -> bool {
@@ -202,8 +210,8 @@ impl StagedWorkspace {
     }
 
     /// Returns where the mount shows the workspace, or `None` if the workspace is copied.
-    pub(super) fn place_in_mount(&self, isolation: Isolation) -> Option<WorkspacePlace> {
-        let (place, path) = match isolation.workspace? {
+    pub(super) fn place_in_mount(&self, plan: &JobPlan) -> Option<WorkspacePlace> {
+        let (place, path) = match plan.workspace? {
             WorkspaceMode::Whole => (WORKSPACE_PLACE, Path::new("/")),
             WorkspaceMode::ProjectDir => (WORK_PLACE, self.spec.project_dir()?),
             WorkspaceMode::Copied => return None,
@@ -215,8 +223,8 @@ impl StagedWorkspace {
     }
 
     /// Returns the input that shows the workspace, or `None` if the workspace is copied.
-    pub(super) fn published(&self, isolation: Isolation) -> Option<PublishedInput> {
-        let WorkspacePlace { place, path } = self.place_in_mount(isolation)?;
+    pub(super) fn published(&self, plan: &JobPlan) -> Option<PublishedInput> {
+        let WorkspacePlace { place, path } = self.place_in_mount(plan)?;
         Some(PublishedInput {
             path: place.into_os_string().into_encoded_bytes(),
             kind: InputKind::Workspace {
@@ -231,15 +239,14 @@ impl StagedWorkspace {
     /// workspace.
     pub(super) fn place_all(
         &self,
-        job: &JobDetails,
-        isolation: Isolation,
+        plan: &JobPlan,
         inputs: &mut [InputFile],
     ) -> Result<(), InputError> {
         for input in inputs {
             let place = as_path(&input.path);
             let in_work = place.strip_prefix(as_path(WORK_PLACE)).ok();
             let outside = input.path.strip_prefix(ROOT_PATH).map(as_path);
-            let outside = outside.filter(|_| !isolation.has_image);
+            let outside = outside.filter(|_| !plan.is_project_only);
 
             let path = match (in_work.zip(self.spec.directory()), outside) {
                 (Some((inner, directory)), _) => directory.join(inner),
@@ -253,18 +260,13 @@ impl StagedWorkspace {
                 },
                 (None, None) => continue,
             };
-            input.path = self.place(job, isolation, &path)?;
+            input.path = self.place(plan, &path)?;
         }
         Ok(())
     }
 
     /// The location of an input that replaces the workspace's entry at this path.
-    fn place(
-        &self,
-        job: &JobDetails,
-        isolation: Isolation,
-        path: &Path,
-    ) -> Result<Vec<u8>, InputError> {
+    fn place(&self, plan: &JobPlan, path: &Path) -> Result<Vec<u8>, InputError> {
         let refused = |why: &str| format!("no input can be put at {}: {why}", path.display());
         let (parent, name) = path
             .parent()
@@ -284,8 +286,8 @@ impl StagedWorkspace {
             .project_dir()
             .and_then(|it| real.strip_prefix(it).ok());
         let place = match inner {
-            Some(inner) => isolation.project_dir_place(&job.spec.project).join(inner),
-            None if !isolation.has_image => place_in_workspace(&real),
+            Some(inner) => plan.project_place.join(inner),
+            None if !plan.is_project_only => place_in_workspace(&real),
             None => return Err(refused("it is outside the project").into()),
         };
         Ok(input_path(&place))
@@ -296,12 +298,7 @@ impl StagedWorkspace {
         &self,
         path: &Path,
     ) -> Result<(WorkspaceNode, LayerEntry), InputError> {
-        let node = self.workspace.find(&self.resolve(path)).node();
-        let node = node.ok_or_else(|| unsent(path))?;
-        match self.workspace.content(&node) {
-            NodeContent::Known(at) => Ok((node, at)),
-            NodeContent::Pending | NodeContent::Denied | NodeContent::Changed => Err(unsent(path)),
-        }
+        self.stored().find(path).ok_or_else(|| unsent(path))
     }
 
     /// Makes an input from the file or directory that a path resolves to. All of it must be stored.
@@ -340,10 +337,9 @@ impl StagedWorkspace {
     pub(super) fn add_row_inputs(
         &self,
         run: &ChunkRun,
-        isolation: Isolation,
         inputs: &mut Vec<InputFile>,
     ) -> Result<(), InputError> {
-        self.place_all(&run.job, isolation, inputs)?;
+        self.place_all(&run.plan, inputs)?;
 
         let spec = &run.job.spec;
         if moves_files(spec) {

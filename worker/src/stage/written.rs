@@ -22,9 +22,9 @@ use super::stage::{InputFile, Stager};
 use crate::core::JobDetails;
 use crate::fetcher::{CachePin, InputError};
 use crate::host::directory::{WORK_PLACE, WORKSPACE_PLACE};
+use crate::host::user::give;
 use crate::listing::Listing;
 use crate::lock;
-use crate::plan::user::give;
 
 impl Stager {
     /// Writes inputs to the directory of `self.job`, on top of hard links to the inputs of `base`.

@@ -13,8 +13,9 @@ use crate::fetcher::FetchedBytes;
 use crate::listing::PAGE_CHUNKS;
 use crate::lock;
 use crate::mount::inodes::Lookup;
-use crate::mount::input::{Content, InputTree, TreeBytes};
+use crate::mount::input::{Content, InputTree};
 use crate::mount::kernel::{Kernel, Validity};
+use crate::plan::workspace::TreeBytes;
 
 impl<K: Kernel> FileServer<K> {
     pub(in crate::mount) fn lookup(

@@ -6,7 +6,8 @@ use wire::{Hash, bytes_text};
 
 use super::*;
 use crate::fetcher::InputError;
-use crate::mount::{FetchedNews, LayerRole, MountedWorkspace, TreeBytes, WorkspaceSource};
+use crate::mount::{FetchedNews, LayerRole, MountedWorkspace, WorkspaceSource};
+use crate::plan::workspace::TreeBytes;
 
 const JOB: JobId = JobId([1; 16]);
 

@@ -14,8 +14,9 @@ use wire::limit::NAME_SIZE_MAX;
 use wire::tree::{EntryKind, EntryState};
 
 use super::{HOLLOW_BIT, Inode, InodeTable, JobInodes, Lookup, Target, split};
-use crate::mount::input::{Attr, Content, InputTree, TreeBytes};
+use crate::mount::input::{Attr, Content, InputTree};
 use crate::mount::workspace::MountedWorkspace;
+use crate::plan::workspace::TreeBytes;
 
 #[derive(Debug)]
 pub(super) struct WorkspaceInodes {

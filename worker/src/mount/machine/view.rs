@@ -10,7 +10,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io;
-use std::ops::Bound;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -28,6 +27,7 @@ use wire::reads::{Access, BYTECODE_DIRECTORY};
 use wire::tree::{EntryKind, EntryTime};
 use wire::workspace::JobWorkspace;
 
+use crate::plan::machine::{Homes, MachineLayout};
 use crate::plan::places::{in_place_directories, in_place_directory_of};
 
 /// Top-level directories that are in the view only where a job uses them in place.
@@ -53,33 +53,12 @@ pub struct MachineEntry {
 /// The names in a directory, sorted, with their kinds.
 pub type MachineListing = Vec<(Vec<u8>, EntryKind)>;
 
-/// The home directories of a job's programs.
-#[derive(Debug, Default)]
-pub struct Homes {
-    /// The value of `$HOME`. A view replaces it with its real path.
-    pub variable: Option<PathBuf>,
-    /// The home according to the worker's user database.
-    pub listed: Option<PathBuf>,
-}
-
 /// The worker's directories for one job.
 #[derive(Debug)]
 pub struct MachineView {
     /// `None` = the user of the worker.
     user: Option<Credentials>,
-    /// The directories at which the view begins (true) and ends (false).
-    borders: BTreeMap<PathBuf, bool>,
-    hidden: BTreeSet<PathBuf>,
-    /// The paths at which a sandbox mounts something. They and their ancestors always exist,
-    /// because a sandbox would have to list a directory to add a mount point to it.
-    points: BTreeSet<PathBuf>,
-    /// The top-level directories, and the top-level symlinks that have mount points below them.
-    tops: BTreeSet<PathBuf>,
-    /// The real paths of the directories that need mounts of their own. `None` = not in the view.
-    resolved: BTreeMap<PathBuf, Option<PathBuf>>,
-    pub homes: Homes,
-    /// See `root_stamp`.
-    root_stamp: Hash,
+    pub layout: MachineLayout,
 }
 
 impl MachineView {
@@ -92,30 +71,27 @@ impl MachineView {
     ) -> io::Result<Self> {
         let _acting = AsUser::of(user.as_ref())?;
         homes.variable = homes.variable.and_then(|it| it.canonicalize().ok());
-        let mut view = Self {
-            user,
-            borders: BTreeMap::new(),
+        let layout = MachineLayout {
             hidden: hidden.iter().cloned().collect(),
-            points: BTreeSet::new(),
-            tops: BTreeSet::new(),
-            resolved: BTreeMap::new(),
             homes,
-            root_stamp: Hash::NIL,
+            ..MachineLayout::default()
         };
+        let mut view = Self { user, layout };
 
         let symlinks = view.add_top_level()?;
         view.add_workspace(workspace);
 
         // A sandbox replaces such a symlink with a mount of its target.
         for symlink in symlinks.keys() {
-            if view.is_on_way(symlink) && !view.points.contains(symlink) {
+            if view.layout.is_on_way(symlink) && !view.layout.points.contains(symlink) {
                 view.resolve(symlink, true);
-                view.tops
-                    .extend(view.real_path(symlink).map(|_| symlink.clone()));
+                view.layout
+                    .tops
+                    .extend(view.layout.real_path(symlink).map(|_| symlink.clone()));
             }
         }
 
-        view.root_stamp = view.stamp_top_level(workspace, &symlinks);
+        view.layout.root_stamp = view.stamp_top_level(workspace, &symlinks);
         Ok(view)
     }
 
@@ -133,8 +109,8 @@ impl MachineView {
             if kind.is_symlink() {
                 symlinks.insert(path.clone(), fs::read_link(path)?);
             } else if kind.is_dir() {
-                self.borders.insert(path.clone(), true);
-                self.tops.insert(path);
+                self.layout.borders.insert(path.clone(), true);
+                self.layout.tops.insert(path);
             }
         }
         Ok(symlinks)
@@ -146,20 +122,24 @@ impl MachineView {
 
         let mut used = BTreeSet::new();
         for root in &workspace.roots {
-            self.points.insert(as_path(&root.path).into());
-            self.borders.insert(as_path(&root.path).into(), false);
+            self.layout.points.insert(as_path(&root.path).into());
+            self.layout
+                .borders
+                .insert(as_path(&root.path).into(), false);
             used.insert(as_path(&root.real));
         }
         used.extend(workspace.project_dir());
         for path in used.iter().filter(|path| !is_in_place(path)) {
-            self.points.insert(path.into());
-            self.borders.insert(path.into(), false);
+            self.layout.points.insert(path.into());
+            self.layout.borders.insert(path.into(), false);
         }
         used.extend(workspace.home());
 
         // Any other directory is in the view already. Its file server may not respond.
         let is_shared = |path: &Path| workspace.shared.iter().any(|it| as_path(it) == path);
-        used.extend(in_place_directories(workspace).filter(|it| !self.has(it) || is_shared(it)));
+        used.extend(
+            in_place_directories(workspace).filter(|it| !self.layout.has(it) || is_shared(it)),
+        );
 
         // Any job may name directories in place, even one that may not use `--host-tmp`.
         let is_of_cluster = self.user.as_ref().is_some_and(|user| user.is_of_cluster);
@@ -173,8 +153,10 @@ impl MachineView {
         for path in hidden.filter(|path| is_in_place(path)) {
             let parent = path.parent().and_then(|it| it.canonicalize().ok());
             let unresolved = parent.zip(path.file_name()).map(|(it, name)| it.join(name));
-            self.hidden.insert(path.into());
-            self.hidden.extend(path.canonicalize().ok().or(unresolved));
+            self.layout.hidden.insert(path.into());
+            self.layout
+                .hidden
+                .extend(path.canonicalize().ok().or(unresolved));
         }
     }
 
@@ -182,14 +164,14 @@ impl MachineView {
     fn resolve(&mut self, path: &Path, may_use_tmp: bool) {
         let real = path.canonicalize().ok().filter(|real| {
             let is_allowed = may_use_tmp || !is_in_tmp(real);
-            is_allowed && (can_be_covered(real) || self.tops.contains(real)) && real.is_dir()
+            is_allowed && (can_be_covered(real) || self.layout.tops.contains(real)) && real.is_dir()
         });
 
         if let Some(real) = &real {
-            self.borders.insert(real.clone(), true);
-            self.points.extend([path.into(), real.clone()]);
+            self.layout.borders.insert(real.clone(), true);
+            self.layout.points.extend([path.into(), real.clone()]);
         }
-        self.resolved.insert(path.into(), real);
+        self.layout.resolved.insert(path.into(), real);
     }
 
     fn stamp_top_level(
@@ -197,7 +179,7 @@ impl MachineView {
         workspace: &JobWorkspace,
         symlinks: &BTreeMap<PathBuf, PathBuf>,
     ) -> Hash {
-        let points = self.points.iter().map(PathBuf::as_path);
+        let points = self.layout.points.iter().map(PathBuf::as_path);
         let paths = points.chain(in_place_directories(workspace));
         let paths = paths.filter(|it| !is_untraced(it));
         let names = BTreeSet::from_iter(paths.filter_map(|it| it.iter().nth(1)));
@@ -205,74 +187,12 @@ impl MachineView {
         // The symlinks to the kernel, such as `/vmlinuz`, belong to the operating system.
         let mut redirected = symlinks.clone();
         redirected.retain(|_, target| !Path::new("/").join(target).starts_with("/boot"));
-        for (path, real) in &self.resolved {
+        for (path, real) in &self.layout.resolved {
             if let Some(real) = real.as_ref().filter(|it| *it != path || is_untraced(path)) {
                 redirected.insert(path.clone(), real.clone());
             }
         }
         content::hash_bytes(format!("{names:?} {redirected:?}").as_bytes())
-    }
-
-    /// The stamp of the root directory. A sandbox answers the lookups there itself, so every run
-    /// depends on the names that its job adds, and on the symlinks that lead into the view. The
-    /// worker's own names count as its operating system, or unlike workers could share no results.
-    pub fn root_stamp(&self) -> Hash {
-        self.root_stamp
-    }
-
-    /// The paths at which a sandbox mounts the view, if no root of the workspace is there.
-    pub fn mounted_paths(&self) -> impl Iterator<Item = &Path> {
-        let resolved = self.resolved.iter().filter(|(_, real)| real.is_some());
-        let paths = self.tops.iter().chain(resolved.map(|(path, _)| path));
-        paths.map(PathBuf::as_path)
-    }
-
-    /// Where the view has the directory that a job knows by this path. `None` if it has not.
-    pub fn real_path<'a>(&'a self, path: &'a Path) -> Option<&'a Path> {
-        match self.resolved.get(path) {
-            Some(real) => real.as_deref(),
-            None => self.has(path).then_some(path),
-        }
-    }
-
-    /// True if a real path is in the view, even if it is missing or hidden.
-    pub fn has(&self, path: &Path) -> bool {
-        let border = path.ancestors().find_map(|it| self.borders.get(it));
-        border.is_some_and(|begins| *begins)
-    }
-
-    /// True if the mount of a directory's parent shows it already. It then needs no mount of its
-    /// own, which would fail on a worker that lacks the directory.
-    pub fn comes_with_parent(&self, path: &Path) -> bool {
-        let has_parent = path.parent().is_some_and(|parent| self.has(parent));
-        has_parent && self.real_path(path) == Some(path) && !self.is_on_way(path)
-    }
-
-    /// True for a mount point and its ancestors.
-    pub fn is_on_way(&self, path: &Path) -> bool {
-        self.points_below(path).next().is_some()
-    }
-
-    fn points_below<'a>(&'a self, path: &'a Path) -> impl Iterator<Item = &'a Path> {
-        let range = (Bound::Included(path), Bound::Unbounded);
-        let points = self.points.range::<Path, _>(range);
-        points.map_while(move |it| it.strip_prefix(path).ok())
-    }
-
-    /// True for a hidden path, and for the paths below it.
-    fn is_hidden(&self, path: &Path) -> bool {
-        path.ancestors().any(|it| self.hidden.contains(it))
-    }
-
-    /// True if a sandbox may mount the worker's own file or directory over this path of the view.
-    pub fn is_native(&self, path: &Path) -> bool {
-        self.has(path) && !self.is_hidden(path)
-    }
-
-    /// The hidden paths inside a directory, relative to it.
-    pub fn hidden_in<'a>(&'a self, directory: &'a Path) -> impl Iterator<Item = &'a Path> {
-        let hidden = self.hidden.iter();
-        hidden.filter_map(move |it| it.strip_prefix(directory).ok())
     }
 
     /// The id of the user who appears to own all entries.
@@ -284,7 +204,7 @@ impl MachineView {
     /// Looks up a path. `None` means that it does not exist.
     pub fn entry(&self, path: &Path) -> Result<Option<MachineEntry>, Errno> {
         let parent = path.parent().unwrap_or(path);
-        let found = if self.has(path) && !self.is_hidden(parent) {
+        let found = if self.layout.has(path) && !self.layout.is_hidden(parent) {
             self.read_entry(parent, path)
         } else {
             Err(Errno::NOENT)
@@ -292,10 +212,10 @@ impl MachineView {
 
         match found {
             Ok(entry) => Ok(Some(entry)),
-            Err(Errno::ACCESS) if !self.is_on_way(parent) => Err(Errno::ACCESS),
+            Err(Errno::ACCESS) if !self.layout.is_on_way(parent) => Err(Errno::ACCESS),
             Err(Errno::NOENT | Errno::NOTDIR | Errno::ACCESS) => {
                 let way = || MachineEntry::empty(EntryKind::Directory);
-                Ok(self.is_on_way(path).then(way))
+                Ok(self.layout.is_on_way(path).then(way))
             }
             Err(error) => Err(error),
         }
@@ -307,14 +227,14 @@ impl MachineView {
         let parent = open(parent, OFlags::PATH | OFlags::DIRECTORY)?;
 
         // Every run looks up these directories, so they must not wait for a file server.
-        let is_mounted = self.tops.contains(path) || self.is_on_way(path);
+        let is_mounted = self.layout.tops.contains(path) || self.layout.is_on_way(path);
         let mut flags = AtFlags::SYMLINK_NOFOLLOW;
         flags.set(AtFlags::STATX_DONT_SYNC, is_mounted);
         let found = statx(&parent, name, flags, StatxFlags::BASIC_STATS)?;
 
         let file_type = FileType::from_raw_mode(found.stx_mode.into());
         let mut entry = MachineEntry::empty(kind_of(file_type));
-        if self.hidden.contains(path) && !file_type.is_symlink() {
+        if self.layout.hidden.contains(path) && !file_type.is_symlink() {
             return Ok(entry);
         }
         entry.modified = modified_of(&found);
@@ -359,15 +279,16 @@ impl MachineView {
 
     pub fn listing(&self, directory: &Path) -> Result<MachineListing, Errno> {
         let mut names = BTreeMap::new();
-        if self.is_native(directory) {
+        if self.layout.is_native(directory) {
             match self.read_names(directory) {
                 Ok(found) => names = found,
-                Err(Errno::NOENT | Errno::ACCESS) if self.is_on_way(directory) => {}
+                Err(Errno::NOENT | Errno::ACCESS) if self.layout.is_on_way(directory) => {}
                 Err(error) => return Err(error),
             }
         }
 
         for name in self
+            .layout
             .points_below(directory)
             .filter_map(|it| it.iter().next())
         {
@@ -402,7 +323,7 @@ impl MachineView {
 
     /// Opens the file that `entry` has returned for a path. Fails if the file has changed since.
     pub fn open_file(&self, path: &Path, entry: &MachineEntry) -> Result<File, Errno> {
-        if self.is_hidden(path) {
+        if self.layout.is_hidden(path) {
             return File::open("/dev/null").map_err(|_| Errno::IO);
         }
 
@@ -422,7 +343,7 @@ impl MachineView {
     /// matches.
     pub fn stamp(&self, access: Access, path: &Path) -> Option<Hash> {
         if path.parent().is_none() {
-            return Some(self.root_stamp);
+            return Some(self.layout.root_stamp);
         }
 
         // The workspace may cover a path that an earlier job has read from the worker.
@@ -436,8 +357,11 @@ impl MachineView {
 
     /// True if a sandbox shows the workspace at this path, and no directory of the view below it.
     fn is_covered(&self, path: &Path) -> bool {
-        let border = path.ancestors().find_map(|it| self.borders.get(it));
-        let leads_to_view = self.points_below(path).any(|it| self.has(&path.join(it)));
+        let border = path.ancestors().find_map(|it| self.layout.borders.get(it));
+        let leads_to_view = self
+            .layout
+            .points_below(path)
+            .any(|it| self.layout.has(&path.join(it)));
         border.is_some_and(|begins| !begins) && !leads_to_view
     }
 }

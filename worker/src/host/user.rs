@@ -8,6 +8,7 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::Path;
+use std::sync::LazyLock;
 
 use node::users;
 use rustix::process::geteuid;
@@ -17,6 +18,13 @@ use wire::owner::{JobOwner, USER_ID_COUNT, USER_ID_FIRST, UserRefusal};
 
 use crate::config::Config;
 use crate::core::{JobDetails, JobUser};
+use wire::job::as_path;
+
+/// The home directory of the worker's own user, according to the user database.
+static OWN_HOME: LazyLock<Option<Vec<u8>>> = LazyLock::new(|| {
+    let user = users::by_name(&users::own_name()?).ok()??;
+    Some(user.home.into_bytes())
+});
 
 /// Why this worker has no user for the programs of a job.
 #[derive(Debug, thiserror::Error)]
@@ -42,6 +50,22 @@ pub(crate) struct UnixUser {
     pub(crate) ids: Credentials,
     pub(crate) name: Vec<u8>,
     pub(crate) home: Vec<u8>,
+}
+
+impl UnixUser {
+    /// The home in the user database. `None` for a user that exists only in the cluster, whose
+    /// entry the sandbox writes itself.
+    pub(crate) fn listed_home(&self) -> Option<&Path> {
+        (!self.ids.is_of_cluster).then(|| as_path(&self.home))
+    }
+}
+
+/// The home of a run's user in the user database. `user` is `None` for the worker's own user.
+pub(crate) fn listed_home(user: Option<&UnixUser>) -> Option<&Path> {
+    match user {
+        Some(user) => user.listed_home(),
+        None => OWN_HOME.as_deref().map(as_path),
+    }
 }
 
 /// The settings that determine which users this worker can switch to.

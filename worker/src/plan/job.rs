@@ -1,0 +1,235 @@
+//! The decisions that all chunks of a job share: how programs are isolated, and where their files
+//! are.
+
+use std::path::{Path, PathBuf};
+
+use sandbox::SLOT;
+use wire::SandboxLevel;
+use wire::job::{JobSpec, RESERVED_PATH};
+use wire::workspace::{JobWorkspace, ROWS_LAYER_PATH};
+
+use super::host::Host;
+use super::places::{in_subdirectory, moves_files, project_place};
+use crate::core::JobDetails;
+use crate::host::directory::overlay_of;
+
+/// How programs are isolated from the machine and from each other.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) enum Isolation {
+    #[default]
+    None,
+    /// The level is not `SandboxLevel::None`.
+    Sandbox(SandboxLevel),
+    Crun,
+    Docker,
+}
+
+impl Isolation {
+    fn of(spec: &JobSpec, host: &Host) -> Self {
+        match spec.inputs.image {
+            Some(_) if host.has_engine => Self::Docker,
+            Some(_) => Self::Crun,
+            None if spec.host.no_sandbox || host.level == SandboxLevel::None => Self::None,
+            None => Self::Sandbox(host.level),
+        }
+    }
+
+    fn is_container(self) -> bool {
+        matches!(self, Self::Crun | Self::Docker)
+    }
+
+    /// True if programs have a root directory of their own.
+    pub(super) fn is_confined(self) -> bool {
+        self != Self::None
+    }
+}
+
+/// The mechanism that gives a run with inputs its own working directory.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) enum WorkLayer {
+    /// An overlay in the namespace of its sandbox or of its container.
+    #[default]
+    Overlay,
+    /// An overlay on the machine, at `overlay_of`. For a run without a sandbox, and for a Docker
+    /// Engine, which mounts only the machine's directories.
+    MachineOverlay,
+    /// Copies in the slot.
+    Copies,
+}
+
+/// How programs access their job's workspace.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum WorkspaceMode {
+    /// The whole workspace is mounted below `/zg/view`.
+    Whole,
+    /// Only the project directory is mounted, as `/zg/work`. Used for jobs with an image.
+    ProjectDir,
+    /// The stored files become plain inputs, and no file requests are made. A job that is not in
+    /// copy mode is refused instead.
+    Copied,
+}
+
+/// How the chunks of a job run on this worker. The default has neither a sandbox nor inputs.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct JobPlan {
+    pub(super) isolation: Isolation,
+    pub(super) layer: WorkLayer,
+    /// How programs access the workspace; `None` if the job has no workspace.
+    pub(crate) workspace: Option<WorkspaceMode>,
+    /// True if the job cannot run here, because it needs its files at their original paths.
+    pub(crate) lacks_mount: bool,
+    /// True if programs find input files in their working directory, or in a mount.
+    pub(super) shows_inputs: bool,
+    /// True if the inputs are written to the disk instead of mounted.
+    pub(crate) writes_inputs: bool,
+    /// True if programs could change the written inputs, which are therefore checked after each
+    /// run.
+    pub(crate) checks_inputs: bool,
+    /// True if each chunk has inputs of its own.
+    pub(crate) has_chunk_inputs: bool,
+    /// True if runs read the worker's own directories through the mount, which records their reads.
+    pub(crate) traces_machine: bool,
+    /// True if programs see only their image and the project directory: no files of the worker, and
+    /// no other files of the user's computer.
+    pub(crate) is_project_only: bool,
+    /// The project directory in the slot and among the inputs, relative to `/zg`.
+    pub(crate) project_place: PathBuf,
+    /// The directory below `/zg` that receives the new files of the working directory.
+    pub(super) work_place: PathBuf,
+}
+
+impl JobPlan {
+    pub(crate) fn new(job: &JobDetails, host: &Host) -> Self {
+        let spec = &job.spec;
+        let project = &spec.project;
+        let isolation = Isolation::of(spec, host);
+        let is_confined = isolation.is_confined();
+        let has_image = isolation.is_container();
+
+        let shows_inputs = shows_inputs(job);
+        let layer = match isolation {
+            _ if !shows_inputs => WorkLayer::Overlay,
+            // Only copies can be adapted to another path.
+            _ if moves_files(spec) || !host.has_overlay => WorkLayer::Copies,
+            Isolation::Sandbox(_) | Isolation::Crun => WorkLayer::Overlay,
+            Isolation::None | Isolation::Docker if host.is_root => WorkLayer::MachineOverlay,
+            Isolation::None | Isolation::Docker => WorkLayer::Copies,
+        };
+
+        let can_mount = host.has_mount && layer != WorkLayer::Copies && is_confined;
+        let mode = if project.is_copy || !can_mount {
+            WorkspaceMode::Copied
+        } else if has_image {
+            WorkspaceMode::ProjectDir
+        } else {
+            WorkspaceMode::Whole
+        };
+        let workspace = project.workspace.is_some().then_some(mode);
+        let keeps_paths = is_confined && workspace != Some(WorkspaceMode::Copied);
+
+        // A non-root worker's mount is in a namespace that only sandboxes enter.
+        let reaches_mount = host.directory.mount.is_some() && (is_confined || host.is_root);
+        let writes_inputs = job.has_files() && !reaches_mount;
+
+        let project_place = if has_image {
+            "work".into()
+        } else {
+            project_place(project)
+        };
+        let work_place = match project.workspace.as_ref().and_then(JobWorkspace::directory) {
+            Some(_) => in_subdirectory(project, &project_place),
+            None => "work".into(),
+        };
+
+        Self {
+            isolation,
+            layer,
+            workspace,
+            lacks_mount: project.needs_mount(has_image) && !keeps_paths,
+            shows_inputs,
+            writes_inputs,
+            checks_inputs: writes_inputs && shows_inputs && !is_confined,
+            has_chunk_inputs: has_chunk_inputs(spec, workspace),
+            traces_machine: spec.cache.is_some()
+                && !job.is_foreign
+                && workspace == Some(WorkspaceMode::Whole),
+            is_project_only: has_image,
+            project_place,
+            work_place,
+        }
+    }
+
+    /// True if programs run in a sandbox, which hides the worker's own files and its `/tmp`.
+    pub(crate) fn has_sandbox(&self) -> bool {
+        matches!(self.isolation, Isolation::Sandbox(_))
+    }
+
+    /// True if programs run in a Docker Engine, outside of their slot's process and cgroup.
+    pub(crate) fn has_engine(&self) -> bool {
+        self.isolation == Isolation::Docker
+    }
+
+    /// True if each slot gets a copy of the inputs.
+    pub(crate) fn copies_inputs(&self) -> bool {
+        self.layer == WorkLayer::Copies
+    }
+
+    /// True if a program can kill its slot process.
+    pub(crate) fn exposes_slot(&self) -> bool {
+        !self.isolation.is_confined()
+    }
+
+    /// The path at which programs see the subdirectory `zg` of the slot at `slot`.
+    pub(super) fn zg_directory(&self, slot: &Path) -> PathBuf {
+        if self.isolation.is_confined() {
+            PathBuf::from(SLOT)
+        } else {
+            self.machine_overlay(slot)
+                .unwrap_or_else(|| slot.join("zg"))
+        }
+    }
+
+    /// The directory of the machine at which the overlay of the slot at `slot` is mounted.
+    pub(crate) fn machine_overlay(&self, slot: &Path) -> Option<PathBuf> {
+        (self.layer == WorkLayer::MachineOverlay).then(|| overlay_of(slot))
+    }
+}
+
+fn has_chunk_inputs(spec: &JobSpec, workspace: Option<WorkspaceMode>) -> bool {
+    let mut files = spec.inputs.files.iter();
+    let has_own_rows = moves_files(spec) && files.any(|it| it.path == ROWS_LAYER_PATH);
+    let has_all_rows = workspace.is_some() && !has_own_rows;
+
+    let mut results = spec.inputs.results.iter();
+    let mut inputs = spec.project.chunk_inputs.iter();
+    // The mount can only trace a run's reads if the run has its own directory there.
+    let is_mounted = matches!(
+        workspace,
+        Some(WorkspaceMode::Whole | WorkspaceMode::ProjectDir)
+    );
+    is_mounted && spec.cache.is_some()
+        || spec.has_objects()
+        || spec.write_order().is_some()
+        || results.any(|result| result.varies(&spec.template_names()))
+        || inputs.any(|it| it.to.is_some() || !has_all_rows)
+}
+
+fn shows_inputs(job: &JobDetails) -> bool {
+    let JobDetails { spec, inputs, .. } = job;
+    let is_visible = |position: usize| {
+        let is_reserved = spec
+            .inputs
+            .files
+            .get(position)
+            .is_some_and(|input| input.path.starts_with(RESERVED_PATH));
+        !is_reserved && ![spec.inputs.program, spec.inputs.image].contains(&Some(position as u32))
+    };
+
+    !spec.inputs.results.is_empty()
+        || !spec.project.chunk_inputs.is_empty()
+        || spec.has_objects()
+        || spec.project.project_dir.is_some()
+        || spec.project.workspace.is_some()
+        || !spec.project.mounts.is_empty()
+        || (0..inputs.len()).any(is_visible)
+}

@@ -1,0 +1,134 @@
+//! The facts from which a run is planned, and the paths that several parts of its plan need.
+
+use std::path::{Path, PathBuf};
+
+use wire::job::{JobSpec, as_path};
+
+use super::chunk::Chunk;
+use super::copy_paths::CopyPaths;
+use super::host::Host;
+use super::job::JobPlan;
+use super::places::{in_subdirectory, moves_files, path_bytes};
+use super::slot::SlotPlace;
+use super::staged::StagedInputs;
+
+pub(super) struct Planner<'a> {
+    pub(super) host: &'a Host,
+    pub(super) spec: &'a JobSpec,
+    pub(super) job_plan: &'a JobPlan,
+    pub(super) chunk: &'a Chunk,
+    pub(super) staged: &'a StagedInputs<'a>,
+    pub(super) slot: &'a SlotPlace<'a>,
+    /// The slot's directory `zg`, as the program sees it.
+    pub(super) zg: PathBuf,
+    pub(super) copy_paths: CopyPaths<'a>,
+    /// The working directory, as the program sees it.
+    pub(super) directory: PathBuf,
+    /// The run's own working directory in `zg`. It differs from `directory` if the job or the image
+    /// names another one, and if the project directory appears at its original path.
+    pub(super) scratch: PathBuf,
+}
+
+impl<'a> Planner<'a> {
+    pub(super) fn new(
+        host: &'a Host,
+        chunk: &'a Chunk,
+        staged: &'a StagedInputs<'a>,
+        slot: &'a SlotPlace<'a>,
+    ) -> Self {
+        let spec = &chunk.job.spec;
+        let zg = chunk.plan.zg_directory(slot.path);
+        let scratch = in_subdirectory(&spec.project, &zg.join(shown_project_place(chunk)));
+        let directory = other_directory(chunk, staged).unwrap_or_else(|| scratch.clone());
+
+        Self {
+            host,
+            spec,
+            job_plan: &chunk.plan,
+            chunk,
+            staged,
+            slot,
+            zg,
+            copy_paths: CopyPaths::new(spec, staged.workspace),
+            directory,
+            scratch,
+        }
+    }
+
+    /// True if the program has a root directory of its own.
+    pub(super) fn is_confined(&self) -> bool {
+        self.job_plan.isolation.is_confined()
+    }
+
+    /// Makes the paths in an argument or in the value of a variable lead into the run's copy.
+    pub(super) fn adjust_word(&self, word: &[u8]) -> Vec<u8> {
+        self.copy_paths.adjust_word(word, &self.zg)
+    }
+
+    /// Makes a path lead into the run's copy.
+    pub(super) fn adjust_path(&self, path: &[u8]) -> Vec<u8> {
+        self.copy_paths.adjust_path(path, &self.zg)
+    }
+
+    /// Where the program finds the home directory of the user's computer.
+    pub(super) fn workspace_home(&self) -> Option<Vec<u8>> {
+        let home = self.spec.project.workspace.as_ref()?.home()?;
+        Some(self.adjust_path(&path_bytes(home)))
+    }
+
+    /// The directory of the machine with the run's inputs, which has the layout of `/zg`.
+    pub(super) fn inputs(&self) -> Option<PathBuf> {
+        let inputs = || self.chunk.own_files(&self.host.directory).join("zg");
+        self.job_plan.shows_inputs.then(inputs)
+    }
+
+    /// The directory of the machine with the job's program, if that came as a file.
+    pub(super) fn program_directory(&self) -> Option<PathBuf> {
+        let job = &self.chunk.job;
+        let has_file = !job.program.is_empty() || job.spec.inputs.program.is_some();
+        has_file.then(|| self.host.directory.program(job.id))
+    }
+
+    /// The directory of the machine with the files of earlier attempts.
+    pub(super) fn previous(&self) -> Option<PathBuf> {
+        let previous = || self.host.directory.previous(self.chunk.id);
+        self.staged.has_previous.then(previous)
+    }
+
+    /// Where the program finds a directory of the machine that a sandbox or a container mounts as
+    /// `/zg/NAME`. Without such a directory, it finds an empty one in the slot.
+    pub(super) fn seen_as(&self, name: &str, on_machine: Option<PathBuf>) -> PathBuf {
+        let direct = on_machine.filter(|_| !self.is_confined());
+        direct.unwrap_or_else(|| self.zg.join(name))
+    }
+}
+
+/// The directory below `/zg` at which programs find the project directory.
+pub(super) fn shown_project_place(chunk: &Chunk) -> &Path {
+    if moves_files(&chunk.job.spec) {
+        &chunk.plan.project_place
+    } else {
+        Path::new("work")
+    }
+}
+
+/// The project directory, if it appears at the path that it has on the user's machine.
+pub(super) fn original_project_dir(chunk: &Chunk) -> Option<&Path> {
+    let spec = &chunk.job.spec;
+    let project_dir = spec.project.project_dir.as_deref().map(as_path);
+    project_dir.filter(|_| chunk.plan.has_sandbox() && !moves_files(spec))
+}
+
+/// The working directory, unless it is `Planner::scratch`.
+fn other_directory(chunk: &Chunk, staged: &StagedInputs<'_>) -> Option<PathBuf> {
+    let spec = &chunk.job.spec;
+    if let Some(cwd) = &spec.host.cwd {
+        return Some(chunk.path_on_machine(cwd));
+    }
+    if let Some(project_dir) = original_project_dir(chunk) {
+        return Some(in_subdirectory(&spec.project, project_dir));
+    }
+
+    let of_image = &staged.image?.image.as_ref().ok()?.working_directory;
+    (of_image.starts_with('/') && of_image != "/").then(|| of_image.into())
+}

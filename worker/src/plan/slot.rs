@@ -1,0 +1,105 @@
+//! The slot of a run: what the run requires of it, and what its plan needs to know about it.
+
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+
+use wire::{Hash, JobId, SandboxLevel};
+
+use super::chunk::Chunk;
+use super::job::Isolation;
+use super::machine::MachineLayout;
+use super::places::in_place_directories;
+use crate::host::gpus::RunGpus;
+
+/// The slot that a program runs in.
+pub(crate) struct SlotPlace<'a> {
+    /// The slot's directory on the machine.
+    pub(crate) path: &'a Path,
+    /// Numbers of the CPUs that the run may use; empty = all.
+    pub(crate) cpus: &'a [u32],
+    /// `None` if the machine has no GPUs.
+    pub(crate) gpus: Option<RunGpus>,
+    /// The `StagedInputs::own_paths` of the previous run, if the slot has kept its copy.
+    pub(crate) earlier_paths: &'a [Vec<u8>],
+}
+
+/// The next run's requirements for its slot.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SlotNeeds {
+    pub(crate) level: SandboxLevel,
+    /// The number of the mount with the run's inputs, if it has any. A slot process sees only those
+    /// mounts that existed when it was started.
+    pub(crate) mount: Option<u64>,
+    /// The user id of the run's account. Another account gets a new process and new directories,
+    /// because a program can leave things in both, and can keep a directory open from another slot.
+    pub(crate) account: Option<u32>,
+    /// Identifies the absolute paths at which the run mounts directories, if there are any. The
+    /// sandbox creates mount points for these paths and never removes them, so a run with other
+    /// paths gets a new process.
+    pub(crate) places: Option<Hash>,
+    /// The run's job, if the run has no sandbox. See `Slot::rename_for`.
+    pub(crate) exposed_job: Option<JobId>,
+    /// True if the run has no memory limit, so that its slot must be in the shared cgroup.
+    pub(crate) is_shared: bool,
+    /// See `SlotSettings::is_foreign`.
+    pub(crate) is_foreign: bool,
+}
+
+impl SlotNeeds {
+    /// The needs of a slot that has no run yet.
+    pub(crate) fn idle(level: SandboxLevel, mount: Option<u64>) -> Self {
+        Self {
+            level,
+            mount,
+            account: None,
+            places: None,
+            exposed_job: None,
+            is_shared: true,
+            is_foreign: false,
+        }
+    }
+
+    pub(crate) fn of(chunk: &Chunk, machine: Option<&MachineLayout>, mount: Option<u64>) -> Self {
+        let isolation = chunk.plan.isolation;
+        let (level, places) = match isolation {
+            Isolation::Sandbox(level) => (level, places(chunk, machine)),
+            Isolation::None | Isolation::Crun | Isolation::Docker => (SandboxLevel::None, None),
+        };
+
+        Self {
+            level,
+            mount,
+            account: Some(chunk.job.user.id()),
+            places,
+            exposed_job: (!isolation.is_confined()).then_some(chunk.job.id),
+            is_shared: chunk.memory.is_none(),
+            is_foreign: chunk.job.is_foreign,
+        }
+    }
+}
+
+/// See `SlotNeeds::places`.
+fn places(chunk: &Chunk, machine: Option<&MachineLayout>) -> Option<Hash> {
+    let spec = &chunk.job.spec;
+    let mounts = spec.project.mounts.iter().map(|mount| &mount.path[..]);
+    let roots = spec
+        .project
+        .workspace
+        .iter()
+        .flat_map(|workspace| &workspace.roots);
+    let in_place = spec.project.workspace.iter().flat_map(in_place_directories);
+    // A sandbox has the top-level directories that the machine had when it was made.
+    let top_level = machine.map(|layout| layout.root_stamp);
+    let paths: Vec<&[u8]> = spec
+        .project
+        .project_dir
+        .as_deref()
+        .into_iter()
+        .chain(mounts)
+        .chain(roots.map(|root| &root.path[..]))
+        .chain(in_place.map(|path| path.as_os_str().as_bytes()))
+        .chain(top_level.iter().map(|stamp| &stamp.0[..]))
+        .collect();
+    let flags = [spec.host.host_tmp, spec.project.is_copy].map(u8::from);
+    (!paths.is_empty()).then(|| content::hash_bytes(&[&paths.join(&0)[..], &flags].concat()))
+}
