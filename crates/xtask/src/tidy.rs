@@ -5,6 +5,7 @@
 mod cores;
 mod crates;
 mod documents;
+mod imports;
 mod modules;
 mod source;
 
@@ -17,6 +18,9 @@ use crate::{Result, output, read, root};
 
 /// One `path:line: message` for each violation.
 type Violations = Vec<String>;
+
+/// The crates that are not part of a release. Their modules may import each other.
+const NOT_SHIPPED: [&str; 4] = ["bench", "fuzz", "sim", "xtask"];
 
 /// A crate of the workspace. Its paths are relative to the repository's root.
 struct Member {
@@ -76,6 +80,16 @@ fn check_sources(members: &[Member], violations: &mut Violations) -> Result {
         .flat_map(|member| member.roots.clone())
         .collect();
     modules::check(&roots, &texts, violations);
+
+    let files: Vec<_> = texts
+        .iter()
+        .filter_map(|(path, text)| Some((path.to_str()?, text.as_str())))
+        .collect();
+    for member in members {
+        if !NOT_SHIPPED.contains(&member.name.as_str()) {
+            imports::check(&member.directory, &files, violations);
+        }
+    }
     Ok(())
 }
 

@@ -1,9 +1,17 @@
 //! Checks that cores are pure: no input or output, clocks, random numbers, threads, or randomly
 //! ordered maps.
 //!
-//! Otherwise the simulator could not replay a cluster from a seed.
+//! Otherwise the simulator could not replay a cluster from a seed. The code that plans runs and the
+//! rules for jobs are held to the same standard, so that their results depend on their arguments
+//! only.
 
 use super::Violations;
+
+/// Parts of the paths of all pure files.
+const PURE_FILES: [&str; 3] = ["/src/core/", "worker/src/plan", "crates/job/src/"];
+
+/// Plain data types from impure modules. Pure files outside the cores may use them.
+const PLAIN_TYPES: [&str; 3] = ["std::net::IpAddr", "std::os::unix::ffi", "std::sync::Arc"];
 
 /// Paths that a core must not use, each with the outside state that it depends on.
 const IMPURE_PATHS: &[(&str, &str)] = &[
@@ -25,6 +33,8 @@ const IMPURE_WORDS: &[(&str, &str)] = &[
     ("zmq", "sockets"),
     ("crossbeam", "threads"),
     ("libc", "system calls"),
+    ("nix", "system calls"),
+    ("rustix", "system calls"),
     ("rand", "random numbers"),
     ("getrandom", "random numbers"),
     ("new_v4", "random numbers"),
@@ -47,7 +57,7 @@ fn without_spaces(text: &str) -> String {
 
 /// Checks a file if it belongs to a core, except for the tests at its end.
 pub(super) fn check_file(path: &str, text: &str, violations: &mut Violations) {
-    if !path.contains("/src/core/") {
+    if !PURE_FILES.iter().any(|part| path.contains(part)) {
         return;
     }
     if path.ends_with("/src/core/mod.rs")
@@ -56,6 +66,7 @@ pub(super) fn check_file(path: &str, text: &str, violations: &mut Violations) {
         violations.push(format!("{path}:1: a core must start with {MATCH_LINTS}"));
     }
 
+    let is_core = path.contains("/src/core/");
     let code = text
         .split("#[cfg(test)]\nmod tests {")
         .next()
@@ -66,6 +77,7 @@ pub(super) fn check_file(path: &str, text: &str, violations: &mut Violations) {
     for (number, line) in (1..)
         .zip(code.lines().map(str::trim))
         .filter(|(_, line)| !line.starts_with("//"))
+        .filter(|(_, line)| is_core || !PLAIN_TYPES.iter().any(|name| line.contains(name)))
     {
         imports_std |= line.contains("use std::");
         let words = IMPURE_WORDS.iter().filter(|(word, _)| has_word(line, word));
