@@ -16,7 +16,7 @@ use node::Via;
 use node::invitation::InvitationFile;
 use node::join::JoinOptions;
 use node::program::{self, RoleArguments};
-use node::quantity::{parse_duration_ms, parse_size};
+use node::quantity::{ParseError, parse_duration_ms, parse_size};
 use wire::Role;
 
 use crate::config::EphemeralSettings;
@@ -77,24 +77,32 @@ pub struct WorkerOptions {
 #[derive(Clone, Copy, Debug)]
 pub struct IdleLimit(pub Option<Duration>);
 
-pub fn parse_label(text: &str) -> Result<(String, String), String> {
-    text.split_once('=')
-        .map(|(key, value)| (key.into(), value.into()))
-        .ok_or("expected for example site=north".into())
+/// The value of an option lacks the form `NAME=VALUE`.
+#[derive(Debug, thiserror::Error)]
+#[error("expected for example {example}")]
+pub struct NotAPair {
+    example: &'static str,
 }
 
-pub fn parse_pool(text: &str) -> Result<(String, u64), String> {
+pub fn parse_label(text: &str) -> Result<(String, String), NotAPair> {
+    text.split_once('=')
+        .map(|(key, value)| (key.into(), value.into()))
+        .ok_or(NotAPair {
+            example: "site=north",
+        })
+}
+
+pub fn parse_pool(text: &str) -> Result<(String, u64), NotAPair> {
     let pool = text
         .split_once('=')
         .and_then(|(name, amount)| Some((name.into(), amount.parse().ok()?)));
-    pool.ok_or("expected for example fpga=2".into())
+    pool.ok_or(NotAPair { example: "fpga=2" })
 }
 
-fn parse_idle(text: &str) -> Result<IdleLimit, String> {
+fn parse_idle(text: &str) -> Result<IdleLimit, ParseError> {
     let limit_ms = (text != "never")
         .then(|| parse_duration_ms(text))
-        .transpose()
-        .map_err(|error| error.to_string())?;
+        .transpose()?;
     Ok(IdleLimit(limit_ms.map(Duration::from_millis)))
 }
 

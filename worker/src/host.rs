@@ -20,6 +20,9 @@ pub(crate) mod unreachable_addresses;
 pub(crate) mod user;
 pub(crate) mod user_ids;
 
+/// The kernel's device for FUSE.
+pub const FUSE_DEVICE: &str = "/dev/fuse";
+
 /// Total memory of this machine, in bytes.
 pub(crate) fn machine_memory() -> u64 {
     let info = rustix::system::sysinfo();

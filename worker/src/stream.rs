@@ -54,7 +54,7 @@ pub(crate) struct StreamState {
 
 /// The streams of one run.
 #[derive(Default)]
-struct RunStreams {
+pub(crate) struct RunStreams {
     /// The streams that wait for the program to start.
     pub(crate) waiting: Vec<(StreamId, StreamPurpose)>,
     /// All of the run's streams, each with a flag that is true if it reads the output.

@@ -19,11 +19,12 @@ use wire::{
 };
 
 use super::Worker;
-use super::event::{Action, JobDetails, SlotIndex};
+use super::event::{Action, JobDetails, MalformedJob, SlotIndex};
 use super::queue::{Origin, Queued};
 use super::result::EndedChunk;
 use super::settings::{JOBS_MAX, KILLS_MAX, QUEUED_RANGES_MAX, UNCONFIRMED_MAX};
-use super::slots::{SlotRun, StopReason};
+use super::slots::SlotRun;
+use super::stop_reason::StopReason;
 
 /// An upper bound on the encoded size of the credit for `JOBS_MAX` jobs in 4,096 slots, in bytes.
 /// It may not hold if the jobs use many named resources.
@@ -79,8 +80,8 @@ enum AssignError {
     TooManyJobs,
     #[error("job {0} is unknown to this worker")]
     UnknownJob(JobId),
-    #[error("{0}")]
-    Malformed(String),
+    #[error(transparent)]
+    Malformed(MalformedJob),
     #[error("this worker cannot switch to the job's Unix user")]
     User(UserRefusal),
     #[error("chunks {}+{} are out of range: job {job} has {chunk_count}", range.first, range.count)]

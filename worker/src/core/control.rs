@@ -1,16 +1,16 @@
 //! User requests for a running chunk: read its output, requeue it, signal it, or open a stream to
 //! it.
 
+use wire::limit::OUTPUT_READ_SIZE_MAX;
 use wire::stream::{StreamOrder, StreamPurpose};
 use wire::{
     ChunkRange, ChunkRequeued, ChunkSignaled, Instant, JobId, OpenStream, OutputRead, OutputStream,
     PeerId, ReadOutput, Record, RequeueChunk, SignalChunk, SignalTarget, StreamOpened,
-    limit::OUTPUT_READ_SIZE_MAX,
 };
 
 use super::Worker;
 use super::event::{Action, SlotIndex, StreamRequest};
-use super::slots::StopReason;
+use super::stop_reason::StopReason;
 
 impl Worker {
     /// The slot and the number of the run, if this attempt of the chunk is running here.

@@ -9,7 +9,7 @@ use wire::JobId;
 use super::Worker;
 use super::event::{Action, DiskUsage, Disturbance};
 use super::job::WorkerJob;
-use super::slots::StopReason;
+use super::stop_reason::StopReason;
 
 impl DiskUsage {
     /// The minimum disk usage for which a run is blamed.

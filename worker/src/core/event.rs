@@ -209,14 +209,12 @@ impl JobDetails {
 
     /// Decodes and checks the body of a request. The masters have already checked it, but the check
     /// is repeated because the names in it become paths on this machine.
-    pub(super) fn decode(request: &WorkerRequest, body: &[u8]) -> Result<Self, String> {
-        let parts = JobBody::decode(body, request.program_length, request.num_input_files)
-            .map_err(|error| error.to_string())?;
-        let (spec, additions) = parts.read().map_err(|error| error.to_string())?;
+    pub(super) fn decode(request: &WorkerRequest, body: &[u8]) -> Result<Self, MalformedJob> {
+        let parts = JobBody::decode(body, request.program_length, request.num_input_files)?;
+        let (spec, additions) = parts.read()?;
         // A peer that implements only the original protocol sends no spec.
         if !parts.spec.is_empty() {
-            spec.check(&parts, request.chunk_count)
-                .map_err(|error| error.to_string())?;
+            spec.check(&parts, request.chunk_count)?;
         }
 
         Ok(Self {
@@ -228,11 +226,21 @@ impl JobDetails {
             user: JobUser::of(request),
             spec,
             additions,
-            account: AccountId::from_padded(&request.account)
-                .ok_or("the name of the account is invalid")?,
+            account: AccountId::from_padded(&request.account).ok_or(MalformedJob::Account)?,
             is_foreign: request.is_foreign,
         })
     }
+}
+
+/// Why the body of a request does not describe a job.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum MalformedJob {
+    #[error(transparent)]
+    Decode(#[from] wire::DecodeError),
+    #[error(transparent)]
+    Spec(#[from] wire::job::SpecError),
+    #[error("the name of the account is invalid")]
+    Account,
 }
 
 /// An event for a worker's core.

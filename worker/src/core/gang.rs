@@ -12,7 +12,8 @@ use wire::{Cause, ChunkRange, Instant, JobId};
 use super::life::is_ready;
 use super::queue::Queued;
 use super::result::ResultState;
-use super::slots::{SlotRun, StopReason};
+use super::slots::SlotRun;
+use super::stop_reason::StopReason;
 use super::{Action, Worker};
 
 /// A job and one of its chunks.

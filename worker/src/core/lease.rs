@@ -19,7 +19,8 @@ use super::assignment::{merged, running_item};
 use super::event::{Action, SlotIndex};
 use super::life::is_ready;
 use super::queue::Queued;
-use super::slots::{SlotRun, StopReason};
+use super::slots::SlotRun;
+use super::stop_reason::StopReason;
 
 /// Maximum time that a leased chunk waits on a worker that cannot reach a leader. An election takes
 /// less time.

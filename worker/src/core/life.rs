@@ -19,7 +19,8 @@ use super::settings::{
     COLLECT_TIME_MAX, HELD_DURATION_MIN, RESULT_HOLD, RETURN_DELAY_MAX, STOP_GRACE_MAX,
     UNCONFIRMED_MAX,
 };
-use super::slots::{SlotRun, StopReason};
+use super::slots::SlotRun;
+use super::stop_reason::StopReason;
 use super::{Timer, Worker};
 
 const SIGKILL: u8 = 9;

@@ -10,7 +10,8 @@ use wire::record::RunLoad;
 
 use super::Worker;
 use super::event::{Action, Disturbance, Usage};
-use super::slots::{SlotRun, StopReason};
+use super::slots::SlotRun;
+use super::stop_reason::StopReason;
 
 /// Many small processes can fill the memory between two measurements. After this many attempts, a
 /// killed run is assumed to have used all memory that the other runs did not use. Otherwise it

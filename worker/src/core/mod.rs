@@ -37,6 +37,7 @@ mod seed;
 mod settings;
 mod slots;
 mod stop;
+mod stop_reason;
 mod streaks;
 
 use wire::health::DiskSpace;

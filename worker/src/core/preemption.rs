@@ -12,7 +12,7 @@ use wire::{Instant, JobId};
 use super::Worker;
 use super::event::Action;
 use super::job::WorkerJob;
-use super::slots::StopReason;
+use super::stop_reason::StopReason;
 
 impl Worker {
     /// Stops the youngest preemptible runs, as many as needed for the queued chunks of the

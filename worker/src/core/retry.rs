@@ -5,7 +5,7 @@
 use wire::{Duration, Instant, WallTime};
 
 use super::event::{Action, Disturbance, RunEnd, SlotIndex, StartTrouble, Usage};
-use super::slots::StopReason;
+use super::stop_reason::StopReason;
 use super::{Timer, Worker};
 
 const SIGTERM: u8 = 15;

@@ -56,7 +56,8 @@ impl Worker {
             match JobDetails::decode(request, body) {
                 Ok(details) => self.add_job(details, Some(from), now, actions),
                 Err(error) => {
-                    return self.refuse(from, ErrorCode::Malformed, kind, 0, id, &error, actions);
+                    let why = error.to_string();
+                    return self.refuse(from, ErrorCode::Malformed, kind, 0, id, &why, actions);
                 }
             }
         }

@@ -12,7 +12,7 @@ use wire::{Cause, Duration, FixedPart, Instant, Inventory, PeerId};
 
 use super::event::{Action, SlotIndex};
 use super::settings::{END_WAIT_MAX, RETURN_DELAY_MAX};
-use super::slots::StopReason;
+use super::stop_reason::StopReason;
 use super::{Timer, Worker};
 
 /// The shutdown stages of a worker that stops by itself.

@@ -54,6 +54,7 @@ use sandbox::directory_state::DEFAULT_ACL;
 use sandbox::overlay::remove_overlay;
 use wire::{JobId, OutputStream};
 
+use crate::ShellError;
 use crate::core::DiskResource;
 
 /// The subdirectories that are emptied at each start.
@@ -74,7 +75,7 @@ pub(crate) struct Directory {
 
 impl Directory {
     /// Refuses a directory that no node has used yet, if a start would delete something in it.
-    pub(crate) fn check_own(root: &Path) -> Result<(), String> {
+    pub(crate) fn check_own(root: &Path) -> Result<(), ShellError> {
         match CLEARED
             .iter()
             .map(|name| root.join(name))
@@ -83,7 +84,8 @@ impl Directory {
             Some(path) if !root.join("NODE").exists() => Err(format!(
                 "a worker would delete {}: give it a directory of its own",
                 path.display()
-            )),
+            )
+            .into()),
             Some(_) | None => Ok(()),
         }
     }

@@ -16,7 +16,7 @@ use sandbox::own_memory_limit;
 use wire::{NodeId, WallTime};
 
 use super::machine_memory;
-use crate::Config;
+use crate::{Config, ShellError};
 
 const MIB: u64 = 1 << 20;
 const SQUEUE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -40,6 +40,19 @@ pub(crate) struct BatchJob {
     memory: Option<u64>,
     has_gpus: bool,
     ends_at: Option<WallTime>,
+}
+
+/// Why the end of a batch job cannot be found out.
+#[derive(Debug, thiserror::Error)]
+enum UnknownEnd {
+    #[error("PBS_WALLTIME is not a number of seconds")]
+    Walltime,
+    #[error("squeue does not answer")]
+    NoAnswer,
+    #[error("cannot run squeue: {0}")]
+    NotRun(io::Error),
+    #[error("squeue printed '{printed}': {errors}")]
+    Output { printed: String, errors: String },
 }
 
 impl BatchJob {
@@ -110,12 +123,12 @@ impl BatchJob {
     }
 
     /// Time until the job ends. `Ok(None)` = it has no limit.
-    fn time_left(&self, now: WallTime) -> Result<Option<Duration>, String> {
+    fn time_left(&self, now: WallTime) -> Result<Option<Duration>, UnknownEnd> {
         if let Some(end) = self.ends_at {
             return Ok(Some(Duration::from_micros(end.0.saturating_sub(now.0))));
         }
         if !self.is_slurm {
-            return Err("PBS_WALLTIME is not a number of seconds".into());
+            return Err(UnknownEnd::Walltime);
         }
 
         // Slurm before 23.02 has no environment variable for the end time.
@@ -123,22 +136,22 @@ impl BatchJob {
         squeue
             .args(["--noheader", "--format=%L", "--jobs", &self.id])
             .stdin(Stdio::null());
-        let (tx, rx) = std::sync::mpsc::channel();
+        let (tx, rx) = node::channel::unbounded();
         std::thread::spawn(move || tx.send(squeue.output()));
         let output = rx
             .recv_timeout(SQUEUE_TIMEOUT)
-            .map_err(|_| "squeue does not answer")?;
-        let output = output.map_err(|error| format!("cannot run squeue: {error}"))?;
+            .map_err(|_| UnknownEnd::NoAnswer)?;
+        let output = output.map_err(UnknownEnd::NotRun)?;
 
         let text = String::from_utf8_lossy(&output.stdout);
         match text.lines().next().unwrap_or_default().trim() {
             "UNLIMITED" | "NOT_SET" => Ok(None),
-            left => parse_slurm_time(left).map(Some).ok_or_else(|| {
-                format!(
-                    "squeue printed '{left}': {}",
-                    String::from_utf8_lossy(&output.stderr).trim()
-                )
-            }),
+            left => parse_slurm_time(left)
+                .map(Some)
+                .ok_or_else(|| UnknownEnd::Output {
+                    printed: left.to_owned(),
+                    errors: String::from_utf8_lossy(&output.stderr).trim().to_owned(),
+                }),
         }
     }
 }
@@ -191,7 +204,7 @@ pub(crate) fn fit_size(config: &mut Config, job: Option<&BatchJob>) {
 
 /// Fills in the end time of an ephemeral worker. The settings or options may specify an earlier
 /// one.
-pub(crate) fn fit_end(config: &mut Config, job: Option<&BatchJob>) -> Result<(), String> {
+pub(crate) fn fit_end(config: &mut Config, job: Option<&BatchJob>) -> Result<(), ShellError> {
     let Some(job) = job else { return Ok(()) };
 
     let now = Clock.wall();
@@ -199,8 +212,7 @@ pub(crate) fn fit_end(config: &mut Config, job: Option<&BatchJob>) -> Result<(),
         .until
         .as_deref()
         .map(|until| parse_end(until, now))
-        .transpose()
-        .map_err(|error| error.to_string())?;
+        .transpose()?;
     match job.time_left(now) {
         Ok(Some(left)) => {
             let end = WallTime(now.0 + working_time(left).as_micros() as u64);
@@ -210,7 +222,10 @@ pub(crate) fn fit_end(config: &mut Config, job: Option<&BatchJob>) -> Result<(),
             ));
         }
         Err(why) if given.is_none() => {
-            tracing::warn!(why, "the end of the allocation is unknown: use --until")
+            tracing::warn!(
+                why = why.to_string(),
+                "the end of the allocation is unknown: use --until"
+            )
         }
         Ok(None) | Err(_) => {}
     }
@@ -226,7 +241,7 @@ pub(crate) struct EphemeralDir {
 impl EphemeralDir {
     /// Creates the directory below `parent`, or below `$TMPDIR`. Also removes the directories that
     /// killed ephemeral workers have left there.
-    pub(crate) fn create(parent: Option<&Path>) -> Result<Self, String> {
+    pub(crate) fn create(parent: Option<&Path>) -> Result<Self, ShellError> {
         let parent = parent.map_or_else(std::env::temp_dir, Path::to_owned);
         let create = || -> io::Result<Self> {
             fs::create_dir_all(&parent)?;
@@ -256,6 +271,7 @@ impl EphemeralDir {
                 "cannot create a directory in {}: {error}; use --dir",
                 parent.display()
             )
+            .into()
         })
     }
 

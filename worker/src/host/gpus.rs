@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 
 use image::cdi::{ContainerEdits, DeviceSpecs};
 
@@ -78,10 +78,29 @@ pub(crate) struct Gpus {
     cdi_directories: Vec<PathBuf>,
 }
 
+/// An entry of `CUDA_VISIBLE_DEVICES` names no GPU, or several.
+#[derive(PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{VISIBLE_DEVICES} has '{word}', which does not name one of the {count} GPUs here")]
+pub(crate) struct UnknownDevice {
+    word: String,
+    count: usize,
+}
+
+/// Why `nvidia-smi` has not listed the GPUs.
+#[derive(Debug, thiserror::Error)]
+enum DriverError {
+    #[error(transparent)]
+    NotRun(std::io::Error),
+    #[error("{status}: {output}")]
+    Failed { status: ExitStatus, output: String },
+    #[error("a GPU has no UUID or no minor number")]
+    Incomplete,
+}
+
 impl Gpus {
     /// Reads the GPUs from the settings, or else from `nvidia-smi`. The worker offers the GPUs that
     /// its own `CUDA_VISIBLE_DEVICES` lists.
-    pub(crate) fn find(config: &Config) -> Result<Self, String> {
+    pub(crate) fn find(config: &Config) -> Result<Self, UnknownDevice> {
         let all = match &config.gpus {
             Some(listed) => listed
                 .iter()
@@ -92,7 +111,10 @@ impl Gpus {
                 })
                 .collect(),
             None => ask_driver().unwrap_or_else(|why| {
-                tracing::warn!(why, "nvidia-smi has failed: this worker offers no GPUs");
+                tracing::warn!(
+                    why = why.to_string(),
+                    "nvidia-smi has failed: this worker offers no GPUs"
+                );
                 Vec::new()
             }),
         };
@@ -212,7 +234,7 @@ impl Gpus {
 }
 
 /// Lists the GPUs that `nvidia-smi` reports; none if it is not installed.
-fn ask_driver() -> Result<Vec<Gpu>, String> {
+fn ask_driver() -> Result<Vec<Gpu>, DriverError> {
     // `--query-gpu` has no field for the minor number.
     let output = match Command::new("nvidia-smi")
         .arg("-q")
@@ -221,20 +243,23 @@ fn ask_driver() -> Result<Vec<Gpu>, String> {
     {
         Ok(output) => output,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-        Err(error) => return Err(error.to_string()),
+        Err(error) => return Err(DriverError::NotRun(error)),
     };
 
     let text = String::from_utf8_lossy(&output.stdout);
     if output.status.success() {
         parse_report(&text)
     } else {
-        Err(format!("{}: {}", output.status, text.trim()))
+        Err(DriverError::Failed {
+            status: output.status,
+            output: text.trim().to_owned(),
+        })
     }
 }
 
 /// Reads the output of `nvidia-smi -q`, which has an unindented line `GPU <bus id>` before each
 /// device.
-fn parse_report(text: &str) -> Result<Vec<Gpu>, String> {
+fn parse_report(text: &str) -> Result<Vec<Gpu>, DriverError> {
     let sections = format!("\n{text}");
     let read = |section: &str| {
         let field = |name: &str| {
@@ -252,12 +277,12 @@ fn parse_report(text: &str) -> Result<Vec<Gpu>, String> {
     };
 
     let gpus: Option<Vec<Gpu>> = sections.split("\nGPU ").skip(1).map(read).collect();
-    gpus.ok_or_else(|| "a GPU has no UUID or no minor number".to_owned())
+    gpus.ok_or(DriverError::Incomplete)
 }
 
 /// The indexes of the GPUs that a value of `CUDA_VISIBLE_DEVICES` lists, by index or by the
 /// beginning of the UUID.
-fn select(all: &[Gpu], visible: &str) -> Result<Vec<usize>, String> {
+fn select(all: &[Gpu], visible: &str) -> Result<Vec<usize>, UnknownDevice> {
     let mut selected = Vec::new();
     // CUDA uses the devices before the first invalid entry. These two values are the usual ways to
     // hide all devices.
@@ -269,10 +294,10 @@ fn select(all: &[Gpu], visible: &str) -> Result<Vec<usize>, String> {
         let mut named = (0..all.len())
             .filter(|index| word == index.to_string() || all[*index].uuid.starts_with(word));
         let Some(index) = named.next().filter(|_| named.next().is_none()) else {
-            let count = all.len();
-            return Err(format!(
-                "{VISIBLE_DEVICES} has '{word}', which does not name one of the {count} GPUs here"
-            ));
+            return Err(UnknownDevice {
+                word: word.to_owned(),
+                count: all.len(),
+            });
         };
         if !selected.contains(&index) {
             selected.push(index);

@@ -9,8 +9,7 @@ use std::path::Path;
 use rustix::process::geteuid;
 use wire::capabilities::{Capability, MissingCapability};
 
-use super::subprocess;
-use crate::mount::FUSE_DEVICE;
+use super::{FUSE_DEVICE, subprocess};
 
 /// Contains 1 if only programs with an AppArmor profile may use user namespaces, as on Ubuntu
 /// 24.04.

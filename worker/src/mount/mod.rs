@@ -51,7 +51,7 @@ pub use input::{Content, InputKind, InputTree, LayerRole, PublishedInput};
 use keeper::{CurrentMount, Keeper, Withdrawn};
 pub use keeper::{MountError, MountSettings};
 pub use machine::{MachineReads, MachineView};
-pub use namespace::{FUSE_DEVICE, mount_and_send};
+pub use namespace::mount_and_send;
 pub use policy::AWAITED_SIZE_MAX;
 use session::Fuser;
 pub use trace::{UsedPaths, WorkspacePlace};

@@ -23,10 +23,7 @@ use sandbox::namespace::{enter_mount_namespace, enter_user_namespace};
 use sandbox::{NamespaceFiles, c_path, c_string, descriptors};
 
 use super::mount_table::MountKind;
-use crate::host::subprocess;
-
-/// The kernel's device for FUSE.
-pub const FUSE_DEVICE: &str = "/dev/fuse";
+use crate::host::{FUSE_DEVICE, subprocess};
 
 const PRIVATE: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV);
 

@@ -8,7 +8,6 @@ use crate::ShellError;
 use crate::core::{Disturbance, Event, SlotIndex};
 use crate::mount::Missed;
 use crate::stage::masters::MasterQuery;
-use crate::stage::mounting::mount;
 use crate::stage::stage::{StagedFiles, StagingResult};
 
 impl Shell {

@@ -275,7 +275,7 @@ fn announced_host(announcer: &Announcer, control: &str) -> String {
     node::bracketed(host)
 }
 
-fn serves_one_account(config: &Config, level: SandboxLevel) -> Result<bool, String> {
+fn serves_one_account(config: &Config, level: SandboxLevel) -> Result<bool, ShellError> {
     if config.trust_all_accounts && level == SandboxLevel::None && geteuid().is_root() {
         let why = "this worker has no sandbox, so trust_all_accounts would run the programs of all \
                    accounts as root. Start it as another user, or leave that setting out";
@@ -343,7 +343,7 @@ fn offer(
     gpus: &Gpus,
     groups: &Groups,
     now: WallTime,
-) -> Result<WorkerOffer, String> {
+) -> Result<WorkerOffer, ShellError> {
     let mut labels = config.labels.clone();
     if let Some(model) = gpus.model() {
         labels.entry("gpu".into()).or_insert(model);
@@ -366,8 +366,7 @@ fn offer(
             .until
             .as_deref()
             .map(|until| node::clock::parse_end(until, now))
-            .transpose()
-            .map_err(|error| error.to_string())?,
+            .transpose()?,
         limits_memory: groups.limits_memory(),
         limits_cpus: groups.limits_cpus(),
         allocation: config
@@ -375,5 +374,6 @@ fn offer(
             .as_ref()
             .and_then(|ephemeral| ephemeral.allocation.clone()),
     };
-    offer.check().map(|()| offer)
+    offer.check()?;
+    Ok(offer)
 }
