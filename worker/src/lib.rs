@@ -6,9 +6,7 @@
 pub mod command_line;
 pub mod config;
 pub mod core;
-pub mod fetcher;
 pub mod host;
-pub mod listing;
 pub mod mount;
 mod output;
 mod plan;

@@ -42,7 +42,7 @@ use crate::plan::chunk::Chunk;
 use crate::run::RunState;
 use crate::stage::InputState;
 use crate::stage::chunk_run::ChunkRun;
-use crate::stage::stage::StageOrder;
+use crate::stage::stager::StageOrder;
 use crate::stream::StreamState;
 
 const EVENTS_PER_TURN_MAX: usize = 256;
@@ -268,7 +268,7 @@ impl Shell {
         }
 
         inputs.images.close();
-        crate::stage::volumes::unmount_all(&directory);
+        crate::stage::source::volumes::unmount_all(&directory);
         drop(inputs);
         endpoint.close(LINGER);
     }

@@ -6,63 +6,43 @@
 
 pub(crate) mod cache;
 pub(crate) mod chunk_run;
-mod copy_mode;
-pub(crate) mod copy_size;
-mod deleted;
-mod fetch_ahead;
-pub(crate) mod images;
-mod input_tree;
-mod keys;
 mod layout;
-mod machine;
 pub(crate) mod masters;
 pub(crate) mod mounting;
-mod objects;
-mod previous;
-mod put_list;
-mod read_hints;
-pub(crate) mod reads;
-mod results;
 pub(crate) mod reuse;
-pub(crate) mod secrets;
-mod selection;
-pub(crate) mod stage;
-mod stamps;
-mod visible;
-pub(crate) mod volumes;
-mod watched;
-mod workspace;
-mod written;
+pub(crate) mod show;
+mod software_check;
+pub(crate) mod source;
+pub(crate) mod stager;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use content::{FetcherSettings, LocalIdentity, Store};
 use node::channel::{self, Inbox, Outbox};
+use source::image::Images;
+use source::secrets::RecentSecrets;
+use source::workspace::read_hints::ReadHints;
+use stager::{JOB_STAGERS, RUN_STAGERS, StageOrder, StagedJob, StagingContext, StagingResult};
 use wire::record::InputCounts;
 use wire::{Duration, Instant, JobId, NodeId};
 
-use self::reads::WorkspaceTrace;
 use crate::core::Refusal;
-use crate::fetcher::FetcherHandle;
-use crate::host::container_runtime::ContainerRuntime;
-use crate::host::container_runtime::NoRuntime;
+use crate::host::container_runtime::{ContainerRuntime, NoRuntime};
 use crate::host::directory::Directory;
 use crate::host::order_queue::{OrderQueue, REPORTS_MAX};
 use crate::host::startup::{Startup, cannot_start_threads};
 use crate::host::storage::StorageList;
 use crate::host::user::UserRules;
 use crate::mount::Mount;
+use crate::mount::fetcher::FetcherHandle;
 use crate::run::hidden_paths;
 use crate::stage::chunk_run::ChunkRun;
 use crate::{Config, ShellError};
 use cache::{Cache, CacheLimits};
-use images::Images;
 use masters::{MasterQueries, OpenQueries, QueryInbox};
 use mounting::{Mounted, mount};
-use read_hints::ReadHints;
-use secrets::RecentSecrets;
-use stage::{JOB_STAGERS, RUN_STAGERS, StageOrder, StagedJob, StagingContext, StagingResult};
+use reuse::reads::WorkspaceTrace;
 
 /// Interval at which the pending reads of programs that are being stopped are failed.
 const READS_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -127,9 +107,10 @@ impl InputState {
         let has_masters = !config.masters.is_empty();
         let masters = has_masters.then(|| MasterQueries::new(queries_tx));
         if let Some(masters) = &masters {
-            volumes::sweep(directory.clone(), masters.clone()).map_err(cannot_start_threads)?;
+            source::volumes::sweep(directory.clone(), masters.clone())
+                .map_err(cannot_start_threads)?;
             let interval = config.sweep_interval;
-            deleted::sweep(cache.clone(), mount.clone(), masters.clone(), interval)
+            cache::deleted::sweep(cache.clone(), mount.clone(), masters.clone(), interval)
                 .map_err(cannot_start_threads)?;
         }
 

@@ -2,12 +2,11 @@
 //! unresponsive or send wrong data.
 
 use std::ffi::CString;
-use std::fs;
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
-use std::thread;
+use std::{fs, thread};
 
 use content::{
     Ask, AskRange, Expected, FetchError, FetcherSettings, Fetching, NeededData, ReplicaAddress,
@@ -17,7 +16,7 @@ use node::{Bind, Certificate, Clock, Endpoint, EndpointConfig, Frame, PeerClass}
 use rustix::mount::{MountFlags, UnmountFlags};
 use wire::limit::MIB;
 use wire::{BootNonce, Duration, FileId, Message, NodeId, Role};
-use worker::fetcher::{FetcherHandle, FileCache};
+use worker::mount::fetcher::{FetcherHandle, FileCache};
 
 const HONEST: u8 = 0;
 const LYING: u8 = 1;

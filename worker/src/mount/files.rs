@@ -27,16 +27,16 @@ use wire::{FileId, JobId};
 
 pub(super) use read::ReadRequest;
 
+use super::fetcher::{CachePin, FetchedBytes, FetcherHandle, FileCache, InputError};
 use super::inodes::InodeTable;
 use super::input::Content;
 use super::kernel::Kernel;
+use super::listing::{Listing, StoredReader};
 use super::machine::MachineInodes;
 use super::policy::{FileFacts, IdleFiles, OpenCounts, OpenMode};
 use super::trace::Traces;
 use super::waiting::WaitingRequests;
 use crate::core::Disturbance;
-use crate::fetcher::{CachePin, FetchedBytes, FetcherHandle, FileCache, InputError};
-use crate::listing::{Listing, StoredReader};
 use crate::lock;
 
 /// Time limit for opening a file and for looking up a file by id. It is short because a process

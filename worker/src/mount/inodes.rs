@@ -33,9 +33,8 @@ use content::workspace::LayerEntry;
 use wire::tree::{Entry, EntryKind, EntryState, EntryTime};
 use wire::{FileId, JobId};
 
-use crate::listing::{Listing, PAGE_CHUNKS};
-
 use super::input::{Attr, Content, InputKind, InputTree, PublishedInput};
+use super::listing::{Listing, PAGE_CHUNKS};
 pub use environments::HOLLOW_NAME;
 pub use workspaces::MissingEntry;
 use workspaces::WorkspaceInodes;

@@ -1,17 +1,19 @@
 //! The inputs that the mount shows: files, pieces of files, and trees.
 
+pub(crate) mod neighbours;
+
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
 use content::WantedRange;
+use neighbours::Neighbours;
 use wire::limit::BLOCK_SIZE;
 use wire::tree::{Entry, EntryKind, EntryTime, PACKED_SIZE_MAX, TreeError};
 use wire::workspace::{ROWS_LAYER_PATH, SOFTWARE_LAYER_PATH};
 use wire::{FileId, Hash};
 
-use super::neighbours::Neighbours;
+use super::listing::Listing;
 use super::workspace::MountedWorkspace;
-use crate::listing::Listing;
 use crate::plan::workspace::TreeBytes;
 
 /// The attributes of a visible file or directory.

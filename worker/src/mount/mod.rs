@@ -16,6 +16,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 
 use content::workspace::Workspace;
+use fetcher::{FetcherHandle, FileCache, InputError};
 use node::channel::{self, Orders};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use sandbox::NamespaceFiles;
@@ -23,19 +24,19 @@ use wire::record::InputCounts;
 use wire::workspace::LayerReads;
 use wire::{FileId, JobId};
 
-use crate::fetcher::{FetcherHandle, FileCache, InputError};
 use crate::lock;
 use crate::plan::workspace::TreeBytes;
 
+pub mod fetcher;
 mod files;
 mod inodes;
 mod input;
 mod keeper;
 mod kernel;
+pub mod listing;
 mod machine;
 pub mod mount_table;
 mod namespace;
-mod neighbours;
 mod policy;
 mod session;
 mod trace;

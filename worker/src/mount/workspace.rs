@@ -10,10 +10,10 @@ use node::Clock;
 use wire::workspace::{FileRequest, JobWorkspace, WorkspaceUpdate};
 use wire::{Instant, JobId};
 
+use super::fetcher::InputError;
 use super::input::InputTree;
 use super::waiting::SharedReply;
 use crate::core::Disturbance;
-use crate::fetcher::InputError;
 use crate::lock;
 
 /// A run waits for an upload for as long as it has already run, but at least this long.

@@ -21,9 +21,9 @@ use wire::{Cause, Duration, FileAddress, bytes_text};
 use super::collect::OutputLimits;
 use super::merged_names::{MergedNames, Place, parents};
 use super::outbox::{Pack, Piece, RunOutputs};
-use crate::fetcher::{FetcherHandle, InputError};
 use crate::host::directory::Directory;
-use crate::listing::{OutputScope, StoredReader, outputs_of_each};
+use crate::mount::fetcher::{FetcherHandle, InputError};
+use crate::mount::listing::{OutputScope, StoredReader, outputs_of_each};
 use crate::stage::cache::Cache;
 
 /// Bytes that are fetched at once.

@@ -17,7 +17,7 @@ use wire::result::{Bundle, ContentsFile, OutputEntry, OutputIndex};
 use wire::{FileId, Hash};
 
 use crate::stage::chunk_run::ChunkRun;
-use crate::stage::reads::WorkspaceTrace;
+use crate::stage::reuse::reads::WorkspaceTrace;
 
 /// Bytes of standard output and error that are kept if storage has no disk space for more.
 const HEADS_SIZE_MAX: u64 = 32 * 1024;

@@ -30,7 +30,7 @@ use super::outbox::{PackedOutputs, RunOutputs};
 use crate::core::Parcel;
 use crate::host::storage::{Connections, StorageList};
 use crate::stage::cache::Cache;
-use crate::stage::reads::record_of;
+use crate::stage::reuse::reads::record_of;
 
 /// Maximum number of runs that are queued for the uploader. The shell keeps the rest.
 const ORDERS_MAX: usize = 1024;

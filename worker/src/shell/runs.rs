@@ -10,7 +10,7 @@ use wire::{Duration, JobId};
 
 use crate::ShellError;
 use crate::core::{Disturbance, Event, RunEnd, SlotIndex, StartTrouble, Usage};
-use crate::fetcher::InputError;
+use crate::mount::fetcher::InputError;
 use crate::output::left::RunRecord;
 use crate::output::outbox::Pack;
 use crate::plan::slot::SlotNeeds;
@@ -20,7 +20,7 @@ use crate::run::current_run::CurrentRun;
 use crate::run::slots::CommandError;
 use crate::shell::{Pending, Shell};
 use crate::stage::chunk_run::ChunkRun;
-use crate::stage::stage::StageOrder;
+use crate::stage::stager::StageOrder;
 
 /// Interval at which the CPU time and memory of running programs are read.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(500);

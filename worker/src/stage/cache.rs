@@ -5,6 +5,8 @@
 //! opens them. If that is not enough, the oldest blocks of the files that are being read are
 //! dropped. So a job can read far more than the disk holds.
 
+pub(crate) mod deleted;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::File;
 use std::io;
@@ -16,10 +18,10 @@ use node::disk::free_bytes;
 use wire::limit::{BLOCK_SIZE, MIB};
 use wire::{FileId, Hash, JobId};
 
-use crate::fetcher::{CachePin, FileCache};
 use crate::host::disk::mebibytes;
 use crate::lock;
 use crate::mount::AWAITED_SIZE_MAX;
+use crate::mount::fetcher::{CachePin, FileCache};
 
 /// Bytes to evict at once when the disk is full.
 const EVICT_SIZE_MIN: u64 = 64 * MIB as u64;

@@ -10,8 +10,8 @@ use wire::job::TableRow;
 use wire::secret::{AssignmentProof, SecretValues};
 
 use super::reuse::CacheMiss;
-use super::stage::StagedJob;
-use super::volumes::mount_point;
+use super::source::volumes::mount_point;
+use super::stager::StagedJob;
 use crate::core::KeyedRun;
 use crate::host::directory::Directory;
 use crate::mount::HOLLOW_NAME;

@@ -15,17 +15,15 @@ use wire::tree::{Entry, EntryKind, EntryTime, Tree};
 use wire::workspace::JobWorkspace;
 use wire::{FileAddress, FileId, JobId, bytes_text};
 
-use super::copy_mode::input_path;
-use super::stage::{InputFile, StagedJob, Stager};
+use super::source::workspace::copy_mode::input_path;
+use super::stager::{InputFile, StagedJob, Stager};
 use crate::core::JobDetails;
-use crate::fetcher::InputError;
 use crate::host::directory::{WORK_PLACE, WORKSPACE_PLACE, place_of};
 use crate::mount::PublishedInput;
+use crate::mount::fetcher::InputError;
 use crate::plan::copy_paths::CopyPaths;
-use crate::plan::job::JobPlan;
-use crate::plan::job::WorkspaceMode;
-use crate::plan::places::moves_files;
-use crate::plan::places::place_in_workspace;
+use crate::plan::job::{JobPlan, WorkspaceMode};
+use crate::plan::places::{moves_files, place_in_workspace};
 use crate::stage::chunk_run::ChunkRun;
 
 /// Maximum size of a file of a table that is read into memory, in bytes.

@@ -2,9 +2,8 @@
 //! queries.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 
 use node::channel::{Inbox, Outbox};
 use wire::query::{
@@ -17,7 +16,7 @@ use wire::segment::SegmentRecord;
 use wire::{DecodeError, ErrorCode, FileId, JobId};
 
 use crate::core::Refusal;
-use crate::fetcher::InputError;
+use crate::mount::fetcher::InputError;
 
 /// Number of attempts to request in one query. It is small, because attempts of later chunks fill
 /// the rest of the page.

@@ -10,9 +10,9 @@ use rustix::process::geteuid;
 use wire::capabilities::{Capability, MissingCapability};
 
 use super::cache::Cache;
-use crate::fetcher::FetcherHandle;
 use crate::host::missing_capabilities;
 use crate::host::startup::Startup;
+use crate::mount::fetcher::FetcherHandle;
 use crate::mount::{Mount, MountSettings};
 
 /// Where root mounts inputs, unless the settings say otherwise.

@@ -1,22 +1,27 @@
 //! Finds an earlier result that a run of a cached job can reuse: one with the same key, whose
 //! recorded reads would return the same data now.
 
+pub(crate) mod keys;
+pub(crate) mod reads;
+pub(crate) mod stamps;
+pub(crate) mod visible;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use reads::{ReadMemory, RunReads};
 use sandbox::{AsUser, Credentials};
+use stamps::{NamedPaths, Stamps};
+use visible::VisibleFiles;
 use wire::job::{CacheMark, JobCache};
 use wire::reads::{Access, Read, ReadRecord};
 use wire::result::Bundle;
 use wire::{ChunkState, Hash};
 
-use super::reads::{ReadMemory, RunReads};
-use super::stage::{InputFile, Stager};
-use super::stamps::{NamedPaths, Stamps};
-use super::visible::VisibleFiles;
+use super::stager::{InputFile, Stager};
 use crate::core::{JobDetails, KeyedRun};
-use crate::fetcher::InputError;
+use crate::mount::fetcher::InputError;
 use crate::stage::chunk_run::ChunkRun;
 
 /// Maximum number of results with the same key that are compared.

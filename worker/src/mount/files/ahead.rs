@@ -7,8 +7,8 @@ use wire::workspace::LayerReads;
 use super::FileServer;
 use crate::lock;
 use crate::mount::input::InputTree;
+use crate::mount::input::neighbours::{WINDOW_MAX, blocks_of};
 use crate::mount::kernel::Kernel;
-use crate::mount::neighbours::{WINDOW_MAX, blocks_of};
 
 /// Speculative fetches for one tree use at most the prefetch budget divided by this number, because
 /// each tree prefetches independently.

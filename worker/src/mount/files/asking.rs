@@ -15,8 +15,8 @@ use sandbox::{Ancestry, origin_of};
 
 use super::{FileServer, Missed};
 use crate::core::Disturbance;
-use crate::fetcher::InputError;
 use crate::lock;
+use crate::mount::fetcher::InputError;
 use crate::mount::inodes::MissingEntry;
 use crate::mount::kernel::Kernel;
 use crate::mount::workspace::{Continuation, FetchedNews, MountedWorkspace, WaitingUse};

@@ -9,12 +9,12 @@ use content::{FetchError, NeededData, Wanted};
 use wire::{ChunkRange, FileId};
 
 use super::{FileServer, OPEN_TIMEOUT};
-use crate::fetcher::FetchedBytes;
-use crate::listing::PAGE_CHUNKS;
 use crate::lock;
+use crate::mount::fetcher::FetchedBytes;
 use crate::mount::inodes::Lookup;
 use crate::mount::input::{Content, InputTree};
 use crate::mount::kernel::{Kernel, Validity};
+use crate::mount::listing::PAGE_CHUNKS;
 use crate::plan::workspace::TreeBytes;
 
 impl<K: Kernel> FileServer<K> {

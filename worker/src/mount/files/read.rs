@@ -7,8 +7,8 @@ use std::sync::Arc;
 use content::{Cached, FetchError, NeededData, Observation};
 
 use super::{Counts, FileServer, Pin, wanted};
-use crate::fetcher::{Block, CachePin, FetchedBytes, InputError};
 use crate::lock;
+use crate::mount::fetcher::{Block, CachePin, FetchedBytes, InputError};
 use crate::mount::input::Content;
 use crate::mount::kernel::Kernel;
 

@@ -5,7 +5,7 @@ use wire::workspace::{JobWorkspace, WorkspaceRoot};
 use wire::{Hash, bytes_text};
 
 use super::*;
-use crate::fetcher::InputError;
+use crate::mount::fetcher::InputError;
 use crate::mount::{FetchedNews, LayerRole, MountedWorkspace, WorkspaceSource};
 use crate::plan::workspace::TreeBytes;
 

@@ -11,11 +11,10 @@ use node::disk::free_bytes;
 use node::remove::remove_tree;
 use wire::{FileId, JobId};
 
-use crate::fetcher::InputError;
-use crate::host::container_runtime::ContainerRuntime;
-use crate::host::container_runtime::NoRuntime;
+use crate::host::container_runtime::{ContainerRuntime, NoRuntime};
 use crate::host::file_error::FileError;
 use crate::lock;
+use crate::mount::fetcher::InputError;
 use crate::plan::error::UnusableImage;
 use crate::plan::staged::UnpackedImage;
 

@@ -6,14 +6,14 @@ use content::WantedRange;
 use wire::FileId;
 use wire::tree::Tree;
 
-use super::stage::{InputFile, Stager};
-use crate::fetcher::{FileCache, InputError};
+use crate::mount::fetcher::{FileCache, InputError};
+use crate::stage::stager::{InputFile, Stager};
 
 /// Maximum number of files that have been requested but not yet reached by the copying.
 const FILES_MAX: usize = 4_096;
 
 /// The stored files of some inputs, in the order in which they are copied.
-pub(super) struct FetchAhead<'a> {
+pub(crate) struct FetchAhead<'a> {
     stager: &'a Stager,
     /// The files that were passed to the fetcher, and that the copying has not reached yet.
     listed: VecDeque<WantedRange>,
@@ -24,7 +24,7 @@ pub(super) struct FetchAhead<'a> {
 
 impl Stager {
     /// Starts to fetch the stored files of the given inputs, as far as they fit the cache.
-    pub(super) fn fetch_ahead<'a>(
+    pub(crate) fn fetch_ahead<'a>(
         &self,
         inputs: impl Iterator<Item = &'a InputFile>,
     ) -> Result<FetchAhead<'_>, InputError> {
@@ -60,7 +60,7 @@ impl Stager {
 impl FetchAhead<'_> {
     /// Records that the copying has reached this file, so that earlier files no longer need cache
     /// space.
-    pub(super) fn reach(&mut self, file: FileId) {
+    pub(crate) fn reach(&mut self, file: FileId) {
         let position = self.listed.iter().position(|it| it.wanted.file == file);
         for passed in self.listed.drain(..position.unwrap_or(0)) {
             self.space += passed.length;
@@ -87,7 +87,7 @@ impl FetchAhead<'_> {
 }
 
 /// The whole range of an input. `None` if its length is not known.
-pub(super) fn range_of(input: &InputFile) -> Option<WantedRange> {
+pub(crate) fn range_of(input: &InputFile) -> Option<WantedRange> {
     let whole = input.file_length.map(|length| (0, length));
     let (offset, length) = input.address.piece.or(whole)?;
 

@@ -4,19 +4,18 @@
 //! A separate thread queries the masters, so that no job waits for a hint.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::{Arc, Weak};
-use std::thread;
 use std::time::Duration;
+use std::{io, thread};
 
 use node::channel::{self, Orders, Receiver, RecvTimeoutError};
 use wire::query::ShareReads;
 use wire::workspace::LayerReads;
 use wire::{FileId, Hash, JobId};
 
-use super::masters::MasterQueries;
 use crate::core::{JOBS_MAX, JobDetails};
 use crate::mount::{InputTree, Mount};
+use crate::stage::masters::MasterQueries;
 
 /// Interval at which new reads are reported while a job uses an environment.
 const SHARE_INTERVAL: Duration = Duration::from_millis(200);
@@ -48,7 +47,7 @@ struct SharedEnvironment {
 }
 
 impl ReadHints {
-    pub(super) fn start(masters: MasterQueries, mount: &Arc<Mount>) -> io::Result<Self> {
+    pub(crate) fn start(masters: MasterQueries, mount: &Arc<Mount>) -> io::Result<Self> {
         let (orders, uses) = channel::to_helper(JOBS_MAX);
         let mount = Arc::downgrade(mount);
         thread::Builder::new()
@@ -58,7 +57,7 @@ impl ReadHints {
     }
 
     /// Records that a job uses the environment in this layer.
-    pub(super) fn note_use(&self, job: &JobDetails, owner: u32, layer: &Arc<InputTree>) {
+    pub(crate) fn note_use(&self, job: &JobDetails, owner: u32, layer: &Arc<InputTree>) {
         let words = job.spec.command.arguments.iter().take(COMMAND_WORDS);
         let words: Vec<&[u8]> = words.map(Vec::as_slice).collect();
 

@@ -9,11 +9,11 @@ use wire::job::{MANIFEST_NAME, ResultLayout, WRITTEN_LIST_PATH, WriteOrder, piec
 use wire::result::OutputEntry;
 use wire::{EntryKind, bytes_text};
 
-use super::stage::{InputFile, Stager};
-use crate::fetcher::InputError;
 use crate::host::directory::place_of;
-use crate::listing::{OutputScope, PAGE_CHUNKS, Placed, outputs_of_each};
+use crate::mount::fetcher::InputError;
+use crate::mount::listing::{OutputScope, PAGE_CHUNKS, Placed, outputs_of_each};
 use crate::stage::chunk_run::ChunkRun;
+use crate::stage::stager::{InputFile, Stager};
 
 /// The input with the files.
 const RESULTS_PATH: &str = "results";
@@ -25,7 +25,7 @@ const DEPTH_MAX: usize = 16;
 type Outputs<'a> = BTreeMap<&'a [u8], &'a OutputEntry>;
 
 impl Stager {
-    pub(super) fn put_inputs(
+    pub(crate) fn put_inputs(
         &self,
         run: &ChunkRun,
         order: WriteOrder<'_>,

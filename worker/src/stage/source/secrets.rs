@@ -8,10 +8,10 @@ use wire::query::GetJobSecrets;
 use wire::secret::{SecretValues, SecretsAnswer};
 use wire::{Duration, Hash, Instant, JobId};
 
-use super::stage::Stager;
-use crate::fetcher::InputError;
 use crate::lock;
+use crate::mount::fetcher::InputError;
 use crate::stage::chunk_run::ChunkRun;
+use crate::stage::stager::Stager;
 
 /// How long a job's secrets are cached for further chunks. Changing or removing a secret takes
 /// effect after this time.

@@ -12,7 +12,7 @@ use wire::gang::rank_directory;
 use wire::result::OutputEntry;
 use wire::workspace::{DELETED_PREVIOUS, is_outside_result};
 
-use crate::listing::Placed;
+use crate::mount::listing::Placed;
 
 /// The partial outputs of one member in one attempt.
 #[derive(Default)]

@@ -17,8 +17,8 @@ use wire::segment::{Segment, SegmentRecord};
 use wire::workspace::{OUTSIDE_RESULTS, is_outside_result};
 use wire::{ArraySpec, ChunkRange, Duration, EntryKind, FileAddress, FileId, Hash, JobId};
 
+use super::fetcher::{CachePin, FetcherHandle, FileCache, InputError};
 use crate::core::Disturbance;
-use crate::fetcher::{CachePin, FetcherHandle, FileCache, InputError};
 use crate::lock;
 
 /// Number of chunks per page of a listing.

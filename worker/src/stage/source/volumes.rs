@@ -21,10 +21,10 @@ use rustix::mount::{UnmountFlags, unmount};
 use wire::job::{Service, Volume};
 use wire::{JobId, JobState, WallTime};
 
-use super::masters::MasterQueries;
-use crate::fetcher::InputError;
 use crate::host::directory::Directory;
 use crate::host::file_error::FileError;
+use crate::mount::fetcher::InputError;
+use crate::stage::masters::MasterQueries;
 
 /// How often to look for volumes that are no longer reserved.
 const SWEEP_PAUSE: Duration = Duration::from_secs(10);

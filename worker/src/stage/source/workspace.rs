@@ -1,46 +1,47 @@
 //! Stages a job's workspace, and finds the locations of the job's other inputs in it.
 
+pub(crate) mod copy_mode;
+pub(crate) mod read_hints;
+pub(crate) mod watched;
+
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use content::workspace::{CopyChoice, Found, LayerEntry, Workspace, WorkspaceNode};
+use copy_mode::input_path;
+use watched::watched_directories;
 use wire::job::{ChunkInput, ROOT_PATH, WORK_DIRECTORY, as_path, check_path};
 use wire::query::RequestFiles;
 use wire::workspace::JobWorkspace;
 use wire::{EntryKind, FileAddress, FileId};
 
-use super::copy_mode::input_path;
-use super::fetch_ahead::range_of;
-use super::layout::{part_of, stored_input};
-use super::stage::{InputFile, Stager, StagingContext};
-use super::watched::watched_directories;
 use crate::core::JobDetails;
-use crate::fetcher::InputError;
 use crate::host::directory::{WORK_PLACE, WORKSPACE_PLACE, place_of};
+use crate::mount::fetcher::InputError;
 use crate::mount::{
     AWAITED_SIZE_MAX, FetchedNews, InputKind, InputTree, LayerRole, MountedWorkspace,
     PublishedInput, WorkspacePlace, WorkspaceSource,
 };
-use crate::plan::job::JobPlan;
-use crate::plan::job::WorkspaceMode;
-use crate::plan::places::moves_files;
-use crate::plan::places::place_in_workspace;
-use crate::plan::workspace::StoredWorkspace;
-use crate::plan::workspace::TreeBytes;
+use crate::plan::job::{JobPlan, WorkspaceMode};
+use crate::plan::places::{moves_files, place_in_workspace};
+use crate::plan::workspace::{StoredWorkspace, TreeBytes};
 use crate::stage::chunk_run::ChunkRun;
+use crate::stage::layout::{part_of, stored_input};
+use crate::stage::show::fetch_ahead::range_of;
+use crate::stage::stager::{InputFile, Stager, StagingContext};
 
 #[derive(Debug)]
-pub(super) struct StagedWorkspace {
-    pub(super) spec: JobWorkspace,
+pub(crate) struct StagedWorkspace {
+    pub(crate) spec: JobWorkspace,
     /// The job's own layers.
     layers: Vec<Arc<InputTree>>,
-    pub(super) workspace: Workspace<TreeBytes>,
+    pub(crate) workspace: Workspace<TreeBytes>,
     /// The position of the layer at `ROWS_LAYER_PATH`.
-    pub(super) rows_layer: Option<usize>,
+    pub(crate) rows_layer: Option<usize>,
     /// The mounted workspace; `None` if the workspace is copied.
-    pub(super) mounted: Option<Arc<MountedWorkspace>>,
+    pub(crate) mounted: Option<Arc<MountedWorkspace>>,
     /// See `watched_directories`. Empty unless the job has members.
-    pub(super) watched: Vec<String>,
+    pub(crate) watched: Vec<String>,
 }
 
 /// Sends the file requests of one job, from any thread.
@@ -61,7 +62,7 @@ impl WorkspaceSource for JobSource {
 }
 
 impl Stager {
-    pub(super) fn stage_workspace(
+    pub(crate) fn stage_workspace(
         &self,
         job: &JobDetails,
         spec: &JobWorkspace,
@@ -192,7 +193,7 @@ impl StagedWorkspace {
         )
     }
 
-    pub(super) fn stored(&self) -> StoredWorkspace<'_> {
+    pub(crate) fn stored(&self) -> StoredWorkspace<'_> {
         StoredWorkspace {
             spec: &self.spec,
             layers: &self.workspace,
@@ -200,17 +201,17 @@ impl StagedWorkspace {
         }
     }
 
-    pub(super) fn resolve(&self, path: &Path) -> PathBuf {
+    pub(crate) fn resolve(&self, path: &Path) -> PathBuf {
         self.stored().resolve(path)
     }
 
-    pub(super) fn is_of_environment(&self, at: LayerEntry) -> bool {
+    pub(crate) fn is_of_environment(&self, at: LayerEntry) -> bool {
         let layer = self.layers.get(at.layer);
         layer.is_some_and(|layer| layer.is_environment())
     }
 
     /// Returns where the mount shows the workspace, or `None` if the workspace is copied.
-    pub(super) fn place_in_mount(&self, plan: &JobPlan) -> Option<WorkspacePlace> {
+    pub(crate) fn place_in_mount(&self, plan: &JobPlan) -> Option<WorkspacePlace> {
         let (place, path) = match plan.workspace? {
             WorkspaceMode::Whole => (WORKSPACE_PLACE, Path::new("/")),
             WorkspaceMode::ProjectDir => (WORK_PLACE, self.spec.project_dir()?),
@@ -223,7 +224,7 @@ impl StagedWorkspace {
     }
 
     /// Returns the input that shows the workspace, or `None` if the workspace is copied.
-    pub(super) fn published(&self, plan: &JobPlan) -> Option<PublishedInput> {
+    pub(crate) fn published(&self, plan: &JobPlan) -> Option<PublishedInput> {
         let WorkspacePlace { place, path } = self.place_in_mount(plan)?;
         Some(PublishedInput {
             path: place.into_os_string().into_encoded_bytes(),
@@ -237,7 +238,7 @@ impl StagedWorkspace {
 
     /// Moves inputs from the paths that they would have without a workspace to their paths in this
     /// workspace.
-    pub(super) fn place_all(
+    pub(crate) fn place_all(
         &self,
         plan: &JobPlan,
         inputs: &mut [InputFile],
@@ -294,7 +295,7 @@ impl StagedWorkspace {
     }
 
     /// Resolves a path, and finds the entry that has its content.
-    pub(super) fn find_stored(
+    pub(crate) fn find_stored(
         &self,
         path: &Path,
     ) -> Result<(WorkspaceNode, LayerEntry), InputError> {
@@ -320,7 +321,7 @@ impl StagedWorkspace {
     }
 
     /// The files of a run's row that are placed at a different path than their original one.
-    pub(super) fn moved_row_inputs(&self, run: &ChunkRun) -> Result<Vec<InputFile>, InputError> {
+    pub(crate) fn moved_row_inputs(&self, run: &ChunkRun) -> Result<Vec<InputFile>, InputError> {
         let mut inputs = Vec::new();
         for (path, wanted) in row_paths(run) {
             if let Some(to) = &wanted.to {
@@ -334,7 +335,7 @@ impl StagedWorkspace {
 
     /// Adds the files of a run's row that a copied workspace omits to its other `inputs`, and moves
     /// all of them to their final paths.
-    pub(super) fn add_row_inputs(
+    pub(crate) fn add_row_inputs(
         &self,
         run: &ChunkRun,
         inputs: &mut Vec<InputFile>,

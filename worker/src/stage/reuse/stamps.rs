@@ -34,16 +34,16 @@ type Names = Arc<BTreeSet<Vec<u8>>>;
 
 /// The paths of the worker that one run names.
 #[derive(Debug, Default)]
-pub(super) struct NamedPaths {
+pub(crate) struct NamedPaths {
     /// The stamps of the inputs, their siblings and the program, sorted.
-    pub(super) reads: Vec<Read>,
+    pub(crate) reads: Vec<Read>,
     /// The real paths of the inputs.
-    pub(super) inputs: Vec<PathBuf>,
+    pub(crate) inputs: Vec<PathBuf>,
 }
 
 impl NamedPaths {
     /// For a run whose paths cannot be examined, which therefore matches no other run.
-    pub(super) fn unknown() -> Self {
+    pub(crate) fn unknown() -> Self {
         Self {
             reads: unknown_reads(Access::Machine),
             inputs: Vec::new(),
@@ -54,7 +54,7 @@ impl NamedPaths {
 /// What the runs of a job have found out about large directories. All methods need the permissions
 /// of the job's user.
 #[derive(Debug, Default)]
-pub(super) struct Stamps {
+pub(crate) struct Stamps {
     /// The stamp of each directory, which is taken once; `None` = too large to compare.
     directories: Mutex<BTreeMap<PathBuf, Option<Hash>>>,
     /// The names in the directories of inputs, by the directory's modification time.
@@ -63,7 +63,7 @@ pub(super) struct Stamps {
 
 impl Stamps {
     /// Finds and stamps the paths that a run names.
-    pub(super) fn of_run(&self, run: &ChunkRun, visible: &VisibleFiles) -> NamedPaths {
+    pub(crate) fn of_run(&self, run: &ChunkRun, visible: &VisibleFiles) -> NamedPaths {
         if run.plan.is_project_only || run.job.spec.is_transfer() {
             return NamedPaths::default();
         }

@@ -14,19 +14,19 @@ use wire::stream::ClientStdin;
 use wire::tree::Tree;
 use wire::{ChunkRange, EntryKind, Hash, Record};
 
-use super::layout::stored_input;
-use super::objects::{PlacedObject, objects_of};
-use super::stage::{InputFile, Stager};
 use crate::core::JobDetails;
-use crate::fetcher::InputError;
-use crate::listing::PAGE_CHUNKS;
+use crate::mount::fetcher::InputError;
+use crate::mount::listing::PAGE_CHUNKS;
 use crate::stage::chunk_run::ChunkRun;
+use crate::stage::layout::stored_input;
+use crate::stage::source::urls::{PlacedObject, objects_of};
+use crate::stage::stager::{InputFile, Stager};
 
 #[derive(Default)]
-pub(super) struct KeyHasher(Hasher);
+pub(crate) struct KeyHasher(Hasher);
 
 impl KeyHasher {
-    pub(super) fn add(&mut self, name: &str, parts: &[&[u8]]) {
+    pub(crate) fn add(&mut self, name: &str, parts: &[&[u8]]) {
         self.0.update(&(parts.len() as u64).to_le_bytes());
         for part in [name.as_bytes()].iter().chain(parts) {
             self.0.update(&(part.len() as u64).to_le_bytes());
@@ -34,12 +34,12 @@ impl KeyHasher {
         }
     }
 
-    pub(super) fn finish(self) -> Hash {
+    pub(crate) fn finish(self) -> Hash {
         self.0.finish()
     }
 
     /// Adds an entry to the key. Only the executable bit of the mode is included.
-    pub(super) fn add_entry(&mut self, path: &[u8], kind: EntryKind, mode: u32, content: &[u8]) {
+    pub(crate) fn add_entry(&mut self, path: &[u8], kind: EntryKind, mode: u32, content: &[u8]) {
         let is_executable = kind == EntryKind::File && mode & 0o100 != 0;
         self.add(
             "input",
@@ -75,7 +75,7 @@ impl KeyHasher {
 
 impl Stager {
     /// Hashes the parts that all chunks of a job share, among them the inputs `files`.
-    pub(super) fn shared_key(
+    pub(crate) fn shared_key(
         &self,
         job: &JobDetails,
         files: &[InputFile],
@@ -140,7 +140,7 @@ impl Stager {
 
     /// The key of a run whose row is known. `files` are the inputs that only its chunk gets, and
     /// `secrets` is `JobSecrets::digest`.
-    pub(super) fn chunk_key(
+    pub(crate) fn chunk_key(
         &self,
         run: &ChunkRun,
         shared: Hash,
@@ -237,7 +237,7 @@ impl Stager {
     }
 
     /// The hash of a file's bytes. A piece whose hash is not known is read.
-    pub(super) fn content_of(&self, input: &InputFile) -> Result<Hash, InputError> {
+    pub(crate) fn content_of(&self, input: &InputFile) -> Result<Hash, InputError> {
         if let Some(hash) = input
             .content
             .or(input.hash.filter(|_| input.address.piece.is_none()))

@@ -24,25 +24,24 @@ use wire::{Duration, FileAddress, FileId, Hash, JobId};
 
 use super::cache::Cache;
 use super::chunk_run::ChunkRun;
-use super::images::Images;
 use super::layout::InputLayout;
-use super::machine::{self, Unfit};
 use super::masters::MasterQueries;
-use super::objects::{FetchedObjects, take_stores, urls_of};
-use super::read_hints::ReadHints;
-use super::results::KnownChunks;
 use super::reuse::CachedJob;
-use super::secrets::RecentSecrets;
-use super::volumes;
-use super::workspace::StagedWorkspace;
+use super::software_check::{self, Unfit};
+use super::source::image::Images;
+use super::source::results::KnownChunks;
+use super::source::secrets::RecentSecrets;
+use super::source::urls::{FetchedObjects, take_stores, urls_of};
+use super::source::volumes;
+use super::source::workspace::StagedWorkspace;
+use super::source::workspace::read_hints::ReadHints;
 use crate::core::{Disturbance, JobDetails};
-use crate::fetcher::{CachePin, FetcherHandle, InputError};
 use crate::host::directory::{Directory, HELD_ENTRIES_MAX, held_by_tree};
 use crate::host::disk::mebibytes;
 use crate::host::storage::StorageList;
-use crate::host::user::UserRules;
-use crate::host::user::listed_home;
-use crate::listing::Listing;
+use crate::host::user::{UserRules, listed_home};
+use crate::mount::fetcher::{CachePin, FetcherHandle, InputError};
+use crate::mount::listing::Listing;
 use crate::mount::{
     AWAITED_SIZE_MAX, Content, InputKind, InputTree, MachineView, Mount, MountedWorkspace,
     PublishedInput,
@@ -302,7 +301,7 @@ impl Stager {
         let created = remove_tree(&directory).and_then(|()| fs::create_dir(&directory));
         created.map_err(|error| InputError::temporary(error).about(directory.display()))?;
 
-        if let Err(why) = machine::check(&job.spec, plan) {
+        if let Err(why) = software_check::check(&job.spec, plan) {
             return Ok(StagedJob::unfit(why));
         }
 

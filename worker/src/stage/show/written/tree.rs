@@ -11,8 +11,8 @@ use std::sync::Mutex;
 use content::{DirectoryEntry, WriteTree, finish_entry, write_entry};
 use wire::tree::{Entry, PACK_SIZE_MAX, TreeFile};
 
-use crate::fetcher::InputError;
 use crate::lock;
+use crate::mount::fetcher::InputError;
 
 /// Reads the files of a tree from the cache.
 pub(crate) struct CacheReader<'a, O> {

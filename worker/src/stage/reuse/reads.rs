@@ -14,19 +14,19 @@ use wire::reads::{Access, BYTECODE_DIRECTORY, RECORD_SIZE_MAX, Read, ReadRecord}
 use wire::{EntryKind, Hash};
 
 use super::keys::KeyHasher;
-use super::reuse::{CacheMiss, CachedJob};
-use super::workspace::StagedWorkspace;
+use super::{CacheMiss, CachedJob};
 use crate::lock;
 use crate::mount::{MachineReads, MachineView, UsedPaths};
 use crate::plan::workspace::TreeBytes;
 use crate::stage::chunk_run::ChunkRun;
+use crate::stage::source::workspace::StagedWorkspace;
 
 /// Maximum encoded size of a read in a record, without its path, in bytes.
 const READ_SIZE: usize = 64;
 
 /// Information about a job's workspace that is cached across its runs.
 #[derive(Debug, Default)]
-pub(super) struct ReadMemory {
+pub(crate) struct ReadMemory {
     directories: Mutex<BTreeMap<(Access, Vec<u8>), Hash>>,
 }
 
@@ -39,7 +39,7 @@ pub(crate) struct WorkspaceTrace {
 }
 
 /// The workspace of one run.
-pub(super) struct RunReads<'a> {
+pub(crate) struct RunReads<'a> {
     cached: &'a CachedJob,
     machine: Option<&'a MachineView>,
     /// The workspace as it was staged, and the same workspace with all later uploads. `None` if the
@@ -74,7 +74,7 @@ pub(crate) fn record_of(run: &ChunkRun, trace: Option<&WorkspaceTrace>) -> Optio
 }
 
 /// Reads that never match a later run.
-pub(super) fn unknown_reads(access: Access) -> Vec<Read> {
+pub(crate) fn unknown_reads(access: Access) -> Vec<Read> {
     vec![Read {
         access,
         path: b"/".into(),
@@ -85,7 +85,7 @@ pub(super) fn unknown_reads(access: Access) -> Vec<Read> {
 impl<'a> RunReads<'a> {
     /// Creates the state for comparing or recording one run's reads. `uploaded` is the mounted
     /// workspace including its uploads, if there is one.
-    pub(super) fn new(
+    pub(crate) fn new(
         run: &'a ChunkRun,
         cached: &'a CachedJob,
         uploaded: Option<Workspace<TreeBytes>>,
@@ -124,7 +124,7 @@ impl<'a> RunReads<'a> {
 
     /// The first of an earlier run's reads that would now have a different result. `named` are the
     /// sorted stamps of the worker's paths that this run names.
-    pub(super) fn first_change(&self, earlier: &[Read], named: &[Read]) -> Option<Read> {
+    pub(crate) fn first_change(&self, earlier: &[Read], named: &[Read]) -> Option<Read> {
         for read in earlier {
             let found = match read.access {
                 Access::Machine => named

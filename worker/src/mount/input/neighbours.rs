@@ -12,7 +12,7 @@ use std::ops::Range;
 use wire::limit::{BLOCK_SIZE, MIB};
 use wire::tree::{Entry, EntryKind, EntryState, Tree};
 
-use super::input::LayerRole;
+use super::LayerRole;
 
 const BLOCK: u64 = BLOCK_SIZE as u64;
 /// A guess that is read earns `HIT_FACTOR` times its size. A miss earns its size divided by
@@ -20,13 +20,13 @@ const BLOCK: u64 = BLOCK_SIZE as u64;
 const HIT_FACTOR: u64 = 3;
 const MISS_DIVISOR: u64 = 2;
 /// How far ahead of the reader guesses may get, in bytes and in entries.
-pub(super) const WINDOW_MAX: u64 = 16 * MIB as u64;
+pub(crate) const WINDOW_MAX: u64 = 16 * MIB as u64;
 const ENTRIES_MAX: usize = 4_096;
 /// Only the beginning of a large file is prefetched. Reading it triggers readahead for the rest.
 const GUESS_SIZE_MAX: u64 = 4 * BLOCK;
 
 /// The position of a stored file in its tree, and the number of a block of it.
-pub(super) type TreeBlock = (u32, u32);
+pub(crate) type TreeBlock = (u32, u32);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum BlockUse {
@@ -35,7 +35,7 @@ enum BlockUse {
 }
 
 #[derive(Debug)]
-pub(super) struct Neighbours {
+pub(crate) struct Neighbours {
     /// Sorted ranges of positions. Reading an entry leads to guesses only within its range.
     groups: Vec<Range<usize>>,
     blocks: BTreeMap<TreeBlock, BlockUse>,
@@ -43,7 +43,7 @@ pub(super) struct Neighbours {
 }
 
 /// The blocks that hold `length` bytes of an entry from `offset` on.
-pub(super) fn blocks_of(
+pub(crate) fn blocks_of(
     entry: &Entry,
     offset: u64,
     length: u64,
@@ -58,7 +58,7 @@ pub(super) fn blocks_of(
 }
 
 impl Neighbours {
-    pub(super) fn new(tree: &Tree<impl AsRef<[u8]>>, role: LayerRole) -> Self {
+    pub(crate) fn new(tree: &Tree<impl AsRef<[u8]>>, role: LayerRole) -> Self {
         let mut groups = Vec::new();
         if role == LayerRole::Rows {
             // This layer lists a directory only if the directory belongs to a single row.
@@ -81,7 +81,7 @@ impl Neighbours {
 
     /// Records that a program reads `length` bytes of an entry, starting at `offset`. Returns true
     /// if the read earned credit.
-    pub(super) fn note_read(
+    pub(crate) fn note_read(
         &mut self,
         tree: &Tree<impl AsRef<[u8]>>,
         entry: &Entry,
@@ -110,7 +110,7 @@ impl Neighbours {
 
     /// Returns the blocks to fetch for a reader of the entry at this position. They are at most
     /// `window` bytes ahead of the reader.
-    pub(super) fn guess(
+    pub(crate) fn guess(
         &mut self,
         tree: &Tree<impl AsRef<[u8]>>,
         position: usize,

@@ -3,21 +3,20 @@
 //! Nothing records which worker has cached which file, so each worker queries the masters at
 //! startup and then periodically.
 
-use std::io;
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
+use std::{io, thread};
 
-use super::cache::Cache;
-use super::masters::MasterQueries;
+use super::Cache;
 use crate::mount::Mount;
+use crate::stage::masters::MasterQueries;
 
 /// Delay between listing the cached files and querying the masters about them. It gives the masters
 /// time to record results that were just uploaded.
 const RECORD_TIME: Duration = Duration::from_secs(30);
 
 /// Starts the thread that removes deleted files from the cache.
-pub(super) fn sweep(
+pub(crate) fn sweep(
     cache: Arc<Cache>,
     mount: Option<Arc<Mount>>,
     masters: MasterQueries,

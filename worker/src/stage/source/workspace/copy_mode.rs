@@ -11,19 +11,17 @@ use wire::EntryKind;
 use wire::job::{JobSpec, ROOT_PATH, as_path};
 use wire::tree::{EntryState, Tree, TreeWriter};
 
-use super::layout::part_of;
-use super::stage::InputFile;
-use super::workspace::StagedWorkspace;
+use super::StagedWorkspace;
 use crate::host::directory::WORK_PLACE;
 use crate::plan::copy_paths::CopyPaths;
-use crate::plan::places::moves_files;
-use crate::plan::places::place_in_workspace;
-use crate::plan::places::{in_place_directories, own_roots};
+use crate::plan::places::{in_place_directories, moves_files, own_roots, place_in_workspace};
 use crate::plan::workspace::TreeBytes;
+use crate::stage::layout::part_of;
+use crate::stage::stager::InputFile;
 
 impl CopyPaths<'_> {
     /// Moves the inputs that a job without a workspace has for absolute paths into the copy.
-    pub(super) fn place_plain_inputs(&self, inputs: &mut [InputFile]) {
+    pub(crate) fn place_plain_inputs(&self, inputs: &mut [InputFile]) {
         for input in inputs {
             let path = input.path.strip_prefix(ROOT_PATH);
             if let Some(place) = path.and_then(|path| self.place_of(path)) {
@@ -49,7 +47,7 @@ impl CopyPaths<'_> {
 
 impl StagedWorkspace {
     /// The copy that all chunks of a job share. An image gets only the project directory.
-    pub(super) fn shared_copy(&self, spec: &JobSpec) -> Option<InputFile> {
+    pub(crate) fn shared_copy(&self, spec: &JobSpec) -> Option<InputFile> {
         let mut workspace = Workspace::default();
         for directory in in_place_directories(&self.spec) {
             if !own_roots(&self.spec).any(|root| root.starts_with(directory)) {
@@ -74,7 +72,7 @@ impl StagedWorkspace {
 
     /// The copies of a row's file or directory that only its own chunk gets. If the path is a
     /// symlink, both the symlink and its target become a copy.
-    pub(super) fn row_copies(&self, spec: &JobSpec, path: &Path) -> Vec<InputFile> {
+    pub(crate) fn row_copies(&self, spec: &JobSpec, path: &Path) -> Vec<InputFile> {
         let stored = self.find_stored(path).ok();
         let Some((node, at)) = stored.filter(|(_, at)| self.rows_layer == Some(at.layer)) else {
             return Vec::new();
@@ -102,7 +100,7 @@ impl StagedWorkspace {
 }
 
 /// The path of an input at this place, which is relative to `/zg`.
-pub(super) fn input_path(place: &Path) -> Vec<u8> {
+pub(crate) fn input_path(place: &Path) -> Vec<u8> {
     [b"zg/", place.as_os_str().as_bytes()].concat()
 }
 

@@ -8,7 +8,7 @@
 //! program truncated the file on purpose: the next attempt starts as it would after the loss of a
 //! worker.
 
-mod checkpoint;
+mod versions;
 
 use std::collections::BTreeMap;
 use std::fs::{self, FileTimes, Permissions};
@@ -16,15 +16,15 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::PermissionsExt;
 
 use content::{DirectoryEntry, DirectoryHandle, Hasher, Wanted};
+use versions::{Checkpoint, PartialOutputs};
 use wire::result::OutputEntry;
 use wire::{EntryKind, FileAddress, Hash, bytes_text};
 
-use super::stage::Stager;
-use crate::fetcher::InputError;
 use crate::host::user::give;
-use crate::listing::{OutputScope, Placed, outputs_of_each};
+use crate::mount::fetcher::InputError;
+use crate::mount::listing::{OutputScope, Placed, outputs_of_each};
 use crate::stage::chunk_run::ChunkRun;
-use checkpoint::{Checkpoint, PartialOutputs};
+use crate::stage::stager::Stager;
 
 /// A shortened file with more than this many bytes of holes counts as truncated without a
 /// comparison, because a program can create holes at no cost.

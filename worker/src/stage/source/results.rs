@@ -1,12 +1,16 @@
 //! Inputs that are results of other jobs. Their stored bytes are used in place, unless several are
 //! joined into one file. `selection.rs` has the rules that select them.
 
+pub(crate) mod put_list;
+pub(crate) mod selection;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration as StdDuration;
 
 use content::{PathPattern, hash_bytes};
+use selection::{Selected, Selection};
 use wire::job::{
     ChunkValues, PlaceholderValues, RESERVED_PATH, ResultChunks, ResultInput, ResultLayout,
     ResultTable, RowIdentities, TableRow, as_path, check_distinct_paths, check_path, piece_of,
@@ -17,19 +21,18 @@ use wire::result::{Bundle, OutputEntry};
 use wire::segment::{Segment, SegmentRecord};
 use wire::{ArraySpec, ChunkState, EntryKind, FileAddress, FileId, JobId, bytes_text, limit};
 
-use super::layout::stored_input;
-use super::masters::MasterQueries;
-use super::selection::{Selected, Selection};
-use super::stage::{InputFile, Stager};
 use crate::core::JobDetails;
-use crate::fetcher::InputError;
 use crate::host::directory::place_of;
-use crate::listing::{
+use crate::lock;
+use crate::mount::fetcher::InputError;
+use crate::mount::listing::{
     Listing, OutputScope, PAGE_CHUNKS, Placed, StoredReader, check_contents, compose, ended_ns,
     join, outputs_of_each, restore,
 };
-use crate::lock;
 use crate::stage::chunk_run::ChunkRun;
+use crate::stage::layout::stored_input;
+use crate::stage::masters::MasterQueries;
+use crate::stage::stager::{InputFile, Stager};
 
 /// Interval at which the masters are polled until they have archived the chunk records of an array.
 const SEAL_PAUSE: StdDuration = StdDuration::from_millis(50);
@@ -51,12 +54,12 @@ struct SelectedChunks {
 /// The chunks of ended jobs that inputs select for every run of a job, so that they are listed
 /// only once.
 #[derive(Debug, Default)]
-pub(super) struct KnownChunks(Mutex<Vec<(ResultInput, Arc<SelectedChunks>)>>);
+pub(crate) struct KnownChunks(Mutex<Vec<(ResultInput, Arc<SelectedChunks>)>>);
 
 impl Stager {
     /// Returns the results of other jobs that all chunks of this job get, and adds their paths to
     /// `taken`.
-    pub(super) fn shared_results(
+    pub(crate) fn shared_results(
         &self,
         job: &JobDetails,
         taken: &mut Vec<Vec<u8>>,
@@ -77,7 +80,7 @@ impl Stager {
     }
 
     /// Returns the results of other jobs that only this run's chunk gets.
-    pub(super) fn chunk_results(&self, run: &ChunkRun) -> Result<Vec<InputFile>, InputError> {
+    pub(crate) fn chunk_results(&self, run: &ChunkRun) -> Result<Vec<InputFile>, InputError> {
         if run.job.spec.inputs.results.is_empty() {
             return Ok(Vec::new());
         }
@@ -366,7 +369,7 @@ impl Stager {
     }
 
     /// The state and the outputs of the chunk with this number, which must have ended.
-    pub(super) fn chunk_outputs(
+    pub(crate) fn chunk_outputs(
         &self,
         job: &JobRecord,
         number: u64,
@@ -431,7 +434,7 @@ impl Stager {
 
     /// Builds a tree without checking whether the contents were dropped. If they were, reading them
     /// fails.
-    pub(super) fn unchecked_tree_of(
+    pub(crate) fn unchecked_tree_of(
         &self,
         outputs: &[Placed],
         to: &[u8],
@@ -450,7 +453,7 @@ impl Stager {
     }
 
     /// The bundles of a job's finished chunks that have files, by index.
-    pub(super) fn finished_bundles(&self, job: JobId) -> Result<BTreeMap<u32, Bundle>, InputError> {
+    pub(crate) fn finished_bundles(&self, job: JobId) -> Result<BTreeMap<u32, Bundle>, InputError> {
         let mut bundles = BTreeMap::new();
         self.for_each_record(job, |record| {
             let bundle = record
@@ -468,7 +471,7 @@ impl Stager {
     }
 
     /// The files of all finished chunks. Fails if two chunks differ at the same path.
-    pub(super) fn merged_outputs(
+    pub(crate) fn merged_outputs(
         &self,
         job: &JobRecord,
         scope: OutputScope,
@@ -510,7 +513,7 @@ impl Stager {
 
     /// Calls `visit` with the record of each chunk of a job, in any order. A record that is being
     /// archived may be visited twice.
-    pub(super) fn for_each_record(
+    pub(crate) fn for_each_record(
         &self,
         job: JobId,
         mut visit: impl FnMut(ChunkRecord),
@@ -682,7 +685,7 @@ impl InputFile {
     }
 
     /// A tree that exists only in memory.
-    pub(super) fn of_tree(bytes: Vec<u8>, path: Vec<u8>) -> Self {
+    pub(crate) fn of_tree(bytes: Vec<u8>, path: Vec<u8>) -> Self {
         let file = FileId::of(hash_bytes(&bytes));
         Self {
             is_tree: true,

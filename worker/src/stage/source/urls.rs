@@ -22,15 +22,15 @@ use wire::secret::SecretValue;
 use wire::store::{STORES_VARIABLE, secret_name, store_line};
 use wire::{AccountId, FileAddress, FileId, Hash, JobId, Record, bytes_text};
 
-use super::layout::stored_input;
-use super::stage::{InputFile, Stager};
 use crate::core::JobDetails;
-use crate::fetcher::{FileCache, InputError};
 use crate::host::directory::place_of;
 use crate::host::subprocess;
-use crate::listing::cache_upload_number;
 use crate::lock;
+use crate::mount::fetcher::{FileCache, InputError};
+use crate::mount::listing::cache_upload_number;
 use crate::stage::chunk_run::ChunkRun;
+use crate::stage::layout::stored_input;
+use crate::stage::stager::{InputFile, Stager};
 
 /// Maximum number of fetched objects that a worker remembers.
 const FETCHED_MAX: usize = 100_000;
@@ -42,9 +42,9 @@ const LOOK_INTERVAL: Timespec = Timespec {
 };
 
 /// An object, and the input path at which a chunk finds it.
-pub(super) struct PlacedObject {
-    pub(super) to: Vec<u8>,
-    pub(super) object: RemoteObject,
+pub(crate) struct PlacedObject {
+    pub(crate) to: Vec<u8>,
+    pub(crate) object: RemoteObject,
 }
 
 /// The objects that this worker has fetched, by account, URL and version. Each is locked while it
@@ -63,12 +63,12 @@ struct Fetched {
 }
 
 /// The URLs among the inputs of a run's row.
-pub(super) fn urls_of(run: &ChunkRun) -> Vec<RowUrl> {
+pub(crate) fn urls_of(run: &ChunkRun) -> Vec<RowUrl> {
     let inputs = run.job.spec.project.chunk_inputs.iter();
     inputs.filter_map(|it| it.url_of(&run.values())).collect()
 }
 
-pub(super) fn objects_of(run: &ChunkRun) -> Result<Vec<PlacedObject>, InputError> {
+pub(crate) fn objects_of(run: &ChunkRun) -> Result<Vec<PlacedObject>, InputError> {
     let mut objects = Vec::new();
     for RowUrl { url, to, .. } in urls_of(run) {
         let listed = run.staged.objects.by_url.get(&url);
@@ -86,7 +86,7 @@ pub(super) fn objects_of(run: &ChunkRun) -> Result<Vec<PlacedObject>, InputError
 
 /// Removes the store settings from a run's secrets, so that its program does not get them. Returns
 /// them as the value of `STORES_VARIABLE`.
-pub(super) fn take_stores(run: &mut ChunkRun) -> SecretValue {
+pub(crate) fn take_stores(run: &mut ChunkRun) -> SecretValue {
     let job = run.job.clone();
     let mut lines = Vec::new();
     for prefix in &job.spec.command.stores {
@@ -102,7 +102,7 @@ pub(super) fn take_stores(run: &mut ChunkRun) -> SecretValue {
 
 impl Stager {
     /// Returns the job's list of objects, which is empty if the job has none.
-    pub(super) fn object_list(&self, job: &JobDetails) -> Result<ObjectList, InputError> {
+    pub(crate) fn object_list(&self, job: &JobDetails) -> Result<ObjectList, InputError> {
         let Some(position) = job.spec.input_at(OBJECTS_PATH) else {
             return Ok(ObjectList::default());
         };
@@ -110,7 +110,7 @@ impl Stager {
         Ok(ObjectList::from_record(&bytes)?)
     }
 
-    pub(super) fn fetch_objects(
+    pub(crate) fn fetch_objects(
         &self,
         run: &ChunkRun,
         stores: &SecretValue,
@@ -202,7 +202,7 @@ impl Stager {
 
     /// Writes a file that only this worker has, and keeps it until the inputs are released. Returns
     /// its hash and length.
-    pub(super) fn add_to_cache(&self, from: &mut dyn Read) -> Result<(Hash, u64), InputError> {
+    pub(crate) fn add_to_cache(&self, from: &mut dyn Read) -> Result<(Hash, u64), InputError> {
         let cache = &self.context.cache;
         let upload = cache_upload_number();
         cache.store.begin(upload, None)?;
@@ -302,7 +302,7 @@ impl Drop for Download {
 impl InputFile {
     /// A whole file that exists only in the cache, which serves it only to callers that know its
     /// hash.
-    pub(super) fn of_cached(hash: Hash, length: u64, path: Vec<u8>) -> Self {
+    pub(crate) fn of_cached(hash: Hash, length: u64, path: Vec<u8>) -> Self {
         let file = FileId::of(hash);
         Self {
             hash: Some(hash),

@@ -2,17 +2,17 @@
 
 use content::NeededData;
 
-use super::layout::InputLayout;
-use super::stage::{InputFile, Stager};
-use crate::fetcher::InputError;
+use crate::mount::fetcher::InputError;
 use crate::plan::job::JobPlan;
+use crate::stage::layout::InputLayout;
+use crate::stage::stager::{InputFile, Stager};
 
 /// The unit in which most file systems allocate space, in bytes.
 const DISK_BLOCK_SIZE: u64 = 4096;
 
 impl Stager {
     /// Bytes that each slot needs for a copy of the inputs.
-    pub(super) fn copy_size(
+    pub(crate) fn copy_size(
         &self,
         layout: &InputLayout,
         plan: &JobPlan,
@@ -50,7 +50,7 @@ impl Stager {
     }
 
     /// Fails permanently if not even one copy of this size fits on the disk.
-    pub(super) fn check_space_for_copy(&self, size: u64) -> Result<(), InputError> {
+    pub(crate) fn check_space_for_copy(&self, size: u64) -> Result<(), InputError> {
         if size == 0 {
             return Ok(());
         }

@@ -3,6 +3,8 @@
 //! The inputs of a job are written once, and hard-linked into the directory of each chunk that has
 //! inputs of its own.
 
+pub(crate) mod tree;
+
 use std::fs::{self, File, FileTimes, Permissions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{PermissionsExt, fchown};
@@ -11,24 +13,24 @@ use std::path::Path;
 use content::{DirectoryEntry, DirectoryHandle, Wanted, write_tree};
 use node::remove::remove_tree;
 use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
+use tree::CacheReader;
 use wire::job::{RESERVED_PATH, as_path};
 use wire::tree::{EntryTime, Tree, TreeFile};
 use wire::{ChunkRange, JobId};
 
 use super::fetch_ahead::FetchAhead;
-use super::input_tree::CacheReader;
-use super::layout::InputLayout;
-use super::stage::{InputFile, Stager};
 use crate::core::JobDetails;
-use crate::fetcher::{CachePin, InputError};
 use crate::host::directory::{WORK_PLACE, WORKSPACE_PLACE};
 use crate::host::user::give;
-use crate::listing::Listing;
 use crate::lock;
+use crate::mount::fetcher::{CachePin, InputError};
+use crate::mount::listing::Listing;
+use crate::stage::layout::InputLayout;
+use crate::stage::stager::{InputFile, Stager};
 
 impl Stager {
     /// Writes inputs to the directory of `self.job`, on top of hard links to the inputs of `base`.
-    pub(super) fn write_out(
+    pub(crate) fn write_out(
         &self,
         job: &JobDetails,
         layout: &InputLayout,
@@ -109,7 +111,7 @@ impl Stager {
     }
 
     /// Reads an input that is a tree, or lists all results of an array.
-    pub(super) fn whole_tree(&self, input: &InputFile) -> Result<Tree<Vec<u8>>, InputError> {
+    pub(crate) fn whole_tree(&self, input: &InputFile) -> Result<Tree<Vec<u8>>, InputError> {
         let bytes = match &input.listing {
             Some(listing) => listing.tree(ChunkRange::new(0, listing.count()), &self.reader())?,
             None => self.read_tree(input)?,
@@ -173,7 +175,7 @@ impl Stager {
     }
 
     /// Writes a new file.
-    pub(super) fn write_file(
+    pub(crate) fn write_file(
         &self,
         to: &DirectoryEntry,
         mode: u32,
