@@ -1,7 +1,7 @@
 //! Runs a storage node: delivers messages and disk results to the core, and performs its actions.
 
 use std::error::Error;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use content::{LocalIdentity, Store};
@@ -158,8 +158,13 @@ fn announced_endpoints(config: &Config, endpoint: &Endpoint) -> (String, String)
     (control, bulk)
 }
 
+/// The store in this directory is unusable.
+#[derive(Debug, thiserror::Error)]
+#[error("an fsync in {} has failed: start this node again, and check its disk", .0.display())]
+struct FsyncFailed(PathBuf);
+
 struct Shell {
-    endpoint: Endpoint,
+ endpoint: Endpoint,
     disk: StoreThreads,
     core: Storage,
     clock: Clock,
@@ -210,7 +215,7 @@ impl Shell {
         Ok(())
     }
 
-    fn turn(&mut self, store: &Store) -> Result<(), String> {
+    fn turn(&mut self, store: &Store) -> Result<(), FsyncFailed> {
         self.endpoint.wait(self.core.next_deadline());
         self.now = self.clock.now();
 
@@ -250,10 +255,7 @@ impl Shell {
             // An unusable store reports all files as missing, and no peer may receive such a
             // report. After a restart, the node finds out which files are on its disk.
             if !store.is_usable() {
-                return Err(format!(
-                    "an fsync in {} has failed: start this node again, and check its disk",
-                    store.dir().display()
-                ));
+                return Err(FsyncFailed(store.dir().to_owned()));
             }
             self.step(Event::Performed { ticket, result }, content);
         }

@@ -18,11 +18,20 @@ pub struct Proxy {
     pub prefix: String,
 }
 
-impl TryFrom<String> for Proxy {
-    type Error = String;
+/// Why the gateway cannot be served at an address.
+#[derive(Debug, thiserror::Error)]
+pub enum ProxyError {
+    #[error("'{url}' is not an address such as https://example.org/zg")]
+    Address { url: String },
+    #[error("the prefix {prefix} conflicts with the gateway's path {path}: choose another one")]
+    Conflict { prefix: String, path: String },
+}
 
-    fn try_from(url: String) -> Result<Self, String> {
-        let wrong = || format!("'{url}' is not an address such as https://example.org/zg");
+impl TryFrom<String> for Proxy {
+    type Error = ProxyError;
+
+    fn try_from(url: String) -> Result<Self, ProxyError> {
+        let wrong = || ProxyError::Address { url: url.clone() };
         let uri: Uri = url
             .parse()
             .ok()
@@ -49,12 +58,10 @@ impl TryFrom<String> for Proxy {
 impl Proxy {
     /// Fails if one of the gateway's `paths` begins with the prefix. Such a path would be
     /// ambiguous, because the proxy may have removed the prefix.
-    pub fn check<'a>(&self, mut paths: impl Iterator<Item = &'a str>) -> Result<(), String> {
+    pub fn check<'a>(&self, mut paths: impl Iterator<Item = &'a str>) -> Result<(), ProxyError> {
         let prefix = &self.prefix;
         match paths.find(|path| !prefix.is_empty() && below(prefix, path).is_some()) {
-            Some(path) => Err(format!(
-                "the prefix {prefix} conflicts with the gateway's path {path}: choose another one"
-            )),
+            Some(path) => Err(ProxyError::Conflict { prefix: prefix.clone(), path: path.to_owned() }),
             None => Ok(()),
         }
     }

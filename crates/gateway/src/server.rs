@@ -133,7 +133,7 @@ pub(crate) fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
         .build()
 }
 
-fn check_proxy(proxy: &Proxy) -> Result<(), String> {
+fn check_proxy(proxy: &Proxy) -> Result<(), Error> {
     let others = [
         "/dashboard/",
         "/session",
@@ -143,7 +143,7 @@ fn check_proxy(proxy: &Proxy) -> Result<(), String> {
     ];
     proxy
         .check(route::all().map(|route| route.path).chain(others))
-        .map_err(|why| format!("settings: proxy: {why}"))
+        .map_err(|why| format!("settings: proxy: {why}").into())
 }
 
 async fn serve(config: &Config, cluster: Cluster) -> Result<(), Error> {

@@ -1,6 +1,8 @@
 //! The options of `sbatch` and `srun` that constrain where a job may run: GPUs, licenses, features
 //! and nodes.
 
+use std::fmt::Display;
+
 use clap::ArgMatches;
 use client::JobRequest;
 use client::report::Failure;
@@ -19,8 +21,7 @@ pub fn request(matches: &ArgMatches, tasks: u32, nodes: u32) -> Result<JobReques
             .unwrap_or_default();
         value.split(',').filter(|item| !item.is_empty())
     };
-    let wrong =
-        |option: &'static str| move |why: String| Failure::usage(format!("--{option}: {why}"));
+    
 
     let mut request = JobRequest {
         exclusive: matches.contains_id("exclusive"),
@@ -67,6 +68,11 @@ pub fn request(matches: &ArgMatches, tasks: u32, nodes: u32) -> Result<JobReques
     })
 }
 
+/// Returns a function that reports an error in the value of `option`.
+fn wrong<E: Display>(option: &str) -> impl Fn(E) -> Failure {
+    move |why| Failure::usage(format!("--{option}: {why}"))
+}
+
 /// GPUs and named amounts, as Slurm lists them.
 pub fn gres(gpus_milli: u64, named: &NamedAmounts) -> Vec<String> {
     let gpus = (gpus_milli > 0).then(|| format!("gpu:{}", thousandths_text(gpus_milli)));
@@ -80,7 +86,7 @@ pub fn gres(gpus_milli: u64, named: &NamedAmounts) -> Vec<String> {
 }
 
 /// Adds `NAME[:TYPE][:COUNT]`. The type must be a label of the worker.
-fn add_gres(request: &mut JobRequest, item: &str, times: u64) -> Result<(), String> {
+fn add_gres(request: &mut JobRequest, item: &str, times: u64) -> Result<(), Failure> {
     let mut parts: Vec<&str> = item
         .trim_start_matches("gres/")
         .trim_start_matches("gres:")
@@ -93,7 +99,7 @@ fn add_gres(request: &mut JobRequest, item: &str, times: u64) -> Result<(), Stri
     let count = match parts.pop_if(is_number) {
         Some(count) => count
             .parse::<u32>()
-            .map_err(|_| format!("'{count}' is not a whole number"))?,
+            .map_err(|_| Failure::usage(format!("'{count}' is not a whole number")))?,
         None => 1,
     };
     let amount = u64::from(count) * times;
@@ -102,9 +108,9 @@ fn add_gres(request: &mut JobRequest, item: &str, times: u64) -> Result<(), Stri
         [name] => (name, None),
         [name, kind] => (name, Some(kind)),
         _ => {
-            return Err(format!(
+            return Err(Failure::usage(format!(
                 "'{item}' is not NAME[:TYPE][:COUNT], such as gpu:2"
-            ));
+            )));
         }
     };
     if amount == 0 {
@@ -120,16 +126,14 @@ fn add_gres(request: &mut JobRequest, item: &str, times: u64) -> Result<(), Stri
                 .max(amount.saturating_mul(WHOLE)),
         ));
     } else {
-        request.resource.push(PoolAmount {
-            amount,
-            ..name.parse()?
-        });
+        let pool = name.parse::<PoolAmount>().map_err(|error| Failure::usage(error.to_string()))?;
+ request.resource.push(PoolAmount { amount, ..pool });
     }
     Ok(())
 }
 
 /// Turns `a&b`, `a|b`, `[a|b]` and `(a|b)&c` into rules for `--require`.
-fn label_rules(constraint: &str) -> Result<Vec<String>, String> {
+fn label_rules(constraint: &str) -> Result<Vec<String>, Failure> {
     let rule = |part: &str| {
         let inner = part
             .strip_prefix(['(', '['])
@@ -137,9 +141,9 @@ fn label_rules(constraint: &str) -> Result<Vec<String>, String> {
         let is_ambiguous = inner.is_none() && part.contains('|') && constraint.contains('&');
         let rule = inner.unwrap_or(part);
         if is_ambiguous || rule.contains(['(', ')', '[', ']', '*']) {
-            return Err(format!(
+            return Err(Failure::usage(format!(
                 "'{constraint}' is not supported: use a form such as a&b, a|b or (a|b)&c"
-            ));
+            )));
         }
         Ok(rule.to_owned())
     };
@@ -148,13 +152,13 @@ fn label_rules(constraint: &str) -> Result<Vec<String>, String> {
 
 /// Expands a list of nodes to select or print.
 pub fn hosts(list: &str) -> Result<Vec<String>, Failure> {
-    host_list(list, 100_000).map_err(Failure::usage)
+    host_list(list, 100_000)
 }
 
 /// Expands a list such as `gpu[01-03,7],login` into at most `max` names.
-fn host_list(list: &str, max: usize) -> Result<Vec<String>, String> {
+fn host_list(list: &str, max: usize) -> Result<Vec<String>, Failure> {
     let wrong =
-        || format!("'{list}' is not a list of at most {max} nodes, such as a,b or n[01-04]");
+        || Failure::usage(format!("'{list}' is not a list of at most {max} nodes, such as a,b or n[01-04]"));
     let mut hosts = Vec::new();
     let mut prefixes = vec![String::new()];
     let mut rest = list;

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use content::{
-    LocalIdentity, PutError, ReplicaAddress, ReplicaClient, ReplicaClients, Source, Stat, Store,
+    FetchError, LocalIdentity, PutError, ReplicaAddress, ReplicaClient, ReplicaClients, Source, Stat, Store,
 };
-use node::Clock;
+use node::{Clock, EndpointError};
 use wire::record::NodeRecord;
 use wire::{Duration, ErrorCode, FileId, NodeId};
 
@@ -20,6 +20,17 @@ const BYTES_PER_SECOND: u64 = 128 << 20;
 /// Maximum time for replicating one list of files, so that the replicas made so far can be reported
 /// to the masters.
 const LIST_TIME: Duration = Duration::from_secs(2);
+
+/// Why another storage node does not accept replicas.
+#[derive(Debug, thiserror::Error)]
+enum UnavailableNode {
+    #[error(transparent)]
+    Connect(#[from] EndpointError),
+    #[error(transparent)]
+    Ask(#[from] FetchError),
+    #[error(transparent)]
+    Put(#[from] PutError),
+}
 
 /// The state of one thread.
 pub(super) struct Replicator {
@@ -81,13 +92,13 @@ impl Replicator {
         to: &NodeRecord,
         files: &[FileId],
         copied: &mut Vec<Sealed>,
-    ) -> Result<(), String> {
+    ) -> Result<(), UnavailableNode> {
         let store = self.store.clone();
         let clock = self.clock;
         let replica = self
             .replicas
             .to(&ReplicaAddress::of_node(to))
-            .map_err(|error| error.to_string())?;
+            ?;
         let until = clock.now() + LIST_TIME;
 
         // A single small file is sent without asking first whether the other node has it.
@@ -100,7 +111,7 @@ impl Replicator {
             [file] if is_small(*file) => vec![false],
             _ => replica
                 .have(files, REPLICATION_TIMEOUT)
-                .map_err(|error| error.to_string())?,
+                ?,
         };
 
         for (file, is_known) in files.iter().zip(known) {
@@ -128,7 +139,7 @@ impl Replicator {
                         code: ErrorCode::DiskFull,
                         ..
                     }),
-                ) => return Err(error.to_string()),
+                ) => return Err(error.into()),
                 // The problem is this file, not the node.
                 Err(error) => {
                     tracing::warn!(node = to.name, %file, %error, "cannot replicate a file")

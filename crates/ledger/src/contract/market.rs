@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use borsh::BorshSerialize;
 
+use crate::word::worded;
 use super::rentals::{BLOCK_US, NewRental};
 use crate::arguments::unpack;
 use crate::crypto::sha256;
@@ -35,6 +36,27 @@ pub(crate) struct Deal {
     pub(crate) cost: u64,
     /// Block height at which the agreement ends.
     pub(crate) end: u64,
+}
+
+worded! {
+    /// Why a purchase is refused. The words are error codes.
+    NoDeal {
+        RedundancyInvalid = "redundancy_invalid",
+        LengthInvalid = "length_invalid",
+        RedundancyMismatch = "redundancy_mismatch",
+        WorkerDuplicate = "worker_duplicate",
+        WorkerUnknown = "worker_unknown",
+        WorkerIsClient = "worker_is_client",
+        NotOffered = "not_offered",
+        WorkerBusy = "worker_busy",
+        LengthTooLong = "length_too_long",
+        WorkerDown = "worker_down",
+        AppTypeMismatch = "app_type_mismatch",
+        PriceTooHigh = "price_too_high",
+        WorkersUnavailable = "workers_unavailable",
+        AmountOverflow = "amount_overflow",
+        ValueTooLow = "value_too_low",
+    }
 }
 
 /// The result of a purchase. It is packed in the order of its fields.
@@ -98,17 +120,18 @@ impl Ledger {
             let testers = self.draw_testers(address, self.tester_candidates(client, &deal.workers));
             let testing = self
                 .testing_cost(&testers, purchase.length)
-                .ok_or("amount_overflow")?;
+                .ok_or(NoDeal::AmountOverflow)?;
             if value < deal.cost + testing {
-                Err("value_too_low")
+                Err(NoDeal::ValueTooLow)
             } else {
                 Ok((deal, testers, testing))
             }
         });
         let (deal, testers, testing) = match found {
             Ok(found) => found,
-            Err(reason) => {
-                emit!(self, "market.purchase_refused", client, reason);
+            Err(no_deal) => {
+let reason = no_deal.word();
+emit!(self, "market.purchase_refused", client, reason);
                 return Ok(Bought {
                     change: value,
                     reason,
@@ -158,7 +181,7 @@ impl Ledger {
     }
 
     /// Chooses the workers, or returns the first reason why there is no deal.
-    pub(crate) fn find_deal(&self, purchase: &Purchase) -> Result<Deal, &'static str> {
+    pub(crate) fn find_deal(&self, purchase: &Purchase) -> Result<Deal, NoDeal> {
         let Purchase {
             redundancy,
             length,
@@ -167,15 +190,15 @@ impl Ledger {
         } = *purchase;
         let count = redundancy as usize;
         refuse_if([
-            (redundancy == 0, "redundancy_invalid"),
-            (length == 0, "length_invalid"),
+            (redundancy == 0, NoDeal::RedundancyInvalid),
+            (length == 0, NoDeal::LengthInvalid),
             (
                 !sellers.is_empty() && sellers.len() != count,
-                "redundancy_mismatch",
+                NoDeal::RedundancyMismatch,
             ),
             (
                 sellers.iter().collect::<BTreeSet<_>>().len() != sellers.len(),
-                "worker_duplicate",
+                NoDeal::WorkerDuplicate,
             ),
         ])?;
 
@@ -187,7 +210,7 @@ impl Ledger {
                     .offers
                     .values()
                     .find(|offer| offer.seller == *seller)
-                    .ok_or("worker_unknown")?;
+                    .ok_or(NoDeal::WorkerUnknown)?;
                 let fitting = workers
                     .iter()
                     .copied()
@@ -197,7 +220,7 @@ impl Ledger {
             workers = sellers.iter().map(of_seller).collect::<Result<_, _>>()?;
         }
         if workers.len() < count {
-            return Err("workers_unavailable");
+            return Err(NoDeal::WorkersUnavailable);
         }
         workers.truncate(count);
 
@@ -207,7 +230,7 @@ impl Ledger {
                 .map(|offer| cost_of_blocks(offer.whole_price(), length)),
         );
         let (Some(cost), Some(end)) = (cost, self.height().checked_add(length)) else {
-            return Err("amount_overflow");
+            return Err(NoDeal::AmountOverflow);
         };
         Ok(Deal {
             workers: workers.into_iter().cloned().collect(),
@@ -236,22 +259,22 @@ impl Ledger {
         fitting
     }
 
-    fn check_offer(&self, offer: &Offer, purchase: &Purchase) -> Result<(), &'static str> {
+    fn check_offer(&self, offer: &Offer, purchase: &Purchase) -> Result<(), NoDeal> {
         let has_type = offer.app_type == purchase.app_type
             || offer.app_type.is_empty()
             || purchase.app_type.is_empty();
         refuse_if([
-            (offer.seller == purchase.client, "worker_is_client"),
-            (!offer.serves(purchase.client), "not_offered"),
-            (!self.rentals.is_free(offer.machine.uuid), "worker_busy"),
-            (offer.max_length < purchase.length, "length_too_long"),
-            (!self.is_up(offer), "worker_down"),
-            (!has_type, "app_type_mismatch"),
+            (offer.seller == purchase.client, NoDeal::WorkerIsClient),
+            (!offer.serves(purchase.client), NoDeal::NotOffered),
+            (!self.rentals.is_free(offer.machine.uuid), NoDeal::WorkerBusy),
+            (offer.max_length < purchase.length, NoDeal::LengthTooLong),
+            (!self.is_up(offer), NoDeal::WorkerDown),
+            (!has_type, NoDeal::AppTypeMismatch),
             (
                 purchase
                     .max_price
                     .is_some_and(|max| block_price(offer.whole_price()) > max),
-                "price_too_high",
+                NoDeal::PriceTooHigh,
             ),
         ])
     }
@@ -406,7 +429,7 @@ pub(crate) fn total(costs: impl IntoIterator<Item = Option<u64>>) -> Option<u64>
 }
 
 /// Fails with the first of `reasons` whose condition is true.
-fn refuse_if<const N: usize>(reasons: [(bool, &'static str); N]) -> Result<(), &'static str> {
+fn refuse_if<const N: usize>(reasons: [(bool, NoDeal); N]) -> Result<(), NoDeal> {
     reasons
         .into_iter()
         .find(|(applies, _)| *applies)

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::{View, ViewParameters, after_key, is_wanted, value, words};
 use crate::action::{number_json, size_rate_text};
-use crate::contract::market::{Purchase, block_price};
+use crate::contract::market::{NoDeal, Purchase, block_price};
 use crate::contract::rentals::BLOCK_US;
 use crate::ledger::Ledger;
 use crate::reply::require;
@@ -118,7 +118,7 @@ impl Ledger {
         };
 
         let deal = self
-            .find_deal(&purchase)
+            .find_deal(&purchase).map_err(NoDeal::word)
             .map_err(|reason| crate::Rejection::new(reason, format!("no workers fit: {reason}")))?;
         let mut testers: Vec<Offer> = self
             .tester_candidates(client, &deal.workers)
