@@ -1,5 +1,8 @@
-//! The types of parameters, bodies and responses, for the OpenAPI document, and typed access to the
-//! fields of a request.
+//! The types of parameters and bodies, for the OpenAPI document, and typed access to the fields of
+//! a request.
+//!
+//! Responses are Rust types, which derive their schemas. Some requests are described by `objects!`
+//! instead, because the specification prescribes an error code for each invalid field.
 
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde_json::{Map, Value};
@@ -14,11 +17,8 @@ pub enum FieldType {
     Pattern(&'static str),
     /// One of the listed strings.
     Word(&'static [&'static str]),
-    /// An integer of 64 bits.
-    Integer,
     /// An integer from a minimum to a maximum.
     Number(i64, u64),
-    Float,
     Flag,
     List(&'static FieldType),
     /// An object with any names, and values of this type.
@@ -30,8 +30,6 @@ pub enum FieldType {
     AnyObject,
     /// A value of one of these types.
     Either(&'static [FieldType]),
-    /// A value of this type, or null.
-    Nullable(&'static FieldType),
 }
 
 pub const fn derived<T: JsonSchema>() -> FieldType {
@@ -72,11 +70,11 @@ pub const fn required(name: &'static str, kind: FieldType, about: &'static str) 
     }
 }
 
-/// Defines object types. Each field is `"name": type, "description";` with a `?` after the name if
+/// Defines request bodies. Each field is `"name": type, "description";` with a `?` after the name if
 /// it may be missing.
 macro_rules! objects {
-    ($($visibility:vis $constant:ident $name:literal { $($field:literal $(? $($unused:literal)?)?: $kind:expr, $about:literal;)* })*) => {
-        $($visibility const $constant: $crate::field::FieldType = $crate::field::FieldType::Object(&$crate::field::ObjectType {
+    ($($constant:ident $name:literal { $($field:literal $(? $($unused:literal)?)?: $kind:expr, $about:literal;)* })*) => {
+        $(const $constant: $crate::field::FieldType = $crate::field::FieldType::Object(&$crate::field::ObjectType {
             name: $name,
             fields: &[$($crate::field::ApiField {
                 name: $field,
@@ -99,6 +97,7 @@ pub const ACCOUNT: FieldType =
 pub const KEY: FieldType = FieldType::Pattern("^[0-9a-f]{64}$");
 pub const SIGNATURE: FieldType = FieldType::Pattern("^[0-9a-f]{128}$");
 pub const AGREEMENT: FieldType = FieldType::Pattern("^0x[0-9a-f]{40}$");
+pub const WORKLOAD_ID: FieldType = FieldType::Pattern("^[1-9][0-9]{0,8}-[1-9][0-9]{0,8}$");
 pub const COUNT: FieldType = FieldType::Number(0, u32::MAX as u64);
 pub const NUMBER: FieldType = FieldType::Number(0, u64::MAX);
 pub const UUID: FieldType = FieldType::Pattern("^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$");

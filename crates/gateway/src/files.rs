@@ -237,9 +237,7 @@ pub fn put(connection: &mut Connection, call: &Call) -> ApiResult {
     {
         upload.remove();
         let message = format!("this is the content of file {}", staged.file);
-        return Err(
-            Problem::new(ErrorCode::HashMismatch, message).with("id", staged.file.to_string())
-        );
+        return Err(Problem::new(ErrorCode::HashMismatch, message).file(staged.file));
     }
 
     connection.put_file(&upload.path)?;

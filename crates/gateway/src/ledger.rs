@@ -11,19 +11,25 @@ use axum::response::IntoResponse;
 use client::Connection;
 use ledger::action::{self, text};
 use ledger::mailbox::Draft;
+use ledger::view::{
+    AccountJson, AgreementJson, BalanceJson, ContributionJson, CurrencyJson, EarningsJson,
+    LedgerJson, LetterJson, OfferJson, PaymentJson, QuoteJson, RecordedWorkJson, RegistryJson,
+    ResearchProtocolJson, ReservationJson, ShardsJson, StatementJson, WorkloadJson,
+};
 use ledger::{Kind, Name};
-use serde_json::{Map, Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::{Map, Value};
 use wire::{ErrorCode, Scope};
 
 use crate::call::{BodyKind, Call, Route, Success, get, post};
 use crate::field::FieldType::{AnyObject, Flag, List, Number, Pattern, Text};
 use crate::field::{
-    ACCOUNT, AFTER, AGREEMENT, ApiField, COUNT, FieldType, KEY, LIMIT, NUMBER, SIGNATURE, after,
-    missing, objects, optional, required,
+    ACCOUNT, AFTER, AGREEMENT, ApiField, COUNT, FieldType, KEY, LIMIT, NUMBER, SIGNATURE,
+    WORKLOAD_ID, after, derived, missing, objects, optional, required,
 };
 use crate::problem::Problem;
 use crate::reply::{self, ApiResult};
-use crate::schema::ledger::{self as schema, COMMAND_REPLY, WORKLOAD_ID};
 
 const OF_ACCOUNT: ApiField = required("account", ACCOUNT, "Name of the account");
 const OF_RESEARCHER: ApiField = required("researcher", ACCOUNT, "Account of the researcher");
@@ -43,74 +49,74 @@ const AFTER_PAIR: ApiField = after(Pattern("^[a-z1-5]{1,12}-[a-z1-5]{1,12}$"));
 /// same path.
 #[rustfmt::skip]
 const VIEWS: &[(&str, &str, &str, &[ApiField], FieldType)] = &[
-    ("get_ledger", "/api/v1/ledger", "Get the state of the ledger", &[], schema::LEDGER),
-    ("list_accounts", "/api/v1/accounts", "List accounts", &[after(ACCOUNT), LIMIT], List(&schema::ACCOUNT_ROW)),
-    ("get_account", "/api/v1/accounts/{account}", "Get an account", &[OF_ACCOUNT], schema::ACCOUNT_ROW),
+    ("get_ledger", "/api/v1/ledger", "Get the state of the ledger", &[], derived::<LedgerJson>()),
+    ("list_accounts", "/api/v1/accounts", "List accounts", &[after(ACCOUNT), LIMIT], derived::<Vec<AccountJson>>()),
+    ("get_account", "/api/v1/accounts/{account}", "Get an account", &[OF_ACCOUNT], derived::<AccountJson>()),
     ("list_balances", "/api/v1/accounts/{account}/balances", "List the balances of an account",
-        &[OF_ACCOUNT, after(Pattern("^[a-z1-5]{1,12}-[A-Z]{1,7}$")), LIMIT], List(&schema::BALANCE)),
+        &[OF_ACCOUNT, after(Pattern("^[a-z1-5]{1,12}-[A-Z]{1,7}$")), LIMIT], derived::<Vec<BalanceJson>>()),
     ("list_payments", "/api/v1/accounts/{account}/history", "List an account's earnings and payments, newest first",
-        &[OF_ACCOUNT, AFTER, LIMIT], List(&schema::PAYMENT)),
+        &[OF_ACCOUNT, AFTER, LIMIT], derived::<Vec<PaymentJson>>()),
     ("get_statement", "/api/v1/accounts/{account}/statement", "Get an account's balances, locked funds, earnings and spending",
-        &[OF_ACCOUNT], schema::STATEMENT),
+        &[OF_ACCOUNT], derived::<StatementJson>()),
     ("list_earnings", "/api/v1/earnings", "List the sums that accounts have earned from each customer",
         &[optional("customer", ACCOUNT, "Filter by paying account"),
             optional("account", ACCOUNT, "Filter by earning account"),
             after(Pattern("^[a-z1-5]{1,12}-[a-z1-5]{1,12}-[0-9]{1,18}$")), LIMIT],
-        List(&schema::EARNINGS)),
+        derived::<Vec<EarningsJson>>()),
     ("list_grants", "/api/v1/accounts/{account}/grants", "List the contracts that may spend for an account",
         &[OF_ACCOUNT, after(ACCOUNT), LIMIT], List(&Text)),
     ("get_token", "/api/v1/tokens/{contract}/{code}", "Get a currency token",
         &[required("contract", ACCOUNT, "Contract of the token, such as zgtoken"),
             required("code", Pattern("^[A-Z]{1,7}$"), "Code of the token, such as ZIG")],
-        schema::TOKEN),
-    ("get_registry", "/api/v1/contracts/jobs/reg", "Get the connected registry", &[], schema::REGISTRY),
+        derived::<CurrencyJson>()),
+    ("get_registry", "/api/v1/contracts/jobs/reg", "Get the connected registry", &[], derived::<RegistryJson>()),
     ("list_workers", "/api/v1/contracts/jobs/workers", "List workers by researcher",
-        &[WORKER, RESEARCHER, AFTER_PAIR, LIMIT], List(&schema::CONTRIBUTION)),
+        &[WORKER, RESEARCHER, AFTER_PAIR, LIMIT], derived::<Vec<ContributionJson>>()),
     ("get_worker", "/api/v1/contracts/jobs/workers/{worker}/{researcher}", "Get a worker's work for a researcher",
-        &[required("worker", ACCOUNT, "Account of the worker"), OF_RESEARCHER], schema::CONTRIBUTION),
+        &[required("worker", ACCOUNT, "Account of the worker"), OF_RESEARCHER], derived::<ContributionJson>()),
     ("list_dispatchers", "/api/v1/contracts/jobs/dispatchers", "List dispatchers by researcher",
         &[optional("dispatcher", ACCOUNT, "Filter by dispatcher"), RESEARCHER, AFTER_PAIR, LIMIT],
-        List(&schema::CONTRIBUTION)),
+        derived::<Vec<ContributionJson>>()),
     ("get_dispatcher", "/api/v1/contracts/jobs/dispatchers/{dispatcher}/{researcher}",
         "Get a dispatcher's work for a researcher",
-        &[required("dispatcher", ACCOUNT, "Account of the dispatcher"), OF_RESEARCHER], schema::CONTRIBUTION),
+        &[required("dispatcher", ACCOUNT, "Account of the dispatcher"), OF_RESEARCHER], derived::<ContributionJson>()),
     ("list_work", "/api/v1/contracts/jobs/jobs", "List recorded work",
-        &[WORKER, RESEARCHER, after(Pattern("^[a-z1-5]{1,12}-[0-9]{1,18}$")), LIMIT], List(&schema::WORK)),
-    ("get_shards", "/api/v1/contracts/jobs/shards", "List the shards of recorded work", &[], schema::SHARDS),
+        &[WORKER, RESEARCHER, after(Pattern("^[a-z1-5]{1,12}-[0-9]{1,18}$")), LIMIT], derived::<Vec<RecordedWorkJson>>()),
+    ("get_shards", "/api/v1/contracts/jobs/shards", "List the shards of recorded work", &[], derived::<ShardsJson>()),
     ("list_protocols", "/api/v1/protocols", "List research protocols and their pay rates",
-        &[optional("owner", ACCOUNT, "Filter by owner"), RESEARCHER, AFTER_PAIR, LIMIT], List(&schema::PROTOCOL)),
+        &[optional("owner", ACCOUNT, "Filter by owner"), RESEARCHER, AFTER_PAIR, LIMIT], derived::<Vec<ResearchProtocolJson>>()),
     ("get_protocol", "/api/v1/protocols/{owner}/{researcher}", "Get a protocol",
-        &[required("owner", ACCOUNT, "Account that owns the protocol"), OF_RESEARCHER], schema::PROTOCOL),
+        &[required("owner", ACCOUNT, "Account that owns the protocol"), OF_RESEARCHER], derived::<ResearchProtocolJson>()),
     ("list_offers", "/api/v1/market/workers", "List workers for sale",
         &[optional("min_length", NUMBER, "Only workers that accept agreements of this many blocks"),
             optional("max_price", Pattern("^[0-9]{1,12}(([.][0-9]{1,4})? ZIG)?$"), "Highest price for a block"),
             optional("app_type", Text, "Only workers for this kind of work"),
             optional("idle", Flag, "Only workers that are not rented"), optional("account", ACCOUNT, "Filter by seller"),
             optional("to", ACCOUNT, "Only workers that serve this project or account"), after(COUNT), LIMIT],
-        List(&schema::OFFER)),
-    ("get_offer", "/api/v1/market/workers/{account}", "Get the only offer of an account", &[OF_ACCOUNT], schema::OFFER),
+        derived::<Vec<OfferJson>>()),
+    ("get_offer", "/api/v1/market/workers/{account}", "Get the only offer of an account", &[OF_ACCOUNT], derived::<OfferJson>()),
     ("get_quote", "/api/v1/market/quote", "Get a price quote for workers and their testers",
         &[required("length", Number(1, u32::MAX as u64), "Number of blocks"), optional("client", ACCOUNT, "The buyer"),
             optional("redundancy", Number(1, u32::MAX as u64), "Number of workers"), optional("app_type", Text, "Kind of work")],
-        schema::QUOTE),
+        derived::<QuoteJson>()),
     ("list_agreements", "/api/v1/market/agreements", "List agreements",
         &[optional("client", ACCOUNT, "Filter by buyer"), WORKER,
             optional("tester", ACCOUNT, "Filter by tester"), STATE, after(AGREEMENT), LIMIT],
-        List(&schema::AGREEMENT_ROW)),
+        derived::<Vec<AgreementJson>>()),
     ("get_agreement", "/api/v1/market/agreements/{agreement}", "Get an agreement",
-        &[required("agreement", AGREEMENT, "Address of the agreement")], schema::AGREEMENT_ROW),
+        &[required("agreement", AGREEMENT, "Address of the agreement")], derived::<AgreementJson>()),
     ("list_letters", "/api/v1/market/mailbox", "List the letters to a key",
         &[required("to", KEY, "Public key of the recipient, in hex"),
             optional("topic", AGREEMENT, "Filter by agreement"), after(KEY), LIMIT],
-        List(&schema::LETTER)),
+        derived::<Vec<LetterJson>>()),
     ("list_reservations", "/api/v1/reservations", "List reservations",
-        &[NODE, STATE, SINCE, CURSOR, after(COUNT), LIMIT], List(&schema::RESERVATION)),
+        &[NODE, STATE, SINCE, CURSOR, after(COUNT), LIMIT], derived::<Vec<ReservationJson>>()),
     ("get_reservation", "/api/v1/reservations/{reservation_id}", "Get a reservation",
-        &[required("reservation_id", COUNT, "Number of the reservation")], schema::RESERVATION),
+        &[required("reservation_id", COUNT, "Number of the reservation")], derived::<ReservationJson>()),
     ("list_workloads", "/api/v1/reservations/workloads", "List workloads of nodes",
-        &[NODE, SINCE, CURSOR, after(WORKLOAD_ID), LIMIT], List(&schema::WORKLOAD)),
+        &[NODE, SINCE, CURSOR, after(WORKLOAD_ID), LIMIT], derived::<Vec<WorkloadJson>>()),
     ("get_workload", "/api/v1/reservations/workloads/{gwid}", "Get a workload",
-        &[required("gwid", WORKLOAD_ID, "The workload, as RESERVATION-NUMBER")], schema::WORKLOAD),
+        &[required("gwid", WORKLOAD_ID, "The workload, as RESERVATION-NUMBER")], derived::<WorkloadJson>()),
 ];
 
 /// Commands: ID, method, path, action, HTTP status on success, and description. Parameters in the
@@ -236,6 +242,40 @@ objects! {
     }
 }
 
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "CommandReply")]
+pub struct CommandReplyJson {
+    /// Always true
+    ok: bool,
+    /// Number of the current block
+    height: u64,
+    /// Time of the ledger, in seconds since 1970
+    epoch: u64,
+    /// Number of the last event
+    seq: u64,
+    /// True if the command was already executed; the original reply is returned
+    replayed: bool,
+    /// The results of the action
+    #[schemars(with = "Map<String, Value>")]
+    result: Value,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "EncodedCommand")]
+struct EncodedCommandJson {
+    /// Number of the action
+    kind: u16,
+    /// The bytes to sign, in hex
+    message: String,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "SentLetter")]
+struct SentLetterJson {
+    /// Hash of the letter, in hex
+    id: String,
+}
+
 static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
     let views = VIEWS.iter().map(|(id, path, about, parameters, kind)| {
         get(id, path, about, view)
@@ -274,7 +314,7 @@ static OTHERS: &[Route] = &[
     .sends(&["application/octet-stream"]),
     post("send_letter", "/api/v1/market/mailbox", "Send a letter to the owner of a key", send_letter)
         .body(BodyKind::Json(LETTER))
-        .creates(schema::SENT_LETTER),
+        .creates(derived::<SentLetterJson>()),
     post(
         "submit_command",
         "/api/v1/commands",
@@ -282,12 +322,12 @@ static OTHERS: &[Route] = &[
         raw_command,
     )
     .body(BodyKind::Bytes)
-    .returns(COMMAND_REPLY)
-    .or(&[Success::Json(201, COMMAND_REPLY)]),
+    .returns(derived::<CommandReplyJson>())
+    .or(&[Success::Json(201, derived::<CommandReplyJson>())]),
     post("encode_command", "/api/v1/commands/encode", "Get the bytes to sign for a command; changes nothing", encode)
         .scope(Scope::Read)
         .body(BodyKind::Json(ENCODE))
-        .returns(schema::ENCODED),
+        .returns(derived::<EncodedCommandJson>()),
     post("pay_protocol", "/api/v1/protocols/payout", "Always refused: only the jobs contract pays out", |_, _| {
         Err(Problem::of_ledger("contract_only", "registry.payout is called by jobs.payout only"))
     })
@@ -409,14 +449,14 @@ fn submit(connection: &mut Connection, kind: Kind, command: &[u8]) -> ApiResult 
     } else {
         StatusCode::OK
     };
-    let body = json!({
-        "ok": true,
-        "height": reply.height,
-        "epoch": reply.epoch,
-        "seq": reply.seq,
-        "replayed": reply.is_replayed,
-        "result": result,
-    });
+    let body = CommandReplyJson {
+        ok: true,
+        height: reply.height,
+        epoch: reply.epoch,
+        seq: reply.seq,
+        replayed: reply.is_replayed,
+        result,
+    };
     Ok((status, axum::Json(body)).into_response())
 }
 
@@ -454,7 +494,9 @@ fn send_letter(connection: &mut Connection, call: &Call) -> ApiResult {
     let reply = connection.command(&letter).map_err(Problem::of_change)?;
     Ok((
         StatusCode::CREATED,
-        axum::Json(json!({ "id": text::hex(&reply.outcome?) })),
+        axum::Json(SentLetterJson {
+            id: text::hex(&reply.outcome?),
+        }),
     )
         .into_response())
 }
@@ -474,5 +516,8 @@ fn encode(connection: &mut Connection, call: &Call) -> ApiResult {
         .and_then(Value::as_object)
         .unwrap_or(&none);
     let message = message(connection, account, nonce, kind, arguments)?;
-    reply::json(json!({ "kind": kind as u16, "message": text::hex(&message) }))
+    reply::json(EncodedCommandJson {
+        kind: kind as u16,
+        message: text::hex(&message),
+    })
 }

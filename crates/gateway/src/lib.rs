@@ -29,7 +29,6 @@ mod problem;
 mod proxy;
 mod reply;
 mod route;
-mod schema;
 mod server;
 mod signer;
 mod tasks;

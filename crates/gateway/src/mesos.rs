@@ -4,17 +4,19 @@
 use std::collections::BTreeMap;
 
 use client::Connection;
-use serde_json::{Value, json};
+use ledger::action::LargeNumber;
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::{Value, json, Map};
+use wire::{ChunkState, NodeState, Role};
 use wire::query::{ListJobs, Page, Paging};
 use wire::record::{ChunkRecord, JobRecord, NodeRecord};
-use wire::{ChunkState, NodeState, Role};
 
 use crate::call::{BodyKind, Call, Route, get, post};
+use crate::field::{LIMIT, LIMIT_MAX, NUMBER, objects, optional, derived};
 use crate::field::FieldType::{Text, Word};
-use crate::field::{LIMIT, LIMIT_MAX, NUMBER, objects, optional};
 use crate::problem::Problem;
 use crate::reply::{self, ApiResult};
-use crate::schema::mesos::{AGENTS, RESPONSE, STATE, TASKS};
 
 /// The port of a Mesos agent, for nodes whose address has none.
 const AGENT_PORT: u16 = 5051;
@@ -34,14 +36,14 @@ pub static ROUTES: &[Route] = &[
         slaves,
     )
     .parameters(&[optional("slave_id", Text, "Only the worker with this UUID")])
-    .returns(AGENTS),
+    .returns(derived::<AgentsJson>()),
     get(
         "get_mesos_state",
         "/master/state",
         "Get the leader, the dispatchers and the workers",
         state,
     )
-    .returns(STATE),
+    .returns(derived::<StateJson>()),
     get(
         "list_mesos_tasks",
         "/master/tasks",
@@ -52,7 +54,7 @@ pub static ROUTES: &[Route] = &[
         LIMIT,
         optional("offset", NUMBER, "Number of chunks to skip"),
     ])
-    .returns(TASKS)
+    .returns(derived::<TasksJson>())
     .reads_storage(),
     post(
         "call_mesos",
@@ -61,14 +63,151 @@ pub static ROUTES: &[Route] = &[
         operate,
     )
     .body(BodyKind::Json(OPERATE))
-    .returns(RESPONSE)
+    .returns(derived::<ResponseJson>())
     .reads_storage(),
 ];
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "MesosAgents")]
+struct AgentsJson {
+    /// The workers
+    slaves: Vec<AgentJson>,
+    /// Always empty
+    recovered_slaves: Vec<AgentJson>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "MesosAgent")]
+struct AgentJson {
+    /// UUID of the worker
+    id: String,
+    /// Name of the worker
+    hostname: String,
+    /// Port of its endpoint, or 5051
+    port: u16,
+    /// Its address as Mesos writes it
+    pid: String,
+    /// True if the worker accepts work
+    active: bool,
+    /// Always null
+    registered_time: Option<f64>,
+    /// cpus, and mem in MiB. disk and gpus are 0
+    #[schemars(with = "BTreeMap<String, f64>")]
+    resources: Resources,
+    /// cpus in use. The others are 0
+    #[schemars(with = "BTreeMap<String, f64>")]
+    used_resources: Resources,
+    /// Its account, if it has one
+    attributes: Attributes,
+    /// Its work for each researcher
+    contributions: Vec<ContributionJson>,
+}
+
+#[derive(Default, Serialize)]
+struct Resources {
+    cpus: f64,
+    mem: f64,
+    disk: f64,
+    gpus: f64,
+}
+
+type Attributes = BTreeMap<&'static str, String>;
+
+#[derive(Clone, Serialize, JsonSchema)]
+#[schemars(rename = "MesosContribution")]
+struct ContributionJson {
+    /// worker or dispatcher
+    #[serde(rename = "type")]
+    kind: &'static str,
+    /// Account of the researcher
+    #[schemars(with = "String")]
+    researcher: Value,
+    /// CPU time in microseconds
+    #[schemars(with = "LargeNumber")]
+    total_time: Value,
+    /// The part that is not paid yet
+    #[schemars(with = "LargeNumber")]
+    unpaid_time: Value,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "MesosState")]
+struct StateJson {
+    /// UUID of the cluster
+    id: Option<String>,
+    /// Version of the gateway
+    version: &'static str,
+    /// Address of the leading master
+    leader: Option<String>,
+    /// Number of workers that accept work
+    activated_slaves: usize,
+    /// Number of the other workers
+    deactivated_slaves: usize,
+    /// The load balancers
+    masters: Vec<MasterJson>,
+    /// The workers
+    slaves: Vec<AgentJson>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "MesosMaster")]
+struct MasterJson {
+    /// UUID of the load balancer
+    id: String,
+    /// Name of the load balancer
+    hostname: String,
+    /// True if the load balancer is up
+    active: bool,
+    /// Its account, if it has one
+    attributes: Attributes,
+    /// Its work for each researcher
+    contributions: Vec<ContributionJson>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "MesosTasks")]
+struct TasksJson {
+    /// Chunks
+    tasks: Vec<TaskJson>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "MesosTask")]
+struct TaskJson {
+    /// JOB_UUID.CHUNK.ATTEMPT
+    id: String,
+    /// Name or command of the job
+    name: String,
+    /// Always ziggurat
+    framework_id: &'static str,
+    /// UUID of the worker
+    slave_id: Option<String>,
+    /// TASK_STAGING, TASK_RUNNING, TASK_FINISHED, TASK_FAILED or TASK_KILLED
+    state: &'static str,
+    /// Always 1 cpu and 0 mem
+    resources: BTreeMap<&'static str, f64>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "MesosResponse")]
+struct ResponseJson {
+    /// The call
+    #[serde(rename = "type")]
+    kind: &'static str,
+    /// The response to GET_AGENTS, as Mesos defines it
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Map<String, Value>")]
+    get_agents: Option<Value>,
+    /// The response to GET_TASKS: pending_tasks, tasks and completed_tasks
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "BTreeMap<String, Vec<TaskJson>>")]
+    get_tasks: Option<Value>,
+}
 
 /// The work that was recorded for the owners of nodes.
 struct Contributors {
     /// The contributions of each account.
-    contributions: BTreeMap<String, Vec<Value>>,
+    contributions: BTreeMap<String, Vec<ContributionJson>>,
 }
 
 fn rows(connection: &mut Connection, path: &str) -> Result<Vec<Value>, Problem> {
@@ -82,7 +221,7 @@ fn rows(connection: &mut Connection, path: &str) -> Result<Vec<Value>, Problem> 
 impl Contributors {
     fn read(connection: &mut Connection) -> Result<Self, Problem> {
         let text = |value: &Value| value.as_str().map(str::to_owned);
-        let mut contributions: BTreeMap<String, Vec<Value>> = BTreeMap::new();
+        let mut contributions: BTreeMap<String, Vec<ContributionJson>> = BTreeMap::new();
         for (role, list) in [
             ("worker", "contracts/jobs/workers"),
             ("dispatcher", "contracts/jobs/dispatchers"),
@@ -91,21 +230,20 @@ impl Contributors {
                 contributions
                     .entry(text(&row[role]).unwrap_or_default())
                     .or_default()
-                    .push(json!({
-                        "type": role,
-                        "researcher": row["researcher"],
-                        "total_time": row["total_time"],
-                        "unpaid_time": row["unpaid_time"],
-                    }));
+                    .push(ContributionJson {
+                        kind: role,
+                        researcher: row["researcher"].clone(),
+                        total_time: row["total_time"].clone(),
+                        unpaid_time: row["unpaid_time"].clone(),
+                    });
             }
         }
         Ok(Self { contributions })
     }
 
     /// Returns the attributes and contributions of a node.
-    fn of(&self, node: &NodeRecord) -> (Value, Value) {
-        let account =
-            client::admin::usage::name_in_ledger(node.account.unwrap_or_default()).to_string();
+    fn of(&self, node: &NodeRecord) -> (Attributes, Vec<ContributionJson>) {
+        let account = client::admin::usage::name_in_ledger(node.account.unwrap_or_default()).to_string();
         let role = if node.role == Role::Worker {
             "worker"
         } else {
@@ -116,9 +254,9 @@ impl Contributors {
             .get(&account)
             .into_iter()
             .flatten()
-            .filter(|it| it["type"] == role);
+            .filter(|it| it.kind == role);
         (
-            json!({ "account": account }),
+            BTreeMap::from([("account", account)]),
             contributions.cloned().collect(),
         )
     }
@@ -129,7 +267,7 @@ fn address(node: &NodeRecord) -> &str {
     node.endpoint.split("://").nth(1).unwrap_or_default()
 }
 
-fn slave(node: &NodeRecord, contributors: &Contributors) -> Value {
+fn slave(node: &NodeRecord, contributors: &Contributors) -> AgentJson {
     let (attributes, contributions) = contributors.of(node);
     let port = address(node)
         .rsplit(':')
@@ -138,24 +276,29 @@ fn slave(node: &NodeRecord, contributors: &Contributors) -> Value {
         .unwrap_or(AGENT_PORT);
     let cpus = f64::from(node.cpus_milli) / 1000.0;
     let memory_mib = (node.memory >> 20) as f64;
-    json!({
-        "id": node.node.to_string(),
-        "hostname": node.name,
-        "port": port,
-        "pid": format!("slave(1)@{}", address(node)),
-        "active": node.state == NodeState::Up,
+    AgentJson {
+        id: node.node.to_string(),
+        hostname: node.name.clone(),
+        port,
+        pid: format!("slave(1)@{}", address(node)),
+        active: node.state == NodeState::Up,
         // The masters do not store when a node first registered.
-        "registered_time": Value::Null,
-        "resources": { "cpus": cpus, "mem": memory_mib, "disk": 0.0, "gpus": 0.0 },
-        "used_resources": {
-            "cpus": (node.health.chunks_running as f64).min(cpus), "mem": 0.0, "disk": 0.0, "gpus": 0.0,
+        registered_time: None,
+        resources: Resources {
+            cpus,
+            mem: memory_mib,
+            ..Resources::default()
         },
-        "attributes": attributes,
-        "contributions": contributions,
-    })
+        used_resources: Resources {
+            cpus: (node.health.chunks_running as f64).min(cpus),
+            ..Resources::default()
+        },
+        attributes,
+        contributions,
+    }
 }
 
-fn workers(nodes: &[NodeRecord], contributors: &Contributors) -> Vec<Value> {
+fn workers(nodes: &[NodeRecord], contributors: &Contributors) -> Vec<AgentJson> {
     nodes
         .iter()
         .filter(|node| node.role == Role::Worker)
@@ -167,9 +310,12 @@ fn slaves(connection: &mut Connection, call: &Call) -> ApiResult {
     let contributors = Contributors::read(connection)?;
     let mut slaves = workers(&connection.nodes()?, &contributors);
     if let Some(id) = call.query.get("slave_id") {
-        slaves.retain(|slave| slave["id"] == **id);
+        slaves.retain(|slave| slave.id == *id);
     }
-    reply::json(json!({ "slaves": slaves, "recovered_slaves": [] }))
+    reply::json(AgentsJson {
+        slaves,
+        recovered_slaves: Vec::new(),
+    })
 }
 
 fn state(connection: &mut Connection, _: &Call) -> ApiResult {
@@ -186,36 +332,33 @@ fn state(connection: &mut Connection, _: &Call) -> ApiResult {
         .filter(|node| node.role == Role::LoadBalancer)
         .map(|node| {
             let (attributes, contributions) = contributors.of(node);
-            json!({
-                "id": node.node.to_string(),
-                "hostname": node.name,
-                "active": node.state == NodeState::Up,
-                "attributes": attributes,
-                "contributions": contributions,
-            })
+            MasterJson {
+                id: node.node.to_string(),
+                hostname: node.name.clone(),
+                active: node.state == NodeState::Up,
+                attributes,
+                contributions,
+            }
         });
-    let masters: Vec<Value> = masters.collect();
+    let masters = masters.collect();
 
-    let active = slaves
-        .iter()
-        .filter(|slave| slave["active"] == true)
-        .count();
+    let active = slaves.iter().filter(|slave| slave.active).count();
     let cluster = connection
         .view("ledger")
-        .map(|view| view.body["cluster"].clone())
-        .unwrap_or_default();
-    reply::json(json!({
-        "id": cluster,
-        "version": env!("CARGO_PKG_VERSION"),
-        "leader": leader,
-        "activated_slaves": active,
-        "deactivated_slaves": slaves.len() - active,
-        "masters": masters,
-        "slaves": slaves,
-    }))
+        .ok()
+        .and_then(|view| view.body["cluster"].as_str().map(str::to_owned));
+    reply::json(StateJson {
+        id: cluster,
+        version: env!("CARGO_PKG_VERSION"),
+        leader,
+        activated_slaves: active,
+        deactivated_slaves: slaves.len() - active,
+        masters,
+        slaves,
+    })
 }
 
-fn task(job: &JobRecord, chunk: &ChunkRecord) -> Value {
+fn task(job: &JobRecord, chunk: &ChunkRecord) -> TaskJson {
     let state = match chunk.state {
         ChunkState::Waiting => "TASK_STAGING",
         ChunkState::Running => "TASK_RUNNING",
@@ -224,14 +367,19 @@ fn task(job: &JobRecord, chunk: &ChunkRecord) -> Value {
         ChunkState::Failed => "TASK_FAILED",
         ChunkState::Canceled | ChunkState::Aborted => "TASK_KILLED",
     };
-    json!({
-        "id": format!("{}.{}.{}", job.job, chunk.chunk, chunk.attempt),
-        "name": String::from_utf8_lossy(if job.name.is_empty() { &job.command } else { &job.name }),
-        "framework_id": "ziggurat",
-        "slave_id": chunk.node.map(|node| node.to_string()),
-        "state": state,
-        "resources": { "cpus": 1.0, "mem": 0.0 },
-    })
+    let name = if job.name.is_empty() {
+        &job.command
+    } else {
+        &job.name
+    };
+    TaskJson {
+        id: format!("{}.{}.{}", job.job, chunk.chunk, chunk.attempt),
+        name: String::from_utf8_lossy(name).into_owned(),
+        framework_id: "ziggurat",
+        slave_id: chunk.node.map(|node| node.to_string()),
+        state,
+        resources: BTreeMap::from([("cpus", 1.0), ("mem", 0.0)]),
+    }
 }
 
 /// Returns up to `limit` chunks after the first `offset`, starting with the newest job.
@@ -239,7 +387,7 @@ fn newest(
     connection: &mut Connection,
     limit: usize,
     mut offset: u64,
-) -> Result<Vec<Value>, Problem> {
+) -> Result<Vec<TaskJson>, Problem> {
     let mut tasks = Vec::new();
     let mut after = None;
     loop {
@@ -279,7 +427,9 @@ fn newest(
 fn tasks(connection: &mut Connection, call: &Call) -> ApiResult {
     let limit = call.limit()?;
     let offset = call.number("offset")?;
-    reply::json(json!({ "tasks": newest(connection, limit as usize, offset)? }))
+    reply::json(TasksJson {
+        tasks: newest(connection, limit as usize, offset)?,
+    })
 }
 
 fn operate(connection: &mut Connection, call: &Call) -> ApiResult {
@@ -295,21 +445,30 @@ fn operate(connection: &mut Connection, call: &Call) -> ApiResult {
                 .iter()
                 .map(agent)
                 .collect();
-            reply::json(json!({ "type": "GET_AGENTS", "get_agents": { "agents": agents } }))
+            reply::json(ResponseJson {
+                kind: "GET_AGENTS",
+                get_agents: Some(json!({ "agents": agents })),
+                get_tasks: None,
+            })
         }
         "GET_TASKS" => {
             let tasks = newest(connection, TASKS_MAX, 0)?;
-            let in_state = |states: &[&str]| -> Vec<&Value> {
+            let in_state = |states: &[&str]| -> Vec<&TaskJson> {
                 tasks
                     .iter()
-                    .filter(|task| states.iter().any(|state| task["state"] == **state))
+                    .filter(|task| states.contains(&task.state))
                     .collect()
             };
-            reply::json(json!({ "type": "GET_TASKS", "get_tasks": {
+            let by_state = json!({
                 "pending_tasks": in_state(&["TASK_STAGING"]),
                 "tasks": in_state(&["TASK_RUNNING"]),
                 "completed_tasks": in_state(&["TASK_FINISHED", "TASK_FAILED", "TASK_KILLED"]),
-            } }))
+            });
+            reply::json(ResponseJson {
+                kind: "GET_TASKS",
+                get_agents: None,
+                get_tasks: Some(by_state),
+            })
         }
         other => Err(Problem::of_ledger(
             "type_unsupported",
@@ -319,19 +478,20 @@ fn operate(connection: &mut Connection, call: &Call) -> ApiResult {
 }
 
 /// Returns a worker as `GET_AGENTS` returns it.
-fn agent(slave: &Value) -> Value {
-    let cpus = json!([{ "name": "cpus", "type": "SCALAR", "scalar": { "value": slave["resources"]["cpus"] } }]);
+fn agent(slave: &AgentJson) -> Value {
+    let cpus =
+        json!([{ "name": "cpus", "type": "SCALAR", "scalar": { "value": slave.resources.cpus } }]);
     json!({
-        "active": slave["active"],
+        "active": slave.active,
         "agent_info": {
-            "hostname": slave["hostname"],
-            "id": { "value": slave["id"] },
-            "port": slave["port"],
+            "hostname": slave.hostname,
+            "id": { "value": slave.id },
+            "port": slave.port,
             "resources": [],
         },
-        "pid": slave["pid"],
-        "registered_time": slave["registered_time"],
+        "pid": slave.pid,
+        "registered_time": slave.registered_time,
         "total_resources": cpus,
-        "contributions": slave["contributions"],
+        "contributions": slave.contributions,
     })
 }

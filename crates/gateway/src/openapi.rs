@@ -5,16 +5,16 @@ use std::collections::BTreeMap;
 use axum::http::StatusCode;
 use client::ledger::argument::describe;
 use ledger::{Kind, action};
+use schemars::{Schema, SchemaGenerator, json_schema, JsonSchema};
 use schemars::generate::SchemaSettings;
-use schemars::transform::RecursiveTransform;
-use schemars::{Schema, SchemaGenerator, json_schema};
+use schemars::transform::{RecursiveTransform, Transform};
 use serde_json::{Map, Value, json};
 
+use crate::route;
 use crate::call::{BodyKind, Route, Success};
-use crate::field::{ACCOUNT, AGREEMENT, ApiField, COUNT, FieldType, ObjectType};
-use crate::schema::ledger::{COMMAND_REPLY, WORKLOAD_ID};
-use crate::schema::problem::PROBLEM;
-use crate::{ledger as commands, route};
+use crate::field::{ACCOUNT, AGREEMENT, ApiField, COUNT, FieldType, ObjectType, WORKLOAD_ID, derived};
+use crate::ledger::{self as commands, CommandReplyJson};
+use crate::problem::ProblemJson;
 
 /// Builds the OpenAPI document. `server` is the URL of the gateway as its users see it.
 pub fn document(server: &str) -> Value {
@@ -46,7 +46,7 @@ pub fn document(server: &str) -> Value {
 
 /// The named schemas that operations refer to.
 struct Schemas {
-    /// The schemas of the JSON that the seeds prescribe, as described by `objects!`.
+    /// The schemas of signed commands, and of the requests that `objects!` describes.
     written: BTreeMap<String, Value>,
     responses: SchemaGenerator,
     /// Generates the schemas of requests, in which a nullable field may also be missing.
@@ -93,7 +93,8 @@ impl Schemas {
                 response["content"][content_type] = json!({ "schema": schema });
             }
         }
-        let problem = json!({ "application/json": { "schema": self.of(PROBLEM) } });
+        let problem =
+            json!({ "application/json": { "schema": self.of(derived::<ProblemJson>()) } });
         responses["default"] = json!({ "description": "The request failed", "content": problem });
 
         let mut operation = json!({
@@ -185,7 +186,6 @@ impl Schemas {
             FieldType::Text => json!({ "type": "string" }),
             FieldType::Pattern(pattern) => json!({ "type": "string", "pattern": pattern }),
             FieldType::Word(words) => json!({ "type": "string", "enum": words }),
-            FieldType::Integer => json!({ "type": "integer", "format": "int64" }),
             FieldType::Number(min, max) => {
                 let format = if i64::try_from(max).is_ok() {
                     "int64"
@@ -194,7 +194,6 @@ impl Schemas {
                 };
                 json!({ "type": "integer", "format": format, "minimum": min, "maximum": max })
             }
-            FieldType::Float => json!({ "type": "number", "format": "double" }),
             FieldType::Flag => json!({ "type": "boolean" }),
             FieldType::List(item) => json!({ "type": "array", "items": self.of(*item) }),
             FieldType::Map(value) => {
@@ -205,7 +204,6 @@ impl Schemas {
             FieldType::Either(kinds) => {
                 json!({ "anyOf": kinds.iter().map(|kind| self.of(*kind)).collect::<Value>() })
             }
-            FieldType::Nullable(kind) => json!({ "anyOf": [self.of(*kind), { "type": "null" }] }),
             FieldType::Object(object) => {
                 let schema = self.object(object);
                 self.named(object.name.to_owned(), schema)
@@ -239,13 +237,14 @@ impl Schemas {
 
     /// Returns the schema of the reply to a signed command, with the results of its action.
     fn reply(&mut self, kind: Kind, route: &Route) -> Value {
-        let (results, FieldType::Object(reply)) = (kind.action().returns, COMMAND_REPLY) else {
-            unreachable!("it is an object")
-        };
+        let results = kind.action().returns;
         if results.is_empty() {
-            return self.of(COMMAND_REPLY);
+            return self.of(derived::<CommandReplyJson>());
         }
-        let mut schema = self.object(reply);
+
+        let mut schema = CommandReplyJson::json_schema(&mut self.responses);
+        RecursiveTransform(simplify).transform(&mut schema);
+        let mut schema = Value::from(schema);
         let fields = results
             .iter()
             .map(|(name, of)| (*name, argument(*of), "", true));

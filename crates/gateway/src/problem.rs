@@ -8,8 +8,9 @@ use axum::http::{HeaderName, StatusCode};
 use axum::response::{IntoResponse, Response};
 use client::{ClientError, ReadError};
 use ledger::Rejection;
-use serde_json::{Map, Value, json};
-use wire::ErrorCode;
+use schemars::JsonSchema;
+use serde::Serialize;
+use wire::{ErrorCode, FileId};
 
 /// The ledger's error codes for each HTTP status, separated by spaces. An unlisted code maps to 404
 /// if it ends in `_unknown`, and to 400 otherwise.
@@ -42,12 +43,39 @@ pub struct Problem(Box<ProblemContent>);
 #[derive(Clone, Debug)]
 struct ProblemContent {
     status: u16,
-    code: Cow<'static, str>,
-    message: String,
-    hint: String,
-    /// Further fields of the body, beside `error`.
-    fields: Map<String, Value>,
+    body: ProblemJson,
     headers: Vec<(HeaderName, String)>,
+}
+
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Problem")]
+pub struct ProblemJson {
+    /// Why the request failed
+    error: ProblemDetailJson,
+    /// The existing task with this repository or name
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "u64")]
+    task_id: Option<u64>,
+    /// The UUID derived from the uploaded content
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String")]
+    id: Option<String>,
+    /// Number of bytes of the upload that have been received
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "u64")]
+    received: Option<u64>,
+}
+
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "ProblemDetail")]
+struct ProblemDetailJson {
+    /// Error code, such as field_invalid. It does not change between versions
+    code: Cow<'static, str>,
+    /// Human-readable description of the error
+    message: String,
+    /// Suggested next step
+    #[serde(skip_serializing_if = "String::is_empty")]
+    hint: String,
 }
 
 impl Problem {
@@ -66,18 +94,21 @@ impl Problem {
         code: impl Into<Cow<'static, str>>,
         message: impl Into<String>,
     ) -> Self {
-        let code = code.into();
-        let message = message.into();
-        let hint = String::new();
-        let fields = Map::new();
-        let headers = Vec::new();
+        let error = ProblemDetailJson {
+            code: code.into(),
+            message: message.into(),
+            hint: String::new(),
+        };
+        let body = ProblemJson {
+            error,
+            task_id: None,
+            id: None,
+            received: None,
+        };
         Self(Box::new(ProblemContent {
             status,
-            code,
-            message,
-            hint,
-            fields,
-            headers,
+            body,
+            headers: Vec::new(),
         }))
     }
 
@@ -114,21 +145,30 @@ impl Problem {
     }
 
     pub fn code(&self) -> &str {
-        &self.0.code
+        &self.0.body.error.code
     }
 
     pub fn message(&self) -> &str {
-        &self.0.message
+        &self.0.body.error.message
     }
 
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
-        self.0.hint = hint.into();
+        self.0.body.error.hint = hint.into();
         self
     }
 
-    /// Adds a field to the body, beside `error`.
-    pub fn with(mut self, name: &str, value: impl Into<Value>) -> Self {
-        self.0.fields.insert(name.into(), value.into());
+    pub fn task_id(mut self, id: u64) -> Self {
+        self.0.body.task_id = Some(id);
+        self
+    }
+
+    pub fn file(mut self, file: FileId) -> Self {
+        self.0.body.id = Some(file.to_string());
+        self
+    }
+
+    pub fn received(mut self, bytes: u64) -> Self {
+        self.0.body.received = Some(bytes);
         self
     }
 
@@ -157,20 +197,11 @@ impl IntoResponse for Problem {
     fn into_response(self) -> Response {
         let ProblemContent {
             status,
-            code,
-            message,
-            hint,
-            fields,
+            body,
             headers,
         } = *self.0;
-        let mut error = json!({ "code": code, "message": message });
-        if !hint.is_empty() {
-            error["hint"] = hint.into();
-        }
-        let mut body = Map::from_iter([("error".to_owned(), error)]);
-        body.extend(fields);
         let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-        let mut response = (status, axum::Json(Value::Object(body))).into_response();
+        let mut response = (status, axum::Json(body)).into_response();
         if status == StatusCode::UNAUTHORIZED {
             response
                 .headers_mut()

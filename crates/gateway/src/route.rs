@@ -2,19 +2,14 @@
 //! OpenAPI document, come from this list.
 
 use axum::http::Method;
-use client::json::{
-    AccountShareJson, CallerJson, CanceledJobJson, ChunkJson, ClusterStatusJson, DeletedFileJson,
-    DrainedNodeJson, ExplanationJson, FileRecordJson, JobInputJson, JobJson, NodeJson,
-    PartialUploadJson, ResultTableJson, StoredFileJson, SubmittedJobJson,
-};
+use client::json::{AccountShareJson, CallerJson, CanceledJobJson, ChunkJson, ClusterStatusJson, DeletedFileJson, DrainedNodeJson, ExplanationJson, FileRecordJson, JobInputJson, JobJson, NodeJson, PartialUploadJson, ResultTableJson, StoredFileJson, SubmittedJobJson};
 use client::request::{GraphRequest, JobRequest};
 use wire::Scope;
 
-use crate::call::{BodyKind, Route, Success, get, post, stream};
-use crate::field::FieldType::{self, Flag, List, Pattern, Text, Word};
-use crate::field::{AFTER, ApiField, COUNT, LAST, LIMIT, NUMBER, derived, optional, required};
-use crate::schema::ledger::EVENT;
 use crate::{cluster, files, jobs, ledger, mesos, metrics, tasks};
+use crate::call::{BodyKind, Route, Success, get, post, stream};
+use crate::field::{AFTER, ApiField, COUNT, LAST, LIMIT, NUMBER, derived, optional, required};
+use crate::field::FieldType::{self, Flag, List, Pattern, Text, Word};
 
 const USAGE: &[ApiField] = &[
     optional(
@@ -59,6 +54,8 @@ const CONTENT_RANGE: ApiField = optional(
     Text,
     "bytes FIRST-LAST/LENGTH sends a part, which must not leave a gap. bytes */LENGTH asks how much has been received",
 );
+/// Has `seq`, `height`, `epoch` and `kind`, and further fields that depend on the kind.
+const EVENT: FieldType = FieldType::AnyObject;
 const INCOMPLETE: Success = Success::Json(202, derived::<PartialUploadJson>());
 
 static CLUSTER: &[Route] = &[

@@ -5,28 +5,25 @@
 //! job. The ledger stores how they belong together; their states come from the masters, as for any
 //! other job.
 
-use axum::http::header::LOCATION;
 use axum::http::{Method, StatusCode};
+use axum::http::header::LOCATION;
 use client::Connection;
 use client::ledger::task::{ResultFilter, STATUSES, TaskStop};
+use client::task::{StoppedResultJson, TaskDetailJson, TaskResultJson};
+use ledger::{Kind, Name, TaskStatus};
 use ledger::tasks::TIMES_MAX;
-use ledger::{Kind, Name};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use wire::{ErrorCode, Scope};
 
+use crate::uploads;
 use crate::call::{BodyKind, Call, LIMIT_DEFAULT, Route, Success, get, post};
-use crate::field::FieldType::{Either, Flag, List, Number, Text, Word};
-use crate::field::{
-    ACCOUNT, AFTER, ApiField, LAST, LIMIT, LIMIT_MAX, NUMBER, PAIRS, TEXTS, UUID, objects,
-    optional, required,
-};
+use crate::field::{ACCOUNT, AFTER, ApiField, LAST, LIMIT, LIMIT_MAX, NUMBER, PAIRS, TEXTS, UUID, objects, optional, required, derived};
+use crate::field::FieldType::{Either, Flag, Number, Text, Word};
 use crate::problem::Problem;
 use crate::reply::{self, ApiResult};
-use crate::schema::task::{
-    DETAIL, RESULT, RESULT_REFERENCE, RUN_STATUS, STOPPED, TASK, TASK_REFERENCE,
-};
 use crate::signer::Signer;
-use crate::uploads;
 
 objects! {
     CREATE "TaskRequest" {
@@ -50,6 +47,58 @@ objects! {
     }
 }
 
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Task")]
+struct TaskJson {
+    /// The same as task_id
+    id: u64,
+    /// Number of the task
+    task_id: u64,
+    /// The image
+    repository: String,
+    /// Display name
+    name: String,
+    /// State of the import
+    #[schemars(extend("enum" = TaskStatus::WORDS))]
+    status: String,
+    /// True if the task can be run
+    available: bool,
+    #[serde(flatten)]
+    import: Option<TaskImportJson>,
+}
+
+#[derive(Deserialize, Serialize, JsonSchema)]
+struct TaskImportJson {
+    /// The account that registered it. This field and those below are not in lists
+    owner: String,
+    /// BLAKE3 hash of the stored image, in hex
+    digest: Option<String>,
+    /// Bytes of the stored image
+    size: u64,
+    /// Why the import, or the last refresh, has failed
+    error: Option<String>,
+    /// Time of the registration, in seconds since 1970
+    created_at: u64,
+    /// Time of the last change, in seconds since 1970
+    updated_at: u64,
+    /// Number of its runs
+    results: u64,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "TaskReference")]
+struct TaskReferenceJson {
+    /// Number of the task
+    task_id: u64,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "ResultReference")]
+struct ResultReferenceJson {
+    /// Number of the result
+    result_id: u64,
+}
+
 /// The maximum length of an `Idempotency-Key`, in bytes.
 const KEY_SIZE_MAX: usize = 64;
 
@@ -65,21 +114,21 @@ const KEY: ApiField = optional(
 pub static ROUTES: &[Route] = &[
     get("list_tasks", "/task/", "List tasks", tasks)
         .parameters(&[optional("available", Flag, "Only tasks that can be run"), AFTER, LIMIT])
-        .returns(List(&TASK)),
+        .returns(derived::<Vec<TaskJson>>()),
     post("create_task", "/task/", "Register a container image as a task, or repeat a failed import", create)
         .parameters(&[KEY])
         .body(BodyKind::Json(CREATE))
-        .creates(TASK_REFERENCE)
-        .or(&[Success::Json(200, TASK_REFERENCE)]),
-    get("get_task", "/task/{task_id}/", "Get a task", task).parameters(&[TASK_ID]).returns(TASK),
+        .creates(derived::<TaskReferenceJson>())
+        .or(&[Success::Json(200, derived::<TaskReferenceJson>())]),
+    get("get_task", "/task/{task_id}/", "Get a task", task).parameters(&[TASK_ID]).returns(derived::<TaskJson>()),
     post("run_task", "/task/{task_id}/", "Run a task", run)
         .parameters(&[TASK_ID, KEY])
         .body(BodyKind::Json(RUN))
-        .returns(RESULT_REFERENCE),
+        .returns(derived::<ResultReferenceJson>()),
     post("remove_task", "/task/{task_id}/", "Remove a task; the results of its runs stay", remove)
         .method(&Method::DELETE)
         .parameters(&[TASK_ID])
-        .returns(TASK_REFERENCE),
+        .returns(derived::<TaskReferenceJson>()),
     post(
         "refresh_task",
         "/task/{task_id}/refresh/",
@@ -88,46 +137,53 @@ pub static ROUTES: &[Route] = &[
     )
     .parameters(&[TASK_ID])
     .body(BodyKind::Json(REFRESH))
-    .returns(TASK),
+    .returns(derived::<TaskJson>()),
     get("list_results", "/result/", "List results", results)
         .parameters(&[
             optional("task_id", NUMBER, "Only the results of this task"),
             optional("job", UUID, "Only the result whose job has this UUID"),
-            optional("status", RUN_STATUS, "Only results with this status"),
+            optional("status", Word(&STATUSES), "Only results with this status"),
             LAST,
             AFTER,
             LIMIT,
         ])
-        .returns(List(&RESULT)),
-    get("get_result", "/result/{result_id}/", "Get a result", result).parameters(&[RESULT_ID]).returns(RESULT),
+        .returns(derived::<Vec<TaskResultJson>>()),
+    get("get_result", "/result/{result_id}/", "Get a result", result).parameters(&[RESULT_ID]).returns(derived::<TaskResultJson>()),
     post("stop_result", "/result/{result_id}/", "Stop a result", stop)
         .parameters(&[RESULT_ID])
         .body(BodyKind::Json(STOP))
-        .returns(STOPPED),
+        .returns(derived::<StoppedResultJson>()),
     get("list_details", "/result/{result_id}/detail/", "List the executions of a result", details)
         .parameters(&[RESULT_ID, AFTER, LIMIT])
-        .returns(List(&DETAIL))
+        .returns(derived::<Vec<TaskDetailJson>>())
         .reads_storage(),
     get("get_detail", "/result/{result_id}/detail/{detail_id}/", "Get an execution", detail)
         .parameters(&[RESULT_ID, DETAIL_ID])
-        .returns(DETAIL)
+        .returns(derived::<TaskDetailJson>())
         .reads_storage(),
     post("stop_detail", "/result/{result_id}/detail/{detail_id}/", "Stop an execution", stop_detail)
         .parameters(&[RESULT_ID, DETAIL_ID])
         .body(BodyKind::Json(STOP))
-        .returns(STOPPED)
+        .returns(derived::<StoppedResultJson>())
         .reads_storage(),
 ];
 
-fn task_json(row: &Value) -> Value {
-    json!({
-        "id": row["task_id"],
-        "task_id": row["task_id"],
-        "repository": row["repository"],
-        "name": row["name"],
-        "status": row["status"],
-        "available": row["status"] == "READY",
-    })
+fn task_json(row: &Value) -> TaskJson {
+    let id = number(&row["task_id"]);
+    let text = |name: &str| row[name].as_str().unwrap_or_default().to_owned();
+    TaskJson {
+        id,
+        task_id: id,
+        repository: text("repository"),
+        name: text("name"),
+        status: text("status"),
+        available: row["status"] == "READY",
+        import: None,
+    }
+}
+
+fn number(id: &Value) -> u64 {
+    id.as_u64().unwrap_or_default()
 }
 
 /// Returns the page size. Unlike other lists, these default to the maximum.
@@ -165,19 +221,10 @@ fn task_row(connection: &mut Connection, call: &Call) -> Result<Value, Problem> 
 
 fn task(connection: &mut Connection, call: &Call) -> ApiResult {
     let row = task_row(connection, call)?;
-    let mut task = task_json(&row);
-    for name in [
-        "owner",
-        "digest",
-        "size",
-        "error",
-        "created_at",
-        "updated_at",
-        "results",
-    ] {
-        task[name] = row[name].clone();
-    }
-    reply::json(task)
+    reply::json(TaskJson {
+        import: TaskImportJson::deserialize(&row).ok(),
+        ..task_json(&row)
+    })
 }
 
 /// Returns the idempotency key for the ledger.
@@ -219,7 +266,7 @@ fn create(connection: &mut Connection, call: &Call) -> ApiResult {
     let created = Signer::of(connection)?
         .execute(connection, Kind::CreateTask, &arguments)
         .map_err(with_task)?;
-    let id = created["task_id"].clone();
+    let id = number(&created["task_id"]);
     // A task whose import failed is imported again, which creates no task.
     let task = connection.view(&format!("tasks/{id}"))?.body;
     let status = if task["imports"] == 1 {
@@ -227,7 +274,7 @@ fn create(connection: &mut Connection, call: &Call) -> ApiResult {
     } else {
         StatusCode::OK
     };
-    let mut response = reply::created(&format!("/task/{id}/"), json!({ "task_id": id }))?;
+    let mut response = reply::created(&format!("/task/{id}/"), TaskReferenceJson { task_id: id })?;
     *response.status_mut() = status;
     Ok(response)
 }
@@ -245,7 +292,7 @@ fn refresh(connection: &mut Connection, call: &Call) -> ApiResult {
 
 fn remove(connection: &mut Connection, call: &Call) -> ApiResult {
     let id = change(connection, call, Kind::RemoveTask, json!({}))?;
-    reply::json(json!({ "task_id": id }))
+    reply::json(TaskReferenceJson { task_id: id })
 }
 
 /// Executes an action, on behalf of the caller, on the task that the path names, and returns the
@@ -255,7 +302,7 @@ fn change(
     call: &Call,
     kind: Kind,
     mut arguments: Value,
-) -> Result<Value, Problem> {
+) -> Result<u64, Problem> {
     let task = task_row(connection, call)?;
     let caller = call.caller.account.to_string();
     // The ledger checks the account, but cannot check the scope of the token.
@@ -270,7 +317,7 @@ fn change(
     Signer::of(connection)?
         .execute(connection, kind, &arguments)
         .map_err(with_task)?;
-    Ok(task["task_id"].clone())
+    Ok(number(&task["task_id"]))
 }
 
 /// Adds the ID of the existing task if the repository or the name is taken. The ledger's message
@@ -285,7 +332,7 @@ fn with_task(problem: Problem) -> Problem {
         .next()
         .and_then(|id| id.parse::<u64>().ok());
     match id {
-        Some(id) => problem.with("task_id", id).location(format!("/task/{id}/")),
+        Some(id) => problem.task_id(id).location(format!("/task/{id}/")),
         None => problem,
     }
 }
@@ -355,8 +402,8 @@ fn run(connection: &mut Connection, call: &Call) -> ApiResult {
     });
 
     let started = Signer::of(connection)?.execute(connection, Kind::RunTask, &arguments)?;
-    let id = &started["result_id"];
-    let mut response = reply::json(json!({ "result_id": id }))?;
+    let id = number(&started["result_id"]);
+    let mut response = reply::json(ResultReferenceJson { result_id: id })?;
     reply::set(&mut response, LOCATION, &format!("/result/{id}/"));
     Ok(response)
 }
@@ -403,7 +450,7 @@ fn results(connection: &mut Connection, call: &Call) -> ApiResult {
         (page, next) = connection.results(filter, is_newest_first, next.as_deref(), page_limit)?;
         results.extend(
             page.into_iter()
-                .filter(|result| status.is_none_or(|status| result["status"] == **status)),
+                .filter(|result| status.is_none_or(|status| result.status == *status)),
         );
         if next.is_none() || results.len() >= limit as usize {
             break;
@@ -412,7 +459,7 @@ fn results(connection: &mut Connection, call: &Call) -> ApiResult {
 
     if results.len() > limit as usize {
         results.truncate(limit as usize);
-        next = results.last().map(|last| last["id"].to_string());
+        next = results.last().map(|last| last.id.to_string());
     }
     call.page(results, next)
 }

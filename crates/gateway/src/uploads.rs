@@ -234,7 +234,7 @@ impl UploadDir {
             let hint = "To ask how much has been received, send an empty body with Content-Range: bytes */LENGTH";
             return Err(Problem::new(ErrorCode::PartMissing, message)
                 .hint(hint)
-                .with("received", upload.received));
+                .received(upload.received));
         }
 
         // The part may overlap with what has been received.

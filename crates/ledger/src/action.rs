@@ -1,6 +1,8 @@
 //! Conversion between JSON and the packed encoding, using the names and types in the table of
 //! actions (ledger spec §1.2).
 
+use schemars::JsonSchema;
+use serde::Serialize;
 use serde_json::{Map, Value};
 
 pub use crate::command::sign;
@@ -213,7 +215,7 @@ fn roles(value: &Value) -> Result<u16> {
 }
 
 /// The names of the roles in the bit set `roles`.
-pub(crate) fn role_names(roles: u16) -> Value {
+pub(crate) fn role_names(roles: u16) -> Vec<&'static str> {
     let has = |(index, _): &(usize, &str)| roles >> index & 1 == 1;
     ROLES
         .into_iter()
@@ -280,7 +282,7 @@ fn unpack_json(of: &Type, from: &mut ArgumentReader<'_>) -> Value {
             .get(usize::from(from.word(words.len())))
             .copied()
             .into(),
-        Type::Roles => role_names(from.u16()),
+        Type::Roles => role_names(from.u16()).into(),
         Type::Optional(of) => from.optional(|from| unpack_json(of, from)).into(),
         Type::List(of) => from.list(1, |from| unpack_json(of, from)).into(),
         Type::Or(of, _) => unpack_json(of, from),
@@ -293,13 +295,26 @@ fn unpack_json(of: &Type, from: &mut ArgumentReader<'_>) -> Value {
     }
 }
 
-/// Converts a number to JSON. From 2^53 on, where many JSON parsers lose precision, it becomes a
-/// string of digits.
-pub fn number_json(number: u64) -> Value {
-    const EXACT_MAX: u64 = (1 << 53) - 1;
-    if number > EXACT_MAX {
-        number.to_string().into()
-    } else {
-        number.into()
+/// An integer, sent as a string if it exceeds 2^53, where many JSON parsers lose precision.
+#[derive(Serialize, JsonSchema)]
+#[serde(untagged)]
+#[schemars(inline)]
+pub enum LargeNumber {
+    Exact(u64),
+    Text(String),
+}
+
+impl From<u64> for LargeNumber {
+    fn from(number: u64) -> Self {
+        const EXACT_MAX: u64 = (1 << 53) - 1;
+        if number > EXACT_MAX {
+            Self::Text(number.to_string())
+        } else {
+            Self::Exact(number)
+        }
     }
+}
+
+pub(crate) fn number_json(number: u64) -> Value {
+    serde_json::json!(LargeNumber::from(number))
 }

@@ -59,7 +59,7 @@ mod reply;
 mod repository;
 mod table;
 pub mod text;
-mod view;
+pub mod view;
 mod word;
 
 pub use apply::Admission;

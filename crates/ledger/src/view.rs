@@ -3,6 +3,9 @@
 //! A page starts after a key, not at a position, so no row is skipped or repeated when others are
 //! added or deleted between two requests. A key of two parts is written with a `-`, such as
 //! `bob-alice`.
+//!
+//! The comments on the fields of the `...Json` types are their descriptions in the OpenAPI
+//! document. Amounts are texts such as `12.3456 ZIG`.
 
 mod accounts;
 mod earnings;
@@ -16,6 +19,8 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::str::FromStr;
 
+use schemars::JsonSchema;
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::action::number_json;
@@ -23,6 +28,13 @@ use crate::ledger::Ledger;
 use crate::reply::{reject, require};
 use crate::text::{self, hex, uuid};
 use crate::{ContributorRole, EventValue, LedgerEvent, Mailbox, Rejection, Result};
+
+pub use accounts::{AccountJson, BalanceJson, CurrencyJson};
+pub use earnings::{EarningsJson, PaymentJson, StatementJson};
+pub use jobs::{ContributionJson, RecordedWorkJson, ResearchProtocolJson, ShardsJson};
+pub use market::{AgreementJson, LetterJson, OfferJson, QuoteJson};
+pub use reservations::ReservationJson;
+pub use workload::WorkloadJson;
 
 /// Default number of rows per page.
 const LIMIT_DEFAULT: usize = 100;
@@ -37,6 +49,36 @@ pub struct View {
     pub body: Value,
     /// The value of `after` for the next page; `None` on the last page.
     pub next: Option<String>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Ledger")]
+pub struct LedgerJson {
+    /// UUID of the cluster
+    cluster: String,
+    /// Number of the last record in the journal
+    record: u64,
+    /// Hash of the journal, in hex
+    hash: String,
+    /// Number of the current block
+    height: u64,
+    /// Time of the ledger, in seconds since 1970
+    epoch: u64,
+    /// Number of the last event
+    seq: u64,
+    /// Hash of the current block, in hex
+    block_hash: String,
+    /// Number of accounts
+    accounts: usize,
+    /// Number of workers for sale
+    workers: usize,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Registry")]
+pub struct RegistryJson {
+    /// Account of the registry contract
+    registry_contract: String,
 }
 
 impl Ledger {
@@ -65,9 +107,9 @@ impl Ledger {
             ["accounts", name, "grants"] => self.grants_page(name.parse()?, query),
             ["earnings"] => self.earnings_page(query),
             ["tokens", contract, code] => query.row(self.token_json(contract.parse()?, code)?),
-            ["contracts", "jobs", "reg"] => {
-                query.row(json!({ "registry_contract": self.connected_registry().to_string() }))
-            }
+            ["contracts", "jobs", "reg"] => query.row(RegistryJson {
+                registry_contract: self.connected_registry().to_string(),
+            }),
             ["contracts", "jobs", "workers"] => {
                 self.contributions_page(ContributorRole::Worker, query)
             }
@@ -111,18 +153,18 @@ impl Ledger {
         }
     }
 
-    fn ledger_json(&self) -> Value {
-        json!({
-            "cluster": uuid(self.cluster),
-            "record": number_json(self.number()),
-            "hash": hex(&self.hash()),
-            "height": self.height(),
-            "epoch": self.epoch(),
-            "seq": self.seq,
-            "block_hash": hex(&self.block_hash()),
-            "accounts": self.accounts.by_name.len(),
-            "workers": self.market.offers.len(),
-        })
+    fn ledger_json(&self) -> LedgerJson {
+        LedgerJson {
+            cluster: uuid(self.cluster),
+            record: self.number(),
+            hash: hex(&self.hash()),
+            height: self.height(),
+            epoch: self.epoch(),
+            seq: self.seq,
+            block_hash: hex(&self.block_hash()),
+            accounts: self.accounts.by_name.len(),
+            workers: self.market.offers.len(),
+        }
     }
 
     /// Lists the most recent events. Older events are not kept.
@@ -197,9 +239,12 @@ impl ViewParameters {
     }
 
     /// Answers with a single row.
-    fn row(self, body: Value) -> Result<View> {
+    fn row(self, body: impl Serialize) -> Result<View> {
         self.finish()?;
-        Ok(View { body, next: None })
+        Ok(View {
+            body: json!(body),
+            next: None,
+        })
     }
 
     /// Returns the key after which the page starts, and the page. Call this method after `take` has
@@ -233,11 +278,12 @@ struct ViewPage {
 
 impl ViewPage {
     /// Adds rows, each with its key, until the page is full.
-    fn fill(self, rows: impl IntoIterator<Item = (String, Value)>) -> View {
+    fn fill(self, rows: impl IntoIterator<Item = (String, impl Serialize)>) -> View {
         let mut body = Vec::new();
         let mut size = 0;
         let mut last = None;
         for (key, row) in rows {
+            let row = json!(row);
             size += row.to_string().len();
             // Include the first row even if it exceeds the size limit, so that paging makes
             // progress.

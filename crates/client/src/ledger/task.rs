@@ -3,8 +3,12 @@
 //! A result is a job, and a detail is one of its chunks. The ledger maps results to jobs; their
 //! state comes from the masters.
 
+use std::collections::BTreeMap;
+
 use ledger::Rejection;
-use serde_json::{Map, Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::{Map, Value};
 use wire::record::{ChunkRecord, JobRecord};
 use wire::result::{Bundle, OutputEntry};
 use wire::{Cause, ChunkRange, ChunkSet, ChunkState, EntryKind, ErrorCode, JobId};
@@ -35,6 +39,103 @@ pub enum TaskStop {
     Cancel,
     /// Stops running details too.
     Kill,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "TaskResult")]
+pub struct TaskResultJson {
+    /// The same as result_id
+    pub id: u64,
+    /// Number of the result
+    pub result_id: u64,
+    /// Number of the task
+    pub task_id: u64,
+    /// The command. If empty, the image's default is used
+    #[schemars(with = "Vec<String>")]
+    pub command: Value,
+    /// Environment variables
+    #[schemars(with = "BTreeMap<String, String>")]
+    pub parameters: Value,
+    /// Number of executions
+    pub times: u64,
+    /// State of all executions together
+    #[schemars(extend("enum" = STATUSES))]
+    pub status: &'static str,
+    /// Time of the request, in seconds since 1970
+    pub submitted_at: Option<u64>,
+    /// Start of the first execution, in seconds since 1970
+    pub start: Option<u64>,
+    /// End of the last execution, in seconds since 1970
+    pub end: Option<u64>,
+    /// Seconds from start to end
+    pub duration: Option<u64>,
+    /// Number of executions with each status
+    #[schemars(with = "BTreeMap<String, u64>")]
+    pub counts: Map<String, Value>,
+    /// Number of the job, which has the logs and files. Null if it was deleted or is private
+    pub job: Option<u64>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "TaskDetail")]
+pub struct TaskDetailJson {
+    /// The same as detail_id
+    pub id: u64,
+    /// Number of the result
+    pub result_id: u64,
+    /// Number of the execution, unique across all results
+    pub detail_id: u64,
+    /// Number of the task
+    pub task_id: u64,
+    /// Number of the execution in its result, from 0
+    pub chunk: u32,
+    /// Number of the last attempt, from 1
+    pub attempt: u32,
+    /// State
+    #[schemars(extend("enum" = STATUSES))]
+    pub status: &'static str,
+    /// Time of the request, in seconds since 1970
+    pub submitted_at: Option<u64>,
+    /// Start, in seconds since 1970
+    pub start: Option<u64>,
+    /// End, in seconds since 1970
+    pub end: Option<u64>,
+    /// Seconds from start to end
+    pub duration: Option<u64>,
+    /// Exit code; 128 + N after signal N
+    pub exit_code: Option<u8>,
+    /// UUID of the worker
+    pub worker: Option<String>,
+    /// Name of the container: JOB.CHUNK.ATTEMPT
+    pub container_id: Option<String>,
+    /// CPU time in microseconds
+    pub cpu_us: Option<u64>,
+    /// Hash of the outputs. Null until it has succeeded, and while storage is not responding
+    pub output_digest: Option<String>,
+    /// Why it failed
+    pub error: Option<String>,
+    /// True if the execution was killed
+    pub kill_requested: bool,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "StoppedResult")]
+pub struct StoppedResultJson {
+    /// Number of the result
+    pub result_id: u64,
+    /// Number of the execution, if the request named one
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "u64")]
+    pub detail_id: Option<u64>,
+    /// Number of executions that were stopped
+    pub affected: u64,
+    /// The state now
+    #[schemars(extend("enum" = STATUSES))]
+    pub status: &'static str,
+    /// The execution was killed
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "bool")]
+    pub kill_requested: Option<bool>,
 }
 
 /// The progress of a result: the number of details in each of `STATUSES`, the start time of the
@@ -116,7 +217,7 @@ impl Connection {
         is_newest_first: bool,
         after: Option<&str>,
         limit: u32,
-    ) -> Result<(Vec<Value>, Option<String>), ClientError> {
+    ) -> Result<(Vec<TaskResultJson>, Option<String>), ClientError> {
         let task = filter
             .task
             .map(|task| format!("&task_id={task}"))
@@ -139,7 +240,7 @@ impl Connection {
         Ok((results.collect::<Result<_, ClientError>>()?, page.next))
     }
 
-    pub fn result(&mut self, id: &str) -> Result<Value, ClientError> {
+    pub fn result(&mut self, id: &str) -> Result<TaskResultJson, ClientError> {
         let run = self.run_of(id)?;
         Ok(result_json(&run, &self.progress(&run)?))
     }
@@ -151,7 +252,7 @@ impl Connection {
         id: &str,
         after: u64,
         limit: u32,
-    ) -> Result<(Vec<Value>, Option<u64>), ClientError> {
+    ) -> Result<(Vec<TaskDetailJson>, Option<u64>), ClientError> {
         let run = self.run_of(id)?;
         let first_detail = number(&run["first_detail_id"]);
         let first =
@@ -170,7 +271,7 @@ impl Connection {
         Ok((details.collect(), last.map(|last| first_detail + last)))
     }
 
-    pub fn detail(&mut self, id: &str, detail: &str) -> Result<Value, ClientError> {
+    pub fn detail(&mut self, id: &str, detail: &str) -> Result<TaskDetailJson, ClientError> {
         let (run, job, chunk) = self.find_detail(id, detail)?;
         let digest = self
             .output_digests(std::slice::from_ref(&chunk))?
@@ -220,7 +321,11 @@ impl Connection {
     }
 
     /// Stops the details of a result that have not ended.
-    pub fn stop_result(&mut self, id: &str, how: TaskStop) -> Result<Value, ClientError> {
+    pub fn stop_result(
+        &mut self,
+        id: &str,
+        how: TaskStop,
+    ) -> Result<StoppedResultJson, ClientError> {
         let run = self.run_of(id)?;
         let progress = self.progress(&run)?;
         if progress.is_over() {
@@ -244,7 +349,13 @@ impl Connection {
             }
         }
         let status = self.progress(&run)?.status();
-        Ok(json!({ "result_id": run["result_id"], "affected": affected, "status": status }))
+        Ok(StoppedResultJson {
+            result_id: number(&run["result_id"]),
+            detail_id: None,
+            affected,
+            status,
+            kill_requested: None,
+        })
     }
 
     /// Stops one detail. `Cancel` is for a waiting detail, `Kill` for a running one.
@@ -253,12 +364,9 @@ impl Connection {
         id: &str,
         detail: &str,
         how: TaskStop,
-    ) -> Result<Value, ClientError> {
+    ) -> Result<StoppedResultJson, ClientError> {
         let (run, job, chunk) = self.find_detail(id, detail)?;
-        let status = detail_json(&run, &job, &chunk, None)["status"]
-            .as_str()
-            .unwrap_or_default()
-            .to_owned();
+        let status = detail_json(&run, &job, &chunk, None).status;
         let (needed, code) = match how {
             TaskStop::Cancel => ("QUEUED", "detail_not_queued"),
             TaskStop::Kill => ("RUNNING", "detail_not_running"),
@@ -268,13 +376,13 @@ impl Connection {
         }
         let affected = self.cancel(job.job, Some(ChunkRange::one(chunk.chunk)))?;
         let after = self.detail(id, detail)?;
-        Ok(json!({
-            "result_id": run["result_id"],
-            "detail_id": after["detail_id"],
-            "affected": affected,
-            "status": after["status"],
-            "kill_requested": how == TaskStop::Kill,
-        }))
+        Ok(StoppedResultJson {
+            result_id: number(&run["result_id"]),
+            detail_id: Some(after.detail_id),
+            affected,
+            status: after.status,
+            kill_requested: Some(how == TaskStop::Kill),
+        })
     }
 
     fn run_of(&mut self, id: &str) -> Result<Value, ClientError> {
@@ -366,28 +474,28 @@ fn duration(start: Option<u64>, end: Option<u64>) -> Option<u64> {
     end.map(|end| start.map_or(0, |start| end.saturating_sub(start)))
 }
 
-fn result_json(run: &Value, progress: &Progress) -> Value {
+fn result_json(run: &Value, progress: &Progress) -> TaskResultJson {
     let start = seconds(progress.started_us);
     let end = seconds(progress.ended_us);
     let counts = STATUSES
         .iter()
         .zip(progress.counts)
         .map(|(name, count)| ((*name).to_owned(), count.into()));
-    json!({
-        "id": run["result_id"],
-        "result_id": run["result_id"],
-        "task_id": run["task_id"],
-        "command": run["command"],
-        "parameters": run["parameters"],
-        "times": run["times"],
-        "status": progress.status(),
-        "submitted_at": seconds(number(&run["submitted_us"])),
-        "start": start,
-        "end": end,
-        "duration": duration(start, end),
-        "counts": counts.collect::<Map<_, _>>(),
-        "job": progress.job,
-    })
+    TaskResultJson {
+        id: number(&run["result_id"]),
+        result_id: number(&run["result_id"]),
+        task_id: number(&run["task_id"]),
+        command: run["command"].clone(),
+        parameters: run["parameters"].clone(),
+        times: number(&run["times"]),
+        status: progress.status(),
+        submitted_at: seconds(number(&run["submitted_us"])),
+        start,
+        end,
+        duration: duration(start, end),
+        counts: counts.collect(),
+        job: progress.job,
+    }
 }
 
 fn detail_json(
@@ -395,7 +503,7 @@ fn detail_json(
     job: &JobRecord,
     chunk: &ChunkRecord,
     output_digest: Option<String>,
-) -> Value {
+) -> TaskDetailJson {
     let id = number(&run["first_detail_id"]) + u64::from(chunk.chunk);
     let has_started = chunk.started_at.is_some();
     let status = match chunk.state {
@@ -422,30 +530,33 @@ fn detail_json(
 
     let start = seconds(chunk.started_at.map_or(0, |at| at.0));
     let end = seconds(chunk.finished_at.map_or(0, |at| at.0));
-    json!({
-        "id": id,
-        "result_id": run["result_id"],
-        "detail_id": id,
-        "task_id": run["task_id"],
-        "chunk": chunk.chunk,
-        "attempt": chunk.attempt,
-        "status": STATUSES[status],
-        "submitted_at": seconds(number(&run["submitted_us"])),
-        "start": start,
-        "end": end,
-        "duration": duration(start, end),
-        "exit_code": exit_code,
-        "worker": chunk.node.map(|node| node.to_string()),
-        "container_id": has_started.then(|| format!("{}.{}.{}", job.number, chunk.chunk, chunk.attempt)),
-        "cpu_us": result.map(|result| result.cpu_us),
-        "output_digest": output_digest,
-        "error": error,
-        "kill_requested": status == 5,
-    })
+    TaskDetailJson {
+        id,
+        result_id: number(&run["result_id"]),
+        detail_id: id,
+        task_id: number(&run["task_id"]),
+        chunk: chunk.chunk,
+        attempt: chunk.attempt,
+        status: STATUSES[status],
+        submitted_at: seconds(number(&run["submitted_us"])),
+        start,
+        end,
+        duration: duration(start, end),
+        exit_code,
+        worker: chunk.node.map(|node| node.to_string()),
+        container_id: has_started
+            .then(|| format!("{}.{}.{}", job.number, chunk.chunk, chunk.attempt)),
+        cpu_us: result.map(|result| result.cpu_us),
+        output_digest,
+        error,
+        kill_requested: status == 5,
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
@@ -479,8 +590,8 @@ mod tests {
         };
         let result = result_json(&json!({}), &progress);
         assert_eq!(
-            (&result["start"], &result["end"], &result["duration"]),
-            (&json!(10), &json!(25), &json!(15))
+            (result.start, result.end, result.duration),
+            (Some(10), Some(25), Some(15))
         );
     }
 }

@@ -8,16 +8,18 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use super::jobs::ContributorRole;
 use super::rental::RentalUse;
 use crate::rate::Due;
-use crate::word::worded;
 use crate::{Name, Rate, Symbol};
 
 /// Maximum number of entries in an account's history.
 const RECENT_MAX: usize = 1_000;
 
-worded!(
-    /// The contract that pays for work.
-    Payer { Protocol = "protocols", Market = "agreements", Reservation = "reservations" }
-);
+/// The contract that pays for work.
+#[derive(Clone, Copy)]
+pub(crate) enum Payer {
+    Protocol,
+    Market,
+    Reservation,
+}
 
 /// A piece of work and its pay.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]

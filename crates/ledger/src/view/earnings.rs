@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use super::{View, ViewParameters, after_key, is_wanted, value};
-use crate::action::number_json;
 use crate::ledger::Ledger;
 use crate::rate::Due;
 use crate::reply::require;
@@ -14,6 +14,88 @@ use crate::table::earnings::{Earning, Payer, Relation, Work};
 use crate::table::rental::RentalUse;
 use crate::text::address;
 use crate::{Asset, Name, ProtocolKey, Result, Symbol};
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Payment")]
+pub struct PaymentJson {
+    /// Time, in seconds since 1970
+    epoch: u64,
+    /// The job, agreement or reservation
+    work: String,
+    /// Number of the job
+    job: Option<u64>,
+    /// worker, dispatcher or tester
+    role: &'static str,
+    /// The account that pays
+    customer: String,
+    /// The account that earns
+    account: String,
+    /// CPU time, or the duration of a rental
+    quantity: String,
+    /// Price for a unit
+    rate: String,
+    /// Amount; negative if this account has paid it
+    sum: String,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Statement")]
+pub struct StatementJson {
+    /// Name
+    account: String,
+    /// The amounts that it can spend
+    balances: Vec<String>,
+    /// Its money that is locked in funds and rentals
+    locked: Vec<LockedMoneyJson>,
+    /// What it has earned, by customer
+    earned: Vec<StatementRowJson>,
+    /// What it has spent, by seller
+    spent: Vec<StatementRowJson>,
+    /// Its total earnings, by token
+    earned_total: Vec<String>,
+    /// Its total spending, by token
+    spent_total: Vec<String>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "LockedMoney")]
+struct LockedMoneyJson {
+    /// The fund or lease
+    #[serde(rename = "for")]
+    purpose: String,
+    /// Amount
+    sum: String,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "StatementRow")]
+struct StatementRowJson {
+    /// The other account
+    with: String,
+    /// Amount
+    sum: String,
+    /// The part that is not paid yet
+    due: String,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Earnings")]
+pub struct EarningsJson {
+    /// The account that pays
+    customer: String,
+    /// The account that earns
+    account: String,
+    /// Amount earned from research protocols
+    protocols: String,
+    /// Amount earned in the market
+    agreements: String,
+    /// Amount earned with reservations
+    reservations: String,
+    /// Total of the three amounts
+    sum: String,
+    /// The part that is not paid yet
+    due: String,
+}
 
 /// An account's earnings and spending in one token.
 #[derive(Default)]
@@ -40,7 +122,7 @@ impl Ledger {
 
     /// An account's statement: its balance, its locked money, its earnings and spending, and the
     /// part of each that is not paid out yet.
-    pub(super) fn statement_json(&self, name: Name) -> Result<Value> {
+    pub(super) fn statement_json(&self, name: Name) -> Result<StatementJson> {
         self.accounts.expect(name)?;
 
         let mut earned = Vec::new();
@@ -63,30 +145,41 @@ impl Ledger {
 
             let turnover = sums.entry(symbol).or_default();
             if name == account {
-                earned.push(json!({ "with": customer.to_string(), "sum": sum, "due": due }));
+                earned.push(StatementRowJson {
+                    with: customer.to_string(),
+                    sum: sum.clone(),
+                    due: due.clone(),
+                });
                 turnover.earned = turnover.earned.plus(amount);
             }
             if name == customer {
-                spent.push(json!({ "with": account.to_string(), "sum": sum, "due": due }));
+                spent.push(StatementRowJson {
+                    with: account.to_string(),
+                    sum,
+                    due,
+                });
                 turnover.spent = turnover.spent.plus(amount);
             }
         }
 
         let earned_total = sums.iter().map(|(symbol, it)| due_text(it.earned, *symbol));
         let spent_total = sums.iter().map(|(symbol, it)| due_text(it.spent, *symbol));
-        Ok(json!({
-            "account": name.to_string(),
-            "balances": self.balances(name).map(|(_, balance)| balance.to_string()).collect::<Value>(),
-            "locked": self.locked_json(name),
-            "earned": earned,
-            "spent": spent,
-            "earned_total": earned_total.collect::<Value>(),
-            "spent_total": spent_total.collect::<Value>(),
-        }))
+        Ok(StatementJson {
+            account: name.to_string(),
+            balances: self
+                .balances(name)
+                .map(|(_, balance)| balance.to_string())
+                .collect(),
+            locked: self.locked_json(name),
+            earned,
+            spent,
+            earned_total: earned_total.collect(),
+            spent_total: spent_total.collect(),
+        })
     }
 
     /// The funds and rentals in which money of an account is locked.
-    fn locked_json(&self, name: Name) -> Vec<Value> {
+    fn locked_json(&self, name: Name) -> Vec<LockedMoneyJson> {
         let mut locked = Vec::new();
         for (ProtocolKey { researcher, .. }, protocol) in self
             .registry
@@ -94,9 +187,10 @@ impl Ledger {
             .iter()
             .filter(|(_, it)| it.fundaccount == name)
         {
-            locked.push(
-                json!({ "for": format!("fund of {researcher}"), "sum": protocol.fund.to_string() }),
-            );
+            locked.push(LockedMoneyJson {
+                purpose: format!("fund of {researcher}"),
+                sum: protocol.fund.to_string(),
+            });
         }
 
         for rental in self
@@ -105,7 +199,10 @@ impl Ledger {
             .filter(|rental| rental.buyer == name)
         {
             let purpose = format!("{}, with {}", rental_text(rental.usage), rental.seller);
-            locked.push(json!({ "for": purpose, "sum": Asset::money(rental.escrow).to_string() }));
+            locked.push(LockedMoneyJson {
+                purpose,
+                sum: Asset::money(rental.escrow).to_string(),
+            });
         }
         locked
     }
@@ -144,13 +241,16 @@ impl Ledger {
             )| {
                 let symbol = Symbol::new(*symbol).expect("the symbol belongs to a token");
                 let sum = |amount| Asset { amount, symbol }.to_string();
-                let mut row =
-                    json!({ "customer": customer.to_string(), "account": account.to_string() });
-                for (payer, total) in Payer::ALL.into_iter().zip(totals) {
-                    row[payer.word()] = sum(total.units()).into();
-                }
-                row["sum"] = sum(sum_of(totals).units()).into();
-                row["due"] = sum(self.due_between(*customer, *account, symbol).units()).into();
+                let total = |payer: Payer| sum(totals[payer as usize].units());
+                let row = EarningsJson {
+                    customer: customer.to_string(),
+                    account: account.to_string(),
+                    protocols: total(Payer::Protocol),
+                    agreements: total(Payer::Market),
+                    reservations: total(Payer::Reservation),
+                    sum: sum(sum_of(totals).units()),
+                    due: sum(self.due_between(*customer, *account, symbol).units()),
+                };
                 (format!("{customer}-{account}-{}", symbol.raw()), row)
             },
         )))
@@ -193,7 +293,7 @@ fn rental_text(usage: RentalUse) -> String {
 }
 
 /// A row of the history of `name`. Outgoing payments are negative.
-fn earning_json(name: Name, earning: &Earning) -> Value {
+fn earning_json(name: Name, earning: &Earning) -> PaymentJson {
     let (job, role, work, time, rate) = match earning.work {
         Work::Job {
             job,
@@ -237,15 +337,15 @@ fn earning_json(name: Name, earning: &Earning) -> Value {
         amount: sign * earning.work.earned().units(),
         symbol: earning.work.symbol(),
     };
-    json!({
-        "epoch": number_json(earning.epoch),
-        "work": work,
-        "job": job,
-        "role": role,
-        "customer": earning.customer.to_string(),
-        "account": earning.account.to_string(),
-        "quantity": format!("{}.{:06} s", time / 1_000_000, time % 1_000_000),
-        "rate": rate,
-        "sum": sum.to_string(),
-    })
+    PaymentJson {
+        epoch: earning.epoch,
+        work,
+        job,
+        role,
+        customer: earning.customer.to_string(),
+        account: earning.account.to_string(),
+        quantity: format!("{}.{:06} s", time / 1_000_000, time % 1_000_000),
+        rate,
+        sum: sum.to_string(),
+    }
 }

@@ -1,14 +1,121 @@
 //! Views of contributions, of the archive of completed work, and of research protocols (ledger spec
 //! §3.7).
 
+use schemars::JsonSchema;
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::{View, ViewParameters, after_key, is_wanted, pair};
-use crate::action::number_json;
+use crate::action::LargeNumber;
 use crate::ledger::Ledger;
 use crate::table::shards::{ColdSegment, RowKey, expect_shard, root_of};
 use crate::text::{base64, hex, uuid};
 use crate::{Contribution, ContributorRole, Name, Protocol, ProtocolKey, Result};
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Contribution")]
+pub struct ContributionJson {
+    /// Account of the worker
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String")]
+    worker: Option<String>,
+    /// Account of the dispatcher
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String")]
+    dispatcher: Option<String>,
+    /// Account of the researcher
+    researcher: String,
+    /// CPU time in microseconds
+    total_time: LargeNumber,
+    /// The part that is not paid yet
+    unpaid_time: LargeNumber,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "RecordedWork")]
+pub struct RecordedWorkJson {
+    /// Account of the worker
+    worker: String,
+    /// Account of the researcher
+    researcher: String,
+    /// CPU time in microseconds
+    time: LargeNumber,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Shards")]
+pub struct ShardsJson {
+    /// Hash of all recorded work, in hex
+    jobs_root: String,
+    /// The shards that are not empty
+    shards: Vec<ShardJson>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Shard")]
+struct ShardJson {
+    /// Number
+    shard: u16,
+    /// Hash of its rows, in hex
+    shard_root: String,
+    /// Number of rows in memory
+    rows: usize,
+    /// Files with further rows
+    segments: Vec<ShardSegmentJson>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "ShardSegment")]
+struct ShardSegmentJson {
+    /// UUID of the stored file
+    shard_uri: String,
+    /// SHA-256 hash of the file, in hex
+    digest: String,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "ResearchProtocol")]
+pub struct ResearchProtocolJson {
+    /// Title of the research
+    title: String,
+    /// Account of the owner
+    owner: String,
+    /// The account whose jobs it pays for
+    researcher: String,
+    /// Location of the data; may be empty
+    datadir: String,
+    /// The account that gave the fund
+    fundaccount: String,
+    /// Amount that is left
+    fund: String,
+    /// Contract of the token
+    tokencontract: String,
+    /// Pay of workers, such as 1 ZIG/cpu-hour
+    pay: String,
+    /// Pay of dispatchers
+    dispatcher_pay: String,
+    /// True if it pays only when payout is called
+    pay_by_hand: bool,
+    /// The part of the fund that is due
+    owed: String,
+    /// Nodes of other accounts that the protocol's owner has admitted
+    admitted: Vec<AdmittedWorkerJson>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "AdmittedWorker")]
+struct AdmittedWorkerJson {
+    /// Name of the node
+    node: String,
+    /// Its id in offers
+    node_id: String,
+    /// Its owner
+    account: String,
+    /// Number of CPUs that are used and paid for
+    cpus: u32,
+    /// admitted, or why it gets no work: dismissed, suspect, too_dear or not_offered
+    state: &'static str,
+}
 
 impl Ledger {
     pub(super) fn contributions_page(
@@ -36,7 +143,7 @@ impl Ledger {
         role: ContributorRole,
         who: Name,
         researcher: Name,
-    ) -> Result<Value> {
+    ) -> Result<ContributionJson> {
         Ok(contribution_json(
             role,
             who,
@@ -65,25 +172,34 @@ impl Ledger {
             let key = format!("{worker}-{time}");
             (
                 key,
-                json!({ "worker": worker, "researcher": researcher, "time": number_json(time) }),
+                RecordedWorkJson {
+                    worker,
+                    researcher,
+                    time: time.into(),
+                },
             )
         })))
     }
 
     /// The hash of the archive, and its non-empty shards.
-    pub(super) fn shards_json(&self) -> Value {
+    pub(super) fn shards_json(&self) -> ShardsJson {
         let roots = self.jobs.shards.roots();
         let shards = self.jobs.shards.in_use().map(|(shard, rows, segments)| {
-            let segment =
-                |it: &ColdSegment| json!({ "shard_uri": uuid(it.file), "digest": hex(&it.digest) });
-            json!({
-                "shard": shard,
-                "shard_root": hex(&roots[usize::from(shard)]),
-                "rows": rows,
-                "segments": segments.iter().map(segment).collect::<Value>(),
-            })
+            let segment = |it: &ColdSegment| ShardSegmentJson {
+                shard_uri: uuid(it.file),
+                digest: hex(&it.digest),
+            };
+            ShardJson {
+                shard,
+                shard_root: hex(&roots[usize::from(shard)]),
+                rows,
+                segments: segments.iter().map(segment).collect(),
+            }
         });
-        json!({ "jobs_root": hex(&root_of(&roots)), "shards": shards.collect::<Value>() })
+        ShardsJson {
+            jobs_root: hex(&root_of(&roots)),
+            shards: shards.collect(),
+        }
     }
 
     /// The rows of a shard as they are stored in a file, in base64. Gateways decode it.
@@ -125,7 +241,7 @@ impl Ledger {
     }
 
     /// The owner's protocol for its own research, or else its first protocol.
-    pub(super) fn main_protocol_json(&self, owner: Name) -> Result<Value> {
+    pub(super) fn main_protocol_json(&self, owner: Name) -> Result<ResearchProtocolJson> {
         let own = self
             .protocols_after(Some(owner), None)
             .map(|(key, _)| key.researcher);
@@ -137,29 +253,51 @@ impl Ledger {
         self.protocol_json(owner, researcher.unwrap_or(owner))
     }
 
-    pub(super) fn protocol_json(&self, owner: Name, researcher: Name) -> Result<Value> {
+    pub(super) fn protocol_json(
+        &self,
+        owner: Name,
+        researcher: Name,
+    ) -> Result<ResearchProtocolJson> {
         Ok(self.shown_protocol(owner, researcher, self.registry.find(owner, researcher)?))
     }
 
-    fn shown_protocol(&self, owner: Name, researcher: Name, protocol: &Protocol) -> Value {
-        let admitted = protocol.admitted.iter().map(|(node, worker)| {
-            json!({
-                "node": worker.name,
-                "node_id": crate::node_id(node),
-                "account": worker.seller.to_string(),
-                "cpus": worker.cpus,
-                "state": self.admission_obstacle(protocol, researcher, *node).unwrap_or("admitted"),
-            })
-        });
-        let mut shown = protocol_json(owner, researcher, protocol);
-        shown["owed"] = crate::Asset {
+    fn shown_protocol(
+        &self,
+        owner: Name,
+        researcher: Name,
+        protocol: &Protocol,
+    ) -> ResearchProtocolJson {
+        let admitted = protocol
+            .admitted
+            .iter()
+            .map(|(node, worker)| AdmittedWorkerJson {
+                node: worker.name.clone(),
+                node_id: crate::node_id(node),
+                account: worker.seller.to_string(),
+                cpus: worker.cpus,
+                state: self
+                    .admission_obstacle(protocol, researcher, *node)
+                    .unwrap_or("admitted"),
+            });
+        let owed = crate::Asset {
             amount: self.owed(ProtocolKey { owner, researcher }).units(),
             ..protocol.fund
+        };
+
+        ResearchProtocolJson {
+            title: protocol.title.clone(),
+            owner: owner.to_string(),
+            researcher: researcher.to_string(),
+            datadir: protocol.datadir.clone(),
+            fundaccount: protocol.fundaccount.to_string(),
+            fund: protocol.fund.to_string(),
+            tokencontract: protocol.tokencontract.to_string(),
+            pay: protocol.pay.to_string(),
+            dispatcher_pay: protocol.dispatcher_pay.to_string(),
+            pay_by_hand: protocol.pays_by_hand,
+            owed: owed.to_string(),
+            admitted: admitted.collect(),
         }
-        .to_string()
-        .into();
-        shown["admitted"] = admitted.collect();
-        shown
     }
 }
 
@@ -168,26 +306,12 @@ fn contribution_json(
     who: Name,
     researcher: Name,
     it: Contribution,
-) -> Value {
-    json!({
-        role.word(): who.to_string(),
-        "researcher": researcher.to_string(),
-        "total_time": number_json(it.total_time),
-        "unpaid_time": number_json(it.unpaid_time),
-    })
-}
-
-fn protocol_json(owner: Name, researcher: Name, protocol: &Protocol) -> Value {
-    json!({
-        "title": protocol.title,
-        "owner": owner.to_string(),
-        "researcher": researcher.to_string(),
-        "datadir": protocol.datadir,
-        "fundaccount": protocol.fundaccount.to_string(),
-        "fund": protocol.fund.to_string(),
-        "tokencontract": protocol.tokencontract.to_string(),
-        "pay": protocol.pay.to_string(),
-        "dispatcher_pay": protocol.dispatcher_pay.to_string(),
-    "pay_by_hand": protocol.pays_by_hand,
-    })
+) -> ContributionJson {
+    ContributionJson {
+        worker: (role == ContributorRole::Worker).then(|| who.to_string()),
+        dispatcher: (role == ContributorRole::Dispatcher).then(|| who.to_string()),
+        researcher: researcher.to_string(),
+        total_time: it.total_time.into(),
+        unpaid_time: it.unpaid_time.into(),
+    }
 }

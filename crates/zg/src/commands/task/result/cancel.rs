@@ -3,6 +3,7 @@
 use clap::Args;
 use client::ledger::task::TaskStop;
 use client::report::Failure;
+use serde_json::json;
 use terminal::context::{CommandResult, Context};
 
 use crate::ui::json_text;
@@ -35,10 +36,11 @@ pub fn stop(
     how: TaskStop,
 ) -> Result<(), Failure> {
     let mut connection = context.connect()?;
-    let value = match detail {
+    let stopped = match detail {
         Some(detail) => connection.stop_detail(result, detail, how)?,
         None => connection.stop_result(result, how)?,
     };
+    let value = json!(stopped);
     context
         .output
         .value("result", value.clone(), || json_text::lines(&value));

@@ -1,6 +1,7 @@
 //! `zg task result details`.
 
 use clap::Args;
+use serde_json::json;
 use terminal::context::{CommandResult, Context};
 
 use super::list::PAGE_LENGTH;
@@ -22,7 +23,7 @@ impl DetailsCommand {
         let mut after = Some(0);
         while let Some(from) = after {
             let (page, next) = connection.details(result, from, PAGE_LENGTH)?;
-            rows.extend(page);
+            rows.extend(page.iter().map(|row| json!(row)));
             after = next;
         }
         let columns = [

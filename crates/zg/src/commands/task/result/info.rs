@@ -1,6 +1,7 @@
 //! `zg task result info`.
 
 use clap::Args;
+use serde_json::json;
 use terminal::context::{CommandResult, Context};
 
 use crate::ui::json_text;
@@ -16,7 +17,7 @@ impl InfoCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
         let Self { result } = self;
 
-        let value = context.connect()?.result(&result)?;
+        let value = json!(context.connect()?.result(&result)?);
         context
             .output
             .value("result", value.clone(), || json_text::lines(&value));

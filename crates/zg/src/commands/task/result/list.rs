@@ -2,6 +2,7 @@
 
 use clap::Args;
 use client::ledger::task::ResultFilter;
+use serde_json::json;
 use terminal::context::{CommandResult, Context};
 
 use crate::ui::ids;
@@ -31,7 +32,7 @@ impl ListCommand {
                 after.as_deref(),
                 PAGE_LENGTH,
             )?;
-            rows.extend(page);
+            rows.extend(page.iter().map(|row| json!(row)));
             after = next;
             if after.is_none() {
                 break;
