@@ -23,6 +23,7 @@ mod listener;
 mod mesos;
 mod metrics;
 mod openapi;
+mod person;
 mod personal;
 mod pool;
 mod problem;

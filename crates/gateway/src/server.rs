@@ -28,7 +28,7 @@ use crate::config::{Config, Error};
 use crate::field::{FieldType, JsonBody, ObjectType};
 use crate::images::Importer;
 use crate::listener::{LimitedAddress, LimitedListener};
-use crate::personal::Person;
+use crate::person::Person;
 use crate::pool::{Pool, TokenPools};
 use crate::problem::Problem;
 use crate::proxy::Proxy;

@@ -14,7 +14,7 @@ use super::archive::ArchiveItem;
 use super::backlog::{PendingReply, RequestKey};
 use super::entry::{MasterChange, creation_frame, hello_frame, import_frame, tick_frame};
 use super::event::{Action, LogLevel, Ticket, Turn};
-use super::raft::raft_id;
+use super::raft_id::raft_id;
 use super::state::{AcceptedJob, Membership};
 
 /// Maximum number of entries by which a learner may lag when it is promoted.

@@ -13,7 +13,7 @@ use super::Core;
 use super::backlog::{PendingReply, ReplyKind};
 use super::entry::MasterChange;
 use super::event::{ErrorReply, LogLevel, Turn};
-use super::raft::raft_id;
+use super::raft_id::raft_id;
 use super::state::RequestOutcome;
 
 impl Core {

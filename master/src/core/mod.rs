@@ -39,6 +39,7 @@ mod peers;
 mod presence;
 mod query;
 mod raft;
+mod raft_id;
 mod read_hints;
 mod reads;
 mod receive;
@@ -68,9 +69,10 @@ use crate::config::CoreConfig;
 pub use ::raft::eraftpb::{Entry, HardState};
 pub use backup::Backup;
 pub use event::{Action, Event, LogLevel, Persist, Ticket};
-pub use raft::{LogError, raft_id};
+pub use raft::LogError;
+pub use raft_id::raft_id;
 pub use recovery::{
-    RecoverError, Recovered, SnapshotHeader, check_snapshot, decode_snapshot, encode_snapshot,
+    RecoverError, Recovered, SnapshotHeader, SwitchError, check_snapshot, decode_snapshot, encode_snapshot,
 };
 
 use archive::Archiver;

@@ -6,7 +6,7 @@ use wire::health::DiskState;
 use wire::{BootNonce, ClientKey, Instant, NodeId};
 
 use super::notices::NOTICE_INTERVAL;
-use super::raft::raft_id;
+use super::raft_id::raft_id;
 
 /// This master's view of the other masters.
 #[derive(Debug)]

@@ -15,9 +15,9 @@ use raft::{Config as RaftConfig, ReadOnlyOption, SnapshotStatus, StateRole};
 use wire::limit::MIB;
 use wire::{Instant, NodeId};
 
+use super::raft_id::raft_id;
 use super::event::{Action, Persist, Ticket, Turn};
 use frame::SnapshotFile;
-pub use frame::raft_id;
 pub use log::{Log, LogError};
 
 /// Number of ticks without a leader after which a follower may campaign. The actual timeout is

@@ -55,6 +55,7 @@ mod timed_job;
 mod tries;
 mod unknown;
 mod usage;
+mod worker_boot;
 mod written;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -80,7 +81,7 @@ use forget::DeletedJobs;
 pub use graphs::JobGraph;
 pub use job::{AGE_DIVISOR, AcceptedJob, Holder, JobPlacement, event_ranges};
 pub use job_settings::JobSettings;
-pub use leases::WorkerBoot;
+pub use worker_boot::WorkerBoot;
 use node_index::NodeIndex;
 use outcome::Changed;
 pub use outcome::{AppliedEntry, Epoch, Membership, RequestOutcome};

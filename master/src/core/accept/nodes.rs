@@ -8,7 +8,7 @@ use super::super::Core;
 use super::super::backlog::RequestKey;
 use super::super::entry::{LeaseList, MasterChange, NodeChange};
 use super::super::event::ErrorReply;
-use super::super::raft::raft_id;
+use super::super::raft_id::raft_id;
 use super::super::state::Membership;
 use super::super::state::WorkerBoot;
 use super::{Check, PROPOSE, UNCHANGED, refuse};

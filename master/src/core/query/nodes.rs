@@ -8,7 +8,7 @@ use wire::record::{NodeHealth, NodeRecord, StatusRecord};
 use wire::{Instant, NodeId, NodeState, Role};
 
 use super::super::Core;
-use super::super::raft::raft_id;
+use super::super::raft_id::raft_id;
 use super::super::state::{Caller, Membership};
 use super::Asker;
 use super::page::by_position;

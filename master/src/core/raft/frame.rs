@@ -8,6 +8,8 @@ use wire::{
     BootNonce, DecodeError, FixedPart, Hash, NodeId, RaftMessage, Reader, U64, WallTime, Writer,
 };
 
+use super::super::raft_id::raft_id;
+
 /// The message types that masters exchange. A frame identifies the type by its position in this
 /// array.
 const STEPS: [MessageType; 10] = [
@@ -208,10 +210,4 @@ pub(in crate::core) fn decode(
 
     from.end()?;
     Ok(step)
-}
-
-/// The id by which raft-rs knows a node.
-pub fn raft_id(node: NodeId) -> u64 {
-    let (upper, lower) = node.halves();
-    (upper ^ lower).max(1)
 }

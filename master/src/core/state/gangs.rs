@@ -5,7 +5,7 @@ use wire::{ChunkRange, JobId, StatusState};
 
 use super::super::entry::{LeaseList, ResultBatch};
 use super::job::{Holder, Release};
-use super::leases::WorkerBoot;
+use super::worker_boot::WorkerBoot;
 use super::{AppliedEntry, State};
 
 impl State {

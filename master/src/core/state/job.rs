@@ -3,6 +3,7 @@
 mod changes;
 mod chunks;
 mod dependencies;
+mod file_requests;
 mod gang;
 mod holders;
 mod message;
@@ -25,7 +26,6 @@ use wire::{
 use super::super::entry::Submit;
 use super::canceled::CanceledRuns;
 use super::consistency::require;
-use super::file_requests::FileRequests;
 use super::job_settings::JobSettings;
 use super::results::ResultRuns;
 use super::tries::TryMap;
@@ -33,6 +33,8 @@ use changes::TERMINAL;
 pub use changes::{ChunkHolder, JobChanges, event_ranges};
 use dependencies::Dependencies;
 pub use dependencies::EndedChunks;
+use file_requests::FileRequests;
+pub use file_requests::PendingFileRequest;
 pub use gang::{Gang, GangWorkers};
 pub use holders::{AGE_DIVISOR, Holder, Release};
 use partial_outputs::PartialOutputs;

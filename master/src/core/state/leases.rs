@@ -2,32 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use wire::{ChunkSet, JobId};
 use wire::limit::{HELD_CHUNKS_MAX, LEASES_PER_REQUEST_MAX};
-use wire::record::NodeRecord;
-use wire::record::holding;
-use wire::{BootNonce, ChunkSet, JobId, NodeId};
+use wire::record::{NodeRecord, holding};
 
-use super::super::entry::{Abandon, Cancel, LeaseList, ResultBatch};
+use super::{AcceptedJob, AppliedEntry, Holder, State, WorkerBoot};
 use super::job::Release;
-use super::{AcceptedJob, AppliedEntry, Holder, State};
-
-/// One boot of a worker, that is, one run of its process.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, bilrost::Message)]
-pub struct WorkerBoot {
-    #[bilrost(1)]
-    pub worker: NodeId,
-    #[bilrost(2)]
-    pub boot: BootNonce,
-}
-
-impl WorkerBoot {
-    pub fn of_lost(lost: &wire::Lost) -> Self {
-        Self {
-            worker: lost.worker_uuid,
-            boot: lost.worker_boot,
-        }
-    }
-}
+use super::super::entry::{Abandon, Cancel, LeaseList, ResultBatch};
 
 impl LeaseList<'_> {
     pub fn sender(&self) -> WorkerBoot {

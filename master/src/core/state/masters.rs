@@ -7,7 +7,7 @@ use wire::{NodeId, Role};
 use wire::change::{MasterStep, NewMaster};
 
 use super::super::entry::{MasterChange, RequestError};
-use super::super::raft::raft_id;
+use super::super::raft_id::raft_id;
 use super::outcome::{AppliedEntry, Changed};
 use super::{Membership, State};
 

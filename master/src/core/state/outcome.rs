@@ -6,7 +6,7 @@ use wire::event::LogEvent;
 use wire::{BootNonce, BuildName, FileId, Hash, JobId, Lost, NodeId, Writer};
 
 use super::super::entry::RequestError;
-use super::leases::WorkerBoot;
+use super::worker_boot::WorkerBoot;
 
 /// Whether a master counts in majorities.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Enumeration)]

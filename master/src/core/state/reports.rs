@@ -7,7 +7,7 @@ use wire::{AccountId, FileClass, JobId, Lost, NodeId, StatusState};
 
 use super::super::entry::ResultBatch;
 use super::job::{ChunkHolder, JobChanges, Release};
-use super::leases::WorkerBoot;
+use super::worker_boot::WorkerBoot;
 use super::{AcceptedJob, AppliedEntry, Changed, RequestOutcome, State};
 
 impl State {

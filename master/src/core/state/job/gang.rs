@@ -8,7 +8,7 @@ use wire::result::ChunkResult;
 use wire::run::{Alike, Run};
 use wire::{Cause, ChunkRange, FileId, NodeId, WallTime};
 
-use super::super::leases::WorkerBoot;
+use super::super::worker_boot::WorkerBoot;
 use super::{AcceptedJob, ChunkHolder, Holder, JobChanges, Release};
 
 /// Maximum number of a job's chunks whose workers are remembered after their gangs have ended.
