@@ -15,17 +15,12 @@ pub use config::{Config, CoreConfig, Limits, Retention, Timings};
 /// Runs `zg-master` or `zg master` with the arguments that follow the name.
 pub fn main(arguments: Vec<std::ffi::OsString>) -> std::process::ExitCode {
     use shell::programs::{CHECK_SNAPSHOT, PRINT_BUILD, own_build};
-    use std::io::Read;
     use std::process::ExitCode;
 
     match &arguments[..] {
         [word] if word == PRINT_BUILD => println!("{}", own_build()),
         [word] if word == CHECK_SNAPSHOT => {
-            let mut bytes = Vec::new();
-            let read = std::io::stdin()
-                .read_to_end(&mut bytes)
-                .map_err(|error| error.to_string());
-            if let Err(why) = read.and_then(|_| core::check_snapshot(&bytes, own_build())) {
+            if let Err(why) = check_snapshot_on_stdin() {
                 eprintln!("{why}");
                 return ExitCode::FAILURE;
             }
@@ -33,4 +28,12 @@ pub fn main(arguments: Vec<std::ffi::OsString>) -> std::process::ExitCode {
         _ => return node::program::main(wire::Role::Master, arguments, shell::run),
     }
     ExitCode::SUCCESS
+}
+
+fn check_snapshot_on_stdin() -> Result<(), Box<dyn std::error::Error>> {
+    use std::io::Read;
+
+    let mut bytes = Vec::new();
+    std::io::stdin().read_to_end(&mut bytes)?;
+    Ok(core::check_snapshot(&bytes, shell::programs::own_build())?)
 }

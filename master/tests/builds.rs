@@ -83,6 +83,7 @@ fn a_build_names_the_record_that_it_does_not_know() {
     let (state, own) = (master.core.state(), compiled_build());
     let check = |state: &State, next: &BuildName| {
         check_snapshot(&encode_snapshot(1, state, &other_build(), next), &own)
+            .map_err(|error| error.to_string())
     };
     assert_eq!(check(state, &own), Ok(()));
     assert_eq!(

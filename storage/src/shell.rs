@@ -164,7 +164,7 @@ fn announced_endpoints(config: &Config, endpoint: &Endpoint) -> (String, String)
 struct FsyncFailed(PathBuf);
 
 struct Shell {
- endpoint: Endpoint,
+    endpoint: Endpoint,
     disk: StoreThreads,
     core: Storage,
     clock: Clock,

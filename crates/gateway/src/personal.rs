@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use client::Connection;
 use client::admin::usage::name_in_ledger;
-use wire::query::GetOwnAccount;
 use wire::Scope;
+use wire::query::GetOwnAccount;
 
 use crate::config::{Config, Error};
 use crate::listener::LimitedListener;

@@ -61,7 +61,10 @@ impl Proxy {
     pub fn check<'a>(&self, mut paths: impl Iterator<Item = &'a str>) -> Result<(), ProxyError> {
         let prefix = &self.prefix;
         match paths.find(|path| !prefix.is_empty() && below(prefix, path).is_some()) {
-            Some(path) => Err(ProxyError::Conflict { prefix: prefix.clone(), path: path.to_owned() }),
+            Some(path) => Err(ProxyError::Conflict {
+                prefix: prefix.clone(),
+                path: path.to_owned(),
+            }),
             None => Ok(()),
         }
     }

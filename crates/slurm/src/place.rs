@@ -21,7 +21,6 @@ pub fn request(matches: &ArgMatches, tasks: u32, nodes: u32) -> Result<JobReques
             .unwrap_or_default();
         value.split(',').filter(|item| !item.is_empty())
     };
-    
 
     let mut request = JobRequest {
         exclusive: matches.contains_id("exclusive"),
@@ -126,8 +125,10 @@ fn add_gres(request: &mut JobRequest, item: &str, times: u64) -> Result<(), Fail
                 .max(amount.saturating_mul(WHOLE)),
         ));
     } else {
-        let pool = name.parse::<PoolAmount>().map_err(|error| Failure::usage(error.to_string()))?;
- request.resource.push(PoolAmount { amount, ..pool });
+        let pool = name
+            .parse::<PoolAmount>()
+            .map_err(|error| Failure::usage(error.to_string()))?;
+        request.resource.push(PoolAmount { amount, ..pool });
     }
     Ok(())
 }
@@ -157,8 +158,11 @@ pub fn hosts(list: &str) -> Result<Vec<String>, Failure> {
 
 /// Expands a list such as `gpu[01-03,7],login` into at most `max` names.
 fn host_list(list: &str, max: usize) -> Result<Vec<String>, Failure> {
-    let wrong =
-        || Failure::usage(format!("'{list}' is not a list of at most {max} nodes, such as a,b or n[01-04]"));
+    let wrong = || {
+        Failure::usage(format!(
+            "'{list}' is not a list of at most {max} nodes, such as a,b or n[01-04]"
+        ))
+    };
     let mut hosts = Vec::new();
     let mut prefixes = vec![String::new()];
     let mut rest = list;

@@ -12,8 +12,8 @@ use super::Core;
 use super::backlog::RequestKey;
 use super::entry::{LogRequest, hello_frame};
 use super::event::{Action, ErrorReply, LogLevel, Received, Turn};
-use super::raft::frame::{self, Sender};
 use super::raft::StepError;
+use super::raft::frame::{self, Sender};
 use super::raft_id::raft_id;
 use super::state::Membership;
 

@@ -72,7 +72,8 @@ pub use event::{Action, Event, LogLevel, Persist, Ticket};
 pub use raft::LogError;
 pub use raft_id::raft_id;
 pub use recovery::{
-    RecoverError, Recovered, SnapshotHeader, SwitchError, check_snapshot, decode_snapshot, encode_snapshot,
+    RecoverError, Recovered, SnapshotHeader, SwitchError, check_snapshot, decode_snapshot,
+    encode_snapshot,
 };
 
 use archive::Archiver;

@@ -15,8 +15,8 @@ use raft::{Config as RaftConfig, ReadOnlyOption, SnapshotStatus, StateRole};
 use wire::limit::MIB;
 use wire::{Instant, NodeId};
 
-use super::raft_id::raft_id;
 use super::event::{Action, Persist, Ticket, Turn};
+use super::raft_id::raft_id;
 use frame::SnapshotFile;
 pub use log::{Log, LogError};
 

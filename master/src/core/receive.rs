@@ -225,7 +225,10 @@ impl Core {
         match access::admit(&self.state, sender, &received.message) {
             Ok(()) => Some(sender.by),
             Err(why) => {
-                turn.refuse_received(received, &ErrorReply::new(ErrorCode::NotAllowed, why));
+                turn.refuse_received(
+                    received,
+                    &ErrorReply::new(ErrorCode::NotAllowed, why.to_string()),
+                );
                 None
             }
         }

@@ -32,6 +32,19 @@ pub enum RecoverError {
     OtherBuild(BuildName),
 }
 
+/// Reports why a build cannot continue from the snapshot of a switch.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum SwitchError {
+    #[error("it cannot read the snapshot: {0}")]
+    Snapshot(DecodeError),
+    #[error("its program is build {0}")]
+    OtherBuild(BuildName),
+    #[error("it does not know a part of {record}")]
+    UnknownField { record: String },
+    #[error("it cannot read the state: {0}")]
+    State(DecodeError),
+}
+
 impl Recovered {
     /// Applies a `Persist`. Its entries replace the existing ones from the same index on. If it has
     /// a snapshot, all existing entries are dropped.
@@ -174,15 +187,14 @@ fn unpack(bytes: &[u8]) -> Result<(SnapshotHeader, Vec<u8>), DecodeError> {
 
 /// Checks that the build `own` can continue from the snapshot of a switch. The error names the
 /// record that the build cannot read.
-pub fn check_snapshot(bytes: &[u8], own: &BuildName) -> Result<(), String> {
-    let (header, state) =
-        unpack(bytes).map_err(|error| format!("it cannot read the snapshot: {error}"))?;
+pub fn check_snapshot(bytes: &[u8], own: &BuildName) -> Result<(), SwitchError> {
+    let (header, state) = unpack(bytes).map_err(SwitchError::Snapshot)?;
     if header.successor != *own {
-        return Err(format!("its program is build {own}"));
+        return Err(SwitchError::OtherBuild(own.clone()));
     }
     let loaded = State::decode(&state).map_err(|error| match State::unreadable_record(&state) {
-        Some(record) => format!("it does not know a part of {record}"),
-        None => format!("it cannot read the state: {error}"),
+        Some(record) => SwitchError::UnknownField { record },
+        None => SwitchError::State(error),
     })?;
     loaded.check_invariants();
     Ok(())

@@ -14,8 +14,8 @@ use wire::{
 };
 
 use super::event::{Action, LogLevel, Ticket, Turn};
-use super::raft::frame::SnapshotFile;
 use super::raft::Raft;
+use super::raft::frame::SnapshotFile;
 use super::raft_id::raft_id;
 use super::recovery::{SnapshotHeader, decode_snapshot, encode_snapshot};
 use super::state::State;

@@ -81,7 +81,6 @@ use forget::DeletedJobs;
 pub use graphs::JobGraph;
 pub use job::{AGE_DIVISOR, AcceptedJob, Holder, JobPlacement, event_ranges};
 pub use job_settings::JobSettings;
-pub use worker_boot::WorkerBoot;
 use node_index::NodeIndex;
 use outcome::Changed;
 pub use outcome::{AppliedEntry, Epoch, Membership, RequestOutcome};
@@ -93,6 +92,7 @@ use secrets::SecretTable;
 use timed_job::TimedJob;
 pub use tries::Tries;
 pub use usage::{UsageKey, day_of};
+pub use worker_boot::WorkerBoot;
 
 /// Everything that all masters agree on.
 ///

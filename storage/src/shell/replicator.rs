@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use content::{
-    FetchError, LocalIdentity, PutError, ReplicaAddress, ReplicaClient, ReplicaClients, Source, Stat, Store,
+    FetchError, LocalIdentity, PutError, ReplicaAddress, ReplicaClient, ReplicaClients, Source,
+    Stat, Store,
 };
 use node::{Clock, EndpointError};
 use wire::record::NodeRecord;
@@ -95,10 +96,7 @@ impl Replicator {
     ) -> Result<(), UnavailableNode> {
         let store = self.store.clone();
         let clock = self.clock;
-        let replica = self
-            .replicas
-            .to(&ReplicaAddress::of_node(to))
-            ?;
+        let replica = self.replicas.to(&ReplicaAddress::of_node(to))?;
         let until = clock.now() + LIST_TIME;
 
         // A single small file is sent without asking first whether the other node has it.
@@ -109,9 +107,7 @@ impl Replicator {
         };
         let known = match files {
             [file] if is_small(*file) => vec![false],
-            _ => replica
-                .have(files, REPLICATION_TIMEOUT)
-                ?,
+            _ => replica.have(files, REPLICATION_TIMEOUT)?,
         };
 
         for (file, is_known) in files.iter().zip(known) {

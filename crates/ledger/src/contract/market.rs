@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use borsh::BorshSerialize;
 
-use crate::word::worded;
 use super::rentals::{BLOCK_US, NewRental};
 use crate::arguments::unpack;
 use crate::crypto::sha256;
@@ -15,6 +14,7 @@ use crate::reply::{ensure, require};
 use crate::table::agreement::{Agreement, AgreementWorker};
 use crate::table::id::Address;
 use crate::table::rental::RentalUse;
+use crate::word::worded;
 use crate::{Name, Offer, PublicKey, Rate, Result};
 
 /// A client's purchase request.
@@ -130,8 +130,8 @@ impl Ledger {
         let (deal, testers, testing) = match found {
             Ok(found) => found,
             Err(no_deal) => {
-let reason = no_deal.word();
-emit!(self, "market.purchase_refused", client, reason);
+                let reason = no_deal.word();
+                emit!(self, "market.purchase_refused", client, reason);
                 return Ok(Bought {
                     change: value,
                     reason,
@@ -266,7 +266,10 @@ emit!(self, "market.purchase_refused", client, reason);
         refuse_if([
             (offer.seller == purchase.client, NoDeal::WorkerIsClient),
             (!offer.serves(purchase.client), NoDeal::NotOffered),
-            (!self.rentals.is_free(offer.machine.uuid), NoDeal::WorkerBusy),
+            (
+                !self.rentals.is_free(offer.machine.uuid),
+                NoDeal::WorkerBusy,
+            ),
             (offer.max_length < purchase.length, NoDeal::LengthTooLong),
             (!self.is_up(offer), NoDeal::WorkerDown),
             (!has_type, NoDeal::AppTypeMismatch),

@@ -6,9 +6,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{View, ViewParameters, after_key, pair};
-use crate::action::LargeNumber;
-use crate::action::ROLES;
-use crate::action::role_names;
+use crate::action::{LargeNumber, ROLES, role_names};
 use crate::ledger::Ledger;
 use crate::reply::require;
 use crate::table::accounts::Grant;

@@ -7,8 +7,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::{View, ViewParameters, after_key, is_wanted, value, words};
-use crate::action::LargeNumber;
-use crate::action::size_rate_text;
+use crate::action::{LargeNumber, size_rate_text};
 use crate::contract::market::{NoDeal, Purchase, block_price};
 use crate::contract::rentals::BLOCK_US;
 use crate::ledger::Ledger;

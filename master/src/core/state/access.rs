@@ -14,7 +14,7 @@ use wire::{AccountId, Audience, JobId, Record, Role, Scope, ToMaster};
 use wire::change::{AccessChange, JobStep, NodeStep, PinStep};
 use wire::usage::ProjectStep;
 
-use super::super::entry::{Cancel, JobChange, LogRequest, Submit};
+use super::super::entry::{Cancel, JobChange, LogRequest, RequestError, Submit};
 use super::admin_events::{EVENT_DAYS, RECENT_EVENTS_MAX};
 use super::{AcceptedJob, Caller, RequestOutcome, State, gateway_account};
 
@@ -38,11 +38,15 @@ impl MessageSender {
 
 /// Refuses a message that its sender may not send. Messages that change the log must also pass
 /// `check`.
-pub fn admit(state: &State, sender: MessageSender, message: &ToMaster<'_>) -> Result<(), String> {
+pub fn admit(
+    state: &State,
+    sender: MessageSender,
+    message: &ToMaster<'_>,
+) -> Result<(), RequestError> {
     let MessageSender { by, role, .. } = sender;
     // The holder of an invitation joins with this message, and `check` refuses its other uses.
     if let Some(why) = refusal(by).filter(|_| !matches!(message, ToMaster::ChangeAccess(..))) {
-        return Err(why.into());
+        return Err(RequestError::NotAllowed(why.into()));
     }
 
     let is_worker = matches!(by, Caller::Worker(_));
@@ -95,9 +99,9 @@ pub fn admit(state: &State, sender: MessageSender, message: &ToMaster<'_>) -> Re
             let subject = hello.subject;
             let claimed = Role::from_number(hello.role);
             match claimed.filter(|claimed| subject != node || !sender.has_role(&[*claimed])) {
-                Some(claimed) if !subject.is_nil() => {
-                    Err(format!("the sender may not register {claimed} {subject}"))
-                }
+                Some(claimed) if !subject.is_nil() => Err(RequestError::NotAllowed(format!(
+                    "the sender may not register {claimed} {subject}"
+                ))),
                 Some(_) | None => Ok(()),
             }
         }
@@ -145,11 +149,11 @@ pub fn admit(state: &State, sender: MessageSender, message: &ToMaster<'_>) -> Re
     }
 }
 
-fn require(is_allowed: bool, why: &str) -> Result<(), String> {
+fn require(is_allowed: bool, why: &str) -> Result<(), RequestError> {
     if is_allowed {
         Ok(())
     } else {
-        Err(why.to_owned())
+        Err(RequestError::NotAllowed(why.to_owned()))
     }
 }
 
@@ -159,13 +163,17 @@ fn admit_to_chunk(
     sender: MessageSender,
     job: JobId,
     verb: &str,
-) -> Result<(), String> {
+) -> Result<(), RequestError> {
     let MessageSender { by, scope, .. } = sender;
     if matches!(by, Caller::Worker(_)) {
-        return Err(format!("a worker may not {verb} the chunks of others"));
+        return Err(RequestError::NotAllowed(format!(
+            "a worker may not {verb} the chunks of others"
+        )));
     }
     if scope < Scope::Write {
-        return Err("this access token allows only reading".into());
+        return Err(RequestError::NotAllowed(
+            "this access token allows only reading".into(),
+        ));
     }
 
     // A job that the sender may not see is reported as nonexistent later.
@@ -174,14 +182,17 @@ fn admit_to_chunk(
         .get(&job)
         .filter(|job| may_see(by, job) && !owns(by, job))
     {
-        Some(job) => Err(format!("only {} may {verb} job {}", job.owner, job.number)),
+        Some(job) => Err(RequestError::NotAllowed(format!(
+            "only {} may {verb} job {}",
+            job.owner, job.number
+        ))),
         None => Ok(()),
     }
 }
 
 /// Refuses a query if the sender may not send queries of its kind. Answers to admitted queries
 /// contain only the data that the caller may see.
-fn admit_query(sender: MessageSender, query: &AnyQuery) -> Result<(), String> {
+fn admit_query(sender: MessageSender, query: &AnyQuery) -> Result<(), RequestError> {
     let MessageSender { by, role, scope } = sender;
     let is_operator = by.is_operator();
     let is_worker = matches!(by, Caller::Worker(_));
@@ -244,7 +255,10 @@ fn admit_query(sender: MessageSender, query: &AnyQuery) -> Result<(), String> {
     if is_allowed {
         Ok(())
     } else {
-        Err(format!("only {who} may send the query '{}'", query.word()))
+        Err(RequestError::NotAllowed(format!(
+            "only {who} may send the query '{}'",
+            query.word()
+        )))
     }
 }
 

@@ -19,25 +19,37 @@ use super::results::AcceptedResult;
 use super::tries::Tries;
 use super::{Changed, RequestOutcome, State};
 
+/// Why a range of chunks cannot form a segment. `job` is the number of the job.
+#[derive(Debug, thiserror::Error)]
+pub enum SegmentError {
+    #[error("{range:?} is not a valid segment of job {job}")]
+    Invalid { job: u64, range: ChunkRange },
+    #[error("{open} chunks of {range:?} of job {job} have not ended")]
+    Open {
+        job: u64,
+        range: ChunkRange,
+        open: u64,
+    },
+    #[error("{range:?} of job {job} is already archived")]
+    Archived { job: u64, range: ChunkRange },
+}
+
 impl AcceptedJob {
     /// Builds the segment of the chunks in `range`, which must all have ended and not be archived.
-    /// Otherwise `Err` contains the reason.
-    pub fn segment(&self, range: ChunkRange) -> Result<Segment, String> {
-        let number = self.number;
+    pub fn segment(&self, range: ChunkRange) -> Result<Segment, SegmentError> {
+        let job = self.number;
         if range.count == 0
             || range.count > SEGMENT_CHUNKS_MAX
             || !range.is_within(self.settings.chunk_count)
         {
-            return Err(format!("{range:?} is not a valid segment of job {number}"));
+            return Err(SegmentError::Invalid { job, range });
         }
         let open = self.open.count_in(range);
         if open > 0 {
-            return Err(format!(
-                "{open} chunks of {range:?} of job {number} have not ended"
-            ));
+            return Err(SegmentError::Open { job, range, open });
         }
         if self.segments.gaps(range) != [range] {
-            return Err(format!("{range:?} of job {number} is already archived"));
+            return Err(SegmentError::Archived { job, range });
         }
 
         let accepted = self.results.read(range);
@@ -190,7 +202,7 @@ impl State {
 
         let bytes = job
             .segment(range)
-            .map_err(RequestOutcome::refused)?
+            .map_err(|error| RequestOutcome::refused(error.to_string()))?
             .encode();
         if (content::hash_bytes(&bytes), bytes.len() as u64) != (file.hash, file.length) {
             let detail = format!("file {} is not {range:?} of job {}", file.file, job.number);

@@ -5,9 +5,9 @@
 //! does not record which chunk requested which file, so it grows with the data and not with the
 //! number of chunks.
 
-use wire::event::LogEvent;
-use wire::workspace::{ UPLOADS_MAX, WorkspaceUpload};
 use wire::JobId;
+use wire::event::LogEvent;
+use wire::workspace::{UPLOADS_MAX, WorkspaceUpload};
 
 use super::super::entry::NewFileRequests;
 use super::job::{PendingFileRequest, event_ranges};

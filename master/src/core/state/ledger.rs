@@ -19,6 +19,23 @@ use super::{AppliedEntry, RequestOutcome, State};
 /// Interval at which the signing keys of expired tokens are revoked, in seconds.
 const EXPIRY_CHECK_S: u64 = 60;
 
+/// Why a seller cannot offer a worker.
+#[derive(Debug, thiserror::Error)]
+enum OfferError {
+    #[error("'{seller}' has no worker to offer: run zg invite worker")]
+    NoWorker { seller: Name },
+    #[error("'{seller}' owns no worker '{word}': see zg node list")]
+    UnknownWorker { seller: Name, word: String },
+    #[error("'{seller}' has several workers: name one with --node")]
+    SeveralWorkers { seller: Name },
+    #[error("'{seller}' has several workers '{word}': use the uuid of one")]
+    AmbiguousName { seller: Name, word: String },
+    #[error(
+        "{name} cannot be sold: other accounts' jobs need a sandbox, and their own user ids and cgroups. Start it as root, and see its log"
+    )]
+    NotIsolated { name: String },
+}
+
 impl State {
     pub(super) fn command(
         &mut self,
@@ -60,7 +77,7 @@ impl State {
                 Ok(machine) => self.change_ledger(journal, |ledger| {
                     ledger.apply_on(command, Some(&machine), stamp)
                 }),
-                Err(why) => RequestOutcome::refused(why),
+                Err(why) => RequestOutcome::refused(why.to_string()),
             };
         }
         if let Some(stored) = Ledger::pushed_shard(command) {
@@ -169,7 +186,7 @@ impl State {
 
     /// Finds the worker that a seller offers, by its name or uuid. An empty name selects the
     /// seller's only worker.
-    fn machine_of(&self, seller: Name, word: &str) -> Result<OwnedWorker, String> {
+    fn machine_of(&self, seller: Name, word: &str) -> Result<OwnedWorker, OfferError> {
         let cluster = self.ledger.as_ref().map(Ledger::cluster_account);
         let is_own = |node: &&NodeRecord| {
             node.role == Role::Worker
@@ -192,32 +209,29 @@ impl State {
         let node = match found[..] {
             [node] => node,
             [] if word.is_empty() => {
-                return Err(format!(
-                    "'{seller}' has no worker to offer: run zg invite worker"
-                ));
+                return Err(OfferError::NoWorker { seller });
             }
             [] => {
-                return Err(format!(
-                    "'{seller}' owns no worker '{word}': see zg node list"
-                ));
+                return Err(OfferError::UnknownWorker {
+                    seller,
+                    word: word.into(),
+                });
             }
             _ if word.is_empty() => {
-                return Err(format!(
-                    "'{seller}' has several workers: name one with --node"
-                ));
+                return Err(OfferError::SeveralWorkers { seller });
             }
             _ => {
-                return Err(format!(
-                    "'{seller}' has several workers '{word}': use the uuid of one"
-                ));
+                return Err(OfferError::AmbiguousName {
+                    seller,
+                    word: word.into(),
+                });
             }
         };
 
         if self.owner_of_node(node.node).is_some() && !node.can_be_sold() {
-            return Err(format!(
-                "{} cannot be sold: other accounts' jobs need a sandbox, and their own user ids and cgroups. Start it as root, and see its log",
-                node.name
-            ));
+            return Err(OfferError::NotIsolated {
+                name: node.name.clone(),
+            });
         }
 
         let uuid = node.node.0;

@@ -2,14 +2,27 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ledger::{Name, ProtocolKey};
+use ledger::{Name, ProtocolKey, Rejection};
 use wire::job::{JobDemand, JobPayment, JobShape, JobSpec};
 use wire::resources::WHOLE;
 use wire::suspicion::Suspicion;
 use wire::usage::PAID_GRACE_MS_MAX;
-use wire::{JobId, NodeId, Role, WallTime};
+use wire::{AccountId, JobId, NodeId, Role, WallTime};
 
 use super::{AcceptedJob, AppliedEntry, JobPlacement, RequestOutcome, State};
+
+/// Why no protocol pays for a job.
+#[derive(Debug, thiserror::Error)]
+enum PaymentError {
+    #[error("this cluster has no ledger")]
+    NoLedger,
+    #[error(
+        "project {project} has no fund. Give it one: zg project fund {project} AMOUNT --pay RATE"
+    )]
+    NoFund { project: AccountId },
+    #[error("{}. See: zg ledger protocol add --help", .0.message)]
+    NoProtocol(Rejection),
+}
 
 impl State {
     /// The owner of the protocol that pays for a new job. `None` if the job is unpaid.
@@ -18,7 +31,9 @@ impl State {
             return Ok(None);
         };
         let refused = |why: String| RequestOutcome::refused(format!("cannot fund this job: {why}"));
-        let protocol = self.paying_protocol(payment).map_err(refused)?;
+        let protocol = self
+            .paying_protocol(payment)
+            .map_err(|error| refused(error.to_string()))?;
         let ProtocolKey { owner, researcher } = protocol;
         let ledger = self.ledger.as_ref().expect("it has the protocol");
 
@@ -39,25 +54,21 @@ impl State {
         }
     }
 
-    /// The protocol that a payment names, or the reason why there is none.
-    fn paying_protocol(&self, payment: JobPayment) -> Result<ProtocolKey, String> {
-        let ledger = self.ledger.as_ref().ok_or("this cluster has no ledger")?;
+    /// The protocol that a payment names.
+    fn paying_protocol(&self, payment: JobPayment) -> Result<ProtocolKey, PaymentError> {
+        let ledger = self.ledger.as_ref().ok_or(PaymentError::NoLedger)?;
 
         let project = payment.researcher;
         let mut owner = payment.protocol.map(Name::of);
         if owner.is_none() && self.projects.get(project).is_some() {
-            let missing = || {
-                format!(
-                    "project {project} has no fund. Give it one: zg project fund {project} AMOUNT --pay RATE"
-                )
-            };
-            owner = Some(self.fund_owner(project).ok_or_else(missing)?);
+            let missing = PaymentError::NoFund { project };
+            owner = Some(self.fund_owner(project).ok_or(missing)?);
         }
 
         let researcher = Name::of(payment.researcher);
         let (owner, _) = ledger
             .protocol_for(owner, researcher)
-            .map_err(|why| format!("{}. See: zg ledger protocol add --help", why.message))?;
+            .map_err(PaymentError::NoProtocol)?;
         Ok(ProtocolKey { owner, researcher })
     }
 

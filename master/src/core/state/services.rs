@@ -7,7 +7,9 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-use ledger::{ActiveWorkload, Category, ReservedContainer, ResultState, WorkloadId};
+use ledger::{
+    ActiveWorkload, Category, Name, Rejection, ReservedContainer, ResultState, WorkloadId,
+};
 use wire::event::LogEvent;
 use wire::job::{
     IMAGE_PATH, Input, JobAdditions, JobBody, JobSpec, RetryOn, RetryPolicy, Service, Volume,
@@ -16,7 +18,7 @@ use wire::{
     AccountId, Cause, FileId, FixedPart, Hash, JobId, JobState, NodeId, Record, SubmitJob, WallTime,
 };
 
-use super::super::entry::submit_of;
+use super::super::entry::{RequestError, submit_of};
 use super::job::{FailedRun, JobPlacement};
 use super::{AppliedEntry, State};
 
@@ -37,6 +39,19 @@ pub(super) struct Liveness<'a> {
     pub nodes: &'a [NodeId],
     /// The jobs of the running containers.
     pub jobs: &'a BTreeSet<JobId>,
+}
+
+/// Why a container cannot start.
+#[derive(Debug, thiserror::Error)]
+enum StartError {
+    #[error("{}", .0.message)]
+    Ledger(Rejection),
+    #[error("the cluster has no image '{name}': zg task add {name}")]
+    NoImage { name: String },
+    #[error("'{customer}' is no longer an account of the cluster, so it has no secrets")]
+    NoSecrets { customer: Name },
+    #[error(transparent)]
+    Job(#[from] RequestError),
 }
 
 impl State {
@@ -103,7 +118,7 @@ impl State {
         let Some(job) = self.jobs.get(&id) else {
             return match self.start_service(workload, applied) {
                 Ok(()) => None,
-                Err(why) => failed(why),
+                Err(why) => failed(why.to_string()),
             };
         };
 
@@ -155,11 +170,11 @@ impl State {
         &mut self,
         workload: ActiveWorkload,
         applied: &mut AppliedEntry<'_>,
-    ) -> Result<(), String> {
+    ) -> Result<(), StartError> {
         let ledger = self.ledger.as_ref().expect("the workload is in it");
         let container = ledger
             .reserved_container(workload.id)
-            .map_err(|why| why.message)?;
+            .map_err(StartError::Ledger)?;
         let stored = container
             .image
             .strip_prefix("file:")
@@ -174,8 +189,7 @@ impl State {
         });
         let image = image.filter(|(hash, _)| self.files.get(FileId::of(*hash)).is_some());
         let name = &container.image;
-        let (hash, length) = image
-            .ok_or_else(|| format!("the cluster has no image '{name}': zg task add {name}"))?;
+        let (hash, length) = image.ok_or_else(|| StartError::NoImage { name: name.clone() })?;
 
         let node = NodeId(container.node);
         let owner = self
@@ -184,14 +198,13 @@ impl State {
             .unwrap_or(AccountId::First);
         let is_owners = self.owner_of_secrets(container.customer) == Some(owner);
         if !container.secrets.is_empty() && !is_owners {
-            return Err(format!(
-                "'{}' is no longer an account of the cluster, so it has no secrets",
-                container.customer
-            ));
+            return Err(StartError::NoSecrets {
+                customer: container.customer,
+            });
         }
 
         let frame = frame_of(workload, &container, hash, length, self.free_port(node));
-        let submit = submit_of(&frame).map_err(|error| error.to_string())?;
+        let submit = submit_of(&frame)?;
         let number = self.add_job(&submit, owner);
         let job = self.jobs.get_mut(&submit.job).expect("it was just added");
         job.placement = Some(JobPlacement::on(node));
