@@ -21,8 +21,8 @@ use wire::credit::{FAILING_STREAK, StreakFailure};
 use wire::{AccountId, Instant, JobId, NodeId};
 
 use super::LoadBalancer;
+use super::failure_window::{FailureWindow, Verdict};
 use super::log_view::JobView;
-use super::window::{FailureWindow, Verdict};
 use super::worker_view::WorkerView;
 
 /// Number of workers on which a job must fail to be blamed.

@@ -10,11 +10,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use wire::{Instant, JobId, NodeId};
 
 use super::capacity_index::{CapacityIndex, CapacityKey, ListedCapacity};
+use super::failure_window::Verdict;
 use super::load::{JobLoad, WorkerLoad, freeings};
 use super::log_view::JobView;
 use super::order::{JobRank, Order, Tier, Turn, WaitingJob};
 use super::reservation::KeptWorkers;
-use super::window::Verdict;
 use super::worker_view::{Silence, UNANSWERED_MAX};
 use super::{LoadBalancer, Timer};
 

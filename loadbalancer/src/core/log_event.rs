@@ -16,8 +16,8 @@ use wire::{
 };
 
 use super::LoadBalancer;
+use super::failure_window::Verdict;
 use super::log_view::{JobView, KnownEpoch};
-use super::window::Verdict;
 use super::worker_view::{Claim, HeldState};
 
 impl LoadBalancer {

@@ -17,11 +17,11 @@ use wire::{
     NodeId,
 };
 
+use super::failure_window::Verdict;
 use super::holders::ChunkHolders;
 use super::job_data::JobData;
 use super::order::{Turn, WaitingJob};
 use super::quota_usage::Claimant;
-use super::window::Verdict;
 
 /// Maximum number of ranges that are examined to find chunks that have not failed on a worker.
 const UNTRIED_LOOKS_MAX: usize = 64;

@@ -19,6 +19,7 @@ mod data_table;
 mod dispatch;
 mod epoch;
 mod explain;
+mod failure_window;
 mod gang;
 mod health;
 mod holders;
@@ -42,7 +43,6 @@ mod search;
 mod sending;
 mod snapshot;
 mod watch;
-mod window;
 mod worker_view;
 
 use std::cell::Cell;

@@ -9,8 +9,8 @@ use wire::range_map::complement;
 use wire::{BootNonce, ChunkRange, ChunkSet, ChunkState, JobId, NodeId};
 
 use super::LoadBalancer;
+use super::failure_window::Verdict;
 use super::log_view::{JobView, KnownEpoch};
-use super::window::Verdict;
 
 impl LoadBalancer {
     /// Replaces the view with a snapshot, and requests an inventory from every worker.

@@ -19,9 +19,9 @@ use wire::{
 };
 
 use super::capacity_index::ListedCapacity;
+use super::failure_window::FailureWindow;
 use super::load::{Freeing, JobLoad, LoadCapacity, SentRange, WorkerLoad};
 use super::log_view::{JobRefusal, JobView, LogView};
-use super::window::FailureWindow;
 
 /// Maximum number of unanswered commands per worker. At this limit, the worker gets no new
 /// commands.

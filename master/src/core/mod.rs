@@ -19,6 +19,7 @@ mod accept;
 mod archive;
 mod backlog;
 mod backup;
+mod build_switch;
 mod clocks;
 mod cover;
 mod duties;
@@ -37,6 +38,7 @@ mod notices;
 mod output;
 mod peers;
 mod presence;
+mod primary_balancer;
 mod query;
 mod raft;
 mod raft_id;
@@ -51,8 +53,6 @@ mod snapshots;
 pub mod state;
 mod state_hash;
 mod streams;
-mod succession;
-mod switch;
 mod task;
 mod watch;
 
@@ -78,6 +78,7 @@ pub use recovery::{
 
 use archive::Archiver;
 use backlog::{Backlog, ReplyKind, RequestKey};
+use build_switch::{Departure, PendingSwitch};
 use clocks::MasterClocks;
 use ephemeral_workers::EphemeralWorkerWatch;
 use event::Turn;
@@ -87,6 +88,7 @@ use leases::LeaseWatch;
 use output::OutputRelay;
 use peers::MasterPeers;
 use presence::Presence;
+use primary_balancer::Succession;
 use raft::Raft;
 use read_hints::ReadHints;
 use reads::PendingReads;
@@ -95,8 +97,6 @@ use snapshots::Snapshots;
 use state::{AdminEvents, State};
 use state_hash::StateHashes;
 use streams::ParkedRequests;
-use succession::Succession;
-use switch::{Departure, PendingSwitch};
 use watch::{Topic, WatchSource, Watchers};
 
 /// Number of ticks after a restart during which a master takes no part in elections. If there is a

@@ -8,11 +8,12 @@ pub mod access;
 mod access_change;
 mod admin_events;
 mod adoption;
+mod aging_clock;
+mod agreement_checks;
 mod allocators;
 mod archive;
 mod billing_clock;
 mod canceled;
-mod checks;
 mod consistency;
 mod cover;
 mod definitions;
@@ -23,22 +24,21 @@ mod files;
 mod forget;
 mod gangs;
 mod graphs;
-mod identity;
 mod indexes;
 mod job;
 mod job_change;
 mod job_end;
 mod job_settings;
 mod journal;
-mod leaps;
 mod leases;
 mod ledger;
+mod ledger_keys;
 mod masters;
 mod meter;
 mod node_index;
 mod nodes;
 mod outcome;
-mod paid;
+mod paid_jobs;
 mod projects;
 mod quotas;
 mod redundant_runs;
@@ -48,15 +48,15 @@ mod results;
 mod reuse;
 mod secrets;
 mod services;
-mod serving;
 mod snapshot;
 mod submit;
 mod timed_job;
 mod tries;
-mod unknown;
+mod unreadable;
 mod usage;
+mod worker_access;
 mod worker_boot;
-mod written;
+mod written_results;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -208,7 +208,7 @@ pub struct State {
     #[bilrost(30)]
     pub recovery: restore::RecoveryHistory,
     #[bilrost(31)]
-    pub(crate) leaps: leaps::Leaps,
+    pub(crate) leaps: aging_clock::Leaps,
     #[bilrost(32)]
     pub recent_use: RecentUse,
     /// The account whose request is being applied. After a panic, this identifies the account that

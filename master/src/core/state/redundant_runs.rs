@@ -24,7 +24,7 @@ use wire::{AccountId, ChunkRange, ChunkSet, JobId, NodeId, Role, WallTime};
 
 use super::super::entry::submit_of;
 use super::job::{JobChanges, JobPlacement};
-use super::paid::protocol_of;
+use super::paid_jobs::protocol_of;
 use super::{AcceptedJob, AppliedEntry, RequestOutcome, State};
 
 /// Maximum number of redundant runs that a job may request. The same limit applies to the runs that
