@@ -7,14 +7,14 @@ use client::Connection;
 use ledger::action::LargeNumber;
 use schemars::JsonSchema;
 use serde::Serialize;
-use serde_json::{Value, json, Map};
-use wire::{ChunkState, NodeState, Role};
+use serde_json::{Map, Value, json};
 use wire::query::{ListJobs, Page, Paging};
 use wire::record::{ChunkRecord, JobRecord, NodeRecord};
+use wire::{ChunkState, NodeState, Role};
 
 use crate::call::{BodyKind, Call, Route, get, post};
-use crate::field::{LIMIT, LIMIT_MAX, NUMBER, objects, optional, derived};
 use crate::field::FieldType::{Text, Word};
+use crate::field::{LIMIT, LIMIT_MAX, NUMBER, derived, objects, optional};
 use crate::problem::Problem;
 use crate::reply::{self, ApiResult};
 
@@ -243,7 +243,8 @@ impl Contributors {
 
     /// Returns the attributes and contributions of a node.
     fn of(&self, node: &NodeRecord) -> (Attributes, Vec<ContributionJson>) {
-        let account = client::admin::usage::name_in_ledger(node.account.unwrap_or_default()).to_string();
+        let account =
+            client::admin::usage::name_in_ledger(node.account.unwrap_or_default()).to_string();
         let role = if node.role == Role::Worker {
             "worker"
         } else {

@@ -5,16 +5,18 @@ use std::collections::BTreeMap;
 use axum::http::StatusCode;
 use client::ledger::argument::describe;
 use ledger::{Kind, action};
-use schemars::{Schema, SchemaGenerator, json_schema, JsonSchema};
 use schemars::generate::SchemaSettings;
 use schemars::transform::{RecursiveTransform, Transform};
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde_json::{Map, Value, json};
 
-use crate::route;
 use crate::call::{BodyKind, Route, Success};
-use crate::field::{ACCOUNT, AGREEMENT, ApiField, COUNT, FieldType, ObjectType, WORKLOAD_ID, derived};
+use crate::field::{
+    ACCOUNT, AGREEMENT, ApiField, COUNT, FieldType, ObjectType, WORKLOAD_ID, derived,
+};
 use crate::ledger::{self as commands, CommandReplyJson};
 use crate::problem::ProblemJson;
+use crate::route;
 
 /// Builds the OpenAPI document. `server` is the URL of the gateway as its users see it.
 pub fn document(server: &str) -> Value {

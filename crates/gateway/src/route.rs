@@ -2,14 +2,18 @@
 //! OpenAPI document, come from this list.
 
 use axum::http::Method;
-use client::json::{AccountShareJson, CallerJson, CanceledJobJson, ChunkJson, ClusterStatusJson, DeletedFileJson, DrainedNodeJson, ExplanationJson, FileRecordJson, JobInputJson, JobJson, NodeJson, PartialUploadJson, ResultTableJson, StoredFileJson, SubmittedJobJson};
+use client::json::{
+    AccountShareJson, CallerJson, CanceledJobJson, ChunkJson, ClusterStatusJson, DeletedFileJson,
+    DrainedNodeJson, ExplanationJson, FileRecordJson, JobInputJson, JobJson, NodeJson,
+    PartialUploadJson, ResultTableJson, StoredFileJson, SubmittedJobJson,
+};
 use client::request::{GraphRequest, JobRequest};
 use wire::Scope;
 
-use crate::{cluster, files, jobs, ledger, mesos, metrics, tasks};
 use crate::call::{BodyKind, Route, Success, get, post, stream};
-use crate::field::{AFTER, ApiField, COUNT, LAST, LIMIT, NUMBER, derived, optional, required};
 use crate::field::FieldType::{self, Flag, List, Pattern, Text, Word};
+use crate::field::{AFTER, ApiField, COUNT, LAST, LIMIT, NUMBER, derived, optional, required};
+use crate::{cluster, files, jobs, ledger, mesos, metrics, tasks};
 
 const USAGE: &[ApiField] = &[
     optional(

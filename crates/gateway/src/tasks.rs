@@ -5,25 +5,29 @@
 //! job. The ledger stores how they belong together; their states come from the masters, as for any
 //! other job.
 
-use axum::http::{Method, StatusCode};
 use axum::http::header::LOCATION;
+use axum::http::{Method, StatusCode};
 use client::Connection;
-use client::ledger::task::{ResultFilter, STATUSES, TaskStop};
-use client::task::{StoppedResultJson, TaskDetailJson, TaskResultJson};
-use ledger::{Kind, Name, TaskStatus};
+use client::ledger::task::{
+    ResultFilter, STATUSES, StoppedResultJson, TaskDetailJson, TaskResultJson, TaskStop,
+};
 use ledger::tasks::TIMES_MAX;
+use ledger::{Kind, Name, TaskStatus};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use wire::{ErrorCode, Scope};
 
-use crate::uploads;
 use crate::call::{BodyKind, Call, LIMIT_DEFAULT, Route, Success, get, post};
-use crate::field::{ACCOUNT, AFTER, ApiField, LAST, LIMIT, LIMIT_MAX, NUMBER, PAIRS, TEXTS, UUID, objects, optional, required, derived};
 use crate::field::FieldType::{Either, Flag, Number, Text, Word};
+use crate::field::{
+    ACCOUNT, AFTER, ApiField, LAST, LIMIT, LIMIT_MAX, NUMBER, PAIRS, TEXTS, UUID, derived, objects,
+    optional, required,
+};
 use crate::problem::Problem;
 use crate::reply::{self, ApiResult};
 use crate::signer::Signer;
+use crate::uploads;
 
 objects! {
     CREATE "TaskRequest" {

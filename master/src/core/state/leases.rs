@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wire::{ChunkSet, JobId};
 use wire::limit::{HELD_CHUNKS_MAX, LEASES_PER_REQUEST_MAX};
 use wire::record::{NodeRecord, holding};
+use wire::{ChunkSet, JobId};
 
-use super::{AcceptedJob, AppliedEntry, Holder, State, WorkerBoot};
-use super::job::Release;
 use super::super::entry::{Abandon, Cancel, LeaseList, ResultBatch};
+use super::job::Release;
+use super::{AcceptedJob, AppliedEntry, Holder, State, WorkerBoot};
 
 impl LeaseList<'_> {
     pub fn sender(&self) -> WorkerBoot {
