@@ -22,16 +22,17 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use node::file_systems::read_mounts;
 use rustix::process::{Pid, Signal, getpid, getppid, kill_process};
 use wire::NodeId;
+use wire::job::as_path;
 
 use crate::linux::clock::now;
 use crate::linux::process_tree::is_ending;
+use crate::protocol::settings::SlotSettings;
 pub use hierarchy::own_memory_limit;
-use hierarchy::{MEMORY, own_group};
+use hierarchy::{Hierarchies, MEMORY};
 pub(crate) use limit::{CpuTime, Memory, OomScore};
-use limit::{with_path, write};
+use limit::{statistic, with_path, write};
 
 /// Maximum number of processes and threads in a slot. It suffices for ordinary programs and keeps a
 /// fork bomb from exhausting the machine.
@@ -78,11 +79,10 @@ impl Groups {
     /// Creates the parent cgroup for the worker `node`, and kills processes that an earlier worker
     /// left in it.
     pub fn open(node: NodeId) -> io::Result<Groups> {
-        let own = fs::read_to_string("/proc/self/cgroup")?;
-        let mounts = read_mounts()?;
+        let hierarchies = Hierarchies::read()?;
         let mut groups = Groups::none();
         for controller in [MEMORY, PIDS, CPU, CPU_ACCOUNTING] {
-            let opened = match own_group(&own, &mounts, controller) {
+            let opened = match hierarchies.usable_group(controller) {
                 Some(base) => groups.add(&base, node, controller),
                 None => Err(io::Error::other(format!(
                     "this machine has no usable {controller} controller"
@@ -296,13 +296,13 @@ impl ParentGroup {
 }
 
 impl Group {
-    /// Returns the cgroup with the given directories, which a slot process receives as arguments.
-    pub fn at(directories: Vec<PathBuf>) -> Option<Group> {
-        if directories.is_empty() {
-            None
-        } else {
-            Some(Group(directories))
-        }
+    /// Returns the cgroup that a slot process receives in its settings, if there is one.
+    pub(crate) fn of(settings: &SlotSettings) -> Option<Group> {
+        let directories = settings
+            .group
+            .iter()
+            .map(|path| as_path(path.to_bytes()).to_owned());
+        (!settings.group.is_empty()).then(|| Group(directories.collect()))
     }
 
     pub fn directories(&self) -> &[PathBuf] {
@@ -414,12 +414,6 @@ fn memory_used(directory: &Path) -> Option<u64> {
     let either =
         |version_1, version_2| statistic(&text, version_1).or_else(|| statistic(&text, version_2));
     Some(either("total_rss", "anon")? + either("total_shmem", "shmem").unwrap_or(0))
-}
-
-/// The number in the line `NAME NUMBER` of a kernel file.
-fn statistic(text: &str, name: &str) -> Option<u64> {
-    text.lines()
-        .find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
 }
 
 /// Returns `zg-NODE`, given the directory of a slot's cgroup.

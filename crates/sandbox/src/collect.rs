@@ -27,11 +27,17 @@ use std::mem::MaybeUninit;
 use std::os::fd::{AsRawFd, OwnedFd};
 
 use libc::pid_t;
-use rustix::fs::{MemfdFlags, memfd_create};
+use rustix::fs::{MemfdFlags, Mode, OFlags, memfd_create};
 use rustix::process::Signal;
+use wire::job::as_path;
 
 use crate::cgroup::GroupExit;
-use crate::protocol::pack::{OuterArea, PackOrder, WorkspaceAreas};
+use crate::copy_mode::stamp::open_stamps;
+use crate::linux::path::open_path;
+use crate::linux::syscall::fork;
+use crate::protocol::pack::{OuterArea, PackOrder, PackScope, WorkingDirectory, WorkspaceAreas};
+use crate::protocol::paths::DELETIONS;
+use crate::rootfs::Sandbox;
 use crate::security::child;
 use fast_path::Additions;
 use pack::SourceFiles;
@@ -53,10 +59,48 @@ pub(crate) struct PackFiles {
     pub(crate) machine_overlay: Option<OwnedFd>,
     /// The stamps of the copies, if the run has some.
     pub(crate) stamps: Option<File>,
-    /// The record of `collect/deletion_watch.rs`, if the run has one and another attempt may follow.
+    /// The record of `collect/deletion_watch.rs`, if the run has one and another attempt may
+    /// follow.
     pub(crate) deletions: Option<File>,
     /// True if this process sees the files as the program did.
     pub(crate) is_in_sandbox: bool,
+}
+
+impl PackFiles {
+    pub(crate) fn open(sandbox: &Sandbox, order: &PackOrder) -> io::Result<Self> {
+        let container = match order.directory {
+            WorkingDirectory::Container(_) => open_path(&sandbox.slot_path("container/upper")).ok(),
+            WorkingDirectory::Slot | WorkingDirectory::Machine(_) => None,
+        };
+        let slot = open_path(&sandbox.slot_path("zg"))?;
+        let inputs = order
+            .inputs
+            .as_ref()
+            .and_then(|inputs| open_path(as_path(sandbox.host_path(inputs).to_bytes())).ok());
+        let overlay = order.machine_overlay.as_ref();
+        let overlay = overlay.and_then(|path| open_path(as_path(path.to_bytes())).ok());
+        let has_copies = order.has_copies && order.directory == WorkingDirectory::Slot;
+        let stamps = has_copies.then(|| open_stamps(sandbox)).transpose()?;
+        let is_passed_on = matches!(order.scope, PackScope::Save | PackScope::PartialOutputs);
+        let deletions = is_passed_on.then(|| sandbox.slot_path(DELETIONS));
+
+        Ok(Self {
+            deletions: deletions.and_then(|path| File::open(path).ok()),
+            machine_overlay: overlay,
+            stamps,
+            slot,
+            container,
+            inputs,
+            is_in_sandbox: sandbox.confines(),
+        })
+    }
+}
+
+/// Creates the file that the packer writes.
+pub(crate) fn create_pack(sandbox: &Sandbox, order: &PackOrder) -> io::Result<File> {
+    let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+    let path = sandbox.host_path(&order.pack);
+    Ok(rustix::fs::open(&*path, flags, Mode::RUSR | Mode::WUSR)?.into())
 }
 
 /// Starts the packer and returns its process id. The packer exits with 0 if it has written the
@@ -68,7 +112,7 @@ pub(crate) fn start(
     pack: &File,
     exit: Option<&GroupExit>,
 ) -> io::Result<pid_t> {
-    child::fork(|| {
+    let pid = fork(|| {
         if let Some(exit) = exit {
             exit.leave();
         }
@@ -83,7 +127,8 @@ pub(crate) fn start(
         child::confine(order.user.as_ref(), needed)?;
 
         pack::pack(order, &files, pack, SourceFiles::Consumed)
-    })
+    })?;
+    Ok(pid)
 }
 
 /// Packs in this process, and returns the pack. Does not modify any of the `additions`.

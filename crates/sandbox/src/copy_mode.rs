@@ -2,14 +2,15 @@
 //! workspace, match the inputs.
 //!
 //! It replaces the overlay in copy mode, and on machines where overlays do not work. The directory
-//! may be empty, or as the job's previous chunk left it. A file whose stamp (`copy_mode/stamp.rs`) is
-//! unchanged is kept, so a large input is copied once per slot. Everything else is deleted, and
+//! may be empty, or as the job's previous chunk left it. A file whose stamp (`copy_mode/stamp.rs`)
+//! is unchanged is kept, so a large input is copied once per slot. Everything else is deleted, and
 //! copied again if it is an input. The kernel makes a reflink instead of a copy if the file system
 //! supports it.
 
 pub(crate) mod stamp;
 
 use std::collections::BTreeMap;
+use std::ffi::CStr;
 use std::ffi::OsString;
 use std::fs::{self, File, FileType, Metadata, Permissions};
 use std::io::{self, ErrorKind, PipeReader, Read, Seek, Write};
@@ -25,14 +26,16 @@ use rustix::process::{fchdir, getegid};
 use wire::Record;
 use wire::job::as_path;
 
-use crate::linux::path::{descriptor_path, is_directory};
+use crate::linux::path::{descriptor_path, is_directory, open_path};
+use crate::linux::syscall::fork;
 use crate::protocol::credentials::Credentials;
 use crate::protocol::paths::WORKSPACE;
 use crate::protocol::relocation::Relocation;
 use crate::protocol::start::CopyOrder;
 use crate::protocol::{MESSAGE_SIZE_MAX, StartError};
+use crate::rootfs::Sandbox;
 use crate::security::child;
-use stamp::Stamps;
+use stamp::{Stamps, open_stamps};
 
 /// The working directory, and a name beside it, relative to the slot's `zg`.
 const WORK: &str = "work";
@@ -49,6 +52,21 @@ pub(crate) struct CopyFiles {
     /// The input directory that corresponds to `slot`.
     pub(crate) inputs: OwnedFd,
     pub(crate) stamps: File,
+}
+
+impl CopyFiles {
+    /// Opens the files that the copier starts with. Removes the mounts of the last run first,
+    /// because the copier may replace their directories.
+    pub(crate) fn open(sandbox: &mut Sandbox, inputs: &CStr) -> io::Result<Self> {
+        sandbox.unmount_all()?;
+
+        let inputs = sandbox.host_path(inputs);
+        Ok(Self {
+            slot: open_path(&sandbox.slot_path("zg"))?,
+            inputs: open_path(as_path(inputs.to_bytes()))?,
+            stamps: open_stamps(sandbox)?,
+        })
+    }
 }
 
 /// A copier that was started.
@@ -71,7 +89,7 @@ impl Copier {
         let (failure, mut writer) = io::pipe()?;
         rustix::io::ioctl_fionbio(&failure, true)?;
 
-        let pid = child::fork(|| {
+        let pid = fork(|| {
             let needed = vec![
                 files.slot.as_raw_fd(),
                 files.inputs.as_raw_fd(),
@@ -102,10 +120,10 @@ impl Copier {
 
         match StartError::from_record(&bytes) {
             Ok(error) if !bytes.is_empty() => error,
-            Ok(_) | Err(_) => StartError {
-                message: "the program was not started: its inputs were being copied".to_owned(),
-                ..StartError::of_slot(&io::Error::from_raw_os_error(libc::EINTR))
-            },
+            Ok(_) | Err(_) => {
+                let message = "the program was not started: its inputs were being copied";
+                StartError::new(libc::EINTR, message.to_owned())
+            }
         }
     }
 }

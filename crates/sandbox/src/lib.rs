@@ -41,7 +41,7 @@ mod rootfs;
 mod security;
 
 pub use cgroup::{Group, Groups, TASKS_MAX, own_memory_limit};
-pub use collect::manifest::{OUTPUTS_MAX, PackManifest, PackedFile};
+pub use collect::manifest::{PackManifest, PackedFile};
 pub use link::{SlotEvent, SlotLink};
 pub use linux::process_tree::{Ancestry, is_ending, origin_of};
 pub use linux::{descriptors, directory_state, namespace};

@@ -7,11 +7,9 @@
 //! The descriptor is replaced once, when [`SlotLink::is_dying`] becomes true.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::ffi::OsStr;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::Shutdown;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -116,13 +114,7 @@ enum LinkState {
 impl SlotLink {
     /// Starts a slot process from a worker's executable, usually `WORKER_EXECUTABLE`.
     pub fn spawn(executable: &Path, settings: SlotSettings) -> io::Result<SlotLink> {
-        let group = Group::at(
-            settings
-                .group
-                .iter()
-                .map(|path| OsStr::from_bytes(path.to_bytes()).into())
-                .collect(),
-        );
+        let group = Group::of(&settings);
         let memory = group.as_ref().map_or(Ok(None), Group::memory)?;
 
         // Both ends close on exec. The child receives its end as standard input, and no other open

@@ -18,25 +18,26 @@ mod grace_period;
 pub(crate) mod lease;
 mod packing;
 pub(crate) mod setup;
+mod signals;
 mod spawn;
 mod start;
 mod stdio;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::ffi::{CString, OsStr};
+use std::ffi::CString;
 use std::io::{self, ErrorKind, Read, Write};
-use std::os::fd::{AsRawFd, OwnedFd};
-use std::os::unix::ffi::OsStrExt;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
-use libc::{pid_t, sigset_t};
+use libc::pid_t;
+use nix::poll::{PollFd, PollFlags, ppoll};
 use rustix::fs::{Mode, OFlags};
 use rustix::process::{
     Pid, Resource, Rlimit, Signal, getpriority_process, getrlimit, kill_process, kill_process_group,
 };
 use rustix::thread::{CpuSet, sched_getaffinity};
+use wire::job::as_path;
 
 use wire::SandboxLevel;
 
@@ -57,7 +58,8 @@ use crate::protocol::{
 use crate::rootfs::{Entered, Sandbox};
 use grace_period::Grace;
 use lease::SlotLease;
-use setup::{READ_SIZE, Terminations, all_signals_but, prepare, receive_settings, wait_for};
+use setup::{READ_SIZE, prepare, receive_settings};
+use signals::{Terminations, wait_for, waiting_mask};
 use stdio::redirect::ErrorFile;
 use stdio::spool::Streams;
 
@@ -125,14 +127,9 @@ pub fn run() -> ! {
 fn open_slot(group: &mut Option<Group>) -> io::Result<i32> {
     let mut link = prepare()?;
     let (settings, incoming) = receive_settings(&mut link)?;
-    let lock = lease::lock_slot(Path::new(OsStr::from_bytes(settings.directory.to_bytes())));
+    let lock = lease::lock_slot(as_path(settings.directory.to_bytes()));
 
-    let directories = settings
-        .group
-        .iter()
-        .map(|path| OsStr::from_bytes(path.to_bytes()).into())
-        .collect();
-    *group = Group::at(directories);
+    *group = Group::of(&settings);
     group.as_ref().map_or(Ok(()), Group::enter)?;
     // Open the controller's files now: the sandbox hides them.
     let memory = group.as_ref().map_or(Ok(None), Group::memory)?;
@@ -248,9 +245,6 @@ struct SlotProcess {
     /// Set while a run has files of earlier attempts.
     deletions: Option<DeletionWatch>,
     all_cpus: CpuSet,
-    /// A signal mask that blocks everything but SIGCHLD. It is in effect only while the loop waits,
-    /// so that no child's exit is missed.
-    waiting_mask: sigset_t,
     incoming: Vec<u8>,
     outgoing: Vec<u8>,
     /// True if `outgoing` must be sent at once. Only `Started` reports may be delayed.
@@ -304,7 +298,6 @@ impl SlotProcess {
             error_file: ErrorFile::default(),
             deletions: None,
             all_cpus: sched_getaffinity(None)?,
-            waiting_mask: all_signals_but(Some(libc::SIGCHLD)),
             incoming,
             outgoing: Vec::new(),
             is_urgent: false,
@@ -415,44 +408,27 @@ impl SlotProcess {
     /// watched directory changes, or the timeout expires. Returns whether the link is readable, and
     /// whether SIGTERM is pending.
     fn wait(&self, for_link: bool, timeout: Option<Duration>) -> io::Result<[bool; 2]> {
-        let pollfd = |fd| libc::pollfd {
-            fd,
-            events: libc::POLLIN,
-            revents: 0,
-        };
         let deletions = self.deletions.as_ref().and_then(DeletionWatch::descriptor);
         let mut files = [
-            self.link.as_raw_fd(),
-            self.terminations.as_raw_fd(),
-            self.streams.alarm().as_raw_fd(),
+            self.link.as_fd(),
+            self.terminations.as_fd(),
+            self.streams.alarm(),
             self.lease.timer(),
-            deletions.unwrap_or(-1),
+            // An array avoids an allocation. Waiting for the timer twice has no effect.
+            deletions.unwrap_or(self.lease.timer()),
         ]
-        .map(pollfd);
-        let count = if for_link {
-            files.len() as libc::nfds_t
-        } else {
-            0
-        };
-        let timeout = timeout.map(|timeout| libc::timespec {
-            tv_sec: timeout.as_secs() as libc::time_t,
-            tv_nsec: libc::c_long::from(timeout.subsec_nanos()),
-        });
-        let timeout = timeout
-            .as_ref()
-            .map_or(std::ptr::null(), std::ptr::from_ref);
+        .map(|file| PollFd::new(file, PollFlags::POLLIN));
 
-        // SAFETY: all pointers stay valid until the call returns.
-        let ready = unsafe { libc::ppoll(files.as_mut_ptr(), count, timeout, &self.waiting_mask) };
-        if ready < 0 {
-            let error = io::Error::last_os_error();
-            return if error.kind() == ErrorKind::Interrupted {
-                Ok([false; 2])
-            } else {
-                Err(error)
-            };
+        let count = if for_link { files.len() } else { 0 };
+        match ppoll(
+            &mut files[..count],
+            timeout.map(Into::into),
+            Some(waiting_mask()),
+        ) {
+            Ok(_) => Ok([&files[0], &files[1]].map(|file| file.any() != Some(false))),
+            Err(nix::Error::EINTR) => Ok([false; 2]),
+            Err(errno) => Err(errno.into()),
         }
-        Ok([files[0].revents != 0, files[1].revents != 0])
     }
 
     /// Reads once and executes all complete commands. Returns false if the worker has closed the

@@ -30,7 +30,7 @@ pub const FRAME_SIZE_MAX: usize = 8 * 1024 * 1024;
 pub const RUNS_MAX: usize = 4;
 
 /// Maximum length of the message in a `Failed` report, in bytes.
-pub const MESSAGE_SIZE_MAX: usize = 512;
+pub(crate) const MESSAGE_SIZE_MAX: usize = 512;
 
 /// The `errno` reported if a start failed because the Docker Engine is unavailable. The engine is
 /// likely to come back, but not immediately.
@@ -159,13 +159,18 @@ pub struct StartError {
 }
 
 impl StartError {
-    /// A failure of the slot, not of the program.
-    pub(crate) fn of_slot(error: &std::io::Error) -> Self {
+    /// The error of a program that may exist, but could not be started.
+    pub(crate) fn new(errno: i32, message: String) -> Self {
         Self {
             exit_code: EXIT_CODE_NOT_STARTABLE,
-            errno: error.raw_os_error().unwrap_or_default(),
-            message: error.to_string(),
+            errno,
+            message,
         }
+    }
+
+    /// A failure of the slot, not of the program.
+    pub(crate) fn of_slot(error: &std::io::Error) -> Self {
+        Self::new(error.raw_os_error().unwrap_or_default(), error.to_string())
     }
 }
 

@@ -18,74 +18,69 @@
 //! For a job with inputs, the slot process also mounts an overlay at `/zg`. It shows the inputs in
 //! `/zg/work`. Files that a program writes go to the slot's directory. To start programs quickly,
 //! the overlay stays mounted for the next run of the same job, unless an input was changed or much
-//! was written (`collect/fast_path.rs`). In copy mode, and where overlays do not work, the slot has copies
-//! of the inputs instead (`copy_mode.rs`).
+//! was written (`collect/fast_path.rs`). In copy mode, and where overlays do not work, the slot has
+//! copies of the inputs instead (`copy_mode.rs`).
 //!
 //! A job's workspace is in the same overlay, below `/zg/view`. Its parts are mounted at the paths
-//! that they have on the user's machine (`rootfs/bind_mount.rs`). None of these paths is a directory
-//! that this process reads from (`wire::job::can_be_covered`).
+//! that they have on the user's machine (`rootfs/bind_mount.rs`). None of these paths is a
+//! directory that this process reads from (`wire::job::can_be_covered`).
 //!
-//! A cached run has the machine's own directories in that overlay too, below `/zg/machine`, and they
-//! are mounted over the real ones. The worker's mount then sees what the run reads there.
+//! A cached run has the machine's own directories in that overlay too, below `/zg/machine`, and
+//! they are mounted over the real ones. The worker's mount then sees what the run reads there.
 //!
-//! The sandbox for jobs of other accounts exposes much less of the machine (`rootfs/foreign.rs`), and its
-//! programs are further confined by seccomp and Landlock (`security/seccomp_landlock.rs`).
+//! The sandbox for jobs of other accounts exposes much less of the machine (`rootfs/foreign.rs`),
+//! and its programs are further confined by seccomp and Landlock (`security/seccomp_landlock.rs`).
 //!
 //! Root has all privileges that the setup needs. Other users get them in a user namespace that maps
 //! only their own id. Programs must not keep these privileges: with `CAP_SYS_ADMIN` they could
 //! uncover `/.host`.
 
 mod bind_mount;
+mod devices;
 mod etc_hosts;
+mod etc_passwd;
 mod foreign;
 mod host_path;
 pub(crate) mod input;
 mod ipc;
 mod mount_point;
 pub mod overlay;
+mod pids;
 mod pivot_root;
 
-use std::ffi::{CStr, CString, OsStr};
+use std::ffi::{CStr, CString};
 use std::fs;
 use std::io;
-use std::os::fd::{AsRawFd, OwnedFd};
-use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
+use std::os::fd::OwnedFd;
 use std::path::{Component, Path, PathBuf};
 
-use rustix::fs::fstatvfs;
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, StatVfsMountFlags, openat2, statvfs};
 use rustix::io::Errno;
-use rustix::mount::{MountFlags, UnmountFlags, mount_bind_recursive, mount_remount, unmount};
+use rustix::mount::{UnmountFlags, mount_bind_recursive, mount_remount, unmount};
 use rustix::process::{Pid, Signal, set_parent_process_death_signal};
-use rustix::thread::{UnshareFlags, unshare_unsafe};
 use wire::SandboxLevel;
 use wire::job::{TMP_DIRECTORIES, as_path};
 
 use crate::cgroup::mount::{ShownGroups, ShownLimit, ShownUsage};
-use crate::collect::PackFiles;
-use crate::collect::deletion_watch::DeletionWatch;
-use crate::copy_mode::CopyFiles;
-use crate::linux::directory_state::{DirState, Snapshot, directory_state};
-use crate::linux::path::{PRIVATE, descriptor_path, failed, is_directory, open_path};
-use crate::protocol::credentials::{CLUSTER_USER_HOME, CLUSTER_USER_NAME, Credentials, USER_FILES};
-use crate::protocol::pack::{PackOrder, PackScope, WorkingDirectory};
-use crate::protocol::paths::{CONTAINER_GROUPS, DELETIONS, SLOT, STAMPS};
+use crate::linux::directory_state::Snapshot;
+use crate::linux::path::{READ_ONLY, descriptor_path, failed, is_directory, open_path};
+use crate::protocol::c_string::c_path;
+use crate::protocol::credentials::{CLUSTER_USER_HOME, Credentials};
+use crate::protocol::paths::{CONTAINER_GROUPS, SLOT};
 use crate::protocol::settings::SlotSettings;
 use crate::protocol::start::{ShownDirectory, StartProgram};
 use crate::security::capabilities::forbid_new_privileges;
 use crate::security::seccomp_landlock::SeccompLandlock;
 use crate::security::user::AsUser;
 use input::InputDirectory;
-use ipc::{QueueDirectory, has_ipc_objects};
+use ipc::QueueDirectory;
 use mount_point::MountPoints;
 use overlay::{Overlay, remove_overlay};
-use pivot_root::{cover, make_root, mount_in_memory, unshare};
+use pids::PidCounter;
+use pivot_root::{cover, create_namespaces, make_root};
 
 /// World-writable directories that are replaced by private tmpfs mounts.
 const MEMORY_DIRECTORIES: [&str; 2] = ["/dev/shm", "/run/lock"];
-/// Process ids below this are not used again after the ids have wrapped around.
-const PID_MIN: u32 = 300;
 
 /// The result of `enter`, which forks and returns a different variant in each process.
 #[expect(
@@ -111,9 +106,7 @@ pub(crate) struct Sandbox {
     pub(crate) groups: ShownGroups,
     limit: Option<ShownLimit>,
     queues: Option<QueueDirectory>,
-    /// The file that sets the last process id, and the number of ids. `None` if the kernel has no
-    /// such file.
-    pids: Option<(fs::File, u32)>,
+    pids: Option<PidCounter>,
     /// Device and inode of the files that cover `USER_FILES`, and the user's home in them.
     user_files: Option<([(u64, u64); 2], String)>,
     /// The `MEMORY_DIRECTORIES` that exist on this machine.
@@ -162,7 +155,7 @@ impl Sandbox {
             is_foreign,
             ..
         } = settings;
-        let path = |path: &CString| PathBuf::from(OsStr::from_bytes(path.to_bytes()));
+        let path = |path: &CString| as_path(path.to_bytes()).to_owned();
         let group: Vec<PathBuf> = settings.group.iter().map(path).collect();
         let mut sandbox = Self {
             slot: path(directory),
@@ -190,7 +183,7 @@ impl Sandbox {
             return Ok(Entered::Inside(sandbox));
         }
 
-        unshare(settings)?;
+        create_namespaces(settings)?;
         // SAFETY: this process has one thread, so no other one can hold a lock that the child would
         // wait for.
         let child = unsafe { libc::fork() };
@@ -212,7 +205,7 @@ impl Sandbox {
         sandbox.host = Some(host);
         sandbox.limit = limit;
         sandbox.seccomp_landlock = is_foreign.then(SeccompLandlock::new).transpose()?;
-        sandbox.pids = open_pids();
+        sandbox.pids = PidCounter::open();
         sandbox.queues = QueueDirectory::open().ok();
         Self::try_mounting()?;
 
@@ -224,7 +217,7 @@ impl Sandbox {
     pub(crate) fn host_path(&self, path: &CStr) -> CString {
         match &self.host {
             Some(host) => {
-                let prefix = format!("/proc/self/fd/{}", host.as_raw_fd());
+                let prefix = descriptor_path(host);
                 CString::new([prefix.as_bytes(), path.to_bytes()].concat())
                     .expect("both contain no NUL")
             }
@@ -232,26 +225,31 @@ impl Sandbox {
         }
     }
 
+    /// Like `host_path`, for a `Path`.
+    pub(crate) fn on_host(&self, path: &Path) -> PathBuf {
+        let path = c_path(path).expect("paths contain no NUL");
+        as_path(self.host_path(&path).to_bytes()).to_owned()
+    }
+
+    /// Returns the path by which this process reaches a file in the slot's directory.
+    pub(crate) fn slot_path(&self, name: impl AsRef<Path>) -> PathBuf {
+        self.on_host(&self.slot.join(name))
+    }
+
     /// False at level `none`, where programs see the whole machine.
     pub(crate) fn confines(&self) -> bool {
         self.host.is_some()
     }
 
-    pub(crate) fn create_pack(&self, order: &PackOrder) -> io::Result<fs::File> {
-        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-        let path = self.host_path(&order.pack);
-        Ok(rustix::fs::open(&*path, flags, Mode::RUSR | Mode::WUSR)?.into())
-    }
-
-    /// Opens the upper and the lower directory of a run's overlay. Returns nothing if the run has no
-    /// overlay that this process has mounted.
+    /// Opens the upper and the lower directory of a run's overlay. Returns nothing if the run has
+    /// no overlay that this process has mounted.
     pub(crate) fn open_layers(&self, start: &StartProgram) -> io::Result<Vec<OwnedFd>> {
         let has_overlay = start.copy.is_none() && !start.is_runtime;
         let Some(inputs) = start.inputs.as_ref().filter(|_| has_overlay) else {
             return Ok(Vec::new());
         };
 
-        let upper = c_path(&self.slot.join("zg"));
+        let upper = c_path(&self.slot.join("zg")).expect("paths contain no NUL");
         let mut layers = Vec::new();
         for path in [&upper, inputs] {
             let mut directory = InputDirectory::open(&self.host_path(path))?;
@@ -261,98 +259,6 @@ impl Sandbox {
             layers.push(directory.open_below(c".", OFlags::PATH | OFlags::DIRECTORY)?);
         }
         Ok(layers)
-    }
-
-    /// Returns `None` if the run gets no files of earlier attempts.
-    pub(crate) fn watch_deletions(
-        &self,
-        start: &StartProgram,
-    ) -> io::Result<Option<DeletionWatch>> {
-        let Some(previous) = &start.previous else {
-            return Ok(None);
-        };
-
-        let previous = self.on_host(as_path(previous.to_bytes()));
-        let work = as_path(start.work_place.to_bytes());
-        DeletionWatch::begin(&self.on_host(&self.slot), &previous, work).map(Some)
-    }
-
-    /// Opens the files that the packer starts with.
-    pub(crate) fn open_for_packer(&self, order: &PackOrder) -> io::Result<PackFiles> {
-        let container = match order.directory {
-            WorkingDirectory::Container(_) => {
-                open_path(&self.on_host(&self.slot.join("container/upper"))).ok()
-            }
-            WorkingDirectory::Slot | WorkingDirectory::Machine(_) => None,
-        };
-        let slot = open_path(&self.on_host(&self.slot.join("zg")))?;
-        let inputs = order
-            .inputs
-            .as_ref()
-            .and_then(|inputs| open_path(as_path(self.host_path(inputs).to_bytes())).ok());
-        let overlay = order.machine_overlay.as_ref();
-        let overlay = overlay.and_then(|path| open_path(as_path(path.to_bytes())).ok());
-        let has_copies = order.has_copies && order.directory == WorkingDirectory::Slot;
-        let stamps = has_copies.then(|| self.open_stamps()).transpose()?;
-        let is_passed_on = matches!(order.scope, PackScope::Save | PackScope::PartialOutputs);
-        let deletions = is_passed_on.then(|| self.on_host(&self.slot.join(DELETIONS)));
-
-        Ok(PackFiles {
-            deletions: deletions.and_then(|path| fs::File::open(path).ok()),
-            machine_overlay: overlay,
-            stamps,
-            slot,
-            container,
-            inputs,
-            is_in_sandbox: self.confines(),
-        })
-    }
-
-    /// Randomizes the next process id. Each sandbox numbers its processes independently, and
-    /// programs use their ids as seeds or to name temporary files in shared directories.
-    fn shuffle_pids(&self) {
-        let Some((last, count)) = &self.pids else {
-            return;
-        };
-        let mut random = [0; 4];
-        if rustix::rand::getrandom(&mut random, rustix::rand::GetRandomFlags::empty()).is_ok() {
-            let pid = PID_MIN + u32::from_ne_bytes(random) % (count - PID_MIN);
-            let _ = last.write_at(pid.to_string().as_bytes(), 0);
-        }
-    }
-
-    /// Covers the user database with a copy that has this user. The kernel removes such a mount
-    /// whenever the machine's file is replaced, so each run checks for it.
-    fn add_user(&mut self, user: &Credentials, home: &str) -> io::Result<()> {
-        let identify = || {
-            USER_FILES
-                .map(|path| fs::metadata(path).map_or((0, 0), |file| (file.dev(), file.ino())))
-        };
-        if self.user_files == Some((identify(), home.to_owned())) {
-            return Ok(());
-        }
-
-        let [passwd, group] = USER_FILES.map(|path| fs::read_to_string(path).unwrap_or_default());
-        for (path, content) in
-            USER_FILES
-                .iter()
-                .zip(user.added_to([&passwd, &group], CLUSTER_USER_NAME, home))
-        {
-            let copy = self.on_host(
-                &self
-                    .slot
-                    .join(Path::new(path).file_name().expect("it has a name")),
-            );
-            let _ = unmount(*path, UnmountFlags::DETACH);
-            fs::write(&copy, content)?;
-            fs::set_permissions(&copy, fs::Permissions::from_mode(0o644))?;
-            // If the machine does not have the file, there is nothing to mount over. Programs still
-            // have `USER`.
-            let _ = mount_bind_recursive(&copy, *path);
-        }
-
-        self.user_files = Some((identify(), home.to_owned()));
-        Ok(())
     }
 
     /// Resets the file that reports a run's memory usage to 0, and returns it.
@@ -384,7 +290,9 @@ impl Sandbox {
             return Ok(());
         }
 
-        self.shuffle_pids();
+        if let Some(pids) = &self.pids {
+            pids.shuffle();
+        }
         if let Some(limit) = &mut self.limit {
             limit.set(start.shown_memory)?;
         }
@@ -394,7 +302,7 @@ impl Sandbox {
             self.add_user(user, home.unwrap_or(CLUSTER_USER_HOME))?;
         }
 
-        let directory = Path::new(OsStr::from_bytes(start.directory.to_bytes()));
+        let directory = as_path(start.directory.to_bytes());
         let mounts = SandboxMounts {
             inputs: start.inputs.clone(),
             layers: start.layers.clone(),
@@ -415,7 +323,7 @@ impl Sandbox {
 
         // A mount point may have been deleted on the host, which also removes the mount.
         if self.mounts != mounts || !self.has_all_mounts() || !self.are_devices_denied() {
-            self.hide()?;
+            self.unmount_all()?;
             self.show(&mounts, start.user.as_ref())?;
             self.mounts = mounts;
             self.mounted_at = self.mount_paths();
@@ -454,21 +362,13 @@ impl Sandbox {
                 .contains(StatVfsMountFlags::RDONLY)
             {
                 // Without FUSE, these are plain copies that all chunks of the job share.
-                mount_remount(
-                    "/zg/in",
-                    MountFlags::BIND | MountFlags::RDONLY | PRIVATE,
-                    c"",
-                )?;
+                mount_remount("/zg/in", READ_ONLY, c"")?;
             }
         }
 
         if let Some(previous) = &mounts.previous {
             self.bind(previous, "/zg/prev".into())?;
-            mount_remount(
-                "/zg/prev",
-                MountFlags::BIND | MountFlags::RDONLY | PRIVATE,
-                c"",
-            )?;
+            mount_remount("/zg/prev", READ_ONLY, c"")?;
         }
         if let Some(program) = &mounts.program {
             self.bind(program, "/zg/bin".into())?;
@@ -478,41 +378,6 @@ impl Sandbox {
         }
 
         self.show_all(mounts, user)
-    }
-
-    /// Mounts a device file onto itself without access to devices, so that opening it fails.
-    fn deny_device(&mut self, path: &Path) -> io::Result<()> {
-        let device = match rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()) {
-            Ok(device) => device,
-            // The driver creates some of its files only when they are first used.
-            Err(Errno::NOENT) => return Ok(()),
-            Err(error) => return Err(failed("open", path.display(), error)),
-        };
-
-        let mount = mount_point::bind(&device, &device)?;
-        self.mounted.push(mount.try_clone()?);
-        // A user namespace cannot clear the flags that the mount has inherited.
-        let is_noexec = fstatvfs(&mount)?.f_flag.contains(StatVfsMountFlags::NOEXEC);
-        let inherited = if is_noexec {
-            MountFlags::NOEXEC
-        } else {
-            MountFlags::empty()
-        };
-        mount_remount(
-            descriptor_path(&mount),
-            MountFlags::BIND | PRIVATE | inherited,
-            c"",
-        )
-        .map_err(|error| failed("hide", path.display(), error))
-    }
-
-    /// False if a denied device file has been created or recreated since the mounts were set up.
-    fn are_devices_denied(&self) -> bool {
-        let is_denied = |path: &CString| match statvfs(&**path) {
-            Ok(mount) => mount.f_flag.contains(StatVfsMountFlags::NODEV),
-            Err(_) => true,
-        };
-        self.mounts.denied_devices.iter().all(is_denied)
     }
 
     /// True if the directories of the job are still at their paths.
@@ -580,7 +445,7 @@ impl Sandbox {
     }
 
     /// Removes all mounts of the last run.
-    fn hide(&mut self) -> io::Result<()> {
+    pub(crate) fn unmount_all(&mut self) -> io::Result<()> {
         // This value matches no real run: if a mount fails, the next run must not reuse the
         // incomplete mounts.
         self.mounts = SandboxMounts {
@@ -617,8 +482,8 @@ impl Sandbox {
 
         let overlay = Overlay {
             lower,
-            upper: self.on_host(&self.slot.join("zg")),
-            work: self.on_host(&self.slot.join("overlay")),
+            upper: self.slot_path("zg"),
+            work: self.slot_path("overlay"),
         };
         overlay.mount(at)
     }
@@ -632,78 +497,12 @@ impl Sandbox {
         Ok(unmount(descriptor_path(&mount), UnmountFlags::DETACH)?)
     }
 
-    /// Opens the files that the copier starts with. Removes the mounts of the last run first,
-    /// because the copier may replace their directories.
-    pub(crate) fn open_for_copier(&mut self, inputs: &CStr) -> io::Result<CopyFiles> {
-        self.hide()?;
-
-        let inputs = self.host_path(inputs);
-        Ok(CopyFiles {
-            slot: open_path(&self.on_host(&self.slot.join("zg")))?,
-            inputs: open_path(as_path(inputs.to_bytes()))?,
-            stamps: self.open_stamps()?,
-        })
-    }
-
-    fn open_stamps(&self) -> io::Result<fs::File> {
-        let mut options = fs::File::options();
-        options.read(true).write(true).create(true).truncate(false);
-        options.open(self.on_host(&self.slot.join(STAMPS)))
-    }
-
     /// Removes the overlay that a run without a sandbox has left on the machine.
     pub(crate) fn close(&mut self) {
         if let Some(at) = self.machine_overlay.take() {
             remove_overlay(&at);
         }
     }
-
-    fn on_host(&self, path: &Path) -> PathBuf {
-        PathBuf::from(OsStr::from_bytes(self.host_path(&c_path(path)).to_bytes()))
-    }
-
-    /// Deletes files in `MEMORY_DIRECTORIES`, and the shared memory, semaphores and message queues
-    /// of the last run.
-    pub(crate) fn clean_memory(&mut self) -> io::Result<()> {
-        if self.host.is_none() {
-            return Ok(());
-        }
-        if !self.memory_state.as_ref().is_some_and(Snapshot::is_current) {
-            for directory in self
-                .memory_directories
-                .iter()
-                .filter(|directory| has_entries(directory))
-            {
-                unmount(directory, UnmountFlags::DETACH)?;
-                mount_in_memory(directory)?;
-            }
-            self.memory_state = Snapshot::take(self.memory_directories.clone());
-        }
-
-        if self.queues.as_ref().is_some_and(QueueDirectory::has_queues) || has_ipc_objects() {
-            // SAFETY: only unsharing the descriptor table would be unsafe.
-            unsafe { unshare_unsafe(UnshareFlags::NEWIPC) }?;
-            self.queues = QueueDirectory::open().ok();
-        }
-        Ok(())
-    }
-}
-
-fn open_pids() -> Option<(fs::File, u32)> {
-    let count: u32 = fs::read_to_string("/proc/sys/kernel/pid_max")
-        .ok()?
-        .trim()
-        .parse()
-        .ok()?;
-    let last = fs::File::options()
-        .write(true)
-        .open("/proc/sys/kernel/ns_last_pid")
-        .ok()?;
-    (count > PID_MIN).then_some((last, count))
-}
-
-fn has_entries(directory: &Path) -> bool {
-    matches!(directory_state(directory), Ok(DirState::Filled))
 }
 
 /// Returns the path relative to `/tmp` or `/var/tmp` if it is below one of them, and has no `..`.
@@ -715,8 +514,4 @@ fn below_tmp(path: &Path) -> Option<&Path> {
         .components()
         .all(|component| matches!(component, Component::Normal(_)))
         .then_some(below)
-}
-
-fn c_path(path: &Path) -> CString {
-    CString::new(path.as_os_str().as_bytes()).expect("paths contain no NUL")
 }

@@ -1,17 +1,17 @@
 //! Finds the cgroups that this process is in.
 
 use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use node::file_systems::{Mount, read_mounts};
+use procfs::{FromBufRead, ProcessCGroup, ProcessCGroups};
 
 pub(super) const MEMORY: &str = "memory";
 
 /// The smallest memory limit of this process's cgroup and its ancestors, in bytes.
 pub fn own_memory_limit() -> Option<u64> {
-    let own = fs::read_to_string("/proc/self/cgroup").ok()?;
-    let mounts = read_mounts().ok()?;
-    let group = group_in_hierarchy(&own, &mounts, MEMORY)?;
+    let group = Hierarchies::read().ok()?.own_group(MEMORY)?;
     let files = group
         .ancestors()
         .flat_map(|group| ["memory.max", "memory.limit_in_bytes"].map(|name| group.join(name)));
@@ -20,37 +20,51 @@ pub fn own_memory_limit() -> Option<u64> {
         .min()
 }
 
-/// Returns the directory of this process's cgroup, if the controller is available there.
-pub(super) fn own_group(own: &str, mounts: &[Mount], controller: &str) -> Option<PathBuf> {
-    let has_it = |path: &PathBuf| match fs::read_to_string(path.join("cgroup.controllers")) {
-        Ok(controllers) => controllers
-            .split_ascii_whitespace()
-            .any(|name| name == controller),
-        // Version 1 has a hierarchy for each controller.
-        Err(_) => own
-            .lines()
-            .filter_map(|line| line.split(':').nth(1))
-            .any(|list| list.split(',').any(|it| it == controller)),
-    };
-    group_in_hierarchy(own, mounts, controller).filter(has_it)
+/// The cgroups of this process, and the mounts through which it reaches them.
+#[derive(Default)]
+pub(super) struct Hierarchies {
+    own: Vec<ProcessCGroup>,
+    mounts: Vec<Mount>,
 }
 
-/// Returns the directory of this process's cgroup in the hierarchy of a controller, or else in the
-/// unified hierarchy.
-pub(super) fn group_in_hierarchy(own: &str, mounts: &[Mount], controller: &str) -> Option<PathBuf> {
-    let mut unified = None;
-    for line in own.lines() {
-        let mut fields = line.splitn(3, ':').skip(1);
-        let controllers = fields.next()?;
-        let group = fields.next()?;
-        if controllers.split(',').any(|name| name == controller) {
-            return mounted(mounts, "cgroup", controller, group);
-        }
-        if controllers.is_empty() {
-            unified = mounted(mounts, "cgroup2", "", group);
-        }
+impl Hierarchies {
+    pub(super) fn read() -> io::Result<Self> {
+        Self::parse(&fs::read_to_string("/proc/self/cgroup")?, read_mounts()?)
     }
-    unified
+
+    fn parse(own: &str, mounts: Vec<Mount>) -> io::Result<Self> {
+        let own = ProcessCGroups::from_buf_read(own.as_bytes()).map_err(io::Error::other)?;
+        Ok(Self { own: own.0, mounts })
+    }
+
+    /// Like `own_group`, but only if the controller is available in that cgroup.
+    pub(super) fn usable_group(&self, controller: &str) -> Option<PathBuf> {
+        let path = self.own_group(controller)?;
+        let is_available = match fs::read_to_string(path.join("cgroup.controllers")) {
+            Ok(controllers) => controllers
+                .split_ascii_whitespace()
+                .any(|name| name == controller),
+            Err(_) => self.of_version_1(controller).is_some(),
+        };
+        is_available.then_some(path)
+    }
+
+    /// Returns the directory of this process's cgroup in the hierarchy of a controller, or else in
+    /// the unified hierarchy.
+    pub(super) fn own_group(&self, controller: &str) -> Option<PathBuf> {
+        if let Some(group) = self.of_version_1(controller) {
+            return mounted(&self.mounts, "cgroup", controller, &group.pathname);
+        }
+
+        let unified = self.own.iter().find(|group| group.controllers.is_empty())?;
+        mounted(&self.mounts, "cgroup2", "", &unified.pathname)
+    }
+
+    /// Version 1 has a hierarchy for each controller.
+    fn of_version_1(&self, controller: &str) -> Option<&ProcessCGroup> {
+        let mut groups = self.own.iter();
+        groups.find(|group| group.controllers.iter().any(|name| name == controller))
+    }
 }
 
 /// Returns the directory of a cgroup according to `/proc/self/mountinfo`.
@@ -81,7 +95,10 @@ mod tests {
     #[test]
     fn a_group_is_found_by_its_controller() {
         let mounts = node::file_systems::parse_mounts(MOUNTS.as_bytes());
-        let found = |own: &str, controller: &str| own_group(own, &mounts, controller);
+        let found = |own: &str, controller: &str| {
+            let hierarchies = Hierarchies::parse(own, mounts.clone()).expect("well formed");
+            hierarchies.usable_group(controller)
+        };
         let own = "4:memory:/docker/abc/service\n3:cpu,cpuacct:/user:1000\n0::/init.scope\n";
         assert_eq!(
             found(own, "memory").as_deref(),

@@ -152,11 +152,7 @@ impl Memory {
     /// Returns true if the kernel has killed a member for lack of memory since the last call.
     pub(crate) fn has_killed(&mut self) -> bool {
         let known = self.kills;
-        let line = |text: &str| {
-            text.lines()
-                .find_map(|line| line.strip_prefix("oom_kill ")?.parse().ok())
-        };
-        self.kills = read(&self.events, line).unwrap_or(known);
+        self.kills = read(&self.events, |text| statistic(text, "oom_kill")).unwrap_or(known);
         known < self.kills
     }
 
@@ -216,4 +212,10 @@ pub(super) fn write(file: &fs::File, text: &str) -> io::Result<()> {
 
 pub(super) fn with_path(error: io::Error, path: &Path) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+}
+
+/// The number in the line `NAME NUMBER` of a kernel file.
+pub(super) fn statistic(text: &str, name: &str) -> Option<u64> {
+    text.lines()
+        .find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
 }

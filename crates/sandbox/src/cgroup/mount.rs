@@ -17,14 +17,13 @@ use std::os::unix::fs::{FileExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use node::file_systems::read_mounts;
+use nix::sched::CloneFlags;
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, mount, mount_bind, mount_remount};
-use rustix::thread::UnshareFlags;
 
-use super::hierarchy::{MEMORY, group_in_hierarchy};
+use super::hierarchy::{Hierarchies, MEMORY};
 use crate::linux::namespace;
-use crate::linux::path::{PRIVATE, descriptor_path};
+use crate::linux::path::{PRIVATE, READ_ONLY, descriptor_path};
 use crate::protocol::c_string::c_path;
 use crate::protocol::paths::{CONTAINER_GROUPS, GROUPS};
 
@@ -87,10 +86,9 @@ impl ShownGroups {
     /// Finds the visible cgroups. `own` lists the directories of the slot's cgroup, which this
     /// process has entered.
     pub(crate) fn find(own: &[PathBuf]) -> Self {
-        let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-        let mounts = read_mounts().unwrap_or_default();
-        let memory = group_in_hierarchy(&groups, &mounts, MEMORY);
-        let cpu_set = group_in_hierarchy(&groups, &mounts, "cpuset");
+        let hierarchies = Hierarchies::read().unwrap_or_default();
+        let memory = hierarchies.own_group(MEMORY);
+        let cpu_set = hierarchies.own_group("cpuset");
         let cpu_list = cpu_set.map(|group| group.join("cpuset.cpus"));
 
         Self {
@@ -257,9 +255,8 @@ impl GroupMounts {
 }
 
 fn mount_read_only(source: &CStr, point: &CStr) -> Result<(), Errno> {
-    let flags = MountFlags::BIND | MountFlags::RDONLY | MountFlags::NOEXEC | PRIVATE;
     mount_bind(source, point)?;
-    mount_remount(point, flags, c"")
+    mount_remount(point, READ_ONLY | MountFlags::NOEXEC, c"")
 }
 
 /// True if the machine has only cgroup v2.
@@ -276,7 +273,7 @@ fn enter_group_namespace() -> bool {
     let version = release
         .split('.')
         .map_while(|part| part.parse::<u32>().ok());
-    version.ge([5, 16]) && namespace::create(UnshareFlags::NEWCGROUP).is_ok()
+    version.ge([5, 16]) && namespace::create(CloneFlags::CLONE_NEWCGROUP).is_ok()
 }
 
 /// Creates a directory and its parents. Everybody can read them, whatever the worker's umask.

@@ -20,6 +20,7 @@ use rustix::io::Errno;
 use wire::job::TMP_DIRECTORIES;
 
 use super::check_time;
+use crate::linux::path::descriptor_path;
 use crate::protocol::paths::{SLOT, WORKSPACE};
 
 /// Pause before a file is opened again while another process holds a lease on it.
@@ -376,10 +377,6 @@ pub(super) fn allow(file: &impl AsRawFd, bits: u32) {
 
 fn real_path(file: &impl AsRawFd) -> Option<PathBuf> {
     fs::read_link(descriptor_path(file)).ok()
-}
-
-fn descriptor_path(file: &impl AsRawFd) -> String {
-    format!("/proc/self/fd/{}", file.as_raw_fd())
 }
 
 pub(super) fn path(name: &[u8]) -> &Path {

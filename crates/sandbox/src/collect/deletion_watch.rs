@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::mem::MaybeUninit;
-use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
@@ -25,6 +25,8 @@ use wire::job::as_path;
 
 use crate::linux::path::{descriptor_path, open_path};
 use crate::protocol::paths::DELETIONS;
+use crate::protocol::start::StartProgram;
+use crate::rootfs::Sandbox;
 
 /// A program could produce events faster than they are read. The kernel's queue holds half as many.
 const EVENTS_PER_TURN_MAX: usize = 32_768;
@@ -46,9 +48,14 @@ pub(crate) struct DeletionWatch {
 }
 
 impl DeletionWatch {
-    /// `previous` has the earlier files, and `work` is the working directory below `zg`.
-    pub(crate) fn begin(slot: &Path, previous: &Path, work: &Path) -> io::Result<Self> {
-        let names = names_below(previous)?;
+    /// Returns `None` if the run gets no files of earlier attempts.
+    pub(crate) fn begin(sandbox: &Sandbox, start: &StartProgram) -> io::Result<Option<Self>> {
+        let Some(previous) = &start.previous else {
+            return Ok(None);
+        };
+
+        let names = names_below(&sandbox.on_host(as_path(previous.to_bytes())))?;
+        let work = as_path(start.work_place.to_bytes());
         let mut copies = BTreeSet::new();
         for area in [Path::new("out"), work] {
             copies.extend(names.iter().map(|name| area.join(name)));
@@ -58,20 +65,20 @@ impl DeletionWatch {
 
         let mut watch = Self {
             inotify: inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK).ok(),
-            zg: open_path(&slot.join("zg"))?,
+            zg: open_path(&sandbox.slot_path("zg"))?,
             copies,
             directories,
             watched: BTreeMap::new(),
             last_rename: None,
-            record: File::create(slot.join(DELETIONS))?,
+            record: File::create(sandbox.slot_path(DELETIONS))?,
         };
         watch.add_tree(Path::new(""));
-        Ok(watch)
+        Ok(Some(watch))
     }
 
     /// Is readable when `take_events` has work.
-    pub(crate) fn descriptor(&self) -> Option<RawFd> {
-        self.inotify.as_ref().map(AsRawFd::as_raw_fd)
+    pub(crate) fn descriptor(&self) -> Option<BorrowedFd<'_>> {
+        self.inotify.as_ref().map(AsFd::as_fd)
     }
 
     pub(crate) fn take_events(&mut self) {

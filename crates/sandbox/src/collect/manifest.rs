@@ -13,7 +13,7 @@ use wire::result::{OutputEntry, OutputIndex};
 use wire::{DecodeError, EntryKind, Reader, Writer, bytes_text};
 
 /// Maximum number of files, directories and symlinks in the outputs of a chunk.
-pub const OUTPUTS_MAX: usize = 65_536;
+pub(super) const OUTPUTS_MAX: usize = 65_536;
 /// Maximum size of a manifest in bytes.
 pub(super) const MANIFEST_SIZE_MAX: usize = 64 << 20;
 /// Maximum number of notes about individual files. Further notes are only counted.
@@ -41,6 +41,19 @@ pub struct PackManifest {
     pub notes_omitted: u64,
     /// True if something that should have been kept is missing.
     pub is_incomplete: bool,
+}
+
+/// Why a manifest is refused. The texts continue a sentence about a chunk's outputs.
+#[derive(Debug, thiserror::Error)]
+enum ManifestError {
+    #[error("their list is incomplete")]
+    Incomplete,
+    #[error("their list names bytes that were not copied")]
+    OutsideOfPack,
+    #[error("their list exceeds the limits")]
+    TooLarge,
+    #[error("their list is not sorted")]
+    Unsorted,
 }
 
 impl PackManifest {
@@ -105,7 +118,7 @@ impl PackManifest {
     /// Reads and checks the manifest of a pack whose files may have `size_max` stored bytes in
     /// total.
     pub fn read(mut pack: impl Read + Seek, size_max: u64) -> io::Result<Self> {
-        let invalid = || io::Error::other("their list is incomplete");
+        let invalid = || io::Error::other(ManifestError::Incomplete);
         let mut length = [0; 8];
         let end = pack
             .seek(SeekFrom::End(0))?
@@ -155,7 +168,7 @@ impl PackManifest {
     }
 
     /// Validates the manifest. `contents_length` is the number of bytes before the manifest.
-    fn check(&self, contents_length: u64, size_max: u64) -> Result<(), &'static str> {
+    fn check(&self, contents_length: u64, size_max: u64) -> Result<(), ManifestError> {
         let mut total = self.error_length;
         for PackedFile { entry, offset } in &self.files {
             let length = entry.stored_length();
@@ -163,12 +176,12 @@ impl PackManifest {
                 .checked_add(length)
                 .is_some_and(|end| end <= contents_length);
             if !is_inside || entry.kind != EntryKind::File && entry.length != 0 {
-                return Err("their list names bytes that were not copied");
+                return Err(ManifestError::OutsideOfPack);
             }
             total = total.saturating_add(length);
         }
         if total > contents_length.min(size_max) || self.files.len() > OUTPUTS_MAX {
-            return Err("their list exceeds the limits");
+            return Err(ManifestError::TooLarge);
         }
         let is_sorted = self
             .files
@@ -176,7 +189,7 @@ impl PackManifest {
         if is_sorted {
             Ok(())
         } else {
-            Err("their list is not sorted")
+            Err(ManifestError::Unsorted)
         }
     }
 }

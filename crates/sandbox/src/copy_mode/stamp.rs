@@ -18,6 +18,9 @@ use std::time::{Duration, SystemTime};
 
 use bilrost::{Message, OwnedMessage};
 
+use crate::protocol::paths::STAMPS;
+use crate::rootfs::Sandbox;
+
 /// The wait for the next tick of the file system's clock. It covers the kernel's slowest timer.
 const TICK_PAUSE: Duration = Duration::from_millis(1);
 const TICK_PAUSES_MAX: u32 = 20;
@@ -103,6 +106,13 @@ impl Stamps {
         self.by_path.retain(|_, stamp| stamp.changed < now);
         Ok(())
     }
+}
+
+/// Opens the file with the stamps of a slot, and creates it if necessary.
+pub(crate) fn open_stamps(sandbox: &Sandbox) -> io::Result<File> {
+    let mut options = File::options();
+    options.read(true).write(true).create(true).truncate(false);
+    options.open(sandbox.slot_path(STAMPS))
 }
 
 /// The current time of the file system that `probe` is on. A file server's clock can differ from

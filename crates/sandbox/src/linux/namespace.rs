@@ -7,10 +7,12 @@ use std::io;
 use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 
+use nix::sched::CloneFlags;
 use rustix::fs::{Mode, OFlags};
+use rustix::io::Errno;
 use rustix::mount::{MountPropagationFlags, mount_change};
 use rustix::process::{geteuid, getgid, getuid};
-use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space, unshare_unsafe};
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use super::path::failed;
 use crate::protocol::settings::NamespaceFiles;
@@ -46,7 +48,7 @@ pub(crate) fn is_root_of_machine() -> bool {
 pub fn enter_user_namespace() -> io::Result<()> {
     let user = getuid().as_raw();
     let group = getgid().as_raw();
-    create(UnshareFlags::NEWUSER)?;
+    create(CloneFlags::CLONE_NEWUSER)?;
 
     for (name, text) in [
         ("setgroups", "deny".to_owned()),
@@ -63,13 +65,18 @@ pub fn enter_user_namespace() -> io::Result<()> {
 /// Moves this process into a new mount namespace. Later mounts of the machine appear there, but its
 /// own do not appear on the machine.
 pub fn enter_mount_namespace() -> io::Result<()> {
-    create(UnshareFlags::NEWNS)?;
+    create(CloneFlags::CLONE_NEWNS)?;
 
     let flags = MountPropagationFlags::REC | MountPropagationFlags::DOWNSTREAM;
     mount_change("/", flags).map_err(|error| failed("mount", "in a namespace", error))
 }
 
-pub(crate) fn create(namespaces: UnshareFlags) -> io::Result<()> {
-    // SAFETY: only unsharing the descriptor table would be unsafe.
-    unsafe { unshare_unsafe(namespaces) }.map_err(|error| failed("create", "namespaces", error))
+/// Moves this process into new namespaces.
+pub(crate) fn create(namespaces: CloneFlags) -> io::Result<()> {
+    unshare(namespaces).map_err(|error| failed("create", "namespaces", error))
+}
+
+/// Like `create`, but allocates nothing, and fails with the plain error number.
+pub(crate) fn unshare(namespaces: CloneFlags) -> Result<(), Errno> {
+    nix::sched::unshare(namespaces).map_err(|errno| Errno::from_raw_os_error(errno as i32))
 }

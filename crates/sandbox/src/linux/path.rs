@@ -13,6 +13,9 @@ use rustix::mount::MountFlags;
 /// The flags of the file systems that a sandbox mounts.
 pub(crate) const PRIVATE: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV);
 
+/// The flags that make a bind mount read-only.
+pub(crate) const READ_ONLY: MountFlags = PRIVATE.union(MountFlags::BIND).union(MountFlags::RDONLY);
+
 pub(crate) fn descriptor_path(file: &impl AsRawFd) -> String {
     format!("/proc/self/fd/{}", file.as_raw_fd())
 }

@@ -6,24 +6,21 @@
 //! kernel unmounts them when the last process in the namespace ends, even if the worker is killed.
 
 use std::ffi::{CStr, CString};
-use std::os::fd::{AsRawFd, OwnedFd};
-use std::ptr;
+use std::os::fd::OwnedFd;
 
-use libc::{c_char, pid_t};
+use libc::pid_t;
+use nix::sched::CloneFlags;
 use rustix::fs::{rmdir, unlink};
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, MountPropagationFlags, mount, mount_change};
 use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::process::{Pid, WaitOptions, chdir, ioctl_tiocsctty, setpgid, setsid, waitpid};
-use rustix::thread::{UnshareFlags, unshare_unsafe};
+use rustix::stdio::{dup2_stderr, dup2_stdin, dup2_stdout};
 
 use crate::cgroup::mount::GroupMounts;
-use crate::linux::syscall::last_errno;
-
-/// The cgroup mount point, which is hidden from container runtimes. The slot already has its own
-/// cgroup. Runtimes would try to create others, and some refuse to run on machines that have both
-/// cgroup v1 and v2.
-const GROUPS: &CStr = c"/sys/fs/cgroup";
+use crate::linux::namespace::unshare;
+use crate::linux::syscall::{StringList, execute, fork, unblock_signals};
+use crate::protocol::paths::GROUPS;
 
 const OPTIONS: &CStr = c"lowerdir=lower:points,upperdir=upper,workdir=work";
 /// `volatile` avoids a sync of the whole disk at the end of each run; the files need not survive a
@@ -51,9 +48,8 @@ impl LaunchStep {
 /// Everything that the new process needs, prepared before the fork.
 pub(crate) struct ContainerLaunch<'a> {
     pub(crate) program: &'a CStr,
-    /// `arguments` and `variables` both end in a null pointer.
-    pub(crate) arguments: &'a [*const c_char],
-    pub(crate) variables: &'a [*const c_char],
+    pub(crate) arguments: &'a StringList<'a>,
+    pub(crate) variables: &'a StringList<'a>,
     pub(crate) files: &'a [OwnedFd; 3],
     pub(crate) has_terminal: bool,
     /// See `StartProgram::container`.
@@ -70,20 +66,15 @@ impl ContainerLaunch<'_> {
             pipe_with(PipeFlags::CLOEXEC).map_err(|errno| (LaunchStep::Isolate, errno))?;
         let inputs = self.inputs.map(inputs_options);
 
-        // SAFETY: the child makes only system calls, so it does not matter what the other thread
-        // was doing.
-        let pid = unsafe { libc::fork() };
-        if pid < 0 {
-            return Err((LaunchStep::Isolate, last_errno()));
-        }
-        if pid == 0 {
+        // The child makes only system calls, so it does not matter what the other thread was doing.
+        let pid = fork(|| {
             let (step, errno) = self.become_program(inputs.as_deref());
             let mut message = [step as u8, 0, 0, 0, 0];
             message[1..].copy_from_slice(&errno.raw_os_error().to_le_bytes());
             let _ = rustix::io::write(&writer, &message);
-            // SAFETY: `_exit` runs no code that belongs to the parent.
-            unsafe { libc::_exit(1) }
-        }
+            Err(errno.into())
+        })
+        .map_err(|errno| (LaunchStep::Isolate, errno))?;
 
         drop(writer);
         let mut message = [0; 5];
@@ -102,19 +93,14 @@ impl ContainerLaunch<'_> {
 
     /// Runs in the new process. Returns only if it fails.
     fn become_program(&self, inputs: Option<&CStr>) -> (LaunchStep, Errno) {
-        // SAFETY: plain system calls on open descriptors; `sigemptyset` overwrites the zeroed mask.
-        unsafe {
-            let mut mask = std::mem::zeroed();
-            libc::sigemptyset(&mut mask);
-            libc::sigprocmask(libc::SIG_SETMASK, &mask, ptr::null_mut());
-            for (target, file) in (0..).zip(self.files) {
-                libc::dup2(file.as_raw_fd(), target);
-            }
-        }
+        let [input, output, error] = self.files;
+        unblock_signals();
+        let _ = dup2_stdin(input);
+        let _ = dup2_stdout(output);
+        let _ = dup2_stderr(error);
 
-        let isolated = lead_group(self.has_terminal.then_some(&self.files[0]))
-            // SAFETY: only unsharing the descriptor table would be unsafe.
-            .and_then(|()| unsafe { unshare_unsafe(UnshareFlags::NEWNS) })
+        let isolated = lead_group(self.has_terminal.then_some(input))
+            .and_then(|()| unshare(CloneFlags::CLONE_NEWNS))
             .and_then(|()| {
                 mount_change(
                     c"/",
@@ -138,18 +124,13 @@ impl ContainerLaunch<'_> {
                 return (LaunchStep::Mount, errno);
             }
         }
-        // Fails on machines without cgroups, which have nothing to hide.
+        // The slot already has its own cgroup. Runtimes would try to create others, and some refuse
+        // to run on machines that have both cgroup v1 and v2. So the cgroups are hidden, which
+        // fails only on machines without any.
         let _ = mount(c"zg", GROUPS, c"tmpfs", MountFlags::empty(), None);
 
-        // SAFETY: the strings live as long as this process, and both lists end in a null pointer.
-        unsafe {
-            libc::execve(
-                self.program.as_ptr(),
-                self.arguments.as_ptr(),
-                self.variables.as_ptr(),
-            )
-        };
-        (LaunchStep::Execute, last_errno())
+        let errno = execute(self.program, self.arguments, self.variables);
+        (LaunchStep::Execute, errno)
     }
 }
 

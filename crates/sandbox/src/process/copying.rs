@@ -5,7 +5,7 @@
 
 use super::start::in_slot;
 use super::{RunningProgram, SlotProcess};
-use crate::copy_mode::Copier;
+use crate::copy_mode::{Copier, CopyFiles};
 use crate::linux::clock::now;
 use crate::protocol::outcome::RunEnd;
 use crate::protocol::start::StartProgram;
@@ -32,7 +32,7 @@ impl SlotProcess {
 
         let order = start.copy.as_ref().expect("the run has copies");
         let inputs = start.inputs.as_ref().expect("a run with copies has inputs");
-        let files = self.sandbox.open_for_copier(inputs).map_err(in_slot)?;
+        let files = CopyFiles::open(&mut self.sandbox, inputs).map_err(in_slot)?;
         Copier::start(order, start.user.as_ref(), files).map_err(in_slot)
     }
 

@@ -6,7 +6,7 @@
 //! does.
 
 use std::io;
-use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::Path;
 
 use rustix::fs::{FlockOperation, Mode, OFlags, flock};
@@ -47,8 +47,8 @@ impl SlotLease {
         })
     }
 
-    pub(crate) fn timer(&self) -> RawFd {
-        self.timer.as_raw_fd()
+    pub(crate) fn timer(&self) -> BorrowedFd<'_> {
+        self.timer.as_fd()
     }
 
     /// Sets the end of the lease, and thaws the run unless the new end has passed too. With `None`,

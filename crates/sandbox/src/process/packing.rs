@@ -6,8 +6,8 @@ use std::io;
 use rustix::process::Signal;
 
 use super::{RunningPacker, SlotProcess, signal_child};
-use crate::collect;
 use crate::collect::fast_path::Additions;
+use crate::collect::{self, PackFiles};
 use crate::linux::process_tree as tree;
 use crate::protocol::SlotReport;
 use crate::protocol::pack::{PackOrder, PackScope};
@@ -28,7 +28,7 @@ impl SlotProcess {
             return None;
         }
 
-        let files = self.sandbox.open_for_packer(order).ok()?;
+        let files = PackFiles::open(&self.sandbox, order).ok()?;
         if files.inputs.is_some() != order.inputs.is_some() {
             return None;
         }
@@ -53,8 +53,8 @@ impl SlotProcess {
             }
             collect::start(
                 order,
-                self.sandbox.open_for_packer(order)?,
-                &self.sandbox.create_pack(order)?,
+                PackFiles::open(&self.sandbox, order)?,
+                &collect::create_pack(&self.sandbox, order)?,
                 self.exit.as_ref().filter(|_| is_live),
             )
         };

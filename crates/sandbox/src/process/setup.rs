@@ -1,19 +1,14 @@
 //! Startup of a slot process: prepares the process and receives its settings.
 
 use std::io::{self, ErrorKind, Read};
-use std::mem::MaybeUninit;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixStream;
 
-use libc::sigset_t;
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 use rustix::io::fcntl_dupfd_cloexec;
-use rustix::process::{
-    Pid, Signal, WaitOptions, chdir, getpid, kill_process, nice, set_child_subreaper, setsid,
-    waitpid,
-};
+use rustix::process::{chdir, getpid, nice, set_child_subreaper, setsid};
 use rustix::stdio::{dup2_stdin, dup2_stdout, stdin};
 
+use super::signals::isolate_from_signals;
 use crate::protocol::settings::SlotSettings;
 use crate::protocol::{Malformed, SlotCommand, first_frame, frame_size};
 
@@ -97,71 +92,6 @@ pub(crate) fn prepare() -> io::Result<UnixStream> {
     Ok(UnixStream::from(link))
 }
 
-/// Waits for the process in the sandbox, and returns its exit code. Forwards SIGTERM to it.
-pub(crate) fn wait_for(child: Pid) -> io::Result<i32> {
-    let awaited = signals(&[libc::SIGCHLD, libc::SIGTERM]);
-    loop {
-        if let Some((_, status)) = waitpid(Some(child), WaitOptions::NOHANG)? {
-            return Ok(status.exit_status().unwrap_or(1));
-        }
-        // SAFETY: the set outlives the call, which accepts a null pointer for the details.
-        if unsafe { libc::sigwaitinfo(&awaited, std::ptr::null_mut()) } == libc::SIGTERM {
-            kill_process(child, Signal::TERM)?;
-        }
-    }
-}
-
-/// The SIGTERMs that a slot process receives.
-pub(crate) struct Terminations(OwnedFd);
-
-impl Terminations {
-    pub(crate) fn open() -> io::Result<Self> {
-        // SAFETY: the set outlives the call, and nothing else owns the new descriptor.
-        unsafe {
-            let file = libc::signalfd(
-                -1,
-                &signals(&[libc::SIGTERM]),
-                libc::SFD_CLOEXEC | libc::SFD_NONBLOCK,
-            );
-            Ok(Self(OwnedFd::from_raw_fd(check(file)?)))
-        }
-    }
-
-    /// Consumes a pending SIGTERM. Returns true if it came from outside the sandbox, where no
-    /// program runs.
-    pub(crate) fn take(&self) -> bool {
-        // SAFETY: the structure consists of integers, and the call writes at most its size.
-        unsafe {
-            let mut signal: libc::signalfd_siginfo = std::mem::zeroed();
-            let length = libc::read(
-                self.0.as_raw_fd(),
-                (&raw mut signal).cast(),
-                size_of_val(&signal),
-            );
-            // A process can forge the sender of a queued signal, but not the code of `kill`.
-            length > 0 && signal.ssi_pid == 0 && signal.ssi_code == libc::SI_USER
-        }
-    }
-}
-
-impl AsRawFd for Terminations {
-    fn as_raw_fd(&self) -> RawFd {
-        self.0.as_raw_fd()
-    }
-}
-
-fn signals(numbers: &[i32]) -> sigset_t {
-    let mut set = MaybeUninit::uninit();
-    // SAFETY: `sigemptyset` initialises the set.
-    unsafe {
-        libc::sigemptyset(set.as_mut_ptr());
-        for number in numbers {
-            libc::sigaddset(set.as_mut_ptr(), *number);
-        }
-        set.assume_init()
-    }
-}
-
 /// Reads the first command. Returns the bytes that follow it.
 pub(crate) fn receive_settings(link: &mut UnixStream) -> io::Result<(SlotSettings, Vec<u8>)> {
     let mut incoming = Vec::new();
@@ -182,47 +112,6 @@ pub(crate) fn receive_settings(link: &mut UnixStream) -> io::Result<(SlotSetting
             0 => return Err(ErrorKind::UnexpectedEof.into()),
             length => incoming.extend_from_slice(&bytes[..length]),
         }
-    }
-}
-
-/// Blocks all signals and resets their actions. A service manager that signals the whole service
-/// must not end slots before the worker has drained them, and programs must start without ignored
-/// signals.
-fn isolate_from_signals() -> io::Result<()> {
-    extern "C" fn wake(_signal: i32) {}
-    let all = all_signals_but(None);
-    // SAFETY: the handler does nothing, so it may run anywhere; the sets outlive the calls; a
-    // zeroed `sigaction` is valid. The calls for signals that cannot be changed fail harmlessly.
-    unsafe {
-        check(libc::sigprocmask(
-            libc::SIG_SETMASK,
-            &all,
-            std::ptr::null_mut(),
-        ))?;
-        for signal in 1..=libc::SIGRTMAX() {
-            libc::signal(signal, libc::SIG_DFL);
-        }
-        // With the default action, SIGCHLD would not interrupt a wait.
-        let mut action: libc::sigaction = std::mem::zeroed();
-        action.sa_sigaction = wake as extern "C" fn(i32) as libc::sighandler_t;
-        check(libc::sigaction(
-            libc::SIGCHLD,
-            &action,
-            std::ptr::null_mut(),
-        ))?;
-    }
-    Ok(())
-}
-
-pub(crate) fn all_signals_but(spared: Option<i32>) -> sigset_t {
-    let mut set = MaybeUninit::uninit();
-    // SAFETY: `sigfillset` initialises the set.
-    unsafe {
-        libc::sigfillset(set.as_mut_ptr());
-        if let Some(signal) = spared {
-            libc::sigdelset(set.as_mut_ptr(), signal);
-        }
-        set.assume_init()
     }
 }
 

@@ -7,15 +7,13 @@
 
 use std::borrow::Cow;
 use std::convert::Infallible;
-use std::ffi::{CStr, CString, OsStr};
+use std::ffi::{CStr, CString};
 use std::io::{self, Read};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, OwnedFd};
-use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
-use std::ptr;
 
-use libc::{c_char, c_int, c_void, pid_t};
+use libc::{c_int, c_void, pid_t};
 use rustix::fs::{Access, CWD, FileType, Mode, OFlags, ResolveFlags, access, fstat, openat2};
 use rustix::io::{Errno, fcntl_dupfd_cloexec};
 use rustix::process::{Pid, Resource, Rlimit, WaitOptions, fchdir, setrlimit, waitpid};
@@ -23,7 +21,7 @@ use rustix::stdio::{dup2_stderr, dup2_stdin, dup2_stdout};
 use wire::job::as_path;
 
 use super::container::{ContainerLaunch, LaunchStep, lead_group};
-use crate::linux::syscall::last_errno;
+use crate::linux::syscall::{StringList, execute, last_errno, unblock_signals};
 use crate::protocol::StartError;
 use crate::protocol::outcome::EXIT_CODE_NOT_STARTABLE;
 use crate::protocol::paths::{WORKER_EXECUTABLE, WORKER_NAME};
@@ -49,11 +47,7 @@ pub(crate) fn not_startable(what: &str, path: &CStr, errno: Errno) -> StartError
         path.to_string_lossy(),
         io::Error::from(errno)
     );
-    StartError {
-        exit_code: EXIT_CODE_NOT_STARTABLE,
-        errno: errno.raw_os_error(),
-        message,
-    }
+    StartError::new(errno.raw_os_error(), message)
 }
 
 /// Starts the program with these standard streams, and returns its process id. It leads a new
@@ -65,8 +59,8 @@ pub(crate) fn launch(
     sandbox: &Sandbox,
 ) -> Result<pid_t, StartError> {
     let program = find_program(start)?;
-    let arguments = pointers(start.arguments.iter().map(CString::as_c_str));
-    let variables = pointers(start.variables.iter().map(CString::as_c_str));
+    let arguments = StringList::new(start.arguments.iter().map(CString::as_c_str));
+    let variables = StringList::new(start.variables.iter().map(CString::as_c_str));
 
     if let Some(container) = &start.container {
         let groups = sandbox
@@ -105,24 +99,19 @@ pub(crate) fn launch(
         .seccomp_landlock
         .as_ref()
         .map(|seccomp_landlock| seccomp_landlock.around(files));
-    let seccomp_landlock = seccomp_landlock.transpose().map_err(|error| StartError {
-        exit_code: EXIT_CODE_NOT_STARTABLE,
-        errno: 0,
-        message: format!("cannot confine the program: {error}"),
-    })?;
+    let seccomp_landlock = seccomp_landlock
+        .transpose()
+        .map_err(|error| StartError::new(0, format!("cannot confine the program: {error}")))?;
 
-    let spawn = |program, arguments: &[*const c_char]| {
-        let has_terminal = start.has_terminal();
-        let directory = &directory;
-        let umask = start.umask;
+    let spawn = |program, arguments: &StringList<'_>| {
         NewProcess {
             program,
             arguments,
             variables: &variables,
             files,
-            directory,
-            has_terminal,
-            umask,
+            directory: &directory,
+            has_terminal: start.has_terminal(),
+            umask: start.umask,
             resident_max: Some(start.shown_memory)
                 .filter(|bytes| *bytes > 0 && !sandbox.confines()),
             is_confined: sandbox.confines(),
@@ -135,7 +124,7 @@ pub(crate) fn launch(
     let started = match spawn(&program, &arguments) {
         Err(Errno::NOEXEC) => {
             let rest = start.arguments.iter().skip(1).map(CString::as_c_str);
-            let arguments = pointers([SHELL, &program].into_iter().chain(rest));
+            let arguments = StringList::new([SHELL, &program].into_iter().chain(rest));
             spawn(SHELL, &arguments)
         }
         outcome => outcome,
@@ -151,7 +140,6 @@ pub(crate) fn launch_plain(arguments: &[CString]) -> Result<pid_t, Errno> {
     // This descriptor must stay open until the program has started.
     let directory = open_plain(CWD, c"/", OFlags::DIRECTORY)?;
 
-    let arguments_list = pointers(arguments.iter().map(CString::as_c_str));
     let own = CString::new(WORKER_EXECUTABLE).expect("it has no NUL");
     let program = if arguments[0].to_bytes() == WORKER_NAME.as_bytes() {
         &own
@@ -159,16 +147,12 @@ pub(crate) fn launch_plain(arguments: &[CString]) -> Result<pid_t, Errno> {
         &arguments[0]
     };
 
-    let arguments = &arguments_list[..];
-    let variables = &[ptr::null()][..];
-    let files = &files;
-    let directory = &directory;
     NewProcess {
         program,
-        arguments,
-        variables,
-        files,
-        directory,
+        arguments: &StringList::new(arguments.iter().map(CString::as_c_str)),
+        variables: &StringList::new([]),
+        files: &files,
+        directory: &directory,
         has_terminal: false,
         umask: None,
         resident_max: None,
@@ -182,9 +166,8 @@ pub(crate) fn launch_plain(arguments: &[CString]) -> Result<pid_t, Errno> {
 /// Everything that a new process needs until it executes its program.
 struct NewProcess<'a> {
     program: &'a CStr,
-    /// `arguments` and `variables` both end in a null pointer.
-    arguments: &'a [*const c_char],
-    variables: &'a [*const c_char],
+    arguments: &'a StringList<'a>,
+    variables: &'a StringList<'a>,
     files: &'a [OwnedFd; 3],
     directory: &'a OwnedFd,
     has_terminal: bool,
@@ -262,24 +245,15 @@ impl NewProcess<'_> {
             seccomp_landlock.enter()?;
         }
 
+        // The kernel resolves the interpreter of a script before it closes descriptors, and some of
+        // ours refer to files outside the sandbox.
         // SAFETY: this process has its own copy of the descriptors, and uses none of them again.
-        // `sigemptyset` overwrites the zeroed mask. The strings outlive the call, and both lists
-        // end in a null pointer.
-        unsafe {
-            // The kernel resolves the interpreter of a script before it closes descriptors, and
-            // some of ours refer to files outside the sandbox.
-            if libc::syscall(libc::SYS_close_range, 3, u32::MAX, 0) == 0 {
-                let mut mask = std::mem::zeroed();
-                libc::sigemptyset(&mut mask);
-                libc::sigprocmask(libc::SIG_SETMASK, &mask, ptr::null_mut());
-                libc::execve(
-                    self.program.as_ptr(),
-                    self.arguments.as_ptr(),
-                    self.variables.as_ptr(),
-                );
-            }
+        if unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, 0) } != 0 {
+            return Err(last_errno());
         }
-        Err(last_errno())
+
+        unblock_signals();
+        Err(execute(self.program, self.arguments, self.variables))
     }
 }
 
@@ -313,9 +287,8 @@ fn find_program(start: &StartProgram) -> Result<Cow<'_, CStr>, StartError> {
     let mut errno = Errno::NOENT;
     for directory in search.unwrap_or(PATH_DEFAULT).split(|byte| *byte == b':') {
         // Relative and empty elements are relative to the run's working directory, as in a shell.
-        let directory = Path::new(OsStr::from_bytes(start.directory.as_bytes()))
-            .join(OsStr::from_bytes(directory));
-        let path = directory.join(OsStr::from_bytes(name));
+        let directory = as_path(start.directory.as_bytes()).join(as_path(directory));
+        let path = directory.join(as_path(name));
         let path = CString::new(path.into_os_string().into_encoded_bytes())
             .expect("made of strings without NUL");
         if name.is_empty() || !is_plain_file(&path) {
@@ -331,7 +304,7 @@ fn find_program(start: &StartProgram) -> Result<Cow<'_, CStr>, StartError> {
 
 /// Translates an error of `NewProcess::spawn`.
 fn explain(start: &StartProgram, errno: Errno) -> StartError {
-    let directory = Path::new(OsStr::from_bytes(start.directory.as_bytes()));
+    let directory = as_path(start.directory.as_bytes());
     // Changing the directory and executing the program fail with the same error numbers.
     if let Err(errno) = open_plain(CWD, &start.directory, OFlags::DIRECTORY) {
         return not_startable("cannot enter", &start.directory, errno);
@@ -343,7 +316,7 @@ fn explain(start: &StartProgram, errno: Errno) -> StartError {
         // The kernel reports a missing interpreter as if the script did not exist.
         if start.program.as_bytes().contains(&b'/')
             && let Some(interpreter) =
-                interpreter(&directory.join(OsStr::from_bytes(start.program.as_bytes())))
+                interpreter(&directory.join(as_path(start.program.as_bytes())))
         {
             error.message = format!(
                 "cannot run {}: {interpreter}",
@@ -376,8 +349,4 @@ fn interpreter(script: &Path) -> Option<String> {
     Some(format!(
         "its interpreter {name} does not exist on this worker"
     ))
-}
-
-fn pointers<'a>(strings: impl Iterator<Item = &'a CStr>) -> Vec<*const c_char> {
-    strings.map(CStr::as_ptr).chain([ptr::null()]).collect()
 }

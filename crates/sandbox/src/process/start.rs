@@ -15,7 +15,10 @@ use super::stdio::connected::ConnectedStreams;
 use super::stdio::redirect::{self, ErrorFile};
 use super::{RunningProgram, SlotProcess, inherited};
 use crate::cgroup::OomScore;
+use crate::cgroup::mount::ShownUsage;
+use crate::collect::deletion_watch::DeletionWatch;
 use crate::linux::clock::now;
+use crate::protocol::credentials::Credentials;
 use crate::protocol::outcome::EXIT_CODE_NOT_STARTABLE;
 use crate::protocol::start::StartProgram;
 use crate::protocol::{ENGINE_AWAY, SlotReport, StartError};
@@ -26,53 +29,9 @@ impl SlotProcess {
     pub(super) fn start(&mut self, start: &StartProgram) {
         let run = start.run;
         let started = now();
-        if self.is_exposed && inherited().ok() != Some(self.inherited) {
-            self.is_spoiled = true;
-            // The worker retries the run in a new slot process.
-            let message = "a program has changed the limits of its slot".to_owned();
-            let error = StartError {
-                exit_code: EXIT_CODE_NOT_STARTABLE,
-                errno: libc::EAGAIN,
-                message,
-            };
-            return self.report(&SlotReport::Failed { run, error });
-        }
-
-        if let Err(why) = self.sweep() {
-            // The leftover container may write to the same files.
-            let message = format!("cannot clean up after the previous run: {why}");
-            let error = StartError {
-                exit_code: EXIT_CODE_NOT_STARTABLE,
-                errno: ENGINE_AWAY,
-                message,
-            };
-            return self.report(&SlotReport::Failed { run, error });
-        }
-
-        if let Some(memory) = &mut self.memory
-            && let Err(error) = memory.limit(start.memory)
-        {
-            // Most likely the limit is too small to start anything, or is below the current usage,
-            // which includes in-memory files left by an earlier run.
-            let message = match start.memory {
-                Some(bytes) => format!("cannot limit memory to {bytes} bytes: {error}"),
-                None => format!("cannot remove the memory limit: {error}"),
-            };
-            let errno = error.raw_os_error().unwrap_or_default();
-            let error = StartError {
-                exit_code: EXIT_CODE_NOT_STARTABLE,
-                errno,
-                message,
-            };
-            return self.report(&SlotReport::Failed { run, error });
-        }
-
-        let usage = match self.sandbox.reset_usage(start) {
+        let usage = match self.make_ready(start) {
             Ok(usage) => usage,
-            Err(error) => {
-                let error = StartError::of_slot(&error);
-                return self.report(&SlotReport::Failed { run, error });
-            }
+            Err(error) => return self.report(&SlotReport::Failed { run, error }),
         };
 
         match self.launch(start) {
@@ -100,6 +59,41 @@ impl SlotProcess {
         }
     }
 
+    /// Checks that the previous run has left nothing that affects this one, and applies the memory
+    /// limit. Returns the file that shows the memory usage to the program, if there is one.
+    fn make_ready(&mut self, start: &StartProgram) -> Result<Option<ShownUsage>, StartError> {
+        if self.is_exposed && inherited().ok() != Some(self.inherited) {
+            self.is_spoiled = true;
+            // The worker retries the run in a new slot process.
+            let message = "a program has changed the limits of its slot".to_owned();
+            return Err(StartError::new(libc::EAGAIN, message));
+        }
+
+        if let Err(why) = self.sweep() {
+            // The leftover container may write to the same files.
+            let message = format!("cannot clean up after the previous run: {why}");
+            return Err(StartError::new(ENGINE_AWAY, message));
+        }
+
+        if let Some(memory) = &mut self.memory
+            && let Err(error) = memory.limit(start.memory)
+        {
+            // Most likely the limit is too small to start anything, or is below the current usage,
+            // which includes in-memory files left by an earlier run.
+            let message = match start.memory {
+                Some(bytes) => format!("cannot limit memory to {bytes} bytes: {error}"),
+                None => format!("cannot remove the memory limit: {error}"),
+            };
+            return Err(StartError::new(
+                error.raw_os_error().unwrap_or_default(),
+                message,
+            ));
+        }
+
+        let usage = self.sandbox.reset_usage(start);
+        usage.map_err(|error| StartError::of_slot(&error))
+    }
+
     fn launch(&mut self, start: &StartProgram) -> Result<pid_t, StartError> {
         self.sandbox
             .prepare(start)
@@ -110,13 +104,12 @@ impl SlotProcess {
                 },
                 _ => in_slot(error),
             })?;
-        self.deletions = self.sandbox.watch_deletions(start).map_err(in_slot)?;
+        self.deletions = DeletionWatch::begin(&self.sandbox, start).map_err(in_slot)?;
         self.use_cpus(start).map_err(in_slot)?;
         self.streams.begin(start.output_size_max).map_err(in_slot)?;
         let stdin = self.open_stdin(start)?;
 
-        let as_user = |errno| not_startable("cannot change the user for", &start.program, errno);
-        let acting = AsUser::of(start.user.as_ref()).map_err(as_user)?;
+        let acting = act_as(start.user.as_ref(), start)?;
         let connected = ConnectedStreams::open(start, false).map_err(in_slot)?;
         let [input, output, error] = connected.of_program;
         let files = [
@@ -139,11 +132,18 @@ impl SlotProcess {
             .map_err(in_slot)?;
 
         self.error_file = ErrorFile::of(start, &files[2]);
-        let user = start.user.as_ref().filter(|_| !start.is_runtime);
-        self.is_exposed = user.is_none();
+        self.is_exposed = start.program_user().is_none();
+        self.launch_as_user(start, &files)
+    }
+
+    fn launch_as_user(
+        &self,
+        start: &StartProgram,
+        files: &[OwnedFd; 3],
+    ) -> Result<pid_t, StartError> {
         OomScore::start_first_victim(self.oom_score.as_ref(), || {
-            let _acting = AsUser::of(user).map_err(as_user)?;
-            launch(start, &files, &self.sandbox)
+            let _acting = act_as(start.program_user(), start)?;
+            launch(start, files, &self.sandbox)
         })
     }
 
@@ -173,7 +173,7 @@ impl SlotProcess {
         }
 
         // The user that an image specifies does not own the inputs.
-        let _acting = AsUser::of(start.user.as_ref().filter(|_| !start.is_runtime))?;
+        let _acting = AsUser::of(start.program_user())?;
         directory.open_below(&start.stdin, OFlags::RDONLY)
     }
 
@@ -254,10 +254,7 @@ impl SlotProcess {
     }
 
     fn launch_beside(&mut self, session: u64, start: &StartProgram) -> Result<pid_t, StartError> {
-        let as_user = |errno| not_startable("cannot change the user for", &start.program, errno);
-        let user = start.user.as_ref().filter(|_| !start.is_runtime);
-
-        let acting = AsUser::of(user).map_err(as_user)?;
+        let acting = act_as(start.program_user(), start)?;
         let connected = ConnectedStreams::open(start, true).map_err(in_slot)?;
         drop(acting);
         self.pass_to_worker(start.run, Some(session), &connected.of_worker)
@@ -265,15 +262,16 @@ impl SlotProcess {
         let files = connected.of_program;
         let files = files.map(|file| file.expect("a session has pipes or a terminal"));
 
-        let launch_as_user = || {
-            let _acting = AsUser::of(user).map_err(as_user)?;
-            launch(start, &files, &self.sandbox)
-        };
-        OomScore::start_first_victim(self.oom_score.as_ref(), launch_as_user).inspect_err(|error| {
+        self.launch_as_user(start, &files).inspect_err(|error| {
             // If the client has disconnected, the message is lost.
             let _ = rustix::io::write(&files[2], format!("{}\n", error.message).as_bytes());
         })
     }
+}
+
+fn act_as(user: Option<&Credentials>, start: &StartProgram) -> Result<Option<AsUser>, StartError> {
+    AsUser::of(user)
+        .map_err(|errno| not_startable("cannot change the user for", &start.program, errno))
 }
 
 pub(super) fn in_slot(error: io::Error) -> StartError {

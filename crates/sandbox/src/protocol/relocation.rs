@@ -1,9 +1,9 @@
 //! Adapts a job's environments to the paths that its files have in copy mode.
 //!
 //! An environment contains absolute paths in the first lines of its scripts, and in the files that
-//! make a package editable. On a worker, these paths do not exist or refer to files that are not the
-//! chunk's. So they are rewritten in the copies of these text files,
-//! as conda does when it installs an environment.
+//! make a package editable. On a worker, these paths do not exist or refer to files that are not
+//! the chunk's. So they are rewritten in the copies of these text files, as conda does when it
+//! installs an environment.
 
 use std::cmp::Reverse;
 use std::ffi::CString;

@@ -20,7 +20,8 @@ pub struct SlotSettings {
     /// The directories of the slot's cgroup; empty if it has none.
     #[bilrost(tag(4), encoding(unpacked<CText>))]
     pub group: Vec<CString>,
-    /// True if the slot's programs belong to a different account than the worker. See `rootfs/foreign.rs`.
+    /// True if the slot's programs belong to a different account than the worker. See
+    /// `rootfs/foreign.rs`.
     #[bilrost(5)]
     pub is_foreign: bool,
     /// The namespaces in which a worker that is not root has mounted the inputs. The sandbox is

@@ -146,6 +146,11 @@ impl StartProgram {
     pub fn has_terminal(&self) -> bool {
         matches!(self.connected, Connected::Terminal(_))
     }
+
+    /// The user that `program` runs as; `None` = the user of the slot process.
+    pub(crate) fn program_user(&self) -> Option<&Credentials> {
+        self.user.as_ref().filter(|_| !self.is_runtime)
+    }
 }
 
 /// The standard streams of a program that are connected to the worker. The worker receives their

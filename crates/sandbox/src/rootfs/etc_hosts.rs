@@ -18,7 +18,7 @@ impl Sandbox {
         }
 
         let text = with_entries(&String::from_utf8_lossy(&fs::read(HOSTS)?), entries);
-        let copy = self.on_host(&self.slot.join("hosts"));
+        let copy = self.slot_path("hosts");
         fs::write(&copy, text)?;
         fs::set_permissions(&copy, fs::Permissions::from_mode(0o644))?;
 

@@ -7,15 +7,16 @@
 
 use std::fs;
 use std::io;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
 use node::file_systems::read_mounts;
 use rustix::fs::{StatVfsMountFlags, statvfs};
 use rustix::mount::{MountFlags, mount_bind_recursive, mount_remount};
+use rustix::net::{AddressFamily, SocketFlags, SocketType, socket_with};
 
-use crate::linux::path::PRIVATE;
+use crate::linux::path::READ_ONLY;
 
 /// The system's program directories, and the files that programs need to find each other.
 const SYSTEM: &[&str] = &[
@@ -119,26 +120,22 @@ fn protect_mounts(root: &Path) -> io::Result<()> {
         } else {
             MountFlags::empty()
         };
-        mount_remount(
-            &*point,
-            MountFlags::BIND | MountFlags::RDONLY | PRIVATE | inherited,
-            c"",
-        )?;
+        mount_remount(&*point, READ_ONLY | inherited, c"")?;
     }
     Ok(())
 }
 
 /// Switches on the loopback interface of a new network namespace.
 pub(crate) fn start_loopback() -> io::Result<()> {
-    // SAFETY: a zeroed `ifreq` is valid, it outlives the call, and nothing else owns the new
-    // descriptor.
-    unsafe {
-        let socket = libc::socket(libc::AF_INET, libc::SOCK_DGRAM | libc::SOCK_CLOEXEC, 0);
-        if socket < 0 {
-            return Err(io::Error::last_os_error());
-        }
-        let socket = OwnedFd::from_raw_fd(socket);
+    let socket = socket_with(
+        AddressFamily::INET,
+        SocketType::DGRAM,
+        SocketFlags::CLOEXEC,
+        None,
+    )?;
 
+    // SAFETY: a zeroed `ifreq` is valid, and it outlives the call.
+    unsafe {
         let mut request: libc::ifreq = std::mem::zeroed();
         request.ifr_name[..2].copy_from_slice(&[b'l' as libc::c_char, b'o' as libc::c_char]);
         request.ifr_ifru.ifru_flags = libc::IFF_UP as libc::c_short;

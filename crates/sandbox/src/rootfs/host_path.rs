@@ -69,9 +69,9 @@ impl Sandbox {
         Ok((open_resolved(outside, &real, flags, Mode::empty())?, real))
     }
 
-    /// Opens a hidden path in `mount`, which shows the host's directory `real`. Returns `None` if the
-    /// path is missing, or leads out of that directory. The caller must have switched to the job's
-    /// user.
+    /// Opens a hidden path in `mount`, which shows the host's directory `real`. Returns `None` if
+    /// the path is missing, or leads out of that directory. The caller must have switched to the
+    /// job's user.
     pub(super) fn open_hidden(&self, mount: &OwnedFd, real: &Path, path: &Path) -> Option<OwnedFd> {
         let target = real_path(self.host.as_ref()?, path).ok()?;
         let inner = Path::new(".").join(target.strip_prefix(real).ok()?);

@@ -1,13 +1,54 @@
-//! Detects the shared memory, semaphores and message queues that a run has left in its IPC
-//! namespace.
+//! Removes the shared memory, semaphores and message queues that a run has left in its sandbox.
 
+use std::io;
 use std::os::fd::OwnedFd;
+use std::path::Path;
 
+use nix::sched::CloneFlags;
 use rustix::fs::fstat;
-use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsmount, fsopen};
+use rustix::mount::{
+    FsMountFlags, FsOpenFlags, MountAttrFlags, UnmountFlags, fsconfig_create, fsmount, fsopen,
+    unmount,
+};
+
+use super::Sandbox;
+use super::pivot_root::mount_in_memory;
+use crate::linux::directory_state::{DirState, Snapshot, directory_state};
+use crate::linux::namespace::unshare;
 
 /// From linux/shm.h.
 const SHM_INFO: i32 = 14;
+
+impl Sandbox {
+    /// Deletes files in `MEMORY_DIRECTORIES`, and the shared memory, semaphores and message queues
+    /// of the last run.
+    pub(crate) fn clean_memory(&mut self) -> io::Result<()> {
+        if self.host.is_none() {
+            return Ok(());
+        }
+        if !self.memory_state.as_ref().is_some_and(Snapshot::is_current) {
+            for directory in self
+                .memory_directories
+                .iter()
+                .filter(|directory| has_entries(directory))
+            {
+                unmount(directory, UnmountFlags::DETACH)?;
+                mount_in_memory(directory)?;
+            }
+            self.memory_state = Snapshot::take(self.memory_directories.clone());
+        }
+
+        if self.queues.as_ref().is_some_and(QueueDirectory::has_queues) || has_ipc_objects() {
+            unshare(CloneFlags::CLONE_NEWIPC)?;
+            self.queues = QueueDirectory::open().ok();
+        }
+        Ok(())
+    }
+}
+
+fn has_entries(directory: &Path) -> bool {
+    matches!(directory_state(directory), Ok(DirState::Filled))
+}
 
 /// The POSIX message queue directory of this IPC namespace, as a detached mount.
 #[derive(Debug)]
@@ -39,7 +80,7 @@ impl QueueDirectory {
 }
 
 /// Returns true if this IPC namespace has System V shared memory, semaphores or message queues.
-pub(crate) fn has_ipc_objects() -> bool {
+fn has_ipc_objects() -> bool {
     // Larger than `shm_info`, `seminfo` and `msginfo`, which the calls write. Their fields
     // `used_ids`, `semusz` and `msgpool` are the numbers of objects.
     let mut info = [0i32; 32];

@@ -6,9 +6,9 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::{FileTypeExt, symlink};
 use std::path::{Path, PathBuf};
 
+use nix::sched::CloneFlags;
 use rustix::mount::{MountFlags, mount, mount_bind_recursive, mount_remount};
 use rustix::process::{chdir, pivot_root};
-use rustix::thread::UnshareFlags;
 use wire::SandboxLevel;
 
 use super::foreign;
@@ -16,7 +16,7 @@ use crate::cgroup::mount::{ShownGroups, ShownLimit, create_directories};
 use crate::linux::namespace::{
     create, enter_existing, enter_mount_namespace, enter_user_namespace,
 };
-use crate::linux::path::{PRIVATE, descriptor_path, failed, open_path};
+use crate::linux::path::{PRIVATE, READ_ONLY, descriptor_path, failed, open_path};
 use crate::protocol::paths::{GROUPS, HOST, SLOT};
 use crate::protocol::settings::SlotSettings;
 
@@ -25,7 +25,7 @@ use crate::protocol::settings::SlotSettings;
 const NEW_ROOT: &str = "/tmp";
 
 /// Creates the namespaces of a sandbox. The next child of this process is their process 1.
-pub(crate) fn unshare(settings: &SlotSettings) -> io::Result<()> {
+pub(crate) fn create_namespaces(settings: &SlotSettings) -> io::Result<()> {
     match &settings.namespaces {
         Some(namespaces) => enter_existing(namespaces)?,
         None if settings.level == SandboxLevel::User => enter_user_namespace()?,
@@ -33,9 +33,9 @@ pub(crate) fn unshare(settings: &SlotSettings) -> io::Result<()> {
     }
 
     enter_mount_namespace()?;
-    create(UnshareFlags::NEWPID | UnshareFlags::NEWIPC)?;
+    create(CloneFlags::CLONE_NEWPID | CloneFlags::CLONE_NEWIPC)?;
     if settings.is_foreign {
-        create(UnshareFlags::NEWNET)?;
+        create(CloneFlags::CLONE_NEWNET)?;
         foreign::start_loopback()?;
     }
     Ok(())
@@ -84,7 +84,7 @@ pub(crate) fn make_root(
     chdir("/")?;
     let host = open_path(Path::new(HOST))?;
     cover_host()?;
-    mount_remount("/", MountFlags::BIND | MountFlags::RDONLY | PRIVATE, c"")?;
+    mount_remount("/", READ_ONLY, c"")?;
     Ok((host, limit))
 }
 

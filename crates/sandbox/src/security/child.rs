@@ -5,9 +5,7 @@
 
 use std::io;
 use std::os::fd::RawFd;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use libc::pid_t;
 use rustix::process::{
     DumpableBehavior, Signal, geteuid, set_dumpable_behavior, set_parent_process_death_signal,
 };
@@ -15,24 +13,6 @@ use rustix::thread::{CapabilitySet, CapabilitySets, set_capabilities, set_no_new
 
 use super::user::assume_for_good;
 use crate::protocol::credentials::Credentials;
-
-/// Calls `work` in a new process, and returns the process id. The process exits with 0 if `work`
-/// succeeds.
-pub(crate) fn fork(work: impl FnOnce() -> io::Result<()>) -> io::Result<pid_t> {
-    // SAFETY: the only other thread of a slot process copies streams. The child takes none of its
-    // locks, and the C library keeps the allocator usable after a fork.
-    let pid = unsafe { libc::fork() };
-    if pid < 0 {
-        return Err(io::Error::last_os_error());
-    }
-    if pid > 0 {
-        return Ok(pid);
-    }
-
-    let outcome = catch_unwind(AssertUnwindSafe(work));
-    // SAFETY: `_exit` runs no code that belongs to the parent.
-    unsafe { libc::_exit(i32::from(!matches!(outcome, Ok(Ok(()))))) }
-}
 
 /// Drops all privileges and descriptors that the run's program does not have, except the `needed`
 /// descriptors.

@@ -1,13 +1,13 @@
 //! The files of the worker's machine that a job names as its standard streams. They are opened as
 //! the job's user.
 
-use std::ffi::{CStr, OsStr};
+use std::ffi::CStr;
 use std::os::fd::OwnedFd;
-use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use rustix::fs::{FileType, Mode, OFlags};
 use rustix::io::Errno;
+use wire::job::as_path;
 
 use crate::protocol::start::StartProgram;
 use crate::rootfs::Sandbox;
@@ -15,13 +15,9 @@ use crate::rootfs::Sandbox;
 /// The umask for the files of a job that does not specify one.
 const UMASK_DEFAULT: u32 = 0o022;
 
-fn as_path(path: &CStr) -> &Path {
-    Path::new(OsStr::from_bytes(path.to_bytes()))
-}
-
 /// Opens the file of `--host-stdin`.
 pub(crate) fn open_input(sandbox: &Sandbox, path: &CStr) -> Result<OwnedFd, Errno> {
-    let file = sandbox.open_stream(as_path(path), OFlags::RDONLY)?;
+    let file = sandbox.open_stream(as_path(path.to_bytes()), OFlags::RDONLY)?;
     rustix::fs::fcntl_setfl(&file, OFlags::empty())?;
     Ok(file)
 }
@@ -36,7 +32,7 @@ pub(crate) fn open_output(
         rustix::process::umask(Mode::from_raw_mode(start.umask.unwrap_or(UMASK_DEFAULT)));
     let opened = open_creating(
         sandbox,
-        as_path(path),
+        as_path(path.to_bytes()),
         OFlags::WRONLY | OFlags::CREATE | OFlags::APPEND,
     );
     rustix::process::umask(own_umask);
