@@ -1,9 +1,10 @@
 //! Turns a request that refers to local files, tables and URLs into jobs whose files are stored.
-//! Start reading at [`draft`].
+//! Start reading at [`draft`]. [`download`] brings the results back.
 //!
 //! This crate prints nothing. Notes go to the caller, through [`client::report::Notes`].
 
 pub mod difference;
+pub mod download;
 pub mod draft;
 pub mod environment;
 pub mod local;

@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 use std::thread;
 
-use client::explain::waiting;
 use client::report::Failure;
 use client::{
     ClientError, Connection, JobDraft, PartialOutputChoice, ResultSelector, result_pages,

@@ -12,7 +12,6 @@ pub mod live;
 pub mod nodes;
 pub mod printer;
 pub mod progress;
-pub mod results;
 pub mod screen;
 pub mod session;
 pub mod sharing;

@@ -6,7 +6,6 @@ use std::io;
 use std::path::Path;
 
 use client::escape::{printable, quoted};
-use client::explain::waiting;
 use client::quantity::{age_text, size_text};
 use client::report::Notes;
 use client::{Connection, LoadedTable};

@@ -5,10 +5,10 @@ use std::io::{self, Write};
 use clap::Args;
 use client::ReadError;
 use client::report::Failure;
+use client::results::Selection;
+use client::results::missing::report;
 use terminal::context::{CommandResult, Context};
 use wire::EntryKind;
-
-use crate::ui::results::{Selection, report};
 
 /// Print result files of a job
 #[derive(Args)]

@@ -5,6 +5,8 @@ use std::io::{self, Write};
 use clap::Args;
 use client::escape::printable;
 use client::jobs::selection::parts_of;
+use client::results::missing::{report, report_empty_graph};
+use client::results::{Selection, results_parser};
 use client::{Connection, ReadError, ResultEntry, ResultSelector, json};
 use terminal::context::{CommandResult, Context};
 use terminal::output::Output;
@@ -12,7 +14,6 @@ use wire::record::JobRecord;
 use wire::{EntryKind, WallTime};
 
 use super::list::ListCommand;
-use crate::ui::results::{Selection, report, report_empty_graph, results_parser};
 
 /// List the result files of a job; without a job, list jobs
 #[derive(Args)]
@@ -85,7 +86,7 @@ pub fn list_results(
     if output.is_json() {
         output.value("results", serde_json::json!(values), String::new);
     }
-    exit.map_or_else(|| report_empty_graph(output, &found), Ok)
+    exit.map_or_else(|| Ok(report_empty_graph(output, &found)), Ok)
 }
 
 /// Returns the selector by which other commands refer to a result: `JOB.CHUNK/PATH`. Those commands

@@ -2,6 +2,7 @@
 
 use client::report::Failure;
 use client::{Connection, Submitted};
+use submit::download::{check_target, submit_writes};
 use submit::draft::{PreparedJobs, ResultTarget};
 use submit::url::check_destination;
 use terminal::context::CommandResult;
@@ -10,8 +11,6 @@ use wire::JobId;
 use wire::job::is_url;
 use wire::record::JobRecord;
 
-use crate::commands::job::get::check::check_target;
-use crate::commands::job::get::url::submit_writes;
 use crate::commands::job::get::{GetOptions, GetReport, get_all};
 
 pub struct Deliveries {

@@ -16,22 +16,18 @@ use std::sync::Arc;
 
 use client::escape::{printable, quoted};
 use client::jobs::selection::find_chunk;
-use client::quantity::size_text;
 use client::report::{Failure, Notes, listed};
 use client::{
     ClientError, Connection, Destination, Fetched, ResultDirectories, ResultEntry, directory_of,
 };
 use content::DirectoryHandle;
-use serde_json::json;
-use submit::local::umask;
-use terminal::output::Output;
 use wire::job::as_path;
 use wire::record::JobRecord;
 
 use super::merged::{CACHE_TAG, MergedResults};
 use super::plan::{Plan, Planner, own_directory};
-use super::{GetOptions, GetReport};
-use crate::ui::file_requests::confirm;
+use super::{DownloadOptions, Summary};
+use crate::local::umask;
 
 /// The local directory for results. It is created when the first result is written.
 pub(super) struct LocalResults {
@@ -40,7 +36,7 @@ pub(super) struct LocalResults {
     number: u64,
     /// False if the directory name comes from the job. The path must then not follow a symlink.
     is_chosen: bool,
-    options: GetOptions,
+    options: DownloadOptions,
     /// True if all results of exactly one chunk are selected.
     pub is_one_chunk: bool,
     /// True if the job belongs to the user.
@@ -69,7 +65,7 @@ impl LocalResults {
         connection: &mut Connection,
         found: &JobRecord,
         directory: Option<PathBuf>,
-        options: GetOptions,
+        options: DownloadOptions,
     ) -> Result<Self, Failure> {
         let is_own = found.owner == connection.own_account()?;
         Ok(Self {
@@ -303,7 +299,7 @@ impl LocalResults {
             "job {number} changed files outside the project, in {}. Change them here too?",
             names.join(", ")
         );
-        if self.options.force || confirm(&question) {
+        if self.options.force || (self.options.confirm)(&question) {
             return;
         }
 
@@ -341,36 +337,20 @@ impl LocalResults {
         !self.fetched.failed.is_empty()
     }
 
-    /// Prints where the results are and their size, and what was not done.
-    pub(super) fn print(&self, output: &Output) {
-        self.print_notes(output);
-
-        let fetched = &self.fetched;
-        let mut value = json!({
-            "path": self.path.to_string_lossy(),
-            "files": fetched.files,
-            "length": fetched.bytes,
-            "failed": fetched.failed,
-        });
-        if !self.left_out.is_empty() {
-            let paths = self.left_out.iter();
-            value["left_out"] = paths.map(|path| path.to_string_lossy()).collect();
-        }
-
-        let files = if fetched.files == 1 { "file" } else { "files" };
-        let size = size_text(fetched.bytes);
-        let text = format!("{} ({} {files}, {size})", quoted(&self.path), fetched.files);
-        match self.options.report {
-            GetReport::Nothing => {}
-            GetReport::Note if !output.is_json() => output.note(&format!("zg: results: {text}")),
-            GetReport::Note | GetReport::Output => output.value("results", value, || text),
+    pub(super) fn summary(&self) -> Summary {
+        Summary {
+            path: self.path.clone(),
+            files: self.fetched.files,
+            bytes: self.fetched.bytes,
+            failed: self.fetched.failed.clone(),
+            left_out: self.left_out.clone(),
         }
     }
 
-    pub(super) fn warn_of_leftovers(&self, output: &Output) {
+    pub(super) fn warn_of_leftovers(&self, notes: &dyn Notes) {
         if !self.leftovers.is_empty() {
             let paths = self.leftovers.iter();
-            output.warn(&format!(
+            notes.warn(&format!(
                 "warning: {} also has files that are not results of job {}: {}",
                 quoted(&self.path),
                 self.number,
@@ -379,36 +359,37 @@ impl LocalResults {
         }
     }
 
-    fn print_notes(&self, output: &Output) {
+    /// Reports what was not done, and where replaced files are.
+    pub(super) fn note_omissions(&self, notes: &dyn Notes) {
         let number = self.number;
         let left_out = listed(self.left_out.iter().map(|path| shown(path)));
         if self.is_untrusted && !left_out.is_empty() {
-            output.note(&format!(
+            notes.note(&format!(
                 "zg: left out {left_out}: untrusted results must not contain .git, .zgignore, or a \
                  symlink that leaves the directory"
             ));
         } else if !left_out.is_empty() {
-            output.note(&format!(
+            notes.note(&format!(
                 "zg: left out {left_out}. For all results: zg get {number} job-{number}"
             ));
         }
 
         if self.has_root_files {
-            output.note(&format!(
+            notes.note(&format!(
                 "zg: files from outside the working directory are below .zg/root. To write them \
                  to their own paths: zg get {number} . --merge"
             ));
         }
         if !self.not_deleted.is_empty() {
-            output.note(&format!(
+            notes.note(&format!(
                 "zg: job {number} deleted {}; only a download of one whole chunk deletes files",
                 listed(self.not_deleted.iter().map(|path| shown(path)))
             ));
         }
 
-        self.warn_of_leftovers(output);
+        self.warn_of_leftovers(notes);
         for directory in self.replaced.iter().filter(|it| it.exists()) {
-            output.note(&format!(
+            notes.note(&format!(
                 "zg: the replaced and deleted files are in {}",
                 shown(directory)
             ));

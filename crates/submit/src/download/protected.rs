@@ -10,8 +10,9 @@ use std::path::{Component, Path, PathBuf};
 
 use client::ZG_IGNORE;
 use content::workspace::ENVIRONMENT_MARKS;
-use submit::workspace::shipped_rules;
 use wire::job::{is_of_system, without_dots};
+
+use crate::workspace::shipped_rules;
 
 /// The environment variables that list directories with programs and libraries.
 const SEARCH_VARIABLES: [&str; 3] = ["PATH", "LD_LIBRARY_PATH", "PYTHONPATH"];

@@ -1,19 +1,19 @@
 //! Checks, before any work starts, that the results of jobs can be written to the `--get`
 //! destination.
 
-use client::report::Failure;
+use client::report::{Failure, Notes};
 use client::{Connection, JobDraft, ResultDirectoryNames};
-use submit::draft::ResultTarget;
-use submit::url::{ResultUrl, check_destination};
-use terminal::output::Output;
 use wire::ResultNaming;
 use wire::job::{as_path, is_url};
+
+use crate::draft::ResultTarget;
+use crate::url::{ResultUrl, check_destination};
 
 /// Checks the destination for `jobs`, which is a single job or all jobs of a graph. Their tables
 /// must be stored.
 pub fn check_target(
     connection: &mut Connection,
-    output: &Output,
+    notes: &dyn Notes,
     jobs: &[JobDraft],
     target: &ResultTarget,
 ) -> Result<(), Failure> {
@@ -56,8 +56,7 @@ pub fn check_target(
                 .hint("Remove --merge"),
         );
     }
-    ResultUrl::new(check_destination(to)?, &jobs[0], *is_merged)?
-        .check(connection, output, &jobs[0])
+    ResultUrl::new(check_destination(to)?, &jobs[0], *is_merged)?.check(connection, notes, &jobs[0])
 }
 
 pub(super) fn template_for_graph() -> Failure {

@@ -1,0 +1,62 @@
+//! The results that the user has selected on a command line.
+
+use clap::Args;
+use clap::builder::{OsStringValueParser, TypedValueParser};
+use wire::record::JobRecord;
+
+use super::listing::{PartialOutputChoice, ResultPages, result_pages};
+use super::selector::ResultSelector;
+use crate::report::Failure;
+use crate::{ChunkSelector, ClientError, Connection};
+
+// The arguments of the commands that read results. Clap would show a doc comment as their
+// description.
+#[derive(Args)]
+pub struct Selection {
+    /// Results, e.g. 36, 36.1, 36.1-3, 36.1/log.txt or '36/*.bam'
+    #[arg(value_parser = results_parser())]
+    pub results: ResultSelector,
+    /// Use the files of this attempt of a chunk [default: the chunk's result, or else its last
+    /// attempt]
+    #[arg(long, value_name = "N", hide_short_help = true)]
+    pub attempt: Option<u32>,
+}
+
+pub fn results_parser() -> impl TypedValueParser<Value = ResultSelector> {
+    OsStringValueParser::new().try_map(|word| ResultSelector::from_word(&word))
+}
+
+impl Selection {
+    /// The selected job. A graph can be selected only as a whole.
+    pub fn find(&self, connection: &mut Connection) -> Result<JobRecord, ClientError> {
+        let job = &self.results.chunks.job;
+        if self.is_whole() {
+            connection.job_or_graph(job)
+        } else {
+            connection.job(job)
+        }
+    }
+
+    /// The selected results of a job, in the directories that its rows name.
+    pub fn pages<'a>(
+        &'a self,
+        connection: &mut Connection,
+        job: &'a JobRecord,
+    ) -> Result<ResultPages<'a>, Failure> {
+        let mut pages = result_pages(
+            job,
+            &self.results,
+            PartialOutputChoice::Attempt(self.attempt),
+        )?;
+        pages.names = connection.directory_names(job)?;
+        Ok(pages)
+    }
+
+    pub fn is_whole(&self) -> bool {
+        let ChunkSelector { chunks, state, .. } = &self.results.chunks;
+        chunks.is_none()
+            && state.is_none()
+            && self.attempt.is_none()
+            && self.results.pattern.is_none()
+    }
+}

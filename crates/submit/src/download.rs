@@ -1,0 +1,164 @@
+//! `zg job get` and `--get`: copies results to a local directory, or has transfer jobs write them
+//! to a URL. The content of a local file is never lost without `--force`.
+
+mod check;
+mod directory;
+mod merged;
+mod plan;
+mod protected;
+mod to_url;
+
+use std::collections::BTreeSet;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+use client::Connection;
+use client::jobs::selection::parts_of;
+use client::report::{Failure, Notes};
+use client::results::{Selection, missing};
+use wire::job::as_path;
+use wire::record::JobRecord;
+
+pub use check::check_target;
+use directory::LocalResults;
+use merged::MergedResults;
+pub use to_url::{check_selection, submit_writes};
+
+#[derive(Clone, Copy)]
+pub struct DownloadOptions {
+    /// The value of `--merge`.
+    pub merge: bool,
+    /// The value of `--force`.
+    pub force: bool,
+    /// Asks the user a question, and returns true if the user agrees.
+    pub confirm: fn(&str) -> bool,
+}
+
+pub struct Downloaded {
+    /// The exit code of the command.
+    pub exit: u8,
+    /// `None` if there were no results, or if they could not be merged.
+    pub summary: Option<Summary>,
+}
+
+/// What a download has written.
+pub struct Summary {
+    pub path: PathBuf,
+    pub files: u64,
+    pub bytes: u64,
+    /// A message for each file that could not be written or deleted.
+    pub failed: Vec<String>,
+    /// The protected paths that were neither written nor deleted.
+    pub left_out: BTreeSet<PathBuf>,
+}
+
+/// Copies the selected results of `found`, which is a job or a graph, to a directory. By default,
+/// the directory is named after the job.
+pub fn download(
+    connection: &mut Connection,
+    notes: &dyn Notes,
+    selection: &Selection,
+    found: &JobRecord,
+    mut directory: Option<PathBuf>,
+    options: DownloadOptions,
+) -> Result<Downloaded, Failure> {
+    let parts = parts_of(connection, found)?;
+    let mut listings = Vec::new();
+    for (job, below) in &parts {
+        let mut pages = selection.pages(connection, job)?;
+        if let Some(path) = &mut directory {
+            let prefix = as_path(pages.names.take_template(path.as_os_str().as_bytes()));
+            *path = if prefix == Path::new("") {
+                ".".into()
+            } else {
+                prefix.into()
+            };
+        }
+        if pages.names.has_template() && below.is_some() {
+            return Err(check::template_for_graph());
+        }
+        if !selection.results.is_single() || pages.names.has_template() {
+            pages.names.check(options.merge)?;
+        }
+        listings.push((job, below, pages));
+    }
+
+    let mut local = LocalResults::new(connection, found, directory, options)?;
+    local.is_one_chunk = selection.results.pattern.is_none()
+        && matches!(&listings[..], [(.., pages)] if pages.is_single());
+    let has_directories = listings
+        .iter()
+        .any(|(.., pages)| pages.names.has_directories());
+    if selection.is_whole() && has_directories {
+        local.look_for_leftovers();
+    }
+
+    connection.catch_signals();
+    let mut progress = notes.transfer_progress(connection.clock());
+    let mut total = 0;
+    let mut merged = MergedResults::default();
+    for (job, below, mut pages) in listings {
+        local.check_source(connection, job)?;
+        let mut count = 0;
+        while let Some(mut page) = pages.next(connection)? {
+            count += page.len();
+            if let Some(below) = &below {
+                for result in &mut page {
+                    result.path = [below, &b"/"[..], &result.path].concat();
+                }
+            }
+            if options.merge {
+                merged.add(job.job, page);
+            } else if !page.is_empty() {
+                local.write(connection, job, page)?;
+            }
+            if let Some(progress) = &mut progress {
+                progress(local.fetched.bytes, None);
+            }
+        }
+
+        if count == 0 && below.is_none() {
+            local.warn_of_leftovers(notes);
+            let exit = missing::report(
+                notes,
+                job,
+                &pages,
+                count,
+                selection.results.pattern.is_some(),
+            )?;
+            return Ok(Downloaded {
+                exit,
+                summary: None,
+            });
+        }
+
+        total += count;
+        local.fetched.failed.append(&mut pages.damaged);
+        if count > 0 {
+            missing::note_unfinished(notes, job, &pages);
+        } else if pages.unfinished > 0 {
+            notes.note(&format!(
+                "zg: skipped job {}, which has not finished",
+                job.number
+            ));
+        }
+    }
+
+    let is_refused = options.merge && !local.write_merged(connection, merged)?;
+    let has_failed = local.has_failed();
+    missing::report_failures(notes, &local.fetched.failed);
+    let mut exit = u8::from(has_failed || local.is_incomplete);
+    let mut summary = None;
+    if is_refused {
+        let number = found.number;
+        notes.warn(&format!(
+            "zg: nothing was merged. For one directory per chunk, run: zg get {number} job-{number}"
+        ));
+    } else if total == 0 && !has_failed {
+        exit = missing::report_empty_graph(notes, found);
+    } else {
+        local.note_omissions(notes);
+        summary = Some(local.summary());
+    }
+    Ok(Downloaded { exit, summary })
+}
