@@ -3,7 +3,6 @@
 //!
 //! This crate prints nothing. Notes go to the caller, through [`client::report::Notes`].
 
-pub mod difference;
 pub mod download;
 pub mod draft;
 pub mod environment;

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use client::escape::printable;
+use client::explain::difference::unless_gone;
 use client::report::Failure;
 use client::{ClientError, Connection, JobDraft, LoadedTable, ResultDirectoryNames};
 use content::PathPattern;
@@ -17,7 +18,6 @@ use wire::result::OutputEntry;
 use wire::{ArraySpec, ChunkState, DependencyKind, EntryKind, FileId, Hash, JobId};
 
 use super::Row;
-use crate::difference::unless_gone;
 use crate::url::Import;
 
 /// The jobs whose results the earlier and the new jobs use.

@@ -4,11 +4,11 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
 use client::escape::printable;
+use client::explain::difference::{changed_input, changed_variables, unless_gone};
 use client::report::{Failure, Notes};
 use client::{Connection, JobDraft, first_difference};
 
 use super::Fingerprints;
-use crate::difference::{changed_input, changed_variables, unless_gone};
 use crate::url::Import;
 
 /// Names the first input, environment variable or option in which two jobs differ. `named` has the

@@ -1,11 +1,10 @@
 //! `zg job explain`.
 
-mod difference;
-mod reuse;
-
 use clap::Args;
 use client::escape::printable;
 use client::explain::failures::Failures;
+use client::explain::redundancy;
+use client::explain::reuse::Reuse;
 use client::explain::waiting::WaitReason;
 use client::report::Failure;
 use client::{Connection, JobSelector, json, resubmit_command};
@@ -16,7 +15,6 @@ use wire::record::JobRecord;
 
 use crate::ui::jobs::{Jobs, one_or_all};
 use crate::ui::progress;
-use reuse::Reuse;
 
 /// Maximum number of failure groups that are printed.
 const GROUPS_MAX: usize = 10;
@@ -57,7 +55,7 @@ fn explain(connection: &mut Connection, job: &JobRecord) -> Result<(Value, Strin
     if let Some(reuse) = &reuse {
         value["reuse"] = reuse.json();
     }
-    let difference = difference::of_job(connection, job)?;
+    let difference = redundancy::of_job(connection, job)?;
     if let Some(difference) = &difference {
         value["difference"] = difference.as_str().into();
     }

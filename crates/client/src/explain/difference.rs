@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use client::escape::printable;
-use client::report::Failure;
-use client::{ClientError, Connection, JobDraft, SentFiles, first_difference};
 use wire::FileId;
 use wire::job::{CHUNK_FILES_PATH, Input, ROOT_PATH, STDIN_PATH, TABLE_PATH};
+
+use crate::escape::printable;
+use crate::report::Failure;
+use crate::{ClientError, Connection, JobDraft, SentFiles, first_difference};
 
 /// The environment variables that differ, as `$NAME`.
 pub fn changed_variables(earlier: &JobDraft, new: &JobDraft) -> Vec<String> {

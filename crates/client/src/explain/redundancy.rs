@@ -3,11 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use client::Connection;
-use client::escape::printable;
-use client::report::Failure;
 use wire::record::{ChunkRecord, JobRecord};
 use wire::{Cause, FileAddress, OutputStream};
+
+use crate::Connection;
+use crate::escape::printable;
+use crate::report::Failure;
 
 /// Number of chunks that are read at a time while searching for an example.
 const PAGE_CHUNKS: u32 = 1_000;

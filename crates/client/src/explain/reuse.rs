@@ -5,18 +5,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use client::escape::printable;
-use client::jobs::selection::find_chunk;
-use client::report::Failure;
-use client::{Connection, JobDraft, SentFiles, first_difference};
 use serde_json::{Value, json};
-use submit::difference::{changed_input, changed_variables, unless_gone};
 use wire::job::{RowIdentities, RowIdentity, TableRow, as_path};
 use wire::reads::{Access, Read, ReadRecord};
 use wire::record::JobRecord;
 use wire::result::ChunkResult;
 use wire::stream::ClientStdin;
 use wire::{ChunkState, Hash};
+
+use super::difference::{changed_input, changed_variables, unless_gone};
+use crate::escape::printable;
+use crate::jobs::selection::find_chunk;
+use crate::report::Failure;
+use crate::{Connection, JobDraft, LoadedTable, SentFiles, first_difference};
 
 /// Maximum number of chunks whose records are read. The remaining chunks are assumed to have the
 /// same reason as the last one read.
@@ -193,7 +194,7 @@ impl MissReader {
 struct JobComparison {
     number: u64,
     draft: JobDraft,
-    table: client::LoadedTable,
+    table: LoadedTable,
     /// The first difference that concerns all chunks.
     shared: Option<String>,
     identities: RowIdentities,
