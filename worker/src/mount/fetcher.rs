@@ -6,8 +6,8 @@
 //! programs. Callers that can wait use `fetch`.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, mpsc};
 use std::thread;
 
 use content::{
@@ -26,6 +26,7 @@ mod bare;
 mod damage;
 mod error;
 mod filler;
+mod reader;
 mod recent;
 
 use bare::{BareFiles, is_bare};
@@ -33,6 +34,7 @@ use damage::DamageReports;
 pub use error::InputError;
 pub use filler::{CachePin, FileCache};
 use filler::{Filler, FillerOrder, FinishedTask};
+pub use reader::{PARALLEL_READS_MAX, StoredReader};
 pub use recent::Block;
 use recent::Recent;
 
@@ -189,7 +191,7 @@ impl FetcherHandle {
         need: NeededData,
         timeout: Duration,
     ) -> Result<u64, FetchError> {
-        let (tx, rx) = mpsc::sync_channel(1);
+        let (tx, rx) = channel::bounded(1);
         self.request(wanted, need, timeout, move |answer| {
             // An error means that the caller has stopped waiting.
             let _ = tx.send(
@@ -205,7 +207,9 @@ impl FetcherHandle {
                 Ok(answer) => return answer,
                 // The fetcher thread still responds and has not failed the request, so data is
                 // arriving slowly.
-                Err(mpsc::RecvTimeoutError::Timeout) if self.send_heartbeat() < UNANSWERED_MAX => {
+                Err(channel::RecvTimeoutError::Timeout)
+                    if self.send_heartbeat() < UNANSWERED_MAX =>
+                {
                     wait = HEARTBEAT_INTERVAL
                 }
                 Err(_) => {

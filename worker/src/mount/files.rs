@@ -25,19 +25,19 @@ use wire::record::InputCounts;
 use wire::workspace::LayerReads;
 use wire::{FileId, JobId};
 
-pub(super) use read::ReadRequest;
-
-use super::fetcher::{CachePin, FetchedBytes, FetcherHandle, FileCache, InputError};
+use super::fetcher::{CachePin, FetchedBytes, FetcherHandle, FileCache, InputError, StoredReader};
 use super::inodes::InodeTable;
 use super::input::Content;
 use super::kernel::Kernel;
-use super::listing::{Listing, StoredReader};
+use super::listing::Listing;
 use super::machine::MachineInodes;
 use super::policy::{FileFacts, IdleFiles, OpenCounts, OpenMode};
 use super::trace::Traces;
 use super::waiting::WaitingRequests;
 use crate::core::Disturbance;
 use crate::lock;
+
+pub(super) use read::ReadRequest;
 
 /// Time limit for opening a file and for looking up a file by id. It is short because a process
 /// cannot be killed while it waits for either.

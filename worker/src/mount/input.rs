@@ -1,20 +1,17 @@
-//! The inputs that the mount shows: files, pieces of files, and trees.
+//! The contents that the mount shows: files, pieces of files, and trees.
 
 pub(crate) mod neighbours;
 
-use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 
 use content::WantedRange;
-use neighbours::Neighbours;
 use wire::limit::BLOCK_SIZE;
 use wire::tree::{Entry, EntryKind, EntryTime, PACKED_SIZE_MAX, TreeError};
 use wire::workspace::{ROWS_LAYER_PATH, SOFTWARE_LAYER_PATH};
 use wire::{FileId, Hash};
 
-use super::listing::Listing;
-use super::workspace::MountedWorkspace;
 use crate::plan::workspace::TreeBytes;
+use neighbours::Neighbours;
 
 /// The attributes of a visible file or directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -59,45 +56,6 @@ impl Content {
 
     pub fn is_whole(&self) -> bool {
         self.offset == 0 && self.length == self.file_length
-    }
-}
-
-/// An input of a job. It replaces any earlier input at the same path.
-#[derive(Clone, Debug)]
-pub struct PublishedInput {
-    /// Relative path, whose components `wire` has checked.
-    pub path: Vec<u8>,
-    pub kind: InputKind,
-}
-
-#[derive(Clone, Debug)]
-pub enum InputKind {
-    File {
-        content: Content,
-        /// Permission bits.
-        mode: u32,
-        modified: EntryTime,
-    },
-    /// A directory, which is empty unless an earlier input has made it.
-    Directory,
-    Tree(Arc<InputTree>),
-    /// The results of an array.
-    Listing(Arc<Listing>),
-    /// The directory at `path` in a job's workspace, with the job's own layers.
-    Workspace {
-        workspace: Arc<MountedWorkspace>,
-        layers: Vec<Arc<InputTree>>,
-        path: PathBuf,
-    },
-}
-
-impl InputKind {
-    pub fn trees(&self) -> &[Arc<InputTree>] {
-        match self {
-            Self::Tree(tree) => std::slice::from_ref(tree),
-            Self::Workspace { layers, .. } => layers,
-            Self::File { .. } | Self::Directory | Self::Listing(_) => &[],
-        }
     }
 }
 

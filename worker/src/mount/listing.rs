@@ -7,17 +7,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, Mutex};
 
-use content::{Expected, Hasher, NeededData, PlacedResult, Wanted, compose_tree};
+use content::{Expected, Hasher, PlacedResult, compose_tree};
 use wire::limit::BLOCK_SIZE;
 use wire::record::ChunkRecord;
 use wire::result::{Bundle, OutputEntry, OutputIndex};
 use wire::segment::{Segment, SegmentRecord};
 use wire::workspace::{OUTSIDE_RESULTS, is_outside_result};
-use wire::{ArraySpec, ChunkRange, Duration, EntryKind, FileAddress, FileId, Hash, JobId};
+use wire::{ArraySpec, ChunkRange, EntryKind, FileAddress, FileId, Hash, JobId};
 
-use super::fetcher::{CachePin, FetcherHandle, FileCache, InputError};
+use super::fetcher::{FileCache, InputError, PARALLEL_READS_MAX, StoredReader};
 use crate::core::Disturbance;
 use crate::lock;
 
@@ -468,120 +468,5 @@ pub fn directory(modified_ns: u64) -> OutputEntry {
         mode: 0o755,
         modified_ns,
         ..OutputEntry::empty()
-    }
-}
-
-/// Maximum number of pieces that one reader requests at once. The fetcher refuses requests if too
-/// many are waiting.
-const PARALLEL_READS_MAX: usize = 128;
-
-/// Reads parts of stored files through the cache. Its methods wait for storage.
-pub struct StoredReader<'a> {
-    pub fetcher: &'a FetcherHandle,
-    pub cache: &'a dyn FileCache,
-    pub timeout: Duration,
-}
-
-impl StoredReader<'_> {
-    /// Reads the file pieces at `addresses`, fetching them in parallel.
-    pub fn read_all(&self, addresses: &[FileAddress]) -> Result<Vec<Vec<u8>>, InputError> {
-        let _pins: Vec<_> = addresses
-            .iter()
-            .map(|address| CachePin::new(self.cache, address.file))
-            .collect();
-
-        let mut lengths = Vec::new();
-        for batch in addresses.chunks(PARALLEL_READS_MAX) {
-            lengths.extend(self.fetch_all(batch)?);
-        }
-        addresses
-            .iter()
-            .zip(lengths)
-            .map(|(address, file_length)| self.read(address, file_length))
-            .collect()
-    }
-
-    /// Fetches the file pieces at `addresses` into the cache, and returns the length of the file
-    /// that contains each piece.
-    fn fetch_all(&self, addresses: &[FileAddress]) -> Result<Vec<u64>, InputError> {
-        let (tx, rx) = mpsc::channel();
-        for (position, address) in addresses.iter().enumerate() {
-            let wanted = Wanted {
-                file: address.file,
-                hash: None,
-                length: None,
-            };
-            let (offset, length) = address.piece.unwrap_or_default();
-            let tx = tx.clone();
-            self.fetcher.request(
-                wanted,
-                NeededData::Range { offset, length },
-                self.timeout,
-                move |answer| {
-                    // An error means that the reader has stopped waiting.
-                    let _ = tx.send((
-                        position,
-                        answer.map(|answer| answer.length).map_err(InputError::from),
-                    ));
-                },
-            );
-        }
-        drop(tx);
-
-        let mut lengths = vec![0; addresses.len()];
-        for (position, length) in rx {
-            lengths[position] = length?;
-        }
-        Ok(lengths)
-    }
-
-    fn read(&self, address: &FileAddress, file_length: u64) -> Result<Vec<u8>, InputError> {
-        let (offset, length) = address.piece.unwrap_or_default();
-        if offset
-            .checked_add(length)
-            .is_none_or(|end| end > file_length)
-        {
-            return Err(format!("file {} has only {file_length} bytes", address.file).into());
-        }
-
-        let cached = self
-            .cache
-            .store()
-            .cached(address.file, None, file_length)
-            .map_err(|error| error.to_string())?;
-        let mut bytes = vec![0; length as usize];
-        if cached.read_at(&mut bytes, offset).is_err() {
-            // The cache has evicted these blocks to free space for other pieces.
-            self.fetch_all(std::slice::from_ref(address))?;
-            cached
-                .read_at(&mut bytes, offset)
-                .map_err(|error| InputError::temporary(error).about(address.file))?;
-        }
-        Ok(bytes)
-    }
-
-    /// The hash and length of a file that has been read at least in part.
-    fn describe(&self, file: FileId) -> Result<(Hash, u64), InputError> {
-        let _pin = CachePin::new(self.cache, file);
-        let length = self.fetcher.fetch(
-            Wanted {
-                file,
-                hash: None,
-                length: None,
-            },
-            NeededData::Length,
-            self.timeout,
-        );
-        let length = length?;
-
-        let cached = self
-            .cache
-            .store()
-            .cached(file, None, length)
-            .map_err(|error| error.to_string())?;
-        let hash = cached
-            .hash()
-            .ok_or_else(|| format!("the hash of file {file} is unknown"))?;
-        Ok((hash, length))
     }
 }

@@ -5,7 +5,6 @@
 
 use std::fs::{self, File};
 use std::io::{self, Seek, SeekFrom, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::thread;
@@ -22,8 +21,8 @@ use super::collect::OutputLimits;
 use super::merged_names::{MergedNames, Place, parents};
 use super::outbox::{Pack, Piece, RunOutputs};
 use crate::host::directory::Directory;
-use crate::mount::fetcher::{FetcherHandle, InputError};
-use crate::mount::listing::{OutputScope, StoredReader, outputs_of_each};
+use crate::mount::fetcher::{FetcherHandle, InputError, StoredReader};
+use crate::mount::listing::{OutputScope, outputs_of_each};
 use crate::stage::cache::Cache;
 
 /// Bytes that are fetched at once.

@@ -18,10 +18,9 @@ use std::sync::Arc;
 use wire::JobId;
 use wire::job::as_path;
 
-use super::{
-    HOLLOW_BIT, Inode, InodeTable, InputTree, JobInodes, Lookup, OWNER_SHIFT, parsed, split,
-};
+use super::{HOLLOW_BIT, Inode, InodeTable, JobInodes, Lookup, OWNER_SHIFT, parsed, split};
 use crate::host::directory::WORKSPACE_PLACE;
+use crate::mount::input::InputTree;
 
 /// The name of the hollow copy of `zg` in the directory of a job.
 pub const HOLLOW_NAME: &str = ".hollow";

@@ -6,7 +6,9 @@ use wire::{Hash, bytes_text};
 
 use super::*;
 use crate::mount::fetcher::InputError;
-use crate::mount::{FetchedNews, LayerRole, MountedWorkspace, WorkspaceSource};
+use crate::mount::{
+    FetchedNews, InputKind, LayerRole, MountedWorkspace, PublishedInput, WorkspaceSource,
+};
 use crate::plan::workspace::TreeBytes;
 
 const JOB: JobId = JobId([1; 16]);

@@ -10,7 +10,6 @@ use std::thread;
 use std::time::Duration as StdDuration;
 
 use content::{PathPattern, hash_bytes};
-use selection::{Selected, Selection};
 use wire::job::{
     ChunkValues, PlaceholderValues, RESERVED_PATH, ResultChunks, ResultInput, ResultLayout,
     ResultTable, RowIdentities, TableRow, as_path, check_distinct_paths, check_path, piece_of,
@@ -24,15 +23,16 @@ use wire::{ArraySpec, ChunkState, EntryKind, FileAddress, FileId, JobId, bytes_t
 use crate::core::JobDetails;
 use crate::host::directory::place_of;
 use crate::lock;
-use crate::mount::fetcher::InputError;
+use crate::mount::fetcher::{InputError, StoredReader};
 use crate::mount::listing::{
-    Listing, OutputScope, PAGE_CHUNKS, Placed, StoredReader, check_contents, compose, ended_ns,
-    join, outputs_of_each, restore,
+    Listing, OutputScope, PAGE_CHUNKS, Placed, check_contents, compose, ended_ns, join,
+    outputs_of_each, restore,
 };
 use crate::stage::chunk_run::ChunkRun;
 use crate::stage::layout::stored_input;
 use crate::stage::masters::MasterQueries;
 use crate::stage::stager::{InputFile, Stager};
+use selection::{Selected, Selection};
 
 /// Interval at which the masters are polled until they have archived the chunk records of an array.
 const SEAL_PAUSE: StdDuration = StdDuration::from_millis(50);
