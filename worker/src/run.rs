@@ -27,23 +27,20 @@ use wire::capabilities::{Capability, MissingCapability};
 use wire::stream::SessionCommand;
 use wire::{Executor, Instant, JobId, SandboxLevel};
 
-use crate::core::SlotIndex;
-use crate::core::{CoreConfig, JobDetails};
+use crate::core::{CoreConfig, JobDetails, SlotIndex};
 use crate::host::environment::{inherited_variables, user_name};
 use crate::host::gpus::Gpus;
-use crate::host::machine_name;
-use crate::host::missing_capabilities;
 use crate::host::startup::Startup;
 use crate::host::sweep::Sweeper;
-use crate::host::user::listed_home;
-use crate::host::user::{UnixUser, UserError, UserRules};
+use crate::host::user::{UnixUser, UserError, UserRules, listed_home};
+use crate::host::{machine_name, missing_capabilities};
 use crate::mount::Mount;
-use crate::mount::mount_table::MountKind;
 use crate::plan::host::Host;
 use crate::plan::job::JobPlan;
 use crate::plan::outputs::Outputs;
 use crate::plan::run::{RunPlan, SessionPlan};
 use crate::plan::slot::SlotNeeds;
+use crate::stage::hidden::hidden_paths;
 use error::ProgramError;
 use slots::SlotPool;
 
@@ -272,31 +269,4 @@ pub(crate) fn usable_cpus(chosen: &[u32]) -> io::Result<Vec<u32>> {
     } else {
         chosen.to_vec()
     })
-}
-
-/// Returns the cluster's files and directories on this machine, which the sandbox hides. Programs
-/// must not see keys or the files of other jobs.
-pub(crate) fn hidden_paths(startup: &Startup<'_>) -> Vec<PathBuf> {
-    let Startup {
-        config, directory, ..
-    } = startup;
-    let mut paths = ["/etc/ziggurat", "/var/lib/ziggurat", "/run/ziggurat"]
-        .map(PathBuf::from)
-        .to_vec();
-    paths.extend([
-        node::directory::state_dir(),
-        directory.own().to_owned(),
-        directory.root().to_owned(),
-        config.certificate.clone(),
-    ]);
-    paths.extend(config.certificates_dir.clone());
-    if let Some(mount) = &directory.mount {
-        paths.extend(MountKind::ALL.map(|kind| kind.path(mount)));
-    }
-    paths.extend(config.storage_dirs.iter().chain(&config.hidden).cloned());
-    // Resolve symbolic links now, because inside the sandbox they may point elsewhere.
-    paths
-        .iter()
-        .filter_map(|path| path.canonicalize().ok())
-        .collect()
 }

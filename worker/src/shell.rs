@@ -42,7 +42,7 @@ use crate::plan::chunk::Chunk;
 use crate::run::RunState;
 use crate::stage::InputState;
 use crate::stage::chunk_run::ChunkRun;
-use crate::stage::stager::StageOrder;
+use crate::stage::threads::StageOrder;
 use crate::stream::StreamState;
 
 const EVENTS_PER_TURN_MAX: usize = 256;

@@ -3,27 +3,32 @@
 //! Helper threads (stagers) prepare the files of a job before its first run, and the files of a
 //! single run before it starts. The contents of mounted files are fetched when a program reads
 //! them.
+//!
+//! `stager.rs` asks each `source` for its files, and hands them to one of the two ways in `show`.
+//! `reuse` finds the runs of cached jobs that need not start at all.
 
 pub(crate) mod cache;
 pub(crate) mod chunk_run;
+pub(crate) mod hidden;
+mod input_file;
 mod layout;
 pub(crate) mod masters;
 pub(crate) mod mounting;
+mod records;
 pub(crate) mod reuse;
-pub(crate) mod show;
+mod show;
 mod software_check;
 pub(crate) mod source;
-pub(crate) mod stager;
+pub(crate) mod staged;
+mod stager;
+mod stored_files;
+pub(crate) mod threads;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use content::{FetcherSettings, LocalIdentity, Store};
 use node::channel::{self, Inbox, Outbox};
-use source::image::Images;
-use source::secrets::RecentSecrets;
-use source::workspace::read_hints::ReadHints;
-use stager::{JOB_STAGERS, RUN_STAGERS, StageOrder, StagedJob, StagingContext, StagingResult};
 use wire::record::InputCounts;
 use wire::{Duration, Instant, JobId, NodeId};
 
@@ -36,13 +41,19 @@ use crate::host::storage::StorageList;
 use crate::host::user::UserRules;
 use crate::mount::Mount;
 use crate::mount::fetcher::FetcherHandle;
-use crate::run::hidden_paths;
-use crate::stage::chunk_run::ChunkRun;
 use crate::{Config, ShellError};
 use cache::{Cache, CacheLimits};
+use chunk_run::ChunkRun;
+use hidden::hidden_paths;
 use masters::{MasterQueries, OpenQueries, QueryInbox};
 use mounting::{Mounted, mount};
 use reuse::reads::WorkspaceTrace;
+use source::image::Images;
+use source::secrets::Secrets;
+use staged::StagedJob;
+use stager::{Stager, StagingContext};
+use stored_files::StoredFiles;
+use threads::{JOB_STAGERS, RUN_STAGERS, StageOrder, StagingResult};
 
 /// Interval at which the pending reads of programs that are being stopped are failed.
 const READS_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -59,7 +70,7 @@ pub(crate) struct InputState {
     pub(crate) stager: OrderQueue<StageOrder>,
     pub(crate) run_stager: OrderQueue<StageOrder>,
     pub(crate) has_masters: bool,
-    pub(crate) secrets: Arc<RecentSecrets>,
+    pub(crate) secrets: Arc<Secrets>,
     pub(crate) staged: Inbox<StagingResult>,
     /// Queries from the stagers to the masters.
     pub(crate) queries: QueryInbox,
@@ -85,7 +96,7 @@ impl InputState {
             .ok();
 
         startup.directory.mount = mount.as_ref().map(|mount| mount.path().to_owned());
-        let hidden = hidden_paths(startup).into();
+        let hidden = hidden_paths(startup);
 
         let Startup {
             config,
@@ -105,8 +116,8 @@ impl InputState {
         let (staged_tx, staged) = channel::to_owner(REPORTS_MAX, bell);
         let (queries_tx, queries) = channel::to_owner(REPORTS_MAX, bell);
         let has_masters = !config.masters.is_empty();
-        let masters = has_masters.then(|| MasterQueries::new(queries_tx));
-        if let Some(masters) = &masters {
+        let masters = MasterQueries::new(has_masters.then_some(queries_tx));
+        if has_masters {
             source::volumes::sweep(directory.clone(), masters.clone())
                 .map_err(cannot_start_threads)?;
             let interval = config.sweep_interval;
@@ -114,39 +125,34 @@ impl InputState {
                 .map_err(cannot_start_threads)?;
         }
 
-        let read_hints = match (&masters, &mount) {
-            (Some(masters), Some(mount)) => {
-                let started = ReadHints::start(masters.clone(), mount);
-                Some(started.map_err(cannot_start_threads)?)
-            }
-            _ => None,
-        };
-
         let images = Arc::new(Images::new(
             runtime,
             directory.images(),
             config.free_bytes_min,
         ));
-        let secrets = Arc::new(RecentSecrets::default());
+        let secrets = Arc::new(Secrets::new(masters.clone()));
+        let files = StoredFiles {
+            cache: cache.clone(),
+            fetcher: fetcher.clone(),
+            storage: storage.clone(),
+            may_learn_storage: has_masters,
+            timeout: config.stage_timeout,
+            root: directory.root().to_owned(),
+            free_bytes_min: config.free_bytes_min,
+        };
         let context = StagingContext {
             directory: directory.clone(),
-            cache: cache.clone(),
+            files: Arc::new(files),
+            masters,
+            mount: mount.clone(),
             images: images.clone(),
             secrets: secrets.clone(),
-            objects: Arc::default(),
-            fetcher: fetcher.clone(),
-            mount: mount.clone(),
-            storage: storage.clone(),
-            masters,
-            read_hints,
-            may_learn_storage: has_masters,
             hidden,
             user_rules: UserRules::new(config, startup.user_id_first, config.sandbox),
-            timeout: config.stage_timeout,
-            free_bytes_min: config.free_bytes_min,
             has_reflinks: startup.scratch.has_reflinks,
             gate: gate.clone(),
         };
+        let stager = Arc::new(Stager::new(context).map_err(cannot_start_threads)?);
 
         Ok(Self {
             cache,
@@ -155,8 +161,8 @@ impl InputState {
             mount,
             stage_failures: BTreeMap::new(),
             staged_jobs: BTreeMap::new(),
-            stager: start_stagers(&context, JOB_STAGERS, &staged_tx)?,
-            run_stager: start_stagers(&context, RUN_STAGERS, &staged_tx)?,
+            stager: start_stagers(&stager, JOB_STAGERS, &staged_tx)?,
+            run_stager: start_stagers(&stager, RUN_STAGERS, &staged_tx)?,
             has_masters,
             secrets,
             staged,
@@ -267,10 +273,10 @@ fn start_fetcher(
 }
 
 fn start_stagers(
-    context: &StagingContext,
+    stager: &Arc<Stager>,
     count: usize,
     done: &Outbox<StagingResult>,
 ) -> Result<OrderQueue<StageOrder>, ShellError> {
-    let orders = context.start(count, done).map_err(cannot_start_threads)?;
+    let orders = threads::start(stager, count, done).map_err(cannot_start_threads)?;
     Ok(OrderQueue::new(orders))
 }

@@ -17,7 +17,7 @@ use wire::segment::{Segment, SegmentRecord};
 use wire::workspace::{OUTSIDE_RESULTS, is_outside_result};
 use wire::{ArraySpec, ChunkRange, EntryKind, FileAddress, FileId, Hash, JobId};
 
-use super::fetcher::{FileCache, InputError, PARALLEL_READS_MAX, StoredReader};
+use super::fetcher::{InputError, PARALLEL_READS_MAX, StoredReader};
 use crate::core::Disturbance;
 use crate::lock;
 

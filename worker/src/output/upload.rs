@@ -30,7 +30,6 @@ use super::outbox::{PackedOutputs, RunOutputs};
 use crate::core::Parcel;
 use crate::host::storage::{Connections, StorageList};
 use crate::stage::cache::Cache;
-use crate::stage::reuse::reads::record_of;
 
 /// Maximum number of runs that are queued for the uploader. The shell keeps the rest.
 const ORDERS_MAX: usize = 1024;
@@ -270,7 +269,7 @@ impl Uploader {
     fn add(&self, file: &mut ResultFile, outputs: &RunOutputs, contents: Option<ContentsFile>) {
         let record = outputs
             .is_reusable()
-            .then(|| record_of(&outputs.run, outputs.trace.as_ref()));
+            .then(|| outputs.run.read_record(outputs.trace.as_ref()));
         let record = record.flatten().map(|record| ReadRecord {
             contents: contents.as_ref().map(ContentsFile::file),
             ..record

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use wire::JobId;
 
 use crate::stage::chunk_run::ChunkRun;
-use crate::stage::stager::StagedJob;
+use crate::stage::staged::StagedJob;
 
 /// The copy in the working directory of a slot.
 #[derive(Debug)]

@@ -8,7 +8,7 @@ use crate::ShellError;
 use crate::core::{Disturbance, Event, SlotIndex};
 use crate::mount::Missed;
 use crate::stage::masters::MasterQuery;
-use crate::stage::stager::{StagedFiles, StagingResult};
+use crate::stage::threads::{StagedFiles, StagingResult};
 
 impl Shell {
     /// Passes the results and queries of the stagers to the core.

@@ -20,7 +20,7 @@ use crate::run::current_run::CurrentRun;
 use crate::run::slots::CommandError;
 use crate::shell::{Pending, Shell};
 use crate::stage::chunk_run::ChunkRun;
-use crate::stage::stager::StageOrder;
+use crate::stage::threads::StageOrder;
 
 /// Interval at which the CPU time and memory of running programs are read.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(500);

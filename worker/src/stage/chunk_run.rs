@@ -7,11 +7,13 @@ use std::sync::atomic::AtomicBool;
 
 use sandbox::SharedInputs;
 use wire::job::TableRow;
+use wire::reads::ReadRecord;
 use wire::secret::{AssignmentProof, SecretValues};
 
 use super::reuse::CacheMiss;
+use super::reuse::reads::{WorkspaceTrace, record_of};
 use super::source::volumes::mount_point;
-use super::stager::StagedJob;
+use super::staged::StagedJob;
 use crate::core::KeyedRun;
 use crate::host::directory::Directory;
 use crate::mount::HOLLOW_NAME;
@@ -107,6 +109,14 @@ impl ChunkRun {
             volumes,
             secrets: Some(&self.secrets),
         }
+    }
+
+    /// The record to store with the run's result. `None` if the run has no key.
+    pub(crate) fn read_record(&self, trace: Option<&WorkspaceTrace>) -> Option<ReadRecord> {
+        let miss = self.miss.as_ref()?;
+        let key = self.keyed?.mark.key;
+        let run = self.staged.cached_run(self)?;
+        Some(record_of(run, key, miss, self.has_previous, trace))
     }
 
     /// Set if the run reads the worker's own directories through the mount.

@@ -2,10 +2,10 @@
 //! queries.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, mpsc};
 
-use node::channel::{Inbox, Outbox};
+use node::channel::{self, Inbox, Outbox};
 use wire::query::{
     AnyQuery, CheckShown, CheckStored, FileVerdicts, GetJob, ListChunks, ListPartialOutputs,
     ListSegments, Paging, TypedQuery,
@@ -13,9 +13,10 @@ use wire::query::{
 use wire::record::{ChunkRecord, JobRecord};
 use wire::result::Bundle;
 use wire::segment::SegmentRecord;
+use wire::tree::TreeFile;
 use wire::{DecodeError, ErrorCode, FileId, JobId};
 
-use crate::core::Refusal;
+use crate::core::{JobDetails, Refusal};
 use crate::mount::fetcher::InputError;
 
 /// Number of attempts to request in one query. It is small, because attempts of later chunks fill
@@ -24,11 +25,13 @@ const ATTEMPTS_PER_QUERY: u32 = 100;
 /// Maximum number of files in one query, which makes the query 512 KiB.
 const FILES_PER_QUERY: usize = 32_768;
 
-type AnswerSender = mpsc::Sender<Result<Vec<u8>, Refusal>>;
+type AnswerSender = channel::Sender<Result<Vec<u8>, Refusal>>;
 
 /// Why a query failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum QueryError {
+    #[error("this worker has no masters configured")]
+    NoMasters,
     #[error("the worker is stopping")]
     Stopping,
     #[error(transparent)]
@@ -39,7 +42,7 @@ pub(crate) enum QueryError {
 
 impl QueryError {
     /// True if the masters do not know the job that the query names.
-    pub(super) fn is_unknown_job(&self) -> bool {
+    pub(crate) fn is_unknown_job(&self) -> bool {
         matches!(self, Self::Refused(refusal) if refusal.code == Some(ErrorCode::UnknownJob))
     }
 }
@@ -64,27 +67,35 @@ pub(crate) type OpenQueries = BTreeMap<u64, AnswerSender>;
 /// answered.
 #[derive(Clone)]
 pub(crate) struct MasterQueries {
-    queries: Outbox<MasterQuery>,
+    /// `None` if the settings name no masters.
+    queries: Option<Outbox<MasterQuery>>,
     last_request: Arc<AtomicU64>,
 }
 
 impl MasterQueries {
-    pub(crate) fn new(queries: Outbox<MasterQuery>) -> Self {
+    pub(crate) fn new(queries: Option<Outbox<MasterQuery>>) -> Self {
         Self {
             queries,
             last_request: Arc::default(),
         }
     }
 
-    pub(super) fn ask<Q: TypedQuery>(&self, query: Q) -> Result<Q::Answer, QueryError> {
-        let (answer, answers) = mpsc::channel();
+    /// False if the settings name no masters, so that every query fails.
+    pub(crate) fn are_configured(&self) -> bool {
+        self.queries.is_some()
+    }
+
+    pub(crate) fn ask<Q: TypedQuery>(&self, query: Q) -> Result<Q::Answer, QueryError> {
+        let queries = self.queries.as_ref().ok_or(QueryError::NoMasters)?;
+
+        let (answer, answers) = channel::unbounded();
         let request = self.last_request.fetch_add(1, Ordering::Relaxed) + 1;
         let query = MasterQuery {
             request,
             query: query.into(),
             answer,
         };
-        self.queries.send(query).map_err(|_| QueryError::Stopping)?;
+        queries.send(query).map_err(|_| QueryError::Stopping)?;
 
         let body = answers.recv().map_err(|_| QueryError::Stopping)??;
         Ok(Q::read_answer(&body)?)
@@ -116,7 +127,7 @@ impl MasterQueries {
     }
 
     /// See `ListSegments`.
-    pub(super) fn list_segments(
+    pub(crate) fn list_segments(
         &self,
         job: JobId,
         first: u32,
@@ -138,11 +149,26 @@ impl MasterQueries {
         }
     }
 
-    /// Fails unless the trees among the job's inputs may show all of `files`.
-    pub(crate) fn check_shown(&self, job: JobId, files: &[FileId]) -> Result<(), InputError> {
+    /// True if the masters restrict the files that the job's trees may list. The first account may
+    /// read every file.
+    pub(crate) fn restrict_trees(&self, job: &JobDetails) -> bool {
+        self.are_configured() && !job.account.is_first()
+    }
+
+    /// Refuses the stored files of a tree unless the job's owner may read them.
+    pub(crate) fn check_parts(
+        &self,
+        job: &JobDetails,
+        parts: &[TreeFile],
+    ) -> Result<(), InputError> {
+        if !self.restrict_trees(job) {
+            return Ok(());
+        }
+
+        let files: Vec<FileId> = parts.iter().map(TreeFile::file).collect();
         for files in files.chunks(FILES_PER_QUERY) {
             let FileVerdicts { are_allowed } = self.ask(CheckShown {
-                job,
+                job: job.id,
                 files: files.to_vec(),
             })?;
             if let Some(hidden) =

@@ -1,28 +1,37 @@
 //! Finds an earlier result that a run of a cached job can reuse: one with the same key, whose
 //! recorded reads would return the same data now.
 
-pub(crate) mod keys;
+mod keys;
 pub(crate) mod reads;
-pub(crate) mod stamps;
-pub(crate) mod visible;
+mod stamps;
+mod visible;
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use reads::{ReadMemory, RunReads};
 use sandbox::{AsUser, Credentials};
-use stamps::{NamedPaths, Stamps};
-use visible::VisibleFiles;
-use wire::job::{CacheMark, JobCache};
+use wire::job::{CacheMark, JobCache, ObjectList, as_path};
 use wire::reads::{Access, Read, ReadRecord};
 use wire::result::Bundle;
-use wire::{ChunkState, Hash};
+use wire::{ChunkState, Hash, JobId};
 
-use super::stager::{InputFile, Stager};
+use super::input_file::InputFile;
+use super::masters::MasterQueries;
+use super::records::ChunkRecords;
+use super::source::workspace::StagedWorkspace;
+use super::stored_files::StoredFiles;
 use crate::core::{JobDetails, KeyedRun};
+use crate::host::user::{UserRules, listed_home};
 use crate::mount::fetcher::InputError;
-use crate::stage::chunk_run::ChunkRun;
+use crate::mount::{MachineView, Mount};
+use crate::plan::chunk::Chunk;
+use crate::plan::job::JobPlan;
+use crate::plan::machine::Homes;
+use keys::Keys;
+use reads::{ReadMemory, RunReads};
+use stamps::{NamedPaths, Stamps};
+use visible::VisibleFiles;
 
 /// Maximum number of results with the same key that are compared.
 const CANDIDATES_MAX: usize = 8;
@@ -31,28 +40,38 @@ const CANDIDATES_MAX: usize = 8;
 #[derive(Debug)]
 pub(crate) struct CachedJob {
     /// Hash of the parts of the key that all chunks share.
-    pub(super) shared: Hash,
+    shared: Hash,
     /// The results of the earlier jobs by key, newest first.
     earlier: BTreeMap<Hash, Vec<Bundle>>,
-    pub(super) memory: ReadMemory,
+    memory: ReadMemory,
     stamps: Stamps,
+}
+
+/// A run of a cached job, with the staged files that its key and its reads refer to.
+#[derive(Clone, Copy)]
+pub(crate) struct CachedRun<'a> {
+    pub(crate) chunk: &'a Chunk,
+    pub(crate) job: &'a CachedJob,
+    pub(crate) workspace: Option<&'a StagedWorkspace>,
+    pub(crate) machine: Option<&'a Arc<MachineView>>,
+    pub(crate) objects: &'a ObjectList,
 }
 
 /// Information about a run that is not reused, collected before its program starts.
 #[derive(Clone, Debug)]
 pub(crate) struct CacheMiss {
     /// The stamps of the worker's paths that the run names.
-    pub(super) named: Vec<Read>,
+    named: Vec<Read>,
     /// The real paths of the worker that `--input` or the row names, and that are compared as a
     /// whole, so the run may read them without being traced.
     pub(crate) named_inputs: Vec<PathBuf>,
     /// See `ReadRecord::miss`.
-    pub(super) changed: Option<Read>,
+    changed: Option<Read>,
 }
 
 /// The permissions with which a run sees the machine.
 #[derive(Clone, Debug)]
-pub(super) struct MachineAccess {
+struct MachineAccess {
     /// The outer `None` = this worker cannot take the job's user.
     user: Option<Option<Credentials>>,
 }
@@ -60,16 +79,27 @@ pub(super) struct MachineAccess {
 impl MachineAccess {
     /// Looks with the permissions of the job's user, who must learn nothing else from it. Returns
     /// `None` if this thread cannot take them.
-    pub(super) fn as_user<T>(&self, look: impl FnOnce() -> T) -> Option<T> {
+    fn as_user<T>(&self, look: impl FnOnce() -> T) -> Option<T> {
         let _acting = AsUser::of(self.user.as_ref()?.as_ref()).ok()?;
         Some(look())
     }
 }
 
-impl Stager {
+/// Finds the results that the runs of cached jobs can reuse, and traces the other runs.
+pub(crate) struct Reuse {
+    pub(crate) files: Arc<StoredFiles>,
+    pub(crate) masters: MasterQueries,
+    pub(crate) records: ChunkRecords,
+    pub(crate) mount: Option<Arc<Mount>>,
+    /// The paths of this machine that sandboxes hide.
+    pub(crate) hidden: Vec<PathBuf>,
+    pub(crate) user_rules: UserRules,
+}
+
+impl Reuse {
     /// Computes the state that all chunks of a cached job share. `files` are the inputs that all
     /// chunks get.
-    pub(super) fn cached_job(
+    pub(crate) fn cached_job(
         &self,
         job: &JobDetails,
         cache: &JobCache,
@@ -77,7 +107,7 @@ impl Stager {
     ) -> Result<CachedJob, InputError> {
         let earlier = self.earlier_results(cache);
         Ok(CachedJob {
-            shared: self.shared_key(job, files)?,
+            shared: self.keys(job.id).shared_key(job, files)?,
             earlier: earlier.map_err(|error| error.about("the keys of an earlier job"))?,
             memory: ReadMemory::default(),
             stamps: Stamps::default(),
@@ -90,11 +120,11 @@ impl Stager {
             // The response does not identify the lost files, and a reused result in one of them
             // would never be recomputed. Older jobs are skipped too, because they may have results
             // that this job has refreshed.
-            if self.masters()?.job(*id)?.files_lost > 0 {
+            if self.masters.job(*id)?.files_lost > 0 {
                 break;
             }
 
-            self.for_each_record(*id, |record| {
+            self.records.for_each(*id, |record| {
                 let result = record.result;
                 let result = result.filter(|_| record.state == ChunkState::Finished);
                 let Some((mark, bundle)) = result.and_then(|it| it.cache.zip(it.bundle)) else {
@@ -111,44 +141,39 @@ impl Stager {
         Ok(earlier)
     }
 
-    /// Computes a run's key, and assigns it an earlier result if one matches.
-    pub(super) fn look_for_result(
+    /// Computes a run's key, and finds an earlier result that matches, or else returns a miss.
+    /// `files` are the inputs that only its chunk gets, and `secrets` is `JobSecrets::digest`.
+    pub(crate) fn look_for_result(
         &self,
-        run: &mut ChunkRun,
-        cached: &CachedJob,
-        key: Hash,
-    ) -> Result<(), InputError> {
-        let user = self.context.user_rules.user_of(&run.job).ok();
+        run: CachedRun<'_>,
+        files: &[InputFile],
+        secrets: Option<Hash>,
+    ) -> Result<(KeyedRun, Option<CacheMiss>), InputError> {
+        let chunk = run.chunk;
+        let keys = self.keys(chunk.inputs);
+        let key = keys.chunk_key(chunk, run.job.shared, run.objects, files, secrets)?;
+
+        let user = self.user_rules.user_of(&chunk.job).ok();
         let is_of_cluster = user.iter().flatten().any(|it| it.ids.is_of_cluster);
         let access = MachineAccess {
             user: user.map(|user| user.map(|it| it.ids)),
         };
         let named = access.as_user(|| {
-            let hidden = &self.context.hidden;
-            let visible = VisibleFiles::new(&run.job, &run.plan, hidden, is_of_cluster);
-            cached.stamps.of_run(run, &visible)
+            let visible = VisibleFiles::new(&chunk.job, &chunk.plan, &self.hidden, is_of_cluster);
+            run.job.stamps.of_run(run, &visible)
         });
         let named = named.unwrap_or_else(NamedPaths::unknown);
 
-        let mount = self.context.mount.as_ref();
-        let reads = RunReads::new(
-            run,
-            cached,
-            mount.and_then(|it| it.workspace_of(run.job.id)),
-        );
+        let mount = self.mount.as_ref();
+        let reads = RunReads::new(run, mount.and_then(|it| it.workspace_of(chunk.job.id)));
         let mut found = None;
         let mut first_changed = None;
-        for bundle in cached.earlier.get(&key).into_iter().flatten() {
+        for bundle in run.job.earlier.get(&key).into_iter().flatten() {
             let Some(record) = self.stored_record(bundle, key) else {
                 break;
             };
             let mut changed = reads.first_change(&record.reads, &named.reads);
-            if changed.is_none()
-                && !self
-                    .masters()?
-                    .deleted(record.contents.as_slice())?
-                    .is_empty()
-            {
+            if changed.is_none() && !self.masters.deleted(record.contents.as_slice())?.is_empty() {
                 changed = Some(Read {
                     access: Access::Dropped,
                     path: Vec::new(),
@@ -167,23 +192,29 @@ impl Stager {
         }
 
         let is_reused = found.is_some();
-        run.keyed = Some(KeyedRun {
+        let keyed = KeyedRun {
             mark: CacheMark { key, is_reused },
             bundle: found,
-        });
+        };
         let miss = CacheMiss {
             named: named.reads,
             named_inputs: named.inputs,
             changed: first_changed,
         };
-        run.miss = (!is_reused).then(|| Arc::new(miss));
-        Ok(())
+        Ok((keyed, (!is_reused).then_some(miss)))
+    }
+
+    fn keys(&self, inputs: JobId) -> Keys<'_> {
+        Keys {
+            files: &self.files,
+            inputs,
+        }
     }
 
     /// Reads the stored record of an earlier run. Returns `None` if the record cannot be read. The
     /// chunk then simply runs again.
     fn stored_record(&self, bundle: &Bundle, key: Hash) -> Option<ReadRecord> {
-        let reader = self.reader();
+        let reader = self.files.reader();
         let record = ReadRecord::load(bundle, |address| {
             Ok::<_, InputError>(reader.read_all(&[address])?.pop().unwrap_or_default())
         });
@@ -192,5 +223,49 @@ impl Stager {
             tracing::warn!(file = %bundle.file, %error, "cannot read the record of an earlier run");
         });
         record.ok().filter(|record| record.key == key)
+    }
+
+    /// Makes the mount record which paths a cached run accesses.
+    pub(crate) fn trace(&self, run: CachedRun<'_>) -> Result<(), InputError> {
+        let chunk = run.chunk;
+        let place = run.workspace.and_then(|it| it.place_in_mount(&chunk.plan));
+
+        let Some((mount, place)) = self.mount.as_ref().zip(place) else {
+            return Ok(());
+        };
+
+        mount
+            .trace(chunk.inputs, place)
+            .map_err(InputError::temporary)?;
+        if let Some(view) = run.machine {
+            mount.trace_machine(chunk.inputs, chunk.job.id, view.clone());
+        }
+        Ok(())
+    }
+
+    /// The worker's own directories for a job that reads them through the mount.
+    pub(crate) fn machine_view(
+        &self,
+        job: &JobDetails,
+        plan: &JobPlan,
+    ) -> Result<Option<MachineView>, InputError> {
+        let workspace = job.spec.project.workspace.as_ref();
+        let Some(workspace) = workspace.filter(|_| plan.traces_machine) else {
+            return Ok(None);
+        };
+
+        let user = self.user_rules.user_of(job);
+        let user = user.map_err(InputError::temporary)?;
+        let variable = job.spec.command.environment.get(&b"HOME"[..]);
+        let homes = Homes {
+            variable: variable.map(|it| as_path(it).into()),
+            listed: listed_home(user.as_ref()).map(Path::to_owned),
+        };
+
+        let user = user.map(|it| it.ids);
+        let view = MachineView::new(workspace, user, homes, &self.hidden);
+        let view =
+            view.map_err(|error| InputError::temporary(error).about("the worker's directories"))?;
+        Ok(Some(view))
     }
 }

@@ -4,8 +4,10 @@
 
 pub(crate) mod checkpoint;
 pub(crate) mod image;
+pub(crate) mod plain;
 pub(crate) mod results;
 pub(crate) mod secrets;
+pub(crate) mod table;
 pub(crate) mod urls;
 pub(crate) mod volumes;
 pub(crate) mod workspace;

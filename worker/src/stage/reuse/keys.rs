@@ -7,26 +7,26 @@
 
 use std::collections::BTreeMap;
 
-use content::{Hasher, Wanted};
+use content::Hasher;
 use wire::environment_variables::is_ours;
-use wire::job::{JobSpec, MountKind, Project};
+use wire::job::{JobSpec, MountKind, ObjectList, Project};
 use wire::stream::ClientStdin;
-use wire::tree::Tree;
-use wire::{ChunkRange, EntryKind, Hash, Record};
+use wire::tree::{EntryKind, Tree};
+use wire::{ChunkRange, Hash, JobId, Record};
 
 use crate::core::JobDetails;
 use crate::mount::fetcher::InputError;
 use crate::mount::listing::PAGE_CHUNKS;
-use crate::stage::chunk_run::ChunkRun;
-use crate::stage::layout::stored_input;
+use crate::plan::chunk::Chunk;
+use crate::stage::input_file::{InputFile, stored_input};
 use crate::stage::source::urls::{PlacedObject, objects_of};
-use crate::stage::stager::{InputFile, Stager};
+use crate::stage::stored_files::StoredFiles;
 
 #[derive(Default)]
-pub(crate) struct KeyHasher(Hasher);
+pub(super) struct KeyHasher(Hasher);
 
 impl KeyHasher {
-    pub(crate) fn add(&mut self, name: &str, parts: &[&[u8]]) {
+    pub(super) fn add(&mut self, name: &str, parts: &[&[u8]]) {
         self.0.update(&(parts.len() as u64).to_le_bytes());
         for part in [name.as_bytes()].iter().chain(parts) {
             self.0.update(&(part.len() as u64).to_le_bytes());
@@ -34,12 +34,12 @@ impl KeyHasher {
         }
     }
 
-    pub(crate) fn finish(self) -> Hash {
+    pub(super) fn finish(self) -> Hash {
         self.0.finish()
     }
 
     /// Adds an entry to the key. Only the executable bit of the mode is included.
-    pub(crate) fn add_entry(&mut self, path: &[u8], kind: EntryKind, mode: u32, content: &[u8]) {
+    pub(super) fn add_entry(&mut self, path: &[u8], kind: EntryKind, mode: u32, content: &[u8]) {
         let is_executable = kind == EntryKind::File && mode & 0o100 != 0;
         self.add(
             "input",
@@ -73,9 +73,16 @@ impl KeyHasher {
     }
 }
 
-impl Stager {
+/// Computes the keys of a job and of its runs.
+pub(super) struct Keys<'a> {
+    pub(super) files: &'a StoredFiles,
+    /// The id under which the inputs that have to be read are needed.
+    pub(super) inputs: JobId,
+}
+
+impl Keys<'_> {
     /// Hashes the parts that all chunks of a job share, among them the inputs `files`.
-    pub(crate) fn shared_key(
+    pub(super) fn shared_key(
         &self,
         job: &JobDetails,
         files: &[InputFile],
@@ -140,10 +147,11 @@ impl Stager {
 
     /// The key of a run whose row is known. `files` are the inputs that only its chunk gets, and
     /// `secrets` is `JobSecrets::digest`.
-    pub(crate) fn chunk_key(
+    pub(super) fn chunk_key(
         &self,
-        run: &ChunkRun,
+        run: &Chunk,
         shared: Hash,
+        objects: &ObjectList,
         files: &[InputFile],
         secrets: Option<Hash>,
     ) -> Result<Hash, InputError> {
@@ -177,7 +185,7 @@ impl Stager {
             key.add("copied", &[&values.argument(&input.path)]);
         }
 
-        for PlacedObject { to, object } in objects_of(run)? {
+        for PlacedObject { to, object } in objects_of(run, objects)? {
             let size = object.size.unwrap_or(u64::MAX).to_le_bytes();
             key.add(
                 "object",
@@ -226,18 +234,18 @@ impl Stager {
     ) -> Result<(), InputError> {
         let decode = |bytes| Tree::decode(bytes).map_err(|error| error.to_string());
         let Some(listing) = &input.listing else {
-            return visit(&decode(self.read_tree(input)?)?);
+            return visit(&decode(self.files.read_tree(input)?)?);
         };
 
         for first in (0..listing.count()).step_by(PAGE_CHUNKS as usize) {
             let page = ChunkRange::new(first, PAGE_CHUNKS.min(listing.count() - first));
-            visit(&decode(listing.tree(page, &self.reader())?)?)?;
+            visit(&decode(listing.tree(page, &self.files.reader())?)?)?;
         }
         Ok(())
     }
 
     /// The hash of a file's bytes. A piece whose hash is not known is read.
-    pub(crate) fn content_of(&self, input: &InputFile) -> Result<Hash, InputError> {
+    fn content_of(&self, input: &InputFile) -> Result<Hash, InputError> {
         if let Some(hash) = input
             .content
             .or(input.hash.filter(|_| input.address.piece.is_none()))
@@ -247,22 +255,14 @@ impl Stager {
 
         let file = input.address.file;
         let mut hasher = Hasher::default();
-        self.context.cache.need_for(self.job, file);
+        self.files.cache.need_for(self.inputs, file);
         match input.address.piece {
             Some((offset, length)) => {
-                self.copy_range(
-                    Wanted {
-                        file,
-                        hash: input.hash,
-                        length: input.file_length,
-                    },
-                    offset,
-                    length,
-                    &mut hasher,
-                )?;
+                self.files
+                    .copy_range(input.wanted(), offset, length, &mut hasher)?;
             }
             None => drop(std::io::copy(
-                &mut self.open_whole(file, None)?,
+                &mut self.files.open_whole(file, None)?,
                 &mut hasher,
             )?),
         }

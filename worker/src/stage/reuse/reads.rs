@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use content::workspace::{Found, LayerEntry, NodeContent, Workspace, WorkspaceNode};
 use wire::job::as_path;
@@ -14,11 +14,10 @@ use wire::reads::{Access, BYTECODE_DIRECTORY, RECORD_SIZE_MAX, Read, ReadRecord}
 use wire::{EntryKind, Hash};
 
 use super::keys::KeyHasher;
-use super::{CacheMiss, CachedJob};
+use super::{CacheMiss, CachedJob, CachedRun};
 use crate::lock;
 use crate::mount::{MachineReads, MachineView, UsedPaths};
 use crate::plan::workspace::TreeBytes;
-use crate::stage::chunk_run::ChunkRun;
 use crate::stage::source::workspace::StagedWorkspace;
 
 /// Maximum encoded size of a read in a record, without its path, in bytes.
@@ -26,7 +25,7 @@ const READ_SIZE: usize = 64;
 
 /// Information about a job's workspace that is cached across its runs.
 #[derive(Debug, Default)]
-pub(crate) struct ReadMemory {
+pub(super) struct ReadMemory {
     directories: Mutex<BTreeMap<(Access, Vec<u8>), Hash>>,
 }
 
@@ -39,7 +38,7 @@ pub(crate) struct WorkspaceTrace {
 }
 
 /// The workspace of one run.
-pub(crate) struct RunReads<'a> {
+pub(super) struct RunReads<'a> {
     cached: &'a CachedJob,
     machine: Option<&'a MachineView>,
     /// The workspace as it was staged, and the same workspace with all later uploads. `None` if the
@@ -47,34 +46,38 @@ pub(crate) struct RunReads<'a> {
     workspaces: Option<(&'a StagedWorkspace, Workspace<TreeBytes>)>,
 }
 
-/// The record to store with the result of a run. `None` if the run has no key. `trace` is `None`
-/// unless the run's workspace was mounted.
-pub(crate) fn record_of(run: &ChunkRun, trace: Option<&WorkspaceTrace>) -> Option<ReadRecord> {
-    let miss = run.miss.as_ref()?;
-    let cached = run.staged.cached.as_ref()?;
-
-    let has_lost_trace = trace.is_none() && run.staged.mounted_workspace().is_some();
-    let reads = if run.has_previous {
+/// The record to store with the result of a run. `trace` is `None` unless the run's workspace was
+/// mounted. See `ChunkRun` for `has_previous`.
+pub(crate) fn record_of(
+    run: CachedRun<'_>,
+    key: Hash,
+    miss: &CacheMiss,
+    has_previous: bool,
+    trace: Option<&WorkspaceTrace>,
+) -> ReadRecord {
+    let is_mounted = run.workspace.is_some_and(|it| it.mounted.is_some());
+    let has_lost_trace = trace.is_none() && is_mounted;
+    let reads = if has_previous {
         unknown_reads(Access::EarlierAttempt)
     } else if has_lost_trace {
         unknown_reads(Access::Tree)
     } else {
-        let workspace = RunReads::new(run, cached, trace.map(|it| it.workspace.clone()));
+        let workspace = RunReads::new(run, trace.map(|it| it.workspace.clone()));
         workspace.all_reads(miss, trace)
     };
 
-    let cache = run.job.spec.cache.as_ref();
-    Some(ReadRecord {
-        key: run.keyed?.mark.key,
+    let cache = run.chunk.job.spec.cache.as_ref();
+    ReadRecord {
+        key,
         reads,
         miss: miss.changed.clone(),
         is_refresh: cache.is_some_and(|it| it.is_refresh()),
         ..ReadRecord::default()
-    })
+    }
 }
 
 /// Reads that never match a later run.
-pub(crate) fn unknown_reads(access: Access) -> Vec<Read> {
+pub(super) fn unknown_reads(access: Access) -> Vec<Read> {
     vec![Read {
         access,
         path: b"/".into(),
@@ -85,16 +88,13 @@ pub(crate) fn unknown_reads(access: Access) -> Vec<Read> {
 impl<'a> RunReads<'a> {
     /// Creates the state for comparing or recording one run's reads. `uploaded` is the mounted
     /// workspace including its uploads, if there is one.
-    pub(crate) fn new(
-        run: &'a ChunkRun,
-        cached: &'a CachedJob,
-        uploaded: Option<Workspace<TreeBytes>>,
-    ) -> Self {
-        let staged = run.staged.workspace.as_ref();
+    pub(super) fn new(run: CachedRun<'a>, uploaded: Option<Workspace<TreeBytes>>) -> Self {
         Self {
-            cached,
-            machine: run.staged.machine.as_deref(),
-            workspaces: staged.map(|it| (it, uploaded.unwrap_or_else(|| it.workspace.clone()))),
+            cached: run.job,
+            machine: run.machine.map(Arc::as_ref),
+            workspaces: run
+                .workspace
+                .map(|it| (it, uploaded.unwrap_or_else(|| it.workspace.clone()))),
         }
     }
 
@@ -124,7 +124,7 @@ impl<'a> RunReads<'a> {
 
     /// The first of an earlier run's reads that would now have a different result. `named` are the
     /// sorted stamps of the worker's paths that this run names.
-    pub(crate) fn first_change(&self, earlier: &[Read], named: &[Read]) -> Option<Read> {
+    pub(super) fn first_change(&self, earlier: &[Read], named: &[Read]) -> Option<Read> {
         for read in earlier {
             let found = match read.access {
                 Access::Machine => named

@@ -17,13 +17,15 @@ use wire::job::{as_path, is_in_tmp, is_of_system};
 use wire::reads::{Access, Read};
 use wire::{DependencyKind, EntryKind, Hash};
 
+use super::CachedRun;
 use super::keys::KeyHasher;
 use super::reads::unknown_reads;
 use super::visible::{VisibleFiles, names_in};
 use crate::host::environment::default_search_path;
 use crate::lock;
+use crate::plan::chunk::Chunk;
 use crate::plan::places::in_place_directory_of;
-use crate::stage::chunk_run::ChunkRun;
+use crate::stage::source::workspace::StagedWorkspace;
 
 /// Maximum number of entries below a path that is compared. A run that names a larger directory is
 /// not reused.
@@ -34,16 +36,16 @@ type Names = Arc<BTreeSet<Vec<u8>>>;
 
 /// The paths of the worker that one run names.
 #[derive(Debug, Default)]
-pub(crate) struct NamedPaths {
+pub(super) struct NamedPaths {
     /// The stamps of the inputs, their siblings and the program, sorted.
-    pub(crate) reads: Vec<Read>,
+    pub(super) reads: Vec<Read>,
     /// The real paths of the inputs.
-    pub(crate) inputs: Vec<PathBuf>,
+    pub(super) inputs: Vec<PathBuf>,
 }
 
 impl NamedPaths {
     /// For a run whose paths cannot be examined, which therefore matches no other run.
-    pub(crate) fn unknown() -> Self {
+    pub(super) fn unknown() -> Self {
         Self {
             reads: unknown_reads(Access::Machine),
             inputs: Vec::new(),
@@ -54,7 +56,7 @@ impl NamedPaths {
 /// What the runs of a job have found out about large directories. All methods need the permissions
 /// of the job's user.
 #[derive(Debug, Default)]
-pub(crate) struct Stamps {
+pub(super) struct Stamps {
     /// The stamp of each directory, which is taken once; `None` = too large to compare.
     directories: Mutex<BTreeMap<PathBuf, Option<Hash>>>,
     /// The names in the directories of inputs, by the directory's modification time.
@@ -63,7 +65,8 @@ pub(crate) struct Stamps {
 
 impl Stamps {
     /// Finds and stamps the paths that a run names.
-    pub(crate) fn of_run(&self, run: &ChunkRun, visible: &VisibleFiles) -> NamedPaths {
+    pub(super) fn of_run(&self, cached: CachedRun<'_>, visible: &VisibleFiles) -> NamedPaths {
+        let run = cached.chunk;
         if run.plan.is_project_only || run.job.spec.is_transfer() {
             return NamedPaths::default();
         }
@@ -74,7 +77,12 @@ impl Stamps {
         let fresh = Self::default();
         let known = if follows_chunks { &fresh } else { self };
 
-        let machine = Machine { run, visible };
+        let machine = Machine {
+            run,
+            workspace: cached.workspace,
+            is_traced: cached.machine.is_some(),
+            visible,
+        };
         let mut stamped = BTreeSet::from_iter(machine.program());
         let mut inputs = BTreeSet::new();
         for path in machine.inputs() {
@@ -153,8 +161,10 @@ impl Stamps {
 
 /// The worker's machine, as one run sees it.
 struct Machine<'a> {
-    run: &'a ChunkRun,
-
+    run: &'a Chunk,
+    workspace: Option<&'a StagedWorkspace>,
+    /// True if the run reads the worker's own directories through the mount.
+    is_traced: bool,
     visible: &'a VisibleFiles,
 }
 
@@ -173,8 +183,7 @@ impl Machine<'_> {
         }
 
         // A directory in a cell may be meant for outputs, and only the trace notices a write.
-        let is_traced = self.run.staged.machine.is_some();
-        let is_input = |found: &fs::Metadata| !(is_traced && found.is_dir());
+        let is_input = |found: &fs::Metadata| !(self.is_traced && found.is_dir());
         for (_, cell) in &self.run.row.0 {
             if cell.starts_with(b"/") && self.finds(as_path(cell), is_input) {
                 typed.push(cell.clone());
@@ -221,7 +230,7 @@ impl Machine<'_> {
     }
 
     fn is_program_of_workspace(&self, typed: &Path) -> bool {
-        self.run.staged.workspace.as_ref().is_some_and(|staged| {
+        self.workspace.is_some_and(|staged| {
             let node = staged.workspace.find(&staged.resolve(typed)).node();
             let entry = node.map(|node| staged.workspace.entry(node.first));
             entry.is_some_and(|it| it.kind() == EntryKind::File && it.is_executable())
@@ -231,7 +240,7 @@ impl Machine<'_> {
     /// Follows a path through the workspace. Returns `None` if it leads to the job's own files.
     fn resolve(&self, typed: &Path) -> Option<PathBuf> {
         let project = &self.run.job.spec.project;
-        let path = match &self.run.staged.workspace {
+        let path = match self.workspace {
             // A copy is at another path, so every absolute path belongs to the worker.
             Some(_) if project.is_copy && typed.is_absolute() => return Some(typed.to_owned()),
             Some(staged) => staged.resolve(&staged.spec.directory()?.join(typed)),
@@ -247,7 +256,7 @@ impl Machine<'_> {
             return true;
         }
 
-        match &self.run.staged.workspace {
+        match self.workspace {
             Some(_) if self.is_in_place(path) => false,
             Some(staged) if project.is_copy => {
                 matches!(staged.workspace.find(path), Found::Node(_))

@@ -20,18 +20,18 @@ const VOLATILE: [&str; 5] = ["/proc", "/sys", "/dev", "/zg", "/run/lock"];
 /// The files of the worker that the runs of a job can see. All functions need the permissions of
 /// the job's user.
 #[derive(Debug, Default)]
-pub(crate) struct VisibleFiles {
+pub(super) struct VisibleFiles {
     /// The real paths that are hidden with all that is below them.
-    pub(crate) hidden: Vec<PathBuf>,
+    pub(super) hidden: Vec<PathBuf>,
     /// The real paths that a sandbox shows in its temporary directories. `None` = no sandbox.
-    pub(crate) in_tmp: Option<Vec<PathBuf>>,
+    pub(super) in_tmp: Option<Vec<PathBuf>>,
     /// A job of another account sees only the software of the operating system.
-    pub(crate) is_foreign: bool,
+    pub(super) is_foreign: bool,
 }
 
 impl VisibleFiles {
     /// `hidden` are the real paths that every sandbox of this worker hides.
-    pub(crate) fn new(
+    pub(super) fn new(
         job: &JobDetails,
         plan: &JobPlan,
         hidden: &[PathBuf],
@@ -68,7 +68,7 @@ impl VisibleFiles {
     }
 
     /// True unless a real path is hidden.
-    pub(crate) fn has(&self, real: &Path) -> bool {
+    pub(super) fn has(&self, real: &Path) -> bool {
         let is_below = |tops: &[PathBuf]| tops.iter().any(|it| real.starts_with(it));
         let is_private = is_in_tmp(real) && self.in_tmp.as_deref().is_some_and(|it| !is_below(it));
         let is_volatile = VOLATILE.iter().any(|it| real.starts_with(it));
@@ -77,7 +77,7 @@ impl VisibleFiles {
     }
 
     /// The real path and the metadata of a file. A hidden file is like a missing one.
-    pub(crate) fn find(&self, path: &Path) -> Option<(PathBuf, Metadata)> {
+    pub(super) fn find(&self, path: &Path) -> Option<(PathBuf, Metadata)> {
         if self.is_foreign && !is_system_software(path) {
             return None;
         }
@@ -89,7 +89,7 @@ impl VisibleFiles {
 }
 
 /// The names in a directory that `VisibleFiles::find` has returned.
-pub(crate) fn names_in(real: &Path) -> BTreeSet<Vec<u8>> {
+pub(super) fn names_in(real: &Path) -> BTreeSet<Vec<u8>> {
     let directory = open(real, OFlags::RDONLY | OFlags::DIRECTORY);
     let entries = directory.and_then(|it| Dir::new(it).ok()).into_iter();
     let entries = entries.flatten().map_while(Result::ok);

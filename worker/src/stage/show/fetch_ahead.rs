@@ -3,18 +3,21 @@
 use std::collections::VecDeque;
 
 use content::WantedRange;
-use wire::FileId;
 use wire::tree::Tree;
+use wire::{FileId, JobId};
 
 use crate::mount::fetcher::{FileCache, InputError};
-use crate::stage::stager::{InputFile, Stager};
+use crate::stage::input_file::InputFile;
+use crate::stage::stored_files::StoredFiles;
 
 /// Maximum number of files that have been requested but not yet reached by the copying.
 const FILES_MAX: usize = 4_096;
 
 /// The stored files of some inputs, in the order in which they are copied.
-pub(crate) struct FetchAhead<'a> {
-    stager: &'a Stager,
+pub(super) struct FetchAhead<'a> {
+    files: &'a StoredFiles,
+    /// The id under which the files are needed.
+    id: JobId,
     /// The files that were passed to the fetcher, and that the copying has not reached yet.
     listed: VecDeque<WantedRange>,
     unlisted: VecDeque<WantedRange>,
@@ -22,32 +25,34 @@ pub(crate) struct FetchAhead<'a> {
     space: u64,
 }
 
-impl Stager {
+impl<'a> FetchAhead<'a> {
     /// Starts to fetch the stored files of the given inputs, as far as they fit the cache.
-    pub(crate) fn fetch_ahead<'a>(
-        &self,
-        inputs: impl Iterator<Item = &'a InputFile>,
-    ) -> Result<FetchAhead<'_>, InputError> {
+    pub(super) fn start<'b>(
+        files: &'a StoredFiles,
+        id: JobId,
+        inputs: impl Iterator<Item = &'b InputFile>,
+    ) -> Result<Self, InputError> {
         let mut unlisted = VecDeque::new();
         for input in inputs {
             if !input.is_tree {
-                unlisted.extend(range_of(input));
+                unlisted.extend(input.range());
                 continue;
             }
 
-            let bytes = self.read_tree(input);
+            let bytes = files.read_tree(input);
             // The listing of an array's results is not a tree, and is resolved when it is read.
             let Ok(tree) = Tree::decode(bytes.map_err(|error| error.about(input.address))?) else {
                 continue;
             };
-            let files = tree.files().iter();
-            unlisted.extend(files.map(|file| WantedRange::of_file(file.hash, file.length.get())));
+            let stored = tree.files().iter();
+            unlisted.extend(stored.map(|file| WantedRange::of_file(file.hash, file.length.get())));
         }
 
-        let space = self.context.cache.space_ahead();
+        let space = files.cache.space_ahead();
         unlisted.retain(|range| range.length <= space);
-        let mut ahead = FetchAhead {
-            stager: self,
+        let mut ahead = Self {
+            files,
+            id,
             listed: VecDeque::new(),
             unlisted,
             space,
@@ -55,12 +60,10 @@ impl Stager {
         ahead.list_more();
         Ok(ahead)
     }
-}
 
-impl FetchAhead<'_> {
     /// Records that the copying has reached this file, so that earlier files no longer need cache
     /// space.
-    pub(crate) fn reach(&mut self, file: FileId) {
+    pub(super) fn reach(&mut self, file: FileId) {
         let position = self.listed.iter().position(|it| it.wanted.file == file);
         for passed in self.listed.drain(..position.unwrap_or(0)) {
             self.space += passed.length;
@@ -69,8 +72,6 @@ impl FetchAhead<'_> {
     }
 
     fn list_more(&mut self) {
-        let context = &self.stager.context;
-
         let mut ranges = Vec::new();
         while self.listed.len() < FILES_MAX
             && let Some(&range) = self.unlisted.front().filter(|it| it.length <= self.space)
@@ -79,21 +80,9 @@ impl FetchAhead<'_> {
             self.listed.push_back(range);
             self.space -= range.length;
 
-            context.cache.need_for(self.stager.job, range.wanted.file);
+            self.files.cache.need_for(self.id, range.wanted.file);
             ranges.push(range);
         }
-        context.fetcher.list(ranges);
+        self.files.fetcher.list(ranges);
     }
-}
-
-/// The whole range of an input. `None` if its length is not known.
-pub(crate) fn range_of(input: &InputFile) -> Option<WantedRange> {
-    let whole = input.file_length.map(|length| (0, length));
-    let (offset, length) = input.address.piece.or(whole)?;
-
-    (length > 0).then_some(WantedRange {
-        wanted: input.wanted(),
-        offset,
-        length,
-    })
 }

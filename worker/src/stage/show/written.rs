@@ -3,56 +3,68 @@
 //! The inputs of a job are written once, and hard-linked into the directory of each chunk that has
 //! inputs of its own.
 
-pub(crate) mod tree;
+mod tree;
 
 use std::fs::{self, File, FileTimes, Permissions};
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{PermissionsExt, fchown};
 use std::path::Path;
+use std::sync::{Arc, Mutex};
 
-use content::{DirectoryEntry, DirectoryHandle, Wanted, write_tree};
+use content::{DirectoryEntry, DirectoryHandle, SEALED_AT, write_tree};
 use node::remove::remove_tree;
 use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
-use tree::CacheReader;
+use wire::JobId;
 use wire::job::{RESERVED_PATH, as_path};
 use wire::tree::{EntryTime, Tree, TreeFile};
-use wire::{ChunkRange, JobId};
 
+use super::Destination;
 use super::fetch_ahead::FetchAhead;
 use crate::core::JobDetails;
-use crate::host::directory::{WORK_PLACE, WORKSPACE_PLACE};
+use crate::host::directory::{Directory, WORK_PLACE, WORKSPACE_PLACE};
 use crate::host::user::give;
 use crate::lock;
 use crate::mount::fetcher::{CachePin, InputError};
 use crate::mount::listing::Listing;
+use crate::plan::command::program_name;
+use crate::stage::input_file::{InputFile, stored_at};
 use crate::stage::layout::InputLayout;
-use crate::stage::stager::{InputFile, Stager};
+use crate::stage::stored_files::StoredFiles;
+use tree::CacheReader;
 
-impl Stager {
-    /// Writes inputs to the directory of `self.job`, on top of hard links to the inputs of `base`.
-    pub(crate) fn write_out(
+/// Shows inputs by writing them to the worker's directory.
+pub(crate) struct WrittenInputs {
+    pub(crate) files: Arc<StoredFiles>,
+    pub(crate) directory: Directory,
+    /// Locked while an executable file is open for writing.
+    pub(crate) gate: Arc<Mutex<()>>,
+}
+
+impl WrittenInputs {
+    /// Writes inputs to the directory of their id, on top of hard links to those of their base.
+    pub(crate) fn write(
         &self,
         job: &JobDetails,
         layout: &InputLayout,
-        base: Option<JobId>,
+        to: Destination,
     ) -> Result<(), InputError> {
-        let staged = self.context.directory.staged_files(self.job);
+        let staged = self.directory.staged_files(to.id);
         let write = || {
             fs::create_dir_all(staged.join("zg"))?;
-            if let Some(base) = base {
-                let shared = self.context.directory.staged_files(base);
+            if let Some(base) = to.base {
+                let shared = self.directory.staged_files(base);
                 for place in [WORK_PLACE, WORKSPACE_PLACE].map(as_path) {
                     if shared.join(place).is_dir() {
                         link_tree(&shared.join(place), &staged.join(place))?;
                     }
                 }
             }
-            self.copy_inputs(&layout.files, &staged)?;
+            self.copy_inputs(to.id, &layout.files, &staged)?;
             for path in &layout.directories {
                 make_directories(&staged, as_path(path))?;
             }
-            give(&staged, self.owner(job))?;
-            if base.is_none() {
+            give(&staged, to.owner)?;
+            if to.base.is_none() {
                 protect_standard_input(job, &staged)?;
             }
             Ok(())
@@ -62,11 +74,14 @@ impl Stager {
     }
 
     /// Copies inputs to the directory `staged`.
-    fn copy_inputs(&self, files: &[InputFile], staged: &Path) -> Result<(), InputError> {
+    fn copy_inputs(&self, id: JobId, files: &[InputFile], staged: &Path) -> Result<(), InputError> {
         let mut trees = Vec::with_capacity(files.len());
         let (mut total, mut largest) = (0_u64, 0);
         for input in files {
-            let tree = input.is_tree.then(|| self.whole_tree(input)).transpose();
+            let tree = input
+                .is_tree
+                .then(|| self.files.whole_tree(input))
+                .transpose();
             let tree = tree.map_err(|error| error.about(input.address))?;
             let (length, cached) = match (&tree, input.address.piece) {
                 (Some(tree), _) => {
@@ -88,8 +103,9 @@ impl Stager {
             trees.push(tree);
         }
         // Each file passes through the cache.
-        self.check_space("the inputs need", total.saturating_add(largest))?;
-        let mut ahead = self.fetch_ahead(files.iter())?;
+        self.files
+            .check_space("the inputs need", total.saturating_add(largest))?;
+        let mut ahead = FetchAhead::start(&self.files, id, files.iter())?;
 
         let root = DirectoryHandle::open(staged)?;
         for (input, tree) in files.iter().zip(trees) {
@@ -110,15 +126,6 @@ impl Stager {
         Ok(())
     }
 
-    /// Reads an input that is a tree, or lists all results of an array.
-    pub(crate) fn whole_tree(&self, input: &InputFile) -> Result<Tree<Vec<u8>>, InputError> {
-        let bytes = match &input.listing {
-            Some(listing) => listing.tree(ChunkRange::new(0, listing.count()), &self.reader())?,
-            None => self.read_tree(input)?,
-        };
-        Ok(Tree::decode(bytes).map_err(|error| error.to_string())?)
-    }
-
     fn write_tree(
         &self,
         tree: &Tree<Vec<u8>>,
@@ -129,15 +136,16 @@ impl Stager {
     ) -> Result<(), InputError> {
         let open = |stored: &TreeFile| {
             ahead.reach(stored.file());
-            let _pin = CachePin::new(&*self.context.cache, stored.file());
+            let _pin = CachePin::new(&*self.files.cache, stored.file());
             listing.map_or(Ok(()), |listing| {
-                listing.restore(stored.file(), &self.reader())
+                listing.restore(stored.file(), &self.files.reader())
             })?;
-            self.open_whole(stored.file(), Some(stored.hash))
+            self.files
+                .open_whole(stored.file(), Some(stored.hash))
                 .map_err(|error| error.about(stored.file()))
         };
         let mut from = CacheReader {
-            gate: &self.context.gate,
+            gate: &self.gate,
             open,
         };
         write_tree(tree, &to.create_directory()?, as_path(name), &mut from)
@@ -149,33 +157,60 @@ impl Stager {
             return Ok(self.write_file(to, mode, modified, |_| Ok(()))?);
         }
         let Some((offset, length)) = input.address.piece else {
-            let mut from = self.open_whole(input.address.file, input.hash)?;
+            let mut from = self.files.open_whole(input.address.file, input.hash)?;
             return Ok(self.write_file(to, mode, modified, |to| io::copy(&mut from, to).map(drop))?);
         };
-        let wanted = Wanted {
-            file: input.address.file,
-            hash: input.hash,
-            length: input.file_length,
-        };
+        let wanted = input.wanted();
         if mode & 0o111 == 0 {
             let mut file = to.create_file(0o600)?;
-            self.copy_range(wanted, offset, length, &mut file)?;
+            self.files.copy_range(wanted, offset, length, &mut file)?;
             return Ok(finish_file(&file, mode, modified)?);
         }
         // Fetch the file first: no slot process can start while an executable file is being
         // written.
-        self.context.cache.with_all_blocks(wanted.file, || {
-            self.copy_range(wanted, offset, length, &mut io::sink())?;
+        self.files.cache.with_all_blocks(wanted.file, || {
+            self.files
+                .copy_range(wanted, offset, length, &mut io::sink())?;
             let write = |to: &mut File| {
-                self.copy_range(wanted, offset, length, to)
+                self.files
+                    .copy_range(wanted, offset, length, to)
                     .map_err(io::Error::other)
             };
             Ok(self.write_file(to, mode, modified, write)?)
         })
     }
 
+    /// Writes a program that came as bytes, in the request or as a stored file, under the name of
+    /// its first argument.
+    pub(crate) fn write_program(&self, job: &JobDetails) -> Result<(), InputError> {
+        let input = stored_at(job, job.spec.inputs.program);
+        if input.is_none() && job.program.is_empty() {
+            return Ok(());
+        }
+
+        let directory = self.directory.program(job.id);
+        fs::create_dir(&directory)?;
+        let to = DirectoryHandle::open(&directory)?.entry(program_name(&job.spec))?;
+        let Some((file, input)) = input else {
+            return Ok(
+                self.write_file(&to, 0o755, program_time(), |to| to.write_all(&job.program))?
+            );
+        };
+
+        let (offset, length) = input.piece.unwrap_or((0, u64::MAX));
+        // Copy the program instead of running it from the mount: a process cannot be killed while
+        // it waits for its first page.
+        let mut cached = self
+            .files
+            .open_whole(file, (!input.hash.is_nil()).then_some(input.hash))?;
+        cached.seek(SeekFrom::Start(offset))?;
+        Ok(self.write_file(&to, 0o755, program_time(), |to| {
+            io::copy(&mut cached.take(length), to).map(drop)
+        })?)
+    }
+
     /// Writes a new file.
-    pub(crate) fn write_file(
+    fn write_file(
         &self,
         to: &DirectoryEntry,
         mode: u32,
@@ -184,11 +219,15 @@ impl Stager {
     ) -> io::Result<()> {
         // A process forked meanwhile would inherit the open file, and a file that is open for
         // writing cannot be executed.
-        let _gate = (mode & 0o111 != 0).then(|| lock(&self.context.gate));
+        let _gate = (mode & 0o111 != 0).then(|| lock(&self.gate));
         let mut file = to.create_file(0o600)?;
         write(&mut file)?;
         finish_file(&file, mode, modified)
     }
+}
+
+fn program_time() -> EntryTime {
+    (SEALED_AT.as_secs() as i64).into()
 }
 
 fn finish_file(file: &File, mode: u32, modified: EntryTime) -> io::Result<()> {

@@ -14,38 +14,55 @@ use std::collections::BTreeMap;
 use std::fs::{self, FileTimes, Permissions};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::PermissionsExt;
+use std::sync::Arc;
 
 use content::{DirectoryEntry, DirectoryHandle, Hasher, Wanted};
-use versions::{Checkpoint, PartialOutputs};
+use wire::EntryKind;
 use wire::result::OutputEntry;
-use wire::{EntryKind, FileAddress, Hash, bytes_text};
+use wire::{FileAddress, Hash, bytes_text};
 
+use crate::host::directory::Directory;
 use crate::host::user::give;
 use crate::mount::fetcher::InputError;
 use crate::mount::listing::{OutputScope, Placed, outputs_of_each};
-use crate::stage::chunk_run::ChunkRun;
-use crate::stage::stager::Stager;
+use crate::plan::chunk::Chunk;
+use crate::stage::masters::MasterQueries;
+use crate::stage::stored_files::StoredFiles;
+use versions::{Checkpoint, PartialOutputs};
 
 /// A shortened file with more than this many bytes of holes counts as truncated without a
 /// comparison, because a program can create holes at no cost.
 const COMPARED_HOLES_MAX: u64 = 1 << 30;
 
-impl Stager {
-    /// Writes the files of earlier attempts, if there are any.
-    pub(crate) fn provide_previous(&self, run: &mut ChunkRun) -> Result<(), InputError> {
-        let Some(masters) = self.context.masters.as_ref().filter(|_| run.attempt > 1) else {
-            return Ok(());
-        };
-        let bundles = masters.previous(run.job.id, run.chunk, run.attempt)?;
+/// The files of earlier attempts were written.
+pub(crate) struct Restored {
+    /// Explains why the files of the last attempt were not used.
+    pub(crate) note: Option<String>,
+}
+
+/// The source of the files of earlier attempts.
+pub(crate) struct Checkpoints {
+    pub(crate) files: Arc<StoredFiles>,
+    pub(crate) masters: MasterQueries,
+    pub(crate) directory: Directory,
+}
+
+impl Checkpoints {
+    /// Writes the files of earlier attempts as files of the user `owner`, if there are any.
+    pub(crate) fn restore(&self, run: &Chunk, owner: u32) -> Result<Option<Restored>, InputError> {
+        if run.attempt <= 1 || !self.masters.are_configured() {
+            return Ok(None);
+        }
+        let bundles = self.masters.previous(run.job.id, run.chunk, run.attempt)?;
         if bundles.is_empty() {
-            return Ok(());
+            return Ok(None);
         }
 
         let width = run.roster.as_ref().map_or(1, |roster| roster.peers.len());
         let rank = run.roster.as_ref().map_or(0, |roster| roster.rank);
         let mut checkpoint = Checkpoint::new(width);
         let mut cut_off = None;
-        for outputs in outputs_of_each(&bundles, OutputScope::All, &self.reader())? {
+        for outputs in outputs_of_each(&bundles, OutputScope::All, &self.files.reader())? {
             let attempt = PartialOutputs::of_each(outputs, width);
             cut_off = self.find_cut_off(&attempt, &checkpoint)?;
             if cut_off.is_none() {
@@ -53,21 +70,20 @@ impl Stager {
             }
         }
 
-        let path = self.context.directory.previous(run.id);
+        let path = self.directory.previous(run.id);
         fs::create_dir(&path)?;
         let root = DirectoryHandle::open(&path)?;
         self.write_outputs(&checkpoint.files_for(rank), &root)?;
-        give(&path, self.owner(&run.job))?;
+        give(&path, owner)?;
 
-        run.has_previous = true;
-        run.previous_note = cut_off.map(|name| {
+        let note = cut_off.map(|name| {
             format!(
                 "the files of the last attempt were not used, because its '{}' is only the \
                  beginning of an earlier one. If that is intended, put $ZG_ATTEMPT into its name",
                 bytes_text(&name)
             )
         });
-        Ok(())
+        Ok(Some(Restored { note }))
     }
 
     /// Returns the name of a file that is a truncated version of the file that its member was
@@ -122,7 +138,7 @@ impl Stager {
                     &mut io::repeat(0).take(offset.saturating_sub(hashed)),
                     &mut hasher,
                 )?;
-                self.copy_range(wanted, from, length, &mut hasher)?;
+                self.files.copy_range(wanted, from, length, &mut hasher)?;
                 from += length;
                 hashed = offset + length;
             }
@@ -162,13 +178,13 @@ impl Stager {
         place: Option<FileAddress>,
         to: &DirectoryEntry,
     ) -> Result<(), InputError> {
-        self.check_space("it needs", entry.stored_length())?;
+        self.files.check_space("it needs", entry.stored_length())?;
         let mut to = to.create_file(0o600)?;
 
         if let Some((wanted, mut from)) = start_of(place) {
             for (offset, length) in entry.stored_parts() {
                 to.seek(SeekFrom::Start(offset))?;
-                self.copy_range(wanted, from, length, &mut to)?;
+                self.files.copy_range(wanted, from, length, &mut to)?;
                 from += length;
             }
         }

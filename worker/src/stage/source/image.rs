@@ -11,12 +11,15 @@ use node::disk::free_bytes;
 use node::remove::remove_tree;
 use wire::{FileId, JobId};
 
+use crate::core::JobDetails;
 use crate::host::container_runtime::{ContainerRuntime, NoRuntime};
 use crate::host::file_error::FileError;
 use crate::lock;
 use crate::mount::fetcher::InputError;
 use crate::plan::error::UnusableImage;
 use crate::plan::staged::UnpackedImage;
+use crate::stage::input_file::stored_at;
+use crate::stage::stored_files::StoredFiles;
 
 /// Limits of an unpacked image.
 const LIMITS: UnpackLimits = UnpackLimits {
@@ -70,6 +73,19 @@ impl Images {
             free_bytes_min,
             entries: Mutex::default(),
         }
+    }
+
+    /// Unpacks the job's container image, if it uses one.
+    pub(crate) fn provide(&self, job: &JobDetails, files: &StoredFiles) -> Result<(), InputError> {
+        let Some((file, input)) = stored_at(job, job.spec.inputs.image) else {
+            return Ok(());
+        };
+        if input.piece.is_some() {
+            return Err("the image is a piece of a file, not an archive".into());
+        }
+
+        let hash = (!input.hash.is_nil()).then_some(input.hash);
+        self.fetch(job.id, file, || files.open_whole(file, hash))
     }
 
     /// Unpacks the image unless it is already unpacked, and keeps it until the job is released.

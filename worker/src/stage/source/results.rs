@@ -1,8 +1,9 @@
 //! Inputs that are results of other jobs. Their stored bytes are used in place, unless several are
 //! joined into one file. `selection.rs` has the rules that select them.
 
-pub(crate) mod put_list;
-pub(crate) mod selection;
+mod outputs;
+mod put_list;
+mod selection;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -14,24 +15,20 @@ use wire::job::{
     ChunkValues, PlaceholderValues, RESERVED_PATH, ResultChunks, ResultInput, ResultLayout,
     ResultTable, RowIdentities, TableRow, as_path, check_distinct_paths, check_path, piece_of,
 };
-use wire::query::{ListChunks, Paging};
 use wire::record::{ChunkRecord, JobRecord};
-use wire::result::{Bundle, OutputEntry};
-use wire::segment::{Segment, SegmentRecord};
-use wire::{ArraySpec, ChunkState, EntryKind, FileAddress, FileId, JobId, bytes_text, limit};
+use wire::result::Bundle;
+use wire::{ArraySpec, ChunkState, EntryKind, JobId, bytes_text, limit};
 
 use crate::core::JobDetails;
-use crate::host::directory::place_of;
 use crate::lock;
-use crate::mount::fetcher::{InputError, StoredReader};
-use crate::mount::listing::{
-    Listing, OutputScope, PAGE_CHUNKS, Placed, check_contents, compose, ended_ns, join,
-    outputs_of_each, restore,
-};
-use crate::stage::chunk_run::ChunkRun;
-use crate::stage::layout::stored_input;
+use crate::mount::fetcher::InputError;
+use crate::mount::listing::{Listing, OutputScope, PAGE_CHUNKS, Placed, ended_ns, outputs_of_each};
+use crate::plan::chunk::Chunk;
+use crate::stage::input_file::{InputFile, stored_input};
 use crate::stage::masters::MasterQueries;
-use crate::stage::stager::{InputFile, Stager};
+use crate::stage::records::ChunkRecords;
+use crate::stage::stored_files::StoredFiles;
+use outputs::OutputFiles;
 use selection::{Selected, Selection};
 
 /// Interval at which the masters are polled until they have archived the chunk records of an array.
@@ -56,10 +53,17 @@ struct SelectedChunks {
 #[derive(Debug, Default)]
 pub(crate) struct KnownChunks(Mutex<Vec<(ResultInput, Arc<SelectedChunks>)>>);
 
-impl Stager {
+/// The source of the inputs that are results of other jobs.
+pub(crate) struct JobResults {
+    pub(crate) files: Arc<StoredFiles>,
+    pub(crate) masters: MasterQueries,
+    pub(crate) records: ChunkRecords,
+}
+
+impl JobResults {
     /// Returns the results of other jobs that all chunks of this job get, and adds their paths to
     /// `taken`.
-    pub(crate) fn shared_results(
+    pub(crate) fn of_job(
         &self,
         job: &JobDetails,
         taken: &mut Vec<Vec<u8>>,
@@ -76,11 +80,17 @@ impl Stager {
             replace: None,
             placeholders: PlaceholderValues::default(),
         };
-        self.result_files(job, false, &values, &KnownChunks::default(), taken)
+        self.result_files(job, None, &values, &KnownChunks::default(), taken)
     }
 
-    /// Returns the results of other jobs that only this run's chunk gets.
-    pub(crate) fn chunk_results(&self, run: &ChunkRun) -> Result<Vec<InputFile>, InputError> {
+    /// Returns the results of other jobs that only this run's chunk gets. `taken` has the paths of
+    /// the results that all chunks get.
+    pub(crate) fn of_chunk(
+        &self,
+        run: &Chunk,
+        taken: &[Vec<u8>],
+        known: &KnownChunks,
+    ) -> Result<Vec<InputFile>, InputError> {
         if run.job.spec.inputs.results.is_empty() {
             return Ok(Vec::new());
         }
@@ -89,26 +99,35 @@ impl Stager {
             replace: None,
             ..run.values()
         };
-        let mut taken = run.staged.result_paths.clone();
-        let known = &run.staged.result_chunks;
-        self.result_files(&run.job, true, &values, known, &mut taken)
+        self.result_files(
+            &run.job,
+            Some(run.inputs),
+            &values,
+            known,
+            &mut taken.to_vec(),
+        )
     }
 
+    /// `own_inputs` is `Chunk::inputs` for the results of one chunk, and `None` for shared ones.
     fn result_files(
         &self,
         job: &JobDetails,
-        is_of_chunk: bool,
+        own_inputs: Option<JobId>,
         values: &ChunkValues<'_>,
         known: &KnownChunks,
         taken: &mut Vec<Vec<u8>>,
     ) -> Result<Vec<InputFile>, InputError> {
+        let outputs = OutputFiles {
+            files: &self.files,
+            inputs: own_inputs.unwrap_or(job.id),
+        };
         let names = job.spec.template_names();
         let inputs = job.spec.inputs.results.iter();
 
         let mut files = Vec::new();
-        for wanted in inputs.filter(|it| it.varies(&names) == is_of_chunk) {
-            let other = self.masters()?.job(wanted.job)?;
-            let found = self.resolve(job, &other, wanted, values, known);
+        for wanted in inputs.filter(|it| it.varies(&names) == own_inputs.is_some()) {
+            let other = self.masters.job(wanted.job)?;
+            let found = self.resolve(job, &other, wanted, values, known, &outputs);
             let about = format!("the input from job {}", other.number);
             for (path, file) in found.map_err(|error| error.about(about))? {
                 check_path(&path).map_err(InputError::lasting)?;
@@ -142,6 +161,7 @@ impl Stager {
         wanted: &ResultInput,
         values: &ChunkValues<'_>,
         known: &KnownChunks,
+        outputs: &OutputFiles<'_>,
     ) -> Result<Vec<ResultFile>, InputError> {
         let to = values.argument(&wanted.to);
         if to.is_empty() != wanted.to.is_empty() {
@@ -173,10 +193,10 @@ impl Stager {
         let selection = self.select(job, other, wanted, values, known)?;
         for (to, selected) in selection.place(&to).map_err(InputError::lasting)? {
             let file = match &selected {
-                Selected::Directory(entries) => self.tree_of(entries, &to)?,
+                Selected::Directory(entries) => outputs.tree_of(entries, &to)?,
                 Selected::Files(all) => match &all[..] {
-                    [(_, entry, place)] => self.file_of(entry, *place, &to)?,
-                    all => self.joined_file(all, &to)?,
+                    [(_, entry, place)] => outputs.file_of(entry, *place, &to)?,
+                    all => outputs.joined_file(all, &to)?,
                 },
             };
             files.push((to, file));
@@ -233,7 +253,7 @@ impl Stager {
         let bundle_of = |record: &ChunkRecord| record.result.and_then(|result| result.bundle);
         for page in chunks.chunks(PAGE_CHUNKS as usize) {
             let bundles = Vec::from_iter(page.iter().filter_map(|it| bundle_of(it.0)));
-            let mut lists = outputs_of_each(&bundles, scope, &self.reader())?.into_iter();
+            let mut lists = outputs_of_each(&bundles, scope, &self.files.reader())?.into_iter();
             for (record, name, part) in page {
                 let outputs = bundle_of(record).and_then(|_| lists.next());
                 selection.add(name, ended_ns(record), part, &outputs.unwrap_or_default());
@@ -290,9 +310,9 @@ impl Stager {
                 return Err(format!("it has no chunk {number}").into());
             }
             Some(only) if selected.len() == 1 => {
-                records.insert(only.first, self.record(other, only.first)?);
+                records.insert(only.first, self.records.record(other, only.first)?);
             }
-            Some(_) => self.for_each_record(other.job, |record| {
+            Some(_) => self.records.for_each(other.job, |record| {
                 if selected.contains(record.chunk) {
                     records.insert(record.chunk, record);
                 }
@@ -337,7 +357,7 @@ impl Stager {
         for (position, file) in ResultTable::stored_positions(table).zip(&names.files) {
             let at = job.spec.input_at(&ResultTable::input_path(*file));
             let input = stored_input(job, at.expect("the spec was checked"));
-            factors.insert(position, self.read_whole(job.id, &input)?);
+            factors.insert(position, self.files.read_whole(job.id, &input)?);
         }
         let read = |position, piece| piece_of(&factors[&position], piece);
 
@@ -359,17 +379,8 @@ impl Stager {
         Ok(directories)
     }
 
-    /// The record of the chunk with this index.
-    fn record(&self, job: &JobRecord, chunk: u32) -> Result<ChunkRecord, InputError> {
-        let masters = self.masters()?;
-        match masters.chunk(job.job, chunk)? {
-            Some(record) => Ok(record),
-            None => self.archived(masters, job, chunk),
-        }
-    }
-
     /// The state and the outputs of the chunk with this number, which must have ended.
-    pub(crate) fn chunk_outputs(
+    fn chunk_outputs(
         &self,
         job: &JobRecord,
         number: u64,
@@ -377,106 +388,27 @@ impl Stager {
     ) -> Result<(ChunkState, Vec<Placed>), InputError> {
         let chunk = job.array.index(number);
         let chunk = chunk.ok_or_else(|| format!("it has no chunk {number}"))?;
-        let record = self.record(job, chunk)?;
+        let record = self.records.record(job, chunk)?;
         if !record.state.is_terminal() {
             return Err(format!("chunk {number} has not ended").into());
         }
 
         let bundle = record.result.and_then(|result| result.bundle);
-        let outputs = outputs_of_each(bundle.as_slice(), scope, &self.reader())?;
+        let outputs = outputs_of_each(bundle.as_slice(), scope, &self.files.reader())?;
         Ok((record.state, outputs.concat()))
     }
 
-    /// Makes an input from one output file. A file with holes is rebuilt in the cache.
-    fn file_of(
-        &self,
-        entry: &OutputEntry,
-        place: Option<FileAddress>,
-        to: &[u8],
-    ) -> Result<InputFile, InputError> {
-        check_contents([entry].into_iter(), &self.reader())?;
-
-        let to = place_of(to);
-        let file = match place.filter(|_| entry.holes.is_empty()) {
-            Some(address) => InputFile::new(address, to),
-            None => {
-                let file = FileId::of(entry.hash);
-                self.context.cache.keep_for(self.job, file);
-                restore(entry, place, &self.reader())?;
-                InputFile::of_cached(entry.hash, entry.length, to)
-            }
-        };
-
-        Ok(InputFile {
-            mode: entry.mode & 0o777,
-            modified: Some(entry.modified()),
-            content: Some(entry.hash),
-            ..file
-        })
-    }
-
-    /// Makes one input from the contents of several files.
-    fn joined_file(&self, files: &[Placed], to: &[u8]) -> Result<InputFile, InputError> {
-        let entries = files.iter().map(|(_, entry, _)| entry);
-        check_contents(entries.clone(), &self.reader())?;
-        let total = entries.fold(0, |total: u64, entry| total.saturating_add(entry.length));
-        self.check_space("the joined results need", total)?;
-
-        let keep = |file| self.context.cache.keep_for(self.job, file);
-        let (hash, length) = join(files, &self.reader(), keep)?;
-        Ok(InputFile::of_cached(hash, length, place_of(to)))
-    }
-
-    fn tree_of(&self, outputs: &[Placed], to: &[u8]) -> Result<InputFile, InputError> {
-        check_contents(outputs.iter().map(|(_, entry, _)| entry), &self.reader())?;
-        self.unchecked_tree_of(outputs, to)
-    }
-
-    /// Builds a tree without checking whether the contents were dropped. If they were, reading them
-    /// fails.
-    pub(crate) fn unchecked_tree_of(
-        &self,
-        outputs: &[Placed],
-        to: &[u8],
-    ) -> Result<InputFile, InputError> {
-        let reader = self.reader();
-        for (_, entry, place) in outputs
-            .iter()
-            .filter(|(_, entry, _)| !entry.holes.is_empty())
-        {
-            self.context
-                .cache
-                .keep_for(self.job, FileId::of(entry.hash));
-            restore(entry, *place, &reader)?;
-        }
-        Ok(InputFile::of_tree(compose(outputs, &reader)?, place_of(to)))
-    }
-
-    /// The bundles of a job's finished chunks that have files, by index.
-    pub(crate) fn finished_bundles(&self, job: JobId) -> Result<BTreeMap<u32, Bundle>, InputError> {
-        let mut bundles = BTreeMap::new();
-        self.for_each_record(job, |record| {
-            let bundle = record
-                .result
-                .and_then(|result| result.bundle)
-                .filter(Bundle::has_outputs);
-            bundles.extend(
-                bundle
-                    .filter(|_| record.state == ChunkState::Finished)
-                    .map(|it| (record.chunk, it)),
-            );
-        })?;
-
-        Ok(bundles)
-    }
-
     /// The files of all finished chunks. Fails if two chunks differ at the same path.
-    pub(crate) fn merged_outputs(
+    fn merged_outputs(
         &self,
         job: &JobRecord,
         scope: OutputScope,
     ) -> Result<Vec<Placed>, InputError> {
-        let bundles: Vec<Bundle> = self.finished_bundles(job.job)?.into_values().collect();
+        let bundles: Vec<Bundle> = self
+            .records
+            .finished_bundles(job.job)?
+            .into_values()
+            .collect();
         let mut merged: BTreeMap<Vec<u8>, Placed> = BTreeMap::new();
         let conflict = |name: &[u8]| {
             format!(
@@ -485,7 +417,7 @@ impl Stager {
             )
         };
         for page in bundles.chunks(PAGE_CHUNKS as usize) {
-            for output in outputs_of_each(page, scope, &self.reader())?.concat() {
+            for output in outputs_of_each(page, scope, &self.files.reader())?.concat() {
                 let content =
                     |(_, entry, _): &Placed| (entry.kind, entry.hash, entry.target.clone());
                 match merged.get(&output.0) {
@@ -511,69 +443,6 @@ impl Stager {
         Ok(merged.into_values().collect())
     }
 
-    /// Calls `visit` with the record of each chunk of a job, in any order. A record that is being
-    /// archived may be visited twice.
-    pub(crate) fn for_each_record(
-        &self,
-        job: JobId,
-        mut visit: impl FnMut(ChunkRecord),
-    ) -> Result<(), InputError> {
-        let masters = self.masters()?;
-        // Records move from the masters to segments, so reading the masters first cannot miss any.
-        let mut start = Some(0);
-        while let Some(first) = start {
-            let page = masters.ask(ListChunks {
-                job,
-                page: Paging::starting_at(first),
-            })?;
-            start = page.next.filter(|next| *next > first);
-            page.items.into_iter().for_each(&mut visit);
-        }
-
-        for segment in masters.list_segments(job, 0, false)? {
-            self.read_segment(&segment)?
-                .records
-                .into_iter()
-                .for_each(&mut visit);
-        }
-        Ok(())
-    }
-
-    fn read_segment(&self, segment: &SegmentRecord) -> Result<Segment, InputError> {
-        let address = FileAddress {
-            file: segment.file,
-            piece: Some((0, segment.length)),
-        };
-        let bytes = self
-            .reader()
-            .read_all(&[address])?
-            .pop()
-            .unwrap_or_default();
-        Ok(Segment::decode(&bytes).map_err(|error| error.to_string())?)
-    }
-
-    /// Reads the record of an archived chunk from its segment on storage.
-    fn archived(
-        &self,
-        masters: &MasterQueries,
-        job: &JobRecord,
-        chunk: u32,
-    ) -> Result<ChunkRecord, InputError> {
-        let segments = masters.segments(job.job, chunk)?;
-        let segment = segments
-            .into_iter()
-            .find(|segment| segment.range.contains(chunk));
-        let segment =
-            segment.ok_or_else(|| InputError::temporary("its record is being moved to storage"))?;
-
-        let record = self
-            .read_segment(&segment)?
-            .records
-            .into_iter()
-            .find(|record| record.chunk == chunk);
-        record.ok_or_else(|| format!("the record of chunk {chunk} is missing").into())
-    }
-
     /// Returns all results of an array. They are listed only when a program accesses them.
     fn listing(
         &self,
@@ -589,8 +458,8 @@ impl Stager {
 
         let mut known = 0;
         let mut waited = StdDuration::ZERO;
-        while waited < self.context.timeout {
-            let segments = self.masters()?.segments(other.job, 0)?;
+        while waited < self.files.timeout {
+            let segments = self.masters.segments(other.job, 0)?;
             let archived: u64 = segments.iter().map(|it| u64::from(it.range.count)).sum();
             if archived == count {
                 let array = other.array.clone();
@@ -611,15 +480,6 @@ impl Stager {
             waited.as_secs()
         );
         Err(InputError::temporary(why))
-    }
-
-    pub(crate) fn reader(&self) -> StoredReader<'_> {
-        let context = &self.context;
-        StoredReader {
-            fetcher: &context.fetcher,
-            cache: &*context.cache,
-            timeout: context.timeout,
-        }
     }
 }
 
@@ -654,43 +514,5 @@ fn check_directories(directories: &[Vec<u8>]) -> Result<(), InputError> {
         )
         .into()),
         None => Ok(()),
-    }
-}
-
-impl InputFile {
-    /// A file of which only the address is known.
-    pub(crate) fn new(address: FileAddress, path: Vec<u8>) -> Self {
-        let hash = None;
-        let file_length = None;
-        let tree = None;
-        Self {
-            address,
-            hash,
-            file_length,
-            path,
-            mode: 0o644,
-            modified: None,
-            is_tree: false,
-            tree,
-            listing: None,
-            content: None,
-        }
-    }
-
-    fn of_listing(listing: Listing, to: &[u8]) -> Self {
-        let mut input = Self::of_tree(Vec::new(), place_of(to));
-        input.address.file = listing.file;
-        input.listing = Some(Arc::new(listing));
-        input
-    }
-
-    /// A tree that exists only in memory.
-    pub(crate) fn of_tree(bytes: Vec<u8>, path: Vec<u8>) -> Self {
-        let file = FileId::of(hash_bytes(&bytes));
-        Self {
-            is_tree: true,
-            tree: Some(bytes),
-            ..Self::new(FileAddress { file, piece: None }, path)
-        }
     }
 }

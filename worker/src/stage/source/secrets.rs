@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use wire::query::GetJobSecrets;
-use wire::secret::{SecretValues, SecretsAnswer};
+use wire::secret::{AssignmentProof, SecretValues, SecretsAnswer};
 use wire::{Duration, Hash, Instant, JobId};
 
 use crate::lock;
 use crate::mount::fetcher::InputError;
-use crate::stage::chunk_run::ChunkRun;
-use crate::stage::stager::Stager;
+use crate::plan::chunk::Chunk;
+use crate::stage::masters::MasterQueries;
 
 /// How long a job's secrets are cached for further chunks. Changing or removing a secret takes
 /// effect after this time.
@@ -25,37 +25,48 @@ pub(crate) struct JobSecrets {
     pub(crate) digest: Option<Hash>,
 }
 
-/// The secrets of each job, with the time at which the main loop first saw them.
-#[derive(Debug, Default)]
-pub(crate) struct RecentSecrets(Mutex<BTreeMap<JobId, (JobSecrets, Option<Instant>)>>);
-
-impl RecentSecrets {
-    pub(crate) fn drop_old(&self, now: Instant) {
-        lock(&self.0).retain(|_, (_, since)| now.since(*since.get_or_insert(now)) < KEPT_MAX);
-    }
+/// The source of secrets.
+pub(crate) struct Secrets {
+    masters: MasterQueries,
+    /// The secrets of each job, with the time at which the main loop first saw them.
+    recent: Mutex<BTreeMap<JobId, (JobSecrets, Option<Instant>)>>,
 }
 
-impl Stager {
-    pub(crate) fn secrets(&self, run: &ChunkRun) -> Result<JobSecrets, InputError> {
+impl Secrets {
+    pub(crate) fn new(masters: MasterQueries) -> Self {
+        Self {
+            masters,
+            recent: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn drop_old(&self, now: Instant) {
+        lock(&self.recent).retain(|_, (_, since)| now.since(*since.get_or_insert(now)) < KEPT_MAX);
+    }
+
+    pub(crate) fn of_run(
+        &self,
+        run: &Chunk,
+        proof: Option<&AssignmentProof>,
+    ) -> Result<JobSecrets, InputError> {
         let job = run.job.id;
         let spec = &run.job.spec;
         if spec.command.needed_secrets().next().is_none() {
             return Ok(JobSecrets::default());
         }
-        if let Some((secrets, _)) = lock(&self.context.secrets.0).get(&job) {
+        if let Some((secrets, _)) = lock(&self.recent).get(&job) {
             return Ok(secrets.clone());
         }
 
-        let proof = run
-            .proof
-            .clone()
+        let proof = proof
+            .cloned()
             .ok_or("the chunk was not assigned by a load balancer")?;
         let query = GetJobSecrets { job, proof };
-        match self.masters()?.ask(query)? {
+        match self.masters.ask(query)? {
             SecretsAnswer::Values { values, digest } => {
                 let digest = (!spec.command.secrets.is_empty()).then_some(digest);
                 let secrets = JobSecrets { values, digest };
-                lock(&self.context.secrets.0).insert(job, (secrets.clone(), None));
+                lock(&self.recent).insert(job, (secrets.clone(), None));
                 Ok(secrets)
             }
             SecretsAnswer::NotHeld => {

@@ -12,25 +12,23 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-use content::{Expected, Hasher};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use wire::job::{
     OBJECTS_PATH, ObjectList, RemoteObject, RowUrl, STDIN_PATH, check_path, is_for_transfers,
 };
-use wire::limit::BLOCK_SIZE;
-use wire::secret::SecretValue;
+use wire::secret::{SecretValue, SecretValues};
 use wire::store::{STORES_VARIABLE, secret_name, store_line};
-use wire::{AccountId, FileAddress, FileId, Hash, JobId, Record, bytes_text};
+use wire::{AccountId, FileId, Hash, JobId, Record, bytes_text};
 
 use crate::core::JobDetails;
 use crate::host::directory::place_of;
 use crate::host::subprocess;
+use crate::host::user::UserRules;
 use crate::lock;
-use crate::mount::fetcher::{FileCache, InputError};
-use crate::mount::listing::cache_upload_number;
-use crate::stage::chunk_run::ChunkRun;
-use crate::stage::layout::stored_input;
-use crate::stage::stager::{InputFile, Stager};
+use crate::mount::fetcher::InputError;
+use crate::plan::chunk::Chunk;
+use crate::stage::input_file::{InputFile, stored_input};
+use crate::stage::stored_files::StoredFiles;
 
 /// Maximum number of fetched objects that a worker remembers.
 const FETCHED_MAX: usize = 100_000;
@@ -47,11 +45,6 @@ pub(crate) struct PlacedObject {
     pub(crate) object: RemoteObject,
 }
 
-/// The objects that this worker has fetched, by account, URL and version. Each is locked while it
-/// is being fetched.
-#[derive(Debug, Default)]
-pub(crate) struct FetchedObjects(Mutex<BTreeMap<ObjectName, Arc<Mutex<Option<Fetched>>>>>);
-
 type ObjectName = (AccountId, String, String);
 
 #[derive(Clone, Copy, Debug)]
@@ -62,16 +55,26 @@ struct Fetched {
     job: JobId,
 }
 
+/// What the download processes of a run get.
+#[derive(Clone, Copy)]
+pub(crate) struct Transfer<'a> {
+    pub(crate) secrets: &'a SecretValues,
+    /// The result of `take_stores`.
+    pub(crate) stores: &'a SecretValue,
+    /// Set when the run ends, which stops its download.
+    pub(crate) has_run_ended: &'a Arc<AtomicBool>,
+}
+
 /// The URLs among the inputs of a run's row.
-pub(crate) fn urls_of(run: &ChunkRun) -> Vec<RowUrl> {
+pub(crate) fn urls_of(run: &Chunk) -> Vec<RowUrl> {
     let inputs = run.job.spec.project.chunk_inputs.iter();
     inputs.filter_map(|it| it.url_of(&run.values())).collect()
 }
 
-pub(crate) fn objects_of(run: &ChunkRun) -> Result<Vec<PlacedObject>, InputError> {
+pub(crate) fn objects_of(run: &Chunk, list: &ObjectList) -> Result<Vec<PlacedObject>, InputError> {
     let mut objects = Vec::new();
     for RowUrl { url, to, .. } in urls_of(run) {
-        let listed = run.staged.objects.by_url.get(&url);
+        let listed = list.by_url.get(&url);
         for object in listed.ok_or_else(|| format!("{url} was not listed with the job"))? {
             let to = match &*object.path {
                 "" => to.clone(),
@@ -86,11 +89,10 @@ pub(crate) fn objects_of(run: &ChunkRun) -> Result<Vec<PlacedObject>, InputError
 
 /// Removes the store settings from a run's secrets, so that its program does not get them. Returns
 /// them as the value of `STORES_VARIABLE`.
-pub(crate) fn take_stores(run: &mut ChunkRun) -> SecretValue {
-    let job = run.job.clone();
+pub(crate) fn take_stores(job: &JobDetails, secrets: &mut SecretValues) -> SecretValue {
     let mut lines = Vec::new();
     for prefix in &job.spec.command.stores {
-        let settings = run.secrets.remove(&secret_name(prefix));
+        let settings = secrets.remove(&secret_name(prefix));
         lines.extend(
             settings
                 .into_iter()
@@ -100,27 +102,54 @@ pub(crate) fn take_stores(run: &mut ChunkRun) -> SecretValue {
     SecretValue(lines)
 }
 
-impl Stager {
+/// The source of the objects that the URLs in rows refer to.
+pub(crate) struct Urls {
+    files: Arc<StoredFiles>,
+    user_rules: UserRules,
+    /// Locked while a process is started.
+    gate: Arc<Mutex<()>>,
+    /// The objects that this worker has fetched, by account, URL and version. Each is locked while
+    /// it is being fetched.
+    fetched: Mutex<BTreeMap<ObjectName, Arc<Mutex<Option<Fetched>>>>>,
+}
+
+impl Urls {
+    pub(crate) fn new(
+        files: Arc<StoredFiles>,
+        user_rules: UserRules,
+        gate: Arc<Mutex<()>>,
+    ) -> Self {
+        Self {
+            files,
+            user_rules,
+            gate,
+            fetched: Mutex::default(),
+        }
+    }
+
     /// Returns the job's list of objects, which is empty if the job has none.
     pub(crate) fn object_list(&self, job: &JobDetails) -> Result<ObjectList, InputError> {
         let Some(position) = job.spec.input_at(OBJECTS_PATH) else {
             return Ok(ObjectList::default());
         };
-        let bytes = self.read_whole(job.id, &stored_input(job, position))?;
+        let bytes = self
+            .files
+            .read_whole(job.id, &stored_input(job, position))?;
         Ok(ObjectList::from_record(&bytes)?)
     }
 
     pub(crate) fn fetch_objects(
         &self,
-        run: &ChunkRun,
-        stores: &SecretValue,
+        run: &Chunk,
+        list: &ObjectList,
+        transfer: Transfer<'_>,
     ) -> Result<Vec<InputFile>, InputError> {
         let mut files = Vec::new();
-        for PlacedObject { to, object } in objects_of(run)? {
+        for PlacedObject { to, object } in objects_of(run, list)? {
             if to != STDIN_PATH {
                 check_path(&to).map_err(InputError::lasting)?;
             }
-            let Fetched { hash, length, .. } = self.fetch_once(run, &object, stores)?;
+            let Fetched { hash, length, .. } = self.fetch_once(run, &object, transfer)?;
             files.push(InputFile::of_cached(hash, length, place_of(&to)));
         }
         Ok(files)
@@ -128,13 +157,13 @@ impl Stager {
 
     fn fetch_once(
         &self,
-        run: &ChunkRun,
+        run: &Chunk,
         object: &RemoteObject,
-        stores: &SecretValue,
+        transfer: Transfer<'_>,
     ) -> Result<Fetched, InputError> {
         let name = (run.job.account, object.url.clone(), object.version.clone());
         let place = {
-            let mut all = lock(&self.context.objects.0);
+            let mut all = lock(&self.fetched);
             if all.len() >= FETCHED_MAX {
                 all.clear();
             }
@@ -142,7 +171,7 @@ impl Stager {
         };
         let mut known = lock(&place);
 
-        let cache = &self.context.cache;
+        let cache = &self.files.cache;
         let is_refresh = run
             .job
             .spec
@@ -151,15 +180,17 @@ impl Stager {
             .is_some_and(|it| it.is_refresh());
         if let Some(fetched) = known.filter(|it| !is_refresh || it.job == run.job.id) {
             let file = FileId::of(fetched.hash);
-            cache.keep_for(self.job, file);
+            cache.keep_for(run.inputs, file);
             if cache.holds(file, Some(fetched.hash)) {
                 return Ok(fetched);
             }
         }
 
-        self.check_space("the object needs", object.size.unwrap_or(0))?;
-        let mut download = Download::start(self.download_command(run, object, stores)?, self, run)?;
-        let (hash, length) = self.add_to_cache(&mut download)?;
+        self.files
+            .check_space("the object needs", object.size.unwrap_or(0))?;
+        let command = self.download_command(run, object, transfer)?;
+        let mut download = Download::start(command, &self.gate, transfer)?;
+        let (hash, length) = self.files.add_to_cache(run.inputs, &mut download)?;
         Ok(*known.insert(Fetched {
             hash,
             length,
@@ -169,9 +200,9 @@ impl Stager {
 
     fn download_command(
         &self,
-        run: &ChunkRun,
+        run: &Chunk,
         object: &RemoteObject,
-        stores: &SecretValue,
+        transfer: Transfer<'_>,
     ) -> Result<Command, InputError> {
         if run.job.is_foreign {
             return Err("the job of another account does not get this worker's network".into());
@@ -186,50 +217,18 @@ impl Stager {
         for (name, value) in &run.job.spec.command.environment {
             variables.insert(bytes_text(name), OsStr::from_bytes(value));
         }
-        for (name, value) in &run.secrets {
+        for (name, value) in transfer.secrets {
             variables.insert(name.clone(), OsStr::from_bytes(&value.0));
         }
 
         command.envs(variables.iter().filter(|(name, _)| is_for_transfers(name)));
-        command.env(STORES_VARIABLE, OsStr::from_bytes(&stores.0));
+        command.env(STORES_VARIABLE, OsStr::from_bytes(&transfer.stores.0));
 
-        let user = self.context.user_rules.user_of(&run.job);
+        let user = self.user_rules.user_of(&run.job);
         if let Some(user) = user.map_err(InputError::lasting)? {
             command.uid(user.ids.user).gid(user.ids.group);
         }
         Ok(command)
-    }
-
-    /// Writes a file that only this worker has, and keeps it until the inputs are released. Returns
-    /// its hash and length.
-    pub(crate) fn add_to_cache(&self, from: &mut dyn Read) -> Result<(Hash, u64), InputError> {
-        let cache = &self.context.cache;
-        let upload = cache_upload_number();
-        cache.store.begin(upload, None)?;
-
-        let mut add = || {
-            let mut hasher = Hasher::default();
-            let mut length = 0;
-            let mut block = Vec::new();
-            while from
-                .take(BLOCK_SIZE as u64)
-                .read_to_end(&mut block)
-                .map_err(InputError::lasting)?
-                > 0
-            {
-                cache.store.write(upload, length, &block)?;
-                hasher.update(&block);
-                length += block.len() as u64;
-                block.clear();
-            }
-
-            let hash = hasher.finish();
-            cache.keep_for(self.job, FileId::of(hash));
-            cache.store.commit(upload, Expected::Hash(hash), length)?;
-            cache.update_size(FileId::of(hash));
-            Ok((hash, length))
-        };
-        add().inspect_err(|_| cache.store.abort(upload))
     }
 }
 
@@ -242,18 +241,22 @@ struct Download {
 }
 
 impl Download {
-    fn start(mut command: Command, stager: &Stager, run: &ChunkRun) -> Result<Self, InputError> {
+    fn start(
+        mut command: Command,
+        gate: &Mutex<()>,
+        transfer: Transfer<'_>,
+    ) -> Result<Self, InputError> {
         command.stdin(Stdio::null());
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
 
-        let gate = lock(&stager.context.gate);
+        let gate = lock(gate);
         let mut child = command.spawn().map_err(InputError::temporary)?;
         drop(gate);
 
         Ok(Self {
             stdout: child.stdout.take().expect("it is a pipe"),
             child,
-            has_run_ended: run.has_ended.clone(),
+            has_run_ended: transfer.has_run_ended.clone(),
         })
     }
 
@@ -296,18 +299,5 @@ impl Drop for Download {
     fn drop(&mut self) {
         // An error means that the process has exited already.
         let _ = self.child.kill().and_then(|()| self.child.wait());
-    }
-}
-
-impl InputFile {
-    /// A whole file that exists only in the cache, which serves it only to callers that know its
-    /// hash.
-    pub(crate) fn of_cached(hash: Hash, length: u64, path: Vec<u8>) -> Self {
-        let file = FileId::of(hash);
-        Self {
-            hash: Some(hash),
-            file_length: Some(length),
-            ..Self::new(FileAddress { file, piece: None }, path)
-        }
     }
 }

@@ -1,34 +1,32 @@
 //! Stages a job's workspace, and finds the locations of the job's other inputs in it.
 
-pub(crate) mod copy_mode;
+mod copy_mode;
+pub(crate) mod layers;
 pub(crate) mod read_hints;
-pub(crate) mod watched;
+mod watched;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use content::workspace::{CopyChoice, Found, LayerEntry, Workspace, WorkspaceNode};
-use copy_mode::input_path;
-use watched::watched_directories;
+use wire::EntryKind;
 use wire::job::{ChunkInput, ROOT_PATH, WORK_DIRECTORY, as_path, check_path};
-use wire::query::RequestFiles;
 use wire::workspace::JobWorkspace;
-use wire::{EntryKind, FileAddress, FileId};
 
 use crate::core::JobDetails;
 use crate::host::directory::{WORK_PLACE, WORKSPACE_PLACE, place_of};
 use crate::mount::fetcher::InputError;
 use crate::mount::{
-    AWAITED_SIZE_MAX, FetchedNews, InputKind, InputTree, LayerRole, MountedWorkspace,
-    PublishedInput, WorkspacePlace, WorkspaceSource,
+    InputKind, InputTree, LayerRole, MountedWorkspace, PublishedInput, WorkspacePlace,
 };
+use crate::plan::chunk::Chunk;
 use crate::plan::job::{JobPlan, WorkspaceMode};
 use crate::plan::places::{moves_files, place_in_workspace};
 use crate::plan::workspace::{StoredWorkspace, TreeBytes};
-use crate::stage::chunk_run::ChunkRun;
-use crate::stage::layout::{part_of, stored_input};
-use crate::stage::show::fetch_ahead::range_of;
-use crate::stage::stager::{InputFile, Stager, StagingContext};
+use crate::stage::input_file::{InputFile, input_path, part_of, stored_input};
+use layers::{JobSource, Layers};
+use read_hints::ReadHints;
+use watched::watched_directories;
 
 #[derive(Debug)]
 pub(crate) struct StagedWorkspace {
@@ -44,29 +42,21 @@ pub(crate) struct StagedWorkspace {
     pub(crate) watched: Vec<String>,
 }
 
-/// Sends the file requests of one job, from any thread.
-struct JobSource {
-    /// The staging context without its mount, because the mount owns this source.
-    context: StagingContext,
-    job: JobDetails,
+/// The source of workspaces.
+pub(crate) struct Workspaces {
+    pub(crate) layers: Layers,
+    /// The handle for prefetch hints; `None` without masters or a mount.
+    pub(crate) read_hints: Option<ReadHints>,
 }
 
-impl WorkspaceSource for JobSource {
-    fn ask(&self, paths: Vec<Vec<u8>>, known: u32) -> Result<FetchedNews, InputError> {
-        let stager = Stager {
-            context: self.context.clone(),
-            job: self.job.id,
-        };
-        stager.request_files(&self.job, paths, known)
-    }
-}
-
-impl Stager {
-    pub(crate) fn stage_workspace(
+impl Workspaces {
+    /// Fetches the layers of a workspace. Its files will belong to the user `owner`.
+    pub(crate) fn stage(
         &self,
         job: &JobDetails,
         spec: &JobWorkspace,
         plan: &JobPlan,
+        owner: u32,
     ) -> Result<StagedWorkspace, InputError> {
         let mut inputs = Vec::new();
         for (position, input) in job.spec.inputs.files.iter().enumerate() {
@@ -75,14 +65,12 @@ impl Stager {
             }
         }
         let rows_layer = inputs.iter().position(|(_, role)| *role == LayerRole::Rows);
-        let layers = self.read_layers(job, &inputs)?;
+        let layers = self.layers.read(job, &inputs)?;
 
         let mut mounted = None;
         if plan.workspace != Some(WorkspaceMode::Copied) {
-            let mut context = self.context.clone();
-            context.mount = None;
             let source = Box::new(JobSource {
-                context,
+                layers: self.layers.clone(),
                 job: job.clone(),
             });
             mounted = Some(Arc::new(MountedWorkspace::new(
@@ -91,9 +79,9 @@ impl Stager {
                 source,
             )));
 
-            if let Some(hints) = &self.context.read_hints {
+            if let Some(hints) = &self.read_hints {
                 for layer in layers.iter().filter(|layer| layer.is_environment()) {
-                    hints.note_use(job, self.owner(job), layer);
+                    hints.note_use(job, owner, layer);
                 }
             }
         }
@@ -114,62 +102,6 @@ impl Stager {
         };
         staged.check()?;
         Ok(staged)
-    }
-
-    /// Fetches all layers in parallel, and checks all their files with one query to the masters.
-    fn read_layers(
-        &self,
-        job: &JobDetails,
-        inputs: &[(InputFile, LayerRole)],
-    ) -> Result<Vec<Arc<InputTree>>, InputError> {
-        let cache = &self.context.cache;
-        let mut missing = Vec::new();
-        for (input, _) in inputs {
-            cache.need_for(job.id, input.address.file);
-            if !cache.holds(input.address.file, input.hash) {
-                missing.extend(range_of(input).filter(|it| it.length <= AWAITED_SIZE_MAX));
-            }
-        }
-        self.context.fetcher.list(missing);
-
-        let mut layers = Vec::new();
-        let mut parts = Vec::new();
-        for (input, role) in inputs {
-            let layer = self.read_tree(input).and_then(|bytes| {
-                InputTree::decode_layer(input.address.file, TreeBytes(Arc::new(bytes)), *role)
-                    .map_err(InputError::lasting)
-            });
-            let layer = layer.map_err(|error| error.about(input.address))?;
-            parts.extend_from_slice(layer.tree().files());
-            layers.push(Arc::new(layer));
-        }
-
-        self.check_parts(job, &parts)?;
-        for part in &parts {
-            cache.need_for(job.id, part.file());
-        }
-        Ok(layers)
-    }
-
-    /// See `WorkspaceSource::ask`.
-    fn request_files(
-        &self,
-        job: &JobDetails,
-        paths: Vec<Vec<u8>>,
-        known: u32,
-    ) -> Result<FetchedNews, InputError> {
-        let news = self.masters()?.ask(RequestFiles {
-            job: job.id,
-            known,
-            paths,
-        })?;
-
-        let input = |&file: &FileId| {
-            let address = FileAddress { file, piece: None };
-            (InputFile::new(address, Vec::new()), LayerRole::Other)
-        };
-        let layers = self.read_layers(job, &Vec::from_iter(news.layers.iter().map(input)))?;
-        Ok(FetchedNews { news, layers })
     }
 }
 
@@ -321,7 +253,7 @@ impl StagedWorkspace {
     }
 
     /// The files of a run's row that are placed at a different path than their original one.
-    pub(crate) fn moved_row_inputs(&self, run: &ChunkRun) -> Result<Vec<InputFile>, InputError> {
+    pub(crate) fn moved_row_inputs(&self, run: &Chunk) -> Result<Vec<InputFile>, InputError> {
         let mut inputs = Vec::new();
         for (path, wanted) in row_paths(run) {
             if let Some(to) = &wanted.to {
@@ -337,7 +269,7 @@ impl StagedWorkspace {
     /// all of them to their final paths.
     pub(crate) fn add_row_inputs(
         &self,
-        run: &ChunkRun,
+        run: &Chunk,
         inputs: &mut Vec<InputFile>,
     ) -> Result<(), InputError> {
         self.place_all(&run.plan, inputs)?;
@@ -352,7 +284,7 @@ impl StagedWorkspace {
 }
 
 /// The absolute path of each file of a run's row, as it was typed.
-fn row_paths(run: &ChunkRun) -> impl Iterator<Item = (PathBuf, &ChunkInput)> {
+fn row_paths(run: &Chunk) -> impl Iterator<Item = (PathBuf, &ChunkInput)> {
     let spec = &run.job.spec;
     let submit_dir = as_path(spec.command.submit_dir.as_deref().unwrap_or(b"/"));
     run.local_inputs().map(|wanted| {

@@ -15,11 +15,11 @@ use crate::lock;
 use crate::mount::fetcher::InputError;
 
 /// Reads the files of a tree from the cache.
-pub(crate) struct CacheReader<'a, O> {
+pub(super) struct CacheReader<'a, O> {
     /// Locked while an executable file is open for writing.
-    pub(crate) gate: &'a Mutex<()>,
+    pub(super) gate: &'a Mutex<()>,
     /// Brings a file into the cache and opens it.
-    pub(crate) open: O,
+    pub(super) open: O,
 }
 
 impl<O: FnMut(&TreeFile) -> Result<File, InputError>> WriteTree for CacheReader<'_, O> {

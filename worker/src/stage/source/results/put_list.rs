@@ -5,15 +5,21 @@
 use std::collections::BTreeMap;
 
 use serde_json::json;
-use wire::job::{MANIFEST_NAME, ResultLayout, WRITTEN_LIST_PATH, WriteOrder, piece_of};
+use wire::EntryKind;
+use wire::bytes_text;
+use wire::job::{
+    MANIFEST_NAME, ResultLayout, RowIdentities, WRITTEN_LIST_PATH, WriteOrder, piece_of,
+};
 use wire::result::OutputEntry;
-use wire::{EntryKind, bytes_text};
 
+use super::JobResults;
+use super::outputs::OutputFiles;
 use crate::host::directory::place_of;
 use crate::mount::fetcher::InputError;
 use crate::mount::listing::{OutputScope, PAGE_CHUNKS, Placed, outputs_of_each};
-use crate::stage::chunk_run::ChunkRun;
-use crate::stage::stager::{InputFile, Stager};
+use crate::plan::chunk::Chunk;
+use crate::stage::input_file::InputFile;
+use crate::stage::source::table::stored_factors;
 
 /// The input with the files.
 const RESULTS_PATH: &str = "results";
@@ -24,19 +30,20 @@ const DEPTH_MAX: usize = 16;
 /// The outputs of a chunk, by name.
 type Outputs<'a> = BTreeMap<&'a [u8], &'a OutputEntry>;
 
-impl Stager {
+impl JobResults {
     pub(crate) fn put_inputs(
         &self,
-        run: &ChunkRun,
+        run: &Chunk,
         order: WriteOrder<'_>,
+        identities: &RowIdentities,
     ) -> Result<Vec<InputFile>, InputError> {
-        let job = self.masters()?.job(order.job)?;
+        let job = self.masters.job(order.job)?;
         let layout = ResultLayout {
             naming: run.job.spec.outputs.naming,
             template: order.template,
             array: &job.array,
             table: &run.job.spec.table,
-            identities: &run.staged.identities,
+            identities,
             hash: content::hash_bytes,
         };
 
@@ -55,11 +62,15 @@ impl Stager {
             add_lines(&mut list, layout.directory(index, &run.row), &outputs)?;
         }
 
-        let (hash, length) = self.add_to_cache(&mut &list[..])?;
+        let (hash, length) = self.files.add_to_cache(run.inputs, &mut &list[..])?;
         let list = InputFile::of_cached(hash, length, place_of(WRITTEN_LIST_PATH.as_bytes()));
         let mut files = vec![list];
         if !order.is_manifest {
-            files.push(self.unchecked_tree_of(&outputs, RESULTS_PATH.as_bytes())?);
+            let results = OutputFiles {
+                files: &self.files,
+                inputs: run.inputs,
+            };
+            files.push(results.unchecked_tree_of(&outputs, RESULTS_PATH.as_bytes())?);
         }
         Ok(files)
     }
@@ -68,19 +79,19 @@ impl Stager {
     fn list_all(
         &self,
         list: &mut Vec<u8>,
-        run: &ChunkRun,
+        run: &Chunk,
         order: WriteOrder<'_>,
         layout: ResultLayout<'_>,
     ) -> Result<(), InputError> {
-        let factors = self.stored_factors(&run.job)?;
-        let bundles = Vec::from_iter(self.finished_bundles(order.job)?);
+        let factors = stored_factors(&self.files, &run.job)?;
+        let bundles = Vec::from_iter(self.records.finished_bundles(order.job)?);
 
         for page in bundles.chunks(PAGE_CHUNKS as usize) {
             let (indexes, bundles): (Vec<u32>, Vec<_>) = page.iter().copied().unzip();
             for (index, outputs) in indexes.into_iter().zip(outputs_of_each(
                 &bundles,
                 OutputScope::AllFiles,
-                &self.reader(),
+                &self.files.reader(),
             )?) {
                 let read = |position, piece| piece_of(&factors[&position], piece);
                 let row = layout.table.row(layout.array.number(index), read)?;

@@ -15,7 +15,7 @@ use wire::{EntryKind, bytes_text};
 use crate::mount::listing::{Placed, directory};
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum SelectionError {
+pub(super) enum SelectionError {
     #[error(transparent)]
     Pattern(#[from] PatternError),
     #[error("no result matches '{0}'")]
@@ -31,7 +31,7 @@ pub(crate) enum SelectionError {
 
 /// The results that become one input.
 #[derive(Debug)]
-pub(crate) enum Selected {
+pub(super) enum Selected {
     /// One file, or the concatenation of several.
     Files(Vec<Placed>),
     /// The entries of a directory, with paths relative to it.
@@ -49,7 +49,7 @@ struct Match {
 
 /// What PATH selects of one chunk.
 #[derive(Debug, Default)]
-pub(crate) struct ChunkPart {
+pub(super) struct ChunkPart {
     /// If set, all results are selected, because PATH matches this many levels of the chunk's
     /// directory.
     levels: Option<usize>,
@@ -59,7 +59,7 @@ pub(crate) struct ChunkPart {
 
 /// The results that an input has selected so far.
 #[derive(Debug)]
-pub(crate) struct Selection {
+pub(super) struct Selection {
     pattern: String,
     /// PATH with the values of its placeholders as they are, and not escaped.
     literal: Vec<u8>,
@@ -69,7 +69,7 @@ pub(crate) struct Selection {
 }
 
 impl Selection {
-    pub(crate) fn new(pattern: String, literal: Vec<u8>) -> Self {
+    pub(super) fn new(pattern: String, literal: Vec<u8>) -> Self {
         Self {
             pattern,
             literal,
@@ -80,7 +80,7 @@ impl Selection {
 
     /// Returns the part that is selected of the chunk with each directory, or `None` if its results
     /// need not be listed. The directory of a chunk that is selected alone is empty.
-    pub(crate) fn parts(
+    pub(super) fn parts(
         &self,
         directories: &[Vec<u8>],
     ) -> Result<Vec<Option<ChunkPart>>, SelectionError> {
@@ -115,7 +115,7 @@ impl Selection {
     }
 
     /// Adds the selected outputs of the next chunk. `ended_ns` is the time of its directory.
-    pub(crate) fn add(&mut self, name: &[u8], ended_ns: u64, part: &ChunkPart, outputs: &[Placed]) {
+    pub(super) fn add(&mut self, name: &[u8], ended_ns: u64, part: &ChunkPart, outputs: &[Placed]) {
         if let Some(levels) = part.levels {
             return self.add_whole(name, ended_ns, levels, outputs);
         }
@@ -160,7 +160,7 @@ impl Selection {
     }
 
     /// Returns the inputs, each with its path. See `ResultInput::to`.
-    pub(crate) fn place(mut self, to: &[u8]) -> Result<Vec<(Vec<u8>, Selected)>, SelectionError> {
+    pub(super) fn place(mut self, to: &[u8]) -> Result<Vec<(Vec<u8>, Selected)>, SelectionError> {
         if self.pattern.is_empty() {
             let all = self.matches.pop().map_or(Vec::new(), |all| all.below);
             if !to.is_empty() {

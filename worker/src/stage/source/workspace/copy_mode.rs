@@ -16,8 +16,7 @@ use crate::host::directory::WORK_PLACE;
 use crate::plan::copy_paths::CopyPaths;
 use crate::plan::places::{in_place_directories, moves_files, own_roots, place_in_workspace};
 use crate::plan::workspace::TreeBytes;
-use crate::stage::layout::part_of;
-use crate::stage::stager::InputFile;
+use crate::stage::input_file::{InputFile, input_path, part_of};
 
 impl CopyPaths<'_> {
     /// Moves the inputs that a job without a workspace has for absolute paths into the copy.
@@ -97,11 +96,6 @@ impl StagedWorkspace {
         }
         copies
     }
-}
-
-/// The path of an input at this place, which is relative to `/zg`.
-pub(crate) fn input_path(place: &Path) -> Vec<u8> {
-    [b"zg/", place.as_os_str().as_bytes()].concat()
 }
 
 /// A layer with one symlink at `path`, which leads to the worker's directory of that name.

@@ -22,8 +22,7 @@ const SHARE_INTERVAL: Duration = Duration::from_millis(200);
 /// Number of leading arguments that identify a command, as in `python train.py`.
 const COMMAND_WORDS: usize = 2;
 
-#[derive(Clone)]
-pub(crate) struct ReadHints(Arc<Orders<EnvironmentUse>>);
+pub(crate) struct ReadHints(Orders<EnvironmentUse>);
 
 struct EnvironmentUse {
     job: JobId,
@@ -53,11 +52,11 @@ impl ReadHints {
         thread::Builder::new()
             .name("hints".into())
             .spawn(move || run(&masters, &mount, &uses))?;
-        Ok(Self(Arc::new(orders)))
+        Ok(Self(orders))
     }
 
     /// Records that a job uses the environment in this layer.
-    pub(crate) fn note_use(&self, job: &JobDetails, owner: u32, layer: &Arc<InputTree>) {
+    pub(super) fn note_use(&self, job: &JobDetails, owner: u32, layer: &Arc<InputTree>) {
         let words = job.spec.command.arguments.iter().take(COMMAND_WORDS);
         let words: Vec<&[u8]> = words.map(Vec::as_slice).collect();
 

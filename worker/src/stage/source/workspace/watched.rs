@@ -18,7 +18,7 @@ const NAMES_SIZE_MAX: usize = 48 << 10;
 /// The directories that can be listed without a file request, except for software directories.
 /// Those in the project directory come first, and parents come before their children. See
 /// `gang::MemberFiles::listed`.
-pub(crate) fn watched_directories(
+pub(super) fn watched_directories(
     workspace: &Workspace<TreeBytes>,
     spec: &JobWorkspace,
 ) -> Vec<String> {
