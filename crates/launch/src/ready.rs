@@ -26,7 +26,7 @@ pub(crate) fn is_alive(node: &NodeRecord) -> bool {
 }
 
 /// Returns true if the `expected` nodes are up and the primary load balancer has received the log.
-pub fn can_run(connection: &mut Connection, expected: &[NodeId]) -> Result<bool, Failure> {
+pub(crate) fn can_run(connection: &mut Connection, expected: &[NodeId]) -> Result<bool, Failure> {
     let (nodes, status) = match connection
         .nodes()
         .and_then(|nodes| Ok((nodes, connection.status()?)))

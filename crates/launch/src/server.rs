@@ -67,8 +67,8 @@ impl ServerStart {
         })
     }
 
-    /// Runs the server, or installs its unit, and calls `on_ready` when it is up. A new server fails
-    /// if one of its processes cannot start; later, the others keep running.
+    /// Runs the server, or installs its unit, and calls `on_ready` when it is up. A new server
+    /// fails if one of its processes cannot start; later, the others keep running.
     pub fn start(&self, address: Option<&str>, is_new: bool, on_ready: impl Fn()) -> CommandResult {
         if self.dir.roles().next().is_none() {
             let message = format!("{} has no server", quoted(&self.dir.0));

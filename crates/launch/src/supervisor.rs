@@ -154,8 +154,8 @@ impl<'a> Supervisor<'a> {
         }
     }
 
-    /// Starts all processes, and begins to check `cluster` with `probe`. With `needs_all`, a process
-    /// that keeps exiting before the cluster is ready is an error.
+    /// Starts all processes, and begins to check `cluster` with `probe`. With `needs_all`, a
+    /// process that keeps exiting before the cluster is ready is an error.
     pub fn start(
         &mut self,
         cluster: Option<Cluster>,
@@ -475,7 +475,7 @@ fn stop_children(mut children: Vec<&mut Child>, clock: &Clock, signals: &Signals
 }
 
 /// The last `count` lines of a file after byte `start`.
-pub fn last_lines(path: &Path, start: u64, count: usize) -> Vec<String> {
+pub(crate) fn last_lines(path: &Path, start: u64, count: usize) -> Vec<String> {
     const TAIL_SIZE: u64 = 8 * 1024;
     let read = || -> io::Result<Vec<u8>> {
         let mut file = File::open(path)?;

@@ -20,7 +20,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use client::Connection;
-use client::cluster::known::{DEV, KnownClusters};
+use client::cluster::known::KnownClusters;
 use client::cluster::up_command;
 use client::escape::quoted;
 use client::report::Failure;

@@ -85,21 +85,21 @@ impl MoveCommand {
 }
 
 /// Parses the public key of a master, as `zg restore` prints it.
-fn parse_master_key(text: &str) -> Result<ClientKey, String> {
+fn parse_master_key(text: &str) -> Result<ClientKey, Failure> {
     client::cluster::key::parse(text)
         .map(ClientKey)
-        .ok_or_else(|| "expected the 64-digit key that zg restore printed".into())
+        .ok_or_else(|| Failure::usage("expected the 64-digit key that zg restore printed"))
 }
 
 /// Parses the address of a master, as `zg restore` prints it.
-fn parse_endpoint(text: &str) -> Result<String, String> {
+fn parse_endpoint(text: &str) -> Result<String, Failure> {
     let is_valid = |address: HostAddress<'_>| {
         address.port().is_some() && address.hosts().all(|host| node::parse_host(host).is_ok())
     };
     if text.starts_with("tcp://") && HostAddress::split(text).is_some_and(is_valid) {
         Ok(text.into())
     } else {
-        Err("expected tcp://HOST:PORT".into())
+        Err(Failure::usage("expected tcp://HOST:PORT"))
     }
 }
 

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use client::json;
+use client::report::Failure;
 use client::request::PoolAmount;
 use serde_json::json;
 use terminal::context::{CommandResult, Context};
@@ -39,7 +40,7 @@ impl PoolCommand {
 }
 
 /// Parses `NAME=N` or `NAME=none`.
-pub fn parse_pool(text: &str) -> Result<QuotaChange, String> {
+fn parse_pool(text: &str) -> Result<QuotaChange, Failure> {
     if let Some(name) = text.strip_suffix("=none") {
         return Ok(QuotaChange::Pool {
             name: name.into(),
@@ -47,13 +48,16 @@ pub fn parse_pool(text: &str) -> Result<QuotaChange, String> {
         });
     }
     if !text.contains('=') {
-        return Err(format!(
+        return Err(Failure::usage(format!(
             "expected {text}=N to set the size, or {text}=none to remove the pool"
-        ));
+        )));
     }
-    text.parse()
-        .map(|PoolAmount { name, amount }| QuotaChange::Pool {
-            name,
-            amount: Some(amount),
-        })
+
+    let PoolAmount { name, amount } = text
+        .parse::<PoolAmount>()
+        .map_err(|error| Failure::usage(error.to_string()))?;
+    Ok(QuotaChange::Pool {
+        name,
+        amount: Some(amount),
+    })
 }
