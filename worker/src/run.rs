@@ -9,6 +9,7 @@ mod docker;
 pub(crate) mod error;
 mod execute;
 mod ports;
+pub(crate) mod record;
 pub(crate) mod slot;
 mod slot_process;
 pub(crate) mod slots;

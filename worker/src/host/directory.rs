@@ -20,7 +20,7 @@
 //! slot/<n>/container/         changes that a containerized run makes to its image, and the runtime's settings
 //! slot/<n>/spool/             standard output and error of the run
 //! slot/<n>/passwd, group      the user database that the run sees
-//! slot/<n>/run                the run in the slot; see `left.rs`
+//! slot/<n>/run                the run in the slot; see `run/record.rs`
 //! slot/<n>/stamps             shows which copies of inputs in zg/ are unchanged
 //! slot/<n>/deletions          the files of earlier attempts that the run has deleted
 //! view/<n>/                   the overlay of a run in slot <n> that has no sandbox
@@ -245,7 +245,7 @@ fn remove_workspaces(scratch: &Path) {
     }
 }
 
-/// Returns the path of an input relative to `ChunkRun::job_files`. Inputs appear in the working
+/// Returns the path of an input relative to `Chunk::job_files`. Inputs appear in the working
 /// directory, except for the ones that the client has put below `.zg`, such as standard input and
 /// software.
 pub(crate) fn place_of(path: &[u8]) -> Vec<u8> {
@@ -256,9 +256,9 @@ pub(crate) fn place_of(path: &[u8]) -> Vec<u8> {
     }
 }
 
-/// The working directory, relative to `ChunkRun::job_files`.
+/// The working directory, relative to `Chunk::job_files`.
 pub(crate) const WORK_PLACE: &[u8] = b"zg/work";
-/// The rest of the workspace, relative to `ChunkRun::job_files`.
+/// The rest of the workspace, relative to `Chunk::job_files`.
 pub(crate) const WORKSPACE_PLACE: &[u8] = b"zg/view";
 
 /// Maximum number of directory entries visited to estimate the size of a tree. A tree with more is

@@ -16,7 +16,8 @@ use sandbox::{
     MACHINE, NulByte, PackOrder, PackScope, WORKSPACE, WorkingDirectory, c_path, c_string,
 };
 
-use super::outbox::{Piece, READ_SIZE_MAX, RunOutputs};
+use super::outbox::{Piece, RunOutputs};
+use crate::run::slot::READ_SIZE_MAX;
 use crate::core::Take;
 use crate::host::directory::Directory;
 use crate::run::current_run::CurrentRun;

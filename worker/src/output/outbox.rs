@@ -22,9 +22,6 @@ use crate::stage::reuse::reads::WorkspaceTrace;
 /// Bytes of standard output and error that are kept if storage has no disk space for more.
 const HEADS_SIZE_MAX: u64 = 32 * 1024;
 
-/// Standard output and error up to this size are kept in memory until they are confirmed, in bytes.
-pub(crate) const READ_SIZE_MAX: u64 = 16 * 1024;
-
 /// Minimum size of outputs that get their own `ContentsFile`, in bytes.
 const CONTENTS_SIZE_MIN: u64 = 32 * 1024;
 

@@ -20,10 +20,12 @@ use crate::core::SlotIndex;
 use crate::host::directory::{Held, held_by_tree, make_empty_now, overlay_of, restore_mode};
 use crate::host::gpus::Gpus;
 use crate::host::sweep::Sweeper;
-use crate::output::left::RunRecord;
-use crate::output::outbox::READ_SIZE_MAX;
+use super::record::RunRecord;
 use crate::plan::container::CONTAINER;
 use crate::plan::slot::SlotPlace;
+
+/// Standard output and error up to this size are kept in memory until they are confirmed, in bytes.
+pub(crate) const READ_SIZE_MAX: u64 = 16 * 1024;
 
 /// The port of a reserved container cannot be opened.
 #[derive(Debug, thiserror::Error)]
@@ -78,7 +80,7 @@ pub(crate) struct Slot {
     /// there.
     pub(crate) copy: Option<SlotCopy>,
     /// Set while `/zg/view` has only the overlay's copies of directories of these inputs, which
-    /// cleaning then leaves there. See `ChunkRun::inputs`.
+    /// cleaning then leaves there. See `Chunk::inputs`.
     pub(crate) workspace_kept_for: Option<JobId>,
 }
 

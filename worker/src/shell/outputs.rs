@@ -5,6 +5,7 @@ use std::sync::Arc;
 use sandbox::{PackOrder, PackScope};
 
 use super::{Pending, Shell};
+use crate::run::slot::READ_SIZE_MAX;
 use crate::ShellError;
 use crate::core::{Action, Disturbance, Event, Parcel, SlotIndex, Take};
 use crate::output::collect::{
@@ -12,7 +13,7 @@ use crate::output::collect::{
     stream_in_slot, stream_lengths,
 };
 use crate::output::merge;
-use crate::output::outbox::{Pack, READ_SIZE_MAX, RunOutputs};
+use crate::output::outbox::{Pack, RunOutputs};
 use crate::output::upload::Uploaded;
 
 impl Shell {

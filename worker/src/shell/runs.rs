@@ -3,20 +3,20 @@
 use std::io;
 use std::sync::atomic::Ordering;
 
-use sandbox::overlay::remove_overlay;
 use sandbox::{ENGINE_AWAY, SlotEvent, SlotReport, StartError};
-use wire::stream::SessionCommand;
+use sandbox::overlay::remove_overlay;
 use wire::{Duration, JobId};
+use wire::stream::SessionCommand;
 
 use crate::ShellError;
 use crate::core::{Disturbance, Event, RunEnd, SlotIndex, StartTrouble, Usage};
 use crate::mount::fetcher::InputError;
-use crate::output::left::RunRecord;
 use crate::output::outbox::Pack;
 use crate::plan::slot::SlotNeeds;
 use crate::run::container;
 use crate::run::copies::SlotCopy;
 use crate::run::current_run::CurrentRun;
+use crate::run::record::RunRecord;
 use crate::run::slots::CommandError;
 use crate::shell::{Pending, Shell};
 use crate::stage::chunk_run::ChunkRun;
