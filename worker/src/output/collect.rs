@@ -17,10 +17,10 @@ use sandbox::{
 };
 
 use super::outbox::{Piece, RunOutputs};
-use crate::run::slot::READ_SIZE_MAX;
 use crate::core::Take;
 use crate::host::directory::Directory;
 use crate::run::current_run::CurrentRun;
+use crate::run::slot::READ_SIZE_MAX;
 
 /// Memory limit for small unconfirmed outputs, in bytes. Further outputs stay on disk.
 pub(crate) const OUTBOX_MEMORY_MAX: usize = 64 << 20;

@@ -13,11 +13,11 @@ use wire::{SandboxLevel, WallTime};
 
 use super::collect::{OutputLimits, PackError, collect_streams, pack_order, scope_of};
 use super::outbox::{Pack, RunOutputs};
-use crate::run::slot::READ_SIZE_MAX;
 use crate::core::{COLLECT_TIME_MAX, LeftRun};
 use crate::host::directory::Directory;
 use crate::run::current_run::CurrentRun;
 use crate::run::record;
+use crate::run::slot::READ_SIZE_MAX;
 
 /// Returns the runs that the earlier process of this worker left, which are numbered from 1. For
 /// each of them, a thread sends the outputs to `done`. All slots of that process are deleted.

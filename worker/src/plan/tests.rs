@@ -33,6 +33,9 @@ use crate::host::directory::Directory;
 use crate::host::gpus::RunGpus;
 use crate::host::user::UnixUser;
 
+/// The many environment variables for MPI and PyTorch are left out of snapshots.
+const LAUNCHER_PREFIXES: [&str; 5] = ["OMPI_", "PRTE_", "HYDRA_", "I_MPI_", "PET_"];
+
 /// The second attempt of chunk 1 of job 7, on a worker that is root and has all capabilities.
 struct Case {
     host: Host,
@@ -350,6 +353,9 @@ impl Lines {
         self.show("user", plan.user.as_ref().map(|it| [it.user, it.group]));
         for variable in &plan.environment {
             let (name, value) = split(variable);
+            if LAUNCHER_PREFIXES.iter().any(|it| name.starts_with(it)) {
+                continue;
+            }
             // The roster is long, and ends with the member's files.
             let files = value.split_once(r#""files":"#).map(|(_, files)| files);
             self.add(
@@ -561,7 +567,7 @@ fn rows_and_their_files() {
             .with(|spec| {
                 spec.command.arguments = vec!["wc".into(), "--in=_".into()];
                 spec.command.replace = Some("_".into());
-                spec.outputs.patterns = vec!["{}.out".into()];
+                spec.outputs.patterns = vec!["{line}.out".into()];
                 spec.project.chunk_inputs.push(ChunkInput {
                     path: "{}".into(),
                     to: to.map(Vec::from),

@@ -86,7 +86,10 @@ impl RunRecord {
 }
 
 /// Reads the run record of a slot. Returns `None` if the slot had no run.
-pub(crate) fn read(slot: &Path, number: u64) -> Result<Option<(CurrentRun, WallTime)>, DecodeError> {
+pub(crate) fn read(
+    slot: &Path,
+    number: u64,
+) -> Result<Option<(CurrentRun, WallTime)>, DecodeError> {
     let bytes = fs::read(slot.join("run")).unwrap_or_default();
     let from = &mut Reader::new(&bytes);
     if from.is_empty() || from.raw(1)? != [1] {
@@ -130,4 +133,3 @@ pub(crate) fn read(slot: &Path, number: u64) -> Result<Option<(CurrentRun, WallT
         started_at,
     )))
 }
-

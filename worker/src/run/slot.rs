@@ -15,12 +15,12 @@ use wire::{Hash, Instant, JobId, NodeId, WallTime};
 
 use super::copies::SlotCopy;
 use super::current_run::CurrentRun;
+use super::record::RunRecord;
 use super::{crun, docker};
 use crate::core::SlotIndex;
 use crate::host::directory::{Held, held_by_tree, make_empty_now, overlay_of, restore_mode};
 use crate::host::gpus::Gpus;
 use crate::host::sweep::Sweeper;
-use super::record::RunRecord;
 use crate::plan::container::CONTAINER;
 use crate::plan::slot::SlotPlace;
 

@@ -84,3 +84,26 @@ fn optional(path: Option<PathBuf>) -> Result<Option<CString>, NulByte> {
 fn all(paths: &[PathBuf]) -> Result<Vec<CString>, NulByte> {
     paths.iter().map(|path| c_path(path)).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use sandbox::Connected;
+
+    use super::*;
+
+    #[test]
+    fn a_program_without_standard_input_reads_from_dev_null() {
+        let streams = Streams {
+            stdin: None,
+            connected: Connected::Nothing,
+            stdin_file: None,
+            stdout_file: None,
+            stderr_file: None,
+            truncates: false,
+        };
+
+        let mut start = StartProgram::default();
+        set_streams(&mut start, streams, Path::new("/slot/0")).expect("it has no NUL");
+        assert_eq!(start.stdin.as_c_str(), c"/dev/null");
+    }
+}

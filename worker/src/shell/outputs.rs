@@ -5,7 +5,6 @@ use std::sync::Arc;
 use sandbox::{PackOrder, PackScope};
 
 use super::{Pending, Shell};
-use crate::run::slot::READ_SIZE_MAX;
 use crate::ShellError;
 use crate::core::{Action, Disturbance, Event, Parcel, SlotIndex, Take};
 use crate::output::collect::{
@@ -15,6 +14,7 @@ use crate::output::collect::{
 use crate::output::merge;
 use crate::output::outbox::{Pack, RunOutputs};
 use crate::output::upload::Uploaded;
+use crate::run::slot::READ_SIZE_MAX;
 
 impl Shell {
     /// Collects the outputs of a run that has ended, and cleans its slot.

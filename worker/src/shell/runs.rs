@@ -3,10 +3,10 @@
 use std::io;
 use std::sync::atomic::Ordering;
 
-use sandbox::{ENGINE_AWAY, SlotEvent, SlotReport, StartError};
 use sandbox::overlay::remove_overlay;
-use wire::{Duration, JobId};
+use sandbox::{ENGINE_AWAY, SlotEvent, SlotReport, StartError};
 use wire::stream::SessionCommand;
+use wire::{Duration, JobId};
 
 use crate::ShellError;
 use crate::core::{Disturbance, Event, RunEnd, SlotIndex, StartTrouble, Usage};
