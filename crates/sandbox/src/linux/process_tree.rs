@@ -100,8 +100,10 @@ pub(crate) fn memory_bytes(limit: u64) -> u64 {
 
 /// Reads a line such as `VmRSS:  1234 kB` from a file in `/proc/<pid>`.
 fn kib_field(pid: pid_t, file: &str, field: &str) -> Option<u64> {
-    let text = fs::read_to_string(format!("/proc/{pid}/{file}")).ok()?;
-    text.lines()
+    // The file may contain the name of the process, which can have any bytes.
+    let bytes = fs::read(format!("/proc/{pid}/{file}")).ok()?;
+    String::from_utf8_lossy(&bytes)
+        .lines()
         .find_map(|line| line.strip_prefix(field))?
         .trim()
         .trim_end_matches(" kB")
@@ -380,6 +382,14 @@ fn signal_one(pid: pid_t, parent: pid_t, signal: Signal) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn memory_is_measured_although_the_name_of_a_process_is_not_utf8() {
+        rustix::thread::set_name(c"\xff").unwrap();
+        let thread = rustix::thread::gettid().as_raw_nonzero().get();
+
+        assert!(kib_field(thread, "status", "VmRSS:").is_some_and(|kib| 0 < kib));
+    }
 
     #[test]
     fn descendants_of_a_child_are_distinguished_from_unrelated_and_ended_processes() {
