@@ -106,7 +106,7 @@ impl RunState {
             output_size_max: startup.config.output_size_max,
             inherited: inherited_variables(),
             user_name: user_name(),
-            listed_home: listed_home(None).map(PathBuf::from),
+            listed_home: None,
         };
         Ok(Self {
             slots,
@@ -122,15 +122,18 @@ impl RunState {
             bound_ip,
             ports: BTreeMap::new(),
             isolates,
-
             measure_at: Instant(0),
         })
     }
 
     /// Makes the plan that all chunks of a job share.
     pub(crate) fn add_job(&mut self, job: &JobDetails) {
-        // A machine may get its name after the worker has started.
+        // A machine may get its name, and reach its user database, after the worker has started.
         self.host.machine_name = machine_name();
+        if job.spec.project.workspace.is_some() {
+            self.host.listed_home = listed_home(None).map(PathBuf::from);
+        }
+
         let plan = JobPlan::new(job, &self.host);
         self.plans.insert(job.id, Arc::new(plan));
     }

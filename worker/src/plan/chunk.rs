@@ -53,7 +53,7 @@ pub(crate) struct Chunk {
 }
 
 impl Chunk {
-    /// A run with the job's limits and inputs, as the worker's user.
+    /// A run with the job's CPUs and inputs, as the worker's user, and without reserved memory.
     pub(crate) fn new(
         id: u64,
         job: Arc<JobDetails>,
@@ -63,7 +63,7 @@ impl Chunk {
     ) -> Self {
         Self {
             id,
-            memory: job.spec.limits.memory,
+            memory: None,
             cpus_milli: job.spec.limits.cpus_milli,
             inputs: job.id,
             job,

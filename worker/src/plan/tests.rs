@@ -220,6 +220,7 @@ impl Case {
     fn chunk(&self) -> Chunk {
         let plan = Arc::new(JobPlan::new(&self.job, &self.host));
         let mut chunk = Chunk::new(1, Arc::new(self.job.clone()), plan, 1, 2);
+        chunk.memory = self.job.spec.limits.memory;
         if chunk.plan.has_chunk_inputs {
             chunk.inputs = JobId([3; 16]);
         }
