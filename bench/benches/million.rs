@@ -15,13 +15,14 @@ use std::time::{Duration, Instant};
 
 use bench::{BenchCluster, Rounds};
 use client::{Connection, JobDraft};
+use master::core::log;
 use master::core::state::State;
 use wire::job::JobBody;
 use wire::result::ChunkResult;
 use wire::run::{Alike, Run, encode_results};
 use wire::{
     ArraySpec, BootNonce, Cause, ChunkState, Executor, FixedPart, JobId, NodeId, Role,
-    SandboxLevel, StatusState, SubmitJob, WallTime, WorkerStatus, log,
+    SandboxLevel, StatusState, SubmitJob, WallTime, WorkerStatus,
 };
 
 struct Counting;

@@ -7,9 +7,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use job::{JobShape, WorkerKind};
 use sim::hardware::Hardware;
 use wire::credit::{ChunkNeed, WorkerCapacity};
-use wire::job::{JobShape, WorkerKind};
 use wire::{Duration, Instant};
 
 use crate::virtual_cluster::ProgramStart;

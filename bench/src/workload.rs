@@ -2,8 +2,9 @@
 
 use std::path::Path;
 
+use job::JobShape;
 use sim::hardware::Hardware;
-use wire::job::{JobShape, JobSpec};
+use wire::job::JobSpec;
 use wire::{AccountId, ArraySpec, Duration};
 
 const MIB: f64 = (1 << 20) as f64;

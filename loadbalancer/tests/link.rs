@@ -1,5 +1,5 @@
 //! Registration with the masters, and heartbeats. Finding the leader is tested in
-//! `wire/tests/master_link.rs`.
+//! `crates/node/tests/master_link.rs`.
 
 use crate::scenario::*;
 use loadbalancer::core::Event;

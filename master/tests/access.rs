@@ -813,7 +813,7 @@ fn only_the_owner_of_both_jobs_adopts_results() {
         (BOB, J1, J1),
         (OPERATOR, J2, J1),
     ] {
-        let body = wire::segment::Segment {
+        let body = content::segment::Segment {
             job: earlier,
             records: vec![a_finished_chunk(0, a_result())],
         }

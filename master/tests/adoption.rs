@@ -1,11 +1,13 @@
 //! A job adopts the results of an earlier one. The client supplies the records, and gains nothing
 //! by lying.
 
-use crate::scenario::frames::*;
+use content::segment::Segment;
+use master::core::log;
 use master::core::state::{RequestOutcome, State};
 use wire::result::{Bundle, ChunkResult};
-use wire::segment::Segment;
-use wire::{AdoptResults, ChunkState, FixedPart, WallTime, log};
+use wire::{AdoptResults, ChunkState, FixedPart, WallTime};
+
+use crate::scenario::frames::*;
 
 fn apply(state: &mut State, request: Vec<u8>) -> RequestOutcome {
     let entry = log::encode_entry(WallTime(1_000_000), [&request[..]]);

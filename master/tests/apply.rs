@@ -3,9 +3,8 @@
 mod dependencies;
 mod retries;
 
-use crate::scenario::MASTER;
-use crate::scenario::frames::*;
 use master::core::entry::{CANCEL_RUNNING_MAX, EpochGrant};
+use master::core::log;
 use master::core::state::{Epoch, RequestOutcome, State};
 use proptest::prelude::*;
 use wire::change::JobStep;
@@ -14,8 +13,11 @@ use wire::job::{Dependency, JobSpec, RetryOn, RetryPolicy, StartRules};
 use wire::result::ChunkResult;
 use wire::{
     AccountId, Cause, ChunkRange, ChunkState, DependencyKind, FixedPart, JobId, JobState, Lost,
-    NodeId, Role, WallTime, log,
+    NodeId, Role, WallTime,
 };
+
+use crate::scenario::MASTER;
+use crate::scenario::frames::*;
 
 /// A state, with the outcomes and events of its last entry.
 #[derive(Default)]

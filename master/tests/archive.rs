@@ -2,18 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use crate::scenario::frames::*;
-use crate::scenario::*;
-use master::core::Event;
+use content::segment::Segment;
 use master::core::entry::{ArchivedSegment, EpochGrant};
 use master::core::state::{AcceptedJob, RequestOutcome, State};
+use master::core::{Event, log};
 use proptest::prelude::*;
 use wire::job::{Invocation, JobSpec, RetryPolicy};
 use wire::query::{ListChunks, ListQuery, ListSegments, Paging};
 use wire::record::{ChunkRecord, StoredFile};
 use wire::result::Bundle;
-use wire::segment::Segment;
-use wire::{ChunkRange, ChunkState, Duration, FileClass, FileId, PeerId, Role, WallTime, log};
+use wire::{ChunkRange, ChunkState, Duration, FileClass, FileId, PeerId, Role, WallTime};
+
+use crate::scenario::frames::*;
+use crate::scenario::*;
 
 const STORAGE_PEER: PeerId = PeerId(9);
 /// Longer than any delay after a failed upload.

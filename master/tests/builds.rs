@@ -3,8 +3,8 @@
 
 use master::config::compiled_build;
 use master::core::state::State;
-use master::core::{check_snapshot, encode_snapshot};
-use wire::{BuildName, Record, Writer, log};
+use master::core::{check_snapshot, encode_snapshot, log};
+use wire::{BuildName, Record, Writer};
 
 use crate::scenario::frames::*;
 use crate::scenario::group::{Group, SECONDS, job};

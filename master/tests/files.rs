@@ -1,7 +1,7 @@
 //! References to files, and when files are deleted.
 
-use crate::scenario::frames::*;
 use master::core::entry::Expiry;
+use master::core::log;
 use master::core::state::{RequestOutcome, State};
 use wire::change::{NodeStep, PinStep};
 use wire::job::Input;
@@ -9,8 +9,10 @@ use wire::record::{Receipt, StoredFile};
 use wire::result::{Bundle, ChunkResult};
 use wire::{
     AccountId, DropFiles, FileClass, FileId, FixedPart, ForgetJob, JobId, NodeId, NodeState,
-    RecordFile, Role, WallTime, Writer, log,
+    RecordFile, Role, WallTime, Writer,
 };
+
+use crate::scenario::frames::*;
 
 const SECOND: u64 = 1_000_000;
 /// Seconds after which unused files are deleted.

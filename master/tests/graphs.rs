@@ -1,11 +1,12 @@
 //! Graphs: jobs that are accepted together or not at all.
 
 use master::core::entry::LogRequest;
+use master::core::log;
 use master::core::state::{RequestOutcome, State};
 use wire::event::LogEvent;
 use wire::job::{ChunkLimits, Dependency, JobInputs, JobSpec, RetryPolicy, StartRules};
 use wire::record::ChunkCounts;
-use wire::{DependencyKind, JobId, JobState, Role, WallTime, log};
+use wire::{DependencyKind, JobId, JobState, Role, WallTime};
 
 use crate::scenario::messages::*;
 

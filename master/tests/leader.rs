@@ -1,15 +1,17 @@
 //! Which requests the leader accepts, which it answers without a log entry, and which workers it
 //! considers alive.
 
-use crate::scenario::frames::*;
-use crate::scenario::*;
+use job::WAIT_HINT;
 use master::core::entry::CANCEL_RUNNING_MAX;
-use wire::job::{ChunkLimits, HostAccess, Input, JobInputs, JobSpec, WAIT_HINT};
+use wire::job::{ChunkLimits, HostAccess, Input, JobInputs, JobSpec};
 use wire::record::StoredFile;
 use wire::result::{Bundle, ChunkResult};
 use wire::{
     Cause, ClientKey, Duration, FileClass, FixedPart, Hash, Role, StatusState, WorkerStatus,
 };
+
+use crate::scenario::frames::*;
+use crate::scenario::*;
 
 const GRACE: Duration = Duration::from_secs(5);
 

@@ -1,16 +1,17 @@
 //! Partial outputs are outputs of a chunk other than its accepted result, such as the outputs of a
 //! canceled run. They are kept, but never change the chunk's state.
 
-use crate::scenario::frames::*;
 use master::core::entry::{ArchivedSegment, EpochGrant, Expiry};
+use master::core::log;
 use master::core::state::{RequestOutcome, State};
 use wire::job::{JobSpec, RetryPolicy};
 use wire::record::StoredFile;
 use wire::result::{Bundle, ChunkResult};
 use wire::{
     Audience, Cause, ChunkRange, ChunkState, FixedPart, ForgetJob, NodeId, StatusState, WallTime,
-    log,
 };
+
+use crate::scenario::frames::*;
 
 struct Log(State);
 

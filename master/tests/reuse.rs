@@ -1,12 +1,14 @@
 //! A worker reports a reused result with the file of an earlier job. It must not get any other file
 //! that way.
 
-use crate::scenario::frames::*;
+use master::core::log;
 use master::core::state::{RequestOutcome, State};
 use wire::job::{CacheMark, JobCache, JobSpec};
 use wire::record::StoredFile;
 use wire::result::{Bundle, ChunkResult};
-use wire::{Hash, JobId, WallTime, log};
+use wire::{Hash, JobId, WallTime};
+
+use crate::scenario::frames::*;
 
 const OTHER: JobId = JobId([3; 16]);
 

@@ -1,13 +1,15 @@
 //! A full storage node may drop the contents of results that a transfer has written, and nothing
 //! else.
 
-use crate::scenario::frames::*;
 use master::core::entry::Expiry;
+use master::core::log;
 use master::core::state::State;
 use wire::job::{Dependency, JobSpec};
 use wire::record::StoredFile;
 use wire::result::{Bundle, ChunkResult};
-use wire::{DependencyKind, FileClass, FileId, JobId, WallTime, log};
+use wire::{DependencyKind, FileClass, FileId, JobId, WallTime};
+
+use crate::scenario::frames::*;
 
 const PUT: JobId = JobId([3; 16]);
 

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use wire::JobId;
-use wire::job::as_path;
+use wire::path::as_path;
 use wire::query::RequestFiles;
 use wire::workspace::FileRequest;
 

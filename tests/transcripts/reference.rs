@@ -204,7 +204,7 @@ fn error_codes() {
 #[test]
 fn variables() {
     let mut text = String::new();
-    for (heading, variables) in wire::environment_variables::GROUPS {
+    for (heading, variables) in job::environment_variables::GROUPS {
         let _ = writeln!(text, "## {heading}\n\n| name | value |\n|---|---|");
         variables
             .iter()
@@ -238,11 +238,11 @@ fn variables() {
     let found = String::from_utf8_lossy(&found.stdout);
     let used: BTreeSet<&str> = found
         .lines()
-        .filter(|line| !line.starts_with("wire/src/environment_variables.rs:"))
+        .filter(|line| !line.starts_with("crates/job/src/environment_variables.rs:"))
         .filter_map(|line| Some(line.split_once('"')?.1))
         .filter(|name| !name.contains("_TEST_"))
         .collect();
-    let listed = wire::environment_variables::GROUPS
+    let listed = job::environment_variables::GROUPS
         .iter()
         .flat_map(|(_, variables)| *variables);
     let listed = listed
@@ -251,6 +251,6 @@ fn variables() {
     assert_eq!(
         listed.collect::<BTreeSet<&str>>(),
         used,
-        "wire/src/environment_variables.rs lists other variables than the code has"
+        "crates/job/src/environment_variables.rs lists other variables than the code has"
     );
 }

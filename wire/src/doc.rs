@@ -3,34 +3,7 @@
 
 use std::fmt::Write;
 
-use crate::{ErrorCode, HEADER_SIZE, KINDS, Kind, Role, StatusState, limit};
-
-/// One field of a fixed part.
-#[derive(Clone, Copy, Debug)]
-pub struct FieldRow {
-    pub name: &'static str,
-    pub type_name: &'static str,
-    pub offset: usize,
-    /// Size of the field in bytes.
-    pub size: usize,
-    /// The default as source text; empty if the default is zero.
-    pub default: &'static str,
-    pub doc: &'static str,
-}
-
-/// One kind of message.
-#[derive(Clone, Copy, Debug)]
-pub struct KindRow {
-    pub kind: Kind,
-    pub name: &'static str,
-    pub doc: &'static str,
-    /// Size of the fixed part in the first version of the message, in bytes.
-    pub size_min: usize,
-    /// Size of the fixed part now, in bytes.
-    pub size: usize,
-    pub fields: &'static [FieldRow],
-    pub body: &'static str,
-}
+use crate::{ErrorCode, HEADER_SIZE, KINDS, Role, StatusState, limit};
 
 const HEAD: &str = include_str!("doc/head.md");
 const BODIES: &str = include_str!("doc/bodies.md");
@@ -139,7 +112,7 @@ fn default_text(source: &str) -> &str {
 fn queries(text: &mut String) {
     let _ = writeln!(
         text,
-        "\n### Queries\n\n`wire/src/query.rs` defines them. Brackets stand for a page of such items.\n"
+        "\n### Queries\n\n`wire/src/request/query.rs` defines them. Brackets stand for a page of such items.\n"
     );
     let _ = writeln!(text, "| number | query | answer |\n|---|---|---|");
     for (number, name, answer) in crate::query::QUERIES {

@@ -7,34 +7,17 @@
 
 mod addition;
 mod cache;
-mod fit;
-mod identity;
-mod naming;
-mod placeholder;
 mod project;
 mod result_input;
-mod rule;
-mod self_test;
 mod spec;
 mod table;
-mod transfer;
 
 pub use addition::{JobAdditions, RedundantRun, Service, Volume};
 pub use cache::{CacheMark, EARLIER_JOBS_MAX, JobCache};
-pub use fit::{JobDemand, JobShape, Misfit, WAIT_HINT, WorkerFacts, WorkerKind};
-pub use identity::{IdentityCell, RowIdentities, RowIdentity};
-pub use naming::{ResultLayout, split_template};
-pub use placeholder::{
-    ChunkHost, ChunkValues, PlaceholderError, PlaceholderValues, RunValue, Substitute,
-    Substitution, TemplateNames, chunk_id, escape_placeholders, replace, shell_word,
-};
 pub use project::*;
 pub use result_input::{ResultChunks, ResultInput, ResultTable};
-pub use rule::{SpecError, check_distinct_paths, check_path};
-pub use self_test::{SELF_TEST_CREATED, SELF_TEST_INPUT, SELF_TEST_INPUT_LENGTH};
 pub use spec::*;
 pub use table::*;
-pub use transfer::*;
 
 use crate::{DecodeError, FileId, Reader, Record, Writer};
 

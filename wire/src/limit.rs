@@ -30,6 +30,8 @@ pub const CHUNK_IDS_MAX: u64 = 100_000;
 pub const PROGRAM_SIZE_MAX: usize = MIB;
 /// Maximum number of inputs of a job. More files can be given as a directory.
 pub const INPUTS_MAX: usize = 10_000;
+/// Maximum number of a job's mounts.
+pub const MOUNTS_MAX: usize = 256;
 /// Maximum total size of a job's arguments and environment, in bytes. Linux allows 2 MiB.
 pub const ARGUMENTS_SIZE_MAX: usize = MIB;
 /// Maximum size of a `submit_job`, in bytes. It must fit into a frame together with the header of a
@@ -41,6 +43,8 @@ pub const LABELS_MAX: usize = 64;
 pub const NAMED_NODES_MAX: usize = 10_000;
 /// Maximum number of GPUs of a worker.
 pub const GPUS_MAX: u32 = 256;
+/// Maximum number of programs that run on one worker.
+pub const SLOTS_MAX: u32 = 4096;
 /// Maximum number of jobs in a graph.
 pub const GRAPH_JOBS_MAX: usize = 10_000;
 /// Maximum total size of a graph's jobs before compression, in bytes.
@@ -62,7 +66,7 @@ pub const RESULTS_MAX: usize = 4096;
 /// Maximum size of one batch of results, in bytes.
 pub const RESULT_BATCH_SIZE_MAX: usize = 256 * KIB;
 /// Maximum number of chunks that one `lease_request` can ask to start.
-pub const LEASES_PER_REQUEST_MAX: usize = crate::credit::SLOTS_MAX as usize;
+pub const LEASES_PER_REQUEST_MAX: usize = SLOTS_MAX as usize;
 /// Maximum number of leased or stopping chunks that a worker can hold.
 pub const HELD_CHUNKS_MAX: usize = 65_536;
 /// Maximum number of chunks in one segment.

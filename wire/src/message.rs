@@ -1,4 +1,4 @@
-//! The table of all messages, and the list of messages that each role accepts.
+//! The table of all messages.
 //!
 //! The table is the only definition of the messages: number, senders, fields with their defaults,
 //! and body. `messages!` generates their types, and `doc/wire.md` is generated from it. Numbers are
@@ -10,8 +10,20 @@
 //! *receipt* is one which proves that a file is stored durably. A *tree* is a stored file that
 //! describes a directory; a *segment* is one that holds the records of ended chunks.
 
-use crate::header::{Bit16, Bit32};
-use crate::table::{inbound, messages};
+mod error_code;
+mod header;
+mod inbound;
+mod refusal;
+mod table;
+
+pub use error_code::ErrorCode;
+pub use header::{FixedPart, GenericMessage, HEADER_SIZE, Header, UuidHalves};
+pub use inbound::{ToClient, ToLoadBalancer, ToMaster, ToMember, ToStorage, ToWorker};
+pub use refusal::{error_frame, refusal};
+pub use table::{FieldRow, KindRow};
+
+use self::header::{Bit16, Bit32};
+use self::table::messages;
 use crate::{BootNonce, ClientKey, FileId, Hash, JobId, NodeId, StreamId};
 
 messages! {
@@ -869,54 +881,4 @@ messages! {
         /// Boot of the worker.
         boot: BootNonce;
     } body "None."
-}
-
-inbound! {
-    /// The messages that a master accepts from nodes and clients.
-    ToMaster Master {
-        WorkerStatus FileRequest Error NodeHello Lost LoadBalancerHeartbeat SubmitJob CancelJob RecordFile Query Watch
-        ChangeMaster DropFiles PinFile ForgetJob ChangeNode LedgerCommand ReadOutput OutputRead ChangeAccess ShareJob
-        ChangeJob SubmitGraph RequeueChunk ChunkRequeued OpenStream StreamOpened AdoptResults ExplainJob
-        JobExplained SignalChunk ChunkSignaled SwitchBuild LeaseRequest WorkerCapabilityReport ExtendWorkspace
-    }
-}
-
-inbound! {
-    /// The messages that a master accepts from other masters, on the socket reserved for them.
-    ToMember Member {
-        FileRequest FileResponse Error NodeHello RaftMessage StateHash MasterNotice
-    }
-}
-
-inbound! {
-    /// The messages that a load balancer accepts.
-    ToLoadBalancer LoadBalancer {
-        WorkerStatus Error NodeWelcome Inventory RetractAnswer Killed LeaderHeartbeat Committed Answer WatchBatch
-        ExplainJob
-    }
-}
-
-inbound! {
-    /// The messages that a worker accepts.
-    ToWorker Worker {
-        WorkerRequest FileRequest Error NodeWelcome InventoryRequest Retract Kill ResultConfirmed LeaderHeartbeat
-        ReadOutput Answer RequeueChunk OpenStream SignalChunk LeaseReply GangChanged
-    }
-}
-
-inbound! {
-    /// The messages that a storage node accepts.
-    ToStorage Storage {
-        FileRequest Error NodeWelcome LeaderHeartbeat Committed PutBegin PutBlock PutCommit HaveRequest ReplicateFiles
-        ReconcileFiles Answer StreamPacket
-    }
-}
-
-inbound! {
-    /// The messages that a client accepts. Any node that stores or fetches a file is a client of
-    /// the storage node.
-    ToClient Client {
-        FileResponse Error JobAccepted Committed Answer WatchBatch PutGrant PutAck PutDone HaveResponse LedgerReply
-        OutputRead ChunkRequeued StreamOpened StreamPacket JobExplained ChunkSignaled
-    }
 }

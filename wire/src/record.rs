@@ -1,24 +1,25 @@
 //! The records in message bodies. This file has chunk items, input counters and stored files; the
-//! module `answer` has the answers to queries.
+//! submodules have the answers to queries.
 
-mod answer;
+mod account;
+mod job;
+mod node;
+mod status;
 mod totals;
 
-pub use answer::{
-    AccountRecord, AccountUse, Awaited, ChunkCounts, ChunkRecord, EventRecord, FileRecord,
-    JobRecord, KeyRecord, NodeHealth, NodeList, NodeRecord, Placement, RestoreRecord, RunLoad,
-    RunTotals, StateRecord, StatusRecord, WorkerOffer,
-};
+pub use account::*;
+pub use job::*;
+pub use node::*;
+pub use status::*;
 pub use totals::{DURATION_BOUNDS_US, DurationCounts, Totals};
 
 use bytemuck::{Pod, Zeroable};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-use crate::encoding::{Encoding, encode_fields};
-use crate::tagged::field_as;
+use crate::encoding::{Encoding, encode_fields, field_as};
 use crate::{
     ChunkRange, ClientKey, DecodeError, FileClass, FileId, Hash, JobId, NodeId, Reader, U32, U64,
-    WorkerStatus, Writer,
+    WallTime, WorkerStatus, Writer,
 };
 
 encode_fields! {
@@ -307,4 +308,48 @@ impl StoredFile {
     pub fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
         Self::take(from)
     }
+}
+
+/// A segment in the answer to a query.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct SegmentRecord {
+    #[bilrost(1)]
+    pub range: ChunkRange,
+    #[bilrost(2)]
+    pub file: FileId,
+    #[bilrost(3)]
+    pub hash: Hash,
+    /// Length in bytes.
+    #[bilrost(4)]
+    pub length: u64,
+}
+
+/// The masters' record of a file.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct FileRecord {
+    #[bilrost(1)]
+    pub file: FileId,
+    #[bilrost(2)]
+    pub hash: Hash,
+    #[bilrost(3)]
+    pub length: u64,
+    #[bilrost(4)]
+    pub class: FileClass,
+    /// Number of durable replicas.
+    #[bilrost(5)]
+    pub replicas: u32,
+    #[bilrost(6)]
+    pub stored_at: WallTime,
+    /// Number of jobs and trees that need the file.
+    #[bilrost(7)]
+    pub needed_by: u64,
+    /// The time until which the file is pinned; `None` if it is not pinned.
+    #[bilrost(8)]
+    pub pinned_until: Option<WallTime>,
+    /// Name under which a user stored the file; empty if the cluster stored it for a job.
+    #[bilrost(tag(9), encoding(plainbytes))]
+    pub name: Vec<u8>,
+    /// For a tree, the total length of the stored files that it lists, in bytes.
+    #[bilrost(10)]
+    pub parts_length: Option<u64>,
 }

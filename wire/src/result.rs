@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use crate::encoding::{Encoding, encode_fields};
 use crate::job::CacheMark;
-use crate::tree::EntryTime;
+use crate::path::check_name;
 use crate::{
-    Cause, DecodeError, EntryKind, Executor, FileAddress, FileId, Hash, OutputStream, Reader,
-    Record, SandboxLevel, WallTime, Writer,
+    Cause, DecodeError, EntryKind, EntryTime, Executor, FileAddress, FileId, Hash, OutputStream,
+    Reader, Record, SandboxLevel, WallTime, Writer,
 };
 
 encode_fields! {
@@ -286,27 +286,28 @@ impl OutputIndex {
             }
         }
         let index = Self { outputs, stdout };
-        index
-            .outputs
-            .iter()
-            .try_for_each(check_output)
-            .map_err(|what| DecodeError::Body { what })?;
+        index.outputs.iter().try_for_each(check_output)?;
         Ok(index)
     }
 }
 
 /// Validates an output. Indexes come from workers, and clients create files from them.
-fn check_output(output: &OutputEntry) -> Result<(), &'static str> {
+fn check_output(output: &OutputEntry) -> Result<(), DecodeError> {
     output
         .name
         .split(|byte| *byte == b'/')
-        .try_for_each(crate::tree::check_name)?;
+        .try_for_each(check_name)
+        .map_err(|error| DecodeError::Body {
+            what: error.reason(),
+        })?;
     let mut end = 0;
     for (offset, length) in &output.holes {
         let next = offset
             .checked_add(*length)
             .filter(|next| *offset >= end && *length > 0 && *next <= output.length);
-        end = next.ok_or("the holes of an output are not in order")?;
+        end = next.ok_or(DecodeError::Body {
+            what: "the holes of an output are not in order",
+        })?;
     }
     Ok(())
 }
@@ -503,7 +504,7 @@ pub fn earliest_start<'a>(results: impl IntoIterator<Item = &'a ChunkResult>) ->
 }
 
 /// Reads a time of a dense encoding, in which zero stands for none.
-pub(crate) fn known_time(micros: u64) -> Option<WallTime> {
+pub fn known_time(micros: u64) -> Option<WallTime> {
     (micros != 0).then_some(WallTime(micros))
 }
 

@@ -1,6 +1,6 @@
 //! The workspace of a job: the files of its user's computer, as its chunks see them.
 //!
-//! The workspace is a list of layers (`crate::tree`), whose root is `/`. The first layers are
+//! The workspace is a list of layers (`content::tree`), whose root is `/`. The first layers are
 //! inputs of the job. If a program uses an entry that no layer has stored, its worker sends a file
 //! request to the masters, and the user's computer uploads another layer. See
 //! `doc/decisions/0032-workspaces.md`.
@@ -8,8 +8,8 @@
 use std::path::{Path, PathBuf};
 
 use crate::file_systems::FileSystems;
-use crate::job::{MOUNTS_MAX, as_path, can_be_covered, is_plain_absolute, shell_word};
-use crate::{FileId, Hash, JobId, WallTime, bytes_text};
+use crate::path::{as_path, is_plain_absolute, is_workspace_path};
+use crate::{FileId, Hash, JobId, WallTime};
 
 /// The directory of the inputs that are layers. They take precedence in the order of the inputs.
 pub const LAYERS_PATH: &[u8] = b".zg/view/";
@@ -34,27 +34,6 @@ pub const HIDDEN_MAX: usize = 1_024;
 pub const UPLOADS_MAX: usize = 65_536;
 /// Maximum number of blocks in `LayerReads`.
 pub const READ_BLOCKS_MAX: usize = 4_096;
-
-/// Names of files that usually hold secrets. `*` stands for any text, at one end.
-#[rustfmt::skip]
-const PRIVATE_NAMES: &[&str] = &[
-    ".env", ".env.*", ".env~", "*.env", ".envrc", ".netrc", ".npmrc", ".pypirc", ".pgpass", ".Renviron",
-    ".git-credentials", "id_rsa*", "id_dsa*", "id_ecdsa*", "id_ed25519*", "*.pem", "*.key", "*.p12",
-    "*.pfx", "*.jks", "*.keystore", "*.keytab", "*.kdbx", "*.tfstate", "token", ".token", "*.token",
-    "credentials", "credentials.json", "credentials.toml", "kaggle.json", "client_secret*",
-    "secrets.json", "secrets.toml", "secrets.yaml", "secrets.yml", "service-account.json",
-    "service_account.json",
-];
-/// Suffixes that mark a file with such a name as not secret.
-const PUBLIC_ENDINGS: [&str; 4] = [".pub", ".example", ".sample", ".template"];
-/// Directories in the home directory that contain the directories of many programs.
-const COLLECTIONS: [&str; 5] = [
-    ".cache",
-    ".config",
-    ".local",
-    ".local/share",
-    ".local/state",
-];
 
 /// Where the files of a workspace appear, and which computer can upload them. All paths are
 /// absolute.
@@ -168,100 +147,6 @@ impl JobWorkspace {
             .filter(|root| path.starts_with(root))
             .min_by_key(|root| root.as_os_str().len())
     }
-
-    /// Like `subject_of`, for a file whose directories have unknown owners.
-    pub fn path_to_allow<'a>(&self, file: &'a Path) -> &'a Path {
-        self.subject_of(file, false, |_| false)
-    }
-
-    /// Returns the path that a user would allow so that a job can read this file or list this
-    /// directory: the directory that it logically belongs to, such as `~/data` or `/data/ref`, or
-    /// else the path itself. Outside the home, a directory that the user owns is preferred.
-    pub fn subject_of<'a>(
-        &self,
-        path: &'a Path,
-        is_directory: bool,
-        is_own: impl Fn(&Path) -> bool,
-    ) -> &'a Path {
-        if !is_directory && looks_private(path) {
-            return path;
-        }
-
-        let ancestors = path.ancestors().skip(usize::from(!is_directory));
-        let mut directories: Vec<&Path> = ancestors.filter(|it| self.can_be_offered(it)).collect();
-        directories.reverse();
-
-        // A top-level directory such as `/scratch` has the files of many users.
-        let is_in_home = self.home().is_some_and(|home| path.starts_with(home));
-        let mut inner = directories.iter().filter(|it| it.iter().count() > 2);
-        let own = inner.clone().find(|it| !is_in_home && is_own(it));
-        let subject = own.or(inner.next()).or(directories.first());
-        subject.copied().unwrap_or(path)
-    }
-
-    /// Returns false for a directory that contains the project, the home, or the directories of
-    /// many programs.
-    fn can_be_offered(&self, directory: &Path) -> bool {
-        let mut own = self.project_dir().into_iter().chain(self.home());
-        let in_home = self.home().and_then(|it| directory.strip_prefix(it).ok());
-        self.root_of(directory).is_some()
-            && !own.any(|it| it.starts_with(directory))
-            && !COLLECTIONS.iter().any(|it| in_home == Some(Path::new(it)))
-    }
-
-    /// Returns the command that allows a file or a listing, if the owners are unknown.
-    pub fn allow_command(&self, path: &Path, is_directory: bool) -> String {
-        let subject = self.subject_of(path, is_directory, |_| false);
-        let word = shell_word(subject.as_os_str().as_encoded_bytes(), false);
-        format!("zg allow {}", bytes_text(&word))
-    }
-
-    /// Returns the rule that the workspace breaks, if any.
-    pub(crate) fn check(&self) -> Result<(), String> {
-        let count = self.roots.len() + self.shared.len() + self.in_place.len();
-        if count > MOUNTS_MAX {
-            return Err(format!(
-                "the workspace has {count} mount points, but the limit is {MOUNTS_MAX}"
-            ));
-        }
-
-        let count = self.hidden.len();
-        if count > HIDDEN_MAX {
-            return Err(format!(
-                "the workspace has {count} hidden paths, but the limit is {HIDDEN_MAX}"
-            ));
-        }
-
-        self.origin.file_systems.check()?;
-
-        let shown = self.roots.iter().map(|root| &root.path);
-        if let Some(path) = shown
-            .chain(&self.shared)
-            .chain(&self.in_place)
-            .chain(&self.home)
-            .find(|path| !can_be_covered(as_path(path)))
-        {
-            return Err(format!("nothing can be mounted at '{}'", bytes_text(path)));
-        }
-
-        let real = self.roots.iter().map(|root| &root.real);
-        let is_plain = real
-            .chain(&self.project_dir)
-            .chain(&self.hidden)
-            .chain(&self.environments)
-            .all(|path| is_workspace_path(path))
-            && (self.subdirectory.is_empty() || crate::job::check_path(&self.subdirectory).is_ok());
-        if is_plain {
-            Ok(())
-        } else {
-            Err("a path of the workspace is not a normalized absolute path".into())
-        }
-    }
-}
-
-/// Returns true for an absolute path without `.`, `..` and empty names.
-pub fn is_workspace_path(path: &[u8]) -> bool {
-    path == b"/" || is_plain_absolute(path)
 }
 
 /// Returns true for a result that is not in the working directory, or marks a deleted file.
@@ -269,22 +154,6 @@ pub fn is_outside_result(name: &[u8]) -> bool {
     let name = as_path(name);
     let prefixes = [OUTSIDE_RESULTS, DELETED_RESULTS, DELETED_PREVIOUS];
     prefixes.iter().any(|it| name.starts_with(as_path(it)))
-}
-
-/// Returns true if a file has a name that files with passwords or keys usually have.
-pub fn looks_private(file: &Path) -> bool {
-    let name = file.file_name().unwrap_or_default().to_string_lossy();
-    PRIVATE_NAMES.iter().any(|it| matches_name(it, &name))
-        && !PUBLIC_ENDINGS.iter().any(|end| name.ends_with(end))
-}
-
-/// Returns true if a name matches a pattern, in which `*` stands for any text, at one end.
-pub fn matches_name(pattern: &str, name: &str) -> bool {
-    match (pattern.strip_prefix('*'), pattern.strip_suffix('*')) {
-        (Some(end), _) => name.ends_with(end),
-        (_, Some(start)) => name.starts_with(start),
-        (None, None) => name == pattern,
-    }
 }
 
 /// What a worker needs to know about a real path.
@@ -364,58 +233,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_path_to_allow_is_the_subject_of_a_file() {
-        let root = |path: &str| WorkspaceRoot {
-            path: path.into(),
-            real: path.into(),
-        };
-        let workspace = JobWorkspace {
-            project_dir: Some(b"/home/ann/work/p".to_vec()),
-            home: Some(b"/home/ann".to_vec()),
-            roots: vec![root("/home/ann"), root("/data"), root("/opt/tool")],
-            ..JobWorkspace::default()
-        };
-
-        for (file, allowed) in [
-            ("/home/ann/data/raw/a.csv", "/home/ann/data"),
-            ("/home/ann/a.csv", "/home/ann/a.csv"),
-            ("/home/ann/work/q/a.csv", "/home/ann/work/q"),
-            ("/home/ann/.cache/torch/hub/w", "/home/ann/.cache/torch"),
-            ("/home/ann/.local/share/x/y", "/home/ann/.local/share/x"),
-            ("/home/ann/data/.env", "/home/ann/data/.env"),
-            ("/data/ref/g/h.fa", "/data/ref"),
-            ("/data/h.fa", "/data"),
-            ("/opt/tool/bin/x", "/opt/tool"),
-        ] {
-            assert_eq!(workspace.path_to_allow(Path::new(file)), Path::new(allowed));
-        }
-    }
-
-    #[test]
-    fn the_subject_of_a_listing_is_the_users_own_directory() {
-        let workspace = JobWorkspace {
-            project_dir: Some(b"/scratch/lab/p".to_vec()),
-            roots: vec![WorkspaceRoot {
-                path: b"/scratch".to_vec(),
-                real: b"/scratch".to_vec(),
-            }],
-            ..JobWorkspace::default()
-        };
-
-        for (listed, allowed) in [
-            ("/scratch/users/ann/runs", "/scratch/users/ann"),
-            ("/scratch/users/bob/runs", "/scratch/users"),
-            ("/scratch/lab/q/runs", "/scratch/lab/q"),
-            ("/scratch/ref", "/scratch/ref"),
-            ("/scratch", "/scratch"),
-        ] {
-            let is_own = |path: &Path| path.starts_with("/scratch/users/ann");
-            let subject = workspace.subject_of(Path::new(listed), true, is_own);
-            assert_eq!(subject, Path::new(allowed));
-        }
-    }
-
-    #[test]
     fn a_file_request_has_a_normalized_absolute_path() {
         let path = Path::new("/data/ref");
         for request in [FileRequest::Content(path), FileRequest::Lookup(path)] {
@@ -423,16 +240,6 @@ mod tests {
         }
         for bytes in ["", "?", "?/", "??/a", "?/a/../b", "a"] {
             assert_eq!(FileRequest::decode(bytes.as_bytes()), None, "{bytes}");
-        }
-    }
-
-    #[test]
-    fn keys_look_private_and_their_examples_do_not() {
-        for name in ".env .env.local a/id_rsa tls.key prod.env".split(' ') {
-            assert!(looks_private(Path::new(name)), "{name}");
-        }
-        for name in ".env.example id_rsa.pub keys.py tokens.txt environment".split(' ') {
-            assert!(!looks_private(Path::new(name)), "{name}");
         }
     }
 }

@@ -205,7 +205,7 @@ fn wrong_lengths_are_refused() {
     assert_eq!(
         Message::decode(&frame).unwrap_err(),
         DecodeError::HeaderShort {
-            kind: Kind::FileRequest,
+            kind: "FileRequest",
             header_length: 40,
             min: 41
         }
@@ -214,7 +214,7 @@ fn wrong_lengths_are_refused() {
     for length in [42, u64::MAX] {
         frame[17..25].copy_from_slice(&length.to_le_bytes());
         let error = DecodeError::HeaderBeyondFrame {
-            kind: Kind::FileRequest,
+            kind: "FileRequest",
             header_length: length,
             length: 41,
         };

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use wire::job::{Input, JobSpec};
+use wire::job::Input;
 use wire::record::RunLoad;
 use wire::{
     Duration, FixedPart, Instant, Kind, NodeId, PeerId, SignalChunk, WallTime, WorkerRequest,
@@ -311,7 +311,7 @@ fn an_ephemeral_worker_leaves_when_it_is_idle_or_has_no_leader() {
 
 /// Assigns a self-test as job 2, whose input is already staged.
 fn start_self_test(worker: &mut Scenario, sequence: u64) -> Vec<String> {
-    worker.spec = JobSpec::self_test("w1");
+    worker.spec = job::self_test("w1");
     worker.chunk_count = 1;
     worker.assign(sequence, job(2), 0, 1);
     worker.step(Event::Staged { job: job(2) })

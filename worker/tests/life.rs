@@ -122,7 +122,7 @@ fn results_use_no_field_that_masters_of_the_first_release_would_refuse() {
     const FIRST_RELEASE_SIZE: usize = 188;
 
     let mut worker = a_worker().with_one_load_balancer().build();
-    let space = wire::health::DiskSpace { free: 1, size: 2 };
+    let space = wire::record::DiskSpace { free: 1, size: 2 };
     worker.step(Event::SpaceMeasured { space });
     worker.spec.command.is_noop = true;
     worker.assign(1, job(J1), 0, 1);

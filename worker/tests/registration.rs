@@ -1,5 +1,5 @@
 //! Registration with the masters, and the connections to load balancers. Finding the leader is
-//! tested in `wire/tests/master_link.rs`.
+//! tested in `crates/node/tests/master_link.rs`.
 
 use crate::scenario::{LB1, LB2, MASTER, a_node, a_worker, job};
 use wire::record::NodeRecord;

@@ -426,7 +426,7 @@ fn the_contents_of_a_tree_are_fetched_when_they_are_read() {
     let mut mounted = Mounted::new();
     let mut running = mounted.site.start_in_cluster();
     let (pack, large) = (b"onetwo#!/bin/sh\necho ran".to_vec(), bytes(3 * MIB));
-    let mut to = wire::tree::TreeWriter::new(1000);
+    let mut to = content::tree::TreeWriter::new(1000);
     let packed = to.add_stored(mounted.site.store(&pack).1, pack.len() as u64);
     let whole = to.add_stored(mounted.site.store(&large).1, large.len() as u64);
     to.open_directory(0);

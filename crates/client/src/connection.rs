@@ -19,14 +19,15 @@ pub(crate) mod storage;
 
 use std::collections::BTreeMap;
 
+use content::segment::Segment;
+use node::core::Masters;
 use node::settings::Server;
 use node::signal::Stop;
 use node::{Clock, Endpoint, EndpointConfig, Frame, PeerClass};
 use wire::query::{GetStatus, TypedQuery};
-use wire::record::NodeRecord;
-use wire::segment::{Segment, SegmentRecord};
+use wire::record::{NodeRecord, SegmentRecord};
 use wire::{
-    BootNonce, Duration, ErrorCode, Instant, MasterAddress, Masters, NodeId, PeerId, Role, ToClient,
+    BootNonce, Duration, ErrorCode, Instant, MasterAddress, NodeId, PeerId, Role, ToClient,
 };
 
 use crate::{ClientError, Cluster};

@@ -4,8 +4,10 @@
 use std::path::{Path, PathBuf};
 
 use content::PutError;
+use job::secret::SecretError;
+use job::{RowError, SpecError};
 use node::quantity::ParseError;
-use wire::job::SpecError;
+use wire::path::PathError;
 use wire::{ArraySpecError, DecodeError, Duration, ErrorCode, FileAddress, FileId};
 
 #[derive(Debug, thiserror::Error)]
@@ -188,7 +190,19 @@ macro_rules! from_invalid_request {
     };
 }
 
-from_invalid_request!(SpecError, ArraySpecError, ParseError);
+from_invalid_request!(
+    SpecError,
+    PathError,
+    SecretError,
+    ArraySpecError,
+    ParseError
+);
+
+impl From<RowError> for ClientError {
+    fn from(error: RowError) -> Self {
+        Self::Protocol(error.to_string())
+    }
+}
 
 impl From<DecodeError> for ClientError {
     fn from(error: DecodeError) -> Self {

@@ -2,6 +2,7 @@
 
 mod object;
 
+use content::tree::{EntryState, Tree};
 use serde_json::{Value, json};
 use wire::capabilities::Capability;
 use wire::explanation::{Explanation, Obstacle};
@@ -10,7 +11,6 @@ use wire::record::{
     ChunkRecord, FileRecord, InputCounts, JobRecord, NodeRecord, RunLoad, StatusRecord,
 };
 use wire::result::OutputEntry;
-use wire::tree::{EntryState, Tree};
 use wire::usage::{BudgetRecord, MeteredUse, UsageRecord};
 use wire::{
     ArraySpec, EntryKind, Executor, FileAddress, FileId, Hash, JobState, NodeId, NodeState, Role,

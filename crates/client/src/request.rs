@@ -113,6 +113,9 @@ pub struct JobRequest {
     /// forward
     #[arg(skip)]
     pub withholds_stdin: bool,
+    /// Give programs the environment that they would have under Slurm. sbatch and srun set this
+    #[arg(skip)]
+    pub slurm: bool,
 
     /// Run one chunk for each number, e.g. 1-1000, 1-1000:2 or 1,3,5-8
     ///

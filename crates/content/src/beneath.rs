@@ -13,7 +13,7 @@ use std::path::Path;
 
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, Timespec, Timestamps};
 use rustix::io::Errno;
-use wire::tree::EntryTime;
+use wire::EntryTime;
 
 /// An open directory.
 #[derive(Debug)]

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use wire::result::OutputEntry;
-use wire::tree::{EntryTime, TreeWriter};
-use wire::{EntryKind, FileAddress, FileId, Hash};
+use wire::{EntryKind, EntryTime, FileAddress, FileId, Hash};
+
+use crate::tree::TreeWriter;
 
 /// A result and its position in the tree.
 #[derive(Clone, Copy, Debug)]

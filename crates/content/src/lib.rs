@@ -1,5 +1,5 @@
-//! The content store on disk, and both ends of file transfer, for storage nodes, workers, masters
-//! and clients.
+//! The content store on disk, the formats of stored files, and both ends of file transfer, for
+//! storage nodes, workers, masters and clients.
 //!
 //! Files are immutable and named by the hash of their content, so data from any source can be
 //! verified.
@@ -8,23 +8,30 @@ mod beneath;
 mod compose;
 mod compression;
 mod download;
+mod extract;
 mod fetcher;
 mod hash;
 mod outline;
 mod pattern;
 mod put;
 mod quota;
+pub mod reads;
 mod receipt;
 mod replica;
+pub mod segment;
 mod serve;
 mod store;
-mod tree;
+pub mod tree;
 pub mod workspace;
 
 pub use beneath::{DirectoryEntry, DirectoryHandle};
 pub use compose::{PlacedResult, compose_tree};
 pub use compression::decompress;
 pub use download::{Download, RangeCheck, StoredRange, take_payload};
+pub use extract::{
+    WriteTree, entry_path, finish_entry, ranges_of_tree, time as entry_time, write_entry,
+    write_tree,
+};
 pub use fetcher::{
     FetchError, Fetcher, FetcherAction, FetcherEvent, FetcherSettings, FetcherTask, FetcherTaskId,
     FetcherTicket, Fetching, NeededData, Outcome, Wanted, WantedRange,
@@ -44,8 +51,4 @@ pub use replica::{LocalIdentity, ReplicaAddress, ReplicaClient, ReplicaClients};
 pub use serve::{Ask, AskRange, ServeRefusal, Served};
 pub use store::{
     BlockState, Cached, Commit, CommittedFile, Observation, SEALED_AT, Stat, Store, StoreError,
-};
-pub use tree::{
-    WriteTree, entry_path, finish_entry, ranges_of_tree, time as entry_time, write_entry,
-    write_tree,
 };

@@ -1,410 +1,742 @@
-//! Writes a tree to disk as a plain directory, for cases in which it is not mounted.
+//! Trees: directories as stored files.
 //!
-//! Directories and symlinks are created first, then the files, pack by pack so that each pack is
-//! read once. The directories' times are set last, because creating files changes them.
+//! ```text
+//! "zgtree2\n" | files u32 | entries u32 | names_length u64 | files.. | entries.. | names
+//! ```
+//!
+//! A tree lists the names in a directory, and where the bytes of each file are stored, so a worker
+//! can show the directory without fetching its files. Small files share a stored file, called a
+//! pack; each larger one is a stored file of its own. Entries are in breadth-first order. The
+//! children of a directory are neighbours, sorted by name, so that a name is found by binary
+//! search.
+//!
+//! A *layer* is a tree that describes a part of the user's files (`wire::workspace`). It begins with
+//! `"zgtree3\n"`, its entries have a state, and their times of change follow the names.
+//!
+//! Trees come from clients, so `decode` checks everything once: ranges, names and order. After that
+//! no method fails or panics, even if the bytes change later; the results are then wrong but
+//! harmless. Symlinks may lead anywhere, as in any directory: only programs follow them, with their
+//! own rights.
 
-use std::fs::{File, FileTimes, Permissions};
-use std::io::{self, Write};
-use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use wire::limit::{MIB, PATH_SIZE_MAX};
+use wire::path::{NameError, check_name};
+use wire::{EntryKind, EntryTime, FileId, Hash, U16, U32, U64, Writer, bytes_text};
+use zerocopy::little_endian::I64;
+use zerocopy::{FromBytes, FromZeros, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-use wire::tree::{Entry, EntryKind, EntryTime, PACK_SIZE_MAX, Tree, TreeFile};
+pub const MAGIC: &[u8; 8] = b"zgtree2\n";
+pub const LAYER_MAGIC: &[u8; 8] = b"zgtree3\n";
+/// Maximum number of entries, including the root.
+pub const ENTRIES_MAX: usize = 10_000_000;
+/// Maximum nesting depth of directories. Unless their names are very short, paths reach
+/// `PATH_SIZE_MAX` first.
+pub const DEPTH_MAX: usize = 1024;
+/// Files up to this size are stored in packs.
+pub const PACKED_SIZE_MAX: u64 = 64 * 1024;
+/// Maximum size of a pack. Packs are fetched whole. From a larger stored file, only the ranges that
+/// entries refer to are fetched.
+pub const PACK_SIZE_MAX: u64 = 8 * MIB as u64;
+/// Maximum size of a tree in bytes: enough for ten million entries with names of moderate length.
+pub const SIZE_MAX: u64 = 2 << 30;
+/// `Entry::file` of entries without bytes: directories, symlinks and empty files.
+pub const NO_FILE: u32 = u32::MAX;
 
-use crate::{DirectoryEntry, DirectoryHandle, StoredRange, hash_bytes};
-
-/// Reads and writes the files of a tree for [`write_tree`].
-pub trait WriteTree {
-    type Error;
-
-    /// Returns the verified content of a pack.
-    fn read_pack(&mut self, pack: &TreeFile) -> Result<Vec<u8>, Self::Error>;
-
-    /// Writes an entry to `to`, with its mode and times. Used if the entry's content is all of
-    /// `file`, or if `file` is too large to be read as a pack. `path` is for error messages.
-    fn write_large(
-        &mut self,
-        file: &TreeFile,
-        entry: &Entry,
-        to: &DirectoryEntry,
-        path: &Path,
-    ) -> Result<(), Self::Error>;
-
-    /// Writes an entry with the content `bytes` to `to`, with its mode and times.
-    fn write_piece(&mut self, bytes: &[u8], entry: &Entry, to: &DirectoryEntry) -> io::Result<()>;
-
-    /// Converts an I/O error at `path`.
-    fn failed(&self, path: &Path, error: io::Error) -> Self::Error;
+/// A stored file that holds the content of one or more entries. 40 bytes.
+#[derive(
+    Clone, Copy, PartialEq, Eq, Debug, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned,
+)]
+#[repr(C)]
+pub struct TreeFile {
+    pub hash: Hash,
+    pub length: U64,
 }
 
-/// Writes `tree` into the empty directory `root`, whose path for error messages is `shown`.
-pub fn write_tree<B: AsRef<[u8]>, W: WriteTree>(
-    tree: &Tree<B>,
-    root: &DirectoryHandle,
-    shown: &Path,
-    to: &mut W,
-) -> Result<(), W::Error> {
-    let destination = Destination {
-        tree,
-        parents: parents(tree),
-        root,
-        shown,
-    };
-    destination.create_entries(to)?;
-    destination.write_files(to)?;
-    destination.finish_directories(to)
+impl TreeFile {
+    pub fn file(&self) -> FileId {
+        FileId::of(self.hash)
+    }
 }
 
-/// Returns the ranges that [`write_tree`] reads, in order: one for each call to `read_pack` or
-/// `write_large`.
-pub fn ranges_of_tree<B: AsRef<[u8]>>(tree: &Tree<B>) -> Vec<StoredRange> {
-    let mut ranges = Vec::new();
-    let mut pack_position = None;
-    for (stored, at) in stored_entries(tree) {
-        let entry = &tree.entries()[at];
-        let file = &tree.files()[stored as usize];
+/// A file, directory or symlink in a tree. 80 bytes.
+#[derive(
+    Clone, Copy, PartialEq, Eq, Debug, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned,
+)]
+#[repr(C)]
+pub struct Entry {
+    /// Offset of the name in the name table.
+    name_offset: U64,
+    name_length: U16,
+    /// 0 file, 1 directory, 2 symlink.
+    kind: u8,
+    /// See `EntryState`. Zero unless the tree is a layer.
+    state: u8,
+    /// Position in `Tree::files` of the stored file that holds the content, or `NO_FILE`.
+    file: U32,
+    /// File: offset of the bytes in the stored file. Directory: position of the first child.
+    /// Symlink: offset of the target in the name table.
+    first: U64,
+    /// File: bytes. Directory: number of children. Symlink: bytes of the target.
+    length: U64,
+    /// Seconds since 1970.
+    mtime_s: I64,
+    /// Nanoseconds after `mtime_s`.
+    mtime_ns: U32,
+    /// Permission bits.
+    mode: U32,
+    /// Hash of the bytes; nil unless this is a file.
+    hash: Hash,
+}
 
-        if !is_packed(entry, file) {
-            ranges.push(StoredRange::of_entry(entry, file));
-        } else if pack_position.replace(stored) != Some(stored) {
-            ranges.push(StoredRange::of_file(file.hash, file.length.get()));
+/// The state of an entry in a layer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum EntryState {
+    /// For a file, the content is stored. For a directory, all children are listed here or in
+    /// earlier layers.
+    Present = 0,
+    /// For a file, the content is not stored yet. For a directory, there may be more children.
+    Pending = 1,
+    /// The entry is hidden: to programs, it does not exist.
+    Hidden = 2,
+    /// The user has not allowed the file to be uploaded, or the directory to be listed.
+    Denied = 3,
+    /// The entry was deleted, or has changed from the version that the job should see.
+    Changed = 4,
+    /// A directory that only leads to other entries. Another layer describes it.
+    Passed = 5,
+    /// The name does not exist. Only a directory that is not listed needs such an entry.
+    Absent = 6,
+}
+
+impl EntryState {
+    const ALL: [Self; 7] = [
+        Self::Present,
+        Self::Pending,
+        Self::Hidden,
+        Self::Denied,
+        Self::Changed,
+        Self::Passed,
+        Self::Absent,
+    ];
+}
+
+/// The time of an entry's last change of any kind, in a layer. 12 bytes.
+#[derive(Clone, Copy, Debug, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
+#[repr(C)]
+struct ChangeTime {
+    s: I64,
+    ns: U32,
+}
+
+const HEADER_SIZE: usize = 24;
+const _: () = assert!(size_of::<TreeFile>() == 40);
+const _: () = assert!(size_of::<Entry>() == 80);
+const _: () = assert!(PACKED_SIZE_MAX <= PACK_SIZE_MAX);
+
+impl Entry {
+    pub fn kind(&self) -> EntryKind {
+        match self.kind {
+            0 => EntryKind::File,
+            1 => EntryKind::Directory,
+            _ => EntryKind::Symlink,
         }
     }
-    ranges
+
+    pub fn state(&self) -> EntryState {
+        let state = EntryState::ALL.get(usize::from(self.state));
+        state.copied().unwrap_or(EntryState::Changed)
+    }
+
+    /// Returns the permission bits.
+    pub fn mode(&self) -> u32 {
+        self.mode.get() & 0o777
+    }
+
+    pub fn is_executable(&self) -> bool {
+        self.kind == 0 && self.mode.get() & 0o111 != 0
+    }
+
+    /// Returns the length of a file in bytes, the number of a directory's children, or the length
+    /// of a symlink's target in bytes.
+    pub fn length(&self) -> u64 {
+        self.length.get()
+    }
+
+    /// Returns the time of the last modification.
+    pub fn modified(&self) -> EntryTime {
+        EntryTime {
+            s: self.mtime_s.get(),
+            ns: self.mtime_ns.get(),
+        }
+    }
+
+    /// Returns the hash of the bytes of a file.
+    pub fn hash(&self) -> Hash {
+        self.hash
+    }
+
+    /// Returns where a file's content is stored: the position in `Tree::files`, and the offset in
+    /// that stored file. Returns `None` if the entry has no content.
+    pub fn place(&self) -> Option<(u32, u64)> {
+        let has_bytes = self.kind == 0 && self.file.get() != NO_FILE;
+        has_bytes.then_some((self.file.get(), self.first.get()))
+    }
 }
 
-/// Returns a sorted list with one pair for each non-empty file: the index of its stored file and
-/// the index of its entry.
-fn stored_entries<B: AsRef<[u8]>>(tree: &Tree<B>) -> Vec<(u32, usize)> {
-    let mut files = Vec::new();
-    for (at, entry) in tree.entries().iter().enumerate() {
-        files.extend(entry.place().map(|(stored, _)| (stored, at)));
-    }
-    files.sort_unstable();
-    files
+/// An error in a tree.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum TreeError {
+    #[error("not a tree: {what}")]
+    Layout { what: &'static str },
+    #[error("invalid tree: entry {entry}: {what}")]
+    Entry { entry: usize, what: &'static str },
+    #[error("'{name}' in the tree is refused: {why}")]
+    Name { name: String, why: &'static str },
 }
 
-/// A tree, and the directory into which it is written.
-struct Destination<'a, B> {
-    tree: &'a Tree<B>,
-    /// The position of each entry's parent directory.
-    parents: Vec<u32>,
-    root: &'a DirectoryHandle,
-    /// The path of `root` in error messages.
-    shown: &'a Path,
+/// A decoded tree. It reads directly from its bytes.
+#[derive(Clone, Copy, Debug)]
+pub struct Tree<B> {
+    bytes: B,
+    files: usize,
+    entries: usize,
+    is_layer: bool,
 }
 
-impl<B: AsRef<[u8]>> Destination<'_, B> {
-    /// Creates directories, symlinks and empty files.
-    fn create_entries<W: WriteTree>(&self, to: &mut W) -> Result<(), W::Error> {
-        for (at, entry) in self.tree.entries().iter().enumerate().skip(1) {
-            if entry.place().is_some() {
-                continue;
-            }
+/// The fixed start of a tree. 24 bytes.
+#[derive(FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
+#[repr(C)]
+struct Head {
+    magic: [u8; 8],
+    files: U32,
+    entries: U32,
+    names_length: U64,
+}
 
-            let written = self.place(at).and_then(|place| match entry.kind() {
-                EntryKind::Directory => place.create_directory().map(drop),
-                EntryKind::Symlink => {
-                    place.create_symlink(self.tree.target(entry), entry.modified())
-                }
-                EntryKind::File => to.write_piece(&[], entry, &place),
-            });
-            written.map_err(|error| self.failed(to, at, error))?;
-        }
-        Ok(())
+const _: () = assert!(size_of::<Head>() == HEADER_SIZE);
+
+impl<B: AsRef<[u8]>> Tree<B> {
+    /// Checks the bytes without copying them.
+    pub fn decode(bytes: B) -> Result<Self, TreeError> {
+        Self::decode_as(bytes, false)
     }
 
-    /// Writes the other files, pack by pack.
-    fn write_files<W: WriteTree>(&self, to: &mut W) -> Result<(), W::Error> {
-        let mut pack = Vec::new();
-        let mut pack_position = None;
-        for (stored, at) in stored_entries(self.tree) {
-            let entry = &self.tree.entries()[at];
-            let file = &self.tree.files()[stored as usize];
-            let place = self.place(at).map_err(|error| self.failed(to, at, error))?;
-            if !is_packed(entry, file) {
-                to.write_large(file, entry, &place, &self.path_from(self.shown, at))?;
-                continue;
-            }
-
-            if pack_position.replace(stored) != Some(stored) {
-                pack = to.read_pack(file)?;
-            }
-            verified_piece(&pack, entry)
-                .and_then(|bytes| to.write_piece(bytes, entry, &place))
-                .map_err(|error| self.failed(to, at, error))?;
-        }
-        Ok(())
+    /// Like `decode`, for a layer. Code that reads plain trees must never get a layer: it would
+    /// mistake files that are not stored for empty files.
+    pub fn decode_layer(bytes: B) -> Result<Self, TreeError> {
+        Self::decode_as(bytes, true)
     }
 
-    /// Sets the modes and times of all directories, the deepest first.
-    fn finish_directories<W: WriteTree>(&self, to: &W) -> Result<(), W::Error> {
-        for (at, entry) in self.tree.entries().iter().enumerate().rev() {
-            if entry.kind() == EntryKind::Directory {
-                self.finish_directory(at, entry)
-                    .map_err(|error| self.failed(to, at, error))?;
-            }
+    fn decode_as(bytes: B, is_layer: bool) -> Result<Self, TreeError> {
+        let layout = |what| TreeError::Layout { what };
+        let all = bytes.as_ref();
+        if all.len() as u64 > SIZE_MAX {
+            return Err(layout("it is larger than 2 GiB"));
         }
-        Ok(())
-    }
 
-    fn finish_directory(&self, at: usize, entry: &Entry) -> io::Result<()> {
-        let directory = if at == 0 {
-            self.root.as_file()?
-        } else {
-            self.place(at)?.open()?
+        let (head, _) = Head::ref_from_prefix(all).map_err(|_| layout("it is too short"))?;
+        if &head.magic != if is_layer { LAYER_MAGIC } else { MAGIC } {
+            return Err(layout("the magic number is wrong"));
+        }
+
+        let files = head.files.get() as usize;
+        let entries = head.entries.get() as usize;
+        if entries == 0 || entries > ENTRIES_MAX {
+            return Err(layout("it has no entries or too many"));
+        }
+        // Both counts are below 2^32: 64 bits hold the sum.
+        let entry_size = size_of::<Entry>() + usize::from(is_layer) * size_of::<ChangeTime>();
+        let fixed = HEADER_SIZE as u64 + files as u64 * 40 + entries as u64 * entry_size as u64;
+        if fixed.checked_add(head.names_length.get()) != Some(all.len() as u64) {
+            return Err(layout("its length does not match its counts"));
+        }
+
+        let tree = Self {
+            files,
+            entries,
+            is_layer,
+            bytes,
         };
-
-        // The owner must be able to read the directory and delete its contents.
-        directory.set_permissions(Permissions::from_mode(entry.mode() | 0o700))?;
-        directory.set_times(FileTimes::new().set_modified(time(entry.modified())))
+        tree.check_files()?;
+        tree.check_entries()?;
+        Ok(tree)
     }
 
-    fn place(&self, at: usize) -> io::Result<DirectoryEntry> {
-        let path = self.path_from(Path::new(""), at);
-        self.root.entry(path.as_os_str().as_bytes())
+    /// Returns the bytes of the tree.
+    pub fn bytes(&self) -> &B {
+        &self.bytes
     }
 
-    fn path_from(&self, start: &Path, at: usize) -> PathBuf {
-        let entries = self.tree.entries();
-        entry_path(start, &self.parents, |at| self.tree.name(&entries[at]), at)
+    /// Returns the stored files that hold the content of the entries.
+    pub fn files(&self) -> &[TreeFile] {
+        let end = HEADER_SIZE + self.files * 40;
+        let bytes = self
+            .bytes
+            .as_ref()
+            .get(HEADER_SIZE..end)
+            .unwrap_or_default();
+        <[TreeFile]>::ref_from_bytes(bytes).unwrap_or_default()
     }
 
-    fn failed<W: WriteTree>(&self, to: &W, at: usize, error: io::Error) -> W::Error {
-        to.failed(&self.path_from(self.shown, at), error)
-    }
-}
-
-/// Returns true if an entry is a part of a stored file that is small enough to be read at once.
-fn is_packed(entry: &Entry, file: &TreeFile) -> bool {
-    entry.length() != file.length.get() && file.length.get() <= PACK_SIZE_MAX
-}
-
-/// Returns the content of an entry in its pack. Fails if it does not have the entry's hash.
-fn verified_piece<'a>(pack: &'a [u8], entry: &Entry) -> io::Result<&'a [u8]> {
-    let begin = entry.place().map_or(0, |(_, begin)| begin) as usize;
-    match pack.get(begin..begin + entry.length() as usize) {
-        Some(bytes) if hash_bytes(bytes) == entry.hash() => Ok(bytes),
-        Some(_) | None => Err(io::Error::new(
-            io::ErrorKind::InvalidData,
-            "the content does not match the hash in the tree",
-        )),
-    }
-}
-
-/// Writes a new file with the entry's mode and time.
-pub fn write_entry(bytes: &[u8], entry: &Entry, to: &DirectoryEntry) -> io::Result<()> {
-    let mut file = to.create_file(0o600)?;
-    file.write_all(bytes)?;
-    finish_entry(&file, entry)
-}
-
-/// Sets the mode and time of a file that has the entry's content.
-pub fn finish_entry(file: &File, entry: &Entry) -> io::Result<()> {
-    file.set_permissions(Permissions::from_mode(entry.mode()))?;
-    file.set_times(FileTimes::new().set_modified(time(entry.modified())))
-}
-
-/// Returns the parent directory of each entry; the root is its own parent.
-fn parents<B: AsRef<[u8]>>(tree: &Tree<B>) -> Vec<u32> {
-    let mut parents = vec![0; tree.entries().len()];
-    for (at, entry) in tree.entries().iter().enumerate() {
-        parents[tree.children(entry)].fill(at as u32);
-    }
-    parents
-}
-
-/// Builds the path of an entry below `root`. `parents` holds the position of each entry's parent
-/// directory, and `name` returns an entry's name.
-pub fn entry_path<'a>(
-    root: &Path,
-    parents: &[u32],
-    name: impl Fn(usize) -> &'a [u8],
-    mut entry: usize,
-) -> PathBuf {
-    let mut names = Vec::new();
-    while entry != 0 {
-        names.push(name(entry));
-        entry = parents[entry] as usize;
-    }
-    let mut path = root.to_owned();
-    for name in names.iter().rev() {
-        path.push(std::ffi::OsStr::from_bytes(name));
-    }
-    path
-}
-
-/// Returns the time as a `SystemTime`, or 1970 if that cannot represent it.
-pub fn time(at: EntryTime) -> SystemTime {
-    let distance = Duration::from_secs(at.s.unsigned_abs());
-    let seconds = if at.s >= 0 {
-        UNIX_EPOCH.checked_add(distance)
-    } else {
-        UNIX_EPOCH.checked_sub(distance)
-    };
-    seconds
-        .and_then(|seconds| seconds.checked_add(Duration::from_nanos(at.ns.into())))
-        .unwrap_or(UNIX_EPOCH)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::fs;
-    use std::os::unix::fs::MetadataExt;
-    use wire::Hash;
-    use wire::tree::TreeWriter;
-
-    fn write_new<W: WriteTree>(
-        tree: &Tree<Vec<u8>>,
-        root: &Path,
-        to: &mut W,
-    ) -> Result<(), W::Error> {
-        let created = std::fs::create_dir(root).and_then(|()| DirectoryHandle::open(root));
-        write_tree(
-            tree,
-            &created.map_err(|error| to.failed(root, error))?,
-            root,
-            to,
-        )
+    /// Returns all entries; the first is the root.
+    pub fn entries(&self) -> &[Entry] {
+        let begin = HEADER_SIZE + self.files * 40;
+        let bytes = self
+            .bytes
+            .as_ref()
+            .get(begin..begin + self.entries * 80)
+            .unwrap_or_default();
+        <[Entry]>::ref_from_bytes(bytes).unwrap_or_default()
     }
 
-    /// Stored files by position.
-    struct Contents(Vec<Vec<u8>>, Vec<Hash>);
+    pub fn is_layer(&self) -> bool {
+        self.is_layer
+    }
 
-    impl Contents {
-        fn bytes(&self, file: &TreeFile) -> &[u8] {
-            &self.0[self
-                .1
-                .iter()
-                .position(|hash| *hash == file.hash)
-                .expect("permitted")]
+    /// Returns the time of the last change of any kind to one of `entries`. Only layers store this
+    /// time separately.
+    pub fn changed(&self, entry: &Entry) -> EntryTime {
+        let end = std::ptr::from_ref(entry).addr();
+        let following = self.entries().as_ptr_range().end.addr().wrapping_sub(end);
+        let distance = following / size_of::<Entry>() * size_of::<ChangeTime>();
+
+        let bytes = self.bytes.as_ref();
+        let start = bytes.len().checked_sub(distance).filter(|_| self.is_layer);
+        match start.and_then(|start| ChangeTime::ref_from_prefix(&bytes[start..]).ok()) {
+            Some((time, _)) => EntryTime {
+                s: time.s.get(),
+                ns: time.ns.get().min(999_999_999),
+            },
+            None => entry.modified(),
         }
     }
 
-    impl WriteTree for Contents {
-        type Error = String;
+    /// Returns the name of the entry, without its directory; the name of the root is empty.
+    pub fn name(&self, entry: &Entry) -> &[u8] {
+        self.text(entry.name_offset.get(), entry.name_length.get().into())
+            .unwrap_or_default()
+    }
 
-        fn read_pack(&mut self, pack: &TreeFile) -> Result<Vec<u8>, String> {
-            self.1.push(pack.hash);
-            self.0.push(Vec::new());
-            Ok(self.bytes(pack).to_vec())
-        }
-
-        fn write_large(
-            &mut self,
-            file: &TreeFile,
-            entry: &Entry,
-            to: &DirectoryEntry,
-            path: &Path,
-        ) -> Result<(), String> {
-            write_entry(self.bytes(file), entry, to).map_err(|error| self.failed(path, error))
-        }
-
-        fn write_piece(
-            &mut self,
-            bytes: &[u8],
-            entry: &Entry,
-            to: &DirectoryEntry,
-        ) -> io::Result<()> {
-            write_entry(bytes, entry, to)
-        }
-
-        fn failed(&self, path: &Path, error: io::Error) -> String {
-            format!("{}: {error}", path.display())
+    /// Returns the target of a symlink.
+    pub fn target(&self, entry: &Entry) -> &[u8] {
+        match entry.kind() {
+            EntryKind::Symlink => self
+                .text(entry.first.get(), entry.length.get())
+                .unwrap_or_default(),
+            EntryKind::File | EntryKind::Directory => &[],
         }
     }
 
-    /// Builds a tree with two packs whose files alternate, a whole file, an empty one, a symlink
-    /// and directories.
-    fn a_tree(second: &[u8]) -> (Tree<Vec<u8>>, Contents) {
-        let contents = vec![b"onethree".to_vec(), b"twofour".to_vec(), b"whole".to_vec()];
-        let hashes: Vec<Hash> = contents.iter().map(|bytes| hash_bytes(bytes)).collect();
-        let at = |s| EntryTime { s, ns: 5 };
-        let mut to = TreeWriter::new(at(1_000_000_000));
-        for (bytes, hash) in contents.iter().zip(&hashes) {
-            to.add_stored(*hash, bytes.len() as u64);
+    /// Returns the positions of the children of a directory; empty for other entries.
+    pub fn children(&self, entry: &Entry) -> std::ops::Range<usize> {
+        match entry.kind() {
+            EntryKind::Directory => {
+                let first = usize::try_from(entry.first.get())
+                    .unwrap_or(usize::MAX)
+                    .min(self.entries);
+                let count = usize::try_from(entry.length.get()).unwrap_or(usize::MAX);
+                first..first.saturating_add(count).min(self.entries)
+            }
+            EntryKind::File | EntryKind::Symlink => 0..0,
         }
+    }
 
-        to.open_directory(0);
-        let sub = to.add_directory(b"a \n\xff", at(7), 0o750);
-        to.add_symlink(b"link", at(8), b"a \n\xff/2");
-        let empty = to.add_file(b"nothing", at(9), 0o600, 0);
-        let whole = to.add_file(b"tool", at(10), 0o755, 5);
-        to.close_directory(0);
+    /// Returns the position of the child of `directory` with this name.
+    pub fn find(&self, directory: &Entry, name: &[u8]) -> Option<usize> {
+        let range = self.children(directory);
+        let children = self.entries().get(range.clone())?;
+        let at = children
+            .binary_search_by(|child| self.name(child).cmp(name))
+            .ok()?;
+        Some(range.start + at)
+    }
 
-        to.open_directory(sub);
-        let pieces: Vec<usize> = [(b"1", 3), (b"2", 3), (b"3", 5), (b"4", 4)]
-            .map(|(name, length)| to.add_file(name, at(-5), 0o444, length))
-            .into();
-        to.close_directory(sub);
+    /// Returns the position of the entry with this relative path. Symlinks are not followed.
+    pub fn find_path(&self, path: &[u8]) -> Option<usize> {
+        let mut names = path
+            .split(|byte| *byte == b'/')
+            .filter(|name| !name.is_empty());
+        names.try_fold(0, |at, name| self.find(self.entries().get(at)?, name))
+    }
 
-        to.set_content(empty, hash_bytes(b""), None);
-        to.set_content(whole, hashes[2], Some((2, 0)));
-        for (at, (bytes, place)) in [
-            (&b"one"[..], (0, 0)),
-            (second, (1, 0)),
-            (b"three", (0, 3)),
-            (b"four", (1, 3)),
-        ]
-        .into_iter()
-        .enumerate()
+    /// Returns the bytes of a tree whose root is the directory at this position.
+    pub fn subtree(&self, directory: usize) -> Vec<u8> {
+        let entries = self.entries();
+        let mut to = TreeWriter::new(entries[directory].modified());
+        let mut stored = std::collections::BTreeMap::new();
+        let mut open = std::collections::VecDeque::from([(directory, 0)]);
+
+        while let Some((directory, copy)) = open.pop_front() {
+            to.open_directory(copy);
+            for at in self.children(&entries[directory]) {
+                let entry = &entries[at];
+                let name = self.name(entry);
+                let modified = entry.modified();
+                match entry.kind() {
+                    EntryKind::Directory => {
+                        open.push_back((at, to.add_directory(name, modified, entry.mode())))
+                    }
+                    EntryKind::Symlink => drop(to.add_symlink(name, modified, self.target(entry))),
+                    EntryKind::File => {
+                        let file = to.add_file(name, modified, entry.mode(), entry.length());
+                        let place = entry.place().map(|(position, offset)| {
+                            let TreeFile { hash, length } = self.files()[position as usize];
+                            (
+                                *stored
+                                    .entry(position)
+                                    .or_insert_with(|| to.add_stored(hash, length.get())),
+                                offset,
+                            )
+                        });
+                        to.set_content(file, entry.hash(), place);
+                    }
+                }
+            }
+            to.close_directory(copy);
+        }
+        to.finish()
+    }
+
+    /// Returns the total length of all files in bytes.
+    pub fn length(&self) -> u64 {
+        let files = self
+            .entries()
+            .iter()
+            .filter(|entry| entry.kind() == EntryKind::File);
+        files.fold(0u64, |sum, entry| sum.saturating_add(entry.length()))
+    }
+
+    /// Returns the total length of the stored files that the tree lists, in bytes.
+    pub fn parts_length(&self) -> u64 {
+        self.files()
+            .iter()
+            .fold(0, |sum, file| sum.saturating_add(file.length.get()))
+    }
+
+    fn text(&self, offset: u64, length: u64) -> Option<&[u8]> {
+        let names = self
+            .bytes
+            .as_ref()
+            .get(HEADER_SIZE + self.files * 40 + self.entries * 80..)?;
+        let begin = usize::try_from(offset).ok()?;
+        names.get(begin..begin.checked_add(usize::try_from(length).ok()?)?)
+    }
+
+    fn check_files(&self) -> Result<(), TreeError> {
+        if self
+            .files()
+            .iter()
+            .any(|file| file.hash.is_nil() || file.length.get() == 0)
         {
-            to.set_content(pieces[at], hash_bytes(bytes), Some(place));
+            return Err(TreeError::Layout {
+                what: "a stored file has no hash or no bytes",
+            });
         }
-        (
-            Tree::decode(to.finish()).expect("valid"),
-            Contents(contents, hashes),
-        )
+        Ok(())
     }
 
-    #[test]
-    fn a_tree_is_written_with_names_modes_symlinks_and_times() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let root = dir.path().join("tree");
-        let (tree, mut contents) = a_tree(b"two");
-        write_new(&tree, &root, &mut contents).expect("written");
-        assert_eq!(contents.0.len(), 5, "each pack is read once");
+    fn check_entries(&self) -> Result<(), TreeError> {
+        let entries = self.entries();
+        if entries[0].kind != 1 || entries[0].name_length.get() != 0 {
+            return Err(TreeError::Entry {
+                entry: 0,
+                what: "the root must be a directory without a name",
+            });
+        }
 
-        let sub = root.join(std::ffi::OsStr::from_bytes(b"a \n\xff"));
-        let read = |name: &str| fs::read(sub.join(name)).expect("found");
-        assert_eq!(
-            ["1", "2", "3", "4"].map(read),
-            [&b"one"[..], b"two", b"three", b"four"]
-        );
-        assert_eq!(fs::read(root.join("link")).expect("found"), b"two");
-        assert_eq!(fs::read(root.join("nothing")).expect("found"), b"");
+        // Position of the next directory's first child, current depth, and position where that
+        // depth ends.
+        let mut next = 1u64;
+        let mut depth = 0;
+        let mut depth_end = 1u64;
+        for (at, entry) in entries.iter().enumerate() {
+            let wrong = |what| Err(TreeError::Entry { entry: at, what });
+            if at as u64 == depth_end {
+                depth += 1;
+                depth_end = next;
+            }
+            if at as u64 >= next {
+                return wrong("it is not in any directory");
+            }
+            let states = if self.is_layer {
+                EntryState::ALL.len()
+            } else {
+                1
+            };
+            if usize::from(entry.state) >= states
+                || entry.mode.get() > 0o777
+                || entry.mtime_ns.get() >= 1_000_000_000
+            {
+                return wrong("unknown bits are set");
+            }
 
-        let mtime = |path: &Path| path.symlink_metadata().expect("found").mtime();
-        let times = [
-            &root,
-            &sub,
-            &root.join("link"),
-            &root.join("tool"),
-            &sub.join("1"),
-        ]
-        .map(|path| mtime(path));
-        assert_eq!(times, [1_000_000_000, 7, 8, 10, -5]);
+            match entry.kind {
+                0 => self.check_file(at, entry)?,
+                1 => {
+                    if entry.first.get() != next || entry.length.get() > self.entries as u64 - next
+                    {
+                        return wrong("its children are at the wrong position");
+                    }
+                    if depth >= DEPTH_MAX {
+                        return wrong("it is nested too deeply");
+                    }
+                    next += entry.length.get();
+                    self.check_names(entry)?;
+                }
+                2 => self.check_symlink(at, entry)?,
+                _ => return wrong("unknown kind of entry"),
+            }
+            if entry.kind != 0 && (entry.file.get() != NO_FILE || !entry.hash.is_nil()) {
+                return wrong("only files may have bytes");
+            }
+        }
 
-        let mode = |path: &Path| path.metadata().expect("found").mode() & 0o777;
-        assert_eq!(
-            [&root.join("tool"), &sub.join("1"), &sub].map(|path| mode(path)),
-            [0o755, 0o444, 0o750]
-        );
-        assert_eq!(root.join("tool").metadata().expect("found").mtime_nsec(), 5);
-
-        assert!(
-            write_new(&tree, &root, &mut contents).is_err_and(|why| why.contains("File exists"))
-        );
+        if next == self.entries as u64 {
+            Ok(())
+        } else {
+            Err(TreeError::Layout {
+                what: "there are extra entries at the end",
+            })
+        }
     }
 
-    #[test]
-    fn wrong_content_is_an_error_with_the_path() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let (tree, mut contents) = a_tree(b"TWO");
-        let why =
-            write_new(&tree, &dir.path().join("tree"), &mut contents).expect_err("wrong content");
-        assert!(why.contains("/2: the content does not match"), "{why}");
+    fn check_file(&self, at: usize, entry: &Entry) -> Result<(), TreeError> {
+        let wrong = |what| Err(TreeError::Entry { entry: at, what });
+        if entry.state() != EntryState::Present {
+            return match entry.file.get() {
+                NO_FILE => Ok(()),
+                _ => wrong("a file that is not stored must not refer to a stored file"),
+            };
+        }
+        if entry.hash.is_nil() {
+            return wrong("it has no hash");
+        }
+        if entry.length.get() == 0 {
+            let is_plain = entry.file.get() == NO_FILE && entry.first.get() == 0;
+            return if is_plain {
+                Ok(())
+            } else {
+                wrong("an empty file must not refer to a stored file")
+            };
+        }
+        let Some(file) = self.files().get(entry.file.get() as usize) else {
+            return wrong("its stored file is not listed");
+        };
+        let end = entry.first.get().checked_add(entry.length.get());
+        if end.is_none_or(|end| end > file.length.get()) {
+            return wrong("its bytes exceed the stored file");
+        }
+        if entry.length == file.length && entry.hash != file.hash {
+            return wrong("its hash differs from the hash of the stored file");
+        }
+        Ok(())
+    }
+
+    fn check_names(&self, directory: &Entry) -> Result<(), TreeError> {
+        let mut last: &[u8] = b"";
+        for child in &self.entries()[self.children(directory)] {
+            let name = self.text(child.name_offset.get(), child.name_length.get().into());
+            let name = name.ok_or(TreeError::Layout {
+                what: "a name lies outside the name table",
+            })?;
+            let order = if name > last {
+                Ok(())
+            } else {
+                Err("the name is out of order or a duplicate")
+            };
+            check_name(name)
+                .map_err(NameError::reason)
+                .and(order)
+                .map_err(|why| TreeError::Name {
+                    name: bytes_text(name),
+                    why,
+                })?;
+            last = name;
+        }
+        Ok(())
+    }
+
+    fn check_symlink(&self, at: usize, entry: &Entry) -> Result<(), TreeError> {
+        let Some(target) = self.text(entry.first.get(), entry.length.get()) else {
+            return Err(TreeError::Entry {
+                entry: at,
+                what: "its target lies outside the name table",
+            });
+        };
+        if target.is_empty() || target.len() >= PATH_SIZE_MAX || target.contains(&0) {
+            let why = "the target of a symlink must have 1 to 4095 bytes, and no NUL byte";
+            return Err(TreeError::Name {
+                name: bytes_text(self.name(entry)),
+                why,
+            });
+        }
+        Ok(())
+    }
+}
+
+/// Builds a tree. Add the children of each directory in the order of the entries, starting with the
+/// root.
+#[derive(Debug)]
+pub struct TreeWriter {
+    files: Vec<TreeFile>,
+    entries: Vec<Entry>,
+    names: Vec<u8>,
+    /// The change time of each entry.
+    changed: Vec<ChangeTime>,
+}
+
+impl TreeWriter {
+    /// Creates a tree with an empty root.
+    pub fn new(modified: impl Into<EntryTime>) -> Self {
+        let mut writer = Self {
+            files: Vec::new(),
+            entries: Vec::new(),
+            names: Vec::new(),
+            changed: Vec::new(),
+        };
+        writer.push(b"", 1, modified, 0o755);
+        writer
+    }
+
+    /// Returns the number of entries so far.
+    pub fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// Always returns false, because every tree has a root.
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    pub fn entry(&self, entry: usize) -> &Entry {
+        &self.entries[entry]
+    }
+
+    pub fn name(&self, entry: usize) -> &[u8] {
+        let entry = &self.entries[entry];
+        &self.names[entry.name_offset.get() as usize..][..entry.name_length.get().into()]
+    }
+
+    /// Starts a directory: entries added from now on are its children. They must be sorted by name.
+    pub fn open_directory(&mut self, entry: usize) {
+        self.entries[entry].first = U64::new(self.entries.len() as u64);
+    }
+
+    /// Ends a directory.
+    pub fn close_directory(&mut self, entry: usize) {
+        let count = self.entries.len() as u64 - self.entries[entry].first.get();
+        self.entries[entry].length = U64::new(count);
+    }
+
+    /// Adds a directory with the permission bits `mode`, and returns its position.
+    pub fn add_directory(
+        &mut self,
+        name: &[u8],
+        modified: impl Into<EntryTime>,
+        mode: u32,
+    ) -> usize {
+        self.push(name, 1, modified, mode)
+    }
+
+    /// Adds a symlink and returns its position.
+    pub fn add_symlink(
+        &mut self,
+        name: &[u8],
+        modified: impl Into<EntryTime>,
+        target: &[u8],
+    ) -> usize {
+        let at = self.push(name, 2, modified, 0o777);
+        self.entries[at].first = U64::new(self.names.len() as u64);
+        self.entries[at].length = U64::new(target.len() as u64);
+        self.names.extend_from_slice(target);
+        at
+    }
+
+    /// Adds a file of `length` bytes with these permission bits, and returns its position. Call
+    /// `set_content` for it later.
+    pub fn add_file(
+        &mut self,
+        name: &[u8],
+        modified: impl Into<EntryTime>,
+        mode: u32,
+        length: u64,
+    ) -> usize {
+        let at = self.push(name, 0, modified, mode);
+        self.entries[at].length = U64::new(length);
+        at
+    }
+
+    /// Adds a stored file that holds the content of entries, and returns its position.
+    pub fn add_stored(&mut self, hash: Hash, length: u64) -> u32 {
+        self.files.push(TreeFile {
+            hash,
+            length: U64::new(length),
+        });
+        (self.files.len() - 1) as u32
+    }
+
+    /// Sets the hash of a file, and where its bytes are: stored file and offset, or `None` if it is
+    /// empty.
+    pub fn set_content(&mut self, entry: usize, hash: Hash, place: Option<(u32, u64)>) {
+        let entry = &mut self.entries[entry];
+        entry.hash = hash;
+        let (file, first) = place.unwrap_or((NO_FILE, 0));
+        entry.file = U32::new(file);
+        entry.first = U64::new(first);
+    }
+
+    /// Sets the state and the change time, which only the entries of a layer have.
+    pub fn set_state(&mut self, entry: usize, state: EntryState, changed: EntryTime) {
+        self.entries[entry].state = state as u8;
+        self.changed[entry] = ChangeTime {
+            s: I64::new(changed.s),
+            ns: U32::new(changed.ns),
+        };
+    }
+
+    /// Serializes the tree.
+    pub fn finish(self) -> Vec<u8> {
+        self.encode(MAGIC)
+    }
+
+    /// Serializes the tree as a layer.
+    pub fn finish_layer(self) -> Vec<u8> {
+        let mut bytes = self.encode(LAYER_MAGIC);
+        bytes.extend_from_slice(self.changed.as_bytes());
+        bytes
+    }
+
+    fn encode(&self, magic: &[u8; 8]) -> Vec<u8> {
+        let head = Head {
+            magic: *magic,
+            files: U32::new(self.files.len() as u32),
+            entries: U32::new(self.entries.len() as u32),
+            names_length: U64::new(self.names.len() as u64),
+        };
+        let mut to = Writer::new();
+        to.plain(&head)
+            .raw(self.files.as_bytes())
+            .raw(self.entries.as_bytes())
+            .raw(&self.names);
+        to.bytes
+    }
+
+    fn push(&mut self, name: &[u8], kind: u8, modified: impl Into<EntryTime>, mode: u32) -> usize {
+        let modified = modified.into();
+        self.entries.push(Entry {
+            name_offset: U64::new(self.names.len() as u64),
+            name_length: U16::new(name.len() as u16),
+            kind,
+            state: 0,
+            file: U32::new(NO_FILE),
+            first: U64::new(0),
+            length: U64::new(0),
+            mtime_s: I64::new(modified.s),
+            mtime_ns: U32::new(modified.ns),
+            mode: U32::new(mode & 0o777),
+            hash: Hash::NIL,
+        });
+        self.changed.push(ChangeTime::new_zeroed());
+        self.names.extend_from_slice(name);
+        self.entries.len() - 1
     }
 }

@@ -12,8 +12,9 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
 use wire::EntryKind;
-use wire::job::as_path;
-use wire::tree::{Entry, EntryState, Tree, TreeFile, TreeWriter};
+use wire::path::as_path;
+
+use crate::tree::{Entry, EntryState, Tree, TreeFile, TreeWriter};
 
 /// Maximum number of symlinks that are followed in one path, as in Linux.
 const SYMLINKS_MAX: usize = 40;

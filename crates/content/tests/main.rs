@@ -4,3 +4,4 @@ mod download;
 mod fetcher;
 mod put;
 mod serve;
+mod tree;

@@ -409,6 +409,6 @@ fn written_mappings(maps: &[u8]) -> impl Iterator<Item = &Path> {
     maps.split(|byte| *byte == b'\n').filter_map(|line| {
         let permissions = line.split(|byte| *byte == b' ').nth(1)?;
         let start = line.iter().position(|byte| *byte == b'/')?;
-        (permissions == b"rw-s").then(|| wire::job::as_path(&line[start..]))
+        (permissions == b"rw-s").then(|| wire::path::as_path(&line[start..]))
     })
 }

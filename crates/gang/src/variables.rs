@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
-use wire::gang::parse_counts;
+use job::gang::parse_counts;
 
 use crate::mpi::Library;
 use crate::{MemberFiles, Roster};

@@ -8,8 +8,7 @@ mod workers;
 
 use client::{ClientError, Cluster, Connection};
 use wire::Role;
-use wire::health::DiskState;
-use wire::record::NodeRecord;
+use wire::record::{DiskState, NodeRecord};
 
 use probe::ClusterProbe;
 

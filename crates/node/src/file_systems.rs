@@ -12,7 +12,7 @@ use std::os::unix::ffi::OsStringExt;
 use std::path::{Component, Path, PathBuf};
 use std::{fs, io};
 
-use wire::job::without_dots;
+use job::without_dots;
 
 pub use top::{TopDirectory, top_directories};
 

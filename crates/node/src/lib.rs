@@ -9,7 +9,9 @@
 //!
 //! The folders are layers, from the lowest: `system`, `network`, `security`, `settings`,
 //! `transport` and `membership`. Other crates name a module without its folder.
+//! `core` stands apart: it has the pure parts that the cores of the roles share.
 
+pub mod core;
 pub mod file_systems;
 pub mod log;
 mod membership;

@@ -53,7 +53,7 @@ pub struct PlaceArguments {
     pub name: Option<String>,
 }
 
-fn parse_name(text: &str) -> Result<String, String> {
+fn parse_name(text: &str) -> Result<String, wire::resources::WordError> {
     wire::resources::check_word("a name", text).map(|()| text.to_owned())
 }
 

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::sync::Once;
 use std::time::Duration;
 
+use job::store::add_command;
 use tokio::time::{sleep, timeout};
-use wire::store::add_command;
 
 const TIMEOUT_VARIABLE: &str = "ZG_TRANSFER_TIMEOUT";
 

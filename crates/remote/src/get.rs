@@ -7,8 +7,8 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use content::Hasher;
+use job::UNVERSIONED;
 use tokio_stream::StreamExt;
-use wire::job::UNVERSIONED;
 
 use crate::error::{TransferError, answer, patiently};
 use crate::http::tag_of;

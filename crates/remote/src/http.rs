@@ -1,6 +1,7 @@
 //! The requests that `object_store` cannot make: downloads whose length is not known or whose
 //! redirects matter, and listings of S3 with keys that it would refuse.
 
+use job::store::StoreSettings;
 use object_store::ClientOptions;
 use object_store::aws::{AwsAuthorizer, AwsCredential};
 use object_store::client::{
@@ -9,7 +10,6 @@ use object_store::client::{
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::Url;
 use serde::Deserialize;
-use wire::store::StoreSettings;
 
 use crate::error::{TransferError, answer, unusable};
 use crate::object::{ListedKey, ObjectFacts};

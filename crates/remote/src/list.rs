@@ -5,9 +5,9 @@ use std::collections::VecDeque;
 use std::io::{self, Write};
 
 use content::PathPattern;
+use job::MANIFEST_NAME;
 use serde_json::{Value, json};
 use tokio::task::spawn_local;
-use wire::job::MANIFEST_NAME;
 
 use crate::error::{TransferError, patiently, unusable};
 use crate::object::ListedKey;

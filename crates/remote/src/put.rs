@@ -10,13 +10,13 @@ use std::io::Read;
 use std::path::Path;
 
 use content::Hasher;
+use job::{MANIFEST_NAME, WRITTEN_LIST_PATH};
 use object_store::{
     Attribute, Attributes, GetOptions, MultipartUpload, ObjectStoreExt, PutPayload,
 };
 use serde::Deserialize;
 use serde_json::json;
 use tokio_stream::StreamExt;
-use wire::job::{MANIFEST_NAME, WRITTEN_LIST_PATH};
 
 use crate::error::{TransferError, answer, patiently};
 use crate::store::{Location, RemoteStore};

@@ -8,11 +8,11 @@ use std::rc::Rc;
 use std::time::SystemTime;
 
 use hdfs_native_object_store::HdfsObjectStoreBuilder;
+use job::store::{STORES_VARIABLE, StoreSettings};
 use object_store::aws::AmazonS3Builder;
 use object_store::path::Path;
 use object_store::{ClientOptions, GetOptions, GetRange, ObjectStore, RetryConfig};
 use tokio_stream::{Stream, StreamExt};
-use wire::store::{STORES_VARIABLE, StoreSettings};
 
 use crate::error::{TransferError, answer, unusable};
 use crate::http::{self, Http, region_of};

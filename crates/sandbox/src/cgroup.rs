@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, getpid, getppid, kill_process};
 use wire::NodeId;
-use wire::job::as_path;
+use wire::path::as_path;
 
 use crate::linux::clock::now;
 use crate::linux::process_tree::is_ending;

@@ -29,7 +29,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use libc::pid_t;
 use rustix::fs::{MemfdFlags, Mode, OFlags, memfd_create};
 use rustix::process::Signal;
-use wire::job::as_path;
+use wire::path::as_path;
 
 use crate::cgroup::GroupExit;
 use crate::copy_mode::stamp::open_stamps;

@@ -24,7 +24,7 @@ use node::remove::{metadata, remove_tree, set_directory_mode};
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, llistxattr, lremovexattr, utimensat};
 use rustix::process::{fchdir, getegid};
 use wire::Record;
-use wire::job::as_path;
+use wire::path::as_path;
 
 use crate::linux::path::{descriptor_path, is_directory, open_path};
 use crate::linux::syscall::fork;

@@ -37,9 +37,8 @@ use rustix::process::{
     Pid, Resource, Rlimit, Signal, getpriority_process, getrlimit, kill_process, kill_process_group,
 };
 use rustix::thread::{CpuSet, sched_getaffinity};
-use wire::job::as_path;
-
 use wire::SandboxLevel;
+use wire::path::as_path;
 
 pub use stdio::connected::set_terminal_size;
 

@@ -23,7 +23,7 @@
 //!
 //! A job's workspace is in the same overlay, below `/zg/view`. Its parts are mounted at the paths
 //! that they have on the user's machine (`rootfs/bind_mount.rs`). None of these paths is a
-//! directory that this process reads from (`wire::job::can_be_covered`).
+//! directory that this process reads from (`job::can_be_covered`).
 //!
 //! A cached run has the machine's own directories in that overlay too, below `/zg/machine`, and
 //! they are mounted over the real ones. The worker's mount then sees what the run reads there.
@@ -49,17 +49,17 @@ mod pids;
 mod pivot_root;
 
 use std::ffi::{CStr, CString};
-use std::fs;
-use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Component, Path, PathBuf};
+use std::{fs, io};
 
+use job::TMP_DIRECTORIES;
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, StatVfsMountFlags, openat2, statvfs};
 use rustix::io::Errno;
 use rustix::mount::{UnmountFlags, mount_bind_recursive, mount_remount, unmount};
 use rustix::process::{Pid, Signal, set_parent_process_death_signal};
 use wire::SandboxLevel;
-use wire::job::{TMP_DIRECTORIES, as_path};
+use wire::path::as_path;
 
 use crate::cgroup::mount::{ShownGroups, ShownLimit, ShownUsage};
 use crate::linux::directory_state::Snapshot;

@@ -1,7 +1,7 @@
 //! The resources of a simulated worker's machine.
 
+use job::WorkerKind;
 use wire::Instant;
-use wire::job::WorkerKind;
 use wire::record::WorkerOffer;
 use worker::core::DEFAULT_MEMORY;
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use client::report::Failure;
 use gang::{OwnMember, Roster};
-use wire::gang::parse_counts;
+use job::gang::parse_counts;
 
 use crate::environment::variable;
 

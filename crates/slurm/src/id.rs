@@ -8,8 +8,8 @@
 //! have long ids: the job's number, followed by the element's number padded to ten digits.
 
 use client::{ClientError, Connection, ParseError};
+use job::chunk_id;
 use wire::ArraySpec;
-use wire::job::chunk_id;
 use wire::limit::CHUNK_IDS_MAX;
 use wire::record::JobRecord;
 

@@ -14,9 +14,10 @@ use client::request::{
     AccountName, After, Array, Begin, Count, Cpus, Interval, JobPriority, MemoryLimit, Signal, Tag,
     Text, Umask, Variable,
 };
+use job::escape_placeholders;
+use job::gang::counts_text;
 use submit::local::umask;
-use wire::gang::counts_text;
-use wire::job::{EarlySignal, escape_placeholders};
+use wire::job::EarlySignal;
 use wire::resources::WHOLE;
 use wire::{ArraySpec, DependencyKind, ErrorCode, SignalTarget};
 
@@ -109,6 +110,7 @@ pub fn request(
             .collect(),
         exclusive: places.exclusive || has_all_memory,
         host_tmp: true,
+        slurm: true,
         nodes: (1 < layout.nodes).then_some(Count(layout.nodes)),
         name: Some(name.clone().into()),
         mem: mem

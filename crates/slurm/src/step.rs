@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use clap::ArgMatches;
 use client::report::Failure;
+use job::environment_variables::POOL_VARIABLES;
+use job::gang::counts_text;
 use terminal::context::CommandResult;
 use wire::ErrorCode;
-use wire::environment_variables::POOL_VARIABLES;
-use wire::gang::counts_text;
 
 use crate::allocation::{JobAllocation, JobNode, NodeShare, StepHold};
 use crate::environment::{exports_all, named_exports, number, variable};

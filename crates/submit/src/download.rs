@@ -16,7 +16,7 @@ use client::Connection;
 use client::jobs::selection::parts_of;
 use client::report::{Failure, Notes};
 use client::results::{Selection, missing};
-use wire::job::as_path;
+use wire::path::as_path;
 use wire::record::JobRecord;
 
 pub use check::check_target;

@@ -20,7 +20,8 @@ use client::{
     Staged, Submitted, stage_reader,
 };
 use content::Source;
-use wire::job::{ObjectList, TemplateNames, as_path, is_url, split_template};
+use job::{ObjectList, TemplateNames, is_url, split_template};
+use wire::path::as_path;
 use wire::workspace::LAYERS_PATH;
 use wire::{FileAddress, limit};
 

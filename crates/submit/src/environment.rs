@@ -8,7 +8,7 @@ use std::path::Path;
 use client::JobRequest;
 use client::report::Failure;
 use client::request::{Text, Variable};
-use wire::job::TemplateNames;
+use job::TemplateNames;
 
 use crate::workspace::git;
 
@@ -181,9 +181,7 @@ fn is_of_machine(name: &str, value: &OsStr) -> bool {
 }
 
 fn matches_any(patterns: &[&str], name: &str) -> bool {
-    patterns
-        .iter()
-        .any(|it| wire::workspace::matches_name(it, name))
+    patterns.iter().any(|it| job::matches_name(it, name))
 }
 
 fn looks_secret(name: &str, value: &str) -> bool {

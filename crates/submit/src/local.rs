@@ -11,8 +11,8 @@ use std::path::{Component, Path, PathBuf};
 
 use client::InputSource;
 use client::report::Failure;
+use job::{TemplateNames, is_url};
 use wire::FileAddress;
-use wire::job::{TemplateNames, is_url};
 
 /// True if a value names the standard input of this process.
 pub fn is_stdin(path: impl AsRef<Path>) -> bool {

@@ -17,9 +17,10 @@ use client::report::{Failure, Notes, listed};
 use client::request::Text;
 use client::{FileSet, JobRequest};
 use content::PathPattern;
+use job::{can_be_covered, without_dots};
 use node::file_systems::{MountTable, top_directories};
 use wire::Hash;
-use wire::job::{JobMount, MountKind, Project, can_be_covered, without_dots};
+use wire::job::{JobMount, MountKind, Project};
 
 use crate::environment;
 use crate::local::{LocalInput, absolute_pattern};

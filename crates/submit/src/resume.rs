@@ -14,7 +14,8 @@ use std::path::PathBuf;
 use client::escape::printable;
 use client::report::{Failure, Notes};
 use client::{Connection, GraphDraft, JobDraft, LoadedTable, NotResumable, Resumption};
-use wire::job::{ChunkValues, JobSpec, PlaceholderValues, RowIdentities, RowIdentity, TableRow};
+use job::{ChunkValues, PlaceholderValues, RowIdentities, RowIdentity, TableRow, TemplateNames};
+use wire::job::JobSpec;
 use wire::record::{ChunkRecord, JobRecord};
 use wire::{ChunkState, ErrorCode};
 
@@ -260,7 +261,7 @@ fn change(
 
 /// True if an argument, an environment variable or a path contains the number of the chunk.
 fn uses_number(spec: &JobSpec) -> bool {
-    let names = spec.template_names();
+    let names = TemplateNames::of(spec);
 
     let mut words = Vec::from_iter(&spec.command.arguments);
     for input in &spec.project.chunk_inputs {
@@ -269,7 +270,7 @@ fn uses_number(spec: &JobSpec) -> bool {
     }
 
     // The text of `-I` is replaced only in the words above.
-    let mut others = Vec::from_iter(spec.templates());
+    let mut others = Vec::from_iter(job::templates(spec));
     for input in &spec.inputs.results {
         others.extend([&input.path[..], &input.to]);
     }

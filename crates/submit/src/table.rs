@@ -9,12 +9,13 @@ use std::path::{Path, PathBuf};
 use client::report::Failure;
 use client::request::{TableSource, Text, split_column};
 use client::{JobRequest, LoadedTable};
+use job::{
+    ChunkValues, FILE_COLUMN, LINE_COLUMN, PlaceholderValues, ROW_SIZE_MAX, TemplateNames,
+    encode_rows, is_url,
+};
 use serde_json::{Map, Value};
 use wire::ArraySpec;
-use wire::job::{
-    ChunkValues, FILE_COLUMN, FactorRows, LINE_COLUMN, PlaceholderValues, ROW_SIZE_MAX,
-    TableFactor, TemplateNames, encode_rows, is_url,
-};
+use wire::job::{FactorRows, TableFactor};
 
 use crate::local::{is_stdin, pattern};
 
@@ -98,10 +99,7 @@ impl LocalRows {
 
         table.table = request.table.to_table()?;
         let array = request.chunks(&table.table);
-        table
-            .table
-            .check_array(&array)
-            .map_err(client::ClientError::from)?;
+        job::check_array(&table.table, &array).map_err(client::ClientError::from)?;
 
         Ok(Self {
             table,

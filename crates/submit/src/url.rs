@@ -12,13 +12,12 @@ use client::request::{CacheChoice, Count, JobRequest, Referents, StoredSource, T
 use client::{
     Connection, FollowedOutput, OutputCursor, ReadOutcome, Streams, Submitted, stage_reader,
 };
+use job::store::{SECRET_PREFIX, add_command, prefix_for};
+use job::{RemoteObject, TemplateNames, UNVERSIONED, escape_placeholders, is_for_transfers};
 use serde::Deserialize;
-use wire::job::{
-    RemoteObject, TRANSFER_NAME, TemplateNames, UNVERSIONED, escape_placeholders, is_for_transfers,
-};
+use wire::job::TRANSFER_NAME;
 use wire::limit::NAME_SIZE_MAX;
 use wire::query::ListSecrets;
-use wire::store::{SECRET_PREFIX, add_command, prefix_for};
 use wire::{ChunkState, ErrorCode, FileAddress, JobId, OutputStream};
 
 use crate::environment;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use wire::job::{JobShape, WorkerKind};
+use job::{JobShape, WorkerKind};
 use wire::{AccountId, Instant, NodeId, Resources};
 
 /// The free resources of a worker. The worker with the smallest key that is large enough is the

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wire::range_map::RangeMap;
+use node::core::range_map::RangeMap;
 use wire::{ChunkRange, FileId, Hash, JobId, NodeId};
 
 /// Maximum size of the table. Each range and each worker entry counts as one, and takes up to 100

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use job::recent_use;
 use wire::explanation::{Explanation, Obstacle, PausedWorker, RefusingWorker};
 use wire::resources::ResourceName;
 use wire::{
@@ -103,7 +104,7 @@ impl LoadBalancer {
                 .queues(account)
                 .map(|queue| queue.range(..place.job).count() as u64)
                 .sum(),
-            share: order.recent_use().share_of(account),
+            share: recent_use::share_of(order.recent_use(), account),
             weight: order.quota_usage.quotas.weight(account),
             holding: view.holding_chunks(),
             backfilled: view.backfilled.div_ceil(view.shape.width()),
@@ -341,6 +342,6 @@ impl LoadBalancer {
 fn user_refusal(worker: &WorkerView, view: &JobView) -> Option<RefusingWorker> {
     Some(RefusingWorker {
         name: worker.full_name(),
-        why: worker.refusal_of(view)?.user?.text(&view.owner),
+        why: job::user_refusal(worker.refusal_of(view)?.user?, &view.owner),
     })
 }

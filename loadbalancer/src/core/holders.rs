@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use wire::range_map::RangeMap;
+use node::core::range_map::RangeMap;
 use wire::{ChunkRange, NodeId};
 
 /// Maps chunks to workers. May include workers that no longer hold the chunks, but never misses one

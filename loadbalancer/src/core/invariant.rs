@@ -1,7 +1,7 @@
 //! Invariants of the core. Tests and the simulator check them between steps; no message may break
 //! them.
 
-use wire::range_map::RangeMap;
+use node::core::range_map::RangeMap;
 use wire::{ChunkSet, JobId, NodeId};
 
 use super::LoadBalancer;

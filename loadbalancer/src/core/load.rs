@@ -5,8 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use wire::credit::{ChunkNeed, Credit, SLOTS_MAX, WorkerCapacity};
-use wire::job::WorkerKind;
+use job::WorkerKind;
+use wire::credit::{ChunkNeed, Credit, WorkerCapacity};
+use wire::limit::SLOTS_MAX;
 use wire::quota::Quotas;
 use wire::resources::WHOLE;
 use wire::{AccountId, ChunkRange, Instant, JobId, Resources};

@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+use job::WorkerKind;
+use node::core::range_map::complement;
 use wire::event::LogEvent;
 use wire::graph::GraphBody;
 use wire::job::JobControl;
 use wire::owner::JobOwner;
 use wire::quota::Quotas;
-use wire::range_map::complement;
 use wire::record::NodeRecord;
 use wire::{
     BootNonce, ChunkRange, ChunkState, DecodeError, Duration, JobId, Message, NodeId, NodeState,
@@ -476,7 +477,7 @@ impl LoadBalancer {
         self.review(record.node);
         let worker = self.worker(record.node);
         worker.name = record.name.clone();
-        worker.kind = Rc::new(record.kind());
+        worker.kind = Rc::new(WorkerKind::of_node(&record));
         worker.machine = record.offer.machine.clone();
         worker.is_draining = record.state == NodeState::Draining || record.is_restarting;
 

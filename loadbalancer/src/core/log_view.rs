@@ -6,11 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+use job::{JobShape, WorkerKind};
+use node::core::range_map::{RangeMap, complement};
 use wire::credit::ChunkNeed;
-use wire::job::{JobBody, JobControl, JobPayment, JobShape, WorkerKind};
+use wire::job::{JobBody, JobControl, JobPayment};
 use wire::owner::{JobOwner, UserRefusal};
 use wire::quota::Quotas;
-use wire::range_map::{RangeMap, complement};
 use wire::resources::WHOLE;
 use wire::{
     AccountId, BootNonce, ChunkRange, ChunkSet, DecodeError, Duration, Instant, JobId, Message,
@@ -216,12 +217,12 @@ impl JobView {
         });
 
         let mut shape = JobShape::of(&spec);
-        shape.set_owner(&owner, spec.has_host_options());
+        shape.set_owner(&owner, job::has_host_options(&spec));
 
         let view = JobView {
             id: fixed.job_uuid,
             number,
-            owner: owner.of_job(spec.has_host_options()),
+            owner: owner.of_job(job::has_host_options(&spec)),
             body_start: frame.len() - body.len(),
             frame: frame.into(),
             program_length,
@@ -232,7 +233,7 @@ impl JobView {
             is_exclusive: false,
             payment: spec.payment,
             is_service: additions.service.is_some(),
-            is_leased: spec.is_leased(&additions),
+            is_leased: job::is_leased(&spec, &additions),
             submitted_time_limit_ms: spec.limits.time_limit_ms,
             unheld: pending.clone(),
             delayed: BTreeMap::new(),

@@ -1,10 +1,11 @@
 //! Registration with the masters, and heartbeats to all of them.
 
+use node::core::MasterLink;
 use wire::recent_use::RecentUse;
 use wire::suspicion::{Suspicion, Suspicions};
 use wire::{
-    FixedPart, Instant, LeaderHeartbeat, LoadBalancerHeartbeat, MasterLink, NodeHello, NodeId,
-    NodeNames, NodeWelcome, PeerId, Record, Role, Writer,
+    FixedPart, Instant, LeaderHeartbeat, LoadBalancerHeartbeat, NodeHello, NodeId, NodeNames,
+    NodeWelcome, PeerId, Record, Role, Writer,
 };
 
 use super::{Action, CoreConfig, LoadBalancer, Timer};

@@ -48,11 +48,11 @@ mod worker_view;
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
+use node::core::{Contacts, MasterAction, MasterLink, TimerTable};
 use wire::credit::Credit;
 use wire::{
-    BootNonce, ChunkRange, ChunkSet, ClientKey, Contacts, DecodeError, Duration, ErrorCode,
-    FixedPart, Instant, JobId, Kind, MasterAction, MasterAddress, MasterLink, NodeId, PeerId,
-    TimerTable, ToLoadBalancer, error_frame, refusal,
+    BootNonce, ChunkRange, ChunkSet, ClientKey, DecodeError, Duration, ErrorCode, FixedPart,
+    Instant, JobId, Kind, MasterAddress, NodeId, PeerId, ToLoadBalancer, error_frame, refusal,
 };
 
 use data_table::DataTable;

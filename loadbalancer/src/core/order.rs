@@ -15,9 +15,10 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use wire::job::JobShape;
+use job::JobShape;
+use job::recent_use::{self, use_of};
 use wire::quota::{QuotaKind, Quotas};
-use wire::recent_use::{RecentUse, use_of};
+use wire::recent_use::RecentUse;
 use wire::resources::WHOLE;
 use wire::{AccountId, Duration, Instant, JobId};
 
@@ -200,7 +201,7 @@ impl Order {
             self.count_use(*account, now);
         }
 
-        self.recent.merge(published);
+        recent_use::merge(&mut self.recent, published);
         for account in accounts {
             self.rank_account(account);
         }
@@ -295,8 +296,12 @@ impl Order {
     /// Adds the resources that the account has held until now to its recent use.
     fn count_use(&mut self, account: AccountId, now: Instant) -> &mut AccountView {
         let view = self.accounts.entry(account).or_default();
-        self.recent
-            .add(account, view.held, now.since(view.counted_at));
+        recent_use::add(
+            &mut self.recent,
+            account,
+            view.held,
+            now.since(view.counted_at),
+        );
         view.counted_at = now;
         view
     }
@@ -497,7 +502,7 @@ impl Order {
 
     /// The increase in the account's share when chunks of this worth start.
     pub fn share_of(&self, account: AccountId, worth: u64) -> u128 {
-        self.weighted(account, use_of(worth, self.recent.step()))
+        self.weighted(account, use_of(worth, recent_use::step(&self.recent)))
     }
 
     fn weighted(&self, account: AccountId, used: u64) -> u128 {

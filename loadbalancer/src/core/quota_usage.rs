@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use wire::job::{JobShape, WorkerKind};
+use job::{JobShape, WorkerKind};
 use wire::quota::{QuotaKind, Quotas};
 use wire::{AccountId, Duration, Instant, JobId};
 

@@ -7,9 +7,9 @@
 
 use std::collections::BTreeMap;
 
+use node::core::range_map::{RangeMap, complement};
 use wire::credit::{CreditReport, REFUSED_MAX};
 use wire::owner::UserRefusal;
-use wire::range_map::{RangeMap, complement};
 use wire::record::{ChunkItem, holding, records, records_of};
 use wire::{
     BootNonce, ChunkRange, Error, ErrorCode, Inventory, JobId, Killed, Kind, NodeId, PeerId,

@@ -15,8 +15,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use job::WorkerKind;
 use wire::credit::ChunkNeed;
-use wire::job::WorkerKind;
 use wire::resources::WHOLE;
 use wire::{AccountId, Duration, Instant, JobId, NodeId, Resources};
 

@@ -91,7 +91,9 @@ impl LoadBalancer {
     pub(super) fn find_overdue(&mut self) {
         let recent = self.indexes.order.recent_use();
         let half_life = recent.half_life();
-        if self.primary.is_none() || self.now < self.overdue.searched_at + recent.step() {
+        if self.primary.is_none()
+            || self.now < self.overdue.searched_at + job::recent_use::step(recent)
+        {
             return;
         }
         self.overdue.searched_at = self.now;

@@ -5,8 +5,8 @@ use std::cmp::Reverse;
 use std::ops::Bound;
 use std::rc::Rc;
 
+use job::{JobDemand, JobShape, WorkerKind};
 use wire::credit::WorkerCapacity;
-use wire::job::{JobDemand, JobShape, WorkerKind};
 use wire::{AccountId, Duration, Instant, JobId, NodeId};
 
 use super::capacity_index::{CapacityKey, KindView};

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use node::core::range_map::complement;
 use wire::event::LogEvent;
 use wire::quota::Quotas;
-use wire::range_map::complement;
 use wire::{BootNonce, ChunkRange, ChunkSet, ChunkState, JobId, NodeId};
 
 use super::LoadBalancer;

@@ -8,10 +8,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+use job::{WorkerFacts, WorkerKind};
+use node::core::range_map::RangeMap;
 use wire::credit::Credit;
 use wire::file_systems::Machine;
-use wire::job::{WorkerFacts, WorkerKind};
-use wire::range_map::RangeMap;
 use wire::record::ChunkItem;
 use wire::{
     AccountId, BootNonce, ChunkRange, Duration, Instant, Inventory, JobId, NodeId, PeerId,

@@ -14,8 +14,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use node::core::range_map::complement;
 use wire::event::LogEvent;
-use wire::range_map::complement;
 use wire::record::StoredFile;
 use wire::{ChunkRange, Duration, Hash, Instant, JobId};
 

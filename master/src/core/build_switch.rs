@@ -8,14 +8,14 @@
 //! A new leader proposes nothing before it has applied the log of earlier terms. So no entry of the
 //! old build can follow a switch.
 
-use wire::{BuildName, ErrorCode, NodeId, WallTime, log};
+use wire::{BuildName, ErrorCode, NodeId, WallTime};
 
-use super::Core;
 use super::backlog::PendingReply;
 use super::entry::EntryError;
 use super::event::{Action, ErrorReply, LogLevel, Ticket, Turn};
 use super::recovery::encode_snapshot;
 use super::state::{Membership, RequestOutcome};
+use super::{Core, log};
 
 /// The switch that this leader is preparing. Meanwhile the leader proposes nothing else.
 #[derive(Debug)]

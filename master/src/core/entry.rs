@@ -14,9 +14,10 @@ use wire::gang::MemberReport;
 use wire::record::{AdmittedKey, ChunkItem, StoredFile, records, records_bytes};
 use wire::{
     BootNonce, BuildName, ClientKey, DecodeError, JobId, NodeId, Reader, Record, Writer,
-    choice_record, log,
+    choice_record,
 };
 
+use super::log;
 use message::check_name;
 pub(super) use message::{hello_frame, submit_of};
 pub use request::*;

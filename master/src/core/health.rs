@@ -1,7 +1,7 @@
 //! How a master reacts when it is unhealthy, and the health report for `zg doctor`.
 
-use wire::health::{DiskState, MasterHealth, TableUse, Upkeep};
-use wire::record::NodeRecord;
+use wire::health::{MasterHealth, TableUse, Upkeep};
+use wire::record::{DiskState, NodeRecord};
 use wire::{Duration, ErrorCode, Instant, NodeId};
 
 use super::Core;

@@ -1,7 +1,6 @@
 //! Handles heartbeats. The replies identify the leader and announce changes.
 
-use wire::health::{DiskSpace, DiskState};
-use wire::record::{ChunkItem, NodeRecord, holding};
+use wire::record::{ChunkItem, DiskSpace, DiskState, NodeRecord, holding};
 use wire::running::{RunningChunk, decode_running};
 use wire::{
     BootNonce, ChunkRange, Duration, ErrorCode, FixedPart, Instant, JobId, Kind, LeaderHeartbeat,
@@ -262,7 +261,7 @@ impl Core {
         let mut body = Vec::new();
         if record.is_some_and(|record| record.role == Role::LoadBalancer) {
             let mut recent_use = self.state.recent_use.clone();
-            recent_use.decay_to(turn.wall);
+            job::recent_use::decay_to(&mut recent_use, turn.wall);
             body = recent_use.to_record();
         }
         turn.send(to, fixed.frame(turn.node, &body));

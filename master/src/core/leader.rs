@@ -1,20 +1,19 @@
 //! Proposes log entries as the leader, and replies to their requests when they are applied.
 
 use raft::eraftpb::ConfChangeType;
+use wire::change::MasterStep;
 use wire::record::NodeList;
 use wire::{
     BootNonce, Committed, ErrorCode, FixedPart, Hash, Instant, JobAccepted, LedgerReply, NodeId,
-    NodeWelcome, Record, ResultConfirmed, Role, Writer, log,
+    NodeWelcome, Record, ResultConfirmed, Role, Writer,
 };
 
-use wire::change::MasterStep;
-
-use super::Core;
 use super::backlog::{PendingReply, ReplyKind};
 use super::entry::MasterChange;
 use super::event::{ErrorReply, LogLevel, Turn};
 use super::raft_id::raft_id;
 use super::state::RequestOutcome;
+use super::{Core, log};
 
 impl Core {
     /// Returns the time at which to propose the next entry.

@@ -33,6 +33,7 @@ mod health;
 mod heartbeat;
 mod leader;
 mod leases;
+pub mod log;
 mod metering;
 mod notices;
 mod output;
@@ -59,12 +60,13 @@ mod watch;
 use std::collections::BTreeSet;
 
 use ::ledger::Mailbox;
-use ::raft::eraftpb::EntryType;
+use node::core::TimerTable;
 use wire::event::LogEvent;
 use wire::record::NodeRecord;
-use wire::{Instant, NodeId, Role, TimerTable, WallTime};
+use wire::{Instant, NodeId, Role, WallTime};
 
 use crate::config::CoreConfig;
+use ::raft::eraftpb::EntryType;
 
 pub use ::raft::eraftpb::{Entry, HardState};
 pub use backup::Backup;

@@ -1,7 +1,6 @@
 //! Notices between masters, which carry information that Raft messages cannot.
 
-use wire::health::DiskState;
-use wire::record::NodeRecord;
+use wire::record::{DiskState, NodeRecord};
 use wire::{Duration, FixedPart, MasterNotice, NodeId, WallTime};
 
 use super::Core;

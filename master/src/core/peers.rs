@@ -1,8 +1,8 @@
 //! One master's view of the other masters in its group.
 
 use std::collections::BTreeMap;
-use wire::health::DiskState;
 
+use wire::record::DiskState;
 use wire::{BootNonce, ClientKey, Instant, NodeId};
 
 use super::notices::NOTICE_INTERVAL;

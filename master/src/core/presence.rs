@@ -6,8 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use wire::capability_report::{CapabilityReport, NodeCapabilityReport};
-use wire::health::{DiskSpace, DiskState};
-use wire::record::{InputCounts, NodeInputs, NodeRecord, RunLoad};
+use wire::record::{DiskSpace, DiskState, InputCounts, NodeInputs, NodeRecord, RunLoad};
 use wire::running::RunningChunk;
 use wire::suspicion::{Suspicion, Suspicions};
 use wire::{

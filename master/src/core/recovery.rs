@@ -205,7 +205,8 @@ mod tests {
     use wire::event::LogEvent;
     use wire::job::{JobBody, JobSpec};
 
-    use wire::{FixedPart, JobId, SubmitJob, WallTime, log};
+    use crate::core::log;
+    use wire::{FixedPart, JobId, SubmitJob, WallTime};
 
     use super::*;
 

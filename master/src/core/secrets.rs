@@ -234,7 +234,7 @@ impl Core {
         let is_trusted = serves_owner || job.settings.port.is_some();
         let mut values = SecretValues::new();
         for (variable, name) in &job.settings.secrets {
-            if name.starts_with(wire::store::SECRET_PREFIX) && !serves_owner {
+            if name.starts_with(job::store::SECRET_PREFIX) && !serves_owner {
                 let why = format!(
                     "this worker belongs to {}, and does not get the keys of stores",
                     by.account()
@@ -275,7 +275,7 @@ impl Core {
     fn digest_of(&self, account: AccountId, values: &SecretValues) -> Result<Hash, ErrorReply> {
         let mut bytes = Vec::new();
         for (variable, value) in values {
-            if !variable.starts_with(wire::store::SECRET_PREFIX) {
+            if !variable.starts_with(job::store::SECRET_PREFIX) {
                 // No value contains a NUL byte.
                 bytes.extend([&label(account, variable)[..], &value.0, &[0]].concat());
             }

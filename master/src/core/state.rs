@@ -60,15 +60,16 @@ mod written_results;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ::ledger::ProtocolKey;
 use wire::event::LogEvent;
 use wire::owner::JobOwner;
 use wire::quota::Quotas;
 use wire::recent_use::RecentUse;
 use wire::record::{NodeRecord, Totals};
-use wire::{AccountId, ClientKey, FileId, Hash, JobId, NodeId, WallTime, log};
+use wire::{AccountId, ClientKey, FileId, Hash, JobId, NodeId, WallTime};
 
 use super::entry::{EpochGrant, LogRequest, split_account};
+use super::log;
+use ::ledger::ProtocolKey;
 
 pub use admin_events::{AdminEvents, describe};
 use billing_clock::BillingClock;

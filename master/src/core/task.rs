@@ -28,7 +28,7 @@ pub(super) fn with_job(state: &State, command: &[u8], sender: NodeId) -> Option<
         arguments.insert(0, text(&task.name));
     }
 
-    let mut spec = JobSpec::of_command(arguments.iter().map(wire::job::escape_placeholders));
+    let mut spec = JobSpec::of_command(arguments.iter().map(job::escape_placeholders));
     spec.name =
         task.name.as_bytes()[..task.name.floor_char_boundary(wire::limit::NAME_SIZE_MAX)].to_vec();
     spec.command.environment = run

@@ -1,9 +1,10 @@
 //! The rows of long shards move to files, and back.
 
 use master::core::entry::ArchivedShard;
+use master::core::log;
 use master::core::state::{RequestOutcome, State};
+use wire::FileClass;
 use wire::change::PinStep;
-use wire::{FileClass, log};
 
 use super::*;
 

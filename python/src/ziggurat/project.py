@@ -73,7 +73,7 @@ class Project:
 def literal(text: str, columns: str = "") -> str:
     """Escapes the placeholders in a text. `columns` is a regular expression for the job's columns.
 
-    See `wire/src/job/placeholder.rs`.
+    See `crates/job/src/template/placeholder.rs`.
     """
     names = r"(?:#:|zg\.)[-\w#.:]*|#"
     if columns:

@@ -26,14 +26,13 @@ mod upload_table;
 use std::collections::{BTreeMap, BTreeSet};
 
 use content::{Ask, ServeRefusal, StoreError};
-use wire::health::DiskSpace;
+use node::core::{Contacts, MasterAction, MasterLink, TimerTable};
 use wire::limit::{BLOCK_SIZE, MIB};
-use wire::record::Placement;
+use wire::record::{DiskSpace, Placement};
 use wire::stream::PACKET_SIZE_MAX;
 use wire::{
-    BootNonce, ClientKey, Contacts, Duration, ErrorCode, FileId, FileRequest, FixedPart, Instant,
-    JobId, Kind, MasterAction, MasterAddress, MasterLink, NodeId, PeerId, StreamPacket, TimerTable,
-    ToStorage,
+    BootNonce, ClientKey, Duration, ErrorCode, FileId, FileRequest, FixedPart, Instant, JobId,
+    Kind, MasterAddress, NodeId, PeerId, StreamPacket, ToStorage,
 };
 
 pub use disk::{DiskError, DiskOrder, DiskOutput, DiskResult, DiskTicket, Sealed};

@@ -10,8 +10,9 @@
 use std::collections::BTreeMap;
 
 use content::ServeRefusal;
+use job::quota_refusal;
 use wire::query::StorageQuota;
-use wire::quota::{QuotaKind, quota_refusal};
+use wire::quota::QuotaKind;
 use wire::{ClientKey, ErrorCode, FileId, Hash};
 
 use super::disk::Sealed;

@@ -1,8 +1,9 @@
 //! Registration with the masters, and heartbeats.
 
+use node::core::MasterLink;
 use wire::{
-    Duration, ErrorCode, FixedPart, Instant, Kind, MasterLink, NodeHello, NodeNames, NodeWelcome,
-    PeerId, Role, WorkerStatus,
+    Duration, ErrorCode, FixedPart, Instant, Kind, NodeHello, NodeNames, NodeWelcome, PeerId, Role,
+    WorkerStatus,
 };
 
 use super::{Action, CoreConfig, Storage, Timer};

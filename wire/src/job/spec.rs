@@ -2,13 +2,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{ChunkValues, JobCache, JobTable, Project};
+use super::cache::JobCache;
+use super::project::{Project, STDIN_PATH};
+use super::result_input::ResultInput;
+use super::table::JobTable;
 use crate::resources::NamedAmounts;
 use crate::stream::ClientStdin;
 use crate::{
     AccountId, ArraySpec, Cause, DependencyKind, Hash, JobId, Keep, ResultNaming, SignalTarget,
     WallTime,
 };
+
+/// The first argument of a *transfer*: a job that lists, fetches or writes objects. Its program is
+/// a part of the worker.
+pub const TRANSFER_NAME: &[u8] = b":transfer";
+/// The input with the `job::ObjectList` of the URLs that single chunks get.
+pub const OBJECTS_PATH: &[u8] = b".zg/table/objects";
 
 /// Everything about a job except the bytes of its program and the uuids of its inputs.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
@@ -134,90 +143,41 @@ impl JobSpec {
             .position(|input| input.path == path)
     }
 
+    pub fn is_transfer(&self) -> bool {
+        self.command
+            .arguments
+            .first()
+            .is_some_and(|name| name == TRANSFER_NAME)
+    }
+
+    /// Returns true if single chunks get objects from outside the cluster.
+    pub fn has_objects(&self) -> bool {
+        self.input_at(OBJECTS_PATH).is_some()
+    }
+
+    /// Returns the jobs whose results this job needs until it has ended.
+    pub fn needed_jobs(&self) -> impl Iterator<Item = JobId> {
+        self.inputs
+            .uses
+            .iter()
+            .chain(self.cache.iter().flat_map(|cache| &cache.earlier))
+            .copied()
+    }
+
     /// Returns true if an option names a file as the standard input of the programs.
     pub fn has_stdin_file(&self) -> bool {
         self.host.stdin.is_some() || self.has_stored_stdin()
     }
 
-    pub(super) fn has_stored_stdin(&self) -> bool {
+    /// Returns true if the standard input of the programs is a stored file.
+    pub fn has_stored_stdin(&self) -> bool {
         let mut own = self.project.chunk_inputs.iter();
-        self.inputs.stdin.is_some() || own.any(|it| it.to.as_deref() == Some(super::STDIN_PATH))
+        self.inputs.stdin.is_some() || own.any(|it| it.to.as_deref() == Some(STDIN_PATH))
     }
 
-    /// Returns the first host option of the job: an option that gives it more access to the
-    /// worker's machine than the sandbox does.
-    pub fn host_option(&self) -> Option<&'static str> {
-        let HostAccess {
-            cwd,
-            stdin,
-            stdout,
-            stderr,
-            no_sandbox,
-            host_tmp,
-            truncates: _,
-            umask: _,
-        } = &self.host;
-        let options = [
-            ("--no-sandbox", *no_sandbox),
-            ("--cwd", cwd.is_some()),
-            ("--host-stdin", stdin.is_some()),
-            ("--stdout", stdout.is_some()),
-            ("--stderr", stderr.is_some()),
-            ("--host-tmp", *host_tmp),
-            ("a shared path", !self.project.shared_paths().is_empty()),
-        ];
-        options
-            .into_iter()
-            .find(|(_, is_used)| *is_used)
-            .map(|(option, _)| option)
-    }
-
-    pub fn has_host_options(&self) -> bool {
-        self.host_option().is_some()
-    }
-
-    /// Returns true if all attempts of a chunk work on the same paths of the machine, so that two
-    /// of them must never run at once.
-    pub fn shares_paths(&self) -> bool {
-        let host = &self.host;
-        let has_streams = host.stdout.is_some() || host.stderr.is_some();
-        host.cwd.is_some() || has_streams || !self.project.shared_paths().is_empty()
-    }
-
-    /// Returns true if a worker needs a lease from the masters to run a chunk. See
-    /// `doc/decisions/0030-leases.md`.
-    pub fn is_leased(&self, additions: &super::JobAdditions) -> bool {
-        let is_exempt = self.command.is_noop
-            || self.redundancy.is_some()
-            || additions.redundant_run.is_some()
-            || additions.service.is_some();
-        !is_exempt && (self.forbids_overlap() || self.requirements.members.is_some())
-    }
-
-    /// Returns true if a run must be known to have exited before the next attempt of its chunk
-    /// starts.
-    pub fn forbids_overlap(&self) -> bool {
-        self.shares_paths() || self.retry.crash_limit <= 1
-    }
-
-    /// Returns true for a job of `sbatch` or `srun`.
+    /// See `Invocation::is_of_slurm`.
     pub fn is_of_slurm(&self) -> bool {
-        let variables = &self.command.chunk_environment;
-        variables.contains_key(&b"SLURM_JOB_ID"[..])
-    }
-
-    /// Returns the option that keeps the job off the workers of other accounts, which give it no
-    /// access to their files or network.
-    pub fn needs_own_workers(&self) -> Option<&'static str> {
-        if self.has_host_options() {
-            self.host_option()
-        } else if self.project.workspace.is_some() {
-            Some("a workspace with your files")
-        } else if self.has_objects() {
-            Some("a URL for each chunk")
-        } else {
-            self.is_transfer().then_some("a transfer")
-        }
+        self.command.is_of_slurm
     }
 }
 
@@ -267,30 +227,9 @@ pub struct Invocation {
     /// If true, all members of a chunk run the program, instead of only member 0.
     #[bilrost(10)]
     pub is_on_each: bool,
-}
-
-impl Invocation {
-    /// Returns the names of the secrets that workers fetch for the job.
-    pub fn needed_secrets(&self) -> impl Iterator<Item = String> {
-        let stores = self.stores.iter().map(|it| crate::store::secret_name(it));
-        self.secrets.iter().cloned().chain(stores)
-    }
-
-    /// Returns the arguments of one chunk.
-    pub fn arguments_with(&self, values: &ChunkValues<'_>) -> Vec<Vec<u8>> {
-        match self.arguments.split_last() {
-            Some((script, shell)) if self.is_shell => shell
-                .iter()
-                .cloned()
-                .chain([values.script(script)])
-                .collect(),
-            _ => self
-                .arguments
-                .iter()
-                .map(|argument| values.argument(argument))
-                .collect(),
-        }
-    }
+    /// True for a job of `sbatch` or `srun`, whose programs expect the environment of Slurm.
+    #[bilrost(11)]
+    pub is_of_slurm: bool,
 }
 
 /// The files that the programs of a job read.
@@ -311,7 +250,7 @@ pub struct JobInputs {
     pub image: Option<u32>,
     /// Inputs produced by other jobs. These jobs are also in `uses`.
     #[bilrost(5)]
-    pub results: Vec<super::ResultInput>,
+    pub results: Vec<ResultInput>,
     /// Jobs whose results are inputs. They cannot be deleted before this job has ended.
     #[bilrost(tag(6), encoding(packed))]
     pub uses: Vec<JobId>,
@@ -360,7 +299,7 @@ impl Input {
 /// Which outputs of a chunk are kept.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct JobOutputs {
-    /// Patterns of `--output`. Each must match at least one file in the working directory.
+    /// Patterns of output files. Each must match at least one file in the working directory.
     #[bilrost(tag(1), encoding(plainbytes))]
     pub patterns: Vec<Vec<u8>>,
     /// Interval at which the output directory of running programs is saved, in milliseconds; `None`

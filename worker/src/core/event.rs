@@ -2,21 +2,22 @@
 
 use std::collections::BTreeMap;
 
+use node::core::{Contacts, MasterAction};
 pub use sandbox::outcome::{RunEnd, Usage};
 use wire::AccountId;
 use wire::capability_report::Unreachable;
 use wire::gang::{GangStart, MemberAddress, MemberEnd};
-use wire::health::DiskSpace;
 use wire::job::{CacheMark, JobAdditions, JobBody, JobSpec};
 use wire::owner::{USER_ID_FIRST, UserRefusal};
 use wire::query::AnyQuery;
+use wire::record::DiskSpace;
 use wire::record::RunLoad;
 use wire::record::{InputCounts, NodeRecord, StoredFile};
 use wire::result::Bundle;
 use wire::stream::{RelayAddress, StreamPurpose};
 use wire::{
-    Contacts, ErrorCode, FileId, JobId, Keep, MasterAction, MasterAddress, OutputRead,
-    OutputStream, PeerId, StreamId, StreamOpened, WallTime, WorkerRequest,
+    ErrorCode, FileId, JobId, Keep, MasterAddress, OutputRead, OutputStream, PeerId, StreamId,
+    StreamOpened, WallTime, WorkerRequest,
 };
 
 use super::settings::ServerAddress;
@@ -214,7 +215,7 @@ impl JobDetails {
         let (spec, additions) = parts.read()?;
         // A peer that implements only the original protocol sends no spec.
         if !parts.spec.is_empty() {
-            spec.check(&parts, request.chunk_count)?;
+            job::check_spec(&spec, &parts, request.chunk_count)?;
         }
 
         Ok(Self {
@@ -238,7 +239,7 @@ pub(super) enum MalformedJob {
     #[error(transparent)]
     Decode(#[from] wire::DecodeError),
     #[error(transparent)]
-    Spec(#[from] wire::job::SpecError),
+    Spec(#[from] job::SpecError),
     #[error("the name of the account is invalid")]
     Account,
 }

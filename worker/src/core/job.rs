@@ -3,8 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use job::{JobDemand, JobShape, Misfit, WorkerFacts};
 use wire::credit::ChunkNeed;
-use wire::job::{EarlySignal, JobDemand, JobShape, Misfit, WorkerFacts};
+use wire::job::EarlySignal;
 use wire::stream::ClientStdin;
 use wire::{ChunkRange, ChunkSet, Duration, Executor, Instant, JobId, Keep, PeerId, SandboxLevel};
 
@@ -166,8 +167,9 @@ impl Worker {
 
         let spec = &details.spec;
         let shape = JobShape::of(spec);
-        let is_leased =
-            self.lease.is_offered && seed_peer.is_none() && spec.is_leased(&details.additions);
+        let is_leased = self.lease.is_offered
+            && seed_peer.is_none()
+            && job::is_leased(spec, &details.additions);
         let job = WorkerJob {
             need: shape.need_on(&self.kind, details.account),
             grace: shape.grace.min(self.settings.grace_max),
@@ -200,7 +202,7 @@ impl Worker {
             },
             is_noop: spec.command.is_noop,
             is_leased,
-            freezes: is_leased && spec.shares_paths(),
+            freezes: is_leased && job::shares_paths(spec),
             runs_once: spec.retry.crash_limit == 0,
             keep: spec.outputs.keep,
             client_stdin: spec.inputs.client_stdin,

@@ -40,13 +40,12 @@ mod stop;
 mod stop_reason;
 mod streaks;
 
-use wire::health::DiskSpace;
-use wire::job::WorkerKind;
-use wire::record::InputCounts;
+use node::core::{MasterLink, TimerTable};
+use wire::record::{DiskSpace, InputCounts};
 use wire::secret::AssignmentProof;
 use wire::{
-    ErrorCode, FixedPart, Instant, JobId, Kind, MasterLink, NodeId, PeerId, Role, TimerTable,
-    ToWorker, WallTime, WorkerStatus,
+    ErrorCode, FixedPart, Instant, JobId, Kind, NodeId, PeerId, Role, ToWorker, WallTime,
+    WorkerStatus,
 };
 
 pub use capability_report::NeededEndpoint;
@@ -132,7 +131,7 @@ pub struct Worker {
     queries: Queries,
     saves: Saves,
     streaks: Streaks,
-    kind: WorkerKind,
+    kind: ::job::WorkerKind,
     reported: ReportedCredit,
     is_disk_low: bool,
     is_disk_stalled: bool,
@@ -159,7 +158,7 @@ pub struct Worker {
 impl Worker {
     pub fn new(mut settings: CoreConfig, now: Instant) -> Self {
         settings.offer.runs_containers = settings.containers.is_some();
-        let kind = WorkerKind::new(
+        let kind = ::job::WorkerKind::new(
             settings.slots.saturating_mul(1_000),
             settings.memory,
             None,

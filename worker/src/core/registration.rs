@@ -1,11 +1,12 @@
 //! The worker's connections to the masters and to every load balancer listed in the settings or by
 //! the masters.
 
+use node::core::MasterLink;
 use wire::change::NodeStep;
 use wire::record::NodeRecord;
 use wire::{
-    ChangeNode, ClientKey, FixedPart, Instant, MasterLink, NodeHello, NodeNames, NodeWelcome,
-    PeerId, Record, Role, StatusState, WorkerStatus,
+    ChangeNode, ClientKey, FixedPart, Instant, NodeHello, NodeNames, NodeWelcome, PeerId, Record,
+    Role, StatusState, WorkerStatus,
 };
 
 use super::event::Action;

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use wire::credit::{ChunkNeed, SLOTS_MAX, SLOTS_PER_CPU, WorkerCapacity};
+use wire::credit::{ChunkNeed, SLOTS_PER_CPU, WorkerCapacity};
+use wire::limit::SLOTS_MAX;
 use wire::record::RunLoad;
 use wire::result::ChunkResult;
 use wire::{ChunkRange, Duration, Instant, JobId, Resources};

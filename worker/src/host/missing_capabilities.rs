@@ -65,7 +65,7 @@ pub(crate) fn settle(mut missing_capabilities: Vec<MissingCapability>) -> Vec<Mi
             "this worker has no {} ({}), so {}. To fix that, {}",
             missing.capability.name(),
             missing.why,
-            missing.capability.consequence(),
+            job::consequence(missing.capability),
             missing.fix
         );
     }

@@ -19,7 +19,7 @@ use node::remove::remove_tree;
 use rustix::fs::{Access, access, ioctl_ficlone, statfs};
 use rustix::process::geteuid;
 use wire::NodeId;
-use wire::job::as_path;
+use wire::path::as_path;
 
 use super::subprocess;
 use crate::config::Config;

@@ -4,21 +4,20 @@
 //! specified, or refuses the job. Any other worker starts programs as itself, and so serves one
 //! account.
 
-use std::fs;
-use std::io;
 use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::Path;
 use std::sync::LazyLock;
+use std::{fs, io};
 
 use node::users;
 use rustix::process::geteuid;
 use sandbox::{CLUSTER_USER_HOME, CLUSTER_USER_NAME, Credentials};
 use wire::bytes_text;
 use wire::owner::{JobOwner, USER_ID_COUNT, USER_ID_FIRST, UserRefusal};
+use wire::path::as_path;
 
 use crate::config::Config;
 use crate::core::{JobDetails, JobUser};
-use wire::job::as_path;
 
 /// The home directory of the worker's own user, according to the user database.
 static OWN_HOME: LazyLock<Option<Vec<u8>>> = LazyLock::new(|| {
@@ -35,7 +34,7 @@ pub(crate) enum UserError {
     Foreign,
     #[error("the id {id} is not one that the cluster allocates")]
     NotAllocated { id: u32 },
-    #[error("this worker {}", refusal.text(owner))]
+    #[error("this worker {}", job::user_refusal(*refusal, owner))]
     Refused {
         refusal: UserRefusal,
         owner: JobOwner,
@@ -112,7 +111,7 @@ impl UserRules {
         let has_image = job.spec.inputs.image.is_some();
         let is_confined = has_image || self.has_sandbox && !job.spec.host.no_sandbox;
         let is_allocated = matches!(job.user, JobUser::Allocated(_));
-        if job.is_foreign && (job.spec.has_host_options() || !is_confined || !is_allocated) {
+        if job.is_foreign && (job::has_host_options(&job.spec) || !is_confined || !is_allocated) {
             return Err(UserError::Foreign);
         }
         if !self.is_root {

@@ -32,9 +32,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 use std::sync::Arc;
 
+use content::tree::{Entry, EntryState};
 use content::workspace::LayerEntry;
-use wire::tree::{Entry, EntryKind, EntryState, EntryTime};
-use wire::{FileId, JobId};
+use wire::{EntryKind, EntryTime, FileId, JobId};
 
 use super::input::{Attr, Content, InputTree};
 use super::listing::{Listing, PAGE_CHUNKS};

@@ -5,10 +5,10 @@ pub(crate) mod neighbours;
 use std::sync::Mutex;
 
 use content::WantedRange;
+use content::tree::{Entry, PACKED_SIZE_MAX, TreeError};
 use wire::limit::BLOCK_SIZE;
-use wire::tree::{Entry, EntryKind, EntryTime, PACKED_SIZE_MAX, TreeError};
 use wire::workspace::{ROWS_LAYER_PATH, SOFTWARE_LAYER_PATH};
-use wire::{FileId, Hash};
+use wire::{EntryKind, EntryTime, FileId, Hash};
 
 use crate::plan::workspace::TreeBytes;
 use neighbours::Neighbours;
@@ -63,7 +63,7 @@ impl Content {
 #[derive(Debug)]
 pub struct InputTree {
     pub(super) file: FileId,
-    pub(super) tree: wire::tree::Tree<TreeBytes>,
+    pub(super) tree: content::tree::Tree<TreeBytes>,
     /// Positions of the entries that are stored as files of their own.
     pub(super) large: Vec<u32>,
     role: LayerRole,
@@ -96,7 +96,7 @@ impl LayerRole {
 impl InputTree {
     /// Decodes and checks the stored file `file`.
     pub fn decode(file: FileId, bytes: TreeBytes) -> Result<Self, TreeError> {
-        let tree = wire::tree::Tree::decode(bytes)?;
+        let tree = content::tree::Tree::decode(bytes)?;
         let is_large =
             |entry: &Entry| entry.kind() == EntryKind::File && entry.length() > PACKED_SIZE_MAX;
         let large = tree
@@ -120,7 +120,7 @@ impl InputTree {
         bytes: TreeBytes,
         role: LayerRole,
     ) -> Result<Self, TreeError> {
-        let tree = wire::tree::Tree::decode_layer(bytes)?;
+        let tree = content::tree::Tree::decode_layer(bytes)?;
         Ok(Self {
             file,
             large: Vec::new(),
@@ -151,7 +151,7 @@ impl InputTree {
         })
     }
 
-    pub fn tree(&self) -> &wire::tree::Tree<TreeBytes> {
+    pub fn tree(&self) -> &content::tree::Tree<TreeBytes> {
         &self.tree
     }
 

@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
+use content::segment::Segment;
 use content::{Expected, Hasher, PlacedResult, compose_tree};
 use wire::limit::BLOCK_SIZE;
-use wire::record::ChunkRecord;
+use wire::record::{ChunkRecord, SegmentRecord};
 use wire::result::{Bundle, OutputEntry, OutputIndex};
-use wire::segment::{Segment, SegmentRecord};
 use wire::workspace::{OUTSIDE_RESULTS, is_outside_result};
 use wire::{ArraySpec, ChunkRange, EntryKind, FileAddress, FileId, Hash, JobId};
 

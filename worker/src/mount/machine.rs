@@ -12,10 +12,9 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use content::reads::{Access, BYTECODE_DIRECTORY};
 use rustix::io::Errno;
-use wire::reads::{Access, BYTECODE_DIRECTORY};
-use wire::tree::EntryKind;
-use wire::{Hash, JobId};
+use wire::{EntryKind, Hash, JobId};
 
 use super::inodes::ALIAS_BIT;
 use super::input::Attr;

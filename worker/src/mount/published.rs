@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use wire::tree::EntryTime;
+use wire::EntryTime;
 
 use super::input::{Content, InputTree};
 use super::listing::Listing;

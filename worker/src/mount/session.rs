@@ -17,9 +17,8 @@ use fuser::{
     ReplyOpen, ReplyStatfs, Request, Session, SessionACL,
 };
 use rustix::process::{getegid, geteuid};
-use wire::JobId;
 use wire::limit::MIB;
-use wire::tree::{EntryKind, EntryTime};
+use wire::{EntryKind, EntryTime, JobId};
 
 use super::files::{FileServer, ReadRequest};
 use super::inodes::{ENVIRONMENTS, JOBS, ROOT};

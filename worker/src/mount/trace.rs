@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, thread};
 
+use content::reads::Access;
 use wire::JobId;
-use wire::job::as_path;
-use wire::reads::Access;
+use wire::path::as_path;
 
 use super::inodes::{ALIAS_BIT, HOLLOW_NAME};
 use super::machine::MACHINE_BIT;

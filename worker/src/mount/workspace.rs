@@ -141,7 +141,7 @@ impl MountedWorkspace {
     }
 
     pub(super) fn denied(&self, path: &Path, is_directory: bool) -> InputError {
-        let command = self.spec.allow_command(path, is_directory);
+        let command = job::allow_command(&self.spec, path, is_directory);
         let action = if is_directory { "listed" } else { "sent" };
         InputError::lasting(format_args!(
             "{} was not {action}, because you have not allowed it. To allow it: {command}",

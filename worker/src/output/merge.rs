@@ -11,10 +11,11 @@ use std::sync::Arc;
 use std::thread;
 
 use content::PathPattern;
+use job::gang::rank_directory;
 use node::Outbox;
 use node::disk::free_bytes;
 use sandbox::{PackManifest, PackedFile};
-use wire::gang::{MemberEnd, rank_directory};
+use wire::gang::MemberEnd;
 use wire::result::Bundle;
 use wire::{Cause, Duration, FileAddress, bytes_text};
 
@@ -279,7 +280,7 @@ fn check_patterns(manifest: &mut PackManifest, patterns: &[Vec<u8>]) {
             .iter()
             .flat_map(|file| parents(&file.entry.name).chain([&file.entry.name[..]]));
         if !matcher
-            .is_ok_and(move |matcher| names.any(|name| matcher.matches(wire::job::as_path(name))))
+            .is_ok_and(move |matcher| names.any(|name| matcher.matches(wire::path::as_path(name))))
         {
             manifest.fail(format!("no output matches '{text}'"));
         }

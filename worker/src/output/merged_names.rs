@@ -6,10 +6,9 @@
 
 use std::collections::BTreeMap;
 
-use wire::Hash;
-use wire::gang::rank_directory;
+use job::gang::rank_directory;
 use wire::result::OutputEntry;
-use wire::tree::EntryKind;
+use wire::{EntryKind, Hash};
 
 /// Where an output is placed in the merged result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -17,11 +17,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::{fs, io, thread};
 
+use content::reads::{Read, ReadRecord};
 use content::{LocalIdentity, Outline, PutError, ReplicaAddress, Source, SourcePart};
 use node::Clock;
 use node::channel::{self, Outbox, RecvTimeoutError};
 use node::disk::free_bytes;
-use wire::reads::{Read, ReadRecord};
 use wire::record::StoredFile;
 use wire::result::{Bundle, ContentsFile};
 use wire::{Duration, ErrorCode, FileClass, FileId, Hash, Instant, JobId};

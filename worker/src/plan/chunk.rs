@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use content::PathPattern;
 use gang::Roster;
+use job::{ChunkHost, ChunkValues, PlaceholderValues, RowIdentity, RowUrl, TableRow};
 use sandbox::SLOT;
 use wire::JobId;
-use wire::job::{
-    ChunkHost, ChunkInput, ChunkValues, PlaceholderValues, RowIdentity, TableRow, as_path,
-};
+use wire::job::ChunkInput;
+use wire::path::as_path;
 use wire::stream::ClientStdin;
 
 use super::host::Host;
@@ -205,7 +205,7 @@ impl Chunk {
     /// Returns the inputs of the run's row that are the user's files rather than URLs.
     pub(crate) fn local_inputs(&self) -> impl Iterator<Item = &ChunkInput> {
         let inputs = self.job.spec.project.chunk_inputs.iter();
-        inputs.filter(|input| input.url_of(&self.values()).is_none())
+        inputs.filter(|input| RowUrl::of(input, &self.values()).is_none())
     }
 
     /// The patterns of `--output`. Values substituted into them match literally.

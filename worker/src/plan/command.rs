@@ -4,9 +4,11 @@ use std::ffi::{CStr, CString};
 use std::path::{Path, PathBuf};
 
 use image::Image;
+use job::{ChunkValues, WriteOrder};
 use sandbox::{NulByte, WORKER_EXECUTABLE, WORKER_NAME, c_string};
-use wire::job::{ChunkValues, JobSpec, WORK_DIRECTORY, as_path};
+use wire::job::{JobSpec, WORK_DIRECTORY};
 use wire::limit::NAME_SIZE_MAX;
+use wire::path::as_path;
 
 use super::error::PlanError;
 use super::places::path_bytes;
@@ -97,10 +99,11 @@ impl Command {
         for (_, cell) in &mut row.0 {
             *cell = planner.adjust_word(cell);
         }
-        let arguments = spec.command.arguments_with(&ChunkValues {
+        let values = ChunkValues {
             row: &row,
             ..chunk.values()
-        });
+        };
+        let arguments = values.arguments(&spec.command);
         let arguments = arguments.iter().map(|it| c_string(planner.adjust_word(it)));
 
         Ok(Self {
@@ -114,7 +117,7 @@ impl Command {
     /// Makes this worker's executable the program of a transfer.
     fn make_transfer(&mut self, spec: &JobSpec) -> Result<(), NulByte> {
         let mut words = vec![c_string(WORKER_NAME)?, c"transfer".into()];
-        match spec.write_order() {
+        match WriteOrder::of(spec) {
             // The transfer's remaining parameters are in its list of objects.
             Some(order) => {
                 words.push(c_string(&*spec.command.arguments[1])?);

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use image::{Image, User};
 use sandbox::{CLUSTER_USER_HOME, CONTAINER_GROUPS, Credentials, GROUPS, SLOT, USER_FILES};
-use wire::job::as_path;
+use wire::path::as_path;
 
 use super::error::PlanError;
 use super::mounts::Mounts;

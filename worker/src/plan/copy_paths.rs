@@ -10,10 +10,12 @@
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use job::without_dots;
 use sandbox::relocation::{MovedPath, Relocation};
 use sandbox::{WORKSPACE, c_path};
 use wire::EntryKind;
-use wire::job::{JobMount, JobSpec, MountKind, Project, WORK_DIRECTORY, as_path, without_dots};
+use wire::job::{JobMount, JobSpec, MountKind, Project, WORK_DIRECTORY};
+use wire::path::as_path;
 use wire::workspace::JobWorkspace;
 
 use super::places::{

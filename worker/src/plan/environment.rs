@@ -5,9 +5,10 @@ use std::os::unix::ffi::OsStrExt;
 
 use gang::Roster;
 use image::PATH_DEFAULT;
+use job::environment_variables::POOL_VARIABLES;
+use job::{LINE_COLUMN, column_variable};
 use sandbox::{CLUSTER_USER_HOME, NulByte, c_string};
-use wire::environment_variables::POOL_VARIABLES;
-use wire::job::{LINE_COLUMN, MountKind, column_variable};
+use wire::job::MountKind;
 use wire::resources::thousandths_text;
 
 use super::limits::Limits;
@@ -45,7 +46,7 @@ pub(super) fn variables(planner: &Planner<'_>, limits: &Limits) -> Result<Vec<CS
         variables.set(name.as_bytes(), value.as_bytes());
     }
     if let Some(roster) = &chunk.roster {
-        let own = planner.zg.join(wire::gang::AGENT_DIRECTORY);
+        let own = planner.zg.join(job::gang::AGENT_DIRECTORY);
         variables.search_last(&path_bytes(&own.join("bin")));
         for (name, value) in roster.variables(&own) {
             variables.set(name.as_bytes(), value.as_bytes());

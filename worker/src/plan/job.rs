@@ -3,6 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
+use job::{TemplateNames, WriteOrder};
 use sandbox::SLOT;
 use wire::SandboxLevel;
 use wire::job::{JobSpec, RESERVED_PATH};
@@ -209,8 +210,8 @@ fn has_chunk_inputs(spec: &JobSpec, workspace: Option<WorkspaceMode>) -> bool {
     );
     is_mounted && spec.cache.is_some()
         || spec.has_objects()
-        || spec.write_order().is_some()
-        || results.any(|result| result.varies(&spec.template_names()))
+        || WriteOrder::of(spec).is_some()
+        || results.any(|result| job::result_input::varies(result, &TemplateNames::of(spec)))
         || inputs.any(|it| it.to.is_some() || !has_all_rows)
 }
 

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::ffi::CString;
 use std::path::{Path, PathBuf};
 
+use job::{can_be_covered, is_in_tmp};
 use sandbox::{CopyOrder, InPlace, MACHINE, NulByte, SLOT, ShownDirectory, c_path, c_string};
-use wire::job::{
-    JobMount, MountKind, Project, ROOT_PATH, WORK_DIRECTORY, as_path, can_be_covered, is_in_tmp,
-};
+use wire::job::{JobMount, MountKind, Project, ROOT_PATH, WORK_DIRECTORY};
+use wire::path::as_path;
 use wire::workspace::JobWorkspace;
 
 use super::machine::MachineLayout;
@@ -180,7 +180,7 @@ fn roots<'a>(planner: &Planner<'a>, workspace: &'a JobWorkspace) -> Vec<(&'a Pat
         .filter(|path| *path != listed || !is_unused)
         .chain(in_place_directories(workspace))
         .any(|path| path.starts_with(listed) || listed.starts_with(path));
-    if !is_taken && can_be_covered(listed) && !planner.spec.has_host_options() {
+    if !is_taken && can_be_covered(listed) && !job::has_host_options(&planner.spec) {
         roots.retain(|(path, _)| *path != listed);
         roots.push((listed, home));
     }

@@ -8,7 +8,7 @@ use sandbox::{
     Credentials, NulByte, OuterArea, SLOT, SharedInputs, WORKSPACE, WorkingDirectory,
     WorkspaceAreas, c_path,
 };
-use wire::job::as_path;
+use wire::path::as_path;
 use wire::workspace::JobWorkspace;
 
 use super::job::WorkLayer;

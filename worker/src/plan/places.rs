@@ -4,7 +4,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use sandbox::WORKSPACE;
-use wire::job::{JobSpec, Project, as_path};
+use wire::job::{JobSpec, Project};
+use wire::path::as_path;
 use wire::workspace::JobWorkspace;
 
 /// True if the job's files are at other paths than on the user's computer. An image has the project

@@ -2,7 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use wire::job::{JobSpec, as_path};
+use wire::job::JobSpec;
+use wire::path::as_path;
 
 use super::chunk::Chunk;
 use super::copy_paths::CopyPaths;

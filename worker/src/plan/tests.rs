@@ -8,11 +8,10 @@ use std::sync::Arc;
 use gang::Roster;
 use image::{Engine, Image, User};
 use insta::assert_snapshot;
+use job::{LINE_COLUMN, TableRow};
 use sandbox::{Credentials, ShownDirectory, WorkspaceAreas};
 use wire::gang::{GangStart, MemberAddress};
-use wire::job::{
-    ChunkInput, Input, JobCache, JobMount, JobSpec, LINE_COLUMN, MountKind, STDIN_PATH, TableRow,
-};
+use wire::job::{ChunkInput, Input, JobCache, JobMount, JobSpec, MountKind, STDIN_PATH};
 use wire::stream::ClientStdin;
 use wire::workspace::{JobWorkspace, WorkspaceRoot};
 use wire::{ArraySpec, FileId, Hash, JobId, SandboxLevel};
@@ -367,7 +366,7 @@ impl Lines {
 
         let streams = &plan.streams;
         let stdin = streams.stdin.as_ref();
-        let stdin = stdin.map(|(files, path)| files.join(wire::job::as_path(path)));
+        let stdin = stdin.map(|(files, path)| files.join(wire::path::as_path(path)));
         self.show("streams.stdin", stdin);
         self.show("streams.connected", streams.connected);
         self.show("streams.stdin_file", &streams.stdin_file);

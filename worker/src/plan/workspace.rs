@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use content::workspace::{LayerEntry, NodeContent, Workspace, WorkspaceNode};
-use wire::job::as_path;
+use wire::path::as_path;
 use wire::workspace::JobWorkspace;
 
 /// The bytes of a stored tree, in memory or memory-mapped.

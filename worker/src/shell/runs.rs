@@ -77,7 +77,9 @@ impl Shell {
                 .expect("the image of a staged job is unpacked")
         });
 
-        let has_secrets = run.job.spec.command.needed_secrets().next().is_some();
+        let has_secrets = job::secret::needed_secrets(&run.job.spec.command)
+            .next()
+            .is_some();
         run.proof = has_secrets.then(|| self.core.proof_for(index)).flatten();
         let needs_files = lacks_row
             || run.inputs != run.job.id

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use content::reads::ReadRecord;
+use job::TableRow;
 use sandbox::SharedInputs;
-use wire::job::TableRow;
-use wire::reads::ReadRecord;
 use wire::secret::{AssignmentProof, SecretValues};
 
 use super::reuse::CacheMiss;

@@ -4,10 +4,10 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::Arc;
 
+use content::tree::Tree;
 use content::{Wanted, WantedRange, hash_bytes};
 use wire::job::Input;
-use wire::tree::{EntryKind, EntryTime, Tree};
-use wire::{FileAddress, FileId, Hash};
+use wire::{EntryKind, EntryTime, FileAddress, FileId, Hash};
 
 use crate::core::JobDetails;
 use crate::host::directory::place_of;

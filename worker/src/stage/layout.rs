@@ -2,7 +2,8 @@
 
 use std::os::unix::ffi::OsStrExt;
 
-use wire::job::{MountKind, ROOT_PATH, as_path};
+use wire::job::{MountKind, ROOT_PATH};
+use wire::path::as_path;
 use wire::workspace::JobWorkspace;
 
 use super::input_file::{InputFile, input_path};

@@ -5,15 +5,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use content::tree::TreeFile;
 use node::channel::{self, Inbox, Outbox};
 use wire::query::{
     AnyQuery, CheckShown, CheckStored, FileVerdicts, GetJob, ListChunks, ListPartialOutputs,
     ListSegments, Paging, TypedQuery,
 };
-use wire::record::{ChunkRecord, JobRecord};
+use wire::record::{ChunkRecord, JobRecord, SegmentRecord};
 use wire::result::Bundle;
-use wire::segment::SegmentRecord;
-use wire::tree::TreeFile;
 use wire::{DecodeError, ErrorCode, FileId, JobId};
 
 use crate::core::{JobDetails, Refusal};

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use content::segment::Segment;
 use wire::query::{ListChunks, Paging};
-use wire::record::{ChunkRecord, JobRecord};
+use wire::record::{ChunkRecord, JobRecord, SegmentRecord};
 use wire::result::Bundle;
-use wire::segment::{Segment, SegmentRecord};
 use wire::{ChunkState, FileAddress, JobId};
 
 use super::masters::MasterQueries;

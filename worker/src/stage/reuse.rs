@@ -10,9 +10,11 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use content::reads::{Access, Read, ReadRecord};
+use job::ObjectList;
 use sandbox::{AsUser, Credentials};
-use wire::job::{CacheMark, JobCache, ObjectList, as_path};
-use wire::reads::{Access, Read, ReadRecord};
+use wire::job::{CacheMark, JobCache};
+use wire::path::as_path;
 use wire::result::Bundle;
 use wire::{ChunkState, Hash, JobId};
 

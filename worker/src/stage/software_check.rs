@@ -3,7 +3,9 @@
 
 use std::path::Path;
 
-use wire::job::{JobSpec, SystemPython, as_path, is_system_software};
+use job::is_system_software;
+use wire::job::{JobSpec, SystemPython};
+use wire::path::as_path;
 
 use crate::plan::job::JobPlan;
 

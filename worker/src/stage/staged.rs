@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use content::tree::Tree;
+use job::{ObjectList, RowError, RowIdentities, TableRow, piece_of};
 use sandbox::SharedInputs;
-use wire::job::{JobTable, ObjectList, RowIdentities, TableRow, piece_of};
-use wire::tree::{EntryTime, Tree};
+use wire::EntryTime;
+use wire::job::JobTable;
 
 use super::reuse::{CachedJob, CachedRun};
 use super::software_check::Unfit;
@@ -52,9 +54,13 @@ impl StagedJob {
 
     /// Returns the row of a chunk, unless that has to be fetched.
     pub(crate) fn row(&self, table: &JobTable, number: u64) -> Option<TableRow> {
-        let read =
-            |position, piece| piece_of(self.factors.get(&position).ok_or_else(String::new)?, piece);
-        table.row(number, read).ok()
+        let read = |position, piece| {
+            piece_of(
+                self.factors.get(&position).ok_or(RowError::TooShort)?,
+                piece,
+            )
+        };
+        TableRow::read(table, number, read).ok()
     }
 
     /// Describes a run of the job for the reuse of results. `None` unless the job is cached.

@@ -6,11 +6,11 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::{fs, io};
 
+use job::WriteOrder;
+use job::store::STORES_VARIABLE;
 use node::remove::remove_tree;
 use sandbox::SharedInputs;
-use wire::JobId;
-use wire::store::STORES_VARIABLE;
-use wire::tree::EntryTime;
+use wire::{EntryTime, JobId};
 
 use super::chunk_run::ChunkRun;
 use super::input_file::InputFile;
@@ -318,7 +318,7 @@ impl Stager {
     /// workspace. They are the same on all kinds of workers.
     fn chunk_inputs(&self, run: &ChunkRun) -> Result<Vec<InputFile>, InputError> {
         let staged = &run.staged;
-        if let Some(order) = run.job.spec.write_order() {
+        if let Some(order) = WriteOrder::of(&run.job.spec) {
             return self.results.put_inputs(run, order, &staged.identities);
         }
 

@@ -5,10 +5,10 @@ use std::io::{Read, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use content::tree::{SIZE_MAX, Tree};
 use content::{Expected, Hasher, NeededData, Wanted};
 use node::disk::free_bytes;
 use wire::limit::BLOCK_SIZE;
-use wire::tree::{SIZE_MAX, Tree};
 use wire::{ChunkRange, Duration, FileId, Hash, JobId};
 
 use super::cache::Cache;

@@ -240,7 +240,7 @@ impl Connection {
 
     /// Sets a secret of this account.
     pub fn set_secret(&mut self, secret: NewSecret) -> Result<(), ClientError> {
-        secret.check().map_err(ClientError::Request)?;
+        job::secret::check_secret(&secret)?;
         self.change_access(&AccessChange::SetSecret(secret))
             .map(drop)
     }

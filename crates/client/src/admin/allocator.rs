@@ -1,4 +1,4 @@
-//! The requests and queries that an allocator sends to the masters. See `wire/src/allocator.rs`.
+//! The requests and queries that an allocator sends to the masters. See `wire/src/cluster/allocator.rs`.
 
 use wire::JobId;
 use wire::allocator::{AllocatorPlan, AllocatorRecord, WorkerDemand};

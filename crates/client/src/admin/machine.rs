@@ -3,8 +3,7 @@
 //! The record of a server's master lists the keys of the server's other processes. Servers and
 //! workers are named after their machine by default, as `NAME-master` and `NAME-worker`.
 
-use wire::health::DiskState;
-use wire::record::NodeRecord;
+use wire::record::{DiskState, NodeRecord};
 use wire::{AccountId, ClientKey, KeyKind, NodeState, Role};
 
 use crate::{ClientError, Connection};

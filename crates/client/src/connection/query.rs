@@ -52,10 +52,10 @@ impl Connection {
         }
     }
 
-    /// Finds a node by its name or its uuid, as `wire::select_nodes` describes.
+    /// Finds a node by its name or its uuid, as `job::select_nodes` describes.
     pub fn find_node(&mut self, word: &str) -> Result<NodeRecord, ClientError> {
         let nodes = self.nodes()?;
-        let found = wire::select_nodes(&nodes, word, self.own_account()?);
+        let found = job::select_nodes(&nodes, word, self.own_account()?);
 
         let (code, detail) = match found[..] {
             [node] => return Ok(node.clone()),

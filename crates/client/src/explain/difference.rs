@@ -25,7 +25,7 @@ pub fn changed_variables(earlier: &JobDraft, new: &JobDraft) -> Vec<String> {
 
     let names = changed
         .into_iter()
-        .filter(|it| !wire::environment_variables::is_ours(it));
+        .filter(|it| !job::environment_variables::is_ours(it));
     names.map(|name| format!("${}", printable(name))).collect()
 }
 

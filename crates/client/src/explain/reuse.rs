@@ -5,9 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use content::reads::{Access, Read, ReadRecord};
+use job::{RowIdentities, RowIdentity, TableRow, TemplateNames};
 use serde_json::{Value, json};
-use wire::job::{RowIdentities, RowIdentity, TableRow, as_path};
-use wire::reads::{Access, Read, ReadRecord};
+use wire::path::as_path;
 use wire::record::JobRecord;
 use wire::result::ChunkResult;
 use wire::stream::ClientStdin;
@@ -400,8 +401,8 @@ impl JobComparison {
             return Some(format!("{{{column}}} of {name}"));
         }
 
-        let names = spec.template_names();
-        let has_number = spec.templates().any(|text| names.has_number(text));
+        let names = TemplateNames::of(spec);
+        let has_number = job::templates(spec).any(|text| names.has_number(text));
         (has_number && earlier.number != number).then(|| format!("{{#}} of {name}"))
     }
 
@@ -440,7 +441,7 @@ fn changed_option(earlier: &JobDraft, new: &JobDraft) -> Option<String> {
             "the path of the program",
         ),
         (
-            before.keyed_workspace() != now.keyed_workspace(),
+            job::keyed_workspace(before) != job::keyed_workspace(now),
             "the directories around the project",
         ),
         (before.host != now.host, "the sandbox"),

@@ -1,10 +1,11 @@
 //! Explains why the chunks of a job are waiting.
 
+use job::looks_private;
 use wire::allocator::{AllocatorPlan, AllocatorRecord};
 use wire::change::JobStep;
 use wire::explanation::{Explanation, Obstacle, PausedWorker, RefusingWorker};
 use wire::record::{JobRecord, NodeRecord, StatusRecord};
-use wire::workspace::{FileRequest, looks_private};
+use wire::workspace::FileRequest;
 use wire::{
     ChunkState, DependencyKind, Duration, ExplainJob, FixedPart, JobId, JobState, NodeState,
     Record, Role, ToClient,
@@ -185,7 +186,7 @@ impl Connection {
             Some(FileRequest::Content(path)) => format!(
                 "chunks wait for {} from {computer}. {restart}. If the file needs your consent: {}",
                 wire::bytes_text(&oldest.path),
-                workspace.allow_command(path, !looks_private(path))
+                job::allow_command(&workspace, path, !looks_private(path))
             ),
             Some(FileRequest::Lookup(path)) => format!(
                 "chunks wait for {computer} to look up {}. {restart}",

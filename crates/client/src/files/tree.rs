@@ -12,11 +12,11 @@ mod walk;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use content::tree::{Entry, SIZE_MAX, Tree, TreeFile};
 use content::{
     DirectoryEntry, DirectoryHandle, Source, StoredRange, WriteTree, finish_entry, hash_bytes,
     write_entry, write_tree,
 };
-use wire::tree::{Entry, SIZE_MAX, Tree, TreeFile};
 use wire::{FileAddress, FileId, Hash};
 
 use super::batch::{BatchFile, Found, Staged, Trust};

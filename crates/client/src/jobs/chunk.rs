@@ -7,9 +7,9 @@
 use std::collections::BTreeMap;
 
 use content::StoredRange;
+use content::segment::Segment;
 use wire::query::{ListChunks, ListPartialOutputs, ListSegments, Page, Paging};
-use wire::record::ChunkRecord;
-use wire::segment::{Segment, SegmentRecord};
+use wire::record::{ChunkRecord, SegmentRecord};
 use wire::{ChunkRange, ChunkState, JobId};
 
 use crate::{ClientError, Connection};

@@ -138,7 +138,7 @@ impl JobDraft {
             spec: &[],
             additions: &[],
         };
-        self.spec.check(&body, self.chunk_count()?)?;
+        job::check_spec(&self.spec, &body, self.chunk_count()?)?;
 
         let size = size_of::<wire::layout::SubmitJob>()
             + JobBody::encode(&self.program, &self.inputs, &self.spec).len();

@@ -4,17 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use content::reads::BYTECODE_DIRECTORY;
+use content::tree::{Entry, EntryState, Tree};
 use content::workspace::{NodeContent, Workspace};
-use wire::job::{
-    CHUNK_FILES_PATH, ChunkInput, ChunkValues, FilePlace, JobSpec, PlaceholderValues, as_path,
-};
+use job::{ChunkValues, FilePlace, PlaceholderValues};
+use wire::job::{CHUNK_FILES_PATH, ChunkInput, JobSpec};
+use wire::path::as_path;
 use wire::query::RequestFiles;
-use wire::reads::BYTECODE_DIRECTORY;
 use wire::record::JobRecord;
-use wire::tree::{Entry, EntryState, EntryTime, Tree};
 use wire::workspace::{WorkspaceUpdate, WorkspaceUpload};
 use wire::{
-    EntryKind, ErrorCode, ExtendWorkspace, FileAddress, FileId, FixedPart, Hash, JobId, Record,
+    EntryKind, EntryTime, ErrorCode, ExtendWorkspace, FileAddress, FileId, FixedPart, Hash, JobId,
+    Record,
 };
 
 use crate::{ClientError, Connection, JobDraft, LoadedTable};
@@ -106,7 +107,7 @@ impl SentFiles {
         for (path, _) in self.paths_of_chunk(index)? {
             let shown = path.as_os_str().as_bytes();
             if let Some(tree) = &self.chunk_files {
-                let key = self.spec.project.locate(self.submit_dir(), &path).key();
+                let key = FilePlace::of(&self.spec.project, self.submit_dir(), &path).key();
                 let at = tree.find_path(key.as_os_str().as_bytes());
                 contents.extend(
                     at.into_iter()
@@ -134,7 +135,7 @@ impl SentFiles {
     pub fn stored_hash(&self, path: &Path) -> Option<Hash> {
         let seen = match &self.chunk_files {
             Some(tree) => {
-                let key = self.spec.project.locate(self.submit_dir(), path).key();
+                let key = FilePlace::of(&self.spec.project, self.submit_dir(), path).key();
                 let position = tree.find_path(key.as_os_str().as_bytes())?;
                 seen_as(tree, &tree.entries()[position])
             }
@@ -210,7 +211,7 @@ impl SentFiles {
             .ok()?
             .iter()
             .any(|(path, input)| {
-                let place = self.spec.project.locate(self.submit_dir(), path);
+                let place = FilePlace::of(&self.spec.project, self.submit_dir(), path);
                 input.to.is_none() && key.starts_with(place.key())
             });
         let (tree, path) = match &self.chunk_files {

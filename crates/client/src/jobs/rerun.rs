@@ -58,7 +58,7 @@ impl Connection {
         first.start_at_once();
         self.wait_for_results(&mut first, job)?;
         // The old job's canceled runs may still be using the same paths.
-        if job.counts.stopping > 0 && first.spec.shares_paths() {
+        if job.counts.stopping > 0 && job::shares_paths(&first.spec) {
             let stopped = wire::job::Dependency::on(wire::DependencyKind::Any, job.job);
             first.spec.start.after.push(stopped);
         }
@@ -152,7 +152,9 @@ impl Connection {
     ) -> Result<(), ClientError> {
         for result in draft.spec.inputs.results.clone() {
             let parent = self.job_by_id(result.job)?;
-            for dependency in result.dependencies(&parent.array, &draft.spec.array) {
+            for dependency in
+                job::result_input::dependencies(&result, &parent.array, &draft.spec.array)
+            {
                 let after = &mut draft.spec.start.after;
                 if !parent.state.is_terminal() && !after.contains(&dependency) {
                     after.push(dependency);

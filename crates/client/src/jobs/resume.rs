@@ -6,10 +6,10 @@
 
 use std::collections::BTreeMap;
 
+use content::segment::Segment;
 use wire::change::JobStep;
 use wire::limit::RESULTS_MAX;
 use wire::record::{ChunkRecord, JobRecord};
-use wire::segment::Segment;
 use wire::{AdoptResults, ArraySpec, ChunkRange, ChunkSet, ChunkState, FixedPart};
 
 use crate::{ClientError, Connection, GraphDraft, JobDraft, Resumption, Submitted, array_text};

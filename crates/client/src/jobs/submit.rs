@@ -1,13 +1,13 @@
 //! Submits jobs, and reads their definitions back.
 
 use std::collections::BTreeMap;
-use wire::Duration;
+
+use job::{JobDemand, JobShape, WAIT_HINT, WorkerFacts, WorkerKind};
 use wire::job::{JobBody, JobSpec};
-use wire::job::{JobDemand, JobShape, WAIT_HINT};
 use wire::query::{DefinitionPlace, GetDefinition};
 use wire::record::JobRecord;
 use wire::stream::ClientStdin;
-use wire::{ErrorCode, FileAddress, JobId, Message, NodeState, Role, ToClient};
+use wire::{Duration, ErrorCode, FileAddress, JobId, Message, NodeState, Role, ToClient};
 
 use crate::{ClientError, Connection, JobDraft};
 
@@ -90,7 +90,9 @@ impl Connection {
         let workers = nodes
             .iter()
             .filter(|node| node.role == Role::Worker && node.state != NodeState::Lost);
-        let workers: Vec<_> = workers.map(|node| (node, node.kind())).collect();
+        let workers: Vec<_> = workers
+            .map(|node| (node, WorkerKind::of_node(node)))
+            .collect();
 
         let uses_pools = drafts
             .iter()
@@ -117,7 +119,11 @@ impl Connection {
                 time_limit,
                 pools,
             };
-            let connected = || workers.iter().map(|(node, kind)| node.facts(kind, now));
+            let connected = || {
+                workers
+                    .iter()
+                    .map(|(node, kind)| WorkerFacts::of_node(node, kind, now))
+            };
             let fitting = connected().filter(|worker| demand.fits(*worker)).count();
             let too_few = demand.missing_workers(fitting);
             if demand.refusal(connected()).is_none() && too_few.is_none() {
@@ -127,10 +133,12 @@ impl Connection {
             let planned: Vec<_> = self
                 .allocators(None)?
                 .into_iter()
-                .filter(|it| it.counts(demand.shape))
-                .map(|it| (it.kind(), it))
+                .filter(|it| demand.shape.counts_for(it))
+                .map(|it| (WorkerKind::of_allocator(&it), it))
                 .collect();
-            let planned = planned.iter().map(|(kind, it)| it.facts(kind));
+            let planned = planned
+                .iter()
+                .map(|(kind, it)| WorkerFacts::of_allocator(it, kind));
             let too_few = too_few.filter(|_| !planned.clone().any(|it| demand.fits(it)));
             if let Some(why) = demand.refusal(connected().chain(planned)).or(too_few) {
                 return Err(ClientError::Refused {

@@ -1,8 +1,9 @@
 //! The table of a job with all its stored factors, so that any row can be looked up.
 
-use wire::job::{FactorRows, JobSpec, JobTable, RowIdentities, TableFactor, TableRow, piece_of};
+use content::tree::Tree;
+use job::{RowIdentities, TableRow, piece_of};
+use wire::job::{FactorRows, JobSpec, JobTable, TableFactor};
 use wire::record::JobRecord;
-use wire::tree::Tree;
 use wire::{ErrorCode, FileAddress};
 
 use crate::{ClientError, Connection, JobDraft};
@@ -18,13 +19,13 @@ impl LoadedTable {
     /// The row of the chunk with this number. Empty if the job has no table.
     pub fn row(&self, number: u64) -> Result<TableRow, ClientError> {
         let read = |position: usize, piece| piece_of(&self.stored[position], piece);
-        self.table.row(number, read).map_err(ClientError::Protocol)
+        Ok(TableRow::read(&self.table, number, read)?)
     }
 
     /// Examines the whole table, so that the identity of each row can be computed.
     pub fn identities(&self) -> Result<RowIdentities, ClientError> {
         let read = |position: usize, piece| piece_of(&self.stored[position], piece);
-        RowIdentities::find(&self.table, read).map_err(ClientError::Protocol)
+        Ok(RowIdentities::find(&self.table, read)?)
     }
 
     /// The name of the chunk with this number, if it has a row.

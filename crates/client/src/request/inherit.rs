@@ -93,7 +93,7 @@ impl Connection {
             }
 
             let array = request.chunks(&table);
-            table.check_array(&array)?;
+            job::check_array(&table, &array)?;
             let own = self.load_rows(table, &inputs, referents)?;
             let earlier = self.load_rows(parent.table.to_table()?, &parent.inputs, referents)?;
             if let Some(why) = first_mismatch(&earlier, &own, &array)? {

@@ -1,9 +1,9 @@
 //! The inputs of a request: stored files, and results of other jobs, which may not exist yet.
 
 use content::PathPattern;
+use job::TemplateNames;
 use wire::job::{
     IMAGE_PATH, Input, JobSpec, PROGRAM_PATH, ResultChunks, ResultInput, ResultTable, STDIN_PATH,
-    TemplateNames,
 };
 use wire::{ArraySpec, DependencyKind, FileAddress, JobId};
 
@@ -223,7 +223,7 @@ impl Sources {
 }
 
 fn local_path(field: &str, word: &Text) -> ClientError {
-    if wire::job::is_url(&word.0) {
+    if job::is_url(&word.0) {
         return ClientError::local_form(
             field,
             format!("the URL {word}"),
@@ -383,7 +383,7 @@ impl<'a> FutureResults<'a> {
         table: Option<&ParentTable>,
         is_listed: bool,
     ) -> Result<(), ClientError> {
-        let mut input = self.input(parent, &spec.template_names())?;
+        let mut input = self.input(parent, &TemplateNames::of(spec))?;
         if input.chunks.has_directories(&parent.array) {
             input.names = table.map(|table| table.names.clone());
         }
@@ -407,7 +407,7 @@ impl<'a> FutureResults<'a> {
         let awaits_end = after
             .iter()
             .any(|after| after.is_on(parent.job) && after.kind != DependencyKind::Each);
-        for dependency in input.dependencies(&parent.array, &spec.array) {
+        for dependency in job::result_input::dependencies(&input, &parent.array, &spec.array) {
             if !is_settled && !awaits_end && !after.contains(&dependency) {
                 after.push(dependency);
             }

@@ -2,8 +2,9 @@
 
 use std::collections::btree_map::Entry;
 
+use job::is_url;
 use ledger::Name;
-use wire::job::{JobSpec, is_url};
+use wire::job::JobSpec;
 use wire::query::{ListCachedJobs, Paging};
 use wire::{FileAddress, JobId};
 

@@ -4,8 +4,8 @@
 
 use std::ops::Range;
 
+use job::{Substitute, TemplateNames, column_variable};
 use wire::bytes_text;
-use wire::job::{Substitute, TemplateNames, column_variable};
 
 /// A shell construct that has been opened and not yet closed.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -3,9 +3,10 @@
 //! Both directions name every field of the request and of the spec, so a new field does not compile
 //! until both handle it.
 
+use job::{TemplateNames, is_url};
 use wire::job::{
     ChunkLimits, HostAccess, Invocation, JobCache, JobInputs, JobOutputs, JobPayment, JobSpec,
-    JobTable, Project, Requirements, RetryPolicy, StartRules, TemplateNames, Variables, is_url,
+    JobTable, Project, Requirements, RetryPolicy, StartRules, Variables,
 };
 use wire::stream::ClientStdin;
 use wire::{ArraySpec, JobId};
@@ -43,6 +44,7 @@ impl JobRequest {
             get,
             merge,
             withholds_stdin,
+            slurm,
             array: _,
             jobs: _,
             table,
@@ -148,6 +150,7 @@ impl JobRequest {
                     .filter(|path| !path.is_empty()),
                 is_noop: noop,
                 is_shell: shell.is_some(),
+                is_of_slurm: slurm,
                 secrets: secret.into_iter().collect(),
                 stores: stores.into_iter().collect(),
             },
@@ -293,6 +296,7 @@ impl JobRequest {
             submit_dir,
             is_noop,
             is_shell,
+            is_of_slurm,
             secrets,
             stores,
         } = command;
@@ -349,7 +353,7 @@ impl JobRequest {
         } = start;
 
         let standard = JobSpec::default();
-        let names = draft.spec.template_names();
+        let names = TemplateNames::of(&draft.spec);
         let mut env = environment;
         for value in env.values_mut() {
             *value = names.escape(value);
@@ -382,6 +386,7 @@ impl JobRequest {
                 .flat_map(|cache| cache.in_place_inputs.iter().cloned().map(Text))
                 .collect(),
             withholds_stdin: client_stdin != ClientStdin::Unused,
+            slurm: is_of_slurm,
             places: unless(project, Project::default()).map(ProjectRequest::from),
             uses,
             // Set it even if it is empty. Otherwise `zg` would fill in its own directory.

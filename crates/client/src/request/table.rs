@@ -2,10 +2,11 @@
 //! they were written.
 
 use clap::{ArgMatches, Args, Command, FromArgMatches};
+use job::{FILE_COLUMN, LINE_COLUMN, replace};
 use schemars::{JsonSchema, Schema};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
-use wire::job::{FILE_COLUMN, FactorRows, JobTable, LINE_COLUMN, TableFactor, replace};
+use wire::job::{FactorRows, JobTable, TableFactor};
 
 use super::value::Text;
 use crate::ClientError;
@@ -256,9 +257,7 @@ impl TableSources {
                 .map(TableSource::to_factor)
                 .collect::<Result<_, _>>()?,
         };
-        table
-            .check()
-            .map_err(|why| ClientError::field("table", why))?;
+        job::check_table(&table).map_err(|why| ClientError::field("table", why))?;
         Ok(table)
     }
 }

@@ -12,10 +12,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use content::{DirectoryEntry, DirectoryHandle, Hasher, hash_bytes};
-use wire::job::as_path;
-use wire::tree::EntryTime;
+use wire::path::as_path;
 use wire::workspace::OUTSIDE_RESULTS;
-use wire::{EntryKind, Hash};
+use wire::{EntryKind, EntryTime, Hash};
 
 use super::listing::ResultEntry;
 use crate::files::hash_index::FileStamp;
@@ -297,9 +296,9 @@ fn hash_of(result: &ResultEntry) -> Hash {
 mod tests {
     use std::os::unix::fs::symlink;
 
+    use content::tree::{EntryState, Tree, TreeWriter};
     use wire::job::JobSpec;
     use wire::result::OutputEntry;
-    use wire::tree::{EntryState, Tree, TreeWriter};
 
     use super::*;
     use crate::LoadedTable;

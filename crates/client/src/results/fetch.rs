@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::thread;
 
 use content::{DirectoryEntry, Hasher, RangeCheck, StoredRange, hash_bytes};
-use wire::job::as_path;
+use wire::path::as_path;
 use wire::{EntryKind, ErrorCode, Hash};
 
 use super::destination::{Destination, Replacement};

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use wire::job::{
-    JobSpec, ResultLayout, RowIdentities, TemplateNames, as_path, check_path, split_template,
-};
+use job::{ResultLayout, RowIdentities, TemplateNames, split_template};
+use wire::job::JobSpec;
+use wire::path::{as_path, check_path};
 use wire::record::JobRecord;
 use wire::{ArraySpec, ErrorCode, ResultNaming, bytes_text};
 

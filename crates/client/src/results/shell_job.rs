@@ -2,8 +2,10 @@
 //! chunk's inputs and environment variables, and the files that the chunk left behind.
 
 use content::{Source, SourcePart, temporary_file};
-use wire::job::{RetryPolicy, STDIN_PATH, as_path};
+use job::TemplateNames;
+use wire::job::{RetryPolicy, STDIN_PATH};
 use wire::limit::INPUTS_MAX;
+use wire::path::as_path;
 use wire::record::JobRecord;
 use wire::stream::ClientStdin;
 use wire::{EntryKind, bytes_text};
@@ -139,7 +141,7 @@ fn replace_command(draft: &mut JobDraft, mut command: Vec<Vec<u8>>) {
         command.insert(0, b"shell".to_vec());
     }
 
-    let names = spec.template_names();
+    let names = TemplateNames::of(spec);
     spec.command.arguments = command.iter().map(|word| names.escape(word)).collect();
     spec.command.is_shell = false;
     spec.command.is_noop = false;

@@ -7,8 +7,9 @@
 use std::collections::BTreeMap;
 
 use wire::limit::{BLOCK_SIZE, MIB};
-use wire::tree::{Entry, TreeFile};
 use wire::{FileAddress, FileId, Hash};
+
+use crate::tree::{Entry, TreeFile};
 
 /// The largest gap between two ranges, in bytes, that is fetched too in order to save a request.
 const GAP_MAX: u64 = 16 * 1024;

@@ -169,11 +169,7 @@ impl WorkspaceSource {
         draft.spec.inputs.client_stdin = ClientStdin::Socket;
 
         let command = &mut draft.spec.command;
-        command.arguments = self
-            .command
-            .iter()
-            .map(wire::job::escape_placeholders)
-            .collect();
+        command.arguments = self.command.iter().map(job::escape_placeholders).collect();
         for (name, value) in &self.variables {
             match value {
                 Some(value) => command

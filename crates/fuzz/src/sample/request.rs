@@ -138,7 +138,7 @@ fn job_changes(job: JobId) -> Vec<Vec<u8>> {
     }
 
     let record = a_finished_chunk(0, a_result());
-    let earlier = segment::Segment {
+    let earlier = content::segment::Segment {
         job: J1,
         records: vec![record],
     }

@@ -1,12 +1,12 @@
 //! The replicated state: random entries, and damaged valid ones.
 
 use fuzz::{Plan, sample};
-use master::core::entry::Cancel;
 use master::core::entry::{
-    EpochGrant, Expiry, RunningRange, creation_frame, from_account, tick_frame,
+    Cancel, EpochGrant, Expiry, RunningRange, creation_frame, from_account, tick_frame,
 };
+use master::core::log;
 use master::core::state::State;
-use wire::{ChunkRange, WallTime, log};
+use wire::{ChunkRange, WallTime};
 
 use crate::for_each_plan;
 

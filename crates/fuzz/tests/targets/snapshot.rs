@@ -2,8 +2,8 @@
 
 use fuzz::{Plan, memory};
 use master::core::state::State;
-use master::core::{decode_snapshot, encode_snapshot};
-use wire::{WallTime, log};
+use master::core::{decode_snapshot, encode_snapshot, log};
+use wire::WallTime;
 
 use crate::apply::{a_state, requests};
 use crate::for_each_plan;

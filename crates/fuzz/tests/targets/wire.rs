@@ -2,22 +2,22 @@
 
 use std::fmt::Debug;
 
+use content::tree::{Tree, TreeWriter};
 use fuzz::{Plan, memory, sample};
+use job::{ChunkValues, PlaceholderValues, TableRow, replace};
+use master::core::log;
 use wire::change::AccessChange;
 use wire::event::LogEvent;
-use wire::job::{
-    ChunkValues, JobAdditions, JobBody, JobControl, JobSpec, PlaceholderValues, TableRow, replace,
-};
+use wire::job::{JobAdditions, JobBody, JobControl, JobSpec};
 use wire::query::AnyQuery;
 use wire::record::{
     self, ChunkItem, ChunkRecord, FileRecord, JobRecord, NodeInputs, NodeRecord, StatusRecord,
     StoredFile,
 };
 use wire::result::{OutputEntry, OutputIndex};
-use wire::tree::{EntryKind, Tree, TreeWriter};
 use wire::{
-    ArraySpec, ChunkSet, ChunkState, DecodeError, DependencyKind, Hash, Message, NodeId, Reader,
-    Record, WallTime, Writer, log, run, running,
+    ArraySpec, ChunkSet, ChunkState, DecodeError, DependencyKind, EntryKind, Hash, Message, NodeId,
+    Reader, Record, WallTime, Writer, run, running,
 };
 
 use crate::for_each_plan;
@@ -97,7 +97,7 @@ fn read_job(body: &[u8], program_length: u64, num_input_files: u64, chunk_count:
     let again =
         JobBody::decode(&whole, program_length, num_input_files).expect("encoded jobs are valid");
     assert_eq!(again.submitted_spec().as_ref(), Ok(&spec));
-    let is_valid = spec.check(&parts, chunk_count).is_ok();
+    let is_valid = job::check_spec(&spec, &parts, chunk_count).is_ok();
     for chunk in [0, 1, chunk_count.wrapping_sub(1)] {
         let number = spec.array.number(chunk);
         if is_valid && chunk < chunk_count {

@@ -11,7 +11,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 use rustix::io::Errno;
 use wire::Instant;
-use wire::job::as_path;
+use wire::path::as_path;
 
 /// The time of an event is known to within this, unless the agent has to wait for a CPU.
 const RESOLUTION: Timespec = Timespec {

@@ -6,7 +6,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
 use wire::Instant;
-use wire::job::as_path;
+use wire::path::as_path;
 
 use crate::message::{Change, Complaint, EntryState};
 

@@ -4,17 +4,16 @@
 //! directories, and others are added when any member has written to them.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::io;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fs, io};
 
 use rustix::fs::inotify::ReadFlags;
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 use wire::Instant;
-use wire::job::as_path;
+use wire::path::as_path;
 
 use super::events::{Event, EventQueue};
 use super::history::{History, below};

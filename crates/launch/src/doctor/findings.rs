@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use client::quantity::{age_text, size_text};
 use node::dial::Dialed;
-use wire::health::{DiskState, Upkeep, VERSION};
-use wire::record::{JobRecord, NodeRecord, StatusRecord};
+use wire::health::{Upkeep, VERSION};
+use wire::record::{DiskState, JobRecord, NodeRecord, StatusRecord};
 use wire::{NodeId, NodeState, Role, WallTime};
 
 use super::probe::ClusterProbe;

@@ -1,6 +1,6 @@
 //! Runs a self-test job on each selected worker, checks its results, and removes it.
 //!
-//! `wire::job::JobSpec::self_test` explains why it starts even on a busy worker.
+//! `job::self_test` explains why it starts even on a busy worker.
 
 use std::collections::BTreeMap;
 use std::thread;
@@ -9,7 +9,7 @@ use client::report::Failure;
 use client::{
     ClientError, Connection, JobDraft, PartialOutputChoice, ResultSelector, result_pages,
 };
-use wire::job::{JobSpec, SELF_TEST_CREATED, SELF_TEST_INPUT};
+use job::{SELF_TEST_CREATED, SELF_TEST_INPUT};
 use wire::record::{JobRecord, NodeRecord};
 use wire::{
     Duration, EntryKind, ErrorCode, FileId, Instant, JobId, JobState, NodeId, OutputStream,
@@ -112,7 +112,7 @@ impl SelfTests<'_> {
     }
 
     fn submit<'a>(&mut self, candidate: &'a NodeRecord) -> Result<Running<'a>, ClientError> {
-        let mut spec = JobSpec::self_test(&candidate.full_name());
+        let mut spec = job::self_test(&candidate.full_name());
         spec.project.is_copy = candidate.offer.copies_workspaces;
         let draft = JobDraft {
             job: self.connection.new_job_id(None)?,

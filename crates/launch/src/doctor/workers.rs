@@ -6,8 +6,7 @@ use client::admin::machine::state_word;
 use client::{ClientError, Connection};
 use wire::capabilities::MissingCapability;
 use wire::capability_report::CapabilityReport;
-use wire::health::DiskState;
-use wire::record::NodeRecord;
+use wire::record::{DiskState, NodeRecord};
 use wire::{AccountId, Duration, NodeId, NodeState, Role};
 
 use super::findings::{Finding, Severity, names};
@@ -131,7 +130,7 @@ impl WorkerFindings {
         let what = format!(
             "worker {WORKERS} has no {}, so {} ({})",
             missing.capability.name(),
-            missing.capability.consequence(),
+            job::consequence(missing.capability),
             // Workers with the same missing capability share a line, even if the reason has a path
             // with their IDs.
             missing.why.replace(&worker.node.to_string(), "ID")

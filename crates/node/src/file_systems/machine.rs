@@ -5,8 +5,8 @@ use std::fs;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
+use job::{is_of_system, without_dots};
 use wire::file_systems::{Machine, MachineMount};
-use wire::job::{is_of_system, without_dots};
 
 use super::{Mount, MountTable};
 use crate::network::announce::loopback_ip;

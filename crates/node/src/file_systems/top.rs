@@ -4,9 +4,8 @@ use std::fs;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use job::{can_be_covered, matches_name};
 use rustix::fs::{Access, access};
-use wire::job::can_be_covered;
-use wire::workspace::matches_name;
 
 use super::MountTable;
 

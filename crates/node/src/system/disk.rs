@@ -13,7 +13,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
-use wire::health::DiskSpace;
+use wire::record::DiskSpace;
 use wire::{Duration, Instant};
 
 use crate::Clock;

@@ -6,14 +6,15 @@
 //! for a revoked key's role.
 
 use std::fmt::Write;
-use std::io::ErrorKind;
+use std::fs;
+use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::{fs, io};
 
 use wire::record::AdmittedKey;
-use wire::{ClientKey, Contacts, MasterAddress, Role, parse_z85, z85};
+use wire::{ClientKey, MasterAddress, Role, parse_z85, z85};
 
+use crate::core::Contacts;
 use crate::system::disk::replace_file;
 
 const FILE: &str = "CONTACTS";

@@ -15,9 +15,9 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use job::TMP_DIRECTORIES;
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 use rustix::io::Errno;
-use wire::job::TMP_DIRECTORIES;
 
 use super::check_time;
 use crate::linux::path::descriptor_path;

@@ -6,7 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use wire::bytes_text;
-use wire::job::as_path;
+use wire::path::as_path;
 use wire::result::OutputEntry;
 use wire::workspace::{DELETED_PREVIOUS, DELETED_RESULTS};
 
@@ -73,7 +73,7 @@ fn add_marks(
     let mut omitted = None;
     for path in paths {
         let name = [prefix, path.as_os_str().as_encoded_bytes()].concat();
-        if manifest.files.len() >= OUTPUTS_MAX || wire::job::check_path(&name).is_err() {
+        if manifest.files.len() >= OUTPUTS_MAX || wire::path::check_path(&name).is_err() {
             omitted.get_or_insert(path);
             continue;
         }

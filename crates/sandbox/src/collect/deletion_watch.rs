@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
 use rustix::io::Errno;
-use wire::job::as_path;
+use wire::path::as_path;
 
 use crate::linux::path::{descriptor_path, open_path};
 use crate::protocol::paths::DELETIONS;

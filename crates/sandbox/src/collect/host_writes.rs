@@ -8,7 +8,7 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use wire::job::as_path;
+use wire::path::as_path;
 
 use super::area::{Area, joined};
 use super::find::is_deleted_input;

@@ -140,7 +140,7 @@ fn refuse_files_beside(
     for name in slot.names(b"")? {
         let name = name?;
         let mut known = SLOT_DIRECTORIES.iter().chain(&["error", WORKSPACE]);
-        let is_of_agent = order.is_partial && name == wire::gang::AGENT_DIRECTORY.as_bytes();
+        let is_of_agent = order.is_partial && name == job::gang::AGENT_DIRECTORY.as_bytes();
         if !is_of_agent && !known.any(|known| known.as_bytes() == name) {
             manifest.fail(format!(
                 "it has created ../{}, which is outside the project directory. Write results \

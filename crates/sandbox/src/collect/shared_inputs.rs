@@ -4,14 +4,13 @@
 //! user, and the working directories of other chunks are made from it. Nothing can keep a program
 //! from writing there, so every run that may have seen a change fails.
 
-use std::fs;
-use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::{fs, io};
 
 use content::Hasher;
-use wire::job::as_path;
+use wire::path::as_path;
 
 use crate::protocol::c_string::c_path;
 use crate::protocol::pack::SharedInputs;

@@ -7,8 +7,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use content::workspace::is_part_of_venv;
-use wire::job::as_path;
 use wire::limit::MIB;
+use wire::path::as_path;
 use wire::workspace::OUTSIDE_RESULTS;
 
 use super::area::{Area, joined, parent_of};

@@ -18,7 +18,7 @@ use rustix::fs::{Access, CWD, FileType, Mode, OFlags, ResolveFlags, access, fsta
 use rustix::io::{Errno, fcntl_dupfd_cloexec};
 use rustix::process::{Pid, Resource, Rlimit, WaitOptions, fchdir, setrlimit, waitpid};
 use rustix::stdio::{dup2_stderr, dup2_stdin, dup2_stdout};
-use wire::job::as_path;
+use wire::path::as_path;
 
 use super::container::{ContainerLaunch, LaunchStep, lead_group};
 use crate::linux::syscall::{StringList, execute, last_errno, unblock_signals};

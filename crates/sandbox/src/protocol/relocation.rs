@@ -10,8 +10,9 @@ use std::ffi::CString;
 use std::ops::Range;
 use std::path::Path;
 
-use wire::job::{WORK_DIRECTORY, as_path};
+use wire::job::WORK_DIRECTORY;
 use wire::limit::MIB;
+use wire::path::as_path;
 
 use super::c_string::CText;
 use super::paths::{SLOT, WORKSPACE};

@@ -8,9 +8,10 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
+use job::TMP_DIRECTORIES;
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, StatVfsMountFlags, fstatvfs, openat2};
 use rustix::mount::{UnmountFlags, unmount};
-use wire::job::{TMP_DIRECTORIES, as_path};
+use wire::path::as_path;
 
 use super::host_path::is_temporary;
 use super::input::{InputDirectory, set_read_only};

@@ -11,9 +11,10 @@ use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use job::is_in_tmp;
 use rustix::fs::{CWD, FileType, Mode, OFlags, ResolveFlags, fstat, openat2};
 use rustix::io::Errno;
-use wire::job::{as_path, is_in_tmp};
+use wire::path::as_path;
 
 use super::{MEMORY_DIRECTORIES, Sandbox};
 use crate::linux::path::{descriptor_path, open_in_root};

@@ -9,12 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ledger::journal::{JournalRecord, Replay};
 use master::core::entry::LogRequest;
+use master::core::log;
 use master::core::state::State;
 use wire::event::LogEvent;
 use wire::record::{ChunkItem, ChunkRecord};
 use wire::{
     BootNonce, BuildName, ChunkRange, ChunkSet, ChunkState, ErrorCode, FileId, Instant, JobId,
-    Kind, Message, NodeId, Role, StatusState, log,
+    Kind, Message, NodeId, Role, StatusState,
 };
 
 use super::records::RecordChecker;

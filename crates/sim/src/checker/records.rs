@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use content::segment::Segment;
 use master::core::state::{AcceptedJob, State};
 use wire::record::ChunkRecord;
-use wire::segment::Segment;
 use wire::{ChunkRange, FileId, JobId};
 
 use crate::machine::Machine;

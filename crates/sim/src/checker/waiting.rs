@@ -6,10 +6,10 @@
 
 use std::collections::BTreeMap;
 
+use job::{JobDemand, WorkerFacts};
 use loadbalancer::core::LoadBalancer;
 use master::core::state::{AcceptedJob, State};
 use wire::credit::ChunkNeed;
-use wire::job::{JobDemand, WorkerFacts};
 use wire::quota::QuotaKind;
 use wire::{AccountId, Duration, Instant, JobId, NodeState, Resources};
 

@@ -140,7 +140,7 @@ impl Client {
             let is_plain = plan.input.is_none()
                 && plan.spec.start.after.is_empty()
                 && plan.spec.redundancy.is_none()
-                && !plan.spec.has_host_options();
+                && !job::has_host_options(&plan.spec);
             if self.has_tenants && self.setup.is_empty() && is_plain {
                 plan.owner = *context.random.pick(&tenants::accounts());
             }

@@ -5,9 +5,9 @@ use std::rc::Rc;
 use chrono::{DateTime, Local};
 use client::report::Failure;
 use client::{JobRequest, array_text, json};
+use job::{ChunkValues, PlaceholderValues, TableRow};
 use terminal::context::CommandResult;
 use terminal::output::print;
-use wire::job::{ChunkValues, PlaceholderValues, TableRow};
 use wire::record::{Awaited, JobRecord};
 use wire::{DependencyKind, JobId, WallTime, bytes_text};
 

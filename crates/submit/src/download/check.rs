@@ -3,8 +3,9 @@
 
 use client::report::{Failure, Notes};
 use client::{Connection, JobDraft, ResultDirectoryNames};
+use job::is_url;
 use wire::ResultNaming;
-use wire::job::{as_path, is_url};
+use wire::path::as_path;
 
 use crate::draft::ResultTarget;
 use crate::url::{ResultUrl, check_destination};

@@ -21,7 +21,7 @@ use client::{
     ClientError, Connection, Destination, Fetched, ResultDirectories, ResultEntry, directory_of,
 };
 use content::DirectoryHandle;
-use wire::job::as_path;
+use wire::path::as_path;
 use wire::record::JobRecord;
 
 use super::merged::{CACHE_TAG, MergedResults};

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use client::ResultEntry;
 use client::escape::printable;
-use wire::job::as_path;
+use wire::path::as_path;
 use wire::workspace::{DELETED_RESULTS, OUTSIDE_RESULTS};
 use wire::{EntryKind, JobId};
 

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use client::{Connection, Destination, Fetched, ReadError, ResultEntry, SentFiles};
-use wire::job::{as_path, check_path};
+use wire::path::{as_path, check_path};
 use wire::workspace::{DELETED_PREVIOUS, DELETED_RESULTS, JobWorkspace, OUTSIDE_RESULTS};
 use wire::{EntryKind, bytes_text};
 
@@ -135,7 +135,7 @@ impl<'a> Planner<'a> {
     fn place_of<'p>(&'p self, path: &'p Path, is_directory: bool) -> &'p Path {
         match self.workspace {
             Some(it) if !path.starts_with(&self.plan.project) => {
-                it.subject_of(path, is_directory, |_| false)
+                job::subject_of(it, path, is_directory, |_| false)
             }
             Some(_) | None => &self.plan.project,
         }

@@ -10,7 +10,7 @@ use std::path::{Component, Path, PathBuf};
 
 use client::ZG_IGNORE;
 use content::workspace::ENVIRONMENT_MARKS;
-use wire::job::{is_of_system, without_dots};
+use job::{is_of_system, without_dots};
 
 use crate::workspace::shipped_rules;
 

@@ -7,10 +7,9 @@ use client::jobs::selection::not_finished;
 use client::report::Failure;
 use client::request::{After, CacheChoice, FutureResults, Referents, StoredSource, Text};
 use client::{JobRequest, stage_reader};
-use wire::job::{
-    FILE_COLUMN, FilePlace, JobMount, LINE_COLUMN, MountKind, OBJECTS_PATH, ObjectList,
-    ResultChunks, Substitute, TemplateNames, WORK_DIRECTORY, as_path, is_url,
-};
+use job::{FILE_COLUMN, FilePlace, LINE_COLUMN, ObjectList, Substitute, TemplateNames, is_url};
+use wire::job::{JobMount, MountKind, OBJECTS_PATH, ResultChunks, WORK_DIRECTORY};
+use wire::path::as_path;
 use wire::{ChunkState, Record};
 
 use super::DraftBuilder;
@@ -374,6 +373,6 @@ fn stored_path(word: &Text, referents: &Referents, names: &TemplateNames<'_>) ->
     let results = FutureResults::parse(word)?;
     let parent = referents.job("input", results.job).ok()?;
     let input = results.input(parent, names).ok()?;
-    let path = input.fixed_path(names).unwrap_or(input.to);
+    let path = job::result_input::fixed_path(&input, names).unwrap_or(input.to);
     (!path.is_empty()).then(|| as_path(&path).to_owned())
 }

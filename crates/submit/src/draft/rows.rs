@@ -3,8 +3,9 @@
 use client::report::Failure;
 use client::request::{ResultNames, StoredSource, Text};
 use client::{JobRequest, stage_reader};
+use job::RemoteObject;
 use wire::ResultNaming;
-use wire::job::{RemoteObject, TableFactor};
+use wire::job::TableFactor;
 
 use super::DraftBuilder;
 use crate::table::{Cells, LocalRows, RemoteRows};

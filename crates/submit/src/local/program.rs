@@ -16,7 +16,8 @@ use client::escape::quoted;
 use client::report::Failure;
 use client::request::{TableSource, Text};
 use client::{JobDraft, JobRequest};
-use wire::job::{Project, as_path};
+use wire::job::Project;
+use wire::path::as_path;
 
 use super::pattern;
 

@@ -7,10 +7,9 @@ use std::path::{Component, Path, PathBuf};
 use client::JobRequest;
 use client::report::Failure;
 use client::request::Text;
-use wire::job::{
-    ChunkInput, ChunkValues, RowUrl, STDIN_PATH, TableRow, TemplateNames, as_path, can_be_covered,
-    check_path, is_url,
-};
+use job::{ChunkValues, RowUrl, TableRow, TemplateNames, can_be_covered, is_url};
+use wire::job::{ChunkInput, STDIN_PATH};
+use wire::path::{as_path, check_path};
 
 use super::overlap::{PlacedSource, Placing, SharedInputs, check_named_file};
 use super::{Here, LocalOptions};
@@ -54,7 +53,7 @@ impl ChunkFiles {
         rows.for_each(if inputs.is_empty() { 0 } else { u64::MAX }, |values| {
             let mut placed = Vec::new();
             for input in &inputs {
-                let Some(url) = input.url_of(values) else {
+                let Some(url) = RowUrl::of(input, values) else {
                     let path = values.argument(&input.path);
                     let to = input.to.as_ref().map(|to| values.argument(to));
                     if to.is_none() && options.is_only_on_workers(request, as_path(&path)) {
@@ -77,7 +76,7 @@ impl ChunkFiles {
                         .to
                         .as_ref()
                         .map_or(Placing::Derived, |_| Placing::Typed),
-                    source: input.literal_part(&url.url, values),
+                    source: job::literal_part(input, &url.url, values),
                 });
             }
             shared.check(&placed, here)
@@ -218,7 +217,9 @@ pub(crate) fn unreachable_files() -> Failure {
 /// Returns a row as its program sees it: a URL that is among `inputs` is replaced with the path of
 /// its objects.
 pub fn row_with_paths(inputs: &[Text], values: &ChunkValues<'_>) -> TableRow {
-    let urls = inputs.iter().filter_map(|word| parse(word).url_of(values));
+    let urls = inputs
+        .iter()
+        .filter_map(|word| RowUrl::of(&parse(word), values));
 
     let mut row = values.row.clone();
     row.replace_urls(&Vec::from_iter(urls), None);

@@ -10,7 +10,8 @@ use std::path::{Path, PathBuf};
 
 use client::JobRequest;
 use client::report::Failure;
-use wire::job::{as_path, is_of_system, replace};
+use job::{is_of_system, replace};
+use wire::path::as_path;
 
 use super::{Here, LocalOptions};
 use crate::local::program::search;

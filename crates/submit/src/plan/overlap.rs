@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 
 use client::JobRequest;
 use client::report::Failure;
-use wire::job::{ChunkValues, RowUrl, as_path};
+use job::{ChunkValues, RowUrl};
+use wire::path::as_path;
 
 use super::command_paths::words;
 use super::{Here, LocalOptions};

@@ -12,7 +12,9 @@ use client::escape::quoted;
 use client::report::Failure;
 use client::request::Text;
 use client::{FileSet, JobRequest, SymlinkRule, WalkRules};
-use wire::job::{CHUNK_FILES_PATH, FilePlace, MountKind, SpecError, can_be_covered, check_path};
+use job::{FilePlace, SpecError, can_be_covered};
+use wire::job::{CHUNK_FILES_PATH, MountKind};
+use wire::path::check_path;
 use wire::workspace::{JobWorkspace, WorkspaceRoot};
 
 use super::chunk_files::{chunk_directories, unreachable_files};
@@ -268,5 +270,5 @@ fn path_to_allow(entry: &LocalEntry) -> PathBuf {
         }],
         ..JobWorkspace::default()
     };
-    workspace.path_to_allow(&entry.path).to_owned()
+    job::path_to_allow(&workspace, &entry.path).to_owned()
 }

@@ -12,7 +12,8 @@ use std::path::{Path, PathBuf};
 use client::report::Failure;
 use client::request::Text;
 use client::{JobRequest, LISTING_LAYER_PATH};
-use wire::job::{MountKind, TMP_DIRECTORIES, can_be_covered, is_in_tmp};
+use job::{TMP_DIRECTORIES, can_be_covered, is_in_tmp};
+use wire::job::MountKind;
 use wire::workspace::{JobWorkspace, LAYERS_PATH, WorkspaceOrigin, WorkspaceRoot};
 
 use super::plain::placed_inputs;

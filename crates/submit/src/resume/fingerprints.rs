@@ -11,10 +11,10 @@ use std::path::{Component, Path, PathBuf};
 use client::report::Failure;
 use client::{ClientError, Connection, JobDraft, LoadedTable, SentFiles};
 use content::Hasher;
+use job::{ChunkValues, ObjectList, TableRow, can_be_covered, piece_of};
 use node::file_systems::MountTable;
-use wire::job::{
-    ChunkValues, FactorRows, JobSpec, JobTable, ObjectList, as_path, can_be_covered, piece_of,
-};
+use wire::job::{FactorRows, JobSpec, JobTable};
+use wire::path::as_path;
 use wire::{FileAddress, Hash};
 
 use crate::table::LocalRows;
@@ -168,8 +168,8 @@ pub fn files_in_cells(rows: &LocalRows, here: &Path) -> Result<BTreeSet<Vec<u8>>
                     factors: vec![factor.clone()],
                 };
                 for number in 1..=u64::from(*count) {
-                    let row = alone.row(number, |_, piece| piece_of(file, piece));
-                    let cells = row.map_err(ClientError::Protocol)?.0.into_iter();
+                    let row = TableRow::read(&alone, number, |_, piece| piece_of(file, piece));
+                    let cells = row.map_err(ClientError::from)?.0.into_iter();
                     add(&Vec::from_iter(cells.map(|(_, cell)| cell)));
                 }
             }

@@ -3,7 +3,7 @@
 use client::JobRequest;
 use client::report::{Failure, Notes};
 use client::request::{StoredSource, Text};
-use wire::job::{FILE_COLUMN, LINE_COLUMN, Substitute, TemplateNames, column_variable};
+use job::{FILE_COLUMN, LINE_COLUMN, Substitute, TemplateNames, column_variable};
 
 use super::LocalRows;
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use client::report::Failure;
-use wire::store::StoreSettings;
+use job::store::StoreSettings;
 
 /// The settings of a file by section and name. A nested name is `OUTER.INNER`.
 type Sections = BTreeMap<String, BTreeMap<String, String>>;

@@ -9,12 +9,13 @@ use client::request::{
     CacheChoice, JobRequest, Referents, ResultNames, TableSource, TableSources, Text,
 };
 use client::{Connection, JobDraft};
+use job::{
+    FILE_COLUMN, NAMELESS_OBJECT, RemoteObject, above_wildcards, name_of_url, object_columns,
+};
 use serde_json::json;
 use wire::ResultNaming;
-use wire::job::{
-    FILE_COLUMN, NAMELESS_OBJECT, RemoteObject, TableFactor, above_wildcards, check_path,
-    name_of_url, object_columns,
-};
+use wire::job::TableFactor;
+use wire::path::check_path;
 
 use super::{Transfers, checked_source, split_target, store_bytes};
 use crate::table;

@@ -2,7 +2,7 @@
 
 use client::report::Failure;
 use client::request::Text;
-use wire::job::TemplateNames;
+use job::TemplateNames;
 
 const READABLE: [&str; 4] = ["s3://", "hdfs://", "https://", "http://"];
 const WRITABLE: [&str; 2] = ["s3://", "hdfs://"];
@@ -70,7 +70,7 @@ pub(crate) fn split_target(word: &str) -> (&str, Option<&str>) {
 
 #[cfg(test)]
 mod tests {
-    use wire::job::{above_wildcards, name_of_url};
+    use job::{above_wildcards, name_of_url};
 
     use super::*;
 

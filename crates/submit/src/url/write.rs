@@ -4,7 +4,7 @@
 use client::report::{Failure, Notes};
 use client::request::{After, Array, JobRequest, ParentRows, Referents};
 use client::{Connection, JobDraft, Submitted};
-use wire::job::split_template;
+use job::split_template;
 use wire::{ArraySpec, DependencyKind};
 
 use super::Transfers;

@@ -6,7 +6,7 @@ use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use wire::job::as_path;
+use wire::path::as_path;
 
 /// Settings without which git would read every file, because inodes and owners differ on a worker.
 pub(crate) const SETTINGS: [(&str, &str); 2] =

@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use job::can_be_covered;
 use node::file_systems::TopDirectory;
-use wire::job::can_be_covered;
 
 use super::places::lift;
 use super::rules::{Rule, UserRules};

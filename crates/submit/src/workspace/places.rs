@@ -5,7 +5,7 @@ use std::fs::DirBuilder;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use wire::job::can_be_covered;
+use job::can_be_covered;
 
 /// The directory of the records, relative to the home. `XDG_STATE_HOME` is ignored, because it may
 /// differ between the shells and login nodes that serve a job.

@@ -26,10 +26,10 @@ use client::cluster::known::KnownClusters;
 use client::request::Text;
 use client::{ClientError, GIT_IGNORE, IgnoreFiles, ZG_IGNORE};
 use content::workspace::is_part_of_venv;
+use job::looks_private;
 use node::file_systems::MountTable;
 use serde::{Deserialize, Serialize};
-use wire::job::as_path;
-use wire::workspace::looks_private;
+use wire::path::as_path;
 
 use super::git;
 use super::places::records_directory;

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use client::Cluster;
 use client::cluster::known::KnownClusters;
 use client::report::Failure;
-use wire::job::as_path;
+use wire::path::as_path;
 
 /// How a workspace file is handled when a program uses it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

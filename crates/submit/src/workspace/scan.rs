@@ -14,9 +14,9 @@ use std::rc::Rc;
 
 use client::report::Failure;
 use client::{ClientError, FileSet};
+use content::tree::{DEPTH_MAX, EntryState};
 use content::workspace::ENVIRONMENT_MARKS;
 use wire::limit::NAME_SIZE_MAX;
-use wire::tree::{DEPTH_MAX, EntryState};
 
 use super::git;
 use super::policy::{Scope, UploadPolicy, Verdict, is_own_secret};

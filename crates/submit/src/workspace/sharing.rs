@@ -8,9 +8,11 @@ use std::path::{Path, PathBuf};
 use client::Connection;
 use client::escape::printable;
 use client::report::Failure;
+use job::can_be_covered;
 use node::file_systems::{MountTable, top_directories};
-use wire::file_systems::{FileSystems, Machine, SharedDirectories, is_within};
-use wire::job::{MOUNTS_MAX, as_path, can_be_covered};
+use wire::file_systems::{FileSystems, Machine, SharedDirectories};
+use wire::limit::MOUNTS_MAX;
+use wire::path::{as_path, is_within};
 use wire::query::FindShared;
 
 /// What this computer has in common with all known workers of the account.

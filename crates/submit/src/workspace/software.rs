@@ -6,7 +6,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use wire::job::{SystemPython, is_system_software, without_dots};
+use job::{is_system_software, without_dots};
+use wire::job::SystemPython;
 
 /// The directories of conda's base environment with its downloads and the other environments.
 const NOT_OF_BASE: [&str; 2] = ["pkgs", "envs"];

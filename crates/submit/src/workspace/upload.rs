@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 
 use client::report::Failure;
 use client::{Connection, FileSet, HashIndex, LocalTree, Trust};
+use content::tree::EntryState;
 use content::workspace::{Found, NodeContent, Workspace};
-use wire::tree::EntryState;
 use wire::workspace::{FileRequest, JobWorkspace, WorkspaceUpload};
 use wire::{EntryKind, JobId};
 
@@ -300,7 +300,7 @@ impl<'a> Upload<'a> {
 
         let entry = &self.scan[asked];
         let spec = &self.job.spec;
-        spec.subject_of(&entry.path, entry.metadata.is_dir(), is_own)
+        job::subject_of(spec, &entry.path, entry.metadata.is_dir(), is_own)
     }
 
     /// True if an entry differs from what the job should see: a file differs from its listing, or

@@ -16,13 +16,13 @@ use std::path::{Path, PathBuf};
 
 use client::report::Failure;
 use client::{Cluster, Connection, JobDraft};
+use content::tree::{Entry, EntryState, Tree};
 use content::workspace::ENVIRONMENT_MARKS;
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 use rustix::io::Errno;
-use wire::job::as_path;
-use wire::tree::{Entry, EntryState, EntryTime, Tree};
+use wire::path::as_path;
 use wire::workspace::{JobWorkspace, SOFTWARE_LAYER_PATH};
-use wire::{EntryKind, ErrorCode, WallTime};
+use wire::{EntryKind, EntryTime, ErrorCode, WallTime};
 
 use super::git;
 use super::policy::UploadPolicy;

@@ -198,7 +198,9 @@ impl AllocCommand {
             mount_fix,
             ..AllocatorPlan::default()
         };
-        plan.check().map(|()| plan).map_err(Failure::usage)
+        plan.check()
+            .map_err(|error| Failure::usage(error.to_string()))?;
+        Ok(plan)
     }
 
     /// The command line of a worker. It offers exactly what the plan promises, even in a larger

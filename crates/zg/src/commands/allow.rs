@@ -7,12 +7,12 @@ use clap::Args;
 use client::Connection;
 use client::escape::{printable, quoted};
 use client::report::Failure;
+use job::{can_be_covered, without_dots};
 use serde_json::json;
 use submit::workspace::sharing::Sharing;
 use submit::workspace::{Rule, UserRules, shipped_rules};
 use terminal::context::{CommandResult, Context};
 use terminal::output::Output;
-use wire::job::{can_be_covered, without_dots};
 
 use crate::ui::file_requests;
 

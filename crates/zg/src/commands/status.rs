@@ -6,8 +6,7 @@ use client::{ClientError, json};
 use launch::upgrade::{self, NextBuild};
 use terminal::context::{CommandResult, Context};
 use terminal::output::fields;
-use wire::health::DiskState;
-use wire::record::{NodeRecord, StatusRecord};
+use wire::record::{DiskState, NodeRecord, StatusRecord};
 use wire::{ErrorCode, NodeId, NodeState};
 
 use super::doctor;

@@ -16,6 +16,7 @@ use client::quantity::size_text;
 use client::report::Failure;
 use client::request::Text;
 use client::{Cluster, JobDraft};
+use job::looks_private;
 use node::file_systems::MountTable;
 use submit::workspace::{
     Decisions, Rule, UPLOADED_SIZE_MAX, UserRules, Wait, WaitCause, agent, computer_id,
@@ -23,7 +24,6 @@ use submit::workspace::{
 use terminal::output::{Output, eprint};
 use terminal::status_line;
 use wire::JobId;
-use wire::workspace::looks_private;
 
 use super::screen::TerminalMode;
 

@@ -5,10 +5,10 @@ use client::escape::printable;
 use client::quantity::{age_text, size_text};
 use client::request::Text;
 use client::{JobSelector, json};
+use job::TableRow;
 use serde_json::{Map, Value, json};
 use terminal::output::local_time;
 use wire::WallTime;
-use wire::job::TableRow;
 use wire::record::{JobRecord, RunLoad};
 use wire::resources::thousandths_text;
 

@@ -1,11 +1,10 @@
 //! Checks that a job's inputs exist, and that some worker can run it.
 
-use wire::Duration;
+use job::{JobDemand, JobShape, WAIT_HINT, WorkerFacts, WorkerKind};
 use wire::change::JobStep;
-use wire::job::{JobDemand, JobShape, WAIT_HINT, WorkerKind};
 use wire::quota::QuotaKind;
 use wire::record::NodeRecord;
-use wire::{AccountId, ErrorCode, NodeId, bytes_text};
+use wire::{AccountId, Duration, ErrorCode, NodeId, bytes_text};
 
 use super::super::Core;
 use super::super::entry::{JobChange, Submit, SubmittedGraph};
@@ -55,7 +54,7 @@ impl Core {
             );
         }
 
-        if submit.spec.redundancy.is_some() && submit.spec.shares_paths() {
+        if submit.spec.redundancy.is_some() && job::shares_paths(&submit.spec) {
             let detail = "the runs of --redundancy would write to the same paths at once: leave \
                           out --cwd, --stdout and --stderr";
             return refuse(ErrorCode::InvalidRequest, detail);
@@ -92,7 +91,7 @@ impl Core {
             .time_limit_for(submit, owner)
             .map(Duration::from_millis);
         let mut shape = JobShape::of(&submit.spec);
-        let has_host_options = submit.spec.has_host_options();
+        let has_host_options = job::has_host_options(&submit.spec);
         shape.set_owner(&self.state.directory.owner(owner), has_host_options);
         let demand = JobDemand {
             shape: &shape,
@@ -161,14 +160,18 @@ impl Core {
         let mut billed = Vec::new();
         for (kind, mut workers) in self.state.worker_kinds() {
             if demand.misfits_of(kind).next().is_none()
-                && workers.any(|node| !node.has_left && demand.fits(node.facts(kind, turn.wall)))
+                && workers.any(|node| {
+                    !node.has_left && demand.fits(WorkerFacts::of_node(node, kind, turn.wall))
+                })
             {
                 billed.push(shape.billed_cpus_on(kind) * shape.width());
             }
         }
         for allocator in self.state.directory.allocators.serving(owner, turn.wall) {
-            let kind = allocator.kind();
-            if allocator.counts(shape) && demand.fits(allocator.facts(&kind)) {
+            let kind = WorkerKind::of_allocator(allocator);
+            if shape.counts_for(allocator)
+                && demand.fits(WorkerFacts::of_allocator(allocator, &kind))
+            {
                 billed.push(shape.billed_cpus_on(&kind) * shape.width());
             }
         }
@@ -231,16 +234,16 @@ impl Core {
             .allocators
             .serving(demand.owner, turn.wall);
         let planned: Vec<_> = allocators
-            .filter(|allocator| allocator.counts(demand.shape))
-            .map(|allocator| (allocator, allocator.kind()))
+            .filter(|allocator| demand.shape.counts_for(allocator))
+            .map(|allocator| (allocator, WorkerKind::of_allocator(allocator)))
             .collect();
 
         let connected = named
             .chain(samples)
-            .map(|(kind, node)| node.facts(kind, turn.wall));
+            .map(|(kind, node)| WorkerFacts::of_node(node, kind, turn.wall));
         let mut planned = planned
             .iter()
-            .map(|(allocator, kind)| allocator.facts(kind));
+            .map(|(allocator, kind)| WorkerFacts::of_allocator(allocator, kind));
         let refusal = demand.refusal(connected.chain(planned.clone()));
         if refusal.is_some() || !demand.shape.has_members() || planned.any(|it| demand.fits(it)) {
             return refusal;
@@ -250,7 +253,7 @@ impl Core {
         for (kind, workers) in self.state.worker_kinds() {
             let facts = workers
                 .filter(|node| is_up(node))
-                .map(|node| node.facts(kind, turn.wall));
+                .map(|node| WorkerFacts::of_node(node, kind, turn.wall));
             fitting += facts.filter(|facts| demand.fits(*facts)).count();
         }
         demand.missing_workers(fitting)

@@ -30,11 +30,18 @@ pub(super) fn check_access_change(change: &AccessChange) -> Result<(), String> {
             token.key
         }
         AccessChange::SetQuotas { changes } => {
-            return changes.iter().try_for_each(QuotaChange::check);
+            return changes
+                .iter()
+                .try_for_each(QuotaChange::check)
+                .map_err(|error| error.to_string());
         }
-        AccessChange::SetAllocator(plan) => return plan.check(),
-        AccessChange::SetSecret(secret) => return secret.check(),
-        AccessChange::RemoveSecret { name } => return wire::secret::check_secret_name(name),
+        AccessChange::SetAllocator(plan) => return plan.check().map_err(|error| error.to_string()),
+        AccessChange::SetSecret(secret) => {
+            return job::secret::check_secret(secret).map_err(|error| error.to_string());
+        }
+        AccessChange::RemoveSecret { name } => {
+            return job::secret::check_secret_name(name).map_err(|error| error.to_string());
+        }
         AccessChange::RemoveAllocator { .. }
         | AccessChange::ResumeDeletion
         | AccessChange::SetOperator { .. }
@@ -71,7 +78,8 @@ pub(super) fn check_access_change(change: &AccessChange) -> Result<(), String> {
 
 fn check_invitation(invited: &NewInvitation) -> Result<(), String> {
     if let Some(name) = &invited.allocation {
-        wire::resources::check_word("the name of an allocation", name)?;
+        wire::resources::check_word("the name of an allocation", name)
+            .map_err(|error| error.to_string())?;
         if invited.role != Role::Worker {
             return Err(format!(
                 "an allocation runs a worker, not a {}",

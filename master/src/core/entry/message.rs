@@ -224,7 +224,7 @@ impl JobChange {
 
 impl Adoption {
     fn parse(job: JobId, body: &[u8]) -> Result<Self, RequestError> {
-        let earlier = wire::segment::Segment::decode(body)?;
+        let earlier = content::segment::Segment::decode(body)?;
         let count = earlier.records.len();
         let max = wire::limit::RESULTS_MAX;
         if count > max {
@@ -241,7 +241,7 @@ impl<'a> Submit<'a> {
         let body = JobBody::decode(body, fixed.program_length, fixed.num_input_files)?;
         let (spec, additions) = body.read()?;
         let chunk_count = fixed.chunk_count;
-        spec.check(&body, chunk_count)
+        job::check_spec(&spec, &body, chunk_count)
             .map_err(|error| RequestError::Rule(error.to_string()))?;
 
         let job = fixed.job_uuid;
@@ -458,7 +458,9 @@ fn record_of_hello(fixed: &NodeHello, body: &[u8]) -> Result<NodeRecord, Request
             "a {role} can name at most {keys_max} keys of its server"
         )));
     }
-    offer.check().map_err(RequestError::Rule)?;
+    offer
+        .check()
+        .map_err(|error| RequestError::Rule(error.to_string()))?;
     for text in [
         &name,
         &endpoint,

@@ -308,7 +308,7 @@ pub struct NewFileRequests {
 pub struct Adoption {
     pub job: JobId,
     /// Records of the earlier job. Only the records of finished chunks are adopted.
-    pub earlier: wire::segment::Segment,
+    pub earlier: content::segment::Segment,
 }
 
 /// A secret of the sender's account, as stored in the log.

@@ -1,8 +1,7 @@
 //! The records of chunks.
 
 use wire::query::{ChunkOfJob, ListPartialOutputs, ListRunning, Page, Paging};
-use wire::record::{ChunkRecord, StateRecord};
-use wire::segment::SegmentRecord;
+use wire::record::{ChunkRecord, SegmentRecord, StateRecord};
 use wire::{Cause, ChunkRange, ChunkSet, ChunkState};
 
 use super::super::Core;

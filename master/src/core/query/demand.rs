@@ -8,8 +8,8 @@
 
 use std::collections::BTreeMap;
 
+use job::{JobDemand, JobShape, Misfit, WorkerFacts, WorkerKind};
 use wire::allocator::{AllocatorRecord, WorkerDemand};
-use wire::job::{JobDemand, JobShape, Misfit};
 use wire::query::{FindWanted, ListAllocators, PAGE_ITEMS_MAX, Page, WantedWorkers};
 use wire::quota::QuotaKind;
 use wire::record::NodeRecord;
@@ -38,10 +38,11 @@ impl Core {
         let fits = |allocator: &&AllocatorRecord| {
             job.is_none_or(|job| {
                 let shape = self.shape_for_owner(job);
-                allocator.counts(&shape)
-                    && self
-                        .demand_of(job, &shape)
-                        .fits(allocator.facts(&allocator.kind()))
+                shape.counts_for(allocator)
+                    && self.demand_of(job, &shape).fits(WorkerFacts::of_allocator(
+                        allocator,
+                        &WorkerKind::of_allocator(allocator),
+                    ))
             })
         };
         let serving = self
@@ -72,7 +73,7 @@ impl Core {
         let mut idle = own.clone();
         idle.retain(|node| self.is_idle(node, asker));
 
-        let kind = allocator.kind();
+        let kind = WorkerKind::of_allocator(allocator);
         let mut held = self.held_by_accounts();
         let mut needed = 0_u64;
         let mut too_long = None;
@@ -84,12 +85,14 @@ impl Core {
             }
 
             let shape = self.shape_for_owner(job);
-            if !allocator.counts(&shape) {
+            if !shape.counts_for(allocator) {
                 continue;
             }
 
             let demand = self.demand_of(job, &shape);
-            let misfits: Vec<Misfit> = demand.misfits(allocator.facts(&kind)).collect();
+            let misfits: Vec<Misfit> = demand
+                .misfits(WorkerFacts::of_allocator(allocator, &kind))
+                .collect();
             if misfits == [Misfit::End] {
                 too_long.get_or_insert(job.number);
             }
@@ -114,14 +117,14 @@ impl Core {
             while chunks >= per_worker
                 && let Some(at) = idle
                     .iter()
-                    .position(|node| demand.fits(node.facts(&kind, asker.wall)))
+                    .position(|node| demand.fits(WorkerFacts::of_node(node, &kind, asker.wall)))
             {
                 idle.swap_remove(at);
                 chunks -= per_worker;
             }
             if !idle
                 .iter()
-                .any(|node| demand.fits(node.facts(&kind, asker.wall)))
+                .any(|node| demand.fits(WorkerFacts::of_node(node, &kind, asker.wall)))
             {
                 needed = needed.saturating_add(chunks.saturating_mul(WORKER) / per_worker);
             }
@@ -153,14 +156,14 @@ impl Core {
         let mut workers = Vec::new();
         let listed = find.workers.iter().take(PAGE_ITEMS_MAX as usize);
         for node in listed.filter_map(|worker| self.state.nodes.get(worker)) {
-            let kind = node.kind();
+            let kind = WorkerKind::of_node(node);
             let found = waiting.iter_mut().find(|(job, shape, chunks)| {
                 let mut need = shape.need_on(&kind, job.owner).resources;
                 need.cpus_milli = kind.billed_cpus(&need);
                 *chunks > 0
                     && self
                         .demand_of(job, shape)
-                        .fits(node.facts(&kind, asker.wall))
+                        .fits(WorkerFacts::of_node(node, &kind, asker.wall))
                     && self.count_within_quotas(job.owner, &need, &held) > 0
             });
             let Some((_, shape, chunks)) = found else {

@@ -140,7 +140,7 @@ impl Core {
         };
         let default_quota =
             |kind: &QuotaKind| Some((*kind, self.state.quotas.default_quota(*kind)?));
-        let is_full = |master: &NodeId| self.disk_of(*master, now) == wire::health::DiskState::Full;
+        let is_full = |master: &NodeId| self.disk_of(*master, now) == wire::record::DiskState::Full;
 
         StatusRecord {
             leader: self.config.node,

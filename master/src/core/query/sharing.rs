@@ -17,7 +17,7 @@ impl Core {
         find: &FindShared,
     ) -> Result<SharedDirectories, ErrorReply> {
         find.check()
-            .map_err(|why| ErrorReply::new(ErrorCode::InvalidRequest, why))?;
+            .map_err(|why| ErrorReply::new(ErrorCode::InvalidRequest, why.to_string()))?;
         let account = asker.by.account();
         let allocators = self.state.directory.allocators.serving(account, asker.wall);
         let plans: Vec<_> = allocators.map(|allocator| &allocator.plan).collect();
@@ -34,8 +34,7 @@ impl Core {
         let machines: Vec<&Machine> = offers.iter().map(|offer| &offer.machine).collect();
         let owner = self.state.directory.owner(account).of_job(false);
         let is_mapped = owner.user_name.is_some() && owner.user_id == find.computer.user;
-        let mut found =
-            SharedDirectories::find(&find.computer, &find.directories, is_mapped, &machines);
+        let mut found = job::find_shared(&find.computer, &find.directories, is_mapped, &machines);
 
         found.cannot_mount = !offers.is_empty() && offers.iter().all(|it| it.copies_workspaces);
         if found.cannot_mount {

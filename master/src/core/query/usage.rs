@@ -73,7 +73,9 @@ impl Core {
             for run in runs.take((running * job.width()) as usize) {
                 let mut resources = shape.resources();
                 if let Some(worker) = self.state.nodes.get(&run.worker) {
-                    let kind = kinds.entry(run.worker).or_insert_with(|| worker.kind());
+                    let kind = kinds
+                        .entry(run.worker)
+                        .or_insert_with(|| job::WorkerKind::of_node(worker));
                     resources.cpus_milli = shape.billed_cpus_on(kind);
                 }
                 if shape.requirements.is_preemptible {

@@ -4,15 +4,15 @@
 //! they are applied, against the accounts and owners at that moment. A job or file that an account
 //! may not see is reported as nonexistent.
 
+use job::{WorkerFacts, WorkerKind};
 use ledger::{Kind, Name, SignedCommand};
+use wire::change::{AccessChange, JobStep, NodeStep, PinStep};
 use wire::job::{JobPayment, JobSpec};
 use wire::query::AnyQuery;
 use wire::record::NodeRecord;
 use wire::stream::StreamPurpose;
-use wire::{AccountId, Audience, JobId, Record, Role, Scope, ToMaster};
-
-use wire::change::{AccessChange, JobStep, NodeStep, PinStep};
 use wire::usage::ProjectStep;
+use wire::{AccountId, Audience, JobId, Record, Role, Scope, ToMaster};
 
 use super::super::entry::{Cancel, JobChange, LogRequest, RequestError, Submit};
 use super::admin_events::{EVENT_DAYS, RECENT_EVENTS_MAX};
@@ -647,7 +647,7 @@ fn check_host_options(
     }
 
     let is_mapped = state.directory.owner(account).user_name.is_some();
-    match spec.host_option() {
+    match job::host_option(spec) {
         Some(option) if !is_mapped && !has_personal_worker(state, account) => {
             Err(RequestOutcome::not_allowed(format!(
                 "account {account} may not use {option} without its own worker or a Unix user: \
@@ -665,9 +665,11 @@ fn has_personal_worker(state: &State, account: AccountId) -> bool {
         .worker_kinds()
         .filter(|(kind, _)| kind.account == Some(account));
 
-    allocators.any(|it| it.facts(&it.kind()).is_personal(account))
+    allocators
+        .any(|it| WorkerFacts::of_allocator(it, &WorkerKind::of_allocator(it)).is_personal(account))
         || own.any(|(kind, mut workers)| {
-            workers.any(|worker| worker.facts(kind, state.stamp).is_personal(account))
+            workers
+                .any(|worker| WorkerFacts::of_node(worker, kind, state.stamp).is_personal(account))
         })
 }
 

@@ -1,4 +1,4 @@
-//! The plans of the allocators that are running. See `wire/src/allocator.rs`.
+//! The plans of the allocators that are running. See `wire/src/cluster/allocator.rs`.
 
 use std::collections::BTreeMap;
 

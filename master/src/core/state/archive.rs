@@ -6,10 +6,10 @@
 //! neighbouring chunks form a segment. Each master compares the file's hash with the segment that
 //! its own state produces.
 
+use content::segment::Segment;
 use wire::limit::SEGMENT_CHUNKS_MAX;
 use wire::record::ChunkRecord;
 use wire::result::{Bundle, ChunkResult};
-use wire::segment::Segment;
 use wire::{Cause, ChunkRange, ChunkState, Executor, FileClass, FileId, SandboxLevel};
 
 use super::super::entry::{ArchivedDefinition, ArchivedSegment};

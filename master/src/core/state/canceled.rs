@@ -3,7 +3,7 @@
 //! Canceled runs have no results, so the leader's view at the time of the cancel is kept instead,
 //! as ranges of chunks.
 
-use wire::range_map::RangeMap;
+use node::core::range_map::RangeMap;
 use wire::{ChunkRange, NodeId, WallTime};
 
 use super::results::{RUN_COST, position};

@@ -2,10 +2,10 @@
 //!
 //! The leader divides them among the jobs (`core/cover.rs`), and the log records the outcome.
 
+use job::{JobDemand, WorkerKind};
 use ledger::ProtocolKey;
 use wire::AccountId;
 use wire::change::JobStep;
-use wire::job::JobDemand;
 use wire::usage::{BudgetRecord, BudgetUnit};
 
 use super::super::entry::{JobChange, JobCover};
@@ -82,7 +82,7 @@ impl State {
             .filter(|(kind, _)| demand.misfits_of(kind).next().is_none())
             .map(|(kind, _)| shape.billed_cpus_on(kind));
         let admitted = shape.admitted.iter().filter_map(|(node, cpus_milli)| {
-            let kind = self.nodes.get(node)?.kind();
+            let kind = WorkerKind::of_node(self.nodes.get(node)?);
             Some(shape.billed_cpus_on(&kind).min(*cpus_milli))
         });
 

@@ -76,7 +76,7 @@ impl State {
                 return refused;
             }
             // The jobs of a graph have consecutive numbers.
-            if submit.spec.has_chunk_ids() {
+            if job::has_chunk_ids(&submit.spec) {
                 return RequestOutcome::refused("{zg.chunk_id} cannot be used in a graph");
             }
             earlier.insert(submit.job, submit);

@@ -11,10 +11,11 @@ mod partial_outputs;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use job::JobShape;
 use ledger::{Name, ProtocolKey};
-use wire::job::{JobControl, JobShape};
+use node::core::range_map::RangeMap;
+use wire::job::JobControl;
 use wire::owner::JobOwner;
-use wire::range_map::RangeMap;
 use wire::record::{ChunkCounts, NodeRecord};
 use wire::result::ChunkResult;
 use wire::usage::MeteredUse;

@@ -1,7 +1,8 @@
 //! The settings that control a job's chunks, extracted from its definition.
 
+use job::JobShape;
 use wire::job::{
-    ChunkLimits, Dependency, JobAdditions, JobCache, JobPayment, JobShape, JobSpec, RedundantRun,
+    ChunkLimits, Dependency, JobAdditions, JobCache, JobPayment, JobSpec, RedundantRun,
     RetryPolicy, TRANSFER_NAME, Tags,
 };
 use wire::result::ChunkResult;
@@ -115,17 +116,15 @@ impl JobSettings {
             cache: spec.cache.clone().map(Box::new),
             secrets: match &additions.service {
                 Some(service) => service.secrets.clone().into_iter().collect(),
-                None => spec
-                    .command
-                    .needed_secrets()
+                None => job::secret::needed_secrets(&spec.command)
                     .map(|name| (name.clone(), name))
                     .collect(),
             },
-            has_host_options: spec.has_host_options(),
-            is_leased: spec.is_leased(additions),
-            forbids_overlap: spec.is_leased(additions) && spec.forbids_overlap(),
-            has_chunk_ids: spec.has_chunk_ids(),
-            needs_own_workers: spec.needs_own_workers(),
+            has_host_options: job::has_host_options(spec),
+            is_leased: job::is_leased(spec, additions),
+            forbids_overlap: job::is_leased(spec, additions) && job::forbids_overlap(spec),
+            has_chunk_ids: job::has_chunk_ids(spec),
+            needs_own_workers: job::needs_own_workers(spec),
             after: spec.start.after.clone(),
             redundancy: spec.redundancy,
             redundant_run: additions.redundant_run.clone().map(Box::new),

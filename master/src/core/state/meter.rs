@@ -7,9 +7,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use job::JobShape;
 use ledger::{MeteredWork, Name, ProtocolKey, Symbol};
-use wire::job::JobShape;
-use wire::record::NodeRecord;
 use wire::run::Run;
 use wire::usage::{HOUR_US, MeteredUse};
 use wire::{AccountId, ChunkRange, ChunkSet, JobId, NodeId, StatusState, WallTime};
@@ -452,7 +451,7 @@ impl State {
         }
 
         if report.half_life_ms.is_some() {
-            self.recent_use.decay_to(self.stamp);
+            job::recent_use::decay_to(&mut self.recent_use, self.stamp);
             self.recent_use.half_life_ms = report.half_life_ms;
         }
         self.suspend_admissions(&report.suspicions, applied);
@@ -475,7 +474,7 @@ impl State {
         meter.memory = job.map_or(meter.memory, |job| job.control.memory);
         let mut shape = meter.shape();
         shape.memory = shape.memory.max(sums.earlier_memory);
-        let kind = node.map(NodeRecord::kind);
+        let kind = node.map(job::WorkerKind::of_node);
         let held = kind.as_ref().map_or_else(
             || shape.resources(),
             |kind| shape.need_on(kind, meter.owner).resources,
@@ -522,8 +521,8 @@ impl State {
 
         if let Some(kind) = &kind {
             let time = wire::Duration::from_micros(sums.wall_us);
-            self.recent_use.decay_to(self.stamp);
-            self.recent_use.add(owner, kind.worth_of(&held), time);
+            job::recent_use::decay_to(&mut self.recent_use, self.stamp);
+            job::recent_use::add(&mut self.recent_use, owner, kind.worth_of(&held), time);
         }
         if let Some(job) = self.jobs.get_mut(&original) {
             job.used.add(&used);

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wire::job::WorkerKind;
+use job::WorkerKind;
 use wire::record::NodeRecord;
 use wire::{NodeId, Resources, Role};
 
@@ -36,7 +36,10 @@ impl NodeIndex {
         if is_listed(node.role) {
             self.listed.insert(node.node);
         } else if node.role == Role::Worker {
-            self.kinds.entry(node.kind()).or_default().insert(node.node);
+            self.kinds
+                .entry(WorkerKind::of_node(node))
+                .or_default()
+                .insert(node.node);
             self.worker_names.insert((node.name.clone(), node.node));
         }
     }
@@ -44,7 +47,7 @@ impl NodeIndex {
     fn remove(&mut self, node: &NodeRecord) {
         self.listed.remove(&node.node);
         self.worker_names.remove(&(node.name.clone(), node.node));
-        let kind = node.kind();
+        let kind = WorkerKind::of_node(node);
         if self
             .kinds
             .get_mut(&kind)
@@ -105,7 +108,7 @@ impl State {
             let (kind, _) = self
                 .node_index
                 .kinds
-                .get_key_value(&record.kind())
+                .get_key_value(&WorkerKind::of_node(record))
                 .expect("every worker has a kind");
             (kind, record)
         })

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use job::{JobDemand, JobShape, WorkerFacts, WorkerKind};
 use ledger::{Name, ProtocolKey, Rejection};
-use wire::job::{JobDemand, JobPayment, JobShape, JobSpec};
+use wire::job::{JobPayment, JobSpec};
 use wire::resources::WHOLE;
 use wire::suspicion::Suspicion;
 use wire::usage::PAID_GRACE_MS_MAX;
@@ -43,8 +44,7 @@ impl State {
                 PAID_GRACE_MS_MAX / 1_000
             )));
         }
-        match spec
-            .needs_own_workers()
+        match job::needs_own_workers(spec)
             .filter(|_| !ledger.admitted_nodes(owner, researcher).is_empty())
         {
             Some(option) => Err(refused(format!(
@@ -122,13 +122,14 @@ impl State {
         };
 
         admitted.iter().any(|(node, cpus_milli)| {
-            let (node, kind) = (&self.nodes[node], self.nodes[node].kind());
+            let node = &self.nodes[node];
+            let kind = WorkerKind::of_node(node);
             shape.billed_cpus_on(&kind) <= *cpus_milli
                 && JobDemand {
                     shape: &shape,
                     ..demand
                 }
-                .fits(node.facts(&kind, now))
+                .fits(WorkerFacts::of_node(node, &kind, now))
         })
     }
 

@@ -6,10 +6,11 @@
 
 use std::collections::BTreeMap;
 
+use job::quota_refusal;
 use wire::change::{JobStep, PinStep};
 use wire::event::LogEvent;
 use wire::query::StorageQuota;
-use wire::quota::{QuotaChange, QuotaKind, quota_refusal};
+use wire::quota::{QuotaChange, QuotaKind};
 use wire::{AccountId, FileId, Role};
 
 use super::super::entry::{JobChange, LogRequest, RecordedFile, Submit};

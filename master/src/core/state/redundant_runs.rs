@@ -15,9 +15,9 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ledger::{Ledger, Name};
+use node::core::range_map::complement;
 use wire::event::LogEvent;
 use wire::job::{Dependency, JobAdditions, JobControl, JobSpec, RedundantRun};
-use wire::range_map::complement;
 use wire::record::NodeRecord;
 use wire::run::Run;
 use wire::{AccountId, ChunkRange, ChunkSet, JobId, NodeId, Role, WallTime};

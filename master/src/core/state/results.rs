@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use wire::range_map::complement;
+use node::core::range_map::complement;
 use wire::result::{Bundle, ChunkResult, earliest_start};
 use wire::run::Alike;
 use wire::{ChunkRange, DecodeError, FileId, NodeId, Reader, WallTime, Writer};

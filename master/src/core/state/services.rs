@@ -339,8 +339,7 @@ fn service_of(id: WorkloadId, container: &ReservedContainer, port: u32) -> Servi
 
 /// The spec of a container whose image has this hash and length.
 fn spec_of(service: &Service, container: &ReservedContainer, hash: Hash, length: u64) -> JobSpec {
-    let mut spec =
-        JobSpec::of_command(container.command.iter().map(wire::job::escape_placeholders));
+    let mut spec = JobSpec::of_command(container.command.iter().map(job::escape_placeholders));
     spec.name = format!("reservation {}-{}", service.reservation, service.workload).into_bytes();
     spec.command.environment = container
         .environment

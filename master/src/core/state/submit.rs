@@ -287,7 +287,7 @@ impl State {
 
 fn check_chunk_ids(spec: &JobSpec) -> Changed<()> {
     let is_unfit = spec.array.count() > CHUNK_IDS_MAX || spec.redundancy.is_some();
-    if is_unfit && spec.has_chunk_ids() {
+    if is_unfit && job::has_chunk_ids(spec) {
         return Err(RequestOutcome::refused(format!(
             "{{zg.chunk_id}} needs a job of at most {CHUNK_IDS_MAX} chunks, without --redundancy"
         )));

@@ -3,7 +3,7 @@
 //! Only chunks beyond their first attempt are stored, as ranges: a lost worker affects whole
 //! ranges.
 
-use wire::range_map::RangeMap;
+use node::core::range_map::RangeMap;
 use wire::{ChunkRange, NodeId};
 
 /// The attempt counters of a chunk.

@@ -4,6 +4,7 @@ use std::fmt::Display;
 use std::io;
 
 use content::{FetchError, StoreError};
+use job::RowError;
 use node::exhaustion::is_exhausted;
 use wire::DecodeError;
 
@@ -63,6 +64,12 @@ impl From<io::Error> for InputError {
         } else {
             error.to_string().into()
         }
+    }
+}
+
+impl From<RowError> for InputError {
+    fn from(error: RowError) -> Self {
+        Self::lasting(error)
     }
 }
 

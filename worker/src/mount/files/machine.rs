@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::thread;
 
 use rustix::io::Errno;
-use wire::job::as_path;
+use wire::path::as_path;
 
 use super::{FileServer, ReadRequest};
 use crate::lock;

@@ -1,7 +1,7 @@
 //! Passes the lookups and listings of cached runs through their traces (`crate::mount::trace`).
 
+use content::reads::Access;
 use sandbox::MACHINE;
-use wire::reads::Access;
 
 use super::FileServer;
 use crate::lock;

@@ -16,7 +16,7 @@
 use std::sync::Arc;
 
 use wire::JobId;
-use wire::job::as_path;
+use wire::path::as_path;
 
 use super::{HOLLOW_BIT, Inode, InodeTable, JobInodes, Lookup, OWNER_SHIFT, parsed, split};
 use crate::host::directory::WORKSPACE_PLACE;

@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use wire::tree::EntryKind;
-use wire::{FileId, JobId};
+use wire::{EntryKind, FileId, JobId};
 
 use super::{
     BRANCH_BITS, BY_ID, ENVIRONMENTS, HOLLOW_BIT, Inode, InodeTable, JOBS, Lookup, OWNER_SHIFT,

@@ -3,8 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use wire::tree::{EntryKind, EntryTime};
-use wire::{FileId, JobId};
+use wire::{EntryKind, EntryTime, FileId, JobId};
 
 use super::{
     BRANCH_BITS, BRANCH_SHIFT, BRANCHES, BaseWithdrawn, HOLLOW_NAME, Inode, InodeTable, JobInodes,

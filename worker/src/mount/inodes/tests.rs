@@ -1,6 +1,6 @@
 //! Names, inodes and listings of inputs.
 
-use wire::tree::{PACKED_SIZE_MAX, TreeWriter};
+use content::tree::{PACKED_SIZE_MAX, TreeWriter};
 use wire::workspace::{JobWorkspace, WorkspaceRoot};
 use wire::{Hash, bytes_text};
 
@@ -382,7 +382,7 @@ fn directories_above_the_chunks_of_an_array_need_no_page() {
 fn results_of_an_array_are_listed_a_page_at_a_time() {
     let count = PAGE_CHUNKS + 8;
     let (hash, range) = (Hash([4; 32]), wire::ChunkRange::new(0, count));
-    let segments = vec![wire::segment::SegmentRecord {
+    let segments = vec![wire::record::SegmentRecord {
         range,
         file: FileId::of(hash),
         hash,

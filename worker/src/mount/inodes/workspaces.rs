@@ -7,11 +7,11 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use content::tree::EntryState;
 use content::workspace::{Found, LayerEntry, NodeContent, Workspace, WorkspaceNode};
-use wire::JobId;
-use wire::job::as_path;
 use wire::limit::NAME_SIZE_MAX;
-use wire::tree::{EntryKind, EntryState};
+use wire::path::as_path;
+use wire::{EntryKind, JobId};
 
 use super::{HOLLOW_BIT, Inode, InodeTable, JobInodes, Lookup, Target, split};
 use crate::mount::input::{Attr, Content, InputTree};

@@ -9,8 +9,9 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use content::tree::{Entry, EntryState, Tree};
+use wire::EntryKind;
 use wire::limit::{BLOCK_SIZE, MIB};
-use wire::tree::{Entry, EntryKind, EntryState, Tree};
 
 use super::LayerRole;
 
@@ -169,7 +170,7 @@ fn extension_of(name: &[u8]) -> &[u8] {
 mod tests {
     use std::collections::BTreeSet;
 
-    use wire::tree::TreeWriter;
+    use content::tree::TreeWriter;
 
     use super::*;
 

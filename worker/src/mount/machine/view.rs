@@ -14,6 +14,8 @@ use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use content::reads::{Access, BYTECODE_DIRECTORY};
+use job::{can_be_covered, is_in_tmp, is_of_system};
 use rustix::fs::{
     AtFlags, CWD, Dir, FileType, Mode, OFlags, ResolveFlags, Statx, StatxFlags, accessat, openat2,
     readlinkat, statat, statx,
@@ -21,11 +23,9 @@ use rustix::fs::{
 use rustix::io::Errno;
 use rustix::process::{getegid, geteuid};
 use sandbox::{AsUser, Credentials};
-use wire::Hash;
-use wire::job::{as_path, can_be_covered, is_in_tmp, is_of_system};
-use wire::reads::{Access, BYTECODE_DIRECTORY};
-use wire::tree::{EntryKind, EntryTime};
+use wire::path::as_path;
 use wire::workspace::JobWorkspace;
+use wire::{EntryKind, EntryTime, Hash};
 
 use crate::plan::machine::{Homes, MachineLayout};
 use crate::plan::places::{in_place_directories, in_place_directory_of};

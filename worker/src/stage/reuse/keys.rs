@@ -8,11 +8,12 @@
 use std::collections::BTreeMap;
 
 use content::Hasher;
-use wire::environment_variables::is_ours;
-use wire::job::{JobSpec, MountKind, ObjectList, Project};
+use content::tree::Tree;
+use job::ObjectList;
+use job::environment_variables::is_ours;
+use wire::job::{JobSpec, MountKind, Project};
 use wire::stream::ClientStdin;
-use wire::tree::{EntryKind, Tree};
-use wire::{ChunkRange, Hash, JobId, Record};
+use wire::{ChunkRange, EntryKind, Hash, JobId, Record};
 
 use crate::core::JobDetails;
 use crate::mount::fetcher::InputError;
@@ -118,7 +119,7 @@ impl Keys<'_> {
             &[&Project {
                 mounts,
                 chunk_inputs: Vec::new(),
-                workspace: job.spec.keyed_workspace(),
+                workspace: job::keyed_workspace(&job.spec),
                 ..project.clone()
             }
             .to_record()],
@@ -159,7 +160,7 @@ impl Keys<'_> {
         let values = run.values();
         let mut key = KeyHasher::default();
         key.add("job", &[&shared.0]);
-        for argument in spec.command.arguments_with(&values) {
+        for argument in values.arguments(&spec.command) {
             key.add("argument", &[&argument]);
         }
         for (name, pattern) in &spec.command.chunk_environment {

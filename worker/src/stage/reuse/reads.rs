@@ -1,4 +1,4 @@
-//! Computes what a workspace contains at the paths that a cached run has accessed (`wire::reads`).
+//! Computes what a workspace contains at the paths that a cached run has accessed (`content::reads`).
 //!
 //! The run that records its reads and the later run that compares them use the same function, so
 //! they cannot disagree. Any unknown content makes a chunk run again.
@@ -8,9 +8,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
+use content::reads::{Access, BYTECODE_DIRECTORY, RECORD_SIZE_MAX, Read, ReadRecord};
 use content::workspace::{Found, LayerEntry, NodeContent, Workspace, WorkspaceNode};
-use wire::job::as_path;
-use wire::reads::{Access, BYTECODE_DIRECTORY, RECORD_SIZE_MAX, Read, ReadRecord};
+use wire::path::as_path;
 use wire::{EntryKind, Hash};
 
 use super::keys::KeyHasher;

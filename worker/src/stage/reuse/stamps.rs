@@ -12,9 +12,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
+use content::reads::{Access, Read};
 use content::workspace::Found;
-use wire::job::{as_path, is_in_tmp, is_of_system};
-use wire::reads::{Access, Read};
+use job::{is_in_tmp, is_of_system};
+use wire::path::as_path;
 use wire::{DependencyKind, EntryKind, Hash};
 
 use super::CachedRun;
@@ -201,7 +202,7 @@ impl Machine<'_> {
             return None;
         }
 
-        let mut arguments = spec.command.arguments_with(&self.run.values()).into_iter();
+        let mut arguments = self.run.values().arguments(&spec.command).into_iter();
         let name = spec.project.program.clone().or(arguments.next())?;
         if name.contains(&b'/') {
             let path = self.resolve(as_path(&name));

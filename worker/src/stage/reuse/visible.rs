@@ -7,8 +7,9 @@ use std::collections::BTreeSet;
 use std::fs::{File, Metadata};
 use std::path::{Path, PathBuf};
 
+use job::{is_in_tmp, is_system_software};
 use rustix::fs::{CWD, Dir, Mode, OFlags, ResolveFlags, openat2};
-use wire::job::{as_path, is_in_tmp, is_system_software};
+use wire::path::as_path;
 
 use crate::core::JobDetails;
 use crate::plan::job::JobPlan;

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use content::WantedRange;
-use wire::tree::Tree;
+use content::tree::Tree;
 use wire::{FileId, JobId};
 
 use crate::mount::fetcher::{FileCache, InputError};

@@ -11,12 +11,13 @@ use std::os::unix::fs::{PermissionsExt, fchown};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
+use content::tree::{Tree, TreeFile};
 use content::{DirectoryEntry, DirectoryHandle, SEALED_AT, write_tree};
 use node::remove::remove_tree;
 use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
-use wire::JobId;
-use wire::job::{RESERVED_PATH, as_path};
-use wire::tree::{EntryTime, Tree, TreeFile};
+use wire::job::RESERVED_PATH;
+use wire::path::as_path;
+use wire::{EntryTime, JobId};
 
 use super::Destination;
 use super::fetch_ahead::FetchAhead;

@@ -5,9 +5,11 @@ use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
 
 use content::SEALED_AT;
-use wire::job::{CHUNK_FILES_PATH, FilePlace, Input, TABLE_PATH, as_path, check_path};
-use wire::tree::{Entry, EntryTime, Tree};
-use wire::{FileId, bytes_text};
+use content::tree::{Entry, Tree};
+use job::FilePlace;
+use wire::job::{CHUNK_FILES_PATH, Input, TABLE_PATH};
+use wire::path::{as_path, check_path};
+use wire::{EntryTime, FileId, bytes_text};
 
 use crate::core::JobDetails;
 use crate::host::directory::{WORK_PLACE, place_of};
@@ -94,7 +96,7 @@ pub(crate) fn row_inputs(
         let tree = chunk_files.ok_or("the files of individual chunks are not staged")?;
         let path = run.values().argument(&wanted.path);
         let submit_dir = as_path(spec.command.submit_dir.as_deref().unwrap_or(b"/"));
-        let place = spec.project.locate(submit_dir, as_path(&path));
+        let place = FilePlace::of(&spec.project, submit_dir, as_path(&path));
 
         let to = match (&wanted.to, &place) {
             (Some(to), _) => place_of(&run.values().argument(to)),

@@ -11,10 +11,12 @@ use std::thread;
 use std::time::Duration as StdDuration;
 
 use content::{PathPattern, hash_bytes};
-use wire::job::{
-    ChunkValues, PlaceholderValues, RESERVED_PATH, ResultChunks, ResultInput, ResultLayout,
-    ResultTable, RowIdentities, TableRow, as_path, check_distinct_paths, check_path, piece_of,
+use job::{
+    ChunkValues, PlaceholderValues, ResultLayout, RowIdentities, TableRow, TemplateNames,
+    WriteOrder, check_distinct_paths, piece_of,
 };
+use wire::job::{RESERVED_PATH, ResultChunks, ResultInput, ResultTable};
+use wire::path::{as_path, check_path};
 use wire::record::{ChunkRecord, JobRecord};
 use wire::result::Bundle;
 use wire::{ArraySpec, ChunkState, EntryKind, JobId, bytes_text, limit};
@@ -69,7 +71,7 @@ impl JobResults {
         taken: &mut Vec<Vec<u8>>,
     ) -> Result<Vec<InputFile>, InputError> {
         // See `put_inputs`.
-        if job.spec.write_order().is_some() {
+        if WriteOrder::of(&job.spec).is_some() {
             return Ok(Vec::new());
         }
 
@@ -121,11 +123,13 @@ impl JobResults {
             files: &self.files,
             inputs: own_inputs.unwrap_or(job.id),
         };
-        let names = job.spec.template_names();
+        let names = TemplateNames::of(&job.spec);
         let inputs = job.spec.inputs.results.iter();
 
         let mut files = Vec::new();
-        for wanted in inputs.filter(|it| it.varies(&names) == own_inputs.is_some()) {
+        for wanted in
+            inputs.filter(|it| job::result_input::varies(it, &names) == own_inputs.is_some())
+        {
             let other = self.masters.job(wanted.job)?;
             let found = self.resolve(job, &other, wanted, values, known, &outputs);
             let about = format!("the input from job {}", other.number);
@@ -350,9 +354,7 @@ impl JobResults {
         };
 
         let table = &names.table;
-        table
-            .check_array(&other.array)
-            .map_err(InputError::lasting)?;
+        job::check_array(table, &other.array).map_err(InputError::lasting)?;
         let mut factors = BTreeMap::new();
         for (position, file) in ResultTable::stored_positions(table).zip(&names.files) {
             let at = job.spec.input_at(&ResultTable::input_path(*file));
@@ -371,7 +373,7 @@ impl JobResults {
         };
         let mut directories = Vec::new();
         for index in indexes {
-            let row = table.row(other.array.number(index), read)?;
+            let row = TableRow::read(table, other.array.number(index), read)?;
             directories.push(layout.directory(index, &row).unwrap_or_default());
         }
 

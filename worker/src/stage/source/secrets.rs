@@ -51,7 +51,7 @@ impl Secrets {
     ) -> Result<JobSecrets, InputError> {
         let job = run.job.id;
         let spec = &run.job.spec;
-        if spec.command.needed_secrets().next().is_none() {
+        if job::secret::needed_secrets(&spec.command).next().is_none() {
             return Ok(JobSecrets::default());
         }
         if let Some((secrets, _)) = lock(&self.recent).get(&job) {

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use job::{RowIdentities, TableRow};
 use wire::JobId;
-use wire::job::{RowIdentities, TableFactor, TableRow};
+use wire::job::TableFactor;
 use wire::limit::BLOCK_SIZE;
 
 use crate::core::JobDetails;
@@ -15,7 +16,7 @@ use crate::stage::stored_files::StoredFiles;
 /// The row of a run's chunk. Only the part of a stored table that contains the row is read.
 pub(crate) fn row(files: &StoredFiles, run: &Chunk) -> Result<TableRow, InputError> {
     let table = &run.job.spec.table;
-    table.row(run.chunk_number(), |position, piece| {
+    TableRow::read(table, run.chunk_number(), |position, piece| {
         let factor = factor_input(&run.job, position).expect("the spec was checked");
         read_factor(files, run.job.id, &factor, piece)
     })

@@ -12,12 +12,12 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
+use job::store::{STORES_VARIABLE, secret_name, store_line};
+use job::{ObjectList, RemoteObject, RowUrl, is_for_transfers};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use wire::job::{
-    OBJECTS_PATH, ObjectList, RemoteObject, RowUrl, STDIN_PATH, check_path, is_for_transfers,
-};
+use wire::job::{OBJECTS_PATH, STDIN_PATH};
+use wire::path::check_path;
 use wire::secret::{SecretValue, SecretValues};
-use wire::store::{STORES_VARIABLE, secret_name, store_line};
 use wire::{AccountId, FileId, Hash, JobId, Record, bytes_text};
 
 use crate::core::JobDetails;
@@ -68,7 +68,9 @@ pub(crate) struct Transfer<'a> {
 /// The URLs among the inputs of a run's row.
 pub(crate) fn urls_of(run: &Chunk) -> Vec<RowUrl> {
     let inputs = run.job.spec.project.chunk_inputs.iter();
-    inputs.filter_map(|it| it.url_of(&run.values())).collect()
+    inputs
+        .filter_map(|it| RowUrl::of(it, &run.values()))
+        .collect()
 }
 
 pub(crate) fn objects_of(run: &Chunk, list: &ObjectList) -> Result<Vec<PlacedObject>, InputError> {

@@ -10,7 +10,8 @@ use std::sync::Arc;
 
 use content::workspace::{CopyChoice, Found, LayerEntry, Workspace, WorkspaceNode};
 use wire::EntryKind;
-use wire::job::{ChunkInput, ROOT_PATH, WORK_DIRECTORY, as_path, check_path};
+use wire::job::{ChunkInput, ROOT_PATH, WORK_DIRECTORY};
+use wire::path::{as_path, check_path};
 use wire::workspace::JobWorkspace;
 
 use crate::core::JobDetails;

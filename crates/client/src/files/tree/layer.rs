@@ -9,9 +9,10 @@ use std::io::{self, Read};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
 
+use content::tree::EntryState;
 use rustix::fs::{Access, Mode, OFlags, access};
 use tempfile::NamedTempFile;
-use wire::tree::{EntryState, EntryTime};
+use wire::EntryTime;
 
 use super::walk::{FileSet, SetDirectory, SetEntry, SetFile, modified};
 use crate::files::hash_index::FileStamp;

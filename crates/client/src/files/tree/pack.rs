@@ -13,9 +13,9 @@ use std::fs::File;
 use std::io::Read;
 use std::path::PathBuf;
 
+use content::tree::{EntryState, PACK_SIZE_MAX, PACKED_SIZE_MAX, TreeWriter};
 use content::{Hasher, Source, SourcePart, hash_bytes};
-use wire::tree::{EntryState, EntryTime, PACK_SIZE_MAX, PACKED_SIZE_MAX, TreeWriter};
-use wire::{Hash, WallTime};
+use wire::{EntryTime, Hash, WallTime};
 
 use super::walk::{FileSet, SetDirectory, SetEntry, SetFile};
 use crate::ClientError;

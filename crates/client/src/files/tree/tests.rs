@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 
-use wire::tree::{EntryKind, EntryState, PACK_SIZE_MAX, PACKED_SIZE_MAX};
-use wire::{WallTime, bytes_text};
+use content::tree::{EntryState, PACK_SIZE_MAX, PACKED_SIZE_MAX};
+use wire::{EntryKind, WallTime, bytes_text};
 
 use super::*;
 

@@ -8,9 +8,10 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Component, Path, PathBuf};
 
+use content::tree::{DEPTH_MAX, ENTRIES_MAX, EntryState};
+use job::is_of_system;
 use tempfile::TempPath;
-use wire::job::is_of_system;
-use wire::tree::{DEPTH_MAX, ENTRIES_MAX, EntryState, EntryTime};
+use wire::EntryTime;
 
 use super::ignore_files::{IgnoreFiles, ZG_IGNORE};
 use crate::ClientError;

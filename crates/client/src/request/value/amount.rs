@@ -82,7 +82,7 @@ impl FromStr for PoolAmount {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let (name, amount) = text.split_once('=').unwrap_or((text, "1"));
-        check_word("the name of a resource", name)?;
+        check_word("the name of a resource", name).map_err(|error| error.to_string())?;
         let amount = amount
             .parse()
             .map_err(|_| format!("'{amount}' is not a whole number; for example: {name}=2"))?;

@@ -6,8 +6,9 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
 use std::str::FromStr;
 
+use job::TemplateNames;
 use ledger::action::text::{base64, from_base64};
-use wire::job::{TemplateNames, Variables};
+use wire::job::Variables;
 
 use crate::ClientError;
 

@@ -4,9 +4,10 @@
 use std::error::Error;
 use std::path::{Path, PathBuf};
 
-use wire::{Contacts, Duration, Instant, MasterAddress, MasterLink, PeerId, Role};
+use wire::{Duration, Instant, MasterAddress, PeerId, Role};
 
 use super::{Endpoint, REFRESH_INTERVAL};
+use crate::core::{Contacts, MasterLink};
 use crate::settings;
 use crate::transport::contacts;
 use crate::transport::error::{EndpointError, Removed, StartAfresh};

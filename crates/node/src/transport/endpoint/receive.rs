@@ -2,9 +2,10 @@
 
 use std::os::fd::RawFd;
 
-use wire::{ClientKey, ErrorCode, Kind, MasterLink, PeerId, Role, ToClient};
+use wire::{ClientKey, ErrorCode, Kind, PeerId, Role, ToClient};
 
 use super::Endpoint;
+use crate::core::MasterLink;
 use crate::network::address::Protection;
 use crate::security::allow_list::{AllowList, KeyHolder};
 use crate::security::certificate::parse_z85;

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use rustix::fs::{FileType, Mode, OFlags};
 use rustix::io::Errno;
-use wire::job::as_path;
+use wire::path::as_path;
 
 use crate::protocol::start::StartProgram;
 use crate::rootfs::Sandbox;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use client::escape::quoted;
 use client::quantity::size_text;
 use client::report::Failure;
-use wire::job::can_be_covered;
+use job::can_be_covered;
 use wire::workspace::LAYERS_PATH;
 
 use super::{BUDGET, WorkspacePlanner};

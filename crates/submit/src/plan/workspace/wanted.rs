@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 
 use client::JobRequest;
 use client::request::Text;
-use wire::job::{SystemPython, is_of_system, without_dots};
+use job::{is_of_system, without_dots};
+use wire::job::SystemPython;
 
 use crate::plan::command_paths::CommandPaths;
 use crate::workspace::git;

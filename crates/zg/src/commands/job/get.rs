@@ -9,6 +9,7 @@ use client::quantity::size_text;
 use client::report::Failure;
 use client::request::Text;
 use client::results::Selection;
+use job::is_url;
 use serde_json::json;
 use submit::download::{DownloadOptions, Summary, check_selection, download, submit_writes};
 use submit::draft::ResultTarget;
@@ -16,7 +17,6 @@ use submit::url::check_destination;
 use terminal::context::{CommandResult, Context};
 use terminal::output::Output;
 use wire::ErrorCode;
-use wire::job::is_url;
 use wire::record::JobRecord;
 
 use crate::ui::file_requests::confirm;

@@ -10,11 +10,11 @@ use client::explain::waiting;
 use client::quantity::{cpus_text, size_text};
 use client::{Connection, SentFiles, array_text, json};
 use content::workspace::LayerEntry;
+use job::looks_private;
 use serde_json::{Map, Value, json};
 use terminal::context::{CommandResult, Context};
 use terminal::output::{Output, fields, local_time, shortened};
 use wire::record::{ChunkCounts, JobRecord};
-use wire::workspace::looks_private;
 use wire::{EntryKind, FileId};
 
 use crate::ui::jobs::{Jobs, LIST_EXPENDABLE, LIST_HEADERS, list_row, one_or_all};
@@ -125,7 +125,7 @@ fn sent_by_place(connection: &mut Connection, job: &JobRecord) -> Option<Vec<(Pa
             let path = workspace.path(LayerEntry { layer, position });
             let is_at_top = path.parent() == spec.project_dir() && !looks_private(&path);
             let place = spec.project_dir().filter(|_| is_at_top);
-            let place = place.unwrap_or_else(|| spec.path_to_allow(&path));
+            let place = place.unwrap_or_else(|| job::path_to_allow(&spec, &path));
 
             let (count, bytes) = places.entry(place.to_owned()).or_default();
             *count += 1;
@@ -166,7 +166,7 @@ fn option_line<'a>((name, value): (&'a String, &Value)) -> Option<(&'a str, Stri
             "name" | "command" | "array" | "cpus" | "mem" | "priority" | "after" | "urgent" | "tag",
             _,
         )
-        | ("places" | "uses" | "result_names" | "withholds_stdin", _) => return None,
+        | ("places" | "uses" | "result_names" | "withholds_stdin" | "slurm", _) => return None,
         ("env", Value::Object(variables)) => environment_text(variables),
         ("input", Value::Array(inputs)) => {
             let paths = inputs.iter().filter_map(|it| input_path(it.as_str()?));

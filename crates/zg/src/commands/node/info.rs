@@ -186,7 +186,7 @@ fn capability_report_rows(capability_report: &CapabilityReport) -> Vec<(&'static
         let capability = missing.capability;
         rows.push((
             "missing",
-            format!("{}: {}", capability.name(), capability.consequence()),
+            format!("{}: {}", capability.name(), job::consequence(capability)),
         ));
         rows.push(("  why", missing.why.clone()));
         rows.push(("  fix", missing.fix.clone()));
@@ -223,7 +223,7 @@ fn capability_report_json(capability_report: &CapabilityReport) -> Value {
         };
         missing_capabilities.push(json!({
             "capability": capability,
-            "consequence": missing.capability.consequence(),
+            "consequence": job::consequence(missing.capability),
             "why": missing.why,
             "fix": missing.fix,
         }));

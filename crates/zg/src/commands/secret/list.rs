@@ -21,7 +21,7 @@ impl ListCommand {
         let output = &context.output;
 
         let mut secrets = connection.list(ListSecrets::default())?;
-        secrets.retain(|secret| !secret.name.starts_with(wire::store::SECRET_PREFIX));
+        secrets.retain(|secret| !secret.name.starts_with(job::store::SECRET_PREFIX));
         let nodes = connection.nodes()?;
         let name_of = |id: &NodeId| {
             nodes

@@ -4,11 +4,12 @@ use std::io::{self, IsTerminal, Read};
 
 use clap::Args;
 use client::report::Failure;
+use job::secret::check_secret_name;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use serde_json::json;
 use terminal::context::{CommandResult, Context};
 use terminal::output::eprint;
-use wire::secret::{NewSecret, SecretValue, VALUE_SIZE_MAX, check_secret_name};
+use wire::secret::{NewSecret, SecretValue, VALUE_SIZE_MAX};
 
 use crate::ui::nodes::select_node;
 
@@ -36,7 +37,7 @@ impl SetCommand {
         let output = &context.output;
         let Self { name, allow_node } = self;
 
-        check_secret_name(&name).map_err(Failure::usage)?;
+        check_secret_name(&name).map_err(|error| Failure::usage(error.to_string()))?;
         let nodes = allow_node
             .iter()
             .map(|word| Ok(select_node(connection, word)?.node));

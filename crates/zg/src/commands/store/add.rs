@@ -2,11 +2,11 @@
 
 use clap::Args;
 use client::report::Failure;
+use job::store::{check_prefix, secret_name};
 use serde_json::json;
 use submit::url::AwsProfile;
 use terminal::context::{CommandResult, Context};
 use wire::secret::{NewSecret, SecretValue};
-use wire::store::{check_prefix, secret_name};
 
 /// Add or replace the endpoint and credentials for an S3 bucket
 ///
@@ -25,7 +25,7 @@ pub struct AddCommand {
 impl AddCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
         let prefix = self.prefix.trim_end_matches('/');
-        check_prefix(prefix).map_err(Failure::usage)?;
+        check_prefix(prefix).map_err(|error| Failure::usage(error.to_string()))?;
         let settings = AwsProfile::read(self.profile.as_deref())?.settings()?;
 
         context.connect()?.set_secret(NewSecret {

@@ -2,10 +2,10 @@
 
 use clap::Args;
 use client::report::Failure;
+use job::store::secret_name;
 use serde_json::json;
 use terminal::context::{CommandResult, Context};
 use wire::ErrorCode;
-use wire::store::secret_name;
 
 /// Remove a store; transfers that need it can no longer start
 #[derive(Args)]

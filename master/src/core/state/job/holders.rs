@@ -4,8 +4,8 @@
 //! other worker can start or end a chunk that has a holder. A chunk that has ended with a holder is
 //! *stopping*, and keeps its job live.
 
+use node::core::range_map::complement;
 use wire::event::LogEvent;
-use wire::range_map::complement;
 use wire::{ChunkRange, WallTime};
 
 use super::super::WorkerBoot;

@@ -8,8 +8,8 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::path::Path;
 use std::sync::Mutex;
 
+use content::tree::{Entry, PACK_SIZE_MAX, TreeFile};
 use content::{DirectoryEntry, WriteTree, finish_entry, write_entry};
-use wire::tree::{Entry, PACK_SIZE_MAX, TreeFile};
 
 use crate::lock;
 use crate::mount::fetcher::InputError;

@@ -8,7 +8,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use wire::gang::rank_directory;
+use job::gang::rank_directory;
 use wire::result::OutputEntry;
 use wire::workspace::{DELETED_PREVIOUS, is_outside_result};
 

@@ -4,13 +4,12 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::json;
-use wire::EntryKind;
-use wire::bytes_text;
-use wire::job::{
-    MANIFEST_NAME, ResultLayout, RowIdentities, WRITTEN_LIST_PATH, WriteOrder, piece_of,
+use job::{
+    MANIFEST_NAME, ResultLayout, RowIdentities, TableRow, WRITTEN_LIST_PATH, WriteOrder, piece_of,
 };
+use serde_json::json;
 use wire::result::OutputEntry;
+use wire::{EntryKind, bytes_text};
 
 use super::JobResults;
 use super::outputs::OutputFiles;
@@ -94,7 +93,7 @@ impl JobResults {
                 &self.files.reader(),
             )?) {
                 let read = |position, piece| piece_of(&factors[&position], piece);
-                let row = layout.table.row(layout.array.number(index), read)?;
+                let row = TableRow::read(layout.table, layout.array.number(index), read)?;
                 add_lines(list, layout.directory(index, &row), &outputs)?;
             }
         }

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Included, Unbounded};
 
 use content::{PathPattern, PatternError};
-use wire::job::as_path;
+use wire::path::as_path;
 use wire::{EntryKind, bytes_text};
 
 use crate::mount::listing::{Placed, directory};

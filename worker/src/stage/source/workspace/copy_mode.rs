@@ -5,11 +5,12 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::Arc;
 
+use content::tree::{EntryState, Tree, TreeWriter};
 use content::workspace::{CopyChoice, Workspace, WorkspaceNode};
 use sandbox::WORKSPACE;
 use wire::EntryKind;
-use wire::job::{JobSpec, ROOT_PATH, as_path};
-use wire::tree::{EntryState, Tree, TreeWriter};
+use wire::job::{JobSpec, ROOT_PATH};
+use wire::path::as_path;
 
 use super::StagedWorkspace;
 use crate::host::directory::WORK_PLACE;

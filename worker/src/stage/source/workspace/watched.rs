@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use content::workspace::{ENVIRONMENT_MARKS, Workspace, WorkspaceNode};
 use wire::EntryKind;
-use wire::job::as_path;
+use wire::path::as_path;
 use wire::workspace::JobWorkspace;
 
 use crate::plan::places::place_in_workspace;

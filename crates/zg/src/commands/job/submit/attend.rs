@@ -6,13 +6,13 @@ use clap::Args;
 use client::report::Failure;
 use client::request::{COMMON, JobRequest};
 use client::{Connection, GraphDraft, JobDraft, LoadedTable, ReadError, Streams, Submitted};
+use job::is_url;
 use serde_json::json;
 use submit::draft::{PreparedJobs, ResultTarget};
 use submit::url;
 use terminal::context::CommandResult;
 use terminal::job::{survive_restarts, wait_failure};
 use terminal::output::{Output, eprint};
-use wire::job::is_url;
 
 use super::agreement::{check_served, wait_served};
 use super::deliveries::Deliveries;

@@ -8,13 +8,12 @@ use clap::Args;
 use client::report::Failure;
 use client::request::{COMMON, CacheChoice, Referents, StoredSource, Text};
 use client::{Connection, JobRequest, ReadError};
+use job::{ChunkValues, Substitute, TemplateNames, replace as replace_all, shell_word};
 use submit::draft::{self, Defaults, DraftBuilder, PreparedJobs, graph_file};
 use submit::table::{Cells, LocalRows, RemoteRows};
 use terminal::context::{CommandResult, Context};
 use terminal::output::Output;
-use wire::job::{
-    ChunkValues, Substitute, TableFactor, TemplateNames, replace as replace_all, shell_word,
-};
+use wire::job::TableFactor;
 
 #[derive(Args)]
 pub struct JobCommandLine {
@@ -152,7 +151,7 @@ impl JobCommandLine {
         let mut commands = Vec::new();
         rows.for_each(u64::MAX, |values| {
             let row = &submit::plan::row_with_paths(&input, values);
-            let mut words = invocation.arguments_with(&ChunkValues { row, ..*values });
+            let mut words = ChunkValues { row, ..*values }.arguments(&invocation);
             if output.is_json() {
                 commands.push(serde_json::json!(
                     words.into_iter().map(Text).collect::<Vec<_>>()

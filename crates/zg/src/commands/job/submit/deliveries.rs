@@ -2,13 +2,13 @@
 
 use client::report::Failure;
 use client::{Connection, Submitted};
+use job::is_url;
 use submit::download::{check_target, submit_writes};
 use submit::draft::{PreparedJobs, ResultTarget};
 use submit::url::check_destination;
 use terminal::context::CommandResult;
 use terminal::output::Output;
 use wire::JobId;
-use wire::job::is_url;
 use wire::record::JobRecord;
 
 use crate::commands::job::get::{GetOptions, GetReport, get_all};
