@@ -1,5 +1,5 @@
-//! Executes plans: the slots that programs run in, and the sandbox, crun or Docker Engine that starts
-//! them.
+//! Executes plans: the slots that programs run in, and the sandbox, crun or Docker Engine that
+//! starts them.
 
 pub(crate) mod container;
 pub(crate) mod copies;
@@ -56,7 +56,6 @@ pub(crate) struct RunState {
     pub(crate) user_rules: UserRules,
     /// The Unix users of the jobs that were staged.
     users: BTreeMap<JobId, Option<UnixUser>>,
-
     /// Reserved containers are reached at this address.
     pub(crate) bound_ip: IpAddr,
     ports: ports::MemberPorts,

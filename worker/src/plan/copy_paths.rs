@@ -1,7 +1,7 @@
 //! Copy mode: a chunk runs in a private copy of the job's files, at another path.
 //!
-//! The copy mirrors the user's paths below the slot's `zg/view`. Only the project directory of a job
-//! without a workspace is `zg/work`. Nothing here depends on the worker's capabilities.
+//! The copy mirrors the user's paths below the slot's `zg/view`. Only the project directory of a
+//! job without a workspace is `zg/work`. Nothing here depends on the worker's capabilities.
 //!
 //! One rule adjusts arguments, environment variables and the targets of symlinks: an absolute path
 //! that lies in a root, or names a copied file, leads into the copy. All other paths are the
@@ -96,8 +96,8 @@ impl<'a> CopyPaths<'a> {
         self.directories.push((path, Some(place)));
     }
 
-    /// Adjusts an argument or the value of an environment variable: a path or a list of paths, which
-    /// may follow `--option=`. `zg` is the slot's directory as the program sees it.
+    /// Adjusts an argument or the value of an environment variable: a path or a list of paths,
+    /// which may follow `--option=`. `zg` is the slot's directory as the program sees it.
     pub(super) fn adjust_word(&self, word: &[u8], zg: &Path) -> Vec<u8> {
         let equals = word.iter().position(|byte| *byte == b'=');
         let start = equals.filter(|_| word.starts_with(b"-"));

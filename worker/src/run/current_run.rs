@@ -64,7 +64,6 @@ impl CurrentRun {
             take: None,
             is_ending: false,
             image: None,
-
             port: None,
             not_started: None,
             note: None,
@@ -73,7 +72,6 @@ impl CurrentRun {
             has_started: false,
             totals: None,
             mount: None,
-
             bytes_being_copied: 0,
             cpus: Vec::new(),
             lease_end: None,

@@ -92,7 +92,6 @@ impl Shell {
         let is_staging = order.is_some();
         let current = CurrentRun {
             image,
-
             cpus,
             lease_end,
             is_staging,
@@ -270,7 +269,6 @@ impl Shell {
         }
 
         let program = start.program.to_string_lossy().into_owned();
-
         let why = match self.runs.slots.start(index, start) {
             Ok(()) => return,
             Err(CommandError::TooLong) => {
