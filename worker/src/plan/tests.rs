@@ -210,6 +210,7 @@ impl Case {
 
     fn of_slurm(self) -> Self {
         self.with(|spec| {
+            spec.command.is_of_slurm = true;
             let variables = &mut spec.command.chunk_environment;
             variables.insert("SLURM_JOB_ID".into(), "{zg.job}".into());
             variables.insert("SLURM_RESTART_COUNT".into(), "1".into());
