@@ -5,8 +5,8 @@
 //! decoding of a body may allocate.
 //!
 //! Decisions about jobs are in the crate `job`, and the formats of stored files in `content`. Each
-//! folder imports only those before it: `encoding`, `value`, `message`, `account`, `machine`, `job`,
-//! `record`, `worker`, `cluster`, `request`. Other crates name a module without its folder.
+//! folder imports only those before it: `encoding`, `value`, `message`, `account`, `machine`,
+//! `job`, `record`, `worker`, `cluster`, `request`. Other crates name a module without its folder.
 //!
 //! The protocol extends an original one, called "the seed" in names such as `seed_frame`. The
 //! original header and the four original messages (kinds 1 to 4) keep their layout, so peers that

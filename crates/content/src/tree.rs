@@ -10,8 +10,8 @@
 //! children of a directory are neighbours, sorted by name, so that a name is found by binary
 //! search.
 //!
-//! A *layer* is a tree that describes a part of the user's files (`wire::workspace`). It begins with
-//! `"zgtree3\n"`, its entries have a state, and their times of change follow the names.
+//! A *layer* is a tree that describes a part of the user's files (`wire::workspace`). It begins
+//! with `"zgtree3\n"`, its entries have a state, and their times of change follow the names.
 //!
 //! Trees come from clients, so `decode` checks everything once: ranges, names and order. After that
 //! no method fails or panics, even if the bytes change later; the results are then wrong but

@@ -2,8 +2,8 @@
 //! that each of its chunks gets.
 //!
 //! `wire` has the data; this crate has the decisions that clients, masters, load balancers and
-//! workers must all make alike. It is pure: no files, sockets, clocks or random numbers. The masters
-//! apply it to their log, so it is part of the hash that names a build.
+//! workers must all make alike. It is pure: no files, sockets, clocks or random numbers. The
+//! masters apply it to their log, so it is part of the hash that names a build.
 
 #![forbid(unsafe_code)]
 

@@ -137,7 +137,7 @@ pub struct JobView {
     pub payment: Option<JobPayment>,
     /// True for a reserved container, whose nodes keep resources free for it.
     pub is_service: bool,
-    /// See `JobSpec::is_leased`.
+    /// See `job::is_leased`.
     pub is_leased: bool,
     /// The time limit in the spec that workers have, in milliseconds; `None` = no limit.
     pub submitted_time_limit_ms: Option<u64>,

@@ -77,8 +77,8 @@ pub enum SecretsAnswer {
     #[bilrost(tag(1), message)]
     Values {
         values: SecretValues,
-        /// Represents the values of the program's secrets in the key of a cached job. Only masters can
-        /// compute it, so it cannot be used to guess the values.
+        /// Represents the values of the program's secrets in the key of a cached job. Only masters
+        /// can compute it, so it cannot be used to guess the values.
         digest: Hash,
     },
     /// The worker does not hold the current attempt of this chunk.

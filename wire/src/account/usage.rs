@@ -9,15 +9,15 @@ use crate::encoding::numbered;
 pub const HOUR_US: u64 = 3_600_000_000;
 /// Microseconds in a day. Days begin at midnight UTC, and are numbered from 1970.
 pub const DAY_US: u64 = 24 * HOUR_US;
-/// The longest grace period of a paid job, in milliseconds. The fund must still cover this time when a
-/// run is stopped.
+/// The longest grace period of a paid job, in milliseconds. The fund must still cover this time
+/// when a run is stopped.
 pub const PAID_GRACE_MS_MAX: u64 = 30_000;
 
 /// The total usage of a set of runs, whatever their outcome. A run holds its resources from its
 /// start to its end.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct MeteredUse {
-    /// The CPUs that the runs are billed for (`WorkerKind::billed_cpus`), multiplied by
+    /// The CPUs that the runs are billed for (`job::WorkerKind::billed_cpus`), multiplied by
     /// microseconds.
     #[bilrost(1)]
     pub cpus_held_us: u64,

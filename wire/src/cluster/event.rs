@@ -91,7 +91,7 @@ pub enum LogEvent<'a> {
     #[bilrost(tag(10), message)]
     JobChanged { job: JobId, control: JobControl },
     /// The job runs only on these nodes. If `is_exclusive`, they start nothing else meanwhile. See
-    /// `JobShape::admitted`. Other nodes lose the chunks that they hold.
+    /// `job::JobShape::admitted`. Other nodes lose the chunks that they hold.
     #[bilrost(tag(12), message)]
     JobPlaced {
         job: JobId,

@@ -109,7 +109,7 @@ pub struct PausedWorker {
 pub struct RefusingWorker {
     #[bilrost(1)]
     pub name: String,
-    /// See `UserRefusal::text`.
+    /// See `job::user_refusal`.
     #[bilrost(2)]
     pub why: String,
 }

@@ -20,8 +20,8 @@ pub struct JobCache {
     /// name or command.
     #[bilrost(2)]
     pub is_chosen: bool,
-    /// The absolute paths of the inputs that all chunks use in place. A worker compares their names,
-    /// sizes and times. `Project::chunk_inputs` has the inputs of single chunks.
+    /// The absolute paths of the inputs that all chunks use in place. A worker compares their
+    /// names, sizes and times. `Project::chunk_inputs` has the inputs of single chunks.
     #[bilrost(tag(3), encoding(plainbytes))]
     pub in_place_inputs: Vec<Vec<u8>>,
 }

@@ -124,7 +124,7 @@ pub struct WorkerOffer {
     /// job.
     #[bilrost(12)]
     pub copies_workspaces: bool,
-    /// See `WorkerKind::worth_milli`. Defaults to the worker's CPUs, plus 16 for each GPU.
+    /// See `job::WorkerKind::worth_milli`. Defaults to the worker's CPUs, plus 16 for each GPU.
     #[bilrost(13)]
     pub worth_milli: Option<u32>,
     /// The CPUs reserved for each free GPU, in thousandths. Defaults to one CPU.

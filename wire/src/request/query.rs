@@ -406,7 +406,8 @@ pub struct GetDemand {
 
 /// Lists the newest of the sender's cached jobs that have finished chunks and this name or this
 /// command. If there are too many, jobs that match both are preferred, and then jobs that match the
-/// name. Jobs older than a matching job that refreshes the cache are omitted. There is only one page.
+/// name. Jobs older than a matching job that refreshes the cache are omitted. There is only one
+/// page.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct ListCachedJobs {
     #[bilrost(tag(1), encoding(plainbytes))]

@@ -53,7 +53,7 @@ export const commandLine = (job) =>
   p(isPython(job) ? ['Calls of the Python function ', code(job.name)] : code({ class: 'command' }, job.command));
 
 /**
- * Replaces the placeholders and columns in a path on a worker's machine, as crates/job/src/template/placeholder.rs does. Those
+ * Replaces the placeholders and columns in a path on a worker's machine, as the crate `job` does. Those
  * without a value stay as they are.
  */
 export function filledPath(path, placeholders, row = {}) {

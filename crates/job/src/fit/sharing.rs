@@ -127,7 +127,8 @@ fn shares(machine: &Machine, other: &Machine, path: &[u8]) -> bool {
     is_same_file_system && place_of(own, path).eq(place_of(theirs, path))
 }
 
-/// Returns true if `theirs` mounts a directory of the mount `own` of `machine` over NFS, at its path.
+/// Returns true if `theirs` mounts a directory of the mount `own` of `machine` over NFS, at its
+/// path.
 fn exports(machine: &Machine, own: &MachineMount, theirs: &MachineMount) -> bool {
     let server = theirs.nfs_server.as_ref();
     server.is_some_and(|server| machine.addresses.contains(server))

@@ -87,7 +87,7 @@ impl ResultUrl {
         Ok([put, submit(connection, &manifest, job)?])
     }
 
-    /// A request for one chunk, with the table that names the results. See `JobSpec::write_order`.
+    /// A request for one chunk, with the table that names the results. See `job::WriteOrder::of`.
     fn request(
         &self,
         connection: &mut Connection,

@@ -42,15 +42,15 @@ pub struct JobSettings {
     pub cache: Option<Box<JobCache>>,
     /// The environment variables that are set from secrets, each with the name of its secret.
     pub secrets: Vec<(String, String)>,
-    /// See `JobSpec::host_option`.
+    /// See `job::host_option`.
     pub has_host_options: bool,
-    /// See `JobSpec::is_leased`.
+    /// See `job::is_leased`.
     pub is_leased: bool,
-    /// True if the job is leased because of `JobSpec::forbids_overlap`.
+    /// True if the job is leased because of `job::forbids_overlap`.
     pub forbids_overlap: bool,
-    /// See `JobSpec::has_chunk_ids`.
+    /// See `job::has_chunk_ids`.
     pub has_chunk_ids: bool,
-    /// See `JobSpec::needs_own_workers`.
+    /// See `job::needs_own_workers`.
     pub needs_own_workers: Option<&'static str>,
     pub after: Vec<Dependency>,
     /// Number of redundant runs to compare.
