@@ -64,7 +64,8 @@ impl<'a> LogRequest<'a> {
             })),
             ToMaster::ChangeAccess(_, body) => {
                 let change = AccessChange::from_record(body)?;
-                check_access_change(&change).map_err(RequestError::Rule)?;
+                check_access_change(&change)
+                    .map_err(|error| RequestError::Rule(error.to_string()))?;
                 Ok(Self::ChangeAccess(change))
             }
             ToMaster::ShareJob(fixed, body) => Ok(Self::Share(JobShare {
