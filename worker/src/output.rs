@@ -2,7 +2,7 @@
 //! uploaded.
 
 pub(crate) mod collect;
-pub(crate) mod left;
+pub(crate) mod interrupted_runs;
 pub(crate) mod merge;
 mod merged_names;
 pub(crate) mod outbox;
@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
+use interrupted_runs::collect_left;
 use node::channel::{self, Inbox};
 use wire::WallTime;
 
@@ -21,7 +22,6 @@ use crate::host::order_queue::{OrderQueue, REPORTS_MAX};
 use crate::host::startup::Startup;
 use crate::stage::InputState;
 use collect::OutputLimits;
-use left::collect_left;
 use outbox::RunOutputs;
 use output_reader::OutputReader;
 pub(crate) use output_reader::{ReadRequest, read_spool};

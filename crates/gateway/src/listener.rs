@@ -1,4 +1,4 @@
-//! Accepts connections, and limits their number as all roles do: see `node::connections`.
+//! Accepts connections, and limits their number as all roles do: see `node::connection_limit`.
 //!
 //! A connection counts against its address until one of its requests has a valid token, and from
 //! then on against the token's account.
@@ -13,7 +13,7 @@ use axum::extract::connect_info::Connected;
 use axum_server::{AddrListener, Address};
 use ledger::Name;
 use node::Clock;
-use node::connections::{Connections, Holder, files_max};
+use node::connection_limit::{Connections, Holder, files_max};
 use tokio::net::{TcpListener, TcpStream};
 
 /// Pause that lets the tasks of closed connections release their file descriptors.

@@ -2,8 +2,8 @@
 
 mod demand;
 mod shape;
-mod sharing;
+mod shared_directories;
 
 pub use demand::{JobDemand, Misfit, WAIT_HINT};
 pub use shape::{JobShape, WorkerFacts, WorkerKind};
-pub use sharing::find_shared;
+pub use shared_directories::find_shared;

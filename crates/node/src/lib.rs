@@ -4,8 +4,8 @@
 //! The shell of a role opens a `NodeIdentity`, an `Endpoint` and a `Clock`. Its loop then waits,
 //! reads the clock once, drains the endpoint, steps the core and performs its actions. Other
 //! threads reach the loop through an `Inbox`, and wake it with the endpoint's `Bell`. An endpoint
-//! delivers only messages that `admission` has accepted, so a core can trust the role and node of
-//! every sender.
+//! delivers only messages that `message_admission` has accepted, so a core can trust the role and
+//! node of every sender.
 //!
 //! The folders are layers, from the lowest: `system`, `network`, `security`, `settings`,
 //! `transport` and `membership`. Other crates name a module without its folder.
@@ -36,7 +36,7 @@ pub use metrics::{Exporter, Metrics, MetricsError};
 pub use network::address::{HostAddress, PlainToken, TokenCheck, bracketed, with_host, with_token};
 pub use network::announce::{Announcer, HostError, is_loopback, is_plain_host_name, parse_host};
 pub use network::ssh::Via;
-pub use network::{dial, ssh};
+pub use network::{reachability, ssh};
 pub use security::certificate;
 pub use security::certificate::{Certificate, CertificateError};
 pub use settings::SettingsError;
@@ -54,4 +54,4 @@ pub use transport::error::{EndpointError, Removed, SendError, StartAfresh, Start
 pub use transport::frame::{Frame, Frames};
 pub use transport::peer::{Identity, PeerClass};
 pub use transport::traffic::Traffic;
-pub use transport::{admission, connections, endpoint, frame};
+pub use transport::{connection_limit, endpoint, frame, message_admission};

@@ -2,7 +2,7 @@
 
 pub(crate) mod address;
 pub(crate) mod announce;
-pub mod dial;
+pub mod reachability;
 pub(crate) mod resolver;
 pub mod ssh;
 pub(crate) mod tunnel;

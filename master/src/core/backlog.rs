@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use wire::{BootNonce, Duration, Instant, JobId, Kind, NodeId, PeerId};
 
 use super::entry::MasterChange;
-use super::shares::{Owner, Shares};
+use super::fair_shares::{Owner, Shares};
 use super::state::WorkerBoot;
 
 /// Identifies a request, to recognize repetitions.

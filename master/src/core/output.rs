@@ -9,15 +9,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use wire::limit::OUTPUT_READ_SIZE_MAX;
-use wire::{ChunkRange, ExplainJob};
 use wire::{
-    ChunkRequeued, ChunkSignaled, Duration, ErrorCode, FixedPart, Instant, JobId, Kind, NodeId,
-    OutputRead, OutputStream, PeerId, ReadOutput, RequeueChunk, SignalChunk,
+    ChunkRange, ChunkRequeued, ChunkSignaled, Duration, ErrorCode, ExplainJob, FixedPart, Instant,
+    JobId, Kind, NodeId, OutputRead, OutputStream, PeerId, ReadOutput, RequeueChunk, SignalChunk,
 };
 
 use super::event::{ErrorReply, Turn};
+use super::fair_shares::{Owner, Shares};
 use super::presence::Presence;
-use super::shares::{Owner, Shares};
 use super::state::access::may_see;
 use super::state::{AcceptedJob, Caller, State};
 

@@ -9,8 +9,8 @@ use std::collections::VecDeque;
 use wire::{ClientKey, Duration, Instant, PeerId, Role, ToMaster};
 
 use super::event::Received;
+use super::fair_shares::{Owner, Shares};
 use super::raft::Raft;
-use super::shares::{Owner, Shares};
 
 /// A request to answer when this master's leadership is confirmed.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -16,8 +16,8 @@ use wire::{
 
 use super::Core;
 use super::event::{ErrorReply, Turn};
+use super::fair_shares::Shares;
 use super::output::{ForwardedRead, WORKER_TIMEOUT, job_with_chunk};
-use super::shares::Shares;
 use super::state::{AcceptedJob, Caller, State};
 
 /// Maximum time for which a request waits for its chunk to start. It is shorter than the client's

@@ -15,7 +15,7 @@ use wire::{
 };
 
 use super::event::{ErrorReply, Turn};
-use super::shares::{Owner, Shares};
+use super::fair_shares::{Owner, Shares};
 use super::state::access::may_see;
 use super::state::{AcceptedJob, Caller, Epoch, State, event_ranges, placed_event};
 

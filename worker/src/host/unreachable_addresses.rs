@@ -3,13 +3,12 @@
 //! ZeroMQ retries a connection silently, and a worker connects to storage only when it needs a
 //! file. Without this thread, a worker behind a firewall would look healthy.
 
-use std::io;
-use std::thread;
 use std::time::Duration;
+use std::{io, thread};
 
 use node::Via;
 use node::channel::{Receiver, RecvTimeoutError, Sender, unbounded};
-use node::dial::{Dialed, dial, host_and_port};
+use node::reachability::{Dialed, dial, host_and_port};
 use wire::capability_report::Unreachable;
 
 use crate::core::NeededEndpoint;

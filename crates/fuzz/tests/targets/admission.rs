@@ -2,7 +2,7 @@
 
 use fuzz::{Plan, sample};
 use node::PeerClass;
-use node::admission::{Grant, admit, answer};
+use node::message_admission::{Grant, admit, answer};
 use wire::{Error, FixedPart, Message, NodeId, Role};
 
 use crate::{assert_valid, for_each_plan};

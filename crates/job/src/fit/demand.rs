@@ -8,7 +8,7 @@ use wire::resources::{NamedAmounts, ResourceName, exact_size_text, thousandths_t
 use wire::{AccountId, Duration, Resources, bytes_text};
 
 use super::shape::{JobShape, WorkerFacts, WorkerKind};
-use super::sharing::{difference, has_user_on};
+use super::shared_directories::{difference, has_user_on};
 use crate::template::shell_word;
 
 /// Appended to `JobDemand::refusal` when a new job is refused.

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use client::quantity::{age_text, size_text};
-use node::dial::Dialed;
+use node::reachability::Dialed;
 use wire::health::{Upkeep, VERSION};
 use wire::record::{DiskState, JobRecord, NodeRecord, StatusRecord};
 use wire::{NodeId, NodeState, Role, WallTime};

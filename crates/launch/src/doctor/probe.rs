@@ -7,7 +7,7 @@ use std::thread;
 use client::cluster::start_command;
 use client::{ClientError, Cluster, Connection};
 use node::Clock;
-use node::dial::{Dialed, dial, host_and_port};
+use node::reachability::{Dialed, dial, host_and_port};
 use node::settings::Server;
 use wire::health::MasterHealth;
 use wire::query::GetHealth;

@@ -5,8 +5,8 @@ use client::cluster::up_command;
 use client::report::Failure;
 use client::{ClientError, Cluster, Connection};
 use node::Via;
-use node::dial::{Dialed, dial};
 use node::invitation::InvitationFile;
+use node::reachability::{Dialed, dial};
 use wire::{Duration, ErrorCode, NodeState, Role};
 
 use super::error::{HostError, Symptom};

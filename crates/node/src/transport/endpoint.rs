@@ -23,6 +23,7 @@ use std::{fs, io};
 use wire::record::AdmittedKey;
 use wire::{BootNonce, ClientKey, Instant, MasterAddress, NodeId, PeerId, Role};
 
+use super::connection_limit::Connections;
 use crate::network::address::{ANY_HOST, HostAddress, Protection, SocketAddress, TokenCheck};
 use crate::network::announce::loopback_ip;
 use crate::network::resolver::Resolver;
@@ -31,7 +32,6 @@ use crate::security::allow_list::{AllowList, KeyHolder};
 use crate::security::certificate::Certificate;
 use crate::system::bell::Bell;
 use crate::system::clock::Clock;
-use crate::transport::connections::Connections;
 use crate::transport::context::SharedContext;
 use crate::transport::error::EndpointError;
 use crate::transport::frame::Frame;

@@ -7,8 +7,8 @@ use std::collections::HashMap;
 
 use wire::PeerId;
 
-use crate::transport::admission::Grant;
-use crate::transport::connections::Holder;
+use super::connection_limit::Holder;
+use super::message_admission::Grant;
 use crate::transport::peer::Identity;
 use crate::transport::queue::SendQueue;
 

@@ -10,7 +10,7 @@ use std::os::fd::RawFd;
 
 use wire::Duration;
 
-use crate::transport::connections::borrow;
+use super::connection_limit::borrow;
 use crate::transport::socket::{Monitor, bytes_received};
 
 /// Maximum number of unread bytes per connection. Flow control between peers keeps them well below

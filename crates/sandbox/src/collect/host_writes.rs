@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 use wire::path::as_path;
 
 use super::area::{Area, joined};
-use super::find::is_deleted_input;
 use super::leftover::{PYTHON_CACHE, is_same_file};
 use super::manifest::PackManifest;
+use super::select_outputs::is_deleted_input;
 use super::workspace::deleted_with_directory;
 use super::written::{existing, input_area, slot_area};
 use super::{PackFiles, check_time};

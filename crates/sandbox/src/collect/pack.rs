@@ -19,10 +19,10 @@ use wire::{EntryKind, Hash, bytes_text};
 
 use super::area::{Area, allow};
 use super::deletion_marks::{add_deleted, add_deleted_previous};
-use super::find::{Finder, FoundOutput};
 use super::host_writes::refuse_changes;
 use super::leftover::{Leftovers, PYTHON_CACHE};
 use super::manifest::{MANIFEST_SIZE_MAX, PackManifest, PackedFile, components, shown};
+use super::select_outputs::{Finder, FoundOutput};
 use super::workspace::note_hidden;
 use super::written::{WrittenAreas, existing, slot_area};
 use super::{PackFiles, check_time};

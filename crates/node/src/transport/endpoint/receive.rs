@@ -9,10 +9,10 @@ use crate::core::MasterLink;
 use crate::network::address::Protection;
 use crate::security::allow_list::{AllowList, KeyHolder};
 use crate::security::certificate::parse_z85;
-use crate::transport::admission::{self, Grant, Refusal};
-use crate::transport::connections::Holder;
+use crate::transport::connection_limit::Holder;
 use crate::transport::frame::{Frame, ZmqMessage};
 use crate::transport::inbound::InboundPeer;
+use crate::transport::message_admission::{self, Grant, Refusal};
 use crate::transport::peer::{Identity, PeerClass};
 use crate::transport::queue::SendQueue;
 use crate::transport::socket::{self, ReceivedMessage};
@@ -67,7 +67,9 @@ impl Endpoint {
         let first = frames.first().map_or(&[][..], |frame| frame);
         let is_unknown = inbound.grant.is_none();
         let verdict = match inbound.grant {
-            Some(grant) => admission::admit(first, count, grant, class, bound, is_bound_elsewhere),
+            Some(grant) => {
+                message_admission::admit(first, count, grant, class, bound, is_bound_elsewhere)
+            }
             None => Err(refusal_without_grant(first, protection, list, key)),
         };
 
@@ -152,7 +154,7 @@ impl Endpoint {
         let first = frames.first().map_or(&[][..], |frame| frame);
         let class = dealer.identity.class;
         let bound = dealer.identity.node;
-        match admission::admit(first, count, dealer.grant, class, bound, |_| false) {
+        match message_admission::admit(first, count, dealer.grant, class, bound, |_| false) {
             Ok(admitted) => {
                 dealer.identity.node = Some(admitted.node);
                 let is_from_master =
@@ -185,7 +187,7 @@ impl Endpoint {
     }
 
     fn answer_refusal(&mut self, peer: PeerId, refusal: &Refusal, frame: &[u8]) {
-        if let Some(answer) = admission::answer(refusal, frame, self.node) {
+        if let Some(answer) = message_admission::answer(refusal, frame, self.node) {
             // If the peer is not reading its messages, the answer is dropped.
             let _ = self.send(peer, answer);
         }
