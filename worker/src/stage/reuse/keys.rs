@@ -100,6 +100,9 @@ impl Keys<'_> {
             "flags",
             &[&[command.is_noop, host.no_sandbox, host.host_tmp].map(u8::from)],
         );
+        if command.is_of_slurm {
+            key.add("of Slurm", &[]);
+        }
         if let Some(umask) = host.umask {
             key.add("umask", &[&umask.to_le_bytes()]);
         }
