@@ -10,7 +10,7 @@ use node::quantity::ParseError;
 use wire::path::PathError;
 use wire::{ArraySpecError, DecodeError, Duration, ErrorCode, FileAddress, FileId};
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, Clone, thiserror::Error)]
 pub enum ClientError {
     /// No cluster directory is given, and none is found.
     #[error("no cluster specified, and none is running on this machine")]

@@ -41,7 +41,7 @@ pub use table::{TABLE, TableSource, TableSources, split_column};
 pub use value::{
     AccountName, After, Array, Begin, Causes, Count, Cpus, Delay, GpuAmount, Interval, JobPriority,
     Kept, MemoryLimit, OutputPattern, PoolAmount, ProgramBytes, ResultNames, Signal, Tag, Text,
-    Umask, Variable, signal_number,
+    TooLittleMemory, Umask, ValueError, Variable, signal_number,
 };
 
 // The headings of `--help`.

@@ -175,13 +175,11 @@ fn object(value: Value) -> Map<String, Value> {
     value.as_object().cloned().expect("an object")
 }
 
-fn from_flags(options: &[(&str, String)]) -> Result<JobRequest, String> {
+fn from_flags(options: &[(&str, String)]) -> Result<JobRequest, clap::Error> {
     let words = options
         .iter()
         .map(|(name, value)| format!("--{}={value}", name.replace('_', "-")));
-    Line::try_parse_from(words)
-        .map(|line| line.request)
-        .map_err(|error| error.to_string())
+    Line::try_parse_from(words).map(|line| line.request)
 }
 
 fn draft(mut request: JobRequest) -> Result<JobDraft, ClientError> {
@@ -202,7 +200,7 @@ fn flags_and_json_accept_the_same_values_and_refuse_the_others_with_the_same_tex
                 (Ok(of_flags), Ok(of_json)) => assert_eq!(of_flags, of_json),
                 (Err(of_flags), Err(ClientError::Field { field, why })) => {
                     assert!(
-                        field == *name && of_flags.contains(&why),
+                        field == *name && of_flags.to_string().contains(&why),
                         "{of_flags} lacks: {field}: {why}"
                     );
                     refused.push(format!("{name}={value}"));

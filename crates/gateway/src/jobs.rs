@@ -393,7 +393,7 @@ fn rows(
     job: &JobRecord,
     chunks: &[ChunkRecord],
 ) -> Result<Vec<json::ChunkJson>, Problem> {
-    let row = |(chunk, outputs): (&ChunkRecord, Result<Vec<_>, String>)| {
+    let row = |(chunk, outputs): (&ChunkRecord, Result<Vec<_>, client::ClientError>)| {
         let outputs =
             outputs.inspect_err(|error| tracing::warn!("cannot list output files: {error}"));
         json::chunk(&job.array, chunk, outputs.as_deref().ok())

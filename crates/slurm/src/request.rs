@@ -116,7 +116,7 @@ pub fn request(
         mem: mem
             .map(MemoryLimit::new)
             .transpose()
-            .map_err(|why| usage("mem", why))?,
+            .map_err(|why| usage("mem", why.to_string()))?,
         truncate: files.stderr.is_some() && !appends(text(matches, "open-mode")),
         host_stdin: files.stdin.map(Text::from),
         stdout: files.stdout.map(Text::from),

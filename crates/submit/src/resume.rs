@@ -9,6 +9,7 @@ mod parents;
 mod warning;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 use std::path::PathBuf;
 
 use client::escape::printable;
@@ -27,6 +28,17 @@ use parents::Parents;
 pub struct EarlierJob {
     record: JobRecord,
     draft: JobDraft,
+}
+
+/// Why a new job does not take over the results of an earlier one.
+#[derive(Debug, thiserror::Error)]
+enum Mismatch {
+    #[error(transparent)]
+    NotResumable(#[from] NotResumable),
+    #[error("its columns are [{before}], but now they are [{now}]")]
+    Columns { before: String, now: String },
+    #[error("its command has changed. To keep its results anyway, write --resume={graph}")]
+    Command { graph: u64 },
 }
 
 /// A job whose files are stored, with everything that describes its rows.
@@ -60,7 +72,7 @@ pub fn find_earlier(
         };
         let number = record.number;
         let earlier = pair(connection, record, new, true)?;
-        return Ok(vec![Some(earlier.map_err(|why| refused(number, &why))?)]);
+        return Ok(vec![Some(earlier.map_err(|why| refused(number, why))?)]);
     }
 
     let record = if word.is_empty() {
@@ -94,12 +106,12 @@ fn pair(
     record: JobRecord,
     new: &JobDraft,
     allows_other_command: bool,
-) -> Result<Result<EarlierJob, String>, Failure> {
+) -> Result<Result<EarlierJob, Mismatch>, Failure> {
     match connection.can_resume(&record, new)? {
         Ok(()) | Err(NotResumable::OtherChunks { .. }) => {}
-        Err(why @ NotResumable::Redundant) => return Ok(Err(why.to_string())),
+        Err(why @ NotResumable::Redundant) => return Ok(Err(why.into())),
         Err(why @ (NotResumable::NotEnded { .. } | NotResumable::OtherOwner)) => {
-            return Err(refused(record.number, &why.to_string()));
+            return Err(refused(record.number, why));
         }
     }
 
@@ -108,20 +120,16 @@ fn pair(
     let now = new.spec.table.columns();
     if BTreeSet::from_iter(&before) != BTreeSet::from_iter(&now) {
         let [before, now] = [before, now].map(|columns| columns.join(", "));
-        return Ok(Err(format!(
-            "its columns are [{before}], but now they are [{now}]"
-        )));
+        return Ok(Err(Mismatch::Columns { before, now }));
     }
     if !allows_other_command && draft.spec.command.arguments != new.spec.command.arguments {
         let graph = record.graph.unwrap_or(record.number);
-        return Ok(Err(format!(
-            "its command has changed. To keep its results anyway, write --resume={graph}"
-        )));
+        return Ok(Err(Mismatch::Command { graph }));
     }
     Ok(Ok(EarlierJob { record, draft }))
 }
 
-fn refused(number: u64, why: &str) -> Failure {
+fn refused(number: u64, why: impl Display) -> Failure {
     Failure::usage(format!("cannot resume job {number}: {why}"))
 }
 
@@ -367,7 +375,7 @@ fn newest_job(connection: &mut Connection, new: &JobDraft) -> Result<JobRecord, 
     let other = other.ok_or_else(|| nothing_to_resume("job from this directory"))?;
     let number = other.number;
     let why = format!("its command was '{}'", printable(&other.command));
-    Err(refused(number, &why).hint(format!(
+    Err(refused(number, why).hint(format!(
         "To keep its results anyway, write --resume={number}"
     )))
 }

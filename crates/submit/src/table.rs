@@ -313,6 +313,23 @@ fn files(word: &Text) -> Result<Cells, Failure> {
     Ok((vec![column], found.into_iter().map(cell).collect()))
 }
 
+/// Why the file of `--each-row` cannot be read as a table.
+#[derive(Debug, thiserror::Error)]
+enum RowsError {
+    #[error(transparent)]
+    Csv(#[from] csv::Error),
+    #[error("line {line} has {values} values, but the header has {columns}")]
+    ValueCount {
+        line: u64,
+        values: usize,
+        columns: usize,
+    },
+    #[error("line {line} is not a JSON object: {error}")]
+    NotObject { line: u64, error: serde_json::Error },
+    #[error("line {line} does not have the keys of the first line: {}", .columns.join(", "))]
+    OtherKeys { line: u64, columns: Vec<String> },
+}
+
 fn rows(path: &Path, text: &[u8]) -> Result<Cells, Failure> {
     let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
     let read = if text.trim_ascii_start().starts_with(b"{") {
@@ -331,7 +348,7 @@ fn rows(path: &Path, text: &[u8]) -> Result<Cells, Failure> {
 
 /// Reads comma-separated values. Tabs or semicolons are used as the separator if the header has
 /// them instead.
-fn separated(text: &[u8]) -> Result<Cells, String> {
+fn separated(text: &[u8]) -> Result<Cells, RowsError> {
     let header = text.split(|byte| *byte == b'\n').next().unwrap_or_default();
     let delimiter = [b'\t', b',', b';']
         .into_iter()
@@ -342,7 +359,7 @@ fn separated(text: &[u8]) -> Result<Cells, String> {
         .flexible(true)
         .from_reader(text);
 
-    let names = reader.headers().map_err(|error| error.to_string())?.iter();
+    let names = reader.headers()?.iter();
     // pandas and R write their row numbers under an empty name.
     let name = |(at, name): (usize, &str)| {
         if name.trim().is_empty() {
@@ -355,14 +372,14 @@ fn separated(text: &[u8]) -> Result<Cells, String> {
 
     let mut cells = Vec::new();
     for record in reader.byte_records() {
-        let record = record.map_err(|error| error.to_string())?;
+        let record = record?;
         if record.len() != columns.len() {
             let line = record.position().map_or(0, csv::Position::line);
-            return Err(format!(
-                "line {line} has {} values, but the header has {}",
-                record.len(),
-                columns.len()
-            ));
+            return Err(RowsError::ValueCount {
+                line,
+                values: record.len(),
+                columns: columns.len(),
+            });
         }
         cells.extend(record.iter().map(<[u8]>::to_vec));
     }
@@ -371,15 +388,17 @@ fn separated(text: &[u8]) -> Result<Cells, String> {
 
 /// Reads one object for each line. A value other than a string keeps the text that it has in the
 /// file.
-fn json_lines(text: &[u8]) -> Result<Cells, String> {
+fn json_lines(text: &[u8]) -> Result<Cells, RowsError> {
     let mut columns = Vec::new();
     let mut cells = Vec::new();
     for (number, line) in (1..)
         .zip(text.split(|byte| *byte == b'\n'))
         .filter(|(_, line)| !line.trim_ascii().is_empty())
     {
-        let wrong =
-            |error: serde_json::Error| format!("line {number} is not a JSON object: {error}");
+        let wrong = |error| RowsError::NotObject {
+            line: number,
+            error,
+        };
         let values: std::collections::BTreeMap<String, &serde_json::value::RawValue> =
             serde_json::from_slice(line).map_err(wrong)?;
         if columns.is_empty() {
@@ -394,10 +413,10 @@ fn json_lines(text: &[u8]) -> Result<Cells, String> {
             || values.len() != columns.len()
             || columns.iter().any(|name| !values.contains_key(name))
         {
-            return Err(format!(
-                "line {number} does not have the keys of the first line: {}",
-                columns.join(", ")
-            ));
+            return Err(RowsError::OtherKeys {
+                line: number,
+                columns,
+            });
         }
 
         for column in &columns {

@@ -11,7 +11,7 @@ const LINE_SIZE: u64 = 1 << 10;
 const LONG_LINE_SIZE: u64 = 256 << 10;
 
 /// The last line of a chunk, or why its output cannot be read.
-pub(crate) type LastLine = Result<Option<String>, String>;
+pub(crate) type LastLine = Result<Option<String>, ClientError>;
 
 impl Connection {
     /// Returns the last lines that a chunk has written to a stream, or no lines if storage does not
@@ -73,7 +73,7 @@ impl Connection {
                 .map_err(ClientError::from)
             {
                 Err(error @ ClientError::Refused { .. }) => {
-                    return Ok((Err(error.to_string()), false));
+                    return Ok((Err(error), false));
                 }
                 read => read?,
             };

@@ -12,6 +12,7 @@ use wire::job::JobCache;
 
 use super::referents::Referents;
 use super::value::Text;
+use super::value::ValueError;
 use crate::{ClientError, directory_name};
 
 /// The earlier jobs whose results a job reuses.
@@ -28,15 +29,15 @@ pub enum CacheChoice {
 }
 
 impl FromStr for CacheChoice {
-    type Err = String;
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, ValueError> {
         match text {
             "true" => Ok(Self::Recent),
             "false" => Ok(Self::Off),
             "refresh" => Ok(Self::Refresh),
             _ if text.split(',').any(str::is_empty) => {
-                Err(format!("'{text}' is neither refresh nor a list of jobs"))
+                Err(ValueError::Cache { value: text.into() })
             }
             _ => Ok(Self::Jobs(text.split(',').map(str::to_owned).collect())),
         }

@@ -7,6 +7,25 @@ use std::ops::Range;
 use job::{Substitute, TemplateNames, column_variable};
 use wire::bytes_text;
 
+/// A placeholder, `word`, stands where its value would not be a literal word.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ScriptError {
+    #[error(
+        "{word} is {place}, where a value could become code. zg quotes values itself: write {word} outside{}",
+        .variable.as_ref().map_or(String::new(), |name| format!(", or use ${name}"))
+    )]
+    Unprotected {
+        word: String,
+        place: &'static str,
+        /// The environment variable that has the same value.
+        variable: Option<String>,
+    },
+    #[error("{word} would become part of the name ${name}: write ${{{name}}}{word}")]
+    JoinsName { word: String, name: String },
+    #[error("{word} would be read as a file descriptor: write a space before {sign}")]
+    JoinsRedirection { word: String, sign: char },
+}
+
 /// A shell construct that has been opened and not yet closed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Construct {
@@ -34,7 +53,7 @@ impl Construct {
 }
 
 /// Returns an error if a substituted value could be interpreted as code.
-pub(super) fn check(script: &[u8], names: &TemplateNames<'_>) -> Result<(), String> {
+pub(super) fn check(script: &[u8], names: &TemplateNames<'_>) -> Result<(), ScriptError> {
     let places = places(script);
     for found in names.find(script) {
         let variable = match found.by {
@@ -43,16 +62,16 @@ pub(super) fn check(script: &[u8], names: &TemplateNames<'_>) -> Result<(), Stri
                 continue;
             }
             Substitute::Literal(_) | Substitute::Unknown => continue,
-            Substitute::Cell(column, _) => format!(", or use ${}", column_variable(column)),
-            Substitute::Replaced | Substitute::Number { .. } | Substitute::Run { .. } => {
-                String::new()
-            }
+            Substitute::Cell(column, _) => Some(column_variable(column)),
+            Substitute::Replaced | Substitute::Number { .. } | Substitute::Run { .. } => None,
         };
         if let Some(place) = places[found.range.start] {
             let word = bytes_text(&script[found.range]);
-            return Err(format!(
-                "{word} is {place}, where a value could become code. zg quotes values itself: write {word} outside{variable}"
-            ));
+            return Err(ScriptError::Unprotected {
+                word,
+                place,
+                variable,
+            });
         }
     }
     Ok(())
@@ -60,7 +79,11 @@ pub(super) fn check(script: &[u8], names: &TemplateNames<'_>) -> Result<(), Stri
 
 /// Returns an error if the digits of the number at `range` would become part of a variable's name
 /// or of a redirection. Numbers are not quoted.
-fn check_number(script: &[u8], range: Range<usize>, place: Option<&str>) -> Result<(), String> {
+fn check_number(
+    script: &[u8],
+    range: Range<usize>,
+    place: Option<&str>,
+) -> Result<(), ScriptError> {
     let before = &script[..range.start];
     let after = &script[range.end..];
     let word = bytes_text(&script[range]);
@@ -70,17 +93,17 @@ fn check_number(script: &[u8], range: Range<usize>, place: Option<&str>) -> Resu
     let (before, name) = before.split_at(before.len() - length);
     if before.ends_with(b"$") && name.first().is_some_and(|it| !it.is_ascii_digit()) {
         let name = bytes_text(name);
-        return Err(format!(
-            "{word} would become part of the name ${name}: write ${{{name}}}{word}"
-        ));
+        return Err(ScriptError::JoinsName { word, name });
     }
 
     let is_only_digits = begins_word(before) && name.iter().all(u8::is_ascii_digit);
     match after {
-        [sign @ (b'<' | b'>'), ..] if is_only_digits && place.is_none() => Err(format!(
-            "{word} would be read as a file descriptor: write a space before {}",
-            char::from(*sign)
-        )),
+        [sign @ (b'<' | b'>'), ..] if is_only_digits && place.is_none() => {
+            Err(ScriptError::JoinsRedirection {
+                word,
+                sign: char::from(*sign),
+            })
+        }
         _ => Ok(()),
     }
 }
@@ -210,6 +233,7 @@ mod tests {
             },
         )
         .err()
+        .map(|error| error.to_string())
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //! and JSON, and is printed in a form that this parser accepts.
 
 mod amount;
+mod error;
 mod failure;
 mod json;
 mod start;
@@ -9,6 +10,7 @@ mod text;
 mod word;
 
 pub use amount::{Array, Count, Cpus, Delay, GpuAmount, Interval, MemoryLimit, PoolAmount};
+pub use error::{TooLittleMemory, ValueError};
 pub use failure::{Causes, Kept, Signal, signal_number};
 pub(super) use json::{comma_list, list, pair_list, scalar, variables};
 pub use start::{After, Begin, JobPriority};

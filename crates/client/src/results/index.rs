@@ -16,7 +16,7 @@ impl Connection {
     pub fn outputs_of(
         &mut self,
         chunks: &[ChunkRecord],
-    ) -> Result<Vec<Result<Vec<OutputEntry>, String>>, ClientError> {
+    ) -> Result<Vec<Result<Vec<OutputEntry>, ClientError>>, ClientError> {
         let bundle = |chunk: &ChunkRecord| {
             chunk
                 .result
@@ -34,17 +34,15 @@ impl Connection {
                 continue;
             };
             if let Some(why) = &outage {
-                lists.push(Err(String::clone(why)));
+                lists.push(Err(ClientError::clone(why)));
                 continue;
             }
 
             lists.push(match self.output_index(&mut list, &bundle) {
                 Ok(index) => Ok(index.map_or(Vec::new(), |index| index.outputs)),
                 Err(error) if error.affects_all() => return Err(error),
-                Err(error @ ClientError::NoStorage { .. }) => {
-                    Err(outage.insert(error.to_string()).clone())
-                }
-                Err(error) => Err(error.to_string()),
+                Err(error @ ClientError::NoStorage { .. }) => Err(outage.insert(error).clone()),
+                Err(error) => Err(error),
             });
         }
         Ok(lists)

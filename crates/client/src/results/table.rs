@@ -95,11 +95,11 @@ impl Connection {
             for (chunk, line) in chunks.into_iter().zip(lines) {
                 let number = job.array.number(chunk.chunk);
                 let cells = loaded.row(number)?.0.into_iter().map(|(_, cell)| cell);
-                let last_line = line.unwrap_or_else(|reason| {
+                let last_line = line.unwrap_or_else(|error| {
                     table.unreadable.push(UnreadableChunk {
                         job: job.number,
                         number,
-                        reason,
+                        reason: error.to_string(),
                     });
                     None
                 });

@@ -1,5 +1,6 @@
 //! `--file`: reads a graph of jobs from a TOML file, or from JSON as `zg job info` prints it.
 
+use std::fmt::Display;
 use std::path::Path;
 
 use client::report::{Failure, Notes};
@@ -69,25 +70,24 @@ pub fn prepare(
 
 fn read(path: &Path) -> Result<Map<String, Value>, Failure> {
     let text = local::text(path)?;
-    let parsed: Result<Value, String> = if text.trim_start().starts_with('{') {
-        serde_json::from_str(&text).map_err(|error| error.to_string())
+    let value = if text.trim_start().starts_with('{') {
+        serde_json::from_str(&text).map_err(|error| syntax_error(path, error))?
     } else {
-        node::settings::parse(&text).map_err(|error| error.to_string())
+        node::settings::parse(&text).map_err(|error| syntax_error(path, error))?
     };
-    match parsed {
-        Ok(Value::Object(values)) => Ok(values),
-        Ok(_) => Err(Failure::usage(format!(
+
+    match value {
+        Value::Object(values) => Ok(values),
+        _ => Err(Failure::usage(format!(
             "{}: the top level is not a table",
             path.display()
         ))),
-        Err(error) => {
-            // Drop the excerpt of the file that the parser prints below the error's position.
-            let lines: Vec<&str> = error.lines().filter(|line| !line.contains('|')).collect();
-            Err(Failure::usage(format!(
-                "{}: {}",
-                path.display(),
-                lines.join(": ")
-            )))
-        }
     }
+}
+
+fn syntax_error(path: &Path, error: impl Display) -> Failure {
+    // Drop the excerpt of the file that the parser prints below the error's position.
+    let text = error.to_string();
+    let lines: Vec<&str> = text.lines().filter(|line| !line.contains('|')).collect();
+    Failure::usage(format!("{}: {}", path.display(), lines.join(": ")))
 }

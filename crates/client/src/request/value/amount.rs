@@ -6,10 +6,9 @@ use std::str::FromStr;
 use wire::ArraySpec;
 use wire::resources::{check_word, thousandths_text};
 
-use crate::quantity::{
-    cpus_text, parse_cpus_milli, parse_duration_ms, parse_size, parse_thousandths, parse_wait_ms,
-};
 use crate::{ParseError, array_text};
+use crate::quantity::{cpus_text, parse_cpus_milli, parse_duration_ms, parse_size, parse_thousandths, parse_wait_ms};
+use super::error::{TooLittleMemory, ValueError};
 
 /// The numbers of a job's chunks.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,14 +77,15 @@ pub struct PoolAmount {
 }
 
 impl FromStr for PoolAmount {
-    type Err = String;
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, ValueError> {
         let (name, amount) = text.split_once('=').unwrap_or((text, "1"));
-        check_word("the name of a resource", name).map_err(|error| error.to_string())?;
-        let amount = amount
-            .parse()
-            .map_err(|_| format!("'{amount}' is not a whole number; for example: {name}=2"))?;
+        check_word("the name of a resource", name)?;
+        let amount = amount.parse().map_err(|_| ValueError::PoolAmount {
+            name: name.into(),
+            amount: amount.into(),
+        })?;
         Ok(Self {
             name: name.into(),
             amount,
@@ -107,11 +107,9 @@ impl MemoryLimit {
     /// The minimum limit in bytes, which the process that launches the program needs.
     const MIN: u64 = 4 << 20;
 
-    pub fn new(bytes: u64) -> Result<Self, String> {
+    pub fn new(bytes: u64) -> Result<Self, TooLittleMemory> {
         if bytes < Self::MIN {
-            return Err(format!(
-                "{bytes} bytes is too little memory: no program can start with less than 4 MiB"
-            ));
+            return Err(TooLittleMemory { bytes });
         }
         Ok(Self(bytes))
     }
@@ -126,11 +124,10 @@ impl MemoryLimit {
 }
 
 impl FromStr for MemoryLimit {
-    type Err = String;
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let bytes = parse_size(text).map_err(|error| error.to_string())?;
-        Self::new(bytes).map_err(|why| format!("{why}. Without a unit, the number is in bytes"))
+    fn from_str(text: &str) -> Result<Self, ValueError> {
+        Ok(Self::new(parse_size(text)?)?)
     }
 }
 
@@ -173,13 +170,11 @@ impl Display for Delay {
 pub struct Interval(pub u64);
 
 impl FromStr for Interval {
-    type Err = String;
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        match parse_duration_ms(text).map_err(|error| error.to_string())? {
-            0 => Err(format!(
-                "'{text}' must be positive; to disable it, omit the option"
-            )),
+    fn from_str(text: &str) -> Result<Self, ValueError> {
+        match parse_duration_ms(text)? {
+            0 => Err(ValueError::ZeroInterval { value: text.into() }),
             milliseconds => Ok(Self(milliseconds)),
         }
     }
@@ -200,12 +195,14 @@ impl<const MIN: u32> Count<MIN> {
 }
 
 impl<const MIN: u32> FromStr for Count<MIN> {
-    type Err = String;
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, ValueError> {
         let count = text.parse().ok().filter(|count| *count >= MIN);
-        count
-            .map(Self)
-            .ok_or_else(|| format!("'{text}' is not a number from {MIN} to {}", u32::MAX))
+        count.map(Self).ok_or_else(|| ValueError::OutOfRange {
+            value: text.into(),
+            min: MIN.into(),
+            max: u32::MAX.into(),
+        })
     }
 }

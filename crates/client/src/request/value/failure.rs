@@ -8,6 +8,7 @@ use wire::job::{EarlySignal, RetryOn};
 use wire::{Cause, Keep, SignalTarget};
 
 use super::amount::Delay;
+use super::error::ValueError;
 use crate::ParseError;
 use crate::quantity::parse_wait_ms;
 
@@ -16,9 +17,9 @@ use crate::quantity::parse_wait_ms;
 pub struct Causes(pub RetryOn);
 
 impl FromStr for Causes {
-    type Err = String;
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, ValueError> {
         const CAUSES: [Cause; 5] = [
             Cause::Exit,
             Cause::Signal,
@@ -33,17 +34,16 @@ impl FromStr for Causes {
             causes.insert(match item.split_once('=') {
                 Some(("exit", code)) => {
                     let code = code.parse().ok().filter(|code| *code != 0);
-                    codes.push(
-                        code.ok_or(format!("'{item}': the exit code must be from 1 to 255"))?,
-                    );
+                    codes.push(code.ok_or_else(|| ValueError::ExitCode { value: item.into() })?);
                     Cause::Exit
                 }
                 _ => CAUSES
                     .into_iter()
                     .find(|cause| cause.word() == item)
-                    .ok_or_else(|| {
-                        let causes = "exit, exit=CODE, signal, oom, timeout or input_missing";
-                        format!("unknown cause '{item}': expected {causes}")
+                    .ok_or_else(|| ValueError::Unknown {
+                        what: "cause",
+                        value: item.into(),
+                        expected: "exit, exit=CODE, signal, oom, timeout or input_missing",
                     })?,
             });
         }
@@ -155,12 +155,16 @@ impl Display for Signal {
 pub struct Kept(pub Keep);
 
 impl FromStr for Kept {
-    type Err = String;
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, ValueError> {
         Keep::from_word(text)
             .map(Self)
-            .ok_or_else(|| format!("unknown value '{text}': expected all, streams or none"))
+            .ok_or_else(|| ValueError::Unknown {
+                what: "value",
+                value: text.into(),
+                expected: "all, streams or none",
+            })
     }
 }
 

@@ -7,13 +7,14 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
 
 use super::amount::{Array, Count, Cpus, Delay, GpuAmount, Interval, MemoryLimit, PoolAmount};
+use super::error::ValueError;
 use super::failure::{Causes, Kept, Signal};
 use super::start::{After, Begin, JobPriority};
 use super::text::{ProgramBytes, Text, Variable};
 use super::word::{AccountName, OutputPattern, ResultNames, Tag, Umask};
 
 /// The text of a JSON string or number.
-pub fn scalar(value: Value) -> Result<String, String> {
+pub fn scalar(value: Value) -> Result<String, ValueError> {
     match value {
         Value::String(text) => Ok(text),
         // Some programs write 5 as 5.0.
@@ -21,7 +22,7 @@ pub fn scalar(value: Value) -> Result<String, String> {
             Ok(number.as_f64().unwrap_or_default().to_string())
         }
         Value::Number(number) => Ok(number.to_string()),
-        other => Err(format!("expected a string or a number, not {other}")),
+        other => Err(ValueError::NotScalar(other)),
     }
 }
 
@@ -113,7 +114,7 @@ pub fn pair_list<'de, D: Deserializer<'de>, T: DeserializeOwned>(
                 .into_iter()
                 .map(|(name, value)| Ok(format!("{name}={}", scalar(value)?)));
             words
-                .collect::<Result<Value, String>>()
+                .collect::<Result<Value, ValueError>>()
                 .map_err(D::Error::custom)?
         }
         other => other,

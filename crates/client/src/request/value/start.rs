@@ -7,6 +7,7 @@ use chrono::{DateTime, Days, Local, NaiveDate, NaiveDateTime, NaiveTime};
 use wire::{DependencyKind, WallTime};
 
 use super::amount::Delay;
+use super::error::ValueError;
 use crate::{ClientError, JobSelector};
 
 /// A condition for the start of a job.
@@ -26,22 +27,25 @@ pub enum After {
 const SINGLETON: &str = "singleton";
 
 impl FromStr for After {
-    type Err = String;
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, ValueError> {
         let (kind, job) = match text.split_once(':') {
             None if text == SINGLETON => return Ok(Self::Singleton),
             None | Some(("name", _)) => ("ok", text),
             Some(parts) => parts,
         };
-        let kind = DependencyKind::from_word(kind).ok_or_else(|| {
-            format!("unknown condition '{kind}': expected ok, any, fail or each, e.g. ok:36")
+        let kind = DependencyKind::from_word(kind).ok_or_else(|| ValueError::Unknown {
+            what: "condition",
+            value: kind.into(),
+            expected: "ok, any, fail or each, e.g. ok:36",
         })?;
 
         let (job, chunk) = match crate::jobs::selector::split_job(job) {
             (job, Some(chunk)) => {
-                let wrong =
-                    |_| format!("'{chunk}' is not a single chunk: expected a number, e.g. ok:36.2");
+                let wrong = |_| ValueError::NotOneChunk {
+                    value: chunk.into(),
+                };
                 (job, Some(chunk.parse().map_err(wrong)?))
             }
             (job, None) => (job, None),
@@ -49,9 +53,7 @@ impl FromStr for After {
 
         match job.parse() {
             Ok(JobSelector::One(job)) => Ok(Self::Job { kind, job, chunk }),
-            _ => Err(format!(
-                "'{job}' is not a single job: expected a number, a name, last, or the beginning of a UUID"
-            )),
+            _ => Err(ValueError::NotOneJob { value: job.into() }),
         }
     }
 }
@@ -126,9 +128,9 @@ impl Begin {
 }
 
 impl FromStr for Begin {
-    type Err = String;
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, ValueError> {
         let with_seconds = DateTime::parse_from_rfc3339(text);
         if let Ok(at) =
             with_seconds.or_else(|_| DateTime::parse_from_str(text, "%Y-%m-%dT%H:%M%#z"))
@@ -150,10 +152,7 @@ impl FromStr for Begin {
             return Ok(Self::LocalDate(day.and_time(NaiveTime::MIN)));
         }
 
-        let times = "or a time such as 16:00, 2027-01-31T08:00 or 2027-01-31T08:00:00Z";
-        text.parse()
-            .map(Self::After)
-            .map_err(|error| format!("{error}; {times}"))
+        text.parse().map(Self::After).map_err(ValueError::Begin)
     }
 }
 
@@ -172,11 +171,13 @@ impl Display for Begin {
 pub struct JobPriority(pub i32);
 
 impl FromStr for JobPriority {
-    type Err = String;
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        text.parse()
-            .map(Self)
-            .map_err(|_| format!("'{text}' is not a number from {} to {}", i32::MIN, i32::MAX))
+    fn from_str(text: &str) -> Result<Self, ValueError> {
+        text.parse().map(Self).map_err(|_| ValueError::OutOfRange {
+            value: text.into(),
+            min: i32::MIN.into(),
+            max: i32::MAX.into(),
+        })
     }
 }

@@ -7,6 +7,7 @@ use content::PathPattern;
 use wire::job::JobTable;
 use wire::{AccountId, ResultNaming};
 
+use super::error::ValueError;
 use super::text::Text;
 use crate::ParseError;
 
@@ -25,17 +26,18 @@ impl OutputPattern {
 }
 
 impl FromStr for OutputPattern {
-    type Err = String;
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let inside = "use a path in the working directory, e.g. '*.txt'";
+    fn from_str(text: &str) -> Result<Self, ValueError> {
         if text.is_empty() {
-            return Err(format!("the pattern is empty; {inside}"));
+            return Err(ValueError::EmptyPattern);
         }
         if text.starts_with('/') || text.split('/').any(|component| component == "..") {
-            return Err(format!("'{text}' leaves the working directory; {inside}"));
+            return Err(ValueError::OutsidePattern {
+                pattern: text.into(),
+            });
         }
-        PathPattern::new(text).map_err(|error| error.to_string())?;
+        PathPattern::new(text)?;
         Ok(Self(text.into()))
     }
 }
@@ -135,10 +137,14 @@ impl ResultNames {
 }
 
 impl FromStr for ResultNames {
-    type Err = String;
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, ValueError> {
         let naming = ResultNaming::from_word(text).map(Self);
-        naming.ok_or_else(|| format!("unknown value '{text}': expected numbers, columns or file"))
+        naming.ok_or_else(|| ValueError::Unknown {
+            what: "value",
+            value: text.into(),
+            expected: "numbers, columns or file",
+        })
     }
 }
