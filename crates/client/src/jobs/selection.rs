@@ -24,15 +24,7 @@ pub fn select_chunks(
             None => Ok(chunks),
         };
     };
-    let missing = |number: u64| {
-        let message = format!(
-            "job {} has no chunk {number}; its array is {}",
-            job.number,
-            array_text(&job.array)
-        );
-        Failure::new(ErrorCode::NotFound, message)
-            .hint(format!("See: zg chunk list {}", job.number))
-    };
+    let missing = |number| no_such_chunk(job, number);
     if numbers.count() == 1 {
         let number = numbers.number(0);
         let index = job.array.index(number).ok_or_else(|| missing(number))?;
@@ -44,6 +36,15 @@ pub fn select_chunks(
         return Err(missing(numbers.number(0)));
     }
     Ok(chunks)
+}
+
+pub(crate) fn no_such_chunk(job: &JobRecord, number: u64) -> Failure {
+    let message = format!(
+        "job {} has no chunk {number}; its array is {}",
+        job.number,
+        array_text(&job.array)
+    );
+    Failure::new(ErrorCode::NotFound, message).hint(format!("See: zg chunk list {}", job.number))
 }
 
 /// Maximum number of chunk records in one request.

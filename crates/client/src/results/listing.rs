@@ -6,8 +6,9 @@ use wire::{ChunkState, EntryKind, ErrorCode, FileAddress};
 
 use super::ResultDirectoryNames;
 use super::selector::{Match, ResultSelector};
+use crate::jobs::selection::no_such_chunk;
 use crate::report::Failure;
-use crate::{ClientError, Connection, array_text};
+use crate::{ClientError, Connection};
 
 /// Number of chunks whose outputs are listed in one page.
 const CHUNKS_PER_PAGE: u32 = 1_000;
@@ -280,13 +281,5 @@ pub fn result_pages<'a>(
             job.array.number(0)
         )));
     }
-    ResultPages::new(job, results, partial_outputs).map_err(|number| {
-        let message = format!(
-            "job {} has no chunk {number}; its array is {}",
-            job.number,
-            array_text(&job.array)
-        );
-        Failure::new(ErrorCode::NotFound, message)
-            .hint(format!("See: zg chunk list {}", job.number))
-    })
+    ResultPages::new(job, results, partial_outputs).map_err(|number| no_such_chunk(job, number))
 }

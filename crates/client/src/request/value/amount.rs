@@ -6,9 +6,11 @@ use std::str::FromStr;
 use wire::ArraySpec;
 use wire::resources::{check_word, thousandths_text};
 
-use crate::{ParseError, array_text};
-use crate::quantity::{cpus_text, parse_cpus_milli, parse_duration_ms, parse_size, parse_thousandths, parse_wait_ms};
 use super::error::{TooLittleMemory, ValueError};
+use crate::quantity::{
+    cpus_text, parse_cpus_milli, parse_duration_ms, parse_size, parse_thousandths, parse_wait_ms,
+};
+use crate::{ParseError, array_text};
 
 /// The numbers of a job's chunks.
 #[derive(Clone, Debug, PartialEq, Eq)]

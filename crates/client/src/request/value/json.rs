@@ -193,7 +193,8 @@ mod tests {
     #[test]
     fn a_number_in_json_reaches_the_program_with_all_its_digits() {
         for text in (1..1000).map(|divisor| (1.0 / f64::from(divisor)).to_string()) {
-            assert_eq!(scalar(serde_json::from_str(&text).expect("JSON")), Ok(text));
+            let value = serde_json::from_str(&text).expect("JSON");
+            assert_eq!(scalar(value).ok(), Some(text));
         }
     }
 }
