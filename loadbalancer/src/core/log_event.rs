@@ -477,7 +477,7 @@ impl LoadBalancer {
         self.review(record.node);
         let worker = self.worker(record.node);
         worker.name = record.name.clone();
-        worker.kind = Rc::new(WorkerKind::of_node(&record));
+        worker.kind = Rc::new(WorkerKind::of_node(record));
         worker.machine = record.offer.machine.clone();
         worker.is_draining = record.state == NodeState::Draining || record.is_restarting;
 

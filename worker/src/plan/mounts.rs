@@ -180,7 +180,7 @@ fn roots<'a>(planner: &Planner<'a>, workspace: &'a JobWorkspace) -> Vec<(&'a Pat
         .filter(|path| *path != listed || !is_unused)
         .chain(in_place_directories(workspace))
         .any(|path| path.starts_with(listed) || listed.starts_with(path));
-    if !is_taken && can_be_covered(listed) && !job::has_host_options(&planner.spec) {
+    if !is_taken && can_be_covered(listed) && !job::has_host_options(planner.spec) {
         roots.retain(|(path, _)| *path != listed);
         roots.push((listed, home));
     }

@@ -123,6 +123,10 @@ impl MasterLink {
     }
 
     /// Returns the generation of a master, if its message names it.
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "no other message has a generation"
+    )]
     pub fn generation_in(frame: &[u8]) -> Option<u64> {
         match Message::decode(frame).ok()? {
             Message::NodeWelcome(fixed, _) => Some(fixed.generation),

@@ -22,7 +22,7 @@ enum PaymentError {
     )]
     NoFund { project: AccountId },
     #[error("{}. See: zg ledger protocol add --help", .0.message)]
-    NoProtocol(Rejection),
+    Rejected(Rejection),
 }
 
 impl State {
@@ -68,7 +68,7 @@ impl State {
         let researcher = Name::of(payment.researcher);
         let (owner, _) = ledger
             .protocol_for(owner, researcher)
-            .map_err(PaymentError::NoProtocol)?;
+            .map_err(PaymentError::Rejected)?;
         Ok(ProtocolKey { owner, researcher })
     }
 
