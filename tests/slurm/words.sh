@@ -24,8 +24,8 @@ script() { { echo '#!/bin/bash'; cat; } > job.sh; }
 # Prints the fields $1 of the job and its $2 elements.
 account() { accounted "$2"; sacct -X -n -P -j "$j" -o "$1" | ids; }
 
-# Replaces the job's id by J, where it begins a line or a field.
-ids() { sed -E "s/(^|[=:|-])$j([^0-9A-Z]|$)/\1J\2/g"; }
+# Replaces the job's id by J, where it begins a line or a field. The end of a range is no id.
+ids() { sed -E "s/(^|[=:|]|[^0-9]-)$j([^0-9A-Z]|$)/\1J\2/g"; }
 
 # Prints whether a command succeeds.
 try() { if "$@" > /dev/null; then echo accepted; else echo failed; fi; }
