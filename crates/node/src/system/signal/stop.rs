@@ -30,14 +30,18 @@ impl Stop {
     pub fn install(bell: &Bell) -> Stop {
         // The handler may run at any later time, so this reference is never released.
         BELL.store(Some(Box::leak(Box::new(bell.clone()))));
-        STOP_SIGNALS.into_iter().for_each(stop_on);
+        for signal in STOP_SIGNALS {
+            stop_on(signal);
+        }
         ignore(Signal::SIGPIPE);
         Stop(())
     }
 
     /// Blocks until SIGTERM or SIGINT arrives.
     pub fn wait() {
-        STOP_SIGNALS.into_iter().for_each(stop_on);
+        for signal in STOP_SIGNALS {
+            stop_on(signal);
+        }
         while !REQUESTED.load(Ordering::SeqCst) {
             std::thread::park_timeout(std::time::Duration::from_millis(100));
         }
@@ -69,7 +73,9 @@ pub fn end_if_interrupted() {
 /// Restores the default actions of SIGTERM and SIGINT. Returns true if one of them has already
 /// arrived, because `exec` would lose that information.
 pub(crate) fn release() -> bool {
-    STOP_SIGNALS.into_iter().for_each(restore_default);
+    for signal in STOP_SIGNALS {
+        restore_default(signal);
+    }
     REQUESTED.load(Ordering::SeqCst)
 }
 
