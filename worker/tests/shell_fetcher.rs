@@ -82,7 +82,8 @@ impl Storage {
                         }
                         _ => {}
                     }
-                    socket.send(from, answer).expect("disk space");
+                    // A fetcher may be dropped before it has the blocks that it reads ahead.
+                    let _ = socket.send(from, answer);
                 }
             }
         });
@@ -510,10 +511,13 @@ fn a_damaged_file_fails_immediately_until_it_is_repaired_and_delays_no_others() 
 #[test]
 fn blocks_fetched_before_a_restart_are_verified_and_not_fetched_again() {
     let site = a_site(1);
-    let (content, wanted) = site.file(6 * MIB);
-    for block in [4, 0, 2] {
+    let (content, wanted) = site.file(9 * MIB);
+    // These blocks are too far apart for read-ahead, whose requests would be counted below.
+    for block in [8, 0, 4] {
         site.read(wanted, (block * MIB) as u64, 1).expect("fetched");
     }
+    assert_eq!(site.storages[0].blocks_asked(), 3);
+
     let Site {
         storages,
         cache,
@@ -534,22 +538,17 @@ fn blocks_fetched_before_a_restart_are_verified_and_not_fetched_again() {
         .write(true)
         .open(part)
         .expect("it exists");
-    file.write_all_at(&[content[2 * MIB] ^ 1], 2 * MIB as u64)
+    file.write_all_at(&[content[4 * MIB] ^ 1], 4 * MIB as u64)
         .expect("written");
     let cache = a_cache(dir.path());
     let site = site_of(storages, cache, dir);
-    let before = site.storages[0].blocks_asked();
-    for (block, asked) in [(0, 0), (4, 0), (2, 1)] {
+    for (block, asked) in [(0, 3), (8, 3), (4, 4)] {
         assert!(
             site.read(wanted, (block * MIB) as u64, MIB)
                 .expect("fetched")
                 == content[block * MIB..][..MIB]
         );
-        assert_eq!(
-            site.storages[0].blocks_asked() - before,
-            asked,
-            "block {block}"
-        );
+        assert_eq!(site.storages[0].blocks_asked(), asked, "block {block}");
     }
 }
 
