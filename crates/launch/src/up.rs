@@ -208,6 +208,11 @@ impl<'a> UpRun<'a> {
         completed.map(|()| connection)
     }
 
+    /// The machines of this run, each with its failure, if it has one.
+    pub fn hosts(&self) -> &[Host] {
+        &self.hosts
+    }
+
     /// Ends the run, whether it has succeeded or not, and returns its machines.
     pub fn finish(mut self) -> Result<Vec<Host>, Failure> {
         self.withdraw_unless_logged_in()?;

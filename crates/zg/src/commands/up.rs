@@ -59,19 +59,17 @@ impl UpCommand {
 
         let mut run = UpRun::prepare(&dir, options, &context.output)?;
         let outcome = bring_up(context, &dir, &mut run);
-        let hosts = run.finish()?;
-
-        match outcome {
-            Ok((nodes, findings)) => Ok(report(&context.output, &dir, &hosts, &nodes, findings)),
-            Err(failure) => {
-                for host in &hosts {
-                    if let Some(error) = &host.failure {
-                        eprint(&failure_line(host.name(), error));
-                    }
+        if outcome.is_err() {
+            for host in run.hosts() {
+                if let Some(error) = &host.failure {
+                    eprint(&failure_line(host.name(), error));
                 }
-                Err(failure)
             }
         }
+
+        let hosts = run.finish()?;
+        let (nodes, findings) = outcome?;
+        Ok(report(&context.output, &dir, &hosts, &nodes, findings))
     }
 }
 
