@@ -48,6 +48,48 @@ impl KeyHasher {
         );
     }
 
+    /// Adds the options that decide the environment and the directories of a job's programs.
+    fn add_options(&mut self, spec: &JobSpec) {
+        let JobSpec {
+            command,
+            host,
+            project,
+            ..
+        } = spec;
+
+        self.add(
+            "flags",
+            &[&[command.is_noop, host.no_sandbox, host.host_tmp].map(u8::from)],
+        );
+        if command.is_of_slurm {
+            self.add("of Slurm", &[]);
+        }
+        if let Some(umask) = host.umask {
+            self.add("umask", &[&umask.to_le_bytes()]);
+        }
+        for (name, value) in command
+            .environment
+            .iter()
+            .filter(|(name, _)| !is_ours(name))
+        {
+            self.add("variable", &[name, value]);
+        }
+
+        // The files of individual chunks and of the workspace are accounted for separately.
+        let mut mounts = project.mounts.clone();
+        mounts.retain(|mount| mount.kind != MountKind::ChunkFiles);
+        self.add(
+            "project",
+            &[&Project {
+                mounts,
+                chunk_inputs: Vec::new(),
+                workspace: job::keyed_workspace(spec),
+                ..project.clone()
+            }
+            .to_record()],
+        );
+    }
+
     /// Adds the entries of a tree below `path`, depth first.
     fn add_tree(&mut self, path: &[u8], tree: &Tree<impl AsRef<[u8]>>) {
         let entries = tree.entries();
@@ -88,45 +130,9 @@ impl Keys<'_> {
         job: &JobDetails,
         files: &[InputFile],
     ) -> Result<Hash, InputError> {
-        let JobSpec {
-            command,
-            inputs,
-            host,
-            project,
-            ..
-        } = &job.spec;
+        let inputs = &job.spec.inputs;
         let mut key = KeyHasher::default();
-        key.add(
-            "flags",
-            &[&[command.is_noop, host.no_sandbox, host.host_tmp].map(u8::from)],
-        );
-        if command.is_of_slurm {
-            key.add("of Slurm", &[]);
-        }
-        if let Some(umask) = host.umask {
-            key.add("umask", &[&umask.to_le_bytes()]);
-        }
-        for (name, value) in command
-            .environment
-            .iter()
-            .filter(|(name, _)| !is_ours(name))
-        {
-            key.add("variable", &[name, value]);
-        }
-
-        // The files of individual chunks and of the workspace are accounted for separately.
-        let mut mounts = project.mounts.clone();
-        mounts.retain(|mount| mount.kind != MountKind::ChunkFiles);
-        key.add(
-            "project",
-            &[&Project {
-                mounts,
-                chunk_inputs: Vec::new(),
-                workspace: job::keyed_workspace(&job.spec),
-                ..project.clone()
-            }
-            .to_record()],
-        );
+        key.add_options(&job.spec);
 
         key.add("program", &[&job.program]);
         // A run that has read the client's stdin has no key. A run with empty input may have read
@@ -271,5 +277,35 @@ impl Keys<'_> {
             )?),
         }
         Ok(hasher.finish())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn options_that_a_program_can_notice_give_different_keys() {
+        let changes: [fn(&mut JobSpec); 7] = [
+            |_| (),
+            |spec| spec.command.is_noop = true,
+            |spec| spec.command.is_of_slurm = true,
+            |spec| spec.host.no_sandbox = true,
+            |spec| spec.host.host_tmp = true,
+            |spec| spec.host.umask = Some(0o077),
+            |spec| spec.project.is_copy = true,
+        ];
+
+        let mut keys = BTreeSet::new();
+        for (number, change) in changes.iter().enumerate() {
+            let mut spec = JobSpec::of_command(["work"]);
+            change(&mut spec);
+
+            let mut key = KeyHasher::default();
+            key.add_options(&spec);
+            assert!(keys.insert(key.finish().0), "change {number} repeats a key");
+        }
     }
 }
