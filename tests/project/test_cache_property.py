@@ -73,7 +73,7 @@ JOBS = {
     ),
     "first": (
         "--each-row ../samples.csv --input /data/input",
-        "(echo {name} $ZG_CHUNK; cat {path} /data/input/a /data/input/d/*; READ_INDEX) 2>&1 "
+        "(echo {name} $ZG_CHUNK; cat {path} {path}.idx /data/input/a /data/input/d/*) 2>&1 "
         "| tee first",
     ),
     "second": ("--input 'job:@first.{#}/first'", "(echo {name} $ZG_CHUNK; cat first) | tee second"),
@@ -166,13 +166,9 @@ def as_csv(rows):
     return text.getvalue()
 
 
-def run_jobs(ann, prefix, option, is_copy):
+def run_jobs(ann, prefix, option):
     """Runs all jobs. Returns their chunks, by the names of the job and the row."""
-    # Copy mode records no reads. It compares the siblings of a named path only if that is a file.
-    read_index = "test -f {path} && cat {path}.idx" if is_copy else "cat {path}.idx"
-
-    for job, (options, template) in JOBS.items():
-        script = template.replace("READ_INDEX", read_index)
+    for job, (options, script) in JOBS.items():
         name = "all" if job == "total" else "{name}"
         ann.ok(
             f"zg submit {option} --name {prefix}{job} {options.replace('@', prefix)} "
@@ -220,8 +216,8 @@ def test_each_cached_run_equals_the_uncached_one(ann, cluster, steps):
         ann.write({"../scripts.csv": as_csv(scripts), "../samples.csv": as_csv(samples)})
         history += [*edits, f"step {step} has {' '.join(row.name for row in samples)}"]
 
-        expected = run_jobs(ann, "plain-", "", is_copy)
-        found = run_jobs(ann, "cached-", "--cache", is_copy)
+        expected = run_jobs(ann, "plain-", "")
+        found = run_jobs(ann, "cached-", "--cache")
         report = "\n".join([f"CACHE_SEED={SEED}, after:", *history])
         assert len(expected) == len(scripts) + 3 * len(samples) + 1
         assert found.keys() == expected.keys(), report
@@ -247,5 +243,4 @@ def test_each_cached_run_equals_the_uncached_one(ann, cluster, steps):
             )
         earlier = found
 
-    repeated = run_jobs(ann, "cached-", "--cache", is_copy)
-    assert repeated == earlier, "an unchanged job has run again"
+    assert run_jobs(ann, "cached-", "--cache") == earlier, "an unchanged job has run again"
