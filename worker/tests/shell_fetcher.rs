@@ -12,7 +12,7 @@ use content::{
     Ask, AskRange, Expected, FetchError, FetcherSettings, Fetching, NeededData, ReplicaAddress,
     Store, Wanted, hash_bytes,
 };
-use node::{Bind, Certificate, Clock, Endpoint, EndpointConfig, Frame, PeerClass};
+use node::{Bind, Certificate, Clock, Endpoint, EndpointConfig, Frame, PeerClass, SendError};
 use rustix::mount::{MountFlags, UnmountFlags};
 use wire::limit::MIB;
 use wire::{BootNonce, Duration, FileId, Message, NodeId, Role};
@@ -83,7 +83,10 @@ impl Storage {
                         _ => {}
                     }
                     // A fetcher may be dropped before it has the blocks that it reads ahead.
-                    let _ = socket.send(from, answer);
+                    match socket.send(from, answer) {
+                        Ok(()) | Err(SendError::Unreachable) => {}
+                        Err(error) => panic!("cannot send an answer: {error}"),
+                    }
                 }
             }
         });
