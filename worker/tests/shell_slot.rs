@@ -291,6 +291,25 @@ fn a_program_uses_only_the_cpus_that_it_was_given() {
 }
 
 #[test]
+fn a_stack_limit_applies_to_one_run_and_leaves_the_hard_limit() {
+    let mut dir = SlotDir::new();
+    let mut slot = a_slot();
+    let mut limits = |stack_limit| -> Vec<String> {
+        let mut start = dir.script("ulimit -Ss; ulimit -Hs");
+        start.stack_limit = stack_limit;
+        assert_eq!(run(&mut slot, start).end, RunEnd::Code(0));
+        let output = String::from_utf8(dir.stdout()).expect("it is text");
+        output.lines().map(str::to_owned).collect()
+    };
+
+    let own = limits(None);
+    let hard = own[1].as_str();
+    assert_eq!(limits(Some(3 << 20)), ["3072", hard]);
+    assert_eq!(limits(Some(u64::MAX)), [hard, hard]);
+    assert_eq!(limits(None), own);
+}
+
+#[test]
 fn standard_input_comes_from_its_file() {
     let (mut dir, mut slot) = (SlotDir::new(), a_slot());
     let mut start = dir.program("/bin/cat", &[]);

@@ -4,6 +4,7 @@ mod change;
 mod chunk;
 pub(crate) mod directory;
 pub(crate) mod draft;
+pub(crate) mod fit;
 pub(crate) mod graph;
 pub(crate) mod input_files;
 mod query;

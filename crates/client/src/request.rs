@@ -116,6 +116,10 @@ pub struct JobRequest {
     /// Give programs the environment that they would have under Slurm. sbatch and srun set this
     #[arg(skip)]
     pub slurm: bool,
+    /// The soft stack limit of programs in bytes, at most the worker's hard limit. sbatch and srun
+    /// set this
+    #[arg(skip)]
+    pub stack_limit: Option<u64>,
 
     /// Run one chunk for each number, e.g. 1-1000, 1-1000:2 or 1,3,5-8
     ///
@@ -325,8 +329,8 @@ pub struct JobRequest {
     /// Start when other jobs have ended, e.g. 36, prepare or ok:36,any:last
     ///
     /// ok:JOB, or just JOB, waits until all chunks of JOB have finished successfully. ok:36.2 waits
-    /// only for chunk 2 of job 36. any:JOB waits until JOB has ended in any state, and fail:JOB
-    /// until it has failed.
+    /// only for chunk 2 of job 36. any:JOB waits until JOB has ended in any state, fail:JOB
+    /// until it has failed, and notok:JOB until it has failed or was canceled.
     ///
     /// With each:JOB, each chunk waits until the chunk of JOB with the same number has finished;
     /// both jobs need the same --array. singleton waits until your earlier jobs with the same

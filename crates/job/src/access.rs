@@ -14,6 +14,7 @@ pub fn host_option(spec: &JobSpec) -> Option<&'static str> {
         host_tmp,
         truncates: _,
         umask: _,
+        stack_limit: _,
     } = &spec.host;
     let options = [
         ("--no-sandbox", *no_sandbox),

@@ -295,6 +295,7 @@ mod tests {
             stdin_file: Some(string(b"/home/u/in")),
             truncates: true,
             umask: Some(0o077),
+            stack_limit: Some(u64::MAX),
             inputs: Some(string(b"/run/in")),
             program_directory: Some(string(b"/w/bin")),
             previous: Some(string(b"/w/previous/7")),

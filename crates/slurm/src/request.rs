@@ -7,15 +7,16 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use clap::ArgMatches;
-use client::JobRequest;
 use client::quantity::parse_size;
 use client::report::Failure;
 use client::request::{
-    AccountName, After, Array, Begin, Count, Cpus, Interval, JobPriority, MemoryLimit, Signal, Tag,
-    Text, Umask, Variable,
+    AccountName, After, Array, Begin, Count, Cpus, Interval, JobPriority, MemoryLimit, Referents,
+    Signal, Tag, Text, Umask, Variable,
 };
+use client::{Connection, FitCheck, FitRefusal, JobRequest};
 use job::escape_placeholders;
 use job::gang::counts_text;
+use rustix::process::{Resource, getrlimit};
 use submit::local::umask;
 use wire::job::EarlySignal;
 use wire::resources::WHOLE;
@@ -52,26 +53,20 @@ struct StreamFiles {
 /// Converts the options to a request. `name` is the default job name.
 pub fn request(
     matches: &ArgMatches,
+    layout: &JobLayout,
     name: &str,
     streams: &DefaultStreams,
 ) -> Result<JobRequest, Failure> {
     if is_given(matches, "relative") {
         return Err(usage("relative", "it is for a step inside a job".into()));
     }
-    let layout = JobLayout::of(matches)?;
-    let tasks = layout.tasks_per_node()[0];
     let here = current_directory()?;
     let directory =
         text(matches, "chdir").map_or_else(|| here.clone(), |directory| here.join(directory));
     let name = text(matches, "job-name").unwrap_or(name).to_owned();
 
     let array = text(matches, "array").map(array).transpose()?;
-    let places = place::request(matches, tasks, layout.nodes)?;
-    let gpus = places.gpus.map_or(0, |gpus| gpus.0 / WHOLE);
-    let (cpus, mem) = resources(matches, tasks, gpus)?;
-    // Zero means all memory of the node. A chunk without a memory limit gets that if it runs alone.
-    let has_all_memory =
-        [memory(matches, "mem")?, memory(matches, "mem-per-cpu")?].contains(&Some(0));
+    let needs = needs(matches, layout)?;
     let files = stream_files(matches, streams, &directory, array.as_ref(), &name)?;
 
     let priority = text(matches, "nice").map(priority).transpose()?;
@@ -88,11 +83,6 @@ pub fn request(
         .map_err(|failure| failure.at("--begin"))?;
 
     let mut request = JobRequest {
-        time_limit: text(matches, "time")
-            .map(time_limit)
-            .transpose()?
-            .flatten()
-            .map(Interval),
         signal: text(matches, "signal").map(signal).transpose()?,
         after: text(matches, "dependency")
             .map(dependencies)
@@ -102,32 +92,91 @@ pub fn request(
         priority,
         crash_limit: matches.get_flag("no-requeue").then_some(Count(0)),
         hold: matches.get_flag("hold"),
-        cpus: Some(Cpus(cpus.saturating_mul(1_000))),
         cwd: Some(escaped(&directory).into()),
         env: without_guards(inherited(export))
             .into_iter()
             .map(literal_variable)
             .collect(),
-        exclusive: places.exclusive || has_all_memory,
         host_tmp: true,
         slurm: true,
-        nodes: (1 < layout.nodes).then_some(Count(layout.nodes)),
         name: Some(name.clone().into()),
-        mem: mem
-            .map(MemoryLimit::new)
-            .transpose()
-            .map_err(|why| usage("mem", why.to_string()))?,
         truncate: files.stderr.is_some() && !appends(text(matches, "open-mode")),
         host_stdin: files.stdin.map(Text::from),
         stdout: files.stdout.map(Text::from),
         stderr: files.stderr.map(Text::from),
         umask: Some(Umask(umask())),
+        stack_limit: Some(getrlimit(Resource::Stack).current.unwrap_or(u64::MAX)),
         tag: TAGS.iter().filter_map(|key| tag(matches, key)).collect(),
         array: array.map(Array),
-        ..places
+        ..needs
     };
-    set_variables(&mut request, matches, &layout, name, &here)?;
+    set_variables(&mut request, matches, layout, name, &here)?;
     Ok(request)
+}
+
+/// Returns the layout with the fewest nodes that the options allow and the workers can run. Busy
+/// workers count too, so the result does not depend on the load.
+pub fn fitting_layout(
+    connection: &mut Connection,
+    matches: &ArgMatches,
+) -> Result<JobLayout, Failure> {
+    let narrowest = JobLayout::of(matches)?;
+    if !narrowest.can_grow() {
+        return Ok(narrowest);
+    }
+
+    let mut check = FitCheck::new(connection)?;
+    let mut too_few = None;
+    let mut no_worker = None;
+    for layout in narrowest.alternatives() {
+        let probe = JobRequest {
+            noop: true,
+            ..needs(matches, &layout)?
+        };
+        match check.refusal(&probe.to_draft(&Referents::default())?.spec)? {
+            None => return Ok(layout),
+            Some(FitRefusal::NoWorker(why)) => no_worker = Some(why),
+            Some(FitRefusal::TooFewWorkers(why)) => {
+                let tasks = layout.tasks_per_node();
+                too_few.get_or_insert(format!(
+                    "--ntasks {}: with tasks spread evenly, up to {} on each node, {why}; \
+                     request fewer tasks, or less for each",
+                    tasks.iter().sum::<u32>(),
+                    tasks[0]
+                ));
+            }
+        }
+    }
+
+    let why = too_few.or(no_worker).expect("a layout was refused");
+    Err(Failure::new(ErrorCode::Impossible, why))
+}
+
+/// A request with only the options that decide which workers can run the job.
+fn needs(matches: &ArgMatches, layout: &JobLayout) -> Result<JobRequest, Failure> {
+    let tasks = layout.tasks_per_node()[0];
+    let places = place::request(matches, tasks, layout.nodes)?;
+    let gpus = places.gpus.map_or(0, |gpus| gpus.0 / WHOLE);
+    let (cpus, mem) = resources(matches, tasks, gpus)?;
+    // Zero means all memory of the node. A chunk without a memory limit gets that if it runs alone.
+    let has_all_memory =
+        [memory(matches, "mem")?, memory(matches, "mem-per-cpu")?].contains(&Some(0));
+
+    Ok(JobRequest {
+        nodes: (1 < layout.nodes).then_some(Count(layout.nodes)),
+        cpus: Some(Cpus(cpus.saturating_mul(1_000))),
+        mem: mem
+            .map(MemoryLimit::new)
+            .transpose()
+            .map_err(|why| usage("mem", why.to_string()))?,
+        exclusive: places.exclusive || has_all_memory,
+        time_limit: text(matches, "time")
+            .map(time_limit)
+            .transpose()?
+            .flatten()
+            .map(Interval),
+        ..places
+    })
 }
 
 fn usage(option: &str, why: String) -> Failure {
@@ -453,7 +502,7 @@ fn array(value: &str) -> Result<ArraySpec, Failure> {
 /// The project that `--account` names. Sites use this option for many things, so a name that is not
 /// a project is not an error, and no project is charged.
 pub fn project(
-    connection: &mut client::Connection,
+    connection: &mut Connection,
     matches: &ArgMatches,
 ) -> Result<Option<AccountName>, Failure> {
     let word = text(matches, "account").map(str::to_lowercase);
@@ -554,7 +603,7 @@ fn dependencies(value: &str) -> Result<Vec<After>, Failure> {
             }
             "afterok" => DependencyKind::Ok,
             "afterany" => DependencyKind::Any,
-            "afternotok" => DependencyKind::Fail,
+            "afternotok" => DependencyKind::NotOk,
             "aftercorr" => DependencyKind::Each,
             _ => {
                 return Err(wrong(format!(
@@ -588,7 +637,7 @@ fn dependencies(value: &str) -> Result<Vec<After>, Failure> {
 
 /// Resolves each dependency on an element's individual ID to its array and element.
 pub fn resolve_dependencies(
-    connection: &mut client::Connection,
+    connection: &mut Connection,
     request: &mut JobRequest,
 ) -> Result<(), Failure> {
     for after in &mut request.after {
@@ -656,7 +705,10 @@ mod tests {
             line.split_whitespace().map(OsString::from).collect(),
         );
         matches
-            .and_then(|matches| request(&matches, "run.sh", &DefaultStreams::File))
+            .and_then(|matches| {
+                let layout = JobLayout::of(&matches)?;
+                request(&matches, &layout, "run.sh", &DefaultStreams::File)
+            })
             .map_err(|error| error.message)
     }
 
@@ -709,6 +761,7 @@ mod tests {
             after("afterok:12:13,afterany:14_2").unwrap(),
             ["ok:12", "ok:13", "any:14.2"]
         );
+        assert_eq!(after("afternotok:12").unwrap(), ["notok:12"]);
         assert_eq!(after("singleton").unwrap(), ["singleton"]);
         for text in [
             "afterok:1?afterok:2",

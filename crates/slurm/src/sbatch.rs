@@ -72,10 +72,16 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
         .file_name()
         .unwrap_or(STDIN_NAME.as_ref())
         .to_os_string();
-    let mut request = request(&matches, &name.to_string_lossy(), &DefaultStreams::File)?;
+    let mut connection = context.connect()?;
+    let layout = request::fitting_layout(&mut connection, &matches)?;
+    let mut request = request(
+        &matches,
+        &layout,
+        &name.to_string_lossy(),
+        &DefaultStreams::File,
+    )?;
     request.env.push("ENVIRONMENT=BATCH".to_owned().into());
 
-    let mut connection = context.connect()?;
     request::resolve_dependencies(&mut connection, &mut request)?;
     let program = [OsString::from("./"), name].join("".as_ref());
     let command = [vec![program], script.arguments].concat();

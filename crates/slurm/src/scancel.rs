@@ -1,5 +1,6 @@
 //! `scancel`: cancels jobs, or sends them a signal.
 
+use std::cmp::Reverse;
 use std::ffi::OsString;
 
 use clap::Parser;
@@ -86,11 +87,17 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
         return send_signal(&mut connection, &command, ids, signal);
     }
 
+    // The newest jobs are canceled first. Otherwise, canceling a job could start a later job that
+    // waits for it with `afterany` or `afternotok`.
     let mut exit = 0;
     if states.is_none() && !command.choice.is_narrow() {
         check_cluster(command.choice.clusters.as_deref())?;
         for id in &mut ids {
             id.resolve(&mut connection)?;
+        }
+        ids.sort_by_key(|id| Reverse(id.job));
+
+        for id in &ids {
             if !cancel(&mut connection, id)? {
                 exit = 1;
                 if !command.quiet {
@@ -106,7 +113,7 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
 
     let jobs = command.choice.jobs(&mut connection, &mut ids, false)?;
     let states = states.unwrap_or(vec![PENDING, RUNNING]);
-    let rows = command.choice.rows(
+    let mut rows = command.choice.rows(
         &mut connection,
         jobs,
         &RowFilter {
@@ -115,6 +122,7 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
             each: true,
         },
     )?;
+    rows.sort_by_key(|row| Reverse(row.job.number));
     let ranges: Vec<(JobId, ChunkRange)> =
         rows.iter().map(|row| (row.job.job, row.range())).collect();
     connection.cancel_each(&ranges)?;

@@ -11,7 +11,9 @@ use wire::SignalTarget;
 
 use crate::layout::JobLayout;
 use crate::options::{is_given, note_hints, parse, text};
-use crate::request::{DefaultStreams, escaped, project, request, resolve_dependencies};
+use crate::request::{
+    DefaultStreams, escaped, fitting_layout, project, request, resolve_dependencies,
+};
 use crate::{Context, TaskInput, own_path, step, task};
 
 /// Options that only `sbatch` has.
@@ -69,11 +71,15 @@ fn submit_step(
         .unwrap_or_default()
         .to_string_lossy()
         .into_owned();
-    let mut request = request(matches, &name, &DefaultStreams::Kept)?;
+    let mut layout = JobLayout::of(matches)?;
+    if layout.can_grow() {
+        layout = fitting_layout(&mut context.connect()?, matches)?;
+    }
+    let mut request = request(matches, &layout, &name, &DefaultStreams::Kept)?;
 
     // One plain task needs no `srun` on the worker.
     let is_plain = !matches.get_flag("label") && crate::mpi::is_requested(matches) != Some(true);
-    if JobLayout::of(matches)?.tasks_per_node() == [1] && is_plain {
+    if layout.tasks_per_node() == [1] && is_plain {
         command[0] = task::program(
             &command[0],
             Path::new(text(matches, "chdir").unwrap_or(".")),

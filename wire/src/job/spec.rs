@@ -344,6 +344,10 @@ pub struct HostAccess {
     /// The program's file mode creation mask, at most 0o777. Defaults to the worker's umask.
     #[bilrost(8)]
     pub umask: Option<u32>,
+    /// The program's soft stack limit in bytes, as far as the worker's hard limit allows. As for
+    /// `setrlimit`, `u64::MAX` is unlimited. Defaults to the worker's soft limit.
+    #[bilrost(9)]
+    pub stack_limit: Option<u64>,
 }
 
 /// The resources and the time that each chunk gets.

@@ -64,8 +64,11 @@ impl JobState {
 numbered!(
     /// How a job must have ended before a dependent job starts. `Ok` = all its chunks finished.
     /// `Any` = it ended in any way. `Fail` = it failed or was aborted. `Each` = each dependent
-    /// chunk waits only until the chunk with the same number has finished.
-    DependencyKind: u8 { Ok = 0 "ok", Any = 1 "any", Fail = 2 "fail", Each = 3 "each" }
+    /// chunk waits only until the chunk with the same number has finished. `NotOk` = it
+    /// failed, or was aborted or canceled.
+    DependencyKind: u8 {
+        Ok = 0 "ok", Any = 1 "any", Fail = 2 "fail", Each = 3 "each", NotOk = 4 "notok"
+    }
 );
 
 numbered!(

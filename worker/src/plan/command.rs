@@ -28,6 +28,8 @@ pub(crate) struct Command {
     pub(crate) directory: PathBuf,
     /// `None` keeps the slot process's umask.
     pub(crate) umask: Option<u32>,
+    /// The soft stack limit in bytes. `None` keeps the slot process's limit.
+    pub(crate) stack_limit: Option<u64>,
 }
 
 impl Command {
@@ -86,6 +88,7 @@ impl Command {
             arguments: words,
             directory: planner.directory.clone(),
             umask: None,
+            stack_limit: None,
         })
     }
 
@@ -111,6 +114,7 @@ impl Command {
             arguments: arguments.collect::<Result<_, _>>()?,
             directory: planner.directory.clone(),
             umask: spec.host.umask,
+            stack_limit: spec.host.stack_limit,
         })
     }
 

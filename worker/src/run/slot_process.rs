@@ -23,6 +23,7 @@ pub(super) fn start(
         arguments: command.arguments,
         directory: c_path(&command.directory)?,
         umask: command.umask,
+        stack_limit: command.stack_limit,
         variables: environment,
         user,
         ..StartProgram::default()

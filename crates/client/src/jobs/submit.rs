@@ -1,14 +1,13 @@
 //! Submits jobs, and reads their definitions back.
 
-use std::collections::BTreeMap;
-
-use job::{JobDemand, JobShape, WAIT_HINT, WorkerFacts, WorkerKind};
+use job::WAIT_HINT;
 use wire::job::{JobBody, JobSpec};
 use wire::query::{DefinitionPlace, GetDefinition};
 use wire::record::JobRecord;
 use wire::stream::ClientStdin;
-use wire::{Duration, ErrorCode, FileAddress, JobId, Message, NodeState, Role, ToClient};
+use wire::{ErrorCode, FileAddress, JobId, Message, ToClient};
 
+use super::fit::{FitCheck, UNSERVED};
 use crate::{ClientError, Connection, JobDraft};
 
 /// A job that a majority of the masters has stored.
@@ -81,73 +80,26 @@ impl Connection {
 
     /// Fails if no connected or planned worker can run a chunk of one of these jobs.
     /// The masters check this again. Call it before their files are uploaded.
-    pub fn check_fit(&mut self, drafts: &[JobDraft]) -> Result<(), ClientError> {
-        let nodes = self.nodes()?;
-        self.prepare_uploads();
-
-        let owner = self.own_account()?;
-        let now = self.clock.wall();
-        let workers = nodes
-            .iter()
-            .filter(|node| node.role == Role::Worker && node.state != NodeState::Lost);
-        let workers: Vec<_> = workers
-            .map(|node| (node, WorkerKind::of_node(node)))
-            .collect();
-
-        let uses_pools = drafts
-            .iter()
-            .any(|draft| !draft.spec.requirements.named.is_empty());
-        let pools = if uses_pools {
-            self.status()?.pools
-        } else {
-            BTreeMap::new()
-        };
-        let pools = &pools
-            .into_iter()
-            .map(|(name, (size, _))| (name, size))
-            .collect();
+    ///
+    /// Returns a warning if the jobs will wait because no worker serves this account.
+    pub fn check_fit(&mut self, drafts: &[JobDraft]) -> Result<Option<&'static str>, ClientError> {
+        let mut check = FitCheck::new(self)?;
 
         // Only the masters know which workers a paid job, or the job of another account, may use.
         let is_checked = |spec: &&JobSpec| {
             !spec.start.waits_for_workers && spec.payment.is_none() && spec.rerun_of.is_none()
         };
         for spec in drafts.iter().map(|draft| &draft.spec).filter(is_checked) {
-            let time_limit = spec.limits.time_limit_ms.map(Duration::from_millis);
-            let demand = JobDemand {
-                shape: &JobShape::of(spec),
-                owner,
-                time_limit,
-                pools,
-            };
-            let connected = || {
-                workers
-                    .iter()
-                    .map(|(node, kind)| WorkerFacts::of_node(node, kind, now))
-            };
-            let fitting = connected().filter(|worker| demand.fits(*worker)).count();
-            let too_few = demand.missing_workers(fitting);
-            if demand.refusal(connected()).is_none() && too_few.is_none() {
-                continue;
-            }
-
-            let planned: Vec<_> = self
-                .allocators(None)?
-                .into_iter()
-                .filter(|it| demand.shape.counts_for(it))
-                .map(|it| (WorkerKind::of_allocator(&it), it))
-                .collect();
-            let planned = planned
-                .iter()
-                .map(|(kind, it)| WorkerFacts::of_allocator(it, kind));
-            let too_few = too_few.filter(|_| !planned.clone().any(|it| demand.fits(it)));
-            if let Some(why) = demand.refusal(connected().chain(planned)).or(too_few) {
+            if let Some(refusal) = check.refusal(spec)? {
                 return Err(ClientError::Refused {
                     code: ErrorCode::Impossible,
-                    detail: format!("{why}{WAIT_HINT}"),
+                    detail: format!("{refusal}{WAIT_HINT}"),
                 });
             }
         }
-        Ok(())
+
+        let needs_worker = drafts.iter().any(|draft| is_checked(&&draft.spec));
+        Ok((needs_worker && check.is_unserved()?).then_some(UNSERVED))
     }
 
     /// Submits a job. Returns when a majority of the masters has stored it. The job's files must

@@ -45,6 +45,7 @@ impl JobRequest {
             merge,
             withholds_stdin,
             slurm,
+            stack_limit,
             array: _,
             jobs: _,
             table,
@@ -176,6 +177,7 @@ impl JobRequest {
                 stdin: absolute("host_stdin", host_stdin)?,
                 truncates: truncate,
                 umask: umask.map(|umask| umask.0),
+                stack_limit,
                 no_sandbox,
                 host_tmp,
             },
@@ -327,6 +329,7 @@ impl JobRequest {
             stdin: host_stdin,
             truncates,
             umask,
+            stack_limit,
         } = host;
 
         let ChunkLimits {
@@ -387,6 +390,7 @@ impl JobRequest {
                 .collect(),
             withholds_stdin: client_stdin != ClientStdin::Unused,
             slurm: is_of_slurm,
+            stack_limit,
             places: unless(project, Project::default()).map(ProjectRequest::from),
             uses,
             // Set it even if it is empty. Otherwise `zg` would fill in its own directory.

@@ -25,7 +25,7 @@ const jobLink = (number) => a({ href: `#/jobs/${number}` }, `${number}`);
 /** Shows `each:5` as “each of 5”. */
 function dependency(text, at) {
   const [kind, number, chunk] = text.split(/[:.]/);
-  return [at > 0 && ', ', { ok: 'success', any: 'end', fail: 'failure', each: 'each chunk' }[kind], ' of ', chunk !== undefined && `chunk ${chunk} of `, jobLink(number)];
+  return [at > 0 && ', ', { ok: 'success', any: 'end', fail: 'failure', notok: 'failure or cancellation', each: 'each chunk' }[kind], ' of ', chunk !== undefined && `chunk ${chunk} of `, jobLink(number)];
 }
 
 function buttons(job) {

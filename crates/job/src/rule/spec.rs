@@ -181,6 +181,11 @@ fn check_host(spec: &JobSpec) -> Result<(), SpecError> {
             "--image: use --stdin",
         ),
         (host.umask.is_some() && has_image, "--umask", "--image"),
+        (
+            host.stack_limit.is_some() && has_image,
+            "stack_limit",
+            "--image",
+        ),
     ];
 
     if let Some((_, option, other)) = conflicts.into_iter().find(|(applies, ..)| *applies) {

@@ -16,7 +16,7 @@ use std::path::Path;
 use libc::{c_int, c_void, pid_t};
 use rustix::fs::{Access, CWD, FileType, Mode, OFlags, ResolveFlags, access, fstat, openat2};
 use rustix::io::{Errno, fcntl_dupfd_cloexec};
-use rustix::process::{Pid, Resource, Rlimit, WaitOptions, fchdir, setrlimit, waitpid};
+use rustix::process::{Pid, Resource, Rlimit, WaitOptions, fchdir, getrlimit, setrlimit, waitpid};
 use rustix::stdio::{dup2_stderr, dup2_stdin, dup2_stdout};
 use wire::path::as_path;
 
@@ -112,6 +112,7 @@ pub(crate) fn launch(
             directory: &directory,
             has_terminal: start.has_terminal(),
             umask: start.umask,
+            stack_limit: start.stack_limit,
             resident_max: Some(start.shown_memory)
                 .filter(|bytes| *bytes > 0 && !sandbox.confines()),
             is_confined: sandbox.confines(),
@@ -155,6 +156,7 @@ pub(crate) fn launch_plain(arguments: &[CString]) -> Result<pid_t, Errno> {
         directory: &directory,
         has_terminal: false,
         umask: None,
+        stack_limit: None,
         resident_max: None,
         is_confined: false,
         seccomp_landlock: None,
@@ -172,6 +174,8 @@ struct NewProcess<'a> {
     directory: &'a OwnedFd,
     has_terminal: bool,
     umask: Option<u32>,
+    /// `ulimit -Ss` in bytes.
+    stack_limit: Option<u64>,
     /// `ulimit -m` in bytes. The kernel ignores it, but without a sandbox Dask finds no other
     /// limit.
     resident_max: Option<u64>,
@@ -228,6 +232,11 @@ impl NewProcess<'_> {
         fchdir(self.directory)?;
         if let Some(umask) = self.umask {
             rustix::process::umask(Mode::from_raw_mode(umask));
+        }
+        if let Some(bytes) = self.stack_limit {
+            let mut limit = getrlimit(Resource::Stack);
+            limit.current = Some(bytes.min(limit.maximum.unwrap_or(u64::MAX)));
+            setrlimit(Resource::Stack, limit)?;
         }
         if self.resident_max.is_some() {
             let limit = Rlimit {

@@ -140,6 +140,10 @@ pub struct StartProgram {
     /// The directory below `/zg` that receives the new files of the working directory.
     #[bilrost(tag(40), encoding(CText))]
     pub work_place: CString,
+    /// The program's soft stack limit in bytes, which is capped by the slot process's hard limit.
+    /// `None` keeps the slot process's soft limit.
+    #[bilrost(41)]
+    pub stack_limit: Option<u64>,
 }
 
 impl StartProgram {

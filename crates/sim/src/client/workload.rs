@@ -203,6 +203,7 @@ impl Client {
             DependencyKind::Ok,
             DependencyKind::Any,
             DependencyKind::Fail,
+            DependencyKind::NotOk,
         ];
         let kind = if is_alike {
             DependencyKind::Each

@@ -155,7 +155,7 @@ impl Row {
             let kind = match after.kind {
                 DependencyKind::Ok => "ok",
                 DependencyKind::Any => "any",
-                DependencyKind::Fail => "notok",
+                DependencyKind::Fail | DependencyKind::NotOk => "notok",
                 DependencyKind::Each => "corr",
             };
             let element = after

@@ -146,7 +146,9 @@ impl DraftBuilder<'_> {
         let notes = self.notes;
         if !self.files.is_empty() || !self.trees.is_empty() || self.stdin.is_some() {
             // The masters check this too, but only after the upload.
-            self.connection.check_fit(&self.prepared.graph.jobs)?;
+            if let Some(warning) = self.connection.check_fit(&self.prepared.graph.jobs)? {
+                notes.warn(&format!("warning: {warning}"));
+            }
         }
 
         let files: Vec<(&Path, Staged)> = self

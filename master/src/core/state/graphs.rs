@@ -196,11 +196,9 @@ impl State {
             all = all.plus(&counts);
 
             let is_for_failure = || {
-                let mut after = job
-                    .settings
-                    .after
-                    .iter()
-                    .filter(|after| after.kind == DependencyKind::Fail);
+                let mut after = job.settings.after.iter().filter(|after| {
+                    matches!(after.kind, DependencyKind::Fail | DependencyKind::NotOk)
+                });
                 after.any(|after| {
                     self.jobs
                         .get(&after.job)

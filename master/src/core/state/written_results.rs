@@ -87,7 +87,7 @@ fn written_files(job: &AcceptedJob, puts: &[&AcceptedJob]) -> BTreeSet<FileId> {
     // This includes the chunks whose records are archived.
     let has_caught_up = |put: &AcceptedJob| match put.settings.after[0].kind {
         DependencyKind::Each => put.counts().finished == job.counts().finished,
-        DependencyKind::Ok | DependencyKind::Any | DependencyKind::Fail => {
+        DependencyKind::Ok | DependencyKind::Any | DependencyKind::Fail | DependencyKind::NotOk => {
             put.counts().finished > 0
         }
     };

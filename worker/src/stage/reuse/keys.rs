@@ -67,6 +67,9 @@ impl KeyHasher {
         if let Some(umask) = host.umask {
             self.add("umask", &[&umask.to_le_bytes()]);
         }
+        if let Some(bytes) = host.stack_limit {
+            self.add("stack limit", &[&bytes.to_le_bytes()]);
+        }
         for (name, value) in command
             .environment
             .iter()
@@ -288,13 +291,14 @@ mod tests {
 
     #[test]
     fn options_that_a_program_can_notice_give_different_keys() {
-        let changes: [fn(&mut JobSpec); 7] = [
+        let changes: [fn(&mut JobSpec); 8] = [
             |_| (),
             |spec| spec.command.is_noop = true,
             |spec| spec.command.is_of_slurm = true,
             |spec| spec.host.no_sandbox = true,
             |spec| spec.host.host_tmp = true,
             |spec| spec.host.umask = Some(0o077),
+            |spec| spec.host.stack_limit = Some(1 << 20),
             |spec| spec.project.is_copy = true,
         ];
 

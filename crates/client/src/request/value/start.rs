@@ -38,7 +38,7 @@ impl FromStr for After {
         let kind = DependencyKind::from_word(kind).ok_or_else(|| ValueError::Unknown {
             what: "condition",
             value: kind.into(),
-            expected: "ok, any, fail or each, e.g. ok:36",
+            expected: "ok, any, fail, notok or each, e.g. ok:36",
         })?;
 
         let (job, chunk) = match crate::jobs::selector::split_job(job) {

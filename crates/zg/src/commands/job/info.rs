@@ -166,7 +166,9 @@ fn option_line<'a>((name, value): (&'a String, &Value)) -> Option<(&'a str, Stri
             "name" | "command" | "array" | "cpus" | "mem" | "priority" | "after" | "urgent" | "tag",
             _,
         )
-        | ("places" | "uses" | "result_names" | "withholds_stdin" | "slurm", _) => return None,
+        | ("places" | "uses" | "result_names" | "withholds_stdin" | "slurm" | "stack_limit", _) => {
+            return None;
+        }
         ("env", Value::Object(variables)) => environment_text(variables),
         ("input", Value::Array(inputs)) => {
             let paths = inputs.iter().filter_map(|it| input_path(it.as_str()?));

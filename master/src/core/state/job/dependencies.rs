@@ -111,6 +111,7 @@ fn is_met(kind: DependencyKind, state: JobState) -> bool {
         DependencyKind::Ok | DependencyKind::Each => state == JobState::Finished,
         DependencyKind::Any => true,
         DependencyKind::Fail => matches!(state, JobState::Failed | JobState::Aborted),
+        DependencyKind::NotOk => state != JobState::Finished,
     }
 }
 
@@ -223,6 +224,7 @@ mod tests {
                 vec![Finished, Failed, Aborted, Canceled],
             ),
             (DependencyKind::Fail, vec![Failed, Aborted]),
+            (DependencyKind::NotOk, vec![Failed, Aborted, Canceled]),
         ];
         for (kind, met) in cases {
             for state in [Finished, Failed, Aborted, Canceled] {
@@ -257,6 +259,8 @@ mod tests {
             (DependencyKind::Ok, ChunkState::Failed, false),
             (DependencyKind::Fail, ChunkState::Failed, true),
             (DependencyKind::Fail, ChunkState::Canceled, false),
+            (DependencyKind::NotOk, ChunkState::Canceled, true),
+            (DependencyKind::NotOk, ChunkState::Finished, false),
             (DependencyKind::Any, ChunkState::Canceled, true),
         ] {
             let mut waits = Dependencies::new(
