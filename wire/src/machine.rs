@@ -3,3 +3,4 @@
 pub mod capabilities;
 pub mod capability_report;
 pub mod file_systems;
+pub mod machine_use;

@@ -142,6 +142,19 @@ messages! {
         disk_size: u64;
         /// The worker's `health_command` has not passed, so it starts no chunks.
         is_unhealthy: bool;
+        /// Heartbeat: number of CPUs of the worker's whole machine; 0 = this field and the next
+        /// five are unknown.
+        machine_cpus: u32;
+        /// The CPUs that all programs on the machine use, in thousandths.
+        machine_cpus_used_milli: u32;
+        /// The memory of the machine, in bytes.
+        machine_memory: u64;
+        /// The memory of the machine that is not available to new programs, in bytes.
+        machine_memory_used: u64;
+        /// Number of GPUs of the machine.
+        machine_gpus: u32;
+        /// Number of GPUs that the worker's chunks hold, or that other programs occupy.
+        machine_gpus_used: u32;
     } body "Results: `num_seals` seals (u32 first, u32 count, 16 bytes), one for each assignment that the chunks belong to; `num_files` stored files with receipts; then `num_runs` runs (see Results below). Heartbeat: the credit (only to load balancers), `num_items` chunk items, then varints for each chunk in these items: its run time so far in us, and either 0, or 1 plus the thousandths of a CPU that it uses, then its memory in bytes, its CPU time so far in us, and its peak memory in bytes. The varints of the last chunks may be omitted."
 
     /// Requests a file, or a range of it. The original 41-byte form is answered with the whole

@@ -44,7 +44,7 @@ pub struct WorkerOptions {
     /// Offer a resource pool that jobs can request with --resource
     #[arg(long = "resource", value_name = "NAME=N", value_parser = parse_pool)]
     pub resources: Vec<(String, u64)>,
-    /// Connect to the cluster over ssh through this host
+    /// Use ssh to this host for addresses that cannot be reached directly
     ///
     /// ssh must be able to log in without a prompt, or the worker cannot reconnect by itself.
     #[arg(long, value_name = "HOST", value_parser = node::ssh::parse_destination)]

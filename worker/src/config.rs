@@ -47,8 +47,8 @@ pub struct Config {
     /// The full address that other nodes connect to, for when the port also differs from the port
     /// in `bind`. Overrides `address`.
     pub endpoint: Option<String>,
-    /// Hosts through which the worker connects to the cluster over ssh; also `--via`. The first
-    /// host that responds is used. Default: the worker connects directly.
+    /// Hosts through which the worker reaches, over ssh, the addresses that it cannot reach
+    /// directly; also `--via`. The first host that responds is used. Default: none.
     #[serde(default)]
     #[schemars(with = "Vec<String>")]
     pub via: node::Via,
@@ -77,6 +77,14 @@ pub struct Config {
     pub until: Option<String>,
     /// The worker's GPUs. Default: the GPUs that `nvidia-smi` lists.
     pub gpus: Option<Vec<ListedGpu>>,
+    /// Maximum number of GPUs that chunks hold at a time. They get whichever GPUs are idle.
+    /// Default: all.
+    pub gpu_count: Option<u32>,
+    /// Fraction (0 to 1) of a GPU's memory. A GPU that other programs have filled further is not
+    /// assigned. Default: 0.25.
+    #[serde(default, deserialize_with = "thousandths::<1, _>")]
+    #[schemars(with = "Option<f64>")]
+    pub gpu_busy_memory: Option<u32>,
     /// CPUs reserved for each free GPU. Chunks that also fit a worker without GPUs cannot use them.
     /// Default: 1.
     #[serde(default, deserialize_with = "thousandths::<1_000_000, _>")]
@@ -115,7 +123,8 @@ pub struct Config {
     /// Maximum size of the outputs that are kept for each chunk, in bytes.
     #[serde(default = "output_size_max")]
     pub output_size_max: u64,
-    /// Maximum size of the cache of inputs and results, in bytes. Default: half of the disk.
+    /// Maximum size of the cache of inputs and results, in bytes. Default: half of the disk, but at
+    /// most 5 GiB in the home directory of the worker's user.
     pub cache_size_max: Option<u64>,
     /// Interval at which files that were deleted from the cluster are removed from the cache.
     #[serde(

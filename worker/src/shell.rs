@@ -29,7 +29,9 @@ use crate::config::Config;
 use crate::core::{Action, Event, JobDetails, Parcel, ServerAddress, Worker};
 use crate::host::directory::{self, Directory};
 use crate::host::disk::DiskMonitor;
+use crate::host::gpu_monitor::GpuMonitor;
 use crate::host::health_command::HealthCheck;
+use crate::host::machine_use::MachineMeter;
 use crate::host::scratch::{self, Scratch};
 use crate::host::startup::{Startup, cannot_start_threads};
 use crate::host::storage::StorageList;
@@ -208,6 +210,10 @@ struct Shell {
     stop: signal::Stop,
     directory: Directory,
     disk: DiskMonitor,
+    machine_meter: MachineMeter,
+    measure_machine_at: Instant,
+    /// `None` if the machine has no GPUs.
+    gpu_monitor: Option<GpuMonitor>,
     sweeper: Sweeper,
     storage: StorageList,
     /// Jobs known to the core.
@@ -303,6 +309,9 @@ impl Shell {
             self.runs.slots.record_runs(self.clock.wall());
         }
         self.measure_runs()?;
+        if let Some(sample) = self.gpu_monitor.as_mut().and_then(GpuMonitor::new_sample) {
+            self.step(Event::GpusMeasured { sample })?;
+        }
 
         // Handle ended programs first: they free slots for new chunks.
         let ended = self.runs.slots.take_events().map_err(slots_failed)?;

@@ -25,6 +25,7 @@ mod stored_files;
 pub(crate) mod threads;
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 
 use content::{FetcherSettings, LocalIdentity, Store};
@@ -247,7 +248,7 @@ fn open_cache(
     let cache_limits = CacheLimits {
         size_max: config
             .cache_size_max
-            .unwrap_or_else(|| node::disk::total_bytes(directory.root()) / 2),
+            .unwrap_or_else(|| default_cache_size(directory.root())),
         disk: directory.cache(),
         // The cache shrinks before the disk counts as almost full.
         free_bytes_min: config
@@ -256,6 +257,20 @@ fn open_cache(
     };
     let store = Store::open_cache(&directory.cache(), node)?;
     Ok(Arc::new(Cache::new(store, cache_limits)?))
+}
+
+/// A home often has a quota that is far smaller than its disk, and that the worker cannot read.
+fn default_cache_size(directory: &Path) -> u64 {
+    const IN_HOME_MAX: u64 = 5 << 30;
+
+    let half = node::disk::total_bytes(directory) / 2;
+    let home = std::env::home_dir().and_then(|home| home.canonicalize().ok());
+    // Services and containers without a home have `/` in its place.
+    let home = home.filter(|home| home.parent().is_some());
+    match home.zip(directory.canonicalize().ok()) {
+        Some((home, directory)) if directory.starts_with(&home) => half.min(IN_HOME_MAX),
+        _ => half,
+    }
 }
 
 fn start_fetcher(

@@ -4,6 +4,7 @@ mod assignment;
 mod credit;
 mod lease;
 mod life;
+mod neighbours;
 mod registration;
 mod result;
 mod saves;

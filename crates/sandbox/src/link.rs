@@ -270,6 +270,11 @@ impl SlotLink {
         tree::deleted_open_sizes(self.child_pid().as_raw_pid(), device)
     }
 
+    /// Memory that the processes of the run use, in bytes. A cgroup measures it more exactly.
+    pub fn resident_memory(&self) -> u64 {
+        tree::resident_memory(self.child_pid().as_raw_pid())
+    }
+
     /// Returns true if commands are queued until the link is writable. `try_recv` sends them.
     pub fn wants_write(&self) -> bool {
         self.state == LinkState::Open && !self.outgoing.is_empty()

@@ -23,6 +23,17 @@ pub struct Hardware {
     pub ends_at: Option<Instant>,
     /// Every program that starts from this time on fails at once.
     pub breaks_at: Option<Instant>,
+    pub neighbour: Option<Neighbour>,
+}
+
+/// Another person's program on a worker's machine.
+#[derive(Clone, Copy, Debug)]
+pub struct Neighbour {
+    /// Number of GPUs that it fills, from the first one on.
+    pub gpus: u32,
+    /// Memory in bytes.
+    pub memory: u64,
+    pub ends_at: Instant,
 }
 
 impl Hardware {
@@ -38,6 +49,7 @@ impl Hardware {
             offer,
             ends_at: None,
             breaks_at: None,
+            neighbour: None,
         }
     }
 

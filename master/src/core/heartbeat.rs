@@ -1,5 +1,6 @@
 //! Handles heartbeats. The replies identify the leader and announce changes.
 
+use wire::machine_use::MachineUse;
 use wire::record::{ChunkItem, DiskSpace, DiskState, NodeRecord, holding};
 use wire::running::{RunningChunk, decode_running};
 use wire::{
@@ -73,6 +74,9 @@ impl Core {
                 size: fixed.disk_size,
             };
             self.presence.set_space(node, space);
+        }
+        if let Some(machine_use) = MachineUse::from_status(fixed) {
+            self.presence.set_machine_use(node, machine_use);
         }
 
         // A worker of another account could claim to run any chunk.

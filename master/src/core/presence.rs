@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use wire::capability_report::{CapabilityReport, NodeCapabilityReport};
+use wire::machine_use::MachineUse;
 use wire::record::{DiskSpace, DiskState, InputCounts, NodeInputs, NodeRecord, RunLoad};
 use wire::running::RunningChunk;
 use wire::suspicion::{Suspicion, Suspicions};
@@ -43,6 +44,8 @@ pub(super) struct Presence {
     disks: BTreeMap<NodeId, DiskState>,
     /// The disk space in the last heartbeat of each worker and storage node.
     spaces: BTreeMap<NodeId, DiskSpace>,
+    /// The use of its machine in the last heartbeat of each worker.
+    machine_uses: BTreeMap<NodeId, MachineUse>,
 }
 
 #[derive(Debug)]
@@ -228,6 +231,14 @@ impl Presence {
         self.spaces.get(&node).copied()
     }
 
+    pub(super) fn set_machine_use(&mut self, node: NodeId, machine_use: MachineUse) {
+        self.machine_uses.insert(node, machine_use);
+    }
+
+    pub(super) fn machine_use(&self, node: NodeId) -> Option<MachineUse> {
+        self.machine_uses.get(&node).copied()
+    }
+
     pub(super) fn disk(&self, node: NodeId) -> DiskState {
         self.disks.get(&node).copied().unwrap_or_default()
     }
@@ -378,6 +389,7 @@ impl Presence {
         self.capability_reports.remove(&worker);
         self.disks.remove(&worker);
         self.spaces.remove(&worker);
+        self.machine_uses.remove(&worker);
     }
 
     /// True if this worker has reported its running chunks in a heartbeat.

@@ -7,6 +7,7 @@ use super::job::RunLoad;
 use crate::capability_report::TEXT_SIZE_MAX;
 use crate::file_systems::{Machine, MachineError};
 use crate::limit::{GPUS_MAX, LABELS_MAX};
+use crate::machine_use::MachineUse;
 use crate::resources::{NamedAmounts, Resources, WordError, check_word};
 use crate::{
     AccountId, BootNonce, BuildName, ClientKey, DecodeError, NodeId, NodeState, Reader, Record,
@@ -267,6 +268,9 @@ pub struct NodeHealth {
     /// Workers: see `CapabilityReport::health_failure`.
     #[bilrost(9)]
     pub failure: Option<String>,
+    /// Workers: the total use of the machine; `None` if it has not been reported.
+    #[bilrost(10)]
+    pub machine_use: Option<MachineUse>,
 }
 
 /// The nodes in a `node_welcome`.

@@ -55,6 +55,10 @@ pub struct Credit {
     /// The accounts whose latest runs have failed here, at most `STREAKS_MAX`.
     #[bilrost(8)]
     pub streaks: BTreeMap<AccountId, FailureStreak>,
+    /// The offered GPUs and memory that other programs on the machine occupy. The capacities
+    /// already exclude them, and the end of a chunk does not free them.
+    #[bilrost(9)]
+    pub occupied: Resources,
 }
 
 /// After this many consecutive failures, a worker counts as *failing* for an account, or for one
@@ -129,8 +133,8 @@ pub struct WorkerCapacity {
     /// Number of further programs that can run.
     #[bilrost(3)]
     pub slots: u32,
-    /// Bytes of `free.memory` that chunks without a memory limit are using. They cannot be
-    /// reserved.
+    /// Bytes of `free.memory` that other programs, or chunks without a memory limit, are using.
+    /// They cannot be reserved.
     #[bilrost(4)]
     pub memory_in_use: u64,
 }
@@ -180,8 +184,9 @@ pub struct JobCredit {
     /// Number of the job's runs whose time limit cannot be extended.
     #[bilrost(11)]
     pub backfilled: u32,
-    /// The start times of the job's runs that have no known end time and are at least
-    /// `OPEN_ENDED_AGE_MIN` old.
+    /// The start times of the job's runs that have no known end time, are at least
+    /// `OPEN_ENDED_AGE_MIN` old, and have taken at least twice as long as the job's successful
+    /// chunks usually do on this worker.
     #[bilrost(tag(12), encoding(packed))]
     pub open_ended: Vec<Instant>,
 }

@@ -22,6 +22,8 @@ const QUEUE_STEP_DIVISOR: u64 = 4;
 /// hundreds of long chunks here.
 const SLOWER_WEIGHT: u64 = 2;
 const FASTER_WEIGHT: u64 = 32;
+/// A run is expected to end until it has taken this many times its job's average.
+const OPEN_ENDED_FACTOR: u64 = 2;
 
 /// The measured duration of a job's successful chunks.
 #[derive(Debug, Default)]
@@ -43,6 +45,12 @@ impl Pace {
 
     pub(super) fn has_succeeded(&self) -> bool {
         self.chunk_time_us.is_some()
+    }
+
+    /// The age from which a run without a known end is listed in `JobCredit::open_ended`.
+    fn open_ended_age(&self) -> Duration {
+        let usual_us = self.chunk_time_us.unwrap_or(0);
+        Duration::from_micros(usual_us.saturating_mul(OPEN_ENDED_FACTOR)).max(OPEN_ENDED_AGE_MIN)
     }
 }
 
@@ -71,6 +79,7 @@ impl Worker {
                 .collect(),
             capacity_if_preempted: self.capacity_if_preempted(),
             streaks: self.reported_streaks(),
+            occupied: self.slots.occupied(),
         };
 
         let mut jobs = self.credit_of_runs(now);
@@ -121,7 +130,7 @@ impl Worker {
             let credit = jobs.entry(run.job).or_default();
             credit.held.add(&self.slots.need_of(run.run).resources, 1);
             credit.ends_at.extend(ends_at);
-            if ends_at.is_none() && OPEN_ENDED_AGE_MIN <= now.since(run.started_at) {
+            if ends_at.is_none() && job.pace.open_ended_age() <= now.since(run.started_at) {
                 credit.open_ended.push(run.started_at);
             }
             credit.has_succeeded |= now.since(run.started_at) >= PROVEN_AGE;

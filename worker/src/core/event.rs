@@ -8,6 +8,7 @@ use wire::AccountId;
 use wire::capability_report::Unreachable;
 use wire::gang::{GangStart, MemberAddress, MemberEnd};
 use wire::job::{CacheMark, JobAdditions, JobBody, JobSpec};
+use wire::machine_use::MachineUse;
 use wire::owner::{USER_ID_FIRST, UserRefusal};
 use wire::query::AnyQuery;
 use wire::record::DiskSpace;
@@ -20,6 +21,7 @@ use wire::{
     StreamOpened, WallTime, WorkerRequest,
 };
 
+use super::gpus::GpuSample;
 use super::settings::ServerAddress;
 
 /// The number of a slot, from 0.
@@ -402,6 +404,16 @@ pub enum Event<'a> {
     /// The measured resource usage of some runs.
     Measured {
         loads: &'a BTreeMap<u64, RunLoad>,
+    },
+    /// The use of the machine's CPUs and memory, measured together with the preceding `Measured`.
+    MachineMeasured {
+        machine: MachineUse,
+        /// The memory of the processes of the runs that `Measured` has omitted, in bytes.
+        resident: &'a BTreeMap<u64, u64>,
+    },
+    /// A sample of the GPUs. It was begun some time after the previous sample was reported.
+    GpusMeasured {
+        sample: GpuSample,
     },
     /// Send a query to the masters. The shell chooses the request number.
     Ask {

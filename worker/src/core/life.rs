@@ -172,8 +172,8 @@ impl Worker {
                 continue;
             }
 
-            let gpus = capacity.choose_devices(&job.need);
-            self.start_chunk(index, gpus, now, actions);
+            let devices = capacity.choose_devices(&job.need);
+            self.start_chunk(index, devices, now, actions);
         }
 
         if !without_capacity.is_empty() {
@@ -202,7 +202,7 @@ impl Worker {
     fn start_chunk(
         &mut self,
         index: usize,
-        gpus: Vec<u32>,
+        devices: Vec<u32>,
         now: Instant,
         actions: &mut Vec<Action>,
     ) {
@@ -256,7 +256,8 @@ impl Worker {
         let memory = need.is_memory_reserved.then_some(need.resources.memory);
         let cpus_milli = need.resources.cpus_milli as u32;
         let cpus = self.cpus.choose(run.run, cpus_milli);
-        let slot = self.slots.occupy(run, need, gpus.clone());
+        let gpus = self.slots.gpus.positions(&devices);
+        let slot = self.slots.occupy(run, need, devices);
         self.set_time_limit(slot, now);
         if gang.as_ref().is_none_or(|gang| gang.rank == 0) {
             self.expect_save(slot, job, now);

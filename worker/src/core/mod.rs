@@ -20,6 +20,7 @@ mod credit;
 mod disk;
 mod event;
 mod gang;
+mod gpus;
 mod invariant;
 mod job;
 mod lease;
@@ -41,6 +42,7 @@ mod stop_reason;
 mod streaks;
 
 use node::core::{MasterLink, TimerTable};
+use wire::machine_use::MachineUse;
 use wire::record::{DiskSpace, InputCounts};
 use wire::secret::AssignmentProof;
 use wire::{
@@ -53,6 +55,7 @@ pub use event::{
     Action, DiskResource, DiskUsage, Disturbance, Event, JobDetails, JobUser, KeyedRun, Parcel,
     Refusal, RunEnd, SlotIndex, StartTrouble, StreamRequest, Take, Usage,
 };
+pub use gpus::GpuSample;
 pub use settings::{
     COLLECT_TIME_MAX, CoreConfig, DEFAULT_MEMORY, JOBS_MAX, KILLS_MAX, LeftRun, QUEUED_RANGES_MAX,
     RESULT_HOLD, ServerAddress, UNCONFIRMED_MAX,
@@ -138,6 +141,8 @@ pub struct Worker {
     /// See `CapabilityReport::health_failure`.
     health_failure: Option<String>,
     disk_space: DiskSpace,
+    /// The last measured use of the machine's CPUs and memory.
+    machine: MachineUse,
     /// See `LeaderHeartbeat::is_ready`.
     is_ready: bool,
     is_stopping: bool,
@@ -191,6 +196,7 @@ impl Worker {
             is_disk_stalled: false,
             health_failure: None,
             disk_space: DiskSpace::default(),
+            machine: MachineUse::default(),
             is_ready: settings.masters.is_empty(),
             is_stopping: false,
             must_restart: false,
@@ -273,6 +279,12 @@ impl Worker {
             Event::DiskMeasured { usage } => self.on_disk_measured(usage, actions),
             Event::FailedOnFullDisk { run, usage } => self.on_failed_on_full_disk(run, usage),
             Event::Measured { loads } => self.on_measured(loads),
+            Event::MachineMeasured { machine, resident } => {
+                self.machine = machine;
+                let available = machine.memory.saturating_sub(machine.memory_used);
+                self.slots.on_memory_measured(available, resident);
+            }
+            Event::GpusMeasured { sample } => self.slots.gpus.on_sample(sample),
             Event::ClockOffset { offset_us } => self.lease.clock_offset_us = offset_us,
             Event::InputsCounted { counts } => self.inputs = counts,
             Event::Dialed { unreachable } => self.capability_report.on_dialed(unreachable),

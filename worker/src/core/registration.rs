@@ -3,6 +3,7 @@
 
 use node::core::MasterLink;
 use wire::change::NodeStep;
+use wire::machine_use::MachineUse;
 use wire::record::NodeRecord;
 use wire::{
     ChangeNode, ClientKey, FixedPart, Instant, NodeHello, NodeNames, NodeWelcome, PeerId, Record,
@@ -343,6 +344,11 @@ impl Worker {
             disk_size: self.disk_space.size,
             ..self.status()
         };
-        self.inputs.add_to(status)
+        let machine = MachineUse {
+            gpus: self.slots.gpus.count(),
+            gpus_used: self.slots.gpus.count_used(),
+            ..self.machine
+        };
+        machine.add_to(self.inputs.add_to(status))
     }
 }

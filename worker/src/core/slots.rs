@@ -1,14 +1,18 @@
 //! The slots and their runs. Each run holds the resources that its chunk needs.
+//!
+//! The GPUs and the memory that other programs on the machine occupy are not free either.
 
 use std::collections::BTreeMap;
 
 use wire::credit::{ChunkNeed, SLOTS_PER_CPU, WorkerCapacity};
 use wire::limit::SLOTS_MAX;
 use wire::record::RunLoad;
+use wire::resources::WHOLE;
 use wire::result::ChunkResult;
 use wire::{ChunkRange, Duration, Instant, JobId, Resources};
 
 use super::event::{Disturbance, KeyedRun, SlotIndex};
+use super::gpus::Gpus;
 use super::queue::Origin;
 use super::retry::{FailedStarts, Retry};
 use super::stop_reason::StopReason;
@@ -16,6 +20,9 @@ use super::stop_reason::StopReason;
 /// Memory in use is rounded up to a multiple of this many bytes, so that small changes in usage
 /// seldom change the credit.
 const MEMORY_STEP: u64 = 16 << 20;
+/// For the same reason, the memory that other programs occupy is rounded up to a multiple of the
+/// offered memory divided by this number.
+const OCCUPIED_STEPS: u64 = 256;
 
 /// A chunk in a slot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -64,8 +71,18 @@ impl SlotRun {
 #[derive(Debug)]
 struct RunHold {
     need: ChunkNeed,
-    /// The indexes of the run's GPUs.
+    /// The indexes of the run's devices.
     devices: Vec<u32>,
+    /// The memory of the run's processes in bytes, if no cgroup measures the run.
+    resident: Option<u64>,
+}
+
+impl RunHold {
+    /// The memory that the run was last seen to use, in bytes.
+    fn memory_used(&self, run: &SlotRun) -> u64 {
+        let measured = run.load.map(|load| load.memory);
+        self.resident.or(measured).unwrap_or(0)
+    }
 }
 
 /// All slots of a worker.
@@ -78,6 +95,9 @@ pub(super) struct Slots {
     /// The resources that each run holds, by run number.
     holds: BTreeMap<u64, RunHold>,
     unused: WorkerCapacity,
+    pub(super) gpus: Gpus,
+    /// Bytes of the offered memory that are neither available nor used by runs.
+    memory_occupied: u64,
 }
 
 impl Slots {
@@ -88,6 +108,8 @@ impl Slots {
             had_limit: Vec::new(),
             holds: BTreeMap::new(),
             unused: WorkerCapacity::unused(total, slots),
+            gpus: Gpus::new((total.gpus_milli / WHOLE) as usize),
+            memory_occupied: 0,
         }
     }
 
@@ -95,7 +117,44 @@ impl Slots {
         self.holds.len()
     }
 
-    /// The resources that no run holds.
+    /// Derives the memory that other programs occupy from the machine's `available` memory.
+    ///
+    /// The amount stays the same while runs start, grow and end. Therefore a run's whole limit is
+    /// deducted from the available memory even before the run has touched it.
+    pub(super) fn on_memory_measured(&mut self, available: u64, resident: &BTreeMap<u64, u64>) {
+        let offered = self.unused.free.memory;
+        let mut missing = offered.saturating_sub(available);
+
+        let mut runs: Vec<&SlotRun> = self.runs.iter().flatten().collect();
+        runs.sort_by_key(|run| !self.holds[&run.run].need.is_memory_reserved);
+        for run in runs {
+            // The sum over processes counts shared pages repeatedly, so it can only explain memory
+            // that is missing.
+            let hold = self.holds.get_mut(&run.run).expect("each run has a hold");
+            hold.resident = resident.get(&run.run).map(|bytes| missing.min(*bytes));
+
+            // Without cgroups, a run can exceed its limit.
+            let mut used = hold.memory_used(run);
+            if hold.need.is_memory_reserved {
+                used = used.min(hold.need.resources.memory);
+            }
+            missing = missing.saturating_sub(used);
+        }
+
+        let step = (offered / OCCUPIED_STEPS).max(1);
+        self.memory_occupied = missing.next_multiple_of(step);
+    }
+
+    /// See `Credit::occupied`.
+    pub(super) fn occupied(&self) -> Resources {
+        Resources {
+            memory: self.memory_occupied,
+            gpus_milli: self.gpus.occupied().count() as u64 * WHOLE,
+            ..Resources::default()
+        }
+    }
+
+    /// The resources that no run holds, and that no other program occupies.
     pub(super) fn capacity(&self) -> WorkerCapacity {
         self.capacity_beside(|_| true)
     }
@@ -103,20 +162,26 @@ impl Slots {
     /// The resources that would be free if only the runs with the selected numbers existed.
     pub(super) fn capacity_beside(&self, is_selected: impl Fn(u64) -> bool) -> WorkerCapacity {
         let mut capacity = self.unused.clone();
+        for device in self.gpus.occupied() {
+            capacity.devices[device].free_milli = 0;
+            capacity.free.gpus_milli -= WHOLE;
+        }
+
         let mut counted = 0_u64;
         let mut used = 0_u64;
         for (_, run) in self.runs().filter(|(_, run)| is_selected(run.run)) {
-            let RunHold { need, devices } = &self.holds[&run.run];
-            capacity.take_on(need, devices);
-            if !need.is_memory_reserved {
-                counted = counted.saturating_add(need.resources.memory);
-                used = used.saturating_add(run.load.map_or(0, |load| load.memory));
+            let hold = &self.holds[&run.run];
+            capacity.take_on(&hold.need, &hold.devices);
+            if !hold.need.is_memory_reserved {
+                counted = counted.saturating_add(hold.need.resources.memory);
+                used = used.saturating_add(hold.memory_used(run));
             }
         }
         capacity.memory_in_use = used
             .saturating_sub(counted)
             .div_ceil(MEMORY_STEP)
-            .saturating_mul(MEMORY_STEP);
+            .saturating_mul(MEMORY_STEP)
+            .saturating_add(self.memory_occupied);
         capacity
     }
 
@@ -143,7 +208,14 @@ impl Slots {
         }
         self.runs[slot] = Some(run);
         self.had_limit[slot] = need.is_memory_reserved;
-        self.holds.insert(run.run, RunHold { need, devices });
+
+        self.gpus.hold(&devices);
+        let hold = RunHold {
+            need,
+            devices,
+            resident: None,
+        };
+        self.holds.insert(run.run, hold);
         slot as SlotIndex
     }
 
@@ -151,14 +223,15 @@ impl Slots {
         let run = self.runs[slot as usize]
             .take()
             .expect("only an occupied slot is released");
-        self.holds.remove(&run.run);
+        let hold = self.holds.remove(&run.run).expect("each run has a hold");
+        self.gpus.release(&hold.devices);
         run
     }
 
     /// Panics if the runs hold more than the worker has, or if a device serves two accounts.
     pub(super) fn check_invariants(&self) {
         let mut capacity = self.unused.clone();
-        for RunHold { need, devices } in self.holds.values() {
+        for RunHold { need, devices, .. } in self.holds.values() {
             assert!(
                 capacity.free.covers(&need.resources) && capacity.slots > 0,
                 "{need:?} overcommits the worker"

@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitStatus, Stdio};
 
 use image::cdi::{ContainerEdits, DeviceSpecs};
 
+use super::nvidia_smi::{self, DriverError};
 use crate::config::Config;
 
 pub(crate) const VISIBLE_DEVICES: &str = "CUDA_VISIBLE_DEVICES";
@@ -86,17 +86,6 @@ pub(crate) struct UnknownDevice {
     count: usize,
 }
 
-/// Why `nvidia-smi` has not listed the GPUs.
-#[derive(Debug, thiserror::Error)]
-enum DriverError {
-    #[error(transparent)]
-    NotRun(std::io::Error),
-    #[error("{status}: {output}")]
-    Failed { status: ExitStatus, output: String },
-    #[error("a GPU has no UUID or no minor number")]
-    Incomplete,
-}
-
 impl Gpus {
     /// Reads the GPUs from the settings, or else from `nvidia-smi`. The worker offers the GPUs that
     /// its own `CUDA_VISIBLE_DEVICES` lists.
@@ -147,6 +136,12 @@ impl Gpus {
 
     pub(crate) fn count(&self) -> u32 {
         self.offered.len() as u32
+    }
+
+    /// The UUIDs of the offered GPUs, by position. `None` if the machine has no GPUs.
+    pub(crate) fn uuids(&self) -> Option<Vec<String>> {
+        let offered = self.offered.iter().map(|index| &self.all[*index]);
+        (!self.all.is_empty()).then(|| offered.map(|gpu| gpu.uuid.clone()).collect())
     }
 
     /// A short name such as `a100`, if all offered GPUs are of one model.
@@ -236,24 +231,9 @@ impl Gpus {
 /// Lists the GPUs that `nvidia-smi` reports; none if it is not installed.
 fn ask_driver() -> Result<Vec<Gpu>, DriverError> {
     // `--query-gpu` has no field for the minor number.
-    let output = match Command::new("nvidia-smi")
-        .arg("-q")
-        .stdin(Stdio::null())
-        .output()
-    {
-        Ok(output) => output,
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-        Err(error) => return Err(DriverError::NotRun(error)),
-    };
-
-    let text = String::from_utf8_lossy(&output.stdout);
-    if output.status.success() {
-        parse_report(&text)
-    } else {
-        Err(DriverError::Failed {
-            status: output.status,
-            output: text.trim().to_owned(),
-        })
+    match nvidia_smi::run(&["-q"]) {
+        Err(DriverError::NotRun(error)) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+        output => parse_report(&output?),
     }
 }
 

@@ -26,7 +26,9 @@ pub(crate) fn failed(capability: Capability, why: impl Display) -> MissingCapabi
         Capability::Cgroups if is_in_container() => {
             "give the container a writable cgroup".to_owned()
         }
-        Capability::Cgroups => "run it as a service: zg join FILE --service".to_owned(),
+        Capability::Cgroups => "run it as a systemd service: zg join FILE --service, or zg up on \
+                                a machine that allows loginctl enable-linger"
+            .to_owned(),
         Capability::LocalDisk => "set scratch_dir to a directory on a local disk".to_owned(),
     };
 

@@ -329,6 +329,19 @@ impl SlotPool {
         loads
     }
 
+    /// The memory of the processes of each run that has no entry in `loads`, in bytes.
+    pub(crate) fn measure_processes(&self, loads: &BTreeMap<u64, RunLoad>) -> BTreeMap<u64, u64> {
+        let mut resident = BTreeMap::new();
+        for slot in self.slots.values() {
+            if let Some((current, link)) = slot.current.as_ref().zip(slot.link.as_ref())
+                && !loads.contains_key(&current.run.id)
+            {
+                resident.insert(current.run.id, link.resident_memory());
+            }
+        }
+        resident
+    }
+
     /// The disk usage of each run whose program is still running.
     pub(crate) fn held_by_runs(&self) -> BTreeMap<u64, Held> {
         let mut held = BTreeMap::new();

@@ -24,6 +24,8 @@ use crate::stage::threads::StageOrder;
 
 /// Interval at which the CPU time and memory of running programs are read.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(500);
+/// The same for the machine. Without cgroups, that reads a file for each thread of each program.
+const MACHINE_INTERVAL: Duration = Duration::from_secs(2);
 /// The reason given for a run that was stopped before its start.
 const NOT_STARTED: &str = "the program was not started";
 /// The reason why the job of another account is refused.
@@ -670,7 +672,20 @@ impl Shell {
         }
         self.runs.measure_at = self.now + MEASURE_INTERVAL;
         let loads = self.runs.slots.measure(self.now);
-        self.step(Event::Measured { loads: &loads })
+        self.step(Event::Measured { loads: &loads })?;
+        if self.now < self.measure_machine_at {
+            return Ok(());
+        }
+
+        self.measure_machine_at = self.now + MACHINE_INTERVAL;
+        let resident = self.runs.slots.measure_processes(&loads);
+        let Some(machine) = self.machine_meter.measure() else {
+            return Ok(());
+        };
+        self.step(Event::MachineMeasured {
+            machine,
+            resident: &resident,
+        })
     }
 
     /// Cleans the slot and reports the result to the core.

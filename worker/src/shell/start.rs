@@ -14,7 +14,7 @@ use rustix::process::geteuid;
 use sandbox::Groups;
 use wire::capabilities::{Capabilities, Capability, MissingCapability};
 use wire::record::WorkerOffer;
-use wire::{Duration, NodeId, SandboxLevel, WallTime};
+use wire::{Duration, Instant, NodeId, SandboxLevel, WallTime};
 
 use super::{Shell, slots_failed};
 use crate::ShellError;
@@ -24,7 +24,9 @@ use crate::host::container_runtime::ContainerRuntime;
 use crate::host::container_runtime::NoRuntime;
 use crate::host::directory::Directory;
 use crate::host::disk::DiskMonitor;
+use crate::host::gpu_monitor::GpuMonitor;
 use crate::host::gpus::Gpus;
+use crate::host::machine_use::MachineMeter;
 use crate::host::scratch::{Medium, Scratch, remove_if_made};
 use crate::host::startup::{Startup, cannot_start_threads};
 use crate::host::sweep::Sweeper;
@@ -36,6 +38,8 @@ use crate::stream::StreamState;
 
 /// Time without a leader after which an ephemeral worker leaves.
 const EPHEMERAL_LEADERLESS_MAX: Duration = Duration::from_secs(300);
+/// The default of the setting `gpu_busy_memory`, in thousandths.
+const GPU_BUSY_MEMORY_MILLI: u32 = 250;
 
 pub(super) fn open_endpoint(
     config: &Config,
@@ -104,6 +108,12 @@ impl Shell {
         let masters = endpoint.connect_masters(&config.masters, &config.dir)?;
         let cpus = run::usable_cpus(&config.cpus).map_err(slots_failed)?;
         let gpus = Arc::new(Gpus::find(config)?);
+        let busy_milli = config.gpu_busy_memory.unwrap_or(GPU_BUSY_MEMORY_MILLI);
+        let gpu_monitor = gpus
+            .uuids()
+            .map(|uuids| GpuMonitor::start(uuids, busy_milli))
+            .transpose()
+            .map_err(cannot_start_threads)?;
         let offer = offer(config, &gpus, &groups, clock.wall())?;
         let ends_at = offer
             .ends_at
@@ -171,6 +181,9 @@ impl Shell {
             stop,
             directory: startup.directory,
             disk: DiskMonitor::new(startup.scratch.path.clone(), config.free_bytes_min),
+            machine_meter: MachineMeter::default(),
+            measure_machine_at: Instant(0),
+            gpu_monitor,
             sweeper,
             storage: startup.storage,
             jobs: BTreeMap::new(),
@@ -354,7 +367,7 @@ fn offer(
         copies_workspaces: false,
         host: String::new(),
         machine: MountTable::read().machine(),
-        gpus: gpus.count(),
+        gpus: gpus.count().min(config.gpu_count.unwrap_or(u32::MAX)),
         worth_milli: config.worth,
         gpu_keeps_cpus_milli: config.gpu_keeps_cpus,
         gpu_keeps_memory_milli: config.gpu_keeps_memory,

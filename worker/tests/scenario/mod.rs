@@ -120,6 +120,7 @@ impl Builder {
             additions: JobAdditions::default(),
             frames: Vec::new(),
             runs: BTreeMap::new(),
+            started_gpus: Vec::new(),
         };
         scenario.tick();
         for (server, peer) in self.settings.load_balancers.iter().zip([LB1, LB2]) {
@@ -146,6 +147,8 @@ pub struct Scenario {
     pub frames: Vec<(PeerId, Vec<u8>)>,
     /// The slot and the run of each started chunk.
     pub runs: BTreeMap<(JobId, u32), (u32, u64)>,
+    /// The GPUs of each started chunk, in the order of the starts.
+    pub started_gpus: Vec<Vec<u32>>,
 }
 
 impl Scenario {
@@ -188,9 +191,11 @@ impl Scenario {
                     run,
                     job,
                     chunk,
+                    gpus,
                     ..
                 } => {
                     self.runs.insert((*job, *chunk), (*slot, *run));
+                    self.started_gpus.push(gpus.clone());
                 }
                 _ => {}
             }

@@ -50,6 +50,14 @@ pub(crate) fn descendants(root: pid_t) -> ProcessTree {
     tree
 }
 
+/// Returns the resident memory of the descendants of `root` that no file backs, in bytes. Pages
+/// that several processes share after a fork count for each of them.
+pub(crate) fn resident_memory(root: pid_t) -> u64 {
+    let processes = descendants(root).into_keys();
+    let kibibytes = processes.filter_map(|pid| kib_field(pid, "status", "RssAnon:"));
+    kibibytes.sum::<u64>() * 1024
+}
+
 /// Returns the disk space on `device` used by each deleted file that descendants of `root` have
 /// open, in bytes. Walking directories does not find these files, and they are freed when the last
 /// process closes them. Files in a container's overlay count too: they are on the same disk, but

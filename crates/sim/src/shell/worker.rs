@@ -7,6 +7,7 @@ mod members;
 use std::collections::{BTreeMap, VecDeque};
 
 use wire::job::Input;
+use wire::machine_use::MachineUse;
 use wire::record::{NodeRecord, WorkerOffer};
 use wire::result::Bundle;
 use wire::{
@@ -14,8 +15,8 @@ use wire::{
     ToClient, WallTime,
 };
 use worker::core::{
-    Action, CoreConfig, Event, JobDetails, Parcel, RunEnd, ServerAddress, StartTrouble, Take,
-    Usage, Worker,
+    Action, CoreConfig, Event, GpuSample, JobDetails, Parcel, RunEnd, ServerAddress, StartTrouble,
+    Take, Usage, Worker,
 };
 
 use super::storage::GRACE_PERIOD;
@@ -240,6 +241,7 @@ impl WorkerShell {
 
     pub fn tick(&mut self, context: &mut TurnContext<'_>) {
         self.continue_transfers(context);
+        self.measure_neighbour(context);
         self.step(
             Event::Tick {
                 at: WallTime(context.wall.0),
@@ -251,6 +253,31 @@ impl WorkerShell {
             self.stop(context);
             context.crashes_machine = true;
         }
+    }
+
+    /// Reports what another person's program occupies. Simulated chunks touch no memory.
+    fn measure_neighbour(&mut self, context: &mut TurnContext<'_>) {
+        let hardware = &self.identity.hardware;
+        let Some(neighbour) = hardware.neighbour else {
+            return;
+        };
+        let is_running = context.now < neighbour.ends_at;
+
+        let gpus = 0..hardware.offer.gpus;
+        let sample = GpuSample {
+            listed: gpus.map(|gpu| is_running && gpu < neighbour.gpus).collect(),
+            unlisted: Vec::new(),
+        };
+        let machine = MachineUse {
+            cpus: hardware.cpus,
+            memory: hardware.memory,
+            memory_used: if is_running { neighbour.memory } else { 0 },
+            ..MachineUse::default()
+        };
+
+        let resident = &BTreeMap::new();
+        self.step(Event::GpusMeasured { sample }, context);
+        self.step(Event::MachineMeasured { machine, resident }, context);
     }
 
     pub fn reconnected(&mut self, server: Host, context: &mut TurnContext<'_>) {

@@ -80,13 +80,13 @@ impl Core {
                     ..NodeHealth::default()
                 }
             } else {
-                self.health(record, now)
+                self.health(record, is_up, now)
             },
             ..record.clone()
         }
     }
 
-    fn health(&self, record: &NodeRecord, now: Instant) -> NodeHealth {
+    fn health(&self, record: &NodeRecord, is_up: bool, now: Instant) -> NodeHealth {
         // Silence is measured from when this master became leader.
         let contact = self
             .presence
@@ -126,6 +126,7 @@ impl Core {
             disk: self.disk_of(record.node, now),
             failure: self.presence.health_failure(record).cloned(),
             space: self.presence.space(record.node),
+            machine_use: self.presence.machine_use(record.node).filter(|_| is_up),
             is_suspect: primary.is_some_and(|view| view.suspects.contains(&record.node)),
         }
     }
