@@ -154,6 +154,43 @@ fn the_highest_priority_goes_first_and_then_jobs_that_hold_nothing() {
 }
 
 #[test]
+fn only_urgent_jobs_pass_a_job_with_idle_reserved_resources_until_it_is_held() {
+    let mut balancer = a_load_balancer();
+    let mut one = Worker::number(1);
+    one.cpus_milli = 4_000;
+    one.credit = 3;
+    balancer.join(&mut one);
+
+    let mut wide = JobSpec::default();
+    wide.limits.cpus_milli = 4_000;
+    assert_eq!(balancer.submit_with(j(1), 1, &wide), [""; 0]);
+    assert_eq!(balancer.submit(j(2), 1), [""; 0]);
+
+    let mut important = JobSpec::default();
+    important.start.priority = 5;
+    assert_eq!(balancer.submit_with(j(3), 1, &important), [""; 0]);
+
+    let mut urgent = JobSpec::default();
+    urgent.start.is_urgent = true;
+    assert_eq!(
+        balancer.submit_with(j(4), 2, &urgent),
+        [
+            "w1: assign #1 j4 0+1 attempt 1 with body",
+            "w1: assign #2 j4 1+1 attempt 1"
+        ]
+    );
+
+    let control = JobControl {
+        is_held: true,
+        ..JobControl::default()
+    };
+    assert_eq!(
+        balancer.log(&[LogEvent::JobChanged { job: j(1), control }]),
+        ["w1: assign #3 j3 0+1 attempt 1 with body"]
+    );
+}
+
+#[test]
 fn a_chunk_is_assigned_only_to_workers_with_enough_cpus_and_memory() {
     let mut balancer = a_load_balancer();
     let mut small = Worker::number(1);

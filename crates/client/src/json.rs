@@ -2,6 +2,8 @@
 
 mod object;
 
+use std::collections::BTreeSet;
+
 use content::tree::{EntryState, Tree};
 use serde_json::{Value, json};
 use wire::capabilities::Capability;
@@ -178,12 +180,15 @@ fn queue(queue: &Explanation) -> QueueJson {
         jobs_ahead: queue.jobs_ahead,
         share: queue.share as f64 / 1e9,
         weight: whole(queue.weight),
-        scarce: if let Obstacle::Scarce { resource } = &queue.obstacle {
+        scarce: if let Obstacle::Scarce { resource } | Obstacle::Occupied { resource } =
+            &queue.obstacle
+        {
             Some(resource.clone())
         } else {
             None
         },
         kept_worker: queue.kept_worker.clone(),
+        open_ended_worker: queue.open_ended_worker.clone(),
         capacity_in_s: queue.capacity_in_ms.map(whole),
         paused_workers: queue
             .paused_workers
@@ -191,6 +196,11 @@ fn queue(queue: &Explanation) -> QueueJson {
             .map(|worker| worker.name.clone())
             .collect(),
         unreadable_on: queue.unreadable_on.clone(),
+        occupied_workers: queue
+            .occupied_workers
+            .iter()
+            .map(|worker| worker.name.clone())
+            .collect(),
         refused_by: queue
             .refused_by
             .iter()
@@ -379,6 +389,14 @@ pub fn node(node: &NodeRecord) -> NodeJson {
             gpus: whole(held.gpus_milli),
         },
         load: node.health.load.map(load),
+        machine_use: node.health.machine_use.map(|machine| MachineUseJson {
+            cpus: machine.cpus,
+            cpus_used: whole(machine.cpus_used_milli.into()),
+            memory_bytes: machine.memory,
+            memory_used_bytes: machine.memory_used,
+            gpus: machine.gpus,
+            gpus_used: machine.gpus_used,
+        }),
         is_suspect: node.health.is_suspect,
         health_failure: node.health.failure.clone(),
         disk: node.health.disk.word(),
@@ -436,12 +454,9 @@ pub fn served_account(node: &NodeRecord) -> Option<String> {
 
 /// The state of the cluster.
 pub fn status(status: &StatusRecord, nodes: &[NodeRecord]) -> ClusterStatusJson {
-    let names = |state| {
-        nodes
-            .iter()
-            .filter(|node| node.state == state)
-            .map(NodeRecord::full_name)
-            .collect::<Vec<_>>()
+    let names = |is_affected: &dyn Fn(&NodeRecord) -> bool| {
+        let affected = nodes.iter().filter(|node| is_affected(node));
+        Vec::from_iter(BTreeSet::from_iter(affected.map(NodeRecord::full_name)))
     };
     let up = nodes.iter().filter(|node| node.state != NodeState::Lost);
     let clock = |(node, seconds): &(NodeId, i32)| WrongClockJson {
@@ -470,18 +485,10 @@ pub fn status(status: &StatusRecord, nodes: &[NodeRecord]) -> ClusterStatusJson 
         under_replicated_files: status.files_short,
         files_lost: status.files_lost,
         clocks_wrong: clocks,
-        nodes_full: nodes
-            .iter()
-            .filter(|node| status.full.contains(&node.node))
-            .map(NodeRecord::full_name)
-            .collect(),
-        nodes_lost: names(NodeState::Lost),
-        nodes_draining: names(NodeState::Draining),
-        nodes_suspect: nodes
-            .iter()
-            .filter(|node| node.health.is_suspect)
-            .map(NodeRecord::full_name)
-            .collect(),
+        nodes_full: names(&|node| status.full.contains(&node.node)),
+        nodes_lost: names(&|node| node.state == NodeState::Lost),
+        nodes_draining: names(&|node| node.state == NodeState::Draining),
+        nodes_suspect: names(&|node| node.health.is_suspect),
         pools: status
             .pools
             .iter()

@@ -1,18 +1,21 @@
-//! Over time, accounts get their shares, and every job that fits starts. Both are checked against
-//! the journal of actual runs.
+//! Over time, accounts get their shares, the workers stay busy, and every job that fits starts. All
+//! are checked against the journal of actual runs.
 
 use sim::client::{JobPlan, tenants};
 use sim::hardware::{GIB, Hardware};
 use sim::random::Random;
 use sim::scenario::Scenario;
 use sim::world::{MASTER, Settings};
+use wire::Duration;
 use wire::quota::QuotaKind;
 use wire::recent_use::HALF_LIFE_DEFAULT;
-use wire::{Duration, JobId};
 
 use crate::plans::*;
 
 const HALF_LIFE: Duration = Duration::from_secs(48);
+/// The least utilisation for any mix of jobs. A worker must drain for each chunk that needs all of
+/// it, which costs much if that chunk is shorter than the others.
+const BUSY_MIN: f64 = 0.7;
 const NAMES: [&str; 4] = ["ann", "bob", "cid", "dan"];
 
 fn a_cluster(seed: u64, half_life: Duration, hardware: Vec<Hardware>) -> Scenario {
@@ -29,15 +32,6 @@ fn a_cluster(seed: u64, half_life: Duration, hardware: Vec<Hardware>) -> Scenari
     cluster
 }
 
-/// Returns the sum of the times for which the job's chunks have run.
-fn seconds_of(cluster: &Scenario, job: JobId) -> f64 {
-    let times = runs(cluster, job).map(|run| {
-        let end = run.ended.map_or(cluster.world.now, |(at, _)| at);
-        end.since(run.started_at).as_secs_f64()
-    });
-    times.sum()
-}
-
 #[track_caller]
 fn assert_within_a_fifth(amounts: &[f64], what: &str) {
     let mean = amounts.iter().sum::<f64>() / amounts.len() as f64;
@@ -45,6 +39,11 @@ fn assert_within_a_fifth(amounts: &[f64], what: &str) {
         .iter()
         .all(|amount| (amount / mean - 1.0).abs() < 0.2);
     assert!(is_fair, "{what}: {amounts:.0?}");
+}
+
+#[track_caller]
+fn assert_busy(fraction: f64, least: f64, what: &str) {
+    assert!(least <= fraction, "{what}: only {fraction:.2} busy");
 }
 
 /// Runs four accounts with random weights and shapes for ten half-lives. In each half-life, the
@@ -73,9 +72,10 @@ fn check_shares(seed: u64) {
         } else if random.happens(500) {
             plan.spec.limits.cpus_milli = quarters as u32 * 2_000;
         }
-        streams.push((cluster.submit(plan), quarters as f64 / weight as f64));
+        streams.push((cluster.submit(plan), quarters as f64, weight as f64));
     }
 
+    let since = cluster.world.now;
     for _ in 0..20 {
         cluster.run(HALF_LIFE / 2);
         let host = *random.pick(&[MASTER, cluster.primary().expect("there is one")]);
@@ -84,11 +84,16 @@ fn check_shares(seed: u64) {
         cluster.restart(host);
     }
 
-    let used: Vec<f64> = streams
-        .iter()
-        .map(|(job, size)| seconds_of(&cluster, *job) * size)
-        .collect();
-    assert_within_a_fifth(&used, &format!("seed {seed}"));
+    let mut shares = Vec::new();
+    let mut used = 0.0;
+    for (job, quarters, weight) in streams {
+        let amount = seconds_of(&cluster, job) * quarters;
+        shares.push(amount / weight);
+        used += amount;
+    }
+    let offered = 4.0 * workers as f64 * cluster.world.now.since(since).as_secs_f64();
+    assert_within_a_fifth(&shares, &format!("seed {seed}"));
+    assert_busy(used / offered, BUSY_MIN, &format!("seed {seed}"));
 }
 
 /// Returns a job that fits the cluster and the quotas of `check_starts`.
@@ -177,6 +182,28 @@ fn long_wide_chunks_get_no_more_than_short_narrow_ones() {
         cluster.run(300 * SECOND);
         let used = streams.map(|(job, gpus)| seconds_of(&cluster, job) * gpus);
         assert_within_a_fifth(&used, &format!("{half_life:?}"));
+    }
+}
+
+#[test]
+fn a_stream_of_wide_chunks_leaves_few_gpus_idle() {
+    // The narrow chunks take much less than, a quarter of, and all of the time counted in advance.
+    for half_life in [HALF_LIFE_DEFAULT, 720 * SECOND, 180 * SECOND] {
+        let mut cluster = a_cluster(1, half_life, vec![gpu_machine(16, 8)]);
+        let streams =
+            [("bob", 1, 4.0), ("cid", 1, 4.0), ("ann", 8, 8.0)].map(|(name, gpus, seconds)| {
+                let account = cluster.add_account(name);
+                (
+                    cluster.submit(of(account, with_gpus(stream(1.0, seconds), gpus))),
+                    gpus as f64,
+                )
+            });
+
+        cluster.run(300 * SECOND);
+        let used = streams.map(|(job, gpus)| seconds_of(&cluster, job) * gpus);
+        let what = format!("{half_life:?}");
+        assert_busy(used.iter().sum::<f64>() / (8.0 * 300.0), 0.85, &what);
+        assert_within_a_fifth(&used, &what);
     }
 }
 

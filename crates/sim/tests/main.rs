@@ -12,6 +12,7 @@ mod gangs;
 mod leases;
 mod masters;
 mod needless_reruns;
+mod neighbours;
 mod plans;
 mod preemption;
 mod recovery;

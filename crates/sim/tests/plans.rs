@@ -73,6 +73,15 @@ pub fn running(cluster: &Scenario, job: JobId) -> usize {
     runs(cluster, job).filter(|run| run.ended.is_none()).count()
 }
 
+/// Returns the sum of the times for which the job's chunks have run.
+pub fn seconds_of(cluster: &Scenario, job: JobId) -> f64 {
+    let times = runs(cluster, job).map(|run| {
+        let end = run.ended.map_or(cluster.world.now, |(at, _)| at);
+        end.since(run.started_at).as_secs_f64()
+    });
+    times.sum()
+}
+
 pub fn failed(cluster: &Scenario, job: JobId, chunks: u32) -> usize {
     (0..chunks)
         .filter(|chunk| cluster.ended(job, *chunk) == Some(ChunkState::Failed))

@@ -5,6 +5,7 @@ use sim::client::tenants;
 use sim::hardware::GIB;
 use sim::scenario::Scenario;
 use sim::schedule::FaultStep;
+use sim::world::Settings;
 use wire::explanation::Obstacle;
 use wire::quota::QuotaKind;
 
@@ -75,6 +76,99 @@ fn chunks_of_up_to_an_hour_backfill_before_an_unknown_end() {
         assert_starts(&mut cluster, wide, since, 12.0);
         assert_eq!(runs(&cluster, too_long).count(), 0);
     }
+}
+
+#[test]
+fn a_job_with_idle_reserved_resources_stays_first_and_explain_says_so() {
+    let of_cpus = |amount, seconds| array(1, amount as f64, seconds);
+    let of_licences = |amount, seconds| licensed(array(1, 1.0, seconds), amount);
+    for needing in [of_cpus, of_licences] {
+        let mut cluster = cluster_of(1, 8);
+        let [ann, bob, cid] = ["ann", "bob", "cid"].map(|name| cluster.add_account(name));
+        cluster.set_quota(licences(8));
+        assert_takes(&mut cluster, of(ann, array(1, 1.0, 1.0)), 1.0);
+        assert_takes(&mut cluster, of(bob, array(1, 1.0, 2.0)), 2.0);
+
+        let since = cluster.world.now;
+        cluster.submit(of(bob, needing(1_u64, 10.0)));
+        let wide = cluster.submit(of(ann, needing(8, 1.0)));
+        cluster.submit(of(bob, needing(1, 100.0)));
+        let newcomer = cluster.submit(of(cid, needing(1, 100.0)));
+        cluster.run(SECOND);
+
+        let core = &cluster.load_balancer().core;
+        let ahead = [wide, newcomer].map(|job| core.explain(job).accounts_ahead);
+        assert_eq!(ahead, [0, 1]);
+        assert_starts(&mut cluster, wide, since, 10.0);
+    }
+}
+
+/// Returns a cluster in which a new job waits for runs of up to 10 s, instead of an hour.
+fn an_impatient_cluster(workers: usize) -> Scenario {
+    let mut cluster = Scenario::new(Settings {
+        workers,
+        hardware: vec![gpu_machine(8, 8); workers],
+        half_life: 480 * SECOND,
+        ..Settings::default()
+    });
+    cluster.world.checker.waits.is_calm = true;
+    cluster
+}
+
+#[test]
+fn an_endless_run_keeps_the_other_gpus_idle_only_for_a_while() {
+    let mut cluster = an_impatient_cluster(1);
+    let since = cluster.world.now;
+    let notebook = cluster.submit(with_gpus(array(1, 1.0, 1e6), 1));
+    let wide = cluster.submit(with_gpus(array(1, 1.0, 1.0), 8));
+    let narrow = cluster.submit(with_gpus(stream(1.0, 2.0), 1));
+
+    cluster.run(9 * SECOND);
+    assert_eq!(running(&cluster, narrow), 0);
+    cluster.run(3 * SECOND);
+    assert!(runs(&cluster, narrow).count() >= 7);
+
+    cluster.run(100 * SECOND);
+    let busy = seconds_of(&cluster, narrow) / cluster.world.now.since(since).as_secs_f64();
+    assert!(busy > 6.0, "{busy} GPUs were busy");
+    let explanation = cluster.load_balancer().core.explain(wide);
+    assert_eq!(explanation.kept_worker, None);
+    assert_eq!(explanation.open_ended_worker.as_deref(), Some("w1"));
+
+    cluster.cancel(notebook);
+    cluster.run(15 * SECOND);
+    assert_eq!(runs(&cluster, wide).count(), 1);
+}
+
+#[test]
+fn a_reservation_leaves_an_endless_run_for_a_worker_that_drains() {
+    let mut cluster = an_impatient_cluster(2);
+    cluster.submit(with_gpus(array(1, 1.0, 1e6), 1));
+    cluster.submit(with_gpus(stream(1.0, 2.0), 1));
+    cluster.run(15 * SECOND);
+
+    let wide = cluster.submit(with_gpus(array(1, 1.0, 1.0), 8));
+    cluster.run(4 * SECOND);
+    assert_eq!(runs(&cluster, wide).count(), 1);
+}
+
+#[test]
+fn a_reservation_waits_for_old_runs_if_their_age_is_usual_or_its_job_is_urgent() {
+    let mut cluster = an_impatient_cluster(1);
+    cluster.submit(with_gpus(stream(1.0, 30.0), 1));
+    cluster.run(100 * SECOND);
+    let wide = cluster.submit(with_gpus(array(1, 1.0, 1.0), 8));
+    cluster.run(40 * SECOND);
+    assert_eq!(runs(&cluster, wide).count(), 1);
+
+    let mut cluster = an_impatient_cluster(1);
+    let since = cluster.world.now;
+    cluster.submit(with_gpus(array(1, 1.0, 30.0), 1));
+    let mut urgent = with_gpus(array(1, 1.0, 1.0), 8);
+    urgent.spec.start.is_urgent = true;
+    let urgent = cluster.submit(urgent);
+    cluster.submit(with_gpus(array(1, 1.0, 100.0), 1));
+    assert_starts(&mut cluster, urgent, since, 30.0);
 }
 
 #[test]

@@ -5,8 +5,8 @@
 //!
 //! A job gets resources on a worker only if it is the first job in order (`order.rs`) that fits
 //! there. It goes to the best of the workers that have enough free resources (`search.rs`). Jobs
-//! that it overtakes get their reservations first (`reservation.rs`). When nothing more fits, short
-//! chunks are prefetched (`prefetch.rs`).
+//! that it overtakes get their reservations first (`reservation.rs`). `precedence.rs` describes an
+//! exception. When nothing more fits, short chunks are prefetched (`prefetch.rs`).
 
 use std::collections::BTreeSet;
 
@@ -39,6 +39,7 @@ impl LoadBalancer {
         self.end_delays();
         self.refresh();
         self.release_reservations();
+        self.renew_precedence();
         let mut full = BTreeSet::new();
         let mut decisions = 0;
         while decisions < DECISIONS_MAX && self.decide(&mut full) {
@@ -110,7 +111,7 @@ impl LoadBalancer {
                 None => drop(self.indexes.order.fresh_shapes.remove(&shape)),
             }
         } else if !self.indexes.preemptible_in_pools.is_empty()
-            && let Some(first) = self.next_reserver()
+            && let Some(first) = self.next_reserver(None)
         {
             // Preemptible chunks that hold part of a pool are stopped only for a job that reserves
             // the pool.
@@ -137,10 +138,7 @@ impl LoadBalancer {
                 .order
                 .place(placing.place.account.account, placing.place.job)
         };
-        while let Some(first) = self
-            .next_reserver()
-            .filter(|first| *first < place_now(self))
-        {
+        while let Some(first) = self.next_reserver(Some(place_now(self))) {
             if let Some(node) = self.best_worker(first.job.job, None) {
                 return self.start(first.job.job, node);
             }
@@ -171,6 +169,8 @@ impl LoadBalancer {
     /// Assigns as many chunks of a job as fit on the worker, but none that should go to another
     /// job.
     fn start(&mut self, job: JobId, node: NodeId) {
+        // Another stage of the job's pipeline may take its turn.
+        self.indexes.precedence.on_served(job);
         let job = self.stage_for(job, node);
         let view = &self.log.jobs[&job];
         if view.shape.has_members() {

@@ -3,15 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use job::recent_use;
-use wire::explanation::{Explanation, Obstacle, PausedWorker, RefusingWorker};
-use wire::resources::ResourceName;
+use wire::explanation::{Explanation, Obstacle, OccupiedWorker, PausedWorker, RefusingWorker};
+use wire::resources::{ResourceName, WHOLE};
 use wire::{
-    Duration, ErrorCode, ExplainJob, JobExplained, JobId, Kind, NodeId, PeerId, Record, error_frame,
+    AccountId, Duration, ErrorCode, ExplainJob, JobExplained, JobId, Kind, NodeId, PeerId, Record,
+    Resources, error_frame,
 };
 
 use super::indexes::rank_of;
 use super::log_view::JobView;
-use super::order::PlaceInLine;
+use super::order::{JobRank, PlaceInLine, WaitingJob};
 use super::quota_usage::Quota;
 use super::worker_view::WorkerView;
 use super::{Action, LoadBalancer, backfill};
@@ -21,6 +22,15 @@ const PAUSED_MAX: usize = 16;
 /// Maximum number of workers of each kind that an answer is based on. Every waiting `zg run` sends
 /// this query, so its cost must not grow with the cluster.
 const LOOKS_MAX: usize = 32;
+
+/// The waiting jobs that go before a job.
+#[derive(Default)]
+struct Ahead {
+    /// The other accounts that have such jobs.
+    accounts: BTreeSet<AccountId>,
+    /// Number of such jobs of the job's own account.
+    own_jobs: u64,
+}
 
 impl LoadBalancer {
     pub(super) fn on_explain_job(&mut self, from: PeerId, request: &ExplainJob) {
@@ -69,10 +79,7 @@ impl LoadBalancer {
         let order = &self.indexes.order;
         let account = view.owner.account;
         let place = order.place_without_kept(account, rank_of(view));
-        let ahead = order
-            .line()
-            .take_while(|rank| **rank < place.account)
-            .filter(|rank| rank.account != account);
+        let ahead = self.ahead_of(place);
 
         let suspects = self.suspects_of(account);
         let failing = self.health.failing_of(account);
@@ -99,21 +106,33 @@ impl LoadBalancer {
 
         let mut explanation = Explanation {
             obstacle: self.obstacle(view),
-            accounts_ahead: ahead.count() as u64,
-            jobs_ahead: order
-                .queues(account)
-                .map(|queue| queue.range(..place.job).count() as u64)
-                .sum(),
+            accounts_ahead: ahead.accounts.len() as u64,
+            jobs_ahead: ahead.own_jobs,
             share: recent_use::share_of(order.recent_use(), account),
             weight: order.quota_usage.quotas.weight(account),
             holding: view.holding_chunks(),
             backfilled: view.backfilled.div_ceil(view.shape.width()),
             kept_worker: None,
+            open_ended_worker: None,
             capacity_in_ms: None,
             paused_workers: paused.take(PAUSED_MAX).collect(),
             unreadable_on: unreadable_on.take(PAUSED_MAX).collect(),
             refused_by: refused_by.take(PAUSED_MAX).collect(),
+            occupied_workers: Vec::new(),
         };
+
+        if matches!(
+            explanation.obstacle,
+            Obstacle::Scarce { .. } | Obstacle::Occupied { .. }
+        ) {
+            let samples = self.sample_workers(view);
+            let workers = samples.iter().filter_map(|node| self.workers.get(node));
+            explanation.occupied_workers = workers
+                .filter(|worker| self.may_run(worker, view))
+                .filter_map(|worker| occupation(worker, view))
+                .take(PAUSED_MAX)
+                .collect();
+        }
 
         if matches!(
             explanation.obstacle,
@@ -136,13 +155,74 @@ impl LoadBalancer {
 
             explanation.kept_worker = kept.map(|worker| worker.full_name());
             explanation.capacity_in_ms = time.map(|time| time.as_millis() as u64);
+            if kept.is_none() && (soonest.is_none() || view.shape.has_members()) {
+                explanation.open_ended_worker = self.open_ended_worker(view);
+            }
         }
         explanation
+    }
+
+    /// Finds the waiting jobs that go before the job at `place`.
+    fn ahead_of(&self, place: PlaceInLine) -> Ahead {
+        let order = &self.indexes.order;
+        let account = place.account.account;
+        let tier = place.job.tier;
+        let has_precedence = self.indexes.precedence.includes(place.job.job);
+
+        let mut ahead = Ahead::default();
+        for rank in order.line().take_while(|rank| **rank < place.account) {
+            if rank.account != account && (rank.tier < tier || !has_precedence) {
+                ahead.accounts.insert(rank.account);
+            }
+        }
+
+        let bound = if has_precedence {
+            JobRank::first_of(tier)
+        } else {
+            place.job
+        };
+        for queue in order.queues(account) {
+            ahead.own_jobs += queue.range(..bound).count() as u64;
+        }
+
+        for job in self.preceding(place.job) {
+            if job.account != account {
+                ahead.accounts.insert(job.account);
+            } else if bound <= job.rank {
+                ahead.own_jobs += 1;
+            }
+        }
+        ahead
+    }
+
+    /// The jobs of the same tier that have precedence over this job.
+    fn preceding(&self, rank: JobRank) -> impl Iterator<Item = &WaitingJob> {
+        self.jobs_with_precedence()
+            .take_while(move |it| it.rank.job != rank.job)
+            .filter(move |it| it.rank.tier == rank.tier)
+    }
+
+    /// The name of a worker that could be reserved for the job, but for its old runs.
+    fn open_ended_worker(&self, view: &JobView) -> Option<String> {
+        let samples = self.sample_workers(view);
+        let mut workers = samples.iter().filter_map(|node| self.workers.get(node));
+        let worker = workers.find(|worker| {
+            let without_old_runs = self.opening_beside(worker, view, &Resources::default());
+            without_old_runs.is_some() && self.opening(worker, view).is_none()
+        })?;
+        Some(worker.full_name())
     }
 
     /// True if no job that is waiting now can overtake the job at `place` within `time`.
     fn stays_first(&self, place: PlaceInLine, time: Duration) -> bool {
         let order = &self.indexes.order;
+        if self.preceding(place.job).next().is_some() {
+            return false;
+        }
+        if self.indexes.precedence.includes(place.job.job) {
+            return !order.has_jobs_before(place.job.tier);
+        }
+
         let queues = order.queues(place.account.account);
         let mut others = queues.flatten().filter(|it| it.job != place.job.job);
 
@@ -224,6 +304,7 @@ impl LoadBalancer {
         }
 
         self.exceeded_quota(view, &fitting)
+            .or_else(|| occupied_resource(view, &fitting))
             .unwrap_or_else(|| self.missing_capacity(view, &fitting))
     }
 
@@ -335,6 +416,48 @@ impl LoadBalancer {
         });
         despite_free_capacity.or(scarce).unwrap_or_default()
     }
+}
+
+/// Returns an obstacle if other programs leave too few workers for a chunk, whichever chunks end.
+fn occupied_resource(view: &JobView, fitting: &[&WorkerView]) -> Option<Obstacle> {
+    let mut resource = None;
+    let mut usable = 0;
+    for worker in fitting {
+        let need = view.need_on(&worker.kind);
+        match worker.total_for(&need).shortages(&need.resources).first() {
+            Some(name) => resource = Some(name.to_string()),
+            None => usable += 1,
+        }
+    }
+
+    let resource = resource.filter(|_| usable < view.shape.width())?;
+    Some(Obstacle::Occupied { resource })
+}
+
+/// Describes the resources that other programs occupy on a worker, if they keep a chunk of the job
+/// from starting there, now or even on the idle worker.
+fn occupation(worker: &WorkerView, view: &JobView) -> Option<OccupiedWorker> {
+    let occupied = &worker.credit.as_ref()?.occupied;
+    let need = view.need_on(&worker.kind);
+    let wanted = &need.resources;
+    let total = worker.total_for(&need);
+    let capacity = worker.load.capacity_for(view.is_service);
+    let capacity = capacity.for_chunk(need.is_preemptible);
+
+    let lacks_gpus = occupied.gpus_milli > 0 && capacity.free.gpus_milli < wanted.gpus_milli;
+
+    // The system always occupies some memory, which is mentioned only if it makes the difference.
+    let free = capacity.free.memory.saturating_sub(capacity.memory_in_use);
+    let free_without_others = (capacity.free.memory.saturating_add(occupied.memory))
+        .saturating_sub(capacity.memory_in_use);
+    let is_decisive = free < wanted.memory && wanted.memory <= free_without_others;
+    let lacks_memory = need.is_memory_reserved && (is_decisive || total.memory < wanted.memory);
+
+    (lacks_gpus || lacks_memory).then(|| OccupiedWorker {
+        name: worker.full_name(),
+        gpus: lacks_gpus.then_some(occupied.gpus_milli / WHOLE),
+        memory_left: lacks_memory.then_some(total.memory),
+    })
 }
 
 /// Returns the reason why the worker cannot run as the job's Unix user, if the worker has reported

@@ -3,23 +3,13 @@
 //! Such a chunk is assigned, and reserves, either all its workers or none. Therefore two gangs
 //! never wait for each other. Other chunks may backfill the reserved workers until the last one is
 //! free.
-//!
-//! If that time is unknown, a reservation could keep most of the cluster idle forever. In that case
-//! the reservation waits only for runs that are younger than a quarter of the time that the job has
-//! waited. A run that never ends soon exceeds that age, whereas runs that do end eventually all
-//! stay below it.
 
-use wire::credit::OPEN_ENDED_AGE_MIN;
 use wire::gang::PEERS_MAX;
 use wire::{ChunkRange, Instant, JobId, NodeId};
 
 use super::LoadBalancer;
 use super::log_view::JobView;
 use super::worker_view::WorkerView;
-
-/// Divides a job's waiting time to give the maximum age of the runs that its reservation waits for.
-/// See the module documentation.
-const WAIT_DIVISOR: u32 = 4;
 
 /// The workers to reserve for a gang.
 pub(super) struct GangOpening {
@@ -102,36 +92,11 @@ impl LoadBalancer {
         judged.sort_by_key(|(_, opening)| opening.key());
 
         let width = view.shape.width() as usize;
-        let (_, last) = judged.get(width - 1)?;
-        let is_most = self.indexes.capacity_index.len() < 2 * (reservations.len() + width);
-        if last.at.is_none() && is_most && 1 < width {
-            judged.retain(|(worker, opening)| {
-                opening.at.is_some() || self.fits_beside_old_runs(worker, view)
-            });
-        }
-
         let chosen = judged.get(..width)?;
         Some(GangOpening {
             nodes: chosen.iter().map(|(worker, _)| worker.node).collect(),
             at: chosen[width - 1].1.at,
         })
-    }
-
-    /// True if a member fits alongside the open-ended runs that are too old for the job to wait
-    /// for.
-    fn fits_beside_old_runs(&self, worker: &WorkerView, view: &JobView) -> bool {
-        let waited = self.now.since(view.waiting_since.unwrap_or(self.now));
-        let age_max = (waited / WAIT_DIVISOR).max(OPEN_ENDED_AGE_MIN);
-
-        let mut rest = worker.kind.total.clone();
-        for job in worker.credit.iter().flat_map(|credit| &credit.jobs) {
-            if job.preemptible.is_empty() || view.is_preemptible() {
-                let starts = job.open_ended.iter();
-                let old = starts.filter(|at| age_max <= self.now.since(**at));
-                rest.subtract(&job.held.part(job.holding.into()), old.count() as u64);
-            }
-        }
-        rest.covers(&view.need_on(&worker.kind).resources)
     }
 
     /// Finds a member on this worker whose gang has not started and is missing a worker.

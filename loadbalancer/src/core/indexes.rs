@@ -14,6 +14,7 @@ use super::failure_window::Verdict;
 use super::load::{JobLoad, WorkerLoad, freeings};
 use super::log_view::JobView;
 use super::order::{JobRank, Order, Tier, Turn, WaitingJob};
+use super::precedence::Precedence;
 use super::reservation::KeptWorkers;
 use super::worker_view::{Silence, UNANSWERED_MAX};
 use super::{LoadBalancer, Timer};
@@ -24,6 +25,7 @@ pub struct Indexes {
     pub order: Order,
     pub capacity_index: CapacityIndex,
     pub reservations: KeptWorkers,
+    pub precedence: Precedence,
     /// Workers whose free resources may fit a waiting chunk.
     pub fresh_workers: BTreeSet<NodeId>,
     /// The ends of pauses (see `health.rs`), at which workers become fresh.

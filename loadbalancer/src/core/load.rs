@@ -211,6 +211,7 @@ pub fn freeings<'a>(
         .filter(|device| is_used(device.free_milli))
         .count() as u64
         * WHOLE;
+    let used = used.saturating_sub(credit.occupied.gpus_milli);
     let whole = credit.jobs.iter().filter(|job| {
         !is_preemptible(job.job)
             && job

@@ -517,6 +517,18 @@ impl Order {
         place
     }
 
+    /// True if `own` would still go before `other` once the chunks of both have ended. Otherwise a
+    /// reservation would drain a worker for an account that has already used more.
+    pub fn may_reserve_against(&self, own: AccountRank, other: AccountRank) -> bool {
+        (own.tier, self.past_share(own.account)) <= (other.tier, self.past_share(other.account))
+    }
+
+    /// True if a job of a tier before this one is waiting.
+    pub fn has_jobs_before(&self, tier: Tier) -> bool {
+        let mut firsts = self.accounts.values().filter_map(|it| it.firsts.first());
+        firsts.any(|first| first.tier < tier)
+    }
+
     /// True if no waiting job of another account can overtake `own` within `time`, even if all
     /// chunks of that account end now.
     pub fn stays_ahead(&self, own: AccountRank, time: Duration) -> bool {

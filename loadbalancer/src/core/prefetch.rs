@@ -95,9 +95,17 @@ impl LoadBalancer {
             return None;
         }
 
+        let mut preceding = self.jobs_with_precedence().map(|it| it.rank);
+        if preceding.any(|it| it.tier <= rank.tier && self.may_run(worker, &self.log.jobs[&it.job]))
+        {
+            return None;
+        }
+
+        let mut total = worker.kind.total.clone();
+        total.subtract(&worker.credit.as_ref()?.occupied, 1);
         let empty = Vacancy {
             worker,
-            assumed_capacity: Some(WorkerCapacity::unused(&worker.kind.total, 1)),
+            assumed_capacity: Some(WorkerCapacity::unused(&total, 1)),
             opening: None,
         };
         let own = order.place(account, rank).account;

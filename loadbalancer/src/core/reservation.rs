@@ -11,7 +11,8 @@
 //! account, so accounts take turns.
 //!
 //! Reservations are not sent to workers. Each dispatch recomputes them, so they move to a better
-//! chunk immediately.
+//! worker immediately. `precedence.rs` keeps them with their job, and `open_ended.rs` bounds the
+//! wait for runs without a time limit.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +24,7 @@ use wire::{AccountId, Duration, Instant, JobId, NodeId, Resources};
 use super::LoadBalancer;
 use super::log_view::{JobView, Shortlist};
 use super::order::{PlaceInLine, Tier};
-use super::quota_usage::{KeptAmount, QuotaNeed};
+use super::quota_usage::{KeptAmount, Quota, QuotaNeed};
 use super::worker_view::WorkerView;
 
 /// Maximum number of reserved workers. Also limits the jobs per dispatch for which no worker can be
@@ -75,16 +76,14 @@ pub(super) struct Opening {
     shortfall: u64,
     /// The resources that are left over at the time of the opening.
     spare: Resources,
+    /// True if a part of each resource that the chunk needs is free now.
+    is_partly_idle: bool,
     pub is_preemptible: bool,
 }
 
 impl KeptWorkers {
     pub fn on(&self, node: NodeId) -> Option<KeptFor> {
         self.kept.get(&node).copied()
-    }
-
-    pub fn len(&self) -> usize {
-        self.kept.len()
     }
 
     /// The `GangOpening::at` of a job that has workers reserved for its gang.
@@ -139,6 +138,20 @@ fn in_whole_gpus(need: &ChunkNeed) -> Resources {
     }
 }
 
+/// True if `free` has a part of each resource in `need`.
+fn has_part_of_each(free: &Resources, need: &Resources) -> bool {
+    let mut least = Resources {
+        cpus_milli: need.cpus_milli.min(1),
+        memory: need.memory.min(1),
+        gpus_milli: need.gpus_milli.min(1),
+        named: need.named.clone(),
+    };
+    for amount in least.named.values_mut() {
+        *amount = (*amount).min(1);
+    }
+    free.covers(&least)
+}
+
 impl LoadBalancer {
     pub(super) fn has_reservations(&self) -> bool {
         !self.indexes.reservations.kept.is_empty() || self.indexes.order.quota_usage.keeps_any()
@@ -169,8 +182,8 @@ impl LoadBalancer {
         }
     }
 
-    /// The first job in order that may make a further reservation.
-    pub(super) fn next_reserver(&self) -> Option<PlaceInLine> {
+    /// The first job that may make a further reservation, if it goes before the job at `before`.
+    pub(super) fn next_reserver(&self, before: Option<PlaceInLine>) -> Option<PlaceInLine> {
         let KeptWorkers {
             kept,
             served,
@@ -182,9 +195,10 @@ impl LoadBalancer {
         }
 
         let order = &self.indexes.order;
-        order
+        let in_order = order
             .line()
             .filter(|rank| !served.contains(&(rank.tier, rank.account)))
+            .filter(|rank| before.is_none_or(|it| order.may_reserve_against(**rank, it.account)))
             .find_map(|rank| {
                 self.count_step();
                 // A closed queue has no place in the line, so it may be of an earlier tier.
@@ -200,6 +214,22 @@ impl LoadBalancer {
                     job: *job,
                 })
             })
+            .filter(|first| before.is_none_or(|before| *first < before));
+
+        // Precedence is good for one chunk. For further chunks, a job reserves at its own place.
+        let tier_max = in_order.or(before).map(|place| place.account.tier);
+        let preceding = self
+            .jobs_with_precedence()
+            .filter(|it| {
+                tier_max.is_none_or(|tier| it.rank.tier <= tier)
+                    && !served.contains(&(it.rank.tier, it.account))
+                    && !passed.contains_key(&it.rank.job)
+                    && !kept.values().any(|kept| kept.job == it.rank.job)
+            })
+            .min_by_key(|it| it.rank.tier);
+        preceding
+            .map(|it| order.place(it.account, it.rank))
+            .or(in_order)
     }
 
     /// Reserves the resources that the next chunk of a job is missing.
@@ -261,6 +291,10 @@ impl LoadBalancer {
         }
 
         let freed_at = quota_usage.freed_at(&lacking.quota, quota_usage.shortfall(lacking));
+        if matches!(lacking.quota, Quota::Pool(_)) {
+            let is_partly_idle = quota_usage.kept(&lacking.quota) < lacking.free();
+            self.indexes.precedence.on_reserved(job, is_partly_idle);
+        }
         self.preempt_for_pools(job, &needs);
         self.keep_quotas(job, &needs[..position], Some(self.now));
         self.keep_quotas(job, &needs[position..=position], freed_at);
@@ -394,7 +428,12 @@ impl LoadBalancer {
     /// Records a reservation, which counts as held by the account.
     fn keep_worker(&mut self, node: NodeId, job: JobId, account: AccountId) {
         let worker = &self.workers[&node];
-        let need = self.log.jobs[&job].need_on(&worker.kind);
+        let view = &self.log.jobs[&job];
+        let opening = self.opening(worker, view);
+        let is_partly_idle = opening.is_some_and(|it| it.is_partly_idle);
+        self.indexes.precedence.on_reserved(job, is_partly_idle);
+
+        let need = view.need_on(&worker.kind);
         self.indexes
             .order
             .keep(account, worker.kind.worth_of(&need.resources));
@@ -452,6 +491,16 @@ impl LoadBalancer {
     /// Returns when this worker will have enough free resources for a chunk of the job, if it gets
     /// no other chunks. Returns `None` if the worker cannot be reserved for the job.
     pub(super) fn opening(&self, worker: &WorkerView, view: &JobView) -> Option<Opening> {
+        self.opening_beside(worker, view, &self.held_by_old_runs(worker, view))
+    }
+
+    /// Like `opening`, but assumes that the resources in `lasting` never become free.
+    pub(super) fn opening_beside(
+        &self,
+        worker: &WorkerView,
+        view: &JobView,
+        lasting: &Resources,
+    ) -> Option<Opening> {
         self.count_step();
         if worker.listed.is_none()
             || !self.may_run(worker, view)
@@ -464,7 +513,7 @@ impl LoadBalancer {
 
         let chunk = view.need_on(&worker.kind);
         let need = in_whole_gpus(&chunk);
-        let mut total = worker.kind.total.clone();
+        let mut total = worker.total_for(&chunk);
         let services = self.log.services_on(worker.node, &worker.kind);
         for (_, service) in services.filter(|_| !view.is_service) {
             total.subtract(&service.need_on(&worker.kind).resources, 1);
@@ -509,6 +558,11 @@ impl LoadBalancer {
         }
 
         let at = Some(at).filter(|_| later.covers(&need));
+        total.subtract(lasting, 1);
+        if at.is_none() && !total.covers(&need) {
+            return None;
+        }
+
         let start = at.unwrap_or(self.now);
         if worker
             .ends_at()
@@ -527,6 +581,7 @@ impl LoadBalancer {
             at: self.indexes.reservations.gang_time(view.id).unwrap_or(at),
             shortfall: missing.dominant_share(&worker.kind.total),
             spare,
+            is_partly_idle: has_part_of_each(&free, &need),
             is_preemptible: chunk.is_preemptible,
         })
     }

@@ -60,6 +60,7 @@ impl LoadBalancer {
         let account = view.owner.account;
         view.turn = self.indexes.order.on_served(account, view.turn);
         view.is_overdue = false;
+        self.indexes.precedence.on_served(job);
         if let Some(window) = worker.windows.get_mut(&account) {
             window.is_probed |= is_probe;
         }

@@ -10,7 +10,7 @@ use std::rc::Rc;
 
 use job::{WorkerFacts, WorkerKind};
 use node::core::range_map::RangeMap;
-use wire::credit::Credit;
+use wire::credit::{ChunkNeed, Credit};
 use wire::file_systems::Machine;
 use wire::record::ChunkItem;
 use wire::{
@@ -343,6 +343,19 @@ impl WorkerView {
 
     pub fn ends_at(&self) -> Option<Instant> {
         self.credit.as_ref()?.ends_at
+    }
+
+    /// The worker's resources, without those that other programs keep from a chunk with this need.
+    /// Waiting for chunks to end cannot free more.
+    pub fn total_for(&self, need: &ChunkNeed) -> Resources {
+        let mut total = self.kind.total.clone();
+        if let Some(Credit { occupied, .. }) = &self.credit {
+            total.gpus_milli = total.gpus_milli.saturating_sub(occupied.gpus_milli);
+            if need.is_memory_reserved {
+                total.memory = total.memory.saturating_sub(occupied.memory);
+            }
+        }
+        total
     }
 
     /// The name to show to people.

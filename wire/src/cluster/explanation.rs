@@ -41,6 +41,13 @@ pub struct Explanation {
     /// Number of the job's running chunks whose time limit cannot be extended.
     #[bilrost(12)]
     pub backfilled: u64,
+    /// Workers on which a chunk would fit, but for the programs of other people.
+    #[bilrost(13)]
+    pub occupied_workers: Vec<OccupiedWorker>,
+    /// If no worker is reserved for the job: a worker that is not reserved because its runs without
+    /// a time limit are too old to wait for.
+    #[bilrost(14)]
+    pub open_ended_worker: Option<String>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Oneof, bilrost::Message)]
@@ -92,6 +99,22 @@ pub enum Obstacle {
     /// A worker has free resources, but they are reserved for its free GPUs.
     #[bilrost(tag(9), message)]
     KeptForGpus { worker: String },
+    /// Other programs leave too little of `resource` for a chunk, even on workers without chunks.
+    #[bilrost(tag(10), message)]
+    Occupied { resource: String },
+}
+
+/// A worker on whose machine other programs occupy resources that a job needs.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct OccupiedWorker {
+    #[bilrost(1)]
+    pub name: String,
+    /// Number of offered GPUs that are occupied, if the job lacks GPUs there.
+    #[bilrost(2)]
+    pub gpus: Option<u64>,
+    /// The bytes that are left for all chunks together, if the job lacks memory there.
+    #[bilrost(3)]
+    pub memory_left: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]

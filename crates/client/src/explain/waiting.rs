@@ -3,7 +3,7 @@
 use job::looks_private;
 use wire::allocator::{AllocatorPlan, AllocatorRecord};
 use wire::change::JobStep;
-use wire::explanation::{Explanation, Obstacle, PausedWorker, RefusingWorker};
+use wire::explanation::{Explanation, Obstacle, OccupiedWorker, PausedWorker, RefusingWorker};
 use wire::record::{JobRecord, NodeRecord, StatusRecord};
 use wire::workspace::FileRequest;
 use wire::{
@@ -12,7 +12,8 @@ use wire::{
 };
 
 use crate::admin::usage::{hours, hours_text};
-use crate::quantity::age_text;
+use crate::jobs::fit::{UNSERVED, unavailable_text};
+use crate::quantity::{age_text, size_text};
 use crate::{ClientError, Connection};
 
 /// Why no more chunks of a job can start now.
@@ -20,7 +21,7 @@ use crate::{ClientError, Connection};
 pub struct WaitReason {
     /// `dependency`, `redundant_runs`, `held`, `begin`, `budget`, `fund`, `cap`, `max_fails`,
     /// `no_worker`, `resources`, `quota`, `pool`, `allocation`, `priority`, `reserved`, `paused`,
-    /// `retry`, `stopping`, `file_request` or `unknown`.
+    /// `occupied`, `retry`, `stopping`, `file_request` or `unknown`.
     pub code: &'static str,
     pub text: String,
     /// The answer of the primary load balancer, if it was asked.
@@ -65,12 +66,37 @@ impl WaitReason {
                 "worker reserved for it while it is first in the queue: {name}"
             ));
         }
+        if let Some(name) = &queue.open_ended_worker {
+            lines.push(format!(
+                "worker {name} is not reserved for it, because chunks without a time limit have \
+                 run there for too long; other jobs may go first"
+            ));
+        }
         if let Some(time) = queue.capacity_in_ms.map(age_text) {
             lines.push(format!(
                 "expected start: in {time}, based on current time limits, unless a new job goes first"
             ));
         }
 
+        for OccupiedWorker {
+            name,
+            gpus,
+            memory_left,
+        } in &queue.occupied_workers
+        {
+            if let Some(gpus) = gpus {
+                lines.push(format!(
+                    "on worker {name}, other programs use the memory of {gpus} of the offered GPUs; \
+                     nvidia-smi shows them there"
+                ));
+            }
+            if let Some(memory) = memory_left.map(size_text) {
+                lines.push(format!(
+                    "on worker {name}, the system and other programs leave {memory} of memory for \
+                     all chunks; a smaller --mem may fit"
+                ));
+            }
+        }
         for PausedWorker {
             name,
             failures,
@@ -145,11 +171,11 @@ impl Connection {
             )));
         };
 
-        let mut reason = reason_of_obstacle(job, &queue.obstacle);
+        let mut reason = reason_of_obstacle(job, &queue.obstacle, &nodes);
         match queue.obstacle {
             Obstacle::None => reason = self.retry_reason(job)?.unwrap_or(reason),
             Obstacle::NoWorker { .. } => reason = self.allocation_reason(job)?.unwrap_or(reason),
-            Obstacle::Scarce { .. } => {
+            Obstacle::Scarce { .. } | Obstacle::Occupied { .. } => {
                 reason.text.extend(
                     self.allocation_reason(job)?
                         .map(|planned| format!(". Meanwhile {}", planned.text)),
@@ -505,10 +531,11 @@ fn reason_of_nodes(
         .filter(|node| node.serves(job.owner))
         .collect();
     if up.is_empty() {
-        return Some(WaitReason::new(
-            "no_worker",
-            "no connected worker serves this account. See: zg node list",
-        ));
+        let text = match &*unavailable_text(nodes, job.owner) {
+            "" => UNSERVED.to_owned(),
+            unavailable => format!("no worker serves this account{unavailable}. See: zg doctor"),
+        };
+        return Some(WaitReason::new("no_worker", text));
     }
     if up.iter().all(|node| node.health.failure.is_some()) {
         let text = format!(
@@ -536,7 +563,7 @@ fn reason_of_nodes(
 pub const ABOUT_TO_START: &str = "it is about to start";
 
 /// Formats the obstacle that the primary load balancer reported.
-fn reason_of_obstacle(job: &JobRecord, obstacle: &Obstacle) -> WaitReason {
+fn reason_of_obstacle(job: &JobRecord, obstacle: &Obstacle, nodes: &[NodeRecord]) -> WaitReason {
     match obstacle {
         Obstacle::None => WaitReason::new("priority", ABOUT_TO_START),
         Obstacle::TakeOver => WaitReason::new(
@@ -544,7 +571,11 @@ fn reason_of_obstacle(job: &JobRecord, obstacle: &Obstacle) -> WaitReason {
             "a load balancer is taking over, which takes some seconds",
         ),
         Obstacle::NoWorker { why } => {
-            WaitReason::new("resources", format!("{why}. See: zg node list"))
+            let unavailable = unavailable_text(nodes, job.owner);
+            WaitReason::new(
+                "resources",
+                format!("{why}{unavailable}. See: zg node list"),
+            )
         }
         Obstacle::RunningMax => {
             WaitReason::new("cap", "the job has reached its limit of running chunks")
@@ -600,6 +631,10 @@ fn reason_of_obstacle(job: &JobRecord, obstacle: &Obstacle) -> WaitReason {
             format!(
                 "{worker} has free resources, but reserves them for its idle GPUs; --preemptible may use them"
             ),
+        ),
+        Obstacle::Occupied { resource } => WaitReason::new(
+            "occupied",
+            format!("programs outside the cluster are using the {resource} that it needs"),
         ),
         Obstacle::Paused => WaitReason::new(
             "paused",

@@ -177,6 +177,8 @@ pub struct QueueJson {
     pub scarce: Option<String>,
     /// The worker that is reserved for the job's next chunk
     pub kept_worker: Option<String>,
+    /// A worker that is not reserved, because chunks without a time limit have run there too long
+    pub open_ended_worker: Option<String>,
     /// Seconds until time limits free enough resources on a worker, provided that no other waiting
     /// job can take them first
     pub capacity_in_s: Option<f64>,
@@ -184,6 +186,8 @@ pub struct QueueJson {
     pub paused_workers: Vec<String>,
     /// Workers that cannot decode the job, because they run another release
     pub unreadable_on: Vec<String>,
+    /// Workers on which other programs occupy the GPUs or the memory that the job lacks
+    pub occupied_workers: Vec<String>,
     /// Workers that cannot run as the job's Unix user, each with the reason
     pub refused_by: BTreeMap<String, String>,
 }
@@ -195,6 +199,23 @@ pub struct LoadJson {
     pub cpus: f64,
     /// Memory in use, excluding the page cache
     pub memory_bytes: u64,
+}
+
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "MachineUse")]
+pub struct MachineUseJson {
+    /// CPUs of the machine
+    pub cpus: u32,
+    /// CPUs that are busy
+    pub cpus_used: f64,
+    /// Memory of the machine
+    pub memory_bytes: u64,
+    /// Memory that is not available to new programs
+    pub memory_used_bytes: u64,
+    /// GPUs of the machine
+    pub gpus: u32,
+    /// GPUs that the worker's chunks hold, or that other programs occupy
+    pub gpus_used: u32,
 }
 
 #[derive(Clone, Debug, Serialize, JsonSchema)]
@@ -435,6 +456,8 @@ pub struct NodeJson {
     pub held: HeldJson,
     /// Resources that the running chunks of a worker actually use. Null if this is not measured
     pub load: Option<LoadJson>,
+    /// Total use of a worker's machine, including other people's programs. Null if it is unknown
+    pub machine_use: Option<MachineUseJson>,
     /// True if chunks keep failing on this worker but not on others
     pub is_suspect: bool,
     /// The last line of output of a worker's `health_command` while it is failing. The worker then

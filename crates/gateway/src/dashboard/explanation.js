@@ -25,6 +25,8 @@ function queueDetails({ reason, queue }) {
   return [
     isInLine && `${place} Its owner has ${Math.round(100 * share)} % of recent usage, with weight ${weight}.`,
     queue.kept_worker && `${queue.kept_worker} is reserved for it while it is ahead.`,
+    queue.open_ended_worker &&
+      `${queue.open_ended_worker} is not reserved for it: chunks without a time limit have run there for too long.`,
     queue.capacity_in_s !== null && `Time limits will free enough resources in ${duration(queue.capacity_in_s)}, unless a new job goes first.`,
   ].filter(Boolean);
 }
