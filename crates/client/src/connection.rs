@@ -15,6 +15,7 @@
 mod progress;
 mod query;
 mod resend;
+mod ssh_login;
 pub(crate) mod storage;
 
 use std::collections::BTreeMap;
@@ -23,6 +24,7 @@ use content::segment::Segment;
 use node::core::Masters;
 use node::settings::Server;
 use node::signal::Stop;
+use node::ssh::Prompts;
 use node::{Clock, Endpoint, EndpointConfig, Frame, PeerClass};
 use wire::query::{GetStatus, TypedQuery};
 use wire::record::{NodeRecord, SegmentRecord};
@@ -67,6 +69,8 @@ pub struct Connection {
     /// Time until a query fails, at most `timeout`. Default: 10 s.
     pub query_timeout: Duration,
     pub pacing: Pacing,
+    /// Whether ssh may ask the user when a request needs it. Default: never.
+    pub prompts: Prompts,
     pub on_waiting: Option<OnWaiting>,
     pub on_progress: Option<OnProgress>,
     /// During a transfer of several files: the size of the completed files and the size of all
@@ -77,6 +81,10 @@ pub struct Connection {
     pub(crate) masters: Masters,
     /// The master that is first in `cluster.toml`.
     first: PeerId,
+    /// The leader according to the last redirect.
+    named_leader: Option<PeerId>,
+    /// True once a request has been answered.
+    has_answer: bool,
     /// Connections to storage nodes, each with the node's endpoint.
     pub(crate) storages: BTreeMap<NodeId, (String, PeerId)>,
     /// The most recent result of `nodes`.
@@ -150,12 +158,15 @@ impl Connection {
             timeout: TIMEOUT,
             query_timeout: QUERY_TIMEOUT,
             pacing: Pacing::default(),
+            prompts: Prompts::Never,
             on_waiting: None,
             on_progress: None,
             transfer: None,
             endpoint,
             masters,
             first,
+            named_leader: None,
+            has_answer: false,
             storages: BTreeMap::new(),
             listed_nodes: Vec::new(),
             storage_node: None,
@@ -242,7 +253,7 @@ impl Connection {
         let request = self.next_request();
         let frame = build(request);
         let start = self.clock.now();
-        let deadline = start + timeout;
+        let mut deadline = start + timeout;
         // Do not report a delay after only one lost message.
         let mut report_at = Some(start + interval * 3 / 2);
         let mut refused = None;
@@ -251,6 +262,13 @@ impl Connection {
 
         loop {
             self.check_signals()?;
+            // The time that the user takes to enter a password does not count.
+            if self.log_in_for_leader(self.clock.now().since(start)) {
+                deadline = self.clock.now() + timeout;
+                resend = Resend::new(self.pacing, interval, self.clock.now());
+                report_at = None;
+            }
+
             let now = self.clock.now();
             if end.is_some_and(|end| now >= end) {
                 return Ok(None);
@@ -285,6 +303,7 @@ impl Connection {
                 } else {
                     self.note_position(&answer);
                     self.note_leader(from);
+                    self.has_answer = true;
                     return Ok(Some(frame));
                 }
             }
@@ -447,7 +466,9 @@ impl Connection {
             ToClient::Error(error, detail)
                 if ErrorCode::from_number(error.code) == Some(ErrorCode::NotLeader) =>
             {
-                MasterAddress::parse(detail).and_then(|named| self.connect_named(named))
+                let named = MasterAddress::parse(detail);
+                self.named_leader = named.and_then(|named| self.connect_named(named));
+                self.named_leader
             }
             ToClient::Answer(..) => Some(from).filter(|from| self.masters.contains(*from)),
             _ => None,
@@ -544,7 +565,8 @@ impl Connection {
                     .map(|named| format!("the leader is {}", named.endpoint));
                 let detail =
                     leader.unwrap_or_else(|| "the masters have not elected a leader yet".into());
-                match named.and_then(|named| self.connect_named(named)) {
+                self.named_leader = named.and_then(|named| self.connect_named(named));
+                match self.named_leader {
                     Some(leader) => self.masters.turn_to(leader),
                     None => self.masters.try_next(),
                 }
@@ -559,9 +581,13 @@ impl Connection {
     pub(crate) fn endpoints(&self) -> String {
         let addresses = self.masters.addresses();
         let endpoints: Vec<&str> = addresses.map(|(_, master)| &*master.endpoint).collect();
-        match &self.cluster.via {
-            via if via.is_direct() => endpoints.join(", "),
-            via => format!("{}, through {via}", endpoints.join(", ")),
+        let endpoints = endpoints.join(", ");
+
+        let via = &self.cluster.via;
+        match via.failure() {
+            Some(failure) => format!("{endpoints} ({failure})"),
+            None if via.is_direct() => endpoints,
+            None => format!("{endpoints}, directly or through {via}"),
         }
     }
 }

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use client::report::Failure;
 use client::{Cluster, Connection};
+use node::ssh::Prompts;
 
 use crate::output::Output;
 
@@ -32,9 +33,8 @@ impl Context {
                 cluster.with_token(client::cluster::key::parse(token.trim()).ok_or_else(wrong)?);
         }
 
-        // ssh may ask for a password, which must not count towards the timeout of a request.
-        cluster.via.connect()?;
         let mut connection = Connection::open(cluster)?;
+        connection.prompts = Prompts::Allowed;
         connection.on_waiting = self.output.waiting_note("");
         Ok(connection)
     }

@@ -18,7 +18,9 @@ const MESSAGES_PER_TURN_MAX: usize = 64;
 impl Connection {
     /// Returns all storage nodes. Lost nodes are listed last, because they may still come back.
     pub(crate) fn storage_nodes(&mut self) -> Result<Vec<NodeRecord>, ClientError> {
-        storages_among(self.nodes()?)
+        let storages = storages_among(self.nodes()?)?;
+        self.log_in_for_storage(&storages);
+        Ok(storages)
     }
 
     /// Like `storage_nodes`, but may return a cached list.
@@ -42,7 +44,7 @@ impl Connection {
             role,
             class,
             ..
-        } = ReplicaAddress::of_node(node);
+        } = self.address_of(node);
         if let Some((_, peer)) = self
             .storages
             .get(&node.node)
@@ -58,6 +60,15 @@ impl Connection {
             self.endpoint.disconnect(moved);
         }
         Ok(peer)
+    }
+
+    /// Returns the socket of a storage node that this client uses for files.
+    fn address_of(&self, node: &NodeRecord) -> ReplicaAddress {
+        // With `via`, an unencrypted socket is reached only through ssh, which may not be needed.
+        if node.bulk_endpoint.starts_with("plain://") && !self.cluster.via.is_direct() {
+            return ReplicaAddress::control(&node.endpoint, Some(node.public_key));
+        }
+        ReplicaAddress::of_node(node)
     }
 
     /// The connection to the storage node that receives uploads.

@@ -1,5 +1,6 @@
 //! Finds out whether this machine can open a TCP connection to an endpoint.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{TcpStream, ToSocketAddrs};
 use std::thread;
@@ -8,7 +9,7 @@ use std::time::Duration;
 use crate::network::address::{HostAddress, bracketed};
 use crate::network::ssh::Via;
 use crate::network::tunnel;
-use crate::system::channel::unbounded;
+use crate::system::channel::{Sender, unbounded};
 
 /// Time limit of the lookup, and of each connection.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -44,44 +45,72 @@ pub fn host_and_port(endpoint: &str) -> Option<&str> {
     rest.split('/').next()
 }
 
-/// Connects to all hosts of an endpoint, and closes the connections at once. If no host responds,
-/// returns the result for the first one. A local socket counts as open.
+/// Connects to all hosts of an endpoint, directly or else through `via`, and closes the connections
+/// at once. If no host responds, returns the result for the first one. A local socket counts as
+/// open.
 pub fn dial(endpoint: &str, via: &Via) -> Dialed {
     let Some(address) = HostAddress::split(endpoint) else {
         return Dialed::Open;
     };
-    let port = address.port().unwrap_or(0);
 
     let (tx, rx) = unbounded();
-    for (position, host) in address.hosts().enumerate() {
-        let target = format!("{}:{port}", bracketed(host));
-        let via = via.clone();
-        let tx = tx.clone();
-        // If another host responds first, this thread is left running.
-        let _ = thread::Builder::new().spawn(move || {
-            let dialed = if via.is_direct() {
-                dial_directly(&target)
-            } else {
-                match tunnel::probe(&via, &target, TIMEOUT) {
-                    Ok(()) => Dialed::Open,
-                    Err(error) => Dialed::Closed(error.to_string()),
-                }
-            };
-            let _ = tx.send((position, dialed));
-        });
+    let mut results = BTreeMap::new();
+    start_dials(address, None, &tx);
+    if !via.is_direct() {
+        while let Ok((attempt, dialed)) = rx.recv_timeout(tunnel::DIRECT_HEAD_START) {
+            if dialed == Dialed::Open {
+                return dialed;
+            }
+            results.insert(attempt, dialed);
+        }
+        start_dials(address, Some(via), &tx);
     }
     drop(tx);
 
-    let mut first = Dialed::Closed("cannot start a thread".into());
-    for (position, dialed) in rx {
+    for (attempt, dialed) in rx {
         if dialed == Dialed::Open {
             return dialed;
         }
-        if position == 0 {
-            first = dialed;
-        }
+        results.insert(attempt, dialed);
     }
-    first
+
+    let direct = results.remove(&Attempt::Direct(0));
+    let direct = direct.unwrap_or_else(|| Dialed::Closed("cannot start a thread".into()));
+    match results.remove(&Attempt::Ssh(0)) {
+        Some(through_ssh) => Dialed::Closed(format!("{direct}; {through_ssh}")),
+        None => direct,
+    }
+}
+
+/// The route of a connection attempt, and the position of its host in the endpoint.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Attempt {
+    Direct(usize),
+    Ssh(usize),
+}
+
+/// Dials each host in a thread of its own, which is left running if another host responds first.
+fn start_dials(address: HostAddress<'_>, via: Option<&Via>, tx: &Sender<(Attempt, Dialed)>) {
+    let port = address.port().unwrap_or(0);
+    for (position, host) in address.hosts().enumerate() {
+        let target = format!("{}:{port}", bracketed(host));
+        let via = via.cloned();
+        let tx = tx.clone();
+        let _ = thread::Builder::new().spawn(move || {
+            let _ = tx.send(match via {
+                Some(via) => (Attempt::Ssh(position), dial_through(&via, &target)),
+                None => (Attempt::Direct(position), dial_directly(&target)),
+            });
+        });
+    }
+}
+
+/// Connects to `HOST:PORT` through ssh.
+fn dial_through(via: &Via, address: &str) -> Dialed {
+    match tunnel::probe(via, address, TIMEOUT) {
+        Ok(()) => Dialed::Open,
+        Err(error) => Dialed::Closed(error.to_string()),
+    }
 }
 
 /// Connects to `HOST:PORT`.

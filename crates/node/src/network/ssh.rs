@@ -2,19 +2,26 @@
 //!
 //! All processes of a user share one connection to a host, through a control socket that only this
 //! user can open. The first process that needs it starts it, and it ends after an idle hour.
+//!
+//! A log file next to the socket holds ssh's errors. While no connection is open, it describes the
+//! last failure, so that the processes of a user do not each repeat a login that has just failed.
 
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::io::{self, ErrorKind, Read, Seek};
+use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 use std::sync::LazyLock;
-use std::{env, fmt};
+use std::time::Duration;
+use std::{env, fmt, thread};
 
 use rustix::process::geteuid;
 use serde::Deserialize;
+
+use crate::system::child;
+use crate::system::clock::Clock;
 
 /// Options for all our connections. Port forwardings in the user's configuration are meant for
 /// interactive sessions only.
@@ -26,12 +33,25 @@ const OPTIONS: [&str; 5] = [
     "ConnectTimeout=10",
 ];
 /// Options of the shared connection, with which ssh detects a dead host after 12 s.
-const SHARED_OPTIONS: [&str; 4] = [
+const SHARED_OPTIONS: [&str; 5] = [
     "ControlMaster=yes",
     "ControlPersist=1h",
     "ServerAliveInterval=3",
     "ServerAliveCountMax=3",
+    "LogLevel=ERROR",
 ];
+
+/// Pause after a failed login, before any process of the user tries again by itself.
+const FAILURE_PAUSE: Duration = Duration::from_secs(5);
+/// The same after the host has denied the login. Many hosts ban a client that fails often.
+const DENIAL_PAUSE: Duration = Duration::from_secs(60);
+/// Time limit for waiting, without a user, for the login of another process. That process may show
+/// a prompt that nobody answers.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
+const LOCK_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Parts of the errors with which ssh ends before it has reached sshd.
+const UNREACHABLE_ERRORS: [&str; 3] = ["connect to host", "Could not resolve", "timed out"];
 
 /// ssh cannot connect to a host.
 #[derive(Debug, thiserror::Error)]
@@ -53,6 +73,19 @@ pub enum SshFailure {
         status: ExitStatus,
         last_line: Option<String>,
     },
+    /// The last line of an earlier attempt's error output.
+    #[error("{0}")]
+    Earlier(String),
+    #[error("another zg command is still logging in")]
+    Busy,
+}
+
+impl SshError {
+    /// Returns true if ssh has not reached the host, so a password would not have helped.
+    pub fn is_unreachable(&self) -> bool {
+        let why = self.why.to_string();
+        UNREACHABLE_ERRORS.iter().any(|part| why.contains(part))
+    }
 }
 
 /// A text that is not a host in the form that ssh accepts.
@@ -74,8 +107,8 @@ pub enum Prompts {
     Never,
 }
 
-/// The hosts through which a process reaches its cluster with ssh. The first that answers is used.
-/// Without any, it connects directly.
+/// The hosts through which a process reaches, with ssh, the addresses that it cannot reach
+/// directly. The first host that responds is used.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Deserialize)]
 #[serde(try_from = "Vec<String>")]
 pub struct Via(Vec<String>);
@@ -112,6 +145,7 @@ impl Via {
         Self(hosts.into_iter().collect())
     }
 
+    /// Returns true if there are no hosts, so that ssh is never used.
     pub fn is_direct(&self) -> bool {
         self.0.is_empty()
     }
@@ -120,31 +154,45 @@ impl Via {
         &self.0
     }
 
-    /// Starts the shared connection, unless one runs or none is needed. ssh may ask the user.
-    pub fn connect(&self) -> Result<(), SshError> {
-        if !self.is_direct() {
-            self.session(Prompts::Allowed)?;
-        }
-        Ok(())
-    }
-
-    /// Returns a shared connection to one of the hosts. If all fail, returns the error for the
-    /// first host.
-    pub(crate) fn session(&self, prompts: Prompts) -> Result<SshSession, SshError> {
-        let sessions = self.0.iter().map(|host| SshSession::of(host));
-        let sessions: Vec<SshSession> = sessions.collect::<Result<_, _>>()?;
-        if let Some(open) = sessions.iter().find(|session| session.is_open()) {
-            return Ok(open.clone());
+    /// Lets ssh ask the user, if a connection has needed ssh and could not log in by itself.
+    /// Returns true if it has logged in.
+    pub fn connect(&self) -> Result<bool, SshError> {
+        let sessions = self.sessions()?;
+        if sessions.iter().any(SshSession::is_open) {
+            return Ok(false);
         }
 
-        let mut first_error = None;
         for session in sessions {
-            match session.open(prompts) {
-                Ok(()) => return Ok(session),
-                Err(error) => first_error = first_error.or(Some(error)),
+            if session.failure().is_some_and(|it| !it.is_unreachable()) {
+                session.open(Prompts::Allowed)?;
+                return Ok(true);
             }
         }
-        Err(first_error.expect("a direct connection needs no session"))
+        Ok(false)
+    }
+
+    /// Returns the error for the first host, if the last login has failed on every host.
+    pub fn failure(&self) -> Option<SshError> {
+        let sessions = match self.sessions() {
+            Ok(sessions) => sessions,
+            Err(error) => return Some(error),
+        };
+        let failures: Option<Vec<SshError>> = sessions.iter().map(SshSession::failure).collect();
+        failures?.into_iter().next()
+    }
+
+    /// Returns true if the shared connection to one of the hosts is open.
+    pub fn is_open(&self) -> bool {
+        self.sessions()
+            .is_ok_and(|sessions| sessions.iter().any(SshSession::is_open))
+    }
+
+    /// Returns the shared connections to all hosts, the open ones first.
+    pub(crate) fn sessions(&self) -> Result<Vec<SshSession>, SshError> {
+        let sessions = self.0.iter().map(|host| SshSession::of(host));
+        let mut sessions: Vec<SshSession> = sessions.collect::<Result<_, _>>()?;
+        sessions.sort_by_cached_key(|session| !session.is_open());
+        Ok(sessions)
     }
 }
 
@@ -173,56 +221,129 @@ impl SshSession {
         })
     }
 
-    fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         UnixStream::connect(&self.socket).is_ok()
     }
 
     /// Connects, unless this user is connected already.
     pub fn open(&self, prompts: Prompts) -> Result<(), SshError> {
-        self.start(prompts).map_err(|why| SshError {
-            host: self.host.clone(),
-            why,
-        })
+        match self.lock(None).map_err(|why| self.error(why))? {
+            Some(lock) => self.start(lock, prompts).map_err(|why| self.error(why)),
+            None => Ok(()),
+        }
     }
 
-    fn start(&self, prompts: Prompts) -> Result<(), SshFailure> {
-        // The file serves as the lock and receives ssh's error output. A pipe would be kept open by
-        // ssh's background process.
-        let path = self.socket.with_extension("log");
-        let mut log = File::options()
+    /// Like `open` without prompts, but does not repeat a login that has just failed.
+    pub(crate) fn open_paced(&self) -> Result<(), SshError> {
+        let lock = self.lock(Some(LOCK_TIMEOUT));
+        let Some(lock) = lock.map_err(|why| self.error(why))? else {
+            return Ok(());
+        };
+
+        if let Some(failure) = self.failure() {
+            let is_denied = failure.why.to_string().contains("Permission denied");
+            let pause = if is_denied {
+                DENIAL_PAUSE
+            } else {
+                FAILURE_PAUSE
+            };
+            let failed_at = lock.metadata().and_then(|log| log.modified());
+            if failed_at.is_ok_and(|at| at.elapsed().is_ok_and(|age| age < pause)) {
+                return Err(failure);
+            }
+        }
+        self.start(lock, Prompts::Never)
+            .map_err(|why| self.error(why))
+    }
+
+    /// Returns the error of the last login, unless it has succeeded or is still in progress.
+    fn failure(&self) -> Option<SshError> {
+        let line = last_line(&fs::read(self.log_path()).ok()?)?;
+        (!self.is_open()).then(|| self.error(SshFailure::Earlier(line)))
+    }
+
+    fn error(&self, why: SshFailure) -> SshError {
+        SshError {
+            host: self.host.clone(),
+            why,
+        }
+    }
+
+    fn log_path(&self) -> PathBuf {
+        self.socket.with_extension("log")
+    }
+
+    /// Locks the log file, which gives the right to log in. Returns `None` if the connection is
+    /// open, or another process opens it meanwhile.
+    fn lock(&self, timeout: Option<Duration>) -> Result<Option<File>, SshFailure> {
+        let log = File::options()
             .create(true)
             .read(true)
             .append(true)
-            .open(&path)?;
-        log.lock()?;
-        if self.is_open() {
-            return Ok(());
-        }
+            .open(self.log_path())?;
 
+        let clock = Clock::new();
+        let deadline = timeout.map(|timeout| clock.now() + timeout);
+        loop {
+            let attempt = log.try_lock();
+            if self.is_open() {
+                return Ok(None);
+            }
+            match attempt {
+                Ok(()) => return Ok(Some(log)),
+                Err(TryLockError::Error(error)) => return Err(error.into()),
+                Err(TryLockError::WouldBlock) if deadline.is_some_and(|at| at <= clock.now()) => {
+                    return Err(SshFailure::Busy);
+                }
+                Err(TryLockError::WouldBlock) => thread::sleep(LOCK_INTERVAL),
+            }
+        }
+    }
+
+    /// Logs in, and leaves the outcome in the log file.
+    fn start(&self, lock: File, prompts: Prompts) -> Result<(), SshFailure> {
         // ssh would not replace the socket of a connection that was killed.
         let _ = fs::remove_file(&self.socket);
-        log.set_len(0)?;
+        lock.set_len(0)?;
+
+        let outcome = self.run_login(lock, prompts);
+        match &outcome {
+            Ok(()) => fs::write(self.log_path(), "")?,
+            Err(SshFailure::Exited {
+                last_line: Some(_), ..
+            }) => {}
+            Err(why) => fs::write(self.log_path(), why.to_string())?,
+        }
+        outcome
+    }
+
+    fn run_login(&self, lock: File, prompts: Prompts) -> Result<(), SshFailure> {
         let mut ssh = self.ssh(&SHARED_OPTIONS);
         if prompts == Prompts::Never {
-            ssh.args(["-o", "BatchMode=yes"]);
+            // `BatchMode` does not apply to a jump host, so take away the means to ask as well.
+            ssh.args(["-o", "BatchMode=yes"])
+                .env("SSH_ASKPASS_REQUIRE", "never");
+            child::start_session(&mut ssh);
         }
+
+        // ssh holds the lock, as its standard input, because it may outlive this process. A second
+        // ssh for the same socket would never end. The errors go to a file because ssh's background
+        // process would keep a pipe open.
         ssh.args(["-f", "-N", "--", &self.host])
             .current_dir("/")
-            .stdin(Stdio::null())
+            .stdin(lock)
             .stdout(Stdio::null())
-            // Unlike a copy of the descriptor, this does not hold the lock.
-            .stderr(File::options().append(true).open(&path)?);
-        let status = ssh.status().map_err(SshFailure::Start)?;
+            .stderr(File::options().append(true).open(self.log_path())?);
+        let mut login = ssh.spawn().map_err(SshFailure::Start)?;
+        drop(ssh);
+
+        let status = login.wait()?;
         if status.success() {
             return Ok(());
         }
-
-        let mut errors = Vec::new();
-        log.rewind()?;
-        log.read_to_end(&mut errors)?;
         Err(SshFailure::Exited {
             status,
-            last_line: last_line(&errors),
+            last_line: last_line(&fs::read(self.log_path())?),
         })
     }
 
@@ -236,7 +357,7 @@ impl SshSession {
         }
 
         let _ = fs::remove_file(&self.socket);
-        let _ = fs::remove_file(self.socket.with_extension("log"));
+        let _ = fs::remove_file(self.log_path());
         // This fails while the user has other connections.
         let _ = fs::remove_dir(crate::system::disk::parent(&self.socket));
     }

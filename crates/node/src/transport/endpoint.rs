@@ -69,7 +69,7 @@ pub struct EndpointConfig {
     pub binds: Vec<Bind>,
     /// The setting `address`. If it is a loopback address, sockets at `*` stay on loopback.
     pub address: Option<String>,
-    /// How outgoing connections reach their hosts.
+    /// The ssh hosts for the addresses that cannot be reached directly.
     pub via: Via,
     /// Directory with public certificates of admitted peers, besides the keys in `admit_listed`.
     pub certificates_dir: Option<PathBuf>,
@@ -516,14 +516,15 @@ impl Endpoint {
         let has_connections = self.routers.iter().any(|router| !router.unread.is_empty());
         let until_check =
             has_connections.then(|| (self.checked_at + unread::CHECK_INTERVAL).since(now));
-        let until_lookup = self
+        let until_attempt = self
             .dealers
             .values()
-            .filter_map(Dealer::lookup_at)
+            .flat_map(|dealer| [dealer.lookup_at(), dealer.fallback_at()])
+            .flatten()
             .min()
             .map(|at| at.since(now));
 
-        let timeouts = [until_deadline, until_retry, until_check, until_lookup];
+        let timeouts = [until_deadline, until_retry, until_check, until_attempt];
         let Some(timeout) = timeouts.into_iter().flatten().min() else {
             return -1;
         };

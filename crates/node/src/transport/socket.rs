@@ -263,6 +263,11 @@ impl Monitor {
             .is_some_and(|[_, received]| received > 128)
     }
 
+    /// Returns true if the socket connects through ssh.
+    pub(crate) fn has_tunnel(&self) -> bool {
+        self.tunnel.is_some()
+    }
+
     /// Returns the bytes that the current connection has sent and received.
     fn transferred(&self) -> Option<[u64; 2]> {
         let connection = self.connection?;

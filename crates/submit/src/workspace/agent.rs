@@ -113,6 +113,20 @@ impl Agent {
         Connection::open(cluster).ok()
     }
 
+    /// Returns true if the masters refuse the key. A network that fails during a handshake looks
+    /// like a refusal, so a new connection has to confirm it.
+    fn is_key_refused(&self) -> bool {
+        if !self.connection.is_key_refused() {
+            return false;
+        }
+        let Ok(connection) = Connection::open(self.connection.cluster().clone()) else {
+            return false;
+        };
+
+        let mut other = Self::new(connection);
+        other.list().is_err() && other.connection.is_key_refused()
+    }
+
     fn list(&mut self) -> Result<AskingJobs, ClientError> {
         self.connection.ask(&ListAsking {
             computer: self.computer,
@@ -148,7 +162,9 @@ impl Agent {
                     has_jobs = jobs.count > 0;
                     self.serve_all(&jobs.asking, has_jobs);
                 }
-                Err(_) if !has_jobs || self.connection.is_key_refused() => return false,
+                // A job may have been submitted while the request was timing out.
+                Err(_) if !has_jobs && receive_news(socket, POLL_MIN) => has_jobs = true,
+                Err(_) if !has_jobs || self.is_key_refused() => return false,
                 Err(_) if self.since(seen_at) > OUTAGE_MAX => return false,
                 Err(_) => {
                     if let Some(connection) = self.reconnect() {
@@ -169,9 +185,7 @@ impl Agent {
                 _ if is_waiting => WAIT_INTERVAL,
                 pause => pause.clamp(POLL_MIN, POLL_MAX),
             };
-            let woken = socket.set_read_timeout(Some(pause));
-            let mut has_news = [0];
-            if woken.and_then(|()| socket.recv(&mut has_news)).is_ok() && has_news != [0] {
+            if receive_news(socket, pause) {
                 self.active_at = clock.now();
                 has_jobs = true;
             }
@@ -242,6 +256,13 @@ impl Agent {
         self.jobs.insert(id, (job, now));
         Ok(waits)
     }
+}
+
+/// Waits up to `timeout` for a call of `wake`. Returns true if it has news.
+fn receive_news(socket: &UnixDatagram, timeout: Duration) -> bool {
+    let mut has_news = [0];
+    let woken = socket.set_read_timeout(Some(timeout));
+    woken.and_then(|()| socket.recv(&mut has_news)).is_ok() && has_news != [0]
 }
 
 /// Reports to the masters that an upload is in progress, until `done` is closed.

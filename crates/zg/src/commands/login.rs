@@ -28,7 +28,7 @@ pub struct LoginCommand {
     /// Name for this cluster in `zg cluster list` [default: the host of one of its masters]
     #[arg(long, value_parser = parse_cluster_name)]
     name: Option<String>,
-    /// Connect to the cluster through this ssh host
+    /// Use ssh to this host for addresses that cannot be reached directly
     ///
     /// All commands then share one ssh connection, which is reopened when needed.
     #[arg(long, value_name = "HOST", value_parser = node::ssh::parse_destination)]

@@ -2,16 +2,22 @@
 //!
 //! If a server has several addresses, all are tried at once. The first that completes the handshake
 //! wins, so an address that leads to another machine from here does no harm.
+//!
+//! With `via`, the same addresses are also tried through ssh, after a head start for the direct
+//! attempts. Every new connection decides anew. An unencrypted address is the exception: no key
+//! shows that it leads to the right machine, so with `via` its token is sent only through ssh.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
 use wire::{ClientKey, Instant, PeerId, Role};
 
-use super::Endpoint;
+use super::{Endpoint, REFRESH_INTERVAL};
 use crate::network::address::{HostAddress, Protection, SocketAddress};
-use crate::network::tunnel::Tunnel;
+use crate::network::ssh::Via;
+use crate::network::tunnel::{DIRECT_HEAD_START, Tunnel};
 use crate::transport::error::EndpointError;
 use crate::transport::message_admission::Grant;
 use crate::transport::peer::{Identity, PeerClass};
@@ -25,16 +31,30 @@ const LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
 /// key takes less than this time.
 const ADMISSION_TIME_MAX: Duration = Duration::from_millis(700);
 
+/// A direct connection that has opened gets this time for its handshake, before ssh is tried too.
+const HANDSHAKE_HEAD_START: Duration = Duration::from_secs(1);
+
+/// How a socket reaches its host.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Route {
+    Direct,
+    Ssh,
+}
+
 /// An outgoing connection.
 pub(super) struct Dealer {
     /// The socket for messages. `None` until the connection is needed, and its host is chosen.
     pub(super) link: Option<DealerLink>,
-    /// One socket for each of several hosts, until one of them is connected.
+    /// One socket for each of several hosts and routes, until one of them is connected.
     pub(super) trials: Vec<DealerLink>,
     pub(super) address: String,
     /// The host names that this machine resolves.
     names: BTreeMap<String, NameState>,
     lookup_at: Instant,
+    /// False if only ssh may be used.
+    may_be_direct: bool,
+    /// When the head start of the direct attempts ends. `None` unless ssh is still to be tried.
+    head_start_end: Option<Instant>,
     is_needed: bool,
     server: Option<ClientKey>,
     pub(super) grant: Grant,
@@ -69,13 +89,28 @@ impl Dealer {
         is_wanted.then_some(self.lookup_at)
     }
 
-    /// Returns the addresses to try, each with one host.
-    fn targets(&self) -> BTreeSet<String> {
+    /// Returns the time at which ssh is tried too.
+    pub(super) fn fallback_at(&self) -> Option<Instant> {
+        let head_start_end = self.head_start_end?;
+        let handshakes = self.trials.iter().filter_map(|trial| trial.opened_at);
+        let handshake_ends = handshakes.map(|opened_at| opened_at + HANDSHAKE_HEAD_START);
+        handshake_ends.chain([head_start_end]).max()
+    }
+
+    fn is_connected_through_ssh(&self) -> bool {
+        self.link.as_ref().is_some_and(|it| it.monitor.has_tunnel())
+    }
+
+    /// Returns the addresses to try directly, each with one host.
+    fn direct_targets(&self) -> BTreeSet<String> {
         let Some(address) = HostAddress::split(&self.address) else {
             return BTreeSet::from([self.address.clone()]);
         };
 
         let mut targets = BTreeSet::new();
+        if !self.may_be_direct {
+            return targets;
+        }
         for host in address.hosts() {
             let Some(NameState { addresses, .. }) = self.names.get(host) else {
                 targets.insert(address.with_host(host));
@@ -112,6 +147,7 @@ impl Dealer {
             tracing::debug!(address = self.address, "connected");
             self.link = Some(self.trials.swap_remove(winner));
             self.trials.clear();
+            self.head_start_end = None;
             self.is_connected = true;
             self.is_refused = false;
         }
@@ -123,7 +159,7 @@ impl Dealer {
 
     /// Records the result of resolving one of the connection's host names. Returns true if the
     /// addresses have changed.
-    fn on_lookup(&mut self, name: &str, found: &std::io::Result<Vec<IpAddr>>) -> bool {
+    fn on_lookup(&mut self, name: &str, found: &io::Result<Vec<IpAddr>>, via: &Via) -> bool {
         let Some(state) = self.names.get_mut(name) else {
             return false;
         };
@@ -134,7 +170,8 @@ impl Dealer {
                 state.addresses.clone_from(addresses);
                 true
             }
-            Err(error) if !has_failed_before => {
+            // With `via`, it is enough that the far end knows the name.
+            Err(error) if !has_failed_before && via.is_direct() => {
                 tracing::warn!(name, %error, "cannot resolve a host name");
                 false
             }
@@ -181,11 +218,8 @@ impl Endpoint {
         role: Role,
         class: PeerClass,
     ) -> Result<PeerId, EndpointError> {
-        match (
-            SocketAddress::parse(address)?.protection,
-            server_key,
-            self.keys,
-        ) {
+        let protection = SocketAddress::parse(address)?.protection;
+        match (protection, server_key, self.keys) {
             (Protection::Curve, None, _) => {
                 return Err(EndpointError::ServerKeyMissing {
                     address: address.into(),
@@ -199,9 +233,9 @@ impl Endpoint {
             (Protection::Curve | Protection::Path | Protection::Token, ..) => {}
         }
 
-        // Through ssh, names are resolved at the far end.
+        let may_be_direct = self.via.is_direct() || protection != Protection::Token;
         let names = HostAddress::split(address)
-            .filter(|_| self.via.is_direct())
+            .filter(|_| may_be_direct)
             .into_iter()
             .flat_map(HostAddress::names)
             .map(|name| (name.to_owned(), NameState::default()));
@@ -211,6 +245,8 @@ impl Endpoint {
             address: address.into(),
             names: names.collect(),
             lookup_at: Instant(0),
+            may_be_direct,
+            head_start_end: None,
             is_needed: false,
             server: server_key,
             grant: Grant::Server { role },
@@ -242,20 +278,42 @@ impl Endpoint {
             return Ok(());
         };
         dealer.is_needed = true;
+
+        // The head start must not pass before the caller's first `drain` has started the lookups.
+        for name in dealer.names.keys() {
+            self.resolver.start(name);
+        }
         self.open_links(peer)
     }
 
-    /// Gives a connection a new socket for each of its hosts whose address is known.
+    /// Gives a connection a new direct socket for each of its hosts whose address is known, and
+    /// schedules the attempts through ssh.
     fn open_links(&mut self, peer: PeerId) -> Result<(), EndpointError> {
         let dealer = &self.dealers[&peer];
         let mut links = Vec::new();
-        for target in dealer.targets() {
-            links.push(self.open_link(dealer, &target)?);
+        for target in dealer.direct_targets() {
+            links.push(self.open_link(dealer, &target, Route::Direct)?);
         }
 
+        // A process that uses ssh already does not wait for each further address.
+        let mut others = self.dealers.iter().filter(|(other, _)| **other != peer);
+        let uses_ssh = others.any(|(_, other)| other.is_connected_through_ssh());
+        let head_start = if uses_ssh || !dealer.may_be_direct {
+            Duration::ZERO
+        } else {
+            DIRECT_HEAD_START
+        };
+        let may_use_ssh = !self.via.is_direct() && HostAddress::split(&dealer.address).is_some();
+
+        // Attempts through ssh continue, because they do not depend on our lookups.
         let dealer = self.dealers.get_mut(&peer).expect("the connection exists");
-        dealer.link = if links.len() == 1 { links.pop() } else { None };
-        dealer.trials = links;
+        dealer.trials.retain(|trial| trial.monitor.has_tunnel());
+        dealer.head_start_end =
+            (may_use_ssh && dealer.trials.is_empty()).then(|| self.clock.now() + head_start);
+
+        let is_only_choice = links.len() == 1 && !may_use_ssh;
+        dealer.link = if is_only_choice { links.pop() } else { None };
+        dealer.trials.extend(links);
         dealer.is_connected = false;
         // Another node may answer at this address now.
         dealer.identity.node = None;
@@ -263,7 +321,27 @@ impl Endpoint {
         Ok(())
     }
 
-    fn open_link(&self, dealer: &Dealer, target: &str) -> Result<DealerLink, EndpointError> {
+    /// Adds an attempt through ssh for each host of a connection. The far end resolves the names.
+    fn open_tunnels(&mut self, peer: PeerId) -> Result<(), EndpointError> {
+        let dealer = &self.dealers[&peer];
+        let address = HostAddress::split(&dealer.address).expect("a local socket has no fallback");
+        let mut links = Vec::new();
+        for host in address.hosts() {
+            links.push(self.open_link(dealer, &address.with_host(host), Route::Ssh)?);
+        }
+
+        let dealer = self.dealers.get_mut(&peer).expect("the connection exists");
+        dealer.trials.extend(links);
+        dealer.head_start_end = None;
+        Ok(())
+    }
+
+    fn open_link(
+        &self,
+        dealer: &Dealer,
+        target: &str,
+        route: Route,
+    ) -> Result<DealerLink, EndpointError> {
         let parsed = SocketAddress::parse(target)?;
         let curve = self
             .keys
@@ -277,7 +355,7 @@ impl Endpoint {
         let far_end = parsed
             .zmq
             .strip_prefix("tcp://")
-            .filter(|_| !self.via.is_direct());
+            .filter(|_| route == Route::Ssh);
         let tunnel = far_end.map(|far_end| Tunnel::open(&self.via, far_end));
         let tunnel = tunnel.transpose().map_err(|source| EndpointError::Tunnel {
             address: parsed.zmq.clone(),
@@ -303,6 +381,7 @@ impl Endpoint {
             .dealers
             .iter()
             .filter(|(_, it)| it.is_needed && it.link.is_none() && it.trials.is_empty())
+            .filter(|(_, it)| it.head_start_end.is_none())
             .map(|(peer, _)| *peer)
             .collect();
         for peer in missing {
@@ -331,7 +410,7 @@ impl Endpoint {
 
         while let Some((name, found)) = self.resolver.next() {
             for (peer, dealer) in &mut self.dealers {
-                if dealer.lookup_at().is_some() && dealer.on_lookup(&name, &found) {
+                if dealer.lookup_at().is_some() && dealer.on_lookup(&name, &found, &self.via) {
                     replaced.insert(*peer);
                 }
             }
@@ -341,6 +420,25 @@ impl Endpoint {
             // libzmq keeps trying to reconnect the old socket.
             if let Err(error) = self.open_links(peer) {
                 tracing::error!(%error, "cannot replace a connection");
+            }
+        }
+
+        self.fall_back_to_ssh(now);
+    }
+
+    /// Tries ssh for the connections whose direct attempts have used up their head start.
+    fn fall_back_to_ssh(&mut self, now: Instant) {
+        let due: Vec<PeerId> = self
+            .dealers
+            .iter()
+            .filter(|(_, dealer)| dealer.fallback_at().is_some_and(|at| at <= now))
+            .map(|(peer, _)| *peer)
+            .collect();
+        for peer in due {
+            if let Err(error) = self.open_tunnels(peer) {
+                tracing::debug!(%error, "cannot open a tunnel yet");
+                let dealer = self.dealers.get_mut(&peer).expect("the connection exists");
+                dealer.head_start_end = Some(now + REFRESH_INTERVAL);
             }
         }
     }
