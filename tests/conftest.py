@@ -10,7 +10,7 @@ import pytest
 
 pytest.register_assert_rewrite("lab")
 
-from lab import KINDS, Cluster, Host, TimedOut, capabilities  # noqa: E402
+from lab import KINDS, Cluster, Host, SshSite, TimedOut, capabilities  # noqa: E402
 from lab.software import copy_file, copy_programs  # noqa: E402
 
 # The report of a failed test shows this many lines of each log.
@@ -132,3 +132,12 @@ def start_cluster(programs):
     """Starts a cluster for this test alone. It takes the options of `Cluster`."""
     with ExitStack() as cleanup:
         yield lambda **options: cleanup.enter_context(Cluster(programs, **options))
+
+
+@pytest.fixture
+def start_site(programs):
+    """Starts an `SshSite`, which ends with the test."""
+    with ExitStack() as cleanup:
+        yield lambda *arguments, **options: cleanup.enter_context(
+            SshSite(programs, *arguments, **options)
+        )

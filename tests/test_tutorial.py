@@ -69,7 +69,7 @@ def test_its_commands_stay_the_same_from_a_laptop_that_reaches_only_ssh(programs
         ann = site.ann
         ann.activate(make_venv(site.laptop.directory / "venv"))
         tutorial.copy_project(ann)
-        ann.notes("zg up h1 h2", "uses ssh to h1")
+        ann.ok("zg up h1 h2")
 
         # The doctor's job of zg up has had as many numbers as there are workers.
         _up, *steps, _down = tutorial.steps()

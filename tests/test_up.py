@@ -2,14 +2,13 @@
 
 import json
 import re
-from contextlib import ExitStack
 
 import pytest
 
-from lab import CommandFailed, Person, SshSite, until
+from lab import CommandFailed, Person, until
 from lab.software import copy_programs
+from lab.ssh import PURGE, lines_of
 
-PURGE = "echo yes | zg down --purge"
 STATE = "~/.local/state/ziggurat/up"
 READ_SOCKET = """#!/usr/bin/python3
 import socket, sys
@@ -20,14 +19,6 @@ print(connection.recv(1))
 """
 
 
-@pytest.fixture
-def start_site(programs):
-    with ExitStack() as cleanup:
-        yield lambda *arguments, **options: cleanup.enter_context(
-            SshSite(programs, *arguments, **options)
-        )
-
-
 def names(ann, role):
     return sorted(node["name"] for node in ann.nodes(role))
 
@@ -35,11 +26,6 @@ def names(ann, role):
 def forget_cluster(ann):
     """Makes the laptop another computer of Ann's."""
     ann.ok("rm -r ~/.config/ziggurat")
-
-
-def lines_of(output):
-    """The output of `zg up` or `zg down` for each machine."""
-    return dict(re.findall(r"^(\S+): (.*)", output, re.M))
 
 
 @pytest.mark.slow
@@ -61,8 +47,7 @@ def test_five_machines_take_one_command_and_survive_the_first(start_site, option
         *["worker"] * 2,
     ]
     assert ("h1, h2, h3 share a file system" in up.error) == ("shares_home" in options), up
-    assert ("uses ssh" in up.error) == ("only_ssh" in options), up
-    servers = re.findall(r"^(\S+) +server +up", ann.ok("zg node list"), re.M)
+    servers = re.findall(r"^(\S+) +server,worker +up", ann.ok("zg node list"), re.M)
     assert sorted(servers) == ["h1", "h2", "h3"]
 
     ann.write({"data": "x"})
@@ -90,11 +75,16 @@ def test_a_second_run_adds_machines_and_fixes_what_is_lost(start_site):
     site = start_site(4)
     ann = site.ann
     ann.ok("zg up h1 h2 --dir /var/tmp/new/disk")
-    assert names(ann, "master") == ["h1-master"]
+    assert names(ann, "master") == ["h1"]
+    ann.ok("zg -q run --exclude-node h1 --array 1-4 -- hostname", "h2\n" * 4)
+    ann.notes("zg run --exclude-node h9 -- true", "no machine has the name 'h9'")
+    ann.ok("zg node drain h1")
+    assert re.search(r"^h1 +server,worker +worker:draining", ann.ok("zg node list"), re.M)
+    ann.ok("zg node undrain h1")
     ann.ok("zg -q run --name kept -- echo result", "result\n")
 
     ann.ok("zg up h3")
-    assert names(ann, "master") == ["h1-master", "h2-master", "h3-master"]
+    assert names(ann, "master") == ["h1", "h2", "h3"]
     until(
         "all files have two copies",
         lambda: not ann.json("status", "status")["under_replicated_files"],
@@ -111,24 +101,25 @@ def test_a_second_run_adds_machines_and_fixes_what_is_lost(start_site):
     ann.notes("zg up", "h1 joins as a server")
     nodes = ann.nodes(state=None)
     assert len(nodes) == 12 and all(node["state"] == "up" for node in nodes)
-    assert sorted(node["name"] for node in nodes if node["id"] not in old_ids) == [
-        "h1-loadbalancer",
-        "h1-master",
-        "h1-storage",
-        "h2-worker",
+    assert sorted((node["name"], node["role"]) for node in nodes if node["id"] not in old_ids) == [
+        ("h1", "loadbalancer"),
+        ("h1", "master"),
+        ("h1", "storage"),
+        ("h2", "worker"),
     ]
     ann.ok("zg logs kept", "result\n")
 
     # A dead server is removed with one command, and the next machine takes its place.
     keys = len(ann.json("key list", "keys"))
-    ann.fails("zg node forget h3", "is running")
+    ann.fails("zg node remove --force h3", "is running", "zg down h3")
     site.cut_power(site.hosts["h3"])
     until("h3 is lost", lambda: len(ann.nodes(state="lost")) == 4, ignoring=CommandFailed)
-    until("its files have other copies", lambda: ann.run("zg node forget h3").code == 0)
+    ann.fails("zg down h3", "files remain on h3")
     assert "h3" not in ann.ok("zg node list")
     assert len(ann.json("key list", "keys")) == keys - 5
     ann.notes("zg up h4", "h4 joins as a server")
 
+    site.restore_power(site.hosts["h3"])
     site.hosts["h4"].owner.ok("touch /var/tmp/new/hers")
     ann.ok(PURGE)
     site.hosts["h4"].owner.ok("find /var/tmp/new", "/var/tmp/new\n/var/tmp/new/hers\n")
@@ -172,7 +163,7 @@ def test_another_name_or_a_shared_home_hides_no_cluster(start_site):
     ann.fails("zg up h3", "h3 shares its home with h1")
 
     ann.ok("zg up h1 h2")
-    assert names(ann, "master") == ["h1-master"] and len(names(ann, "worker")) == 2
+    assert names(ann, "master") == ["h1"] and len(names(ann, "worker")) == 2
 
 
 @pytest.mark.ci
@@ -198,7 +189,7 @@ def test_a_purge_deletes_all_that_is_ours_and_nothing_else(start_site):
     ann.fails("zg up h1 --dir /usr/forbidden", "/usr/forbidden")
     ann.ok("zg up h1 h2")
     site.cut_power(site.hosts["h2"])
-    ann.fails(PURGE, "repeat this command")
+    ann.fails(PURGE, "repeat: zg down --purge")
     ann.fails("zg up h1", "has not been deleted yet on h2")
     site.restore_power(site.hosts["h2"])
     ann.ok(PURGE)
@@ -241,7 +232,7 @@ def test_a_machine_that_fails_is_named_and_the_others_continue(start_site):
     assert lines_of(ann.ok("zg up h4"))["h4"].startswith("worker up")
 
     # Root's worker runs a copy that Ann cannot change, and serves other accounts too.
-    root_worker = next(node for node in ann.nodes("worker") if node["name"] == "h3-worker")
+    root_worker = next(node for node in ann.nodes("worker") if node["name"] == "h3")
     assert root_worker["account"] is None
     program = site.hosts["h3"].root.ok(f"realpath /proc/{root_worker['pid']}/exe").strip()
     site.hosts["h3"].root.ok(f"stat -c %U {program} {program.removesuffix('/zg')}", "root\nroot\n")
@@ -253,7 +244,7 @@ def test_a_machine_that_fails_is_named_and_the_others_continue(start_site):
     # Another computer finds root's worker automatically.
     forget_cluster(ann)
     ann.ok("zg up h3 h4")
-    assert names(ann, "worker") == ["h3-worker", "h4-worker"]
+    assert names(ann, "worker") == ["h3", "h4"]
 
     ann.ok(PURGE)
     site.hosts["h3"].owner.ok("rm .bashrc")
@@ -265,7 +256,7 @@ def test_a_machine_that_fails_is_named_and_the_others_continue(start_site):
 
 
 @pytest.mark.ci
-def test_without_hosts_it_stays_on_loopback_until_a_machine_is_added(start_site):
+def test_the_cluster_local_stays_on_loopback_and_keeps_its_jobs(start_site):
     site = start_site(1)
     ann = site.ann
 
@@ -274,14 +265,18 @@ def test_without_hosts_it_stays_on_loopback_until_a_machine_is_added(start_site)
 
     assert list(lines_of(ann.ok("zg up"))) == ["laptop"]
     assert listening() == {"127.0.0.1"}
-    ann.ok("zg -q run -- hostname", "laptop\n")
+    ann.ok("zg -q run --name kept -- hostname", "laptop\n")
+    ann.fails("zg up --cluster local h1", "cannot have other machines")
 
-    ann.notes("zg up h1", "listens on the network")
-    ann.ok("zg -q run --node h1-worker -- hostname", "h1\n")
-    assert json.loads(ann.ok("zg --json down"))["machines"] == [
-        {"name": "laptop", "error": None},
-        {"name": "h1", "error": None},
-    ]
+    assert list(lines_of(ann.notes("zg up h1", "local still runs, and keeps its jobs"))) == ["h1"]
+    assert listening() == {"127.0.0.1"}
+    ann.ok("zg -q run --node h1 -- hostname", "h1\n")
+    assert json.loads(ann.ok("zg --json down"))["machines"] == [{"name": "h1", "error": None}]
+
+    ann.ok(PURGE)
+    ann.fails(PURGE, "nothing was deleted", "--cluster local")
+    ann.ok("zg cluster use local > /dev/null && zg logs kept", "laptop\n")
+    assert json.loads(ann.ok("zg --json down"))["machines"] == [{"name": "laptop", "error": None}]
     assert listening() == set()
 
 

@@ -580,6 +580,16 @@ fn a_personal_worker_allows_host_options_only_to_its_account() {
 }
 
 #[test]
+fn an_account_may_drain_only_its_own_worker() {
+    let mut master = ann_and_bob();
+    add_personal_worker(&mut master);
+    let drain = change_node(2, W1, NodeStep::Drain);
+
+    assert!(master.receives_from(BOB, drain.clone())[0].contains("bob may not change nodes"));
+    assert!(master.receives_from(ANN, drain)[0].contains("committed #2 changed 1"));
+}
+
+#[test]
 fn only_the_accounts_that_a_worker_serves_learn_its_mounts() {
     let mut master = ann_and_bob();
     let find = FindShared {

@@ -164,8 +164,12 @@ fn check(directory: &Path) {
     fs::copy(directory.join("cluster.backup"), me.home().join("saved")).expect("copied");
     me.says("restore saved --dir a --address 127.0.0.1");
     let _server = me.start("a", "server run --dir a");
-    me.expect_logged("a", "-storage registered");
-    me.says("node remove --force first-storage");
+    let host = node::directory::host_name();
+    me.expect_logged("a", &format!("storage {host} registered"));
+    let is_lost = |node: &Value| node["role"] == "storage" && node["name"] != host;
+    let lost = me.nodes().into_iter().find(is_lost).expect("it is listed");
+    let id = lost["id"].as_str().expect("an ID");
+    me.says(&format!("node remove --force {id}"));
     me.says("restore --files saved");
 
     let answers: Map<String, Value> =

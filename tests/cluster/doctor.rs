@@ -265,8 +265,12 @@ mod soak {
             )
         };
         let stalls = [&*leader, "worker1", "storage1"].map(stall);
-        let words =
-            [&*leader, "worker1", "storage1"].map(|name| format!("the disk of {name} is stalled"));
+        let words = [
+            &format!("master {leader}"),
+            "worker worker1",
+            "storage storage1",
+        ]
+        .map(|name| format!("the disk of {name} is stalled"));
 
         expect_named(|| dev.command(&["doctor"]), &[&words[1], &words[2]]);
         let job = dev.submit(&["--array", "1-8", "--", "echo", "ran"]);
@@ -328,8 +332,8 @@ mod soak {
             fs::remove_file(disk.path("zeros")).ok();
             zeros().expect_err("the disk is full");
             small = [start("c", "server"), start("w", "worker")];
-            let words =
-                ["c-master", "c-storage", "w"].map(|name| format!("the disk of {name} is full"));
+            let words = ["master c", "storage c", "worker w"]
+                .map(|name| format!("the disk of {name} is full"));
             expect_named(
                 || me.command("doctor"),
                 &[&words[0], &words[1], &words[2], "df -h"],

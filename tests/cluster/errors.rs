@@ -111,7 +111,7 @@ fn errors_name_the_missing_job_node_or_file() {
     dev.zg(&["chunk", "list", "7777"])
         .expect_error(3, &["7777"]);
     dev.zg(&["node", "info", "worker9"])
-        .expect_error(3, &["no node 'worker9'", "zg node list"]);
+        .expect_error(3, &["no machine or node 'worker9'", "zg node list"]);
     dev.zg(&["file", "stat", UNKNOWN])
         .expect_error(3, &[UNKNOWN]);
     dev.zg(&["file", "cat", UNKNOWN])

@@ -190,12 +190,8 @@ mod soak {
         }
 
         // All masters listed in the other nodes' settings have been replaced.
-        assert!(masters().iter().all(|node| {
-            // Further masters from one machine get a number.
-            let name = node["name"].as_str().expect("a name");
-            let name = name.trim_end_matches(|it: char| it.is_ascii_digit() || it == '-');
-            name.ends_with("-master")
-        }));
+        let host = node::directory::host_name();
+        assert!(masters().iter().all(|node| node["name"] == host));
         dev.expect_finished(&before);
         assert_eq!(
             dev.chunks(&before).len(),

@@ -166,7 +166,7 @@ fn a_backup_with_files_moves_a_cluster_and_the_old_master_stops() {
         "sesame"
     );
 
-    me.says("node forget --force a-storage");
+    me.says("node forget --force a");
     me.zg("restore --files bare")
         .expect_error(2, &["without --files"]);
     me.says("restore --files saved");
@@ -213,7 +213,7 @@ mod soak {
             me.start("s", "storage s/settings.toml"),
             me.start("a", "server run --dir a"),
         ];
-        me.says("node forget --force a-storage");
+        me.says(&format!("node forget --force {}", me.storage_of("a")));
         runs_a_job(&me);
     }
 

@@ -144,6 +144,10 @@ fn jobs_choose_workers_by_label_name_and_pool() {
 
     for (options, why) in [
         ("--gpus 1", "no worker has 1 gpus"),
+        (
+            "--node worker1,worker9",
+            "no machine has the name 'worker9'",
+        ),
         ("--require site=south", "the label site=south"),
         ("--resource fpga=2", "largest: worker1, 1"),
         (

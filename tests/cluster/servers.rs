@@ -105,11 +105,11 @@ fn three_servers_survive_the_first_and_removed_nodes_stay_down() {
     let succeeds = |line: &str| {
         wait_until(&format!("{line} succeeds"), || me.zg(line).code == Some(0));
     };
-    succeeds("node remove-master c-master");
+    succeeds("node remove-master c");
     me.expect_logged("c", "so it is not restarted");
 
     third.stop();
-    for node in ["w", "c-loadbalancer", "c-storage"] {
+    for node in ["w", "c"] {
         succeeds(&format!("node forget {node}"));
     }
     worker = me.start("w", "worker w/settings.toml");

@@ -72,8 +72,8 @@ impl Site {
         });
     }
 
-    /// Waits until `count` nodes are up, and all whose names begin with `prefix` run this build.
-    fn expect_running(&self, prefix: &str, count: usize, build: &str) {
+    /// Waits until `count` nodes are up, and all nodes of the machine `name` run this build.
+    fn expect_running(&self, name: &str, count: usize, build: &str) {
         let build_of = |node: &Value| {
             let printed = Command::new(format!("/proc/{}/exe", node["pid"]))
                 .args(["master", "--build"])
@@ -83,11 +83,7 @@ impl Site {
                 .unwrap_or_default()
         };
         let builds = || {
-            let is_chosen = |node: &&Value| {
-                node["name"]
-                    .as_str()
-                    .is_some_and(|name| name.starts_with(prefix))
-            };
+            let is_chosen = |node: &&Value| node["name"] == name;
             self.0
                 .nodes()
                 .iter()
@@ -95,7 +91,7 @@ impl Site {
                 .map(build_of)
                 .collect::<Vec<_>>()
         };
-        until(&format!("{prefix} runs {build}"), || {
+        until(&format!("{name} runs {build}"), || {
             Some(builds())
                 .filter(|all| all.len() == count && all.iter().all(|it| it.ends_with(build)))
         });
@@ -147,9 +143,14 @@ fn three_servers_are_upgraded_and_downgraded_while_a_chunk_runs() {
 
     install(1, "new");
     site.expect_status("is ready on 1 of 3 masters");
-    me.zg("cluster upgrade")
-        .expect_error(1, &["is not ready on", "a-master", "c-master"]);
-    site.expect_running("b-", 3, ".old");
+    let refused = me.zg("cluster upgrade");
+    refused.expect_error(1, &["is not ready on"]);
+    let said = refused.stderr;
+    assert!(
+        said.contains("on a, c:") || said.contains("on c, a:"),
+        "{said}"
+    );
+    site.expect_running("b", 3, ".old");
     install(0, "new");
     install(2, "new");
     site.expect_status("is ready on 3 of 3 masters");
@@ -162,7 +163,7 @@ fn three_servers_are_upgraded_and_downgraded_while_a_chunk_runs() {
         .expect_error(1, &["ask an operator"]);
 
     assert!(me.says("cluster upgrade").contains(".old to "));
-    for server in ["a-", "b-", "c-"] {
+    for server in ["a", "b", "c"] {
         site.expect_running(server, 3, ".new");
     }
     assert_eq!(me.says("run -- echo new"), "new\n");
@@ -172,14 +173,16 @@ fn three_servers_are_upgraded_and_downgraded_while_a_chunk_runs() {
     }
     site.expect_status("is ready on 3 of 3 masters");
     me.says("cluster upgrade");
-    for server in ["a-", "b-", "c-"] {
+    for server in ["a", "b", "c"] {
         site.expect_running(server, 3, ".old");
     }
     assert_eq!(me.says("job logs 1"), "1\n2\n3\n");
     assert!(!me.says("ledger audit").contains("only hashes"));
 
     site.install("w", "new");
-    me.zg("node restart a-storage")
+    me.zg("node restart a")
+        .expect_error(2, &["a has no worker", "zg node info a"]);
+    me.zg(&format!("node restart {}", me.storage_of("a")))
         .expect_error(1, &["not a worker"]);
     me.says("node restart w");
     me.says("node undrain w");
@@ -287,7 +290,7 @@ fn a_master_needs_the_program_of_its_log() {
         .expect("changed");
     let mut server = start("server run --dir a");
     site.expect_status("is ready on 1 of 1 masters");
-    site.expect_running("a-", 3, ".old");
+    site.expect_running("a", 3, ".old");
 
     site.prepend("a/storage/settings.toml", "colour = 1");
     let storage = me
@@ -323,7 +326,7 @@ fn a_master_needs_the_program_of_its_log() {
     );
     me.expect_logged("m", "because it needs build");
     me.says("cluster upgrade");
-    site.expect_running("a-", 3, ".new");
+    site.expect_running("a", 3, ".new");
     me.expect_up(4);
 
     joiner.stop();

@@ -45,7 +45,7 @@ IN_SIGHT = """
 @pytest.fixture(scope="module")
 def site(programs):
     with SshSite(programs, hosts=1, only_ssh=True) as site:
-        site.ann.notes("zg up h1", "uses ssh")
+        site.ann.ok("zg up h1")
         site.page = site.ann.start_ui()
         yield site
 

@@ -190,6 +190,7 @@ def test_sees_shares_and_what_is_free(person):
         "nodes/worker1",
         "Free CPUs 0 of 2",
         "Free GPUs 1 of 1",
+        "Used by all programs",
         "Labels site=north",
         "Running chunks",
     )

@@ -1,5 +1,6 @@
 """Machines that have nothing but a real sshd, and a laptop with `zg` that can log in to them."""
 
+import re
 import shutil
 import subprocess
 from contextlib import AbstractContextManager, ExitStack
@@ -14,16 +15,32 @@ ONLY_SSH = """nft -f - <<'END'
 table inet wall {
     chain out {
         type filter hook output priority 0
-        oifname eth0 tcp dport != 22 drop
+        oifname eth0 tcp flags & (syn | ack) == syn tcp dport != 22 drop
     }
 }
 END"""
+# Drops the incoming packets that match the rule.
+FIREWALL = """nft -f - <<'END'
+table inet wall {{
+    chain incoming {{
+        type filter hook input priority 0
+        iifname eth0 {rule} drop
+    }}
+}}
+END"""
+SSH_CONFIG = "StrictHostKeyChecking no\nUserKnownHostsFile /dev/null\nLogLevel ERROR\n"
+PURGE = "echo yes | zg down --purge"
 # The machines have no /etc/shadow with their users, which PAM would need.
 ALLOW_SUDO = """mount -t tmpfs -o mode=755 sudoers /etc/sudoers.d
 echo 'Defaults !pam_acct_mgmt, !pam_session' > /etc/sudoers.d/ann
 echo 'ann ALL=(ALL) NOPASSWD: ALL' >> /etc/sudoers.d/ann"""
 # Lists what a user or root could have left on a machine, outside of the homes.
 LIST_FILES = "find /tmp /var/tmp /var/lib /run /dev/shm /root -xdev -not -path '/run/sshd*' | sort"
+
+
+def lines_of(output):
+    """The output of `zg up` or `zg down` for each machine."""
+    return dict(re.findall(r"^(\S+): (.*)", output, re.M))
 
 
 class SshSite(AbstractContextManager):
@@ -58,10 +75,26 @@ class SshSite(AbstractContextManager):
         if only_ssh:
             self.laptop.root.ok(ONLY_SSH)
 
-        self.ann = self.laptop.shell("ann", "ann", Person)
-        self.ann.ok("mkdir -m 700 ~/.ssh && ssh-keygen -q -t ed25519 -N '' -f ~/.ssh/id_ed25519")
-        config = "StrictHostKeyChecking no\nUserKnownHostsFile /dev/null\nLogLevel ERROR\n"
-        self.ann.write({"../.ssh/config": config})
+        self.ann = self._add_person("ann")
+        self.ann.write({"../.ssh/config": SSH_CONFIG})
+
+    def _add_person(self, user):
+        person = self.laptop.shell(user, user, Person)
+        person.ok("mkdir -m 700 ~/.ssh && ssh-keygen -q -t ed25519 -N '' -f ~/.ssh/id_ed25519")
+        return person
+
+    def _add_login(self, host, person):
+        """Lets a person of the laptop log in to the host. Returns the shell there."""
+        user = person.variables["USER"]
+        home = (self.switch if self.shares_home else host).directory / user
+        variables = {"HOME": str(home), "USER": user, "PATH": host.path}
+        shell = Shell(host, home, host.add_user(user, home), variables)
+
+        (home / ".ssh").mkdir(parents=True, exist_ok=True)
+        shutil.copy(person.home / ".ssh/id_ed25519.pub", home / ".ssh/authorized_keys")
+        shell.give(home)
+        host.homes.append(home)
+        return shell
 
     def _add_machine(self, name, number, **options):
         machine = self._cleanup.enter_context(Machine(name, **options))
@@ -77,18 +110,43 @@ class SshSite(AbstractContextManager):
         host = self._add_machine(f"h{number}", number, sees=[self.switch] * self.shares_home)
         self.hosts[host.name] = host
 
-        home = (self.switch if self.shares_home else host).directory / "ann"
-        variables = {"HOME": str(home), "USER": "ann", "PATH": host.path}
-        host.owner = Shell(host, home, host.add_user("ann", home), variables)
-        (home / ".ssh").mkdir(parents=True, exist_ok=True)
-        shutil.copy(self.ann.home / ".ssh/id_ed25519.pub", home / ".ssh/authorized_keys")
-        host.owner.give(home)
+        host.homes = []
+        host.owner = self._add_login(host, self.ann)
 
         host.root.ok("mkdir /run/sshd && ssh-keygen -q -t ed25519 -N '' -f ~/host_key")
         self.start_sshd(host)
         with open(self.ann.home / ".ssh/config", "a") as config:
             config.write(f"Host {host.name}\n    HostName {host.address}\n")
         return host
+
+    def add_colleague(self, user):
+        """Returns another person on the laptop, who has a login of their own on each host."""
+        person = self._add_person(user)
+        person.write({"../.ssh/config": (self.ann.home / ".ssh/config").read_text()})
+        for host in self.hosts.values():
+            self._add_login(host, person)
+        return person
+
+    def admit_only_ssh(self, host):
+        require_programs("nft")
+        host.root.ok(FIREWALL.format(rule="tcp flags & (syn | ack) == syn tcp dport != 22"))
+
+    def allow_only_ssh_out(self, host):
+        require_programs("nft")
+        host.root.ok(ONLY_SSH)
+
+    def put_behind(self, host, jump_host):
+        """Makes the host unreachable for the laptop, except with ssh through `jump_host`."""
+        require_programs("nft")
+        host.root.ok(FIREWALL.format(rule=f"ip saddr {self.laptop.address}"))
+        with open(self.ann.home / ".ssh/config", "a") as config:
+            config.write(f"Host {host.name}\n    ProxyJump {jump_host.name}\n")
+
+    def give_ssh_key(self, host):
+        """Lets Ann log in from this host to the others, which it knows only by address."""
+        key = (self.ann.home / ".ssh/id_ed25519").read_text()
+        host.owner.write({".ssh/id_ed25519": key, ".ssh/config": SSH_CONFIG})
+        host.owner.ok("chmod 600 .ssh/id_ed25519")
 
     def start_sshd(self, host):
         options = " ".join(f"-o {option}" for option in SSHD_OPTIONS)
@@ -113,7 +171,8 @@ class SshSite(AbstractContextManager):
         """The files of each host, and its processes other than sshd and the test's own."""
         found = {}
         for name, host in self.hosts.items():
-            files = host.root.ok(f"{LIST_FILES}; find {host.owner.home} | sort").splitlines()
+            homes = " ".join(map(str, host.homes))
+            files = host.root.ok(f"{LIST_FILES}; find {homes} | sort").splitlines()
             processes = host.root.ok("ps -e -o comm=").split()
             found[name] = files, [process for process in processes if process.startswith("zg")]
         return found

@@ -20,6 +20,7 @@ VARYING = re.compile(
     r"""
       \d{4}-\d\d-\d\d\ [\d:]{8} | [\d.]+\ s\b | [\d.]+\ cpu-hours | \d+\ %
     | ([\d.]+\ +)? [\d.]+\ [KMG]iB      # memory, after the seconds or the CPUs of a table's row
+    | (?<=GiB) \ +\d+\ +\d+ (?=\ +operator)    # the use of a machine
     | \d+\ CPUs? | \d+\ inherited | TZ=\S+ | :\d{4,5}\b | /home/.*
     | (?<=^zg:\ chunk\ ) \d+\ \(.*?\)   # the chunk that fails first
     """,

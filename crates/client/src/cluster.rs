@@ -19,7 +19,7 @@ use known::KnownClusters;
 use node::settings::Server;
 use node::settings::file::client_settings;
 use node::{Certificate, Via};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use wire::{ClientKey, NodeId, Role};
 
 use crate::ClientError;
@@ -31,8 +31,11 @@ pub const CLUSTER_VARIABLE: &str = "ZG_CLUSTER";
 /// The file that marks a cluster directory as created by `zg up`, and lists the cluster's machines.
 pub const UP_FILE: &str = "up.json";
 
-/// The name of the cluster that `zg up` and `zg down` use without `--cluster`.
+/// The name of the cluster that the first `zg up HOST` creates.
 pub const UP_NAME: &str = "up";
+
+/// The name of the cluster that `zg up` creates on this computer alone.
+pub const LOCAL_NAME: &str = "local";
 
 /// Maximum number of endpoints of one master that cluster.toml keeps.
 const ENDPOINTS_PER_MASTER_MAX: usize = 3;
@@ -59,10 +62,61 @@ struct ClusterFile {
     via: Via,
 }
 
-/// Returns the command line `zg WORDS` for the cluster that `zg up` created in `dir`. `zg up` and
-/// `zg down` ignore the current cluster, so any cluster but the default one must be named.
+/// Who runs the servers of a cluster that has an `UP_FILE`.
+#[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Owner {
+    /// This user, with `zg up`.
+    Me,
+    /// Somebody else. This user has logged in with `zg login`, and only adds workers.
+    Other,
+}
+
+impl Owner {
+    fn of(dir: &Path) -> Option<Self> {
+        #[derive(Deserialize)]
+        struct UpFile {
+            cluster_owner: Owner,
+        }
+
+        let text = fs::read_to_string(dir.join(UP_FILE)).ok()?;
+        Some(serde_json::from_str::<UpFile>(&text).ok()?.cluster_owner)
+    }
+}
+
+/// The name of the current cluster, if `zg login` or `zg up` has created its directory.
+fn current_login(known: &KnownClusters) -> Option<String> {
+    let dir = Cluster::find(None).ok()?;
+    let name = dir.file_name()?.to_str()?;
+    let is_login = known.path_of(name) == dir && !dir.is_symlink();
+    (is_login && dir.join("cluster.toml").exists()).then(|| name.to_owned())
+}
+
+/// Returns the name of the cluster that `zg up` or `zg down` acts on without `--cluster`.
+///
+/// That is the current cluster, but with hosts, `up` takes the place of `local`, which never grows.
+/// If no login is current, it is `up` with hosts or if that exists, and otherwise `local`.
+pub fn default_up_name(has_hosts: bool) -> String {
+    let known = KnownClusters::of_user();
+    let current = known.as_ref().and_then(current_login);
+    let has_up = known.is_some_and(|known| known.path_of(UP_NAME).join(UP_FILE).exists());
+    match current {
+        Some(name) if !has_hosts || name != LOCAL_NAME => name,
+        _ if has_hosts || has_up => UP_NAME.into(),
+        _ => LOCAL_NAME.into(),
+    }
+}
+
+/// Returns the command line `zg WORDS` for the cluster in `dir`, where `words` begin with `up` or
+/// `down`. It has `--cluster` if the command would act on another cluster.
 pub fn up_command(dir: &Path, words: &str) -> String {
-    match dir.file_name().filter(|name| *name != UP_NAME) {
+    let has_hosts = words
+        .split(' ')
+        .nth(1)
+        .is_some_and(|it| !it.starts_with('-'));
+    match dir
+        .file_name()
+        .filter(|it| **it != *default_up_name(has_hosts))
+    {
         Some(name) => format!("zg {words} --cluster {}", quoted(name)),
         None => format!("zg {words}"),
     }
@@ -70,7 +124,7 @@ pub fn up_command(dir: &Path, words: &str) -> String {
 
 /// Returns the command that starts the cluster in `dir`, if `zg up` or `zg dev` created it.
 pub fn start_command(dir: &Path) -> Option<String> {
-    if dir.join(UP_FILE).exists() {
+    if Owner::of(dir) == Some(Owner::Me) {
         Some(up_command(&dir.canonicalize().ok()?, "up"))
     } else if dir.join("master1").exists() {
         Some(format!("zg dev --dir {}", quoted(dir)))

@@ -13,7 +13,7 @@ use wire::{ArraySpecError, DecodeError, Duration, ErrorCode, FileAddress, FileId
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ClientError {
     /// No cluster directory is given, and none is found.
-    #[error("no cluster specified, and none is running on this machine")]
+    #[error("no cluster is selected")]
     NoCluster,
     /// A cluster directory cannot be used.
     #[error("cluster directory {}: {why}", path.display())]

@@ -7,6 +7,7 @@ pub(crate) mod draft;
 pub(crate) mod fit;
 pub(crate) mod graph;
 pub(crate) mod input_files;
+mod machine_names;
 mod query;
 mod requeue;
 pub(crate) mod rerun;

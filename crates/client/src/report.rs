@@ -198,7 +198,7 @@ impl From<ClientError> for Failure {
     fn from(error: ClientError) -> Self {
         let hint = match &error {
             ClientError::NoCluster => {
-                "To start one on this machine: zg up. To use an existing one: zg login FILE"
+                "To start one on this machine: zg up. To use an existing one: zg login FILE, or see zg cluster list"
             }
             ClientError::Cluster { path, .. } if path.exists() => &*format!(
                 "See: ls -la {}; or choose another with --cluster or ZG_CLUSTER",

@@ -39,9 +39,9 @@ pub fn nodes(connection: &mut Connection, _: &Call) -> ApiResult {
     )
 }
 
-/// Finds the node that the path names by its UUID or name.
+/// Finds the node that the path names by its UUID. The name of a machine means its worker.
 fn select(connection: &mut Connection, call: &Call) -> Result<NodeRecord, Problem> {
-    Ok(connection.find_node(call.part("id"))?)
+    Ok(connection.find_node(call.part("id"), Role::Worker)?)
 }
 
 pub fn node(connection: &mut Connection, call: &Call) -> ApiResult {

@@ -121,6 +121,7 @@ fn apply_patch(target: &mut Map<String, Value>, patch: Map<String, Value>) {
 fn submit_fields(connection: &mut Connection, fields: Map<String, Value>) -> ApiResult {
     let request = JobRequest::from_json(fields)?;
     let draft = connection.draft(&request, &mut Referents::default())?;
+    connection.check_machine_names(std::slice::from_ref(&draft))?;
     connection.check_fit(std::slice::from_ref(&draft))?;
     submitted(&connection.submit(&draft).map_err(Problem::of_change)?)
 }
@@ -138,6 +139,7 @@ pub fn submit_graph(connection: &mut Connection, call: &Call) -> ApiResult {
                 .map_err(|error| error.at(&place))?,
         );
     }
+    connection.check_machine_names(&jobs)?;
     connection.check_fit(&jobs)?;
     submitted(
         &connection

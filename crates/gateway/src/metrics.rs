@@ -100,6 +100,11 @@ fn add_nodes(metrics: &mut Metrics, nodes: &[NodeRecord]) {
     metrics.gauges("worker_cpus", "CPUs that the worker offers.", cpus);
 }
 
+/// The ID keeps the series of two nodes apart if one machine runs both in the same role.
 fn labels_of(node: &NodeRecord) -> String {
-    labels(&[("node", &node.full_name()), ("role", &node.role)])
+    labels(&[
+        ("node", &node.full_name()),
+        ("role", &node.role),
+        ("id", &node.node),
+    ])
 }

@@ -31,7 +31,7 @@ const USAGE: &[ApiField] = &[
 const NODE_ID: ApiField = required(
     "id",
     Text,
-    "Name or UUID of the node; the worker of another account is OWNER%2FNAME",
+    "UUID of the node, or the name of a machine for its worker; the worker of another account is OWNER%2FNAME",
 );
 const JOB_ID: ApiField = required(
     "id",

@@ -1,10 +1,21 @@
-//! Finds the node that a user means by a name or a uuid.
+//! Finds the machine or the node that a user means by a name or a uuid.
 
-use wire::AccountId;
 use wire::record::NodeRecord;
+use wire::{AccountId, Role};
 
-/// Returns the nodes that the name or uuid `word` refers to when `user` selects a single node. More
-/// than one means that it is ambiguous.
+/// Why a word selects no node.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum NodeSelectionError {
+    #[error("no machine or node '{0}'")]
+    Unknown(String),
+    #[error("no machine '{0}': name another account's worker as OWNER/{0}")]
+    OwnerMissing(String),
+    #[error("the IDs of {count} nodes begin with '{prefix}': give more of the ID")]
+    Ambiguous { prefix: String, count: usize },
+}
+
+/// Returns the nodes of the machine that `user` calls `word`, or the one node whose uuid begins
+/// with `word`. The result is never empty.
 ///
 /// A worker also chooses its own uuid. So names take precedence over uuid prefixes, and a uuid
 /// prefix never selects a worker of another account.
@@ -12,27 +23,53 @@ pub fn select_nodes<'a>(
     nodes: &'a [NodeRecord],
     word: &str,
     user: AccountId,
-) -> Vec<&'a NodeRecord> {
-    let rules: [&dyn Fn(&NodeRecord) -> bool; 4] = [
-        &|node| node.node.to_string() == word,
-        &|node| node.full_name() == word,
-        &|node| node.node_name().matches(word, user),
-        &|node| node.node_name().is_local_to(user) && node.node.to_string().starts_with(word),
-    ];
-
-    for rule in rules {
-        let found: Vec<&NodeRecord> = nodes.iter().filter(|node| rule(node)).collect();
-        if !found.is_empty() {
-            return found;
-        }
+) -> Result<Vec<&'a NodeRecord>, NodeSelectionError> {
+    if let Some(node) = nodes.iter().find(|node| node.node.to_string() == word) {
+        return Ok(vec![node]);
     }
-    Vec::new()
+
+    let machine = nodes_named(nodes, word, user);
+    if !machine.is_empty() {
+        return Ok(machine);
+    }
+
+    let found: Vec<&NodeRecord> = nodes
+        .iter()
+        .filter(|node| node.node_name().is_local_to(user))
+        .filter(|node| node.node.to_string().starts_with(word))
+        .collect();
+    match found.len() {
+        1 => Ok(found),
+        0 if nodes.iter().any(|node| node.name == word) => {
+            Err(NodeSelectionError::OwnerMissing(word.to_owned()))
+        }
+        0 => Err(NodeSelectionError::Unknown(word.to_owned())),
+        count => Err(NodeSelectionError::Ambiguous {
+            prefix: word.to_owned(),
+            count,
+        }),
+    }
+}
+
+/// Returns the nodes with this name. If both the cluster and `user` have a worker there, the name
+/// means the cluster's, unless that does not serve `user`.
+fn nodes_named<'a>(nodes: &'a [NodeRecord], word: &str, user: AccountId) -> Vec<&'a NodeRecord> {
+    let mut named: Vec<&NodeRecord> = nodes
+        .iter()
+        .filter(|node| node.node_name().matches(word, user))
+        .collect();
+
+    let rank = |worker: &NodeRecord| (worker.serves(user), worker.node_name().owner.is_first());
+    let workers = named.iter().filter(|node| node.role == Role::Worker);
+    let best = workers.map(|worker| rank(worker)).max();
+    named.retain(|node| node.role != Role::Worker || Some(rank(node)) == best);
+    named
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use wire::{NodeId, Role};
+    use wire::NodeId;
 
     fn account(name: &str) -> AccountId {
         AccountId::from_display(name).expect("a valid name")
@@ -47,7 +84,7 @@ mod tests {
     }
 
     fn selected(nodes: &[NodeRecord], word: &str, user: &str) -> Vec<String> {
-        let found = select_nodes(nodes, word, account(user));
+        let found = select_nodes(nodes, word, account(user)).unwrap_or_default();
         found.into_iter().map(NodeRecord::full_name).collect()
     }
 
@@ -66,6 +103,30 @@ mod tests {
             assert_eq!(selected(&nodes, "w1", user), ["w1"]);
             assert_eq!(selected(&nodes, "operator/w1", user), ["w1"]);
         }
+    }
+
+    #[test]
+    fn a_name_selects_the_server_of_a_machine_and_the_worker_that_serves_the_user() {
+        let master = NodeRecord {
+            role: Role::Master,
+            ..a_worker(1, "operator", "h2")
+        };
+        let personal = NodeRecord {
+            account: Some(AccountId::First),
+            ..a_worker(2, "operator", "h2")
+        };
+        let nodes = [master, personal, a_worker(3, "bob", "h2")];
+
+        assert_eq!(selected(&nodes, "h2", "operator"), ["h2", "h2"]);
+        assert_eq!(selected(&nodes, "h2", "bob"), ["h2", "bob/h2"]);
+        assert_eq!(selected(&nodes, "bob/h2", "operator"), ["bob/h2"]);
+        assert_eq!(selected(&nodes, "0101", "operator"), ["h2"]);
+
+        let ambiguous = NodeSelectionError::Ambiguous {
+            prefix: "0".into(),
+            count: 2,
+        };
+        assert_eq!(select_nodes(&nodes, "0", AccountId::First), Err(ambiguous));
     }
 
     #[test]

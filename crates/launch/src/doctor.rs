@@ -4,6 +4,7 @@
 mod findings;
 mod probe;
 mod self_test;
+mod up_machines;
 mod workers;
 
 use client::{ClientError, Cluster, Connection};
@@ -13,6 +14,7 @@ use wire::record::{DiskState, NodeRecord};
 use probe::ClusterProbe;
 
 pub use findings::{Finding, Severity};
+pub use up_machines::{UpMachine, UpMachines};
 pub use workers::WorkerFindings;
 
 /// The result of examining a cluster.
@@ -27,8 +29,13 @@ pub struct Diagnosis {
 
 impl Diagnosis {
     /// Examines the masters and, if they have a leader, the workers.
-    pub fn of(connection: &mut Connection) -> Result<Self, ClientError> {
-        let probe = ClusterProbe::take(connection.cluster());
+    pub fn of(connection: &mut Connection, up: Option<UpMachines>) -> Result<Self, ClientError> {
+        let mut probe = ClusterProbe::take(connection.cluster(), up.clone());
+        // ssh may need a password. If it fails, the findings show its error.
+        if probe.leader.is_none() && connection.cluster().via.connect().unwrap_or(false) {
+            probe = ClusterProbe::take(connection.cluster(), up);
+        }
+
         let mut findings = findings::of(&probe);
         let mut workers = WorkerFindings::default();
 
@@ -58,8 +65,8 @@ impl Diagnosis {
 }
 
 /// Returns the problems that the individual masters report. It needs no leader.
-pub fn problems_of_masters(cluster: &Cluster) -> Vec<Finding> {
-    let mut findings = findings::of(&ClusterProbe::take(cluster));
+pub fn problems_of_masters(cluster: &Cluster, up: Option<UpMachines>) -> Vec<Finding> {
+    let mut findings = findings::of(&ClusterProbe::take(cluster, up));
     findings.retain(|finding| finding.severity == Severity::Problem);
     findings
 }

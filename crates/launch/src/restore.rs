@@ -1,6 +1,7 @@
 //! Restores a cluster from a backup or from the files of a master.
 
 pub mod master_dir;
+mod up_server;
 
 use std::fs::{self, File};
 use std::io::BufReader;
@@ -20,9 +21,11 @@ use node::{Certificate, Clock};
 use wire::record::AdmittedKey;
 use wire::{NodeId, Role};
 
-use crate::server::{ServerDir, node_name};
+use crate::layout::LOOPBACK;
+use crate::server::ServerDir;
 use crate::{backup, layout};
 use master_dir::{endpoints_of, invalid, load_master, master_in, no_master};
+use up_server::UpServer;
 
 /// The settings of a master that do not depend on its machine.
 const CARRIED_OVER: [&str; 6] = [
@@ -75,6 +78,13 @@ pub struct Restored {
     pub operator: PathBuf,
     /// The directory with the data that was replaced.
     pub replaced: Option<PathBuf>,
+}
+
+impl Restored {
+    /// True if `zg up` starts the restored master.
+    pub fn is_of_up(&self) -> bool {
+        UpServer::has_master(&self.settings)
+    }
 }
 
 fn restore_failure(error: RestoreError) -> Failure {
@@ -130,16 +140,36 @@ impl Restore {
                 .hint("Use an older backup, or the data directory of a master"));
         }
 
-        let dir = self.dir.clone().unwrap_or_else(|| default_dir("server"));
+        let up_server = match self.dir {
+            Some(_) => None,
+            None => UpServer::of_backup(&backup, &state)?,
+        };
+        let dir = match &up_server {
+            Some(server) => server.dir.clone(),
+            None => self.dir.clone().unwrap_or_else(|| default_dir("server")),
+        };
+
         let used = UsedNumbers::of(&state, header.term);
         let saved = SavedState {
             state,
             used,
             is_of_other_build: header.writer != *own_build(),
         };
-        match master_in(&dir) {
-            Some(settings) => self.in_place(&settings, Some(saved)),
-            None => self.as_new_server(&dir, &backup, saved),
+        match (master_in(&dir), up_server) {
+            (Some(settings), _) => self.in_place(&settings, Some(saved)),
+            (None, Some(server)) => {
+                server.reopen()?;
+                let old = saved.state.nodes.get(&backup.node);
+                let was_on_loopback = old.is_some_and(|old| node::is_loopback(&old.endpoint));
+                let address = self
+                    .address
+                    .as_deref()
+                    .or(was_on_loopback.then_some(LOOPBACK));
+                as_new_server(&dir, &server.machine, address, &backup, saved)
+            }
+            (None, None) => {
+                as_new_server(&dir, &host_name(), self.address.as_deref(), &backup, saved)
+            }
         }
     }
 
@@ -210,73 +240,60 @@ impl Restore {
             replaced,
         })
     }
-
-    /// Creates a server whose master has the identity from the backup. Its other processes are new.
-    fn as_new_server(
-        &self,
-        dir: &Path,
-        backup: &Backup,
-        saved: SavedState,
-    ) -> Result<Restored, Failure> {
-        let dir = layout::open_kept(dir)?;
-        if dir.join("cluster.toml").exists() {
-            return Err(no_master(&dir).hint(
-                "Name one master with --dir, such as DIR/master1 of zg dev, or a new directory",
-            ));
-        }
-
-        let lock = layout::lock(&dir)?;
-        let own = ProcessDir(dir.join("master"));
-        let certificate = Certificate::from_secret(backup.secret_key.0);
-        own.write_certificate(
-            &certificate
-                .with("role", Role::Master)
-                .with("node", backup.node)
-                .with("name", &backup.name),
-        )?;
-
-        // The state is written before the settings: without the state, the master would create an
-        // empty cluster.
-        let seen = saved.used;
-        let (state, term) = saved.revive(backup.node, new_operator(&dir)?, seen);
-        let master = StoppedMaster::open(&own.0).map_err(restore_failure)?;
-        master
-            .replace(backup.node, &state, term)
-            .map_err(|error| Failure::io(&own.0, &error))?;
-        drop(lock);
-
-        let old_port = state
-            .nodes
-            .get(&backup.node)
-            .and_then(|old| old.endpoint.rsplit_once(':')?.1.parse().ok());
-        ServerDir(dir.clone()).lay_out(
-            |role| free_name(&state, role),
-            self.address.as_deref(),
-            old_port,
-            Some(backup.receipt_key),
-        )?;
-
-        let new = fs::read_to_string(own.settings())
-            .map_err(|error| Failure::io(&own.settings(), &error))?;
-        own.write(
-            SETTINGS,
-            &carry_over(&new, &backup.settings, &CARRIED_OVER).map_err(invalid)?,
-        )?;
-        Ok(Restored {
-            state,
-            settings: own.settings(),
-            operator: dir,
-            replaced: None,
-        })
-    }
 }
 
-/// A name for a new node on this machine that no node of the cluster has.
-fn free_name(state: &State, role: Role) -> String {
-    let first = node_name(&host_name(), role);
-    let numbered = (2..).map(|number| format!("{first}{number}"));
-    std::iter::once(first.clone())
-        .chain(numbered)
-        .find(|name| state.nodes.values().all(|node| node.full_name() != *name))
-        .expect("there are enough numbers")
+/// Creates a server whose master has the identity from the backup. Its other processes are new,
+/// unless they have a directory already.
+fn as_new_server(
+    dir: &Path,
+    machine: &str,
+    address: Option<&str>,
+    backup: &Backup,
+    saved: SavedState,
+) -> Result<Restored, Failure> {
+    let dir = layout::open_kept(dir)?;
+    if dir.join("cluster.toml").exists() {
+        return Err(no_master(&dir).hint(
+            "Name one master with --dir, such as DIR/master1 of zg dev, or a new directory",
+        ));
+    }
+
+    let lock = layout::lock(&dir)?;
+    let own = ProcessDir(dir.join("master"));
+    let certificate = Certificate::from_secret(backup.secret_key.0);
+    own.write_certificate(
+        &certificate
+            .with("role", Role::Master)
+            .with("node", backup.node)
+            .with("name", machine),
+    )?;
+
+    // The state is written before the settings: without the state, the master would create an
+    // empty cluster.
+    let seen = saved.used;
+    let (state, term) = saved.revive(backup.node, new_operator(&dir)?, seen);
+    let master = StoppedMaster::open(&own.0).map_err(restore_failure)?;
+    master
+        .replace(backup.node, &state, term)
+        .map_err(|error| Failure::io(&own.0, &error))?;
+    drop(lock);
+
+    let old_port = state
+        .nodes
+        .get(&backup.node)
+        .and_then(|old| old.endpoint.rsplit_once(':')?.1.parse().ok());
+    ServerDir(dir.clone()).lay_out(machine, address, old_port, Some(backup.receipt_key))?;
+
+    let new =
+        fs::read_to_string(own.settings()).map_err(|error| Failure::io(&own.settings(), &error))?;
+    own.write(
+        SETTINGS,
+        &carry_over(&new, &backup.settings, &CARRIED_OVER).map_err(invalid)?,
+    )?;
+    Ok(Restored {
+        state,
+        settings: own.settings(),
+        operator: dir,
+        replaced: None,
+    })
 }

@@ -23,7 +23,6 @@ use crate::ready::{self, PROBE_INTERVAL};
 use crate::supervisor::{Event, Signals, Supervised, Supervisor};
 use crate::unit::SystemdUnit;
 
-pub(crate) use directory::node_name;
 pub use directory::{SERVER_ROLES, ServerDir};
 
 /// Pause between two checks whether the master has switched to another build.
@@ -139,7 +138,7 @@ impl ServerStart {
                 Event::Ready => on_ready(),
                 Event::Late => node::log::print(tracing::Level::WARN, LATE),
                 Event::Tick => follow_master(master.as_deref(), &mut build, &mut supervisor),
-                Event::AllRemoved => return Ok(EXIT_CODE_REMOVED),
+                Event::AllEnded => return Ok(EXIT_CODE_REMOVED),
                 Event::StopRequested => return Ok(0),
             }
         }

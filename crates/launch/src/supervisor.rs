@@ -1,4 +1,4 @@
-//! Starts, restarts and stops the processes of `zg dev` or of a server.
+//! Starts, restarts and stops the processes of `zg dev`, of a server, or of a detached worker.
 //!
 //! The caller loops over `Supervisor::next_event`, and decides what each event means for its
 //! command. A process that exits is reported and restarted, unless it was removed from the cluster.
@@ -38,6 +38,8 @@ const FAILED_STARTS_MAX: u32 = 3;
 /// Time between SIGTERM and SIGKILL. A worker gives its programs up to 20 s, and then stores their
 /// partial outputs.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time between SIGTERM and SIGKILL in a systemd unit.
+pub(crate) const UNIT_STOP_TIMEOUT: Duration = Duration::from_secs(120);
 const STOP_ORDER: [&[Role]; 4] = [
     &[Role::Gateway, Role::Worker],
     &[Role::LoadBalancer],
@@ -68,8 +70,9 @@ pub enum Event {
     Ready,
     /// The cluster is not ready after `READY_TIMEOUT`. It is reported once.
     Late,
-    /// All nodes were removed from the cluster. It is reported once.
-    AllRemoved,
+    /// No node will be restarted: all were removed from the cluster, or were stopped under
+    /// `act_as_unit`. It is reported once.
+    AllEnded,
     /// A stop signal has arrived. The processes run until the supervisor is dropped.
     StopRequested,
     /// Time has passed, or a process has exited.
@@ -86,12 +89,38 @@ pub struct Supervisor<'a> {
     /// The name of the supervising command, for messages.
     command: &'static str,
     processes: Vec<NodeProcess>,
-    /// The binary for all roles except masters, which choose their own. `None` means the running
-    /// binary.
-    program: Option<KeptProgram>,
+    /// The binary for all roles except masters, which choose their own.
+    program: Program,
     /// Set from the start of the processes until the cluster is ready.
     startup: Option<Startup>,
-    has_reported_removal: bool,
+    has_reported_end: bool,
+}
+
+enum Program {
+    /// The supervisor's own binary.
+    Running,
+    Kept(KeptProgram),
+    /// The binary that is at this path when a process starts. See `Supervisor::act_as_unit`.
+    OfUnit(PathBuf),
+}
+
+impl Program {
+    /// The command that runs a role, without its arguments.
+    fn command(&self, role: Role) -> Command {
+        match self {
+            Self::OfUnit(path) => {
+                let mut command = Command::new(path);
+                command.arg(role.word());
+                command
+            }
+            Self::Kept(kept) if role != Role::Master => kept.command(role),
+            Self::Kept(_) | Self::Running => {
+                let mut command = Command::new(node::program::RUNNING);
+                command.arg0(format!("zg-{role}"));
+                command
+            }
+        }
+    }
 }
 
 /// The wait for a cluster to become ready.
@@ -118,9 +147,15 @@ struct NodeProcess {
 }
 
 enum ProcessState {
-    Running { child: Child, since: Instant },
-    Ended { start_at: Instant },
-    Removed,
+    Running {
+        child: Child,
+        since: Instant,
+    },
+    Ended {
+        start_at: Instant,
+    },
+    /// The process is not restarted.
+    Over,
 }
 
 impl<'a> Supervisor<'a> {
@@ -148,10 +183,20 @@ impl<'a> Supervisor<'a> {
             signals,
             command,
             processes: plans.into_iter().map(process).collect(),
-            program: None,
+            program: Program::Running,
             startup: None,
-            has_reported_removal: false,
+            has_reported_end: false,
         }
+    }
+
+    /// Makes the supervisor stand in for a systemd unit. Each start then uses the program that is
+    /// installed at that time, and a process that exits successfully is not restarted.
+    pub fn act_as_unit(&mut self) {
+        self.program = Program::OfUnit(node::program::installed_path());
+    }
+
+    fn is_unit(&self) -> bool {
+        matches!(self.program, Program::OfUnit(_))
     }
 
     /// Starts all processes, and begins to check `cluster` with `probe`. With `needs_all`, a
@@ -164,7 +209,7 @@ impl<'a> Supervisor<'a> {
     ) -> Result<(), Failure> {
         let now = self.clock.now();
         for process in &mut self.processes {
-            process.start(self.program.as_ref(), now)?;
+            process.start(&self.program, now)?;
         }
 
         self.startup = Some(Startup {
@@ -180,9 +225,9 @@ impl<'a> Supervisor<'a> {
     pub fn next_event(&mut self, pause_max: Duration) -> Result<Event, Failure> {
         self.restart_ended()?;
 
-        if !self.has_reported_removal && self.are_all_removed() {
-            self.has_reported_removal = true;
-            return Ok(Event::AllRemoved);
+        if !self.has_reported_end && self.are_all_over() {
+            self.has_reported_end = true;
+            return Ok(Event::AllEnded);
         }
         if let Some(event) = self.check_startup()? {
             return Ok(event);
@@ -210,7 +255,7 @@ impl<'a> Supervisor<'a> {
             return Ok(None);
         };
 
-        let members = nodes_among(&self.processes).filter(|process| !process.is_removed());
+        let members = nodes_among(&self.processes).filter(|process| !process.is_over());
         let expected: Vec<NodeId> = members.filter_map(|process| process.node).collect();
         let is_ready = match &mut startup.connection {
             Some(connection) => (startup.probe)(connection, &expected)?,
@@ -228,14 +273,15 @@ impl<'a> Supervisor<'a> {
             .map(|_| Event::Late))
     }
 
-    fn are_all_removed(&self) -> bool {
+    fn are_all_over(&self) -> bool {
         let mut nodes = nodes_among(&self.processes).peekable();
-        nodes.peek().is_some() && nodes.all(NodeProcess::is_removed)
+        nodes.peek().is_some() && nodes.all(NodeProcess::is_over)
     }
 
     /// Reports processes that have ended, and restarts them after a pause.
     fn restart_ended(&mut self) -> Result<(), Failure> {
         let is_starting = self.startup.as_ref().is_some_and(|it| it.needs_all);
+        let is_unit = self.is_unit();
         let now = self.clock.now();
         for process in &mut self.processes {
             let ended = match &mut process.state {
@@ -246,14 +292,20 @@ impl<'a> Supervisor<'a> {
                     status.map(|status| (status, now.since(*since)))
                 }
                 ProcessState::Ended { start_at } if *start_at <= now => {
-                    process.start(self.program.as_ref(), now)?;
+                    process.start(&self.program, now)?;
                     None
                 }
-                ProcessState::Ended { .. } | ProcessState::Removed => None,
+                ProcessState::Ended { .. } | ProcessState::Over => None,
             };
-            if let Some((status, lived)) = ended {
-                let report = process.on_ended(status, lived, now, is_starting)?;
-                node::log::print(Level::WARN, &format!("{}: {report}", self.command));
+            match ended {
+                Some((status, _)) if is_unit && status.success() => {
+                    process.state = ProcessState::Over;
+                }
+                Some((status, lived)) => {
+                    let report = process.on_ended(status, lived, now, is_starting)?;
+                    node::log::print(Level::WARN, &format!("{}: {report}", self.command));
+                }
+                None => {}
             }
         }
         Ok(())
@@ -267,7 +319,7 @@ impl<'a> Supervisor<'a> {
             .iter()
             .filter_map(|process| match process.state {
                 ProcessState::Ended { start_at } => Some(start_at.since(now)),
-                ProcessState::Running { .. } | ProcessState::Removed => None,
+                ProcessState::Running { .. } | ProcessState::Over => None,
             });
         waits.min()
     }
@@ -284,17 +336,17 @@ impl<'a> Supervisor<'a> {
         format!("Last lines of the logs:{}", lines.collect::<String>())
     }
 
-    /// Switches all roles except masters to another binary. Running processes are stopped, and
-    /// `next_event` starts them again.
+    /// Switches all roles except masters to a kept binary, or back to the running one. Running
+    /// processes are stopped, and `next_event` starts them again.
     pub fn use_program(&mut self, program: Option<KeptProgram>) {
-        self.program = program;
+        self.program = program.map_or(Program::Running, Program::Kept);
         self.stop_waves(&STOP_ORDER[..STOP_ORDER.len() - 1]);
         for process in self
             .processes
             .iter_mut()
             .filter(|process| process.plan.role != Role::Master)
         {
-            if !process.is_removed() {
+            if !process.is_over() {
                 process.state = ProcessState::Ended {
                     start_at: Instant(0),
                 };
@@ -303,6 +355,12 @@ impl<'a> Supervisor<'a> {
     }
 
     fn stop_waves(&mut self, waves: &[&[Role]]) {
+        let timeout = if self.is_unit() {
+            UNIT_STOP_TIMEOUT
+        } else {
+            STOP_TIMEOUT
+        };
+
         for wave in waves {
             let mut children: Vec<&mut Child> = Vec::new();
             for process in self
@@ -314,7 +372,7 @@ impl<'a> Supervisor<'a> {
                     children.push(child);
                 }
             }
-            stop_children(children, &self.clock, self.signals);
+            stop_children(children, timeout, &self.clock, self.signals);
         }
     }
 }
@@ -337,11 +395,11 @@ fn nodes_among(processes: &[NodeProcess]) -> impl Iterator<Item = &NodeProcess> 
 }
 
 impl NodeProcess {
-    fn is_removed(&self) -> bool {
-        matches!(self.state, ProcessState::Removed)
+    fn is_over(&self) -> bool {
+        matches!(self.state, ProcessState::Over)
     }
 
-    fn start(&mut self, kept: Option<&KeptProgram>, now: Instant) -> Result<(), Failure> {
+    fn start(&mut self, program: &Program, now: Instant) -> Result<(), Failure> {
         let failed = |what: &str, error: io::Error| {
             Failure::new(
                 ErrorCode::System,
@@ -349,12 +407,7 @@ impl NodeProcess {
             )
         };
 
-        let kept = kept.filter(|_| self.plan.role != Role::Master);
-        let mut command = kept.map_or_else(
-            || Command::new(node::program::RUNNING),
-            |kept| kept.command(self.plan.role),
-        );
-        command.arg0(format!("zg-{}", self.plan.role));
+        let mut command = program.command(self.plan.role);
         command
             .arg(self.plan.dir.settings())
             .current_dir(self.plan.dir.0.parent().unwrap_or(Path::new("/")));
@@ -420,7 +473,7 @@ impl NodeProcess {
         }
 
         if status.code() == Some(EXIT_CODE_REMOVED.into()) {
-            self.state = ProcessState::Removed;
+            self.state = ProcessState::Over;
             return Ok(format!(
                 "{report}\n{name} was removed from the cluster, so it is not restarted"
             ));
@@ -448,12 +501,17 @@ impl NodeProcess {
 
 /// Sends SIGTERM, and SIGKILL after a timeout or a second Ctrl-C. Returns when all processes have
 /// ended.
-fn stop_children(mut children: Vec<&mut Child>, clock: &Clock, signals: &Signals) {
+fn stop_children(
+    mut children: Vec<&mut Child>,
+    timeout: Duration,
+    clock: &Clock,
+    signals: &Signals,
+) {
     for child in &children {
         // The child has not been waited for, so its process ID cannot have been reused.
         let _ = kill_process(Pid::from_child(child), Signal::TERM);
     }
-    let kill_at = clock.now() + STOP_TIMEOUT;
+    let kill_at = clock.now() + timeout;
     let mut is_urgent = false;
     loop {
         children.retain_mut(|child| matches!(child.try_wait(), Ok(None)));

@@ -3,38 +3,52 @@
 //!
 //! Each run compares what is installed on the machines with the cluster's list of nodes, and adds
 //! whatever is missing. It can therefore be interrupted and repeated at any point. `login` creates
-//! or finds the cluster, `servers` and `workers` add its nodes, and `agent` acts on each machine.
+//! or finds the cluster, `connectivity` chooses its servers, `servers` and `workers` add its nodes,
+//! `upgrade` makes them run this program, and `agent` acts on each machine.
 
 pub mod agent;
 mod background;
+mod connectivity;
 pub mod down;
+pub mod drain;
 pub mod error;
 pub mod host;
 mod login;
 mod order;
+mod ownership;
+mod ports;
 pub mod record;
+pub mod remove;
+mod resize;
 mod servers;
+pub mod share;
+mod upgrade;
 mod workers;
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use client::Connection;
 use client::cluster::known::KnownClusters;
-use client::cluster::up_command;
+use client::cluster::{LOCAL_NAME, Owner, UP_FILE, up_command};
 use client::escape::quoted;
 use client::report::Failure;
-use terminal::output::Output;
+use client::{Cluster, Connection};
+use terminal::output::{Output, eprint};
 use wire::{Duration, ErrorCode, Role};
 
+pub use background::supervise_worker;
+
+use connectivity::Connectivity;
 use error::HostError;
 use host::{Host, Program, RunAs};
 use record::{ListedMachine, UpRecord};
+use share::ShareChange;
 
 /// Interval between two queries to the masters while nodes start or stop.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// What a run of `zg up` adds to the cluster.
+#[derive(Default)]
 pub struct UpOptions {
     /// The ssh destinations of machines.
     pub destinations: Vec<String>,
@@ -42,6 +56,10 @@ pub struct UpOptions {
     pub has_root_workers: bool,
     /// The directory below which new servers keep their data.
     pub server_dir: Option<PathBuf>,
+    /// The number of servers, which this run must reach.
+    pub servers: Option<usize>,
+    /// The change of the share of these machines.
+    pub share: ShareChange,
 }
 
 /// One run of `zg up`. Its steps are `prepare`, `log_in`, `add_nodes` and `finish`.
@@ -52,12 +70,42 @@ pub struct UpRun<'a> {
     dir: PathBuf,
     /// `--dir`, of this run or of an earlier one.
     server_dir: Option<PathBuf>,
+    /// `--servers` of this run.
+    required_servers: Option<usize>,
+    /// The names of the machines on the command line.
+    named: Vec<String>,
+    /// The connectivity test, once it was needed.
+    connectivity: Option<Connectivity>,
     record: UpRecord,
     hosts: Vec<Host>,
     lock: File,
 }
 
 impl UpOptions {
+    /// Refuses options that do not apply to this cluster.
+    fn check(&self, dir: &Path, record: &UpRecord) -> Result<(), Failure> {
+        let is_local = record.is_local() || dir.ends_with(LOCAL_NAME);
+        if is_local && !self.destinations.is_empty() {
+            let message = "the cluster on this computer cannot have other machines";
+            return Err(Failure::usage(message).hint("For a new cluster, leave out --cluster"));
+        }
+
+        if record.cluster_owner == Owner::Other {
+            if self.servers.is_some() || self.server_dir.is_some() {
+                let message =
+                    "you can add only workers to this cluster, so --servers and --dir do not apply";
+                return Err(
+                    Failure::usage(message).hint("For a cluster of your own, add: --cluster NAME")
+                );
+            }
+            if self.destinations.is_empty() && record.machines.is_empty() {
+                return Err(Failure::usage("you have no workers in this cluster")
+                    .hint(format!("To add some: {}. For a separate cluster on this computer: zg up --cluster {LOCAL_NAME}", up_command(dir, "up HOST"))));
+            }
+        }
+        Ok(())
+    }
+
     /// The machines in the record, followed by the new ones.
     fn machines(&self, dir: &Path, record: &UpRecord) -> Result<Vec<ListedMachine>, Failure> {
         let mut machines = record.machines.clone();
@@ -77,10 +125,20 @@ impl UpOptions {
             }
         }
         for machine in &mut machines {
-            let is_meant = named.is_empty() || named.iter().any(|new| new.name == machine.name);
-            machine.has_root_worker |= self.has_root_workers && is_meant;
+            if self.applies_to(machine) {
+                machine.has_root_worker |= self.has_root_workers;
+                if machine.is_untried {
+                    machine.share = self.share.apply(machine.share);
+                }
+            }
         }
         Ok(machines)
+    }
+
+    /// The options apply to the named machines, or to all if none is named.
+    fn applies_to(&self, machine: &ListedMachine) -> bool {
+        let mut named = self.destinations.iter().map(|it| ListedMachine::at(it));
+        self.destinations.is_empty() || named.any(|named| named.name == machine.name)
     }
 }
 
@@ -104,8 +162,15 @@ impl<'a> UpRun<'a> {
     /// Locks the cluster directory `dir`, and installs the program on all machines.
     pub fn prepare(dir: &Path, options: UpOptions, output: &'a Output) -> Result<Self, Failure> {
         let mut record = UpRecord::load_or_begin(dir)?;
+        options.check(dir, &record)?;
         record.save(dir)?;
         let lock = lock(dir)?;
+
+        let named = options.destinations.iter();
+        let named: Vec<String> = named.map(|it| ListedMachine::at(it).name).collect();
+        // A removed machine joins as a new one. If its old files cannot be deleted, it is not
+        // reachable, which is reported below.
+        down::erase_removed(dir, &mut record, &named)?;
 
         // An interrupted run may leave files on machines, so they are listed first.
         let machines = options.machines(dir, &record)?;
@@ -117,16 +182,24 @@ impl<'a> UpRun<'a> {
         }
         record.save(dir)?;
 
-        let server_dir = options.server_dir.or(record.dir.clone());
+        let server_dir = options.server_dir.clone().or(record.dir.clone());
         let host = |listed| Host::new(listed, &record.cluster, server_dir.clone());
         let mut run = Self {
             output,
             hosts: machines.into_iter().map(host).collect(),
             dir: dir.to_owned(),
             server_dir,
+            required_servers: options.servers,
+            named,
+            connectivity: None,
             record,
             lock,
         };
+        for host in &mut run.hosts {
+            if options.applies_to(&host.listed) {
+                host.share_change = options.share;
+            }
+        }
         run.install_program()?;
         Ok(run)
     }
@@ -175,6 +248,7 @@ impl<'a> UpRun<'a> {
             if host.is_foreign() || host.listed.is_untried && !host.is_installed {
                 self.record.take_machine(host.name());
             } else if host.is_installed {
+                self.record.removed.retain(|it| it.name != host.name());
                 let earlier = self
                     .record
                     .machines
@@ -198,48 +272,75 @@ impl<'a> UpRun<'a> {
         self.record.save(&self.dir)
     }
 
-    /// Adds the missing servers and workers. Returns a connection that reaches all servers.
+    /// Adds the missing servers and workers, and upgrades the others. Returns a connection that
+    /// reaches all servers.
     pub fn add_nodes(&mut self, mut connection: Connection) -> Result<Connection, Failure> {
-        self.complete_servers(&mut connection)?;
-        let mut connection = self.reconnect(connection)?;
+        // A server of this build cannot join before the upgrade, but stopped workers can start.
+        let is_owner = self.record.cluster_owner == Owner::Me;
+        let mut upgraded = Ok(());
+        if is_owner {
+            upgraded = self.upgrade_servers(&mut connection);
+        }
+        if is_owner && upgraded.is_ok() {
+            let completed = self.complete_servers(&mut connection);
+            self.save_route()?;
+            completed?;
+            connection = Connection::open(Cluster::load(&self.dir)?)?;
+        }
 
         let completed = self.complete_workers(&mut connection);
         self.save()?;
-        completed.map(|()| connection)
+        completed?;
+
+        self.undrain_named(&mut connection)?;
+        self.restart_workers(&mut connection, upgraded.is_ok())?;
+        upgraded.map(|()| connection)
     }
 
-    /// The machines of this run, each with its failure, if it has one.
-    pub fn hosts(&self) -> &[Host] {
-        &self.hosts
+    /// Prints why machines have failed, to standard error.
+    pub fn print_failures(&self) {
+        for host in &self.hosts {
+            if let Some(error) = &host.failure {
+                eprint(&error.line(host.name()));
+            }
+        }
     }
 
     /// Ends the run, whether it has succeeded or not, and returns its machines.
     pub fn finish(mut self) -> Result<Vec<Host>, Failure> {
-        self.withdraw_unless_logged_in()?;
+        self.withdraw_unused()?;
         drop(self.lock);
 
         // Nothing was created, so nothing has to be recorded.
-        if self.record.machines.is_empty() && !self.dir.join("cluster.toml").exists() {
-            remove_cluster_dir(&self.dir)?;
+        if self.record.machines.is_empty() && self.record.removed.is_empty() {
+            if !self.dir.join("cluster.toml").exists() {
+                remove_cluster_dir(&self.dir)?;
+            } else if self.record.cluster_owner == Owner::Other {
+                remove_record(&self.dir)?;
+            }
         }
         Ok(self.hosts)
     }
 
-    /// If a run has neither created nor found a cluster, removes the program from the machines that
-    /// have nothing else installed. The next run would otherwise add those machines.
-    fn withdraw_unless_logged_in(&mut self) -> Result<(), Failure> {
-        if self.record.initial_master.is_some() || self.dir.join("cluster.toml").exists() {
-            return Ok(());
-        }
-
+    /// Removes the program from the new machines that have got neither a server nor a worker. The
+    /// next run would otherwise try them again.
+    fn withdraw_unused(&mut self) -> Result<(), Failure> {
+        let is_logged_in = self.dir.join("cluster.toml").exists();
         for host in self.hosts.iter_mut().filter(|host| host.is_installed) {
-            let is_empty = host.own.keys.is_empty() && !host.own.has_root_worker;
-            if is_empty && !host.own.identity.is_empty() && host.purge(RunAs::User).is_ok() {
+            let is_new = host.listed.is_untried || !is_logged_in;
+            let may_have_cluster = self.record.initial_master.as_deref() == Some(host.name());
+            if is_new && !may_have_cluster && host.is_empty() && host.purge_all().is_ok() {
                 self.record.take_machine(host.name());
             }
         }
         self.record.save(&self.dir)
     }
+}
+
+/// Deletes the list of machines, and keeps the login.
+fn remove_record(dir: &Path) -> Result<(), Failure> {
+    let path = dir.join(UP_FILE);
+    std::fs::remove_file(&path).map_err(|error| Failure::io(&path, &error))
 }
 
 /// Locks out any other `zg up` or `zg down` until the file is closed.

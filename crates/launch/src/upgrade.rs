@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use client::escape::printable;
 use client::report::Failure;
 use client::{ClientError, Connection};
+use master::shell::programs::own_build;
+use semver::Version;
 use wire::record::NodeRecord;
 use wire::{BuildName, Duration, ErrorCode, Role};
 
@@ -72,6 +74,11 @@ impl NextBuild {
             )
         }
     }
+}
+
+/// True if `version` is a later release than this program.
+pub fn is_newer_than_own(version: &str) -> bool {
+    Version::parse(version).ok() > Version::parse(own_build().release()).ok()
 }
 
 /// Describes the problem with each node's binary, if there is one.

@@ -47,7 +47,7 @@ pub use system::interfaces::interface_with;
 pub use system::{
     bell, channel, child, clock, disk, exhaustion, remove, signal, tcp_table, trial, users,
 };
-pub use transport::contacts::{load as saved_contacts, move_master};
+pub use transport::contacts::{introduce_masters, load as saved_contacts, move_master};
 pub use transport::context::AbortOnPanic;
 pub use transport::endpoint::{Bind, Endpoint, EndpointConfig};
 pub use transport::error::{EndpointError, Removed, SendError, StartAfresh, StartInstalled};

@@ -48,7 +48,7 @@ pub struct PlaceArguments {
     /// start]
     #[arg(long, value_name = "HOST", value_parser = crate::parse_host)]
     pub address: Option<String>,
-    /// Display name; used at the first start only [default: from the host name]
+    /// Name of this machine; used at the first start only [default: the host name]
     #[arg(long, value_parser = parse_name)]
     pub name: Option<String>,
 }

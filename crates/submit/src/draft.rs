@@ -363,6 +363,11 @@ impl<'a> DraftBuilder<'a> {
 
     /// Stores the files of the jobs, submits their imports, and returns the jobs.
     pub fn finish(mut self) -> Result<PreparedJobs, Failure> {
+        let jobs = &self.prepared.graph.jobs;
+        for warning in self.connection.check_machine_names(jobs)? {
+            self.notes.warn(&warning);
+        }
+
         self.upload()?;
         self.prepared.graph.resumed = resume::decide(
             self.connection,

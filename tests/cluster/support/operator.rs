@@ -69,6 +69,16 @@ impl Operator {
         })
     }
 
+    /// Returns the ID of the storage node of the machine `name`.
+    pub fn storage_of(&self, name: &str) -> String {
+        let nodes = self.nodes();
+        let storage = nodes
+            .iter()
+            .find(|node| node["name"] == name && node["role"] == "storage");
+        let id = storage.and_then(|node| node["id"].as_str());
+        id.expect("it has a storage node").to_owned()
+    }
+
     pub fn expect_up(&self, count: usize) {
         let is_up = |node: &&Value| node["state"] == "up" && node["is_learner"] == false;
         wait_until(&format!("{count} nodes are up"), || {

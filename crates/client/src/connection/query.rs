@@ -1,11 +1,12 @@
 //! Sends typed queries to the masters, and reads the cluster's nodes and status.
 
+use job::NodeSelectionError;
 use wire::capability_report::{CapabilityReport, NodeCapabilityReport};
 use wire::query::{
     GetStatus, ListCapabilityReports, ListInputCounts, ListNodes, ListQuery, TypedQuery,
 };
 use wire::record::{NodeInputs, NodeRecord, StatusRecord};
-use wire::{ErrorCode, MasterAddress, NodeId, ToClient};
+use wire::{ErrorCode, MasterAddress, NodeId, Role, ToClient};
 
 use crate::{ClientError, Connection};
 
@@ -52,24 +53,42 @@ impl Connection {
         }
     }
 
-    /// Finds a node by its name or its uuid, as `job::select_nodes` describes.
-    pub fn find_node(&mut self, word: &str) -> Result<NodeRecord, ClientError> {
+    /// Finds the nodes of a machine by its name, or one node by its uuid, as `job::select_nodes`
+    /// describes.
+    pub fn find_nodes(&mut self, word: &str) -> Result<Vec<NodeRecord>, ClientError> {
         let nodes = self.nodes()?;
-        let found = job::select_nodes(&nodes, word, self.own_account()?);
+        let found = job::select_nodes(&nodes, word, self.own_account()?).map_err(|error| {
+            let code = match error {
+                NodeSelectionError::Unknown(_) | NodeSelectionError::OwnerMissing(_) => {
+                    ErrorCode::NodeUnknown
+                }
+                NodeSelectionError::Ambiguous { .. } => ErrorCode::InvalidRequest,
+            };
+            let detail = error.to_string();
+            ClientError::Refused { code, detail }
+        })?;
+        Ok(found.into_iter().cloned().collect())
+    }
 
-        let (code, detail) = match found[..] {
-            [node] => return Ok(node.clone()),
-            [] if nodes.iter().any(|node| node.name == word) => (
-                ErrorCode::NodeUnknown,
-                format!("no node '{word}': name another account's worker as OWNER/{word}"),
-            ),
-            [] => (ErrorCode::NodeUnknown, format!("no node '{word}'")),
-            _ => (
-                ErrorCode::InvalidRequest,
-                format!("'{word}' matches {} nodes: use the ID of one", found.len()),
-            ),
+    /// Finds one node by its uuid or by the name of its machine. Of a machine with several nodes,
+    /// it is the node with this role.
+    pub fn find_node(&mut self, word: &str, role: Role) -> Result<NodeRecord, ClientError> {
+        let mut found = self.find_nodes(word)?;
+        if found.len() > 1 {
+            found.retain(|node| node.role == role);
+        }
+
+        let problem = match found.len() {
+            1 => return Ok(found.remove(0)),
+            0 => format!("no {role}"),
+            count => format!("{count} {role}s"),
         };
-        Err(ClientError::Refused { code, detail })
+        Err(ClientError::Refused {
+            code: ErrorCode::InvalidRequest,
+            detail: format!(
+                "{word} has {problem}: use the ID of a node from `zg node info {word}`"
+            ),
+        })
     }
 
     /// Returns all nodes. New masters are added to cluster.toml, so that the next command finds

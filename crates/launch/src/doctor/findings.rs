@@ -10,6 +10,7 @@ use wire::record::{DiskState, JobRecord, NodeRecord, StatusRecord};
 use wire::{NodeId, NodeState, Role, WallTime};
 
 use super::probe::ClusterProbe;
+use super::up_machines::UpMachines;
 use crate::upgrade::{self, NextBuild};
 
 /// Smallest difference between two clocks that is reported, in microseconds.
@@ -73,7 +74,7 @@ pub fn of(probe: &ClusterProbe) -> Vec<Finding> {
         probe
             .leader
             .iter()
-            .flat_map(|(status, nodes)| of_leader(status, nodes, &start_hint(probe))),
+            .flat_map(|(status, nodes)| of_leader(probe, status, nodes)),
     );
 
     // Each master knows only its own daily backups.
@@ -91,16 +92,21 @@ pub fn of(probe: &ClusterProbe) -> Vec<Finding> {
 }
 
 pub fn names<'a>(nodes: impl IntoIterator<Item = &'a NodeRecord>) -> String {
-    let names: Vec<String> = nodes.into_iter().map(NodeRecord::full_name).collect();
+    let names: BTreeSet<String> = nodes.into_iter().map(NodeRecord::full_name).collect();
+    shortened(names.iter().map(String::as_str))
+}
+
+fn shortened<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
+    let names = Vec::from_iter(names);
     match names.len().saturating_sub(NAMES_MAX) {
         0 => names.join(", "),
         more => format!("{} and {more} more", names[..NAMES_MAX].join(", ")),
     }
 }
 
-/// Suggests how to start a node that has stopped.
+/// Suggests how to start a node that has stopped, and that `zg up` does not start.
 fn start_hint(probe: &ClusterProbe) -> String {
-    match &probe.start_command {
+    match probe.start_command.as_ref().filter(|_| probe.up.is_none()) {
         Some(command) => format!("if the cluster or a machine has stopped: {command}"),
         None => {
             "start it on its machine. For the log of a service: journalctl -u 'ziggurat-*'".into()
@@ -134,6 +140,10 @@ fn majority(probe: &ClusterProbe) -> Vec<Finding> {
                 Finding::problem(what, next)
             })
         });
+        // One command starts all servers of `zg up`, so they need no advice of their own.
+        let are_of_up = probe.up.as_ref().is_some_and(|up| up.has_servers);
+        let silent = silent.filter(|finding| !are_of_up || finding.next != start_hint(probe));
+
         let next = format!("start the masters{how}. If their data is lost: zg restore BACKUP");
         return [Finding::problem("no master answers", next)]
             .into_iter()
@@ -172,7 +182,8 @@ fn majority(probe: &ClusterProbe) -> Vec<Finding> {
 
     let is_lost =
         |node: &NodeRecord| state_of(probe, node.node).is_none_or(|state| state == NodeState::Lost);
-    for dead in masters().filter(|node| !has_answered(probe, node.node) && is_lost(node)) {
+    let others = masters().filter(|node| !probe.is_of_up(node));
+    for dead in others.filter(|node| !has_answered(probe, node.node) && is_lost(node)) {
         let replace = if has_leader {
             format!(
                 ". If it will not come back: zg node remove-master {}",
@@ -253,7 +264,7 @@ fn disks(probe: &ClusterProbe) -> Vec<Finding> {
     let of_masters = probe.answers().map(|answer| {
         (
             answer.health.node,
-            (answer.health.name.clone(), answer.health.disk),
+            (format!("master {}", answer.health.name), answer.health.disk),
         )
     });
     let nodes = probe
@@ -262,7 +273,10 @@ fn disks(probe: &ClusterProbe) -> Vec<Finding> {
         .flat_map(|(_, nodes)| nodes)
         .filter(|node| node.state != NodeState::Lost);
     let all: BTreeMap<_, _> = nodes
-        .map(|node| (node.node, (node.full_name(), node.health.disk)))
+        .map(|node| {
+            let name = format!("{} {}", node.role, node.full_name());
+            (node.node, (name, node.health.disk))
+        })
         .chain(of_masters)
         .collect();
 
@@ -347,6 +361,9 @@ fn versions(probe: &ClusterProbe) -> Vec<Finding> {
         .leader
         .as_ref()
         .map_or(probe.listed(), |(_, nodes)| nodes);
+    let mut nodes = nodes.to_vec();
+    nodes.retain(|node| !probe.up.as_ref().is_some_and(|up| up.upgrades(node)));
+
     let others: BTreeSet<&str> = nodes
         .iter()
         .map(|node| &*node.version)
@@ -354,26 +371,61 @@ fn versions(probe: &ClusterProbe) -> Vec<Finding> {
         .collect();
     let finding = |version: &str| {
         let names = names(nodes.iter().filter(|node| node.version == version));
+        let next = if upgrade::is_newer_than_own(version) {
+            format!("install zg {version} on this machine")
+        } else {
+            "install one version, and see: zg node list".into()
+        };
         Finding::advice(
             format!("this is zg {VERSION}, but version {version} runs on {names}"),
-            "install one version, and see: zg node list",
+            next,
         )
     };
     others.into_iter().map(finding).collect()
 }
 
-fn of_leader(status: &StatusRecord, nodes: &[NodeRecord], start_hint: &str) -> Vec<Finding> {
-    let mut all = Vec::new();
+/// Reports all that `zg up` repairs as one finding.
+fn of_up(up: &UpMachines, status: &StatusRecord, nodes: &[NodeRecord]) -> Option<Finding> {
+    let stopped = up.stopped(nodes);
+    let outdated = up.outdated(status, nodes);
+    let old_build = format!(
+        "this zg is newer than the one on {}",
+        shortened(outdated.iter().copied())
+    );
+    if stopped.is_empty() {
+        return (!outdated.is_empty()).then(|| Finding::advice(old_build, &up.up_command));
+    }
+
+    let mut what = format!("stopped or unreachable: {}", shortened(stopped));
+    if !outdated.is_empty() {
+        what += &format!("; {old_build}");
+    }
+    let next = format!(
+        "{}. If a machine will not come back: {}",
+        up.up_command, up.down_command
+    );
+    Some(Finding::problem(what, next))
+}
+
+fn of_leader(probe: &ClusterProbe, status: &StatusRecord, nodes: &[NodeRecord]) -> Vec<Finding> {
+    let start_hint = start_hint(probe);
+    let up = probe.up.as_ref();
+    let mut all = Vec::from_iter(up.and_then(|up| of_up(up, status, nodes)));
+
     for role in [Role::LoadBalancer, Role::Storage, Role::Worker] {
         let of_role = || nodes.iter().filter(move |node| node.role == role);
-        let lost = names(of_role().filter(|node| node.state == NodeState::Lost && !node.has_left));
+        let others = of_role().filter(|node| !probe.is_of_up(node));
+        let lost = names(others.filter(|node| node.state == NodeState::Lost && !node.has_left));
         if !lost.is_empty() {
             all.push(Finding::problem(
                 format!("{role} {lost}: lost"),
-                format!("{start_hint}. If it will not come back: zg node remove NAME"),
+                format!(
+                    "{start_hint}. If it will not come back: zg node remove NAME, or with \
+                     its ID to keep the machine's other roles"
+                ),
             ));
         }
-        if of_role().next().is_none() {
+        if of_role().next().is_none() && (role != Role::Worker || up.is_none()) {
             let finding = if role == Role::Worker {
                 Finding::advice
             } else {
@@ -386,7 +438,8 @@ fn of_leader(status: &StatusRecord, nodes: &[NodeRecord], start_hint: &str) -> V
         }
     }
 
-    let next = NextBuild::of(nodes, status.build.as_ref());
+    let next = NextBuild::of(nodes, status.build.as_ref())
+        .filter(|next| !up.is_some_and(|up| up.switches_to(&next.build)));
     all.extend(
         next.iter()
             .map(|next| Finding::advice(next.text(), next.next_step())),

@@ -14,6 +14,8 @@ use wire::query::GetHealth;
 use wire::record::{NodeRecord, StatusRecord};
 use wire::{Duration, MasterAddress, WallTime};
 
+use super::up_machines::UpMachines;
+
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 pub struct MasterAnswer {
@@ -41,8 +43,9 @@ pub struct ClusterProbe {
     /// The cluster status and the list of nodes from the leader, if there is one.
     pub leader: Option<(StatusRecord, Vec<NodeRecord>)>,
     pub now: WallTime,
-    /// The command that starts the cluster, if `zg up` or `zg dev` created it.
+    /// The command that starts the masters, if `zg up` or `zg dev` created them.
     pub start_command: Option<String>,
+    pub up: Option<UpMachines>,
 }
 
 /// Calls `work` for all items at the same time.
@@ -63,7 +66,7 @@ fn each<T: Send, R: Send>(
 }
 
 impl ClusterProbe {
-    pub fn take(cluster: &Cluster) -> Self {
+    pub fn take(cluster: &Cluster, up: Option<UpMachines>) -> Self {
         let masters = each(cluster.masters.clone(), |master| ask(cluster, master));
         let mut probe = Self {
             masters,
@@ -71,6 +74,7 @@ impl ClusterProbe {
             leader: None,
             now: Clock::new().wall(),
             start_command: start_command(&cluster.dir),
+            up,
         };
 
         let listed = probe.listed().to_vec();
@@ -119,6 +123,11 @@ impl ClusterProbe {
         self.masters
             .iter()
             .filter_map(|(_, answer)| answer.as_ref().ok())
+    }
+
+    /// True if `zg up` on this computer starts the node.
+    pub fn is_of_up(&self, node: &NodeRecord) -> bool {
+        self.up.as_ref().is_some_and(|up| up.runs(node))
     }
 
     /// The answer with the newest state.

@@ -53,21 +53,20 @@ impl ServerDir {
 
     /// Writes the files of a new cluster.
     pub fn create_cluster(&self, place: &PlaceArguments) -> Result<Layout, Failure> {
-        let name_of = |role| node_name(&machine_name(place), role);
-        self.lay_out(name_of, place.address.as_deref(), None, None)
+        self.lay_out(&machine_name(place), place.address.as_deref(), None, None)
     }
 
     /// Writes the files of a cluster's first server. The master of a restored cluster prefers its
     /// old port, and has a receipt key already.
     pub(crate) fn lay_out(
         &self,
-        name_of: impl Fn(Role) -> String,
+        machine: &str,
         address: Option<&str>,
         master_port: Option<u16>,
         receipt_key: Option<Hash>,
     ) -> Result<Layout, Failure> {
         let place_of = |role: Role| Place {
-            name: name_of(role),
+            name: machine.to_owned(),
             directory: role.word().into(),
             role,
             location: PlaceKind::Here {
@@ -98,7 +97,6 @@ impl ServerDir {
         for invitation in &missing {
             self.check_cluster(invitation)?;
             let options = JoinOptions {
-                name: Some(node_name(&machine_name(place), invitation.role)),
                 local_master: self.local_master()?,
                 ..place.join_options()
             };
@@ -155,11 +153,6 @@ impl ServerDir {
             key: dir.certificate(Role::Master, "")?.public,
         }))
     }
-}
-
-/// The name of the node of this role on a machine.
-pub fn node_name(machine: &str, role: Role) -> String {
-    format!("{machine}-{role}")
 }
 
 fn machine_name(place: &PlaceArguments) -> String {

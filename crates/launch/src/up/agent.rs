@@ -16,24 +16,29 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{self, ErrorKind, Read};
+use std::io::{self, BufRead, ErrorKind};
 use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 
 use client::report::Failure;
 use client::{Cluster, Connection};
 use node::Via;
-use node::directory::{ProcessDir, default_dir, host_name};
+use node::directory::{ProcessDir, default_dir, host_name, state_dir};
 use node::invitation::InvitationFile;
 use node::program::PlaceArguments;
-use wire::{AccountId, NodeId, Role};
+use serde::{Deserialize, Serialize};
+use terminal::output::print;
+use wire::{AccountId, ErrorCode, MasterAddress, NodeId, Role};
 
 use super::background::Background;
 use super::order::{
-    ANSWER_MARK, Answer, INVITATION_LIFETIME, Inventory, Order, Part, Step, StepFailure,
+    ANSWER_MARK, Answer, INVITATION_LIFETIME, Inventory, LogSummary, Order, Part, Step, StepFailure,
 };
+use super::ownership::{UnsafeDir, check_control};
+use super::ports::{self, Route, ServerPorts};
+use super::share::Share;
 use crate::layout::{LOOPBACK, check_formats};
-use crate::server::{ServerDir, node_name};
+use crate::server::ServerDir;
 
 const CLUSTER: &str = "CLUSTER";
 const HOST: &str = "HOST";
@@ -41,15 +46,14 @@ const ROOT: &str = "ROOT";
 /// The file that records the topmost directory that was created for `--dir`.
 const CREATED: &str = "CREATED";
 const DATA_PREFIX: &str = "ziggurat-";
-const LOG_LINES: usize = 4;
 
 /// Deletes the files that a stopped worker has outside of its directory. The caller provides it,
 /// because this crate does not depend on the worker.
 pub type RemoveScratch = fn(&ProcessDir) -> io::Result<()>;
 
-/// Reads an order and carries it out. Returns the line with the response.
-pub fn respond(input: impl Read, remove_scratch: RemoveScratch) -> Result<String, Failure> {
-    let order: Order = serde_json::from_reader(input)
+/// Reads an order, carries it out, and prints the response.
+pub fn respond(mut input: impl BufRead, remove_scratch: RemoveScratch) -> Result<(), Failure> {
+    let order = Order::deserialize(&mut serde_json::Deserializer::from_reader(&mut input))
         .map_err(|error| Failure::usage(format!("invalid request from zg up: {error}")))?;
     let site = Site::find(&order, remove_scratch)?;
 
@@ -62,9 +66,15 @@ pub fn respond(input: impl Read, remove_scratch: RemoveScratch) -> Result<String
             sentences: failure.sentences(),
         }),
     };
-    let answer =
-        serde_json::to_string(&answer).map_err(|error| Failure::usage(error.to_string()))?;
-    Ok(format!("\n{ANSWER_MARK}{answer}"))
+    print(&format!("\n{ANSWER_MARK}{}\n", to_json(&answer)?));
+
+    // The ports of `Step::Listen` stay open until the input ends, or its connection breaks.
+    let _ = io::copy(&mut input, &mut io::sink());
+    Ok(())
+}
+
+fn to_json(value: &impl Serialize) -> Result<String, Failure> {
+    serde_json::to_string(value).map_err(|error| Failure::usage(error.to_string()))
 }
 
 /// The directories of `zg up` on this machine.
@@ -74,6 +84,8 @@ struct Site {
     base: PathBuf,
     /// The parent of the server's directory.
     data: PathBuf,
+    /// Why the directory of `--dir` must not be used. For a new server, `data` is then `base`.
+    refusal: Option<UnsafeDir>,
     remove_scratch: RemoveScratch,
 }
 
@@ -81,24 +93,33 @@ impl Site {
     fn find(order: &Order, remove_scratch: RemoveScratch) -> Result<Self, Failure> {
         let program = node::program::installed_path();
         let base = program.parent().unwrap_or(&program).to_owned();
-        let Some(name) = base
-            .file_name()
-            .filter(|_| base.with_file_name("").ends_with("ziggurat/up"))
-        else {
+        let group = base.with_file_name("");
+        let is_ours = group.ends_with("ziggurat/up") || group.ends_with("ziggurat/local");
+        let Some(name) = base.file_name().filter(|_| is_ours) else {
             return Err(Failure::usage(
                 "only a zg that was installed by zg up can run as its agent",
             ));
         };
         let name = name.to_string_lossy().into_owned();
 
+        let mut refusal = None;
         let data = match (fs::read_link(base.join("data")), &order.dir) {
-            (Ok(linked), _) => linked,
+            (Ok(linked), _) => {
+                refusal = check_control(&linked).err();
+                linked
+            }
             (Err(_), Some(dir)) if !base.join("server").exists() => {
                 let dir = match (dir.strip_prefix("~"), std::env::home_dir()) {
                     (Ok(below), Some(home)) => home.join(below),
                     _ => std::path::absolute(dir).map_err(|error| Failure::io(dir, &error))?,
                 };
-                dir.join(format!("{DATA_PREFIX}{name}"))
+                let data = dir.join(format!("{DATA_PREFIX}{name}"));
+                refusal = check_control(&data).err();
+                if refusal.is_none() {
+                    data
+                } else {
+                    base.clone()
+                }
             }
             (Err(_), _) => base.clone(),
         };
@@ -106,6 +127,7 @@ impl Site {
             name,
             base,
             data,
+            refusal,
             remove_scratch,
         })
     }
@@ -138,31 +160,61 @@ impl Site {
     /// Executes an order, and returns the result of its step.
     fn carry_out(&self, order: &Order) -> Result<String, Failure> {
         self.check_formats()?;
+        // A server runs the programs that it keeps in its directory.
+        if matches!(order.step, Step::Start(Part::Server) | Step::RestartServer) {
+            self.check_data()?;
+        }
 
         match &order.step {
             Step::Inspect => {}
+            Step::Listen => {
+                let ports = ServerPorts::listen(&self.name).map_err(|error| {
+                    Failure::new(
+                        ErrorCode::InUse,
+                        format!("cannot listen on a port: {error}"),
+                    )
+                })?;
+                return to_json(&ports);
+            }
+            Step::FindBlocked(servers) => return to_json(&ports::blocked_among(servers)),
+            Step::FindRoute(servers) => return to_json(&Route::find(servers)),
             Step::CreateCluster { is_on_loopback } => {
                 self.create_cluster(&order.cluster, *is_on_loopback)?
             }
             Step::InviteOperator => return self.invite_operator(),
-            Step::Join { invitation, stale } => {
-                match InvitationFile::parse(invitation, "of zg up")? {
-                    InvitationFile::Server(all) => {
-                        self.join_as_server(&order.cluster, &all, stale)?
-                    }
-                    worker @ InvitationFile::Single(_) => {
-                        self.join_as_worker(&order.cluster, worker)?
-                    }
-                }
+            Step::JoinServer { invitation, stale } => {
+                let InvitationFile::Server(all) = InvitationFile::parse(invitation, "of zg up")?
+                else {
+                    return Err(Failure::usage("the invitation is not for a server"));
+                };
+                self.join_as_server(&order.cluster, &all, stale)?
             }
-            Step::LeaveLoopback => {
+            Step::JoinWorker { invitation, via } => {
+                let invitation = InvitationFile::parse(invitation, "of zg up")?;
+                self.join_as_worker(order, invitation, &Via::new(via.clone()))?
+            }
+            Step::ResumeWorker { masters } => self.resume_worker(masters)?,
+            Step::SetVia(via) => {
+                // An array of plain strings is the same in JSON and in TOML.
+                let value = Some(to_json(via)?).filter(|_| !via.is_empty());
+                self.worker().set_setting("via", value)?
+            }
+            Step::CheckShare(change) => change.check()?,
+            Step::SetShare => order.share.write(&self.worker())?,
+            Step::RestartServer => {
                 self.background(Part::Server).stop()?;
-                self.server().set_address(None)?;
                 self.background(Part::Server).start()?;
             }
             Step::Start(part) => self.background(*part).start()?,
             Step::Stop(part) => self.background(*part).stop()?,
-            Step::ReadLog(part) => return Ok(self.background(*part).log_end(LOG_LINES).join("\n")),
+            Step::ReadLog(part) => {
+                let background = self.background(*part);
+                return to_json(&LogSummary {
+                    last_error: background.last_error(),
+                    hint: background.log_hint(),
+                });
+            }
+            Step::RemoveServer => self.remove_server()?,
             Step::RemoveWorker => self.remove_worker()?,
             Step::NoteRootWorker => {
                 let base = ProcessDir(self.base.clone());
@@ -218,22 +270,43 @@ impl Site {
         self.background(Part::Server).start()
     }
 
-    fn join_as_worker(&self, cluster: &str, invitation: InvitationFile) -> Result<(), Failure> {
+    fn join_as_worker(
+        &self,
+        order: &Order,
+        invitation: InvitationFile,
+        via: &Via,
+    ) -> Result<(), Failure> {
         // An earlier attempt may have left a key that the cluster does not know.
         self.remove_worker()?;
-        self.mark(cluster)?;
+        self.mark(&order.cluster)?;
 
         let place = PlaceArguments {
             dir: Some(self.worker().0),
             address: None,
-            name: Some(node_name(&self.name, Role::Worker)),
+            name: Some(self.name.clone()),
         };
-        place.settle(Role::Worker, &Via::default(), || Ok(invitation))?;
+        place.settle(Role::Worker, via, || Ok(invitation))?;
+        order.share.write(&self.worker())?;
         self.background(Part::Worker).start()
+    }
+
+    fn resume_worker(&self, masters: &[String]) -> Result<(), Failure> {
+        let dir = self.worker().0;
+        let masters = masters.iter().map(String::as_bytes);
+        let masters = Vec::from_iter(masters.filter_map(MasterAddress::parse));
+        node::introduce_masters(&dir, &masters).map_err(|error| Failure::io(&dir, &error))?;
+        self.background(Part::Worker).start()
+    }
+
+    /// Fails if another user controls the directory of the server's data.
+    fn check_data(&self) -> Result<(), UnsafeDir> {
+        self.refusal.clone().map_or(Ok(()), Err)
     }
 
     /// Creates the directory for a server, and marks it as ours.
     fn prepare_data(&self, cluster: &str) -> Result<(), Failure> {
+        self.check_data()?;
+
         let data = ProcessDir(self.data.clone());
         if self.data != self.base {
             match self.data.ancestors().take_while(|dir| !dir.exists()).last() {
@@ -248,6 +321,9 @@ impl Site {
                 }
             }
 
+            // Another user may have created a directory since the first check.
+            check_control(&self.data)?;
+
             let symlink_path = self.base.join("data");
             if !symlink_path.is_symlink() {
                 symlink(&self.data, &symlink_path)
@@ -261,6 +337,8 @@ impl Site {
     /// Records the cluster and host name, for the agents of other machines that share this home
     /// directory.
     fn mark(&self, cluster: &str) -> Result<(), Failure> {
+        check_control(&self.base)?;
+
         let base = ProcessDir(self.base.clone());
         base.write(HOST, &host_name())?;
         Ok(base.write(CLUSTER, cluster)?)
@@ -269,18 +347,25 @@ impl Site {
     fn remove_worker(&self) -> Result<(), Failure> {
         let worker = self.worker();
         self.background(Part::Worker).uninstall()?;
+        ports::close_tunnels(&worker);
         (self.remove_scratch)(&worker).map_err(|error| Failure::io(&worker.0, &error))?;
         remove(&worker.0)
     }
 
-    fn purge(&self) -> Result<(), Failure> {
-        self.remove_worker()?;
+    fn remove_server(&self) -> Result<(), Failure> {
         self.background(Part::Server).uninstall()?;
+        remove(&self.server().0)?;
 
         if let Ok(highest) = fs::read_to_string(self.data.join(CREATED)) {
             remove(&self.data)?;
             remove_empty_parents(&self.data, Path::new(&highest));
         }
+        remove(&self.base.join("data"))
+    }
+
+    fn purge(&self) -> Result<(), Failure> {
+        self.remove_worker()?;
+        self.remove_server()?;
 
         // NFS cannot delete the directory of a running program, so the caller removes the rest.
         for entry in fs::read_dir(&self.base).into_iter().flatten().flatten() {
@@ -301,7 +386,6 @@ impl Site {
             }
         }
 
-        let master = master::Config::load(&server.of(Role::Master).settings());
         let cluster = [&self.data, &self.base]
             .iter()
             .find_map(|dir| fs::read_to_string(dir.join(CLUSTER)).ok());
@@ -314,7 +398,14 @@ impl Site {
             is_root: rustix::process::geteuid().is_root(),
             has_root_worker: self.base.join(ROOT).exists(),
             is_initial_master: server.is_initial_master(),
-            is_on_loopback: master.is_ok_and(|it| it.address.as_deref() == Some(LOOPBACK)),
+            login: node::users::own_name().and_then(|name| String::from_utf8(name).ok()),
+            via: ports::via_of(&self.worker()),
+            share: Share::read(&self.worker()),
+            is_share_pending: Share::is_pending(&self.worker()),
+            outdated: parts
+                .clone()
+                .filter(|part| self.background(*part).is_outdated())
+                .collect(),
             running: parts
                 .filter(|part| self.background(*part).is_running())
                 .collect(),
@@ -351,6 +442,29 @@ impl Site {
             .filter_map(|dir| Some((wire::z85(&key_of(&dir)?.0), dir)))
             .collect()
     }
+}
+
+/// The machine name and the server directory of each installation of `zg up` on this machine. The
+/// directory need not exist.
+pub(crate) fn servers_of_this_machine() -> Vec<(String, PathBuf)> {
+    let program = node::program::installed_path();
+    let groups = ["up", "local"].map(|group| fs::read_dir(state_dir().join(group)));
+
+    let mut servers = Vec::new();
+    for entry in groups.into_iter().flatten().flatten().flatten() {
+        // A home directory may be shared with other machines.
+        let base = entry.path();
+        let is_here = match fs::read_to_string(base.join(HOST)) {
+            Ok(host) => host == host_name(),
+            Err(_) => program.parent() == Some(&base),
+        };
+        if is_here {
+            let data = fs::read_link(base.join("data")).unwrap_or(base);
+            let name = entry.file_name().to_string_lossy().into_owned();
+            servers.push((name, data.join("server")));
+        }
+    }
+    servers
 }
 
 fn siblings(path: &Path) -> impl Iterator<Item = PathBuf> {

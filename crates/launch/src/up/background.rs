@@ -1,12 +1,13 @@
 //! Keeps a server or a worker running after the user has logged out: as a systemd unit if units
-//! survive a logout, and otherwise as a detached process.
+//! survive a logout, and otherwise as a detached process. A server restarts its own roles after a
+//! crash; a detached worker gets a supervisor for that.
 //!
 //! A process is recognized by its user and its arguments, which name its directory. There is
 //! therefore no PID file that could be stale, or be lost with the data.
 
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -14,17 +15,20 @@ use client::report::Failure;
 use node::Clock;
 use node::directory::ProcessDir;
 use rustix::process::{Pid, Signal, geteuid, kill_process};
-use wire::ErrorCode;
+use wire::{ErrorCode, Role};
 
+use super::ports::close_tunnels;
 use crate::ready::PROBE_INTERVAL;
 use crate::server::ServerDir;
-use crate::supervisor::last_lines;
+use crate::supervisor::{Event, Signals, Supervised, Supervisor, UNIT_STOP_TIMEOUT, last_lines};
 use crate::unit::SystemdUnit;
 
-/// Time between SIGTERM and SIGKILL, as in the units.
-const STOP_TIMEOUT: Duration = Duration::from_secs(120);
+/// Number of lines at the end of a log that are searched for an error.
+const LOG_LINES: usize = 40;
 /// Time for a killed process to end.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
+/// Longest sleep of a worker's supervisor. The worker's exit wakes it at once.
+const SUPERVISOR_PAUSE: Duration = Duration::from_secs(60);
 /// These environment variables refer to things that end with the session, or belong to another
 /// cluster.
 const SESSION_VARIABLES: [&str; 4] = [
@@ -41,6 +45,8 @@ pub struct Background {
     dir: PathBuf,
     /// The arguments of `zg`.
     arguments: Vec<String>,
+    /// The arguments of the detached `zg`. For a worker, that process is its supervisor.
+    detached_arguments: Vec<String>,
 }
 
 impl Background {
@@ -49,6 +55,7 @@ impl Background {
             kind: "server",
             dir: dir.0.clone(),
             arguments: dir.run_arguments(),
+            detached_arguments: dir.run_arguments(),
         }
     }
 
@@ -57,16 +64,31 @@ impl Background {
             kind: "worker",
             dir: dir.0.clone(),
             arguments: vec!["worker".into(), dir.settings().display().to_string()],
+            detached_arguments: vec![
+                "up-agent".into(),
+                format!("--supervise={}", dir.0.display()),
+            ],
         }
     }
 
     pub fn is_running(&self) -> bool {
-        !self.processes().is_empty()
+        !processes(&self.arguments).is_empty()
+    }
+
+    /// True if the server or worker runs a program that has been replaced since it started.
+    pub fn is_outdated(&self) -> bool {
+        let file_at = |path: &Path| fs::metadata(path).ok().map(|it| (it.dev(), it.ino()));
+        let installed = file_at(&node::program::installed_path());
+
+        processes(&self.arguments).iter().any(|process| {
+            let running = file_at(Path::new(&format!("/proc/{process}/exe")));
+            running.is_some() && running != installed
+        })
     }
 
     /// Starts the server or worker from the running binary, unless it is already running.
     pub fn start(&self) -> Result<(), Failure> {
-        if self.is_running() {
+        if !self.topmost_processes().is_empty() {
             return Ok(());
         }
         match self.unit().filter(SystemdUnit::outlive_logout) {
@@ -83,15 +105,18 @@ impl Background {
         }
 
         let clock = Clock::new();
-        for (signal, timeout) in [(Signal::TERM, STOP_TIMEOUT), (Signal::KILL, KILL_TIMEOUT)] {
-            for process in self.processes() {
+        for (signal, timeout) in [
+            (Signal::TERM, UNIT_STOP_TIMEOUT),
+            (Signal::KILL, KILL_TIMEOUT),
+        ] {
+            for process in self.topmost_processes() {
                 // The process may have just exited.
                 let _ = kill_process(process, signal);
             }
 
             let deadline = clock.now() + timeout;
             while clock.now() < deadline {
-                if !self.is_running() {
+                if self.topmost_processes().is_empty() {
                     return Ok(());
                 }
                 std::thread::sleep(PROBE_INTERVAL);
@@ -107,17 +132,25 @@ impl Background {
         self.installed_unit().map_or(Ok(()), |unit| unit.remove())
     }
 
-    /// The last lines of the log, and where to find the rest.
-    pub fn log_end(&self, count: usize) -> Vec<String> {
-        let (mut lines, hint) = match self.installed_unit() {
-            Some(unit) => (unit.last_lines(count), unit.log_hint()),
-            None => (
-                last_lines(&self.log(), 0, count),
-                format!("Its log is {}", self.log().display()),
-            ),
+    /// The last error with which a process has exited, if the end of the log has one.
+    pub fn last_error(&self) -> Option<String> {
+        let lines = match self.installed_unit() {
+            Some(unit) => unit.last_lines(LOG_LINES),
+            None => last_lines(&self.log(), 0, LOG_LINES),
         };
-        lines.push(hint);
-        lines
+        lines.iter().rev().find_map(|line| {
+            let (program, error) = line.split_once(": ")?;
+            let is_role = program.strip_prefix("zg-").and_then(Role::from_word);
+            (program == "error" || is_role.is_some()).then(|| error.to_owned())
+        })
+    }
+
+    /// Says where the log is.
+    pub fn log_hint(&self) -> String {
+        match self.installed_unit() {
+            Some(unit) => unit.log_hint(),
+            None => format!("Its log is {}", self.log().display()),
+        }
     }
 
     /// Returns the systemd unit, or `None` if systemd is unavailable or the unit's name is taken.
@@ -145,7 +178,7 @@ impl Background {
 
         let mut command = Command::new(node::program::installed_path());
         command
-            .args(&self.arguments)
+            .args(&self.detached_arguments)
             .current_dir("/")
             .stdin(Stdio::null())
             .stdout(open()?)
@@ -161,29 +194,59 @@ impl Background {
         })
     }
 
-    /// Returns the current user's processes that were started with `arguments`.
-    fn processes(&self) -> Vec<Pid> {
-        let wanted = self.arguments.join("\0") + "\0";
-
-        let mut found = Vec::new();
-        for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
-            let id = entry.file_name().to_str().and_then(|id| id.parse().ok());
-            let Some(id) = id.and_then(Pid::from_raw) else {
-                continue;
-            };
-            if !entry
-                .metadata()
-                .is_ok_and(|it| it.uid() == geteuid().as_raw())
-            {
-                continue;
-            }
-
-            let words = fs::read(entry.path().join("cmdline")).unwrap_or_default();
-            let arguments = words.splitn(2, |byte| *byte == 0).nth(1);
-            if arguments == Some(wanted.as_bytes()) {
-                found.push(id);
-            }
+    /// Returns the supervisor of a detached worker, or else the server or worker itself.
+    fn topmost_processes(&self) -> Vec<Pid> {
+        let detached = processes(&self.detached_arguments);
+        if detached.is_empty() {
+            return processes(&self.arguments);
         }
-        found
+        detached
     }
+}
+
+/// Runs the worker in `dir` and restarts it after a crash, until it is stopped or removed.
+pub fn supervise_worker(dir: ProcessDir) -> Result<(), Failure> {
+    let signals = Signals::take(false)?;
+    let worker = Supervised {
+        name: Role::Worker.word().into(),
+        role: Role::Worker,
+        dir: dir.clone(),
+        log: None,
+        server_keys: Vec::new(),
+    };
+
+    let mut supervisor = Supervisor::new("zg up", [worker], &signals);
+    supervisor.act_as_unit();
+    supervisor.start(None, |_, _| Ok(true), false)?;
+    while let Event::Ready | Event::Late | Event::Tick = supervisor.next_event(SUPERVISOR_PAUSE)? {}
+
+    drop(supervisor);
+    close_tunnels(&dir);
+    Ok(())
+}
+
+/// Returns the current user's processes that were started with `arguments`.
+fn processes(arguments: &[String]) -> Vec<Pid> {
+    let wanted = arguments.join("\0") + "\0";
+
+    let mut found = Vec::new();
+    for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
+        let id = entry.file_name().to_str().and_then(|id| id.parse().ok());
+        let Some(id) = id.and_then(Pid::from_raw) else {
+            continue;
+        };
+        if !entry
+            .metadata()
+            .is_ok_and(|it| it.uid() == geteuid().as_raw())
+        {
+            continue;
+        }
+
+        let words = fs::read(entry.path().join("cmdline")).unwrap_or_default();
+        let arguments = words.splitn(2, |byte| *byte == 0).nth(1);
+        if arguments == Some(wanted.as_bytes()) {
+            found.push(id);
+        }
+    }
+    found
 }

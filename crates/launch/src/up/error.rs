@@ -4,6 +4,7 @@ use std::io;
 use std::process::ExitStatus;
 
 use client::ClientError;
+use client::escape::printable;
 use client::report::Failure;
 use node::ssh::SshError;
 use wire::ErrorCode;
@@ -28,6 +29,11 @@ pub enum HostError {
 
     #[error("it cannot run this zg, which is for {own}: it is {found}")]
     OtherSystem { own: String, found: String },
+    #[error(
+        "it has zg {installed}, and is never downgraded. Install that version or a later one on \
+         this computer"
+    )]
+    NewerInstalled { installed: String },
     #[error("cannot copy zg to it: {0}")]
     NotCopied(Box<HostError>),
     #[error(
@@ -45,7 +51,9 @@ pub enum HostError {
 
     #[error("it is the same machine as {first}")]
     SameMachine { first: String },
-    #[error("it belongs to another cluster, which was created by zg up on another computer")]
+    #[error(
+        "it belongs to another of your clusters. If zg cluster list does not show that, it was created on another computer"
+    )]
     OtherCluster,
     #[error("it belongs to another cluster now, and was not changed")]
     MovedToOtherCluster,
@@ -54,19 +62,42 @@ pub enum HostError {
     Cluster(#[from] ClientError),
     #[error("{}", .0.sentences())]
     NotJoined(Failure),
-    /// A server or a worker does not work. `log_end` has the last lines of its log.
+    #[error(
+        "this computer reaches it neither directly nor through ssh. Does its sshd allow TCP forwarding?"
+    )]
+    NoForwarding,
+    #[error(
+        "it cannot connect to the ports 7001 to 7299 of {}, or log in to a server with ssh. Open \
+         those ports, or make ssh work from there without a password",
+        servers.join(", ")
+    )]
+    NoRoute { servers: Vec<String> },
+    /// A server or a worker does not work. `detail` is its last error, or the place of its log.
     #[error(
         "its {} {symptom}{}",
         part.word(),
-        log_end.as_ref().map(|lines| format!("\n{lines}")).unwrap_or_default()
+        detail.as_ref().map(|detail| format!("\n{detail}")).unwrap_or_default()
     )]
     NotWorking {
         part: Part,
         symptom: Symptom,
-        log_end: Option<String>,
+        detail: Option<String>,
     },
+    #[error("its worker has restarted, but {why}")]
+    WorkerNotRestarted { why: String },
     #[error("its worker has left the cluster")]
     WorkerLeft,
+    #[error("another computer has added it to the cluster again")]
+    AddedAgain,
+}
+
+impl HostError {
+    /// The line that reports this error for a machine. Further lines are indented.
+    pub fn line(&self, machine: &str) -> String {
+        let why = self.to_string();
+        let lines: Vec<String> = why.lines().map(|line| printable(line.as_bytes())).collect();
+        format!("{machine}: failed: {}\n", lines.join("\n  "))
+    }
 }
 
 /// How it shows that a server or a worker does not work.
@@ -74,7 +105,7 @@ pub enum HostError {
 pub enum Symptom {
     #[error("has exited")]
     Exited,
-    #[error("is not up. The machines must reach the ports 7001 to 7299 of the servers")]
+    #[error("has not connected to the cluster")]
     NotUp,
     #[error("does not answer")]
     Silent,

@@ -3,23 +3,35 @@
 //! Scripts are one line without single quotes, backslashes or exclamation marks, so that any login
 //! shell passes them on to `sh`. Everything else is sent on standard input.
 
-use std::io::{self, IsTerminal, Write};
+use std::collections::BTreeMap;
+use std::io::{self, BufRead, BufReader, IsTerminal, Write};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
+use std::sync::Mutex;
 use std::thread;
 
 use client::report::Failure;
 use node::ssh::{Prompts, SshSession, last_line};
-use wire::Role;
+use serde::de::DeserializeOwned;
 use wire::record::NodeRecord;
+use wire::{ClientKey, Role};
 
 use super::error::{HostError, Symptom};
-use super::order::{ANSWER_MARK, Answer, Inventory, Order, Part, Step};
+use super::order::{ANSWER_MARK, Answer, Inventory, LogSummary, Order, Part, Step};
+use super::ports::ServerPorts;
 use super::record::ListedMachine;
+use super::share::ShareChange;
+use crate::upgrade::is_newer_than_own;
 
 /// Maximum number of machines that are processed at the same time.
 const HOSTS_AT_ONCE: usize = 16;
 
+/// Sets `$b` to the parent of `node::directory::state_dir`.
+const FIND_STATE: &str =
+    r#"b="${XDG_STATE_HOME:-$HOME/.local/state}"; [ $(id -u) = 0 ] && b=/var/lib"#;
+/// Keeps a program that another user has put into the agent's directory from running.
+const CHECK_OWNER: &str =
+    r#"[ -e "$b" ] && { [ -O "$b" ] || { echo "$b belongs to another user" >&2; exit 1; }; }"#;
 /// Removes the agent's directory, and the ancestors that `mkdir -p` may have created, if they are
 /// empty.
 const REMOVE_DIRS: &str =
@@ -47,6 +59,16 @@ pub enum RunAs {
     Root,
 }
 
+/// An agent that listens on a machine's ports until this is dropped.
+pub struct Listener(Child);
+
+impl Drop for Listener {
+    fn drop(&mut self) {
+        // This closes the agent's input. Once it has exited, a server can take its ports.
+        let _ = self.0.wait();
+    }
+}
+
 pub struct Host {
     pub listed: ListedMachine,
     cluster: String,
@@ -57,8 +79,8 @@ pub struct Host {
     pub of_root: Option<Inventory>,
     /// True once the program has been copied to the machine.
     pub is_installed: bool,
-    /// True if the program has replaced another one.
-    pub is_updated: bool,
+    /// The change that this run makes to the machine's share.
+    pub share_change: ShareChange,
     /// The error for which the machine is skipped from now on.
     pub failure: Option<HostError>,
 }
@@ -72,7 +94,7 @@ impl Host {
             own: Inventory::default(),
             of_root: None,
             is_installed: false,
-            is_updated: false,
+            share_change: ShareChange::default(),
             failure: None,
         }
     }
@@ -108,18 +130,33 @@ impl Host {
         self.of_root.as_ref().unwrap_or(&self.own)
     }
 
+    /// The keys of all processes that have a directory on the machine.
+    pub fn keys(&self) -> Vec<ClientKey> {
+        let inventories = std::iter::once(&self.own).chain(&self.of_root);
+        let texts = inventories.flat_map(|inventory| inventory.keys.values());
+        texts
+            .filter_map(|text| wire::parse_z85(text).map(ClientKey))
+            .collect()
+    }
+
     /// The record of the machine's worker among `nodes`.
     pub fn worker_among<'a>(&self, nodes: &'a [NodeRecord]) -> Option<&'a NodeRecord> {
         let key = self.of_worker().key(Role::Worker)?;
         nodes.iter().find(|node| node.public_key == key)
     }
 
-    /// Returns the error for a server or a worker that does not work, with the end of its log.
-    pub fn not_working(&mut self, part: Part, symptom: Symptom) -> HostError {
+    /// Returns the error for a server or a worker that does not work.
+    pub fn not_working(&self, part: Part, symptom: Symptom) -> HostError {
+        let log = self.ask::<LogSummary>(self.runner(part), Step::ReadLog(part));
+        // The log of a new machine is deleted with the rest.
+        let detail = log.ok().and_then(|log| {
+            let hint = Some(log.hint).filter(|_| !self.listed.is_untried);
+            log.last_error.or(hint)
+        });
         HostError::NotWorking {
             part,
             symptom,
-            log_end: self.order(self.runner(part), Step::ReadLog(part)).ok(),
+            detail,
         }
     }
 
@@ -133,14 +170,14 @@ impl Host {
     /// Copies the program unless it is already installed, and reads the machine's inventory.
     pub fn prepare(&mut self, program: &Program, user: RunAs) -> Result<(), HostError> {
         let found = self.run(
-            r#"uname -sm; [ -x "$b/zg" ] && echo "zg $(cat "$b/zg.hash")"; true"#,
+            r#"uname -sm; [ -x "$b/zg" ] && echo "zg $(cat "$b/zg.hash") $("$b/zg" --version)"; true"#,
             user,
             &[],
         )?;
         if !found.contains(&program.hash) {
             check_system(&found)?;
+            check_version(&found)?;
             self.copy(program, user)?;
-            self.is_updated |= found.lines().any(|line| line.starts_with("zg "));
         }
 
         self.is_installed = true;
@@ -196,21 +233,73 @@ impl Host {
         Ok(text)
     }
 
+    /// Sends an order that changes nothing, and returns its result.
+    pub fn ask<T: DeserializeOwned>(&self, user: RunAs, step: Step) -> Result<T, HostError> {
+        result_in(&self.run_agent("zg", user, step)?)
+    }
+
+    /// Makes the machine listen on the ports that its server would take.
+    pub fn listen(&self) -> Result<(Listener, ServerPorts), HostError> {
+        let order = self.order_line(RunAs::User, Step::Listen)?;
+        let mut command = self.command(r#"exec "$b/zg" up-agent"#, RunAs::User)?;
+        command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null());
+        let mut child = command
+            .spawn()
+            .map_err(|error| spawn_error(&command, error))?;
+
+        // If the agent has exited, its response is missing.
+        let _ = child.stdin.as_ref().expect("it is piped").write_all(&order);
+        let lines = BufReader::new(child.stdout.take().expect("it is piped")).split(b'\n');
+        let listener = Listener(child);
+        let answer = lines
+            .map_while(Result::ok)
+            .find(|line| line.starts_with(ANSWER_MARK.as_bytes()));
+
+        let inventory = inventory_in(&String::from_utf8_lossy(&answer.unwrap_or_default()))?;
+        Ok((listener, result_in(&inventory)?))
+    }
+
     /// Runs the agent for one step. `program` is the name of a file in the agent's directory.
     fn run_agent(&self, program: &str, user: RunAs, step: Step) -> Result<Inventory, HostError> {
+        let order = self.order_line(user, step)?;
+        inventory_in(&self.run(&format!(r#"exec "$b/{program}" up-agent"#), user, &order)?)
+    }
+
+    fn order_line(&self, user: RunAs, step: Step) -> Result<Vec<u8>, HostError> {
         let order = Order {
             cluster: self.cluster.clone(),
             dir: self.dir.clone().filter(|_| user == RunAs::User),
+            share: self.listed.share,
             step,
         };
-        let order = serde_json::to_vec(&order).map_err(HostError::Order)?;
+        let mut line = serde_json::to_vec(&order).map_err(HostError::Order)?;
+        line.push(b'\n');
+        Ok(line)
+    }
 
-        let printed = self.run(&format!(r#"exec "$b/{program}" up-agent"#), user, &order)?;
-        let answer = printed
-            .lines()
-            .find_map(|line| line.strip_prefix(ANSWER_MARK));
-        let answer = serde_json::from_str::<Answer>(answer.unwrap_or_default());
-        Ok(answer.map_err(HostError::Response)??)
+    /// Stops the machine's worker, whether it runs as the user or as root.
+    pub fn stop_worker(&mut self) -> Result<(), HostError> {
+        if self.of_root.is_some() {
+            self.order(RunAs::Root, Step::Stop(Part::Worker))?;
+        }
+        self.order(RunAs::User, Step::Stop(Part::Worker)).map(drop)
+    }
+
+    /// True if the machine is known to have neither a server nor a worker.
+    pub fn is_empty(&self) -> bool {
+        let is_root_known = self.of_root.is_some() || !self.own.has_root_worker;
+        !self.own.identity.is_empty() && is_root_known && self.keys().is_empty()
+    }
+
+    /// Deletes everything that `zg up` has made on the machine.
+    pub fn purge_all(&mut self) -> Result<(), HostError> {
+        if self.of_root.is_some() {
+            self.purge(RunAs::Root)?;
+        }
+        self.purge(RunAs::User)
     }
 
     /// Deletes everything that `zg up` has made for this user.
@@ -227,22 +316,9 @@ impl Host {
     /// Runs a script in which `$b` is the directory of the agent. Returns its output, or the last
     /// line of its errors.
     fn run(&self, script: &str, user: RunAs, input: &[u8]) -> Result<String, HostError> {
-        // As in `node::directory::state_dir`.
-        let name = self.name();
-        let script = format!(
-            r#"b="${{XDG_STATE_HOME:-$HOME/.local/state}}"; [ $(id -u) = 0 ] && b=/var/lib; b="$b/ziggurat/up/{name}"; {script}"#
-        );
-
-        let mut command = match (self.session()?, user) {
-            (Some(ssh), RunAs::User) => ssh.command(&format!("sh -c '{script}'")),
-            (Some(ssh), RunAs::Root) => ssh.command(&format!("sudo -n sh -c '{script}'")),
-            (None, RunAs::User) => local("sh", &["-c", &script]),
-            (None, RunAs::Root) => local("sudo", &["sh", "-c", &script]),
-        };
-        let ended = run_with_input(&mut command, input).map_err(|error| HostError::Spawn {
-            program: command.get_program().display().to_string(),
-            error,
-        })?;
+        let mut command = self.command(script, user)?;
+        let ended =
+            run_with_input(&mut command, input).map_err(|error| spawn_error(&command, error))?;
 
         if ended.status.success() {
             return Ok(String::from_utf8_lossy(&ended.stdout).into_owned());
@@ -250,6 +326,25 @@ impl Host {
         Err(HostError::Script {
             status: ended.status,
             last_line: last_line(&ended.stderr),
+        })
+    }
+
+    fn command(&self, script: &str, user: RunAs) -> Result<Command, HostError> {
+        // The cluster on this computer alone has its own directory, so that this computer, or a
+        // machine that shares its home, can also be in another cluster.
+        let group = match self.listed.destination {
+            Some(_) => "up",
+            None => "local",
+        };
+        let name = self.name();
+        let script =
+            format!(r#"{FIND_STATE}; b="$b/ziggurat/{group}/{name}"; {CHECK_OWNER}; {script}"#);
+
+        Ok(match (self.session()?, user) {
+            (Some(ssh), RunAs::User) => ssh.command(&format!("sh -c '{script}'")),
+            (Some(ssh), RunAs::Root) => ssh.command(&format!("sudo -n sh -c '{script}'")),
+            (None, RunAs::User) => local("sh", &["-c", &script]),
+            (None, RunAs::Root) => local("sudo", &["sh", "-c", &script]),
         })
     }
 
@@ -303,6 +398,43 @@ pub fn each(hosts: &mut [Host], work: impl Fn(&mut Host) -> Result<(), HostError
     }
 }
 
+/// Asks all machines that have not failed, each as the user that `user_of` returns. Returns their
+/// results by name.
+pub fn ask_each<T: DeserializeOwned + Send>(
+    hosts: &mut [Host],
+    user_of: impl Fn(&Host) -> RunAs + Sync,
+    step: &Step,
+) -> BTreeMap<String, T> {
+    let results = Mutex::new(BTreeMap::new());
+    each(hosts, |host| {
+        let result = host.ask(user_of(host), step.clone())?;
+        let mut results = results.lock().expect("no thread panics");
+        results.insert(host.name().to_owned(), result);
+        Ok(())
+    });
+    results.into_inner().expect("no thread panics")
+}
+
+/// Finds the agent's response in its output.
+fn inventory_in(printed: &str) -> Result<Inventory, HostError> {
+    let answer = printed
+        .lines()
+        .find_map(|line| line.strip_prefix(ANSWER_MARK));
+    let answer = serde_json::from_str::<Answer>(answer.unwrap_or_default());
+    Ok(answer.map_err(HostError::Response)??)
+}
+
+fn result_in<T: DeserializeOwned>(inventory: &Inventory) -> Result<T, HostError> {
+    serde_json::from_str(&inventory.text).map_err(HostError::Response)
+}
+
+fn spawn_error(command: &Command, error: io::Error) -> HostError {
+    HostError::Spawn {
+        program: command.get_program().display().to_string(),
+        error,
+    }
+}
+
 /// Fails unless a line of `found` is the output of `uname -sm` on this computer.
 fn check_system(found: &str) -> Result<(), HostError> {
     let own = format!(
@@ -318,6 +450,17 @@ fn check_system(found: &str) -> Result<(), HostError> {
         own,
         found: system.unwrap_or("unknown").to_owned(),
     })
+}
+
+/// Fails if `found` has a line that begins with `zg` and ends with a later version than this one.
+fn check_version(found: &str) -> Result<(), HostError> {
+    let line = found.lines().rfind(|line| line.starts_with("zg "));
+    match line.and_then(|line| line.split_whitespace().last()) {
+        Some(version) if is_newer_than_own(version) => Err(HostError::NewerInstalled {
+            installed: version.to_owned(),
+        }),
+        Some(_) | None => Ok(()),
+    }
 }
 
 fn local(program: &str, arguments: &[&str]) -> Command {

@@ -1,13 +1,13 @@
 //! Creates or finds the cluster, starts its servers, and logs this computer in.
 
 use client::admin::account;
-use client::cluster::up_command;
+use client::cluster::{Owner, up_command};
 use client::report::Failure;
-use client::{ClientError, Cluster, Connection};
+use client::{Cluster, Connection};
 use node::Via;
 use node::invitation::InvitationFile;
 use node::reachability::{Dialed, dial};
-use wire::{Duration, ErrorCode, NodeState, Role};
+use wire::{ClientKey, Duration, ErrorCode, Role};
 
 use super::error::{HostError, Symptom};
 use super::host::{self, Host, RunAs};
@@ -26,27 +26,39 @@ impl UpRun<'_> {
 
     /// Returns a connection to a cluster that has a leader.
     pub fn log_in(&mut self) -> Result<Connection, Failure> {
+        self.refuse_downgrade()?;
+
         let is_logged_in = self.dir.join("cluster.toml").exists();
         if !is_logged_in {
             self.adopt_cluster()?;
+        } else if self.record.cluster_owner == Owner::Other {
+            self.adopt_members()?;
         }
         for host in self.hosts.iter_mut().filter(|host| host.is_foreign()) {
             host.failure = Some(HostError::OtherCluster);
         }
+        self.set_shares()?;
 
-        if !is_logged_in
-            && !self
-                .hosts
-                .iter()
-                .any(|it| it.is_usable() && it.own.has_server())
-        {
-            self.create_cluster()?;
+        if self.record.cluster_owner == Owner::Other {
+            return Ok(Connection::open(Cluster::load(&self.dir)?)?);
         }
+
+        let has_server = |host: &Host| host.is_usable() && host.own.has_server();
+        if !is_logged_in && !self.hosts.iter().any(has_server) {
+            let position = self.create_cluster()?;
+            let connection = self
+                .accept_invitation()
+                .and_then(|()| self.wait_for_leader());
+            if connection.is_err() {
+                self.delete_new_cluster(position)?;
+            }
+            return connection;
+        }
+
         self.start_servers();
         if !is_logged_in {
             self.accept_invitation()?;
         }
-
         self.wait_for_leader()
     }
 
@@ -67,25 +79,53 @@ impl UpRun<'_> {
             return Err(Failure::new(ErrorCode::Exists, message)
                 .hint("Name the servers of that cluster too"));
         }
-        self.record.cluster = member.own.cluster.clone().unwrap_or_default();
-        for host in &mut self.hosts {
-            host.set_cluster(&self.record.cluster);
+        self.set_cluster(member.own.cluster.clone().unwrap_or_default())
+    }
+
+    /// Recognizes the machines that this user has added to the cluster from another computer. If
+    /// one of them is a server, the cluster is the user's own.
+    fn adopt_members(&mut self) -> Result<(), Failure> {
+        let has_own = |host: &Host| !host.is_foreign() && !host.keys().is_empty();
+        if self.hosts.iter().any(has_own) || !self.hosts.iter().any(Host::is_foreign) {
+            return Ok(());
         }
+
+        // The servers may be stopped, so the cluster is asked only if none is recognized.
+        let cluster = Cluster::load(&self.dir)?;
+        let mut keys: Vec<_> = cluster.masters.iter().map(|master| master.key).collect();
+        if self.host_with_key(&keys).is_some() {
+            self.record.cluster_owner = Owner::Me;
+        } else {
+            let known = Connection::open(cluster)?.connection_keys()?;
+            keys.extend(known.into_iter().map(|(key, _)| key));
+        }
+
+        match self.host_with_key(&keys) {
+            Some(member) => self.set_cluster(member.own.cluster.clone().unwrap_or_default()),
+            None => Ok(()),
+        }
+    }
+
+    fn host_with_key(&self, keys: &[ClientKey]) -> Option<&Host> {
+        let mut hosts = self.hosts.iter();
+        hosts.find(|host| host.keys().iter().any(|key| keys.contains(key)))
+    }
+
+    fn set_cluster(&mut self, cluster: String) -> Result<(), Failure> {
+        for host in &mut self.hosts {
+            host.set_cluster(&cluster);
+        }
+        self.record.cluster = cluster;
         self.save()
     }
 
-    /// Creates the cluster on the first machine where that succeeds.
-    fn create_cluster(&mut self) -> Result<(), Failure> {
+    /// Creates the cluster on the first of its servers where that succeeds. Returns the position of
+    /// that machine.
+    fn create_cluster(&mut self) -> Result<usize, Failure> {
         self.check_no_other_cluster()?;
-        let is_on_loopback = self
-            .hosts
-            .iter()
-            .all(|host| host.listed.destination.is_none());
+        let is_on_loopback = self.record.is_local();
 
-        for position in 0..self.hosts.len() {
-            if !self.hosts[position].is_usable() {
-                continue;
-            }
+        while let Some(position) = self.first_server()? {
             self.record.initial_master = Some(self.hosts[position].name().to_owned());
             self.save()?;
 
@@ -95,20 +135,33 @@ impl UpRun<'_> {
                     .map(drop)
             });
             if host.is_usable() {
-                return Ok(());
+                return Ok(position);
             }
 
             // The machine may have created the cluster even though its response was lost.
-            if host.order(RunAs::User, Step::Inspect).is_err() || host.own.is_initial_master {
+            if !self.delete_new_cluster(position)? {
                 break;
             }
-            self.record.initial_master = None;
-            self.save()?;
         }
         Err(Failure::new(
             ErrorCode::RoleFailed,
             "no machine could start a cluster",
         ))
+    }
+
+    /// Deletes the cluster that this run has begun to create. Returns false if its machine cannot
+    /// be reached.
+    fn delete_new_cluster(&mut self, position: usize) -> Result<bool, Failure> {
+        let host = &mut self.hosts[position];
+        if host.order(RunAs::User, Step::RemoveServer).is_err() {
+            return Ok(false);
+        }
+
+        // The login is missing if the run has failed before it.
+        let _ = std::fs::remove_file(self.dir.join("cluster.toml"));
+        self.record.initial_master = None;
+        self.save()?;
+        Ok(true)
     }
 
     fn check_no_other_cluster(&self) -> Result<(), Failure> {
@@ -151,27 +204,11 @@ impl UpRun<'_> {
     }
 
     fn start_servers(&mut self) {
-        let has_remote_host = self
-            .hosts
-            .iter()
-            .any(|it| it.is_usable() && it.listed.destination.is_some());
-        if has_remote_host
-            && self
-                .hosts
-                .iter()
-                .any(|it| it.is_usable() && it.own.is_on_loopback)
-        {
-            self.output
-                .note("zg: the server on this machine now listens on the network too");
-        }
-
         host::each(&mut self.hosts, |host| {
-            let step = match host.own.has_server() {
-                true if host.own.is_on_loopback && has_remote_host => Step::LeaveLoopback,
-                true => Step::Start(Part::Server),
-                false => return Ok(()),
-            };
-            host.order(RunAs::User, step).map(drop)
+            if host.own.has_server() {
+                host.order(RunAs::User, Step::Start(Part::Server))?;
+            }
+            Ok(())
         });
     }
 
@@ -201,24 +238,20 @@ impl UpRun<'_> {
         let invitation =
             InvitationFile::parse(&text, "of the first server")?.for_role(Role::Client)?;
 
-        let masters = invitation.masters.iter().map(|master| &*master.endpoint);
-        let via = self.route(any_is_open(masters));
-        account::accept(&invitation, &self.dir, &via)?;
+        account::accept(&invitation, &self.dir, &self.route())?;
         Ok(())
     }
 
-    /// Chooses the route to the masters, and waits until they have a leader and a load balancer.
+    /// Waits until the masters have a leader and a load balancer.
     fn wait_for_leader(&mut self) -> Result<Connection, Failure> {
+        self.save_route()?;
+
         let clock = node::Clock::new();
         let deadline = clock.now() + READY_TIMEOUT;
         loop {
-            let cluster = Cluster::load(&self.dir)?;
-            let is_direct = any_is_open(cluster.masters.iter().map(|master| &*master.endpoint));
-            let via = self.route(is_direct);
-            let mut connection = Connection::open(Cluster { via, ..cluster })?;
-
+            let mut connection = Connection::open(Cluster::load(&self.dir)?)?;
             connection.query_timeout = PROBE_TIMEOUT;
-            match self.can_lead(&mut connection) {
+            match can_run(&mut connection, &[]) {
                 Ok(true) => return Ok(Connection::open(connection.cluster().clone())?),
                 Ok(false) if clock.now() < deadline && self.has_running_server() => {}
                 Ok(false) => return Err(self.without_leader(connection.cluster())),
@@ -226,23 +259,6 @@ impl UpRun<'_> {
             }
             std::thread::sleep(POLL_INTERVAL);
         }
-    }
-
-    /// True if there is a leader, and it lists the new addresses of a server that has left
-    /// loopback.
-    fn can_lead(&self, connection: &mut Connection) -> Result<bool, Failure> {
-        if !can_run(connection, &[])? {
-            return Ok(false);
-        }
-        let has_left_loopback = self.hosts.iter().all(|host| !host.own.is_on_loopback);
-        let is_outdated = |node: &wire::record::NodeRecord| {
-            let is_ours = self
-                .hosts
-                .iter()
-                .any(|it| it.own.key(node.role) == Some(node.public_key));
-            is_ours && node.role != Role::Worker && node::is_loopback(&node.endpoint)
-        };
-        Ok(!has_left_loopback || !connection.nodes()?.iter().any(is_outdated))
     }
 
     fn has_running_server(&mut self) -> bool {
@@ -278,35 +294,18 @@ impl UpRun<'_> {
         ))
     }
 
-    /// Chooses the route to all servers, and saves it for later commands.
-    pub(super) fn reconnect(
-        &mut self,
-        mut connection: Connection,
-    ) -> Result<Connection, ClientError> {
-        let mut is_direct = true;
-        for node in connection.nodes()? {
-            if node.state != NodeState::Lost && matches!(node.role, Role::Master | Role::Storage) {
-                is_direct = is_direct && any_is_open([&*node.endpoint]);
-            }
-            if node.state != NodeState::Lost && node.role == Role::Storage {
-                is_direct = is_direct && any_is_open([&*node.bulk_endpoint]);
-            }
-        }
-
-        let via = self.route(is_direct);
+    /// Saves the machines through which later commands reach the ports that are closed to them.
+    pub(super) fn save_route(&self) -> Result<(), Failure> {
+        let via = self.route();
         if !via.is_direct() {
-            self.output.note(&format!(
-                "zg: this computer cannot reach the ports of the servers, so it uses ssh to {via}"
-            ));
+            Cluster::load(&self.dir)?.set_via(via)?;
         }
-        connection.cluster().set_via(via)?;
-        Connection::open(Cluster::load(&self.dir)?)
+        Ok(())
     }
 
-    /// Routes through the servers' machines, unless `is_direct`. Machines that have failed come
-    /// last.
-    fn route(&self, is_direct: bool) -> Via {
-        let mut hosts: Vec<&Host> = self.hosts.iter().filter(|_| !is_direct).collect();
+    /// The machines of the servers. Those that have failed come last.
+    fn route(&self) -> Via {
+        let mut hosts: Vec<&Host> = self.hosts.iter().collect();
         hosts.retain(|host| host.own.has_server() && !host.is_foreign());
         hosts.sort_by_key(|host| !host.is_usable());
         Via::new(
@@ -315,16 +314,4 @@ impl UpRun<'_> {
                 .filter_map(|host| host.listed.destination.clone()),
         )
     }
-}
-
-/// True if this computer can connect to one of the endpoints without ssh.
-fn any_is_open<'a>(endpoints: impl IntoIterator<Item = &'a str>) -> bool {
-    std::thread::scope(|scope| {
-        let dials: Vec<_> = endpoints
-            .into_iter()
-            .map(|endpoint| scope.spawn(move || dial(endpoint, &Via::default())))
-            .collect();
-        let mut results = dials.into_iter().map(|dial| dial.join());
-        results.any(|dialed| dialed.is_ok_and(|dialed| dialed == Dialed::Open))
-    })
 }

@@ -6,6 +6,9 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 use wire::{Duration, Role};
 
+use super::ports::ServerPorts;
+use super::share::{Share, ShareChange};
+
 /// Prefix of the line that contains the response. A login script may print other lines.
 pub const ANSWER_MARK: &str = "zg-up-answer ";
 /// Time for which the invitations of one run are valid.
@@ -17,6 +20,8 @@ pub struct Order {
     pub cluster: String,
     /// The directory below which a new server keeps its data.
     pub dir: Option<PathBuf>,
+    /// The share of a new worker, and of `Step::SetShare`.
+    pub share: Share,
     pub step: Step,
 }
 
@@ -38,6 +43,12 @@ impl Part {
 #[derive(Serialize, Deserialize, Clone)]
 pub enum Step {
     Inspect,
+    /// Listens on the ports of a future server until standard input ends. Returns `ServerPorts`.
+    Listen,
+    /// Returns the names of the servers that the machine cannot reach without ssh.
+    FindBlocked(Vec<ServerPorts>),
+    /// Returns the `Route` of a worker to the servers.
+    FindRoute(Vec<ServerPorts>),
     /// Creates the cluster, and starts its first server.
     CreateCluster {
         is_on_loopback: bool,
@@ -45,18 +56,36 @@ pub enum Step {
     /// Returns an invitation for an operator. Only the initial master's machine has the key to
     /// create one.
     InviteOperator,
-    /// Sets up a server or a worker from the text of an invitation, and starts it. The directories
-    /// of a server's `stale` roles are moved aside first.
-    Join {
+    /// Sets up a server from the text of an invitation, and starts it. The directories of its
+    /// `stale` roles are moved aside first.
+    JoinServer {
         invitation: String,
         stale: Vec<String>,
     },
-    /// Restarts a server that listened only on loopback, so that it listens on all addresses.
-    LeaveLoopback,
+    /// Sets up a worker from the text of an invitation, and starts it.
+    JoinWorker {
+        invitation: String,
+        via: Vec<String>,
+    },
+    /// Starts an existing worker. All the masters that it knows may have been replaced while it was
+    /// stopped, so it gets the addresses of the current ones.
+    ResumeWorker {
+        masters: Vec<String>,
+    },
+    /// Changes the worker's setting `via`.
+    SetVia(Vec<String>),
+    /// Fails if the change asks for more than the machine has.
+    CheckShare(ShareChange),
+    /// Writes the order's share to the worker's settings.
+    SetShare,
     Start(Part),
     Stop(Part),
-    /// Returns the end of a log.
+    /// Stops and starts the server in one step, so that it runs even if `zg up` is interrupted.
+    RestartServer,
+    /// Returns the last error in the log, if any, and where the log is.
     ReadLog(Part),
+    /// Deletes a server that has failed to join.
+    RemoveServer,
     /// Deletes the worker, so that another one can replace it.
     RemoveWorker,
     /// Records that the worker runs as root, for a later `zg up` from another computer.
@@ -77,8 +106,17 @@ pub struct Inventory {
     pub is_root: bool,
     pub has_root_worker: bool,
     pub is_initial_master: bool,
-    pub is_on_loopback: bool,
+    /// The name of the user who runs the agent.
+    pub login: Option<String>,
+    /// The worker's setting `via`.
+    pub via: Vec<String>,
+    /// The share in the worker's settings, if there is a worker.
+    pub share: Option<Share>,
+    /// True if the worker has not started since its share was changed.
+    pub is_share_pending: bool,
     pub running: Vec<Part>,
+    /// The running parts whose program has been replaced.
+    pub outdated: Vec<Part>,
     /// The other servers of this user that the agent can see: the key of each master, and its
     /// directory.
     pub other_servers: BTreeMap<String, PathBuf>,
@@ -99,6 +137,14 @@ impl Inventory {
     pub fn has_server(&self) -> bool {
         self.keys.keys().any(|role| role != Role::Worker.word())
     }
+}
+
+/// The result of `Step::ReadLog`.
+#[derive(Serialize, Deserialize, Debug)]
+pub struct LogSummary {
+    pub last_error: Option<String>,
+    /// A sentence that says where the log is.
+    pub hint: String,
 }
 
 /// The response to an order.

@@ -7,22 +7,30 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use client::cluster::{UP_FILE, up_command};
+use client::cluster::{Owner, UP_FILE, up_command};
 use client::escape::quoted;
 use client::report::Failure;
 use node::directory::{ProcessDir, host_name};
 use serde::{Deserialize, Serialize};
 use wire::{ClientKey, ErrorCode, NodeId};
 
+use super::share::Share;
+use crate::doctor::{UpMachine, UpMachines};
+
 #[derive(Serialize, Deserialize, Debug)]
 pub struct UpRecord {
     /// A random string that identifies the machines of this cluster.
     pub cluster: String,
+    pub cluster_owner: Owner,
+    /// The last `--servers`.
+    pub servers: Option<usize>,
     /// The machine on which creation of the cluster has begun. No other machine may create it.
     pub initial_master: Option<String>,
     /// The last `--dir`.
     pub dir: Option<PathBuf>,
     pub machines: Vec<ListedMachine>,
+    /// Machines that have left the cluster, but still have files of it.
+    pub removed: Vec<ListedMachine>,
     /// True if the cluster was purged, except on the listed machines, which could not be reached.
     pub is_purged: bool,
 }
@@ -37,17 +45,22 @@ pub struct ListedMachine {
     pub has_root_worker: bool,
     /// The public key of the machine's worker, in Z85.
     pub worker_key: Option<String>,
+    /// The share that a new worker on the machine gets.
+    pub share: Share,
     /// True until `zg up` has found out whether it can use the machine.
     pub is_untried: bool,
 }
 
 impl UpRecord {
-    fn new() -> Self {
+    fn new(cluster_owner: Owner) -> Self {
         Self {
             cluster: NodeId::random().to_string(),
+            cluster_owner,
+            servers: None,
             initial_master: None,
             dir: None,
             machines: Vec::new(),
+            removed: Vec::new(),
             is_purged: false,
         }
     }
@@ -64,10 +77,14 @@ impl UpRecord {
                 ErrorCode::ClusterInvalid,
                 format!("{}: {error}", path.display()),
             )
+            .hint(
+                "If an older zg has created this cluster, delete it with that zg: zg down --purge",
+            )
         })
     }
 
-    /// Loads the record, or starts a new one if the cluster directory does not exist.
+    /// Loads the record, or starts a new one if the cluster directory does not exist or has only a
+    /// login.
     pub(super) fn load_or_begin(dir: &Path) -> Result<Self, Failure> {
         match Self::load(dir)? {
             Some(record) if record.is_purged => {
@@ -82,11 +99,14 @@ impl UpRecord {
                 )))
             }
             Some(record) => Ok(record),
+            None if dir.join("cluster.toml").exists() && !dir.is_symlink() => {
+                Ok(Self::new(Owner::Other))
+            }
             None if dir.read_dir().is_ok_and(|mut it| it.next().is_some()) => {
                 let message = format!("{} exists, but was not created by zg up", quoted(dir));
                 Err(Failure::usage(message).hint("Give the new cluster a name: --cluster NAME"))
             }
-            None => Ok(Self::new()),
+            None => Ok(Self::new(Owner::Me)),
         }
     }
 
@@ -94,6 +114,29 @@ impl UpRecord {
         let text = serde_json::to_string_pretty(self)
             .map_err(|error| Failure::usage(format!("--dir: {error}")))?;
         Ok(ProcessDir(dir.to_owned()).write(UP_FILE, &text)?)
+    }
+
+    /// Describes the machines of the cluster in `dir` for the doctor, if `zg up` has set up any.
+    pub fn machines_for_doctor(dir: &Path) -> Option<UpMachines> {
+        let dir = dir.canonicalize().ok()?;
+        let record = Self::load(&dir).ok()??;
+
+        let tried = record.machines.iter().filter(|it| !it.is_untried);
+        let machines = tried.map(|machine| UpMachine {
+            name: machine.name.clone(),
+            worker_key: machine.worker_key(),
+        });
+        Some(UpMachines {
+            up_command: up_command(&dir, "up"),
+            down_command: up_command(&dir, "down HOST"),
+            has_servers: record.cluster_owner == Owner::Me,
+            machines: machines.collect(),
+        })
+    }
+
+    /// True for a cluster on this computer alone.
+    pub fn is_local(&self) -> bool {
+        self.machines.iter().any(|it| it.destination.is_none())
     }
 
     /// The names of the machines, for display.
@@ -109,6 +152,19 @@ impl UpRecord {
         }
     }
 
+    /// Finds a current or removed machine by its name or its ssh destination.
+    pub fn find(&self, word: &str) -> Option<&ListedMachine> {
+        let mut all = self.machines.iter().chain(&self.removed);
+        all.find(|it| it.name == word || it.destination.as_deref() == Some(word))
+    }
+
+    /// Records that a machine has left the cluster, and that its files must still be deleted.
+    pub(super) fn mark_removed(&mut self, name: &str) {
+        self.removed.retain(|it| it.name != name);
+        let machine = self.take_machine(name);
+        self.removed.extend(machine);
+    }
+
     pub fn take_machine(&mut self, name: &str) -> Option<ListedMachine> {
         let position = self.machines.iter().position(|it| it.name == name)?;
         Some(self.machines.remove(position))
@@ -122,6 +178,7 @@ impl ListedMachine {
             destination: None,
             has_root_worker: false,
             worker_key: None,
+            share: Share::default(),
             is_untried: true,
         }
     }
@@ -132,6 +189,7 @@ impl ListedMachine {
             destination: Some(destination.to_owned()),
             has_root_worker: false,
             worker_key: None,
+            share: Share::default(),
             is_untried: true,
         }
     }

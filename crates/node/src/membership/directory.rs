@@ -13,6 +13,7 @@
 //! A gateway is a client, so it has the files of a client's cluster directory instead of
 //! `own.key_secret`.
 
+use std::fmt::Display;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::{env, fs};
@@ -143,18 +144,26 @@ impl ProcessDir {
 
     /// Changes or removes the setting `address`, and keeps all other lines.
     pub fn set_address(&self, address: Option<&str>) -> Result<(), JoinError> {
+        self.set_setting("address", address.map(|address| format!("\"{address}\"")))
+    }
+
+    /// Changes or removes a top-level setting, and keeps all other lines. `value` is in TOML.
+    pub fn set_setting(&self, name: &str, value: Option<impl Display>) -> Result<(), JoinError> {
         let path = self.settings();
         let old = fs::read_to_string(&path).map_err(|source| JoinError::Io { path, source })?;
 
-        let wanted = address.map(|address| format!("address = \"{address}\""));
-        let (present, others): (Vec<&str>, Vec<&str>) = old
-            .lines()
-            .partition(|line| line.split('=').next().map(str::trim) == Some("address"));
-        if present.first().copied() == wanted.as_deref() {
+        let mut lines: Vec<&str> = old.lines().collect();
+        let present = lines
+            .iter()
+            .take_while(|line| !line.starts_with('['))
+            .position(|line| line.split('=').next().map(str::trim) == Some(name))
+            .map(|position| lines.remove(position));
+        let wanted = value.map(|value| format!("{name} = {value}"));
+        if present == wanted.as_deref() {
             return Ok(());
         }
 
-        let lines = wanted.as_deref().into_iter().chain(others);
+        let lines = wanted.as_deref().into_iter().chain(lines);
         let new: String = lines.map(|line| format!("{line}\n")).collect();
         self.write(SETTINGS, &new)
     }
@@ -241,12 +250,12 @@ mod tests {
     fn a_new_address_keeps_the_other_settings() {
         let directory = tempfile::tempdir().unwrap();
         let dir = ProcessDir(directory.path().to_owned());
-        dir.write(SETTINGS, "# mine\naddress='old'\n[timings]\n")
+        dir.write(SETTINGS, "# mine\naddress='old'\n[labels]\naddress='x'\n")
             .unwrap();
         dir.set_address(Some("new")).unwrap();
         assert_eq!(
             fs::read_to_string(dir.settings()).unwrap(),
-            "address = \"new\"\n# mine\n[timings]\n"
+            "address = \"new\"\n# mine\n[labels]\naddress='x'\n"
         );
     }
 }

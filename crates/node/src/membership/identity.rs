@@ -196,6 +196,12 @@ pub fn lock(dir: &Path) -> Result<File, IdentityError> {
     }
 }
 
+/// Returns how often the node in this data directory has started, or `None` if that is unknown.
+pub fn start_counter(dir: &Path) -> Option<u32> {
+    let path = dir.join("BOOT");
+    parse_start_counter(&read_line(&path).ok()??, &path).ok()
+}
+
 fn read_line(path: &Path) -> io::Result<Option<String>> {
     match fs::read_to_string(path) {
         Ok(text) => Ok(Some(text.trim().to_owned())),

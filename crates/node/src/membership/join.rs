@@ -23,11 +23,13 @@ use crate::transport::peer::PeerClass;
 
 const RESEND_INTERVAL: Duration = Duration::from_millis(500);
 
+/// Time without an answer from the leader after which ssh may ask for a password.
+const LOGIN_DELAY: Duration = Duration::from_secs(2);
+
 /// How a process joins.
 #[derive(Clone, Debug, Default)]
 pub struct JoinOptions {
-    /// The name of the process. Defaults to HOST-ROLE, to which a master, load balancer or storage
-    /// node appends a number if that name is taken.
+    /// The name of the machine, which all its nodes have. Defaults to the host name.
     pub name: Option<String>,
     /// The setting `address`.
     pub address: Option<String>,
@@ -48,8 +50,6 @@ impl Invitation {
         is_ephemeral: bool,
         via: &Via,
     ) -> Result<(), JoinError> {
-        via.connect()?;
-
         // Send under a throwaway uuid, so that the new node's uuid is only ever used with its own
         // key.
         let sender = NodeId::random();
@@ -77,13 +77,8 @@ impl Invitation {
     pub fn accept(&self, dir: &ProcessDir, options: &JoinOptions) -> Result<(), JoinError> {
         let role = self.role;
         dir.check_unused(role)?;
-        let own = dir.certificate(
-            role,
-            &options
-                .name
-                .clone()
-                .unwrap_or_else(|| format!("{}-{role}", host_name())),
-        )?;
+        let name = options.name.clone().unwrap_or_else(host_name);
+        let own = dir.certificate(role, &name)?;
         self.register(&own, options.is_ephemeral, &options.via)?;
 
         let node = own.node().expect("the new certificate names a node");
@@ -101,9 +96,6 @@ impl Invitation {
         } else {
             let mut settings = self.settings(&own, options.address.as_deref(), &listed);
             settings.via = options.via.hosts().to_vec();
-            if options.name.is_none() && role != Role::Worker {
-                settings.name = unused_name(&settings.name, &masters.other_names()?);
-            }
             if matches!(role, Role::Master | Role::Storage) {
                 dir.write_receipt_key(masters.query(&GetReceiptKey)?.key)?;
             }
@@ -148,18 +140,10 @@ impl Invitation {
     }
 }
 
-/// `name`, or else the first of `name2`, `name3`, ... that is not taken.
-fn unused_name(name: &str, taken: &[String]) -> String {
-    let numbered = (2..).map(|number| format!("{name}{number}"));
-    std::iter::once(name.to_owned())
-        .chain(numbered)
-        .find(|name| !taken.contains(name))
-        .expect("there are more numbers than nodes")
-}
-
 /// Connections to the masters for a process that has no settings yet.
 struct Conversation {
     endpoint: Endpoint,
+    via: Via,
     node: NodeId,
     masters: Vec<(PeerId, MasterAddress)>,
     last_request: u64,
@@ -195,6 +179,7 @@ impl Conversation {
 
         Ok(Self {
             endpoint,
+            via: via.clone(),
             node,
             masters: connections,
             last_request: 0,
@@ -209,7 +194,8 @@ impl Conversation {
         let frame = build(request);
 
         let clock = Clock::new();
-        let deadline = clock.now() + TIMEOUT;
+        let mut deadline = clock.now() + TIMEOUT;
+        let log_in_at = clock.now() + LOGIN_DELAY;
         let mut resend_at = Instant(0);
         let mut has_answer = false;
         while clock.now() < deadline {
@@ -237,6 +223,11 @@ impl Conversation {
                     Ok(_) | Err(_) => {}
                 }
             }
+
+            // The time that the user takes to enter a password does not count.
+            if clock.now() >= log_in_at && self.log_in(has_answer)? {
+                deadline = clock.now() + TIMEOUT;
+            }
         }
 
         let masters: Vec<&str> = self
@@ -250,6 +241,24 @@ impl Conversation {
         } else {
             JoinError::Silent { masters }
         })
+    }
+
+    /// Lets ssh ask the user if a master is out of reach. Returns true if ssh has logged in. Fails
+    /// if ssh cannot connect, and no master has answered directly.
+    fn log_in(&self, has_answer: bool) -> Result<bool, JoinError> {
+        let mut peers = self.masters.iter().map(|(peer, _)| *peer);
+        if peers.all(|peer| self.endpoint.is_connected(peer)) {
+            return Ok(false);
+        }
+
+        let has_logged_in = match self.via.connect() {
+            Err(_) if has_answer => false,
+            outcome => outcome?,
+        };
+        match self.via.failure() {
+            Some(failure) if !has_answer => Err(failure.into()),
+            Some(_) | None => Ok(has_logged_in),
+        }
     }
 
     /// Returns an error unless the request is worth retrying.
@@ -283,13 +292,6 @@ impl Conversation {
                 "the answer to a query is malformed".into(),
             )),
         }
-    }
-
-    /// The names of the cluster's other nodes.
-    fn other_names(&mut self) -> Result<Vec<String>, JoinError> {
-        let nodes = self.query(&ListNodes::default())?.items;
-        let others = nodes.iter().filter(|record| record.node != self.node);
-        Ok(others.map(|record| record.full_name()).collect())
     }
 
     /// The other masters, with the addresses that a new master connects to.
@@ -344,13 +346,6 @@ impl Conversation {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_default_name_that_is_taken_gets_a_number() {
-        let taken = ["a-master", "a-master2"].map(String::from);
-        assert_eq!(unused_name("a-master", &taken), "a-master3");
-        assert_eq!(unused_name("b-master", &taken), "b-master");
-    }
 
     #[test]
     fn written_settings_have_the_names_that_roles_read() {

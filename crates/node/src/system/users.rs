@@ -66,6 +66,16 @@ pub fn own_name() -> Option<Vec<u8>> {
     (!name.contains(char::REPLACEMENT_CHARACTER)).then(|| name.into_bytes())
 }
 
+/// Returns true if the group is named after the user that this process runs as, and has no other
+/// members.
+pub fn is_own_group(id: u32) -> bool {
+    let Ok(Some(group)) = Group::from_gid(Gid::from_raw(id)) else {
+        return false;
+    };
+    own_name().as_deref() == Some(group.name.as_bytes())
+        && group.mem.iter().all(|member| *member == group.name)
+}
+
 /// Returns true if a user or a group has this id.
 pub fn is_in_use(id: u32) -> io::Result<bool> {
     let is_group = match Group::from_gid(Gid::from_raw(id)) {

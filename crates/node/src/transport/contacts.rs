@@ -84,6 +84,17 @@ pub fn move_master(dir: &Path, moved: &MasterAddress) -> io::Result<bool> {
     std::os::unix::fs::chown(dir.join(FILE), Some(owner.uid()), None).map(|()| true)
 }
 
+/// Gives the node in `dir` the current masters, if it knows none of them. A running node picks up
+/// the change when it has no leader.
+pub fn introduce_masters(dir: &Path, masters: &[MasterAddress]) -> io::Result<()> {
+    let mut contacts = load(dir);
+    if contacts.masters.iter().any(|known| masters.contains(known)) {
+        return Ok(());
+    }
+    contacts.masters.extend_from_slice(masters);
+    save(dir, &contacts)
+}
+
 fn parse_key(line: &str) -> Option<AdmittedKey> {
     let mut words = line.split(' ');
     let key = parse_z85(words.next()?).map(ClientKey)?;

@@ -175,7 +175,7 @@ fn run(dev: &DevCluster, signals: &Signals, users: &[AccountId]) -> Result<(), F
             Event::Tick if !supervisor.is_starting() => {
                 check_disk(&dev.layout.dir, &mut was_disk_low)
             }
-            Event::Tick | Event::AllRemoved => {}
+            Event::Tick | Event::AllEnded => {}
         }
     }
 }

@@ -3,6 +3,7 @@
 use client::Cluster;
 use client::report::Failure;
 use launch::doctor::{self, Diagnosis, Finding, Severity};
+use launch::up::record::UpRecord;
 use serde_json::json;
 use submit::workspace::UserRules;
 use submit::workspace::sharing::Sharing;
@@ -17,7 +18,8 @@ pub fn execute(context: &Context) -> CommandResult {
     let mut sharing = Sharing::default();
     match context.connect() {
         Ok(mut connection) => {
-            diagnosis = Diagnosis::of(&mut connection)?;
+            let up = UpRecord::machines_for_doctor(&connection.cluster().dir);
+            diagnosis = Diagnosis::of(&mut connection, up)?;
             examined = "the cluster and this machine";
 
             if diagnosis.has_leader {
@@ -82,7 +84,8 @@ fn unused_sharing(sharing: &Sharing) -> Option<Finding> {
 
 /// Extends a failure to reach the leader with the problems that the individual masters report.
 pub fn explain(failure: Failure, cluster: &Cluster) -> Failure {
-    let findings = doctor::problems_of_masters(cluster);
+    let up = UpRecord::machines_for_doctor(&cluster.dir);
+    let findings = doctor::problems_of_masters(cluster, up);
     if findings.is_empty() {
         return failure;
     }

@@ -105,7 +105,7 @@ pub enum TopLevelCommand {
     Down(down::DownCommand),
     /// Carry out the steps of `zg up` on this machine (started through ssh)
     #[command(hide = true)]
-    UpAgent,
+    UpAgent(up::AgentCommand),
     /// Create a cluster on this machine, or restart its server
     #[command(subcommand)]
     Server(server::ServerCommand),
@@ -180,7 +180,7 @@ impl TopLevelCommand {
             Self::Service(command) => command.execute(context),
             Self::Up(command) => command.execute(context),
             Self::Down(command) => command.execute(context),
-            Self::UpAgent => up::execute_agent(),
+            Self::UpAgent(command) => command.execute(),
             Self::Server(command) => command.execute(context),
             Self::Invite(command) => command.execute(context),
             Self::Join(command) => command.execute(context),

@@ -30,7 +30,7 @@ pub struct RestoreCommand {
     #[arg(long, value_name = "INDEX")]
     before: Option<u64>,
     /// Directory of the master or server to restore into; a new directory becomes a server
-    /// [default: as for zg server]
+    /// [default: the server that zg up has created here, or as for zg server]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
     /// Host name or IP address at which other machines reach this one
@@ -137,7 +137,9 @@ fn report(context: &Context, restored: &Restored) -> CommandResult {
         .filter(|dir| dir.ends_with("master"))
         .and_then(Path::parent);
     let server = server.filter(|dir| dir.join("lock").exists());
+    let is_of_up = restored.is_of_up();
     text += &match server {
+        _ if is_of_up => "\nTo start the cluster, run zg up where you ran it before\n".into(),
         Some(dir) => format!(
             "\nStart the server as before, or with: zg server init --dir {}\n",
             quoted(dir)
@@ -160,7 +162,9 @@ fn report(context: &Context, restored: &Restored) -> CommandResult {
     text += "Nothing is deleted until you run: zg cluster resume-deletion\n";
 
     context.output.value("restore", value, || text);
-    use_new_cluster(context, "restored", operator);
+    if !is_of_up {
+        use_new_cluster(context, "restored", operator);
+    }
     Ok(0)
 }
 

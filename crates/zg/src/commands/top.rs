@@ -22,6 +22,7 @@ use wire::stream::TerminalSize;
 use wire::{Instant, Role, WallTime};
 
 use crate::ui::jobs::{LIST_EXPENDABLE, LIST_HEADERS, list_row, used_cpus, used_memory};
+use crate::ui::nodes::use_cells;
 use crate::ui::progress::JobBar;
 use crate::ui::screen::terminal_size;
 
@@ -176,6 +177,9 @@ fn text(
         ">MEMORY",
         ">MEMORY USED/ASKED",
         ">GPUS",
+        ">%CPU",
+        ">%MEM",
+        ">GPUS BUSY",
     ];
     text += &format!("\n\n{}", output.table(&headers, &rows));
     if workers.len() > WORKERS_MAX {
@@ -197,8 +201,10 @@ fn worker_row(node: &NodeRecord) -> Vec<String> {
         held,
         load,
         chunks_running,
+        machine_use,
         ..
     } = &node.health;
+    let [cpu_use, memory_use, gpu_use] = use_cells(*machine_use);
     let gpus = format!("{}/{}", thousandths_text(held.gpus_milli), node.offer.gpus);
     vec![
         printable(node.full_name().as_bytes()),
@@ -213,6 +219,9 @@ fn worker_row(node: &NodeRecord) -> Vec<String> {
         } else {
             gpus
         },
+        cpu_use,
+        memory_use,
+        gpu_use,
     ]
 }
 

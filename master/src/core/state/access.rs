@@ -12,7 +12,7 @@ use wire::query::AnyQuery;
 use wire::record::NodeRecord;
 use wire::stream::StreamPurpose;
 use wire::usage::ProjectStep;
-use wire::{AccountId, Audience, JobId, Record, Role, Scope, ToMaster};
+use wire::{AccountId, Audience, JobId, NodeId, Record, Role, Scope, ToMaster};
 
 use super::super::entry::{Cancel, JobChange, LogRequest, RequestError, Submit};
 use super::admin_events::{EVENT_DAYS, RECENT_EVENTS_MAX};
@@ -389,7 +389,11 @@ fn check_account(
         // The ledger checks the signature.
         LogRequest::Command(_) | LogRequest::StoreSecret(_) => Ok(()),
         LogRequest::ChangeAccess(change) => check_access_change(state, account, change),
-        LogRequest::ChangeNode(_) => Err(needs_operator(account, "change nodes")),
+        LogRequest::ChangeNode(change) if is_own_worker(state, account, change.node) => Ok(()),
+        LogRequest::ChangeNode(_) => Err(needs_operator(
+            account,
+            "change nodes other than its own workers",
+        )),
         LogRequest::ChangeMaster(_) => Err(needs_operator(account, "change masters")),
         LogRequest::SwitchBuild(_) => Err(needs_operator(account, "upgrade the cluster")),
         LogRequest::Results(_)
@@ -415,6 +419,14 @@ fn check_account(
             Err(RequestOutcome::not_allowed("only nodes send this message"))
         }
     }
+}
+
+/// True if `node` is a registered worker whose key belongs to the account.
+fn is_own_worker(state: &State, account: AccountId, node: NodeId) -> bool {
+    state.nodes.get(&node).is_some_and(|record| {
+        record.role == Role::Worker
+            && state.directory.account_of(record.public_key) == Some(account)
+    })
 }
 
 /// Refuses a change of access that an ordinary account may not make. It may change only its own

@@ -16,16 +16,18 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// once a second.
 const IDLE_POLLS: u32 = 5;
 
-/// Drain a node so that it can be stopped safely
+/// Drain a machine's worker, or another node, so that it can be stopped safely
+///
+/// The name of a machine means its worker. For another role, use the ID from `zg node info`.
 ///
 /// A worker finishes its running chunks and returns the waiting ones. A load balancer hands over to
 /// another load balancer. The files of a storage node are replicated to other storage nodes.
 /// Masters need no draining and can be stopped at any time.
 ///
-/// The node stays drained across restarts, until you run `zg node undrain`.
+/// The node stays drained across restarts, until you run `zg node undrain` or `zg up HOST`.
 #[derive(Args)]
 pub struct DrainCommand {
-    /// Name of the node, or the beginning of its ID
+    /// Name of the machine, or the beginning of a node's ID
     node: String,
     /// Wait until the node can be stopped
     #[arg(long)]
@@ -37,7 +39,7 @@ impl DrainCommand {
         let name = &self.node;
 
         let mut connection = context.connect()?;
-        let node = select_node(&mut connection, name)?;
+        let node = select_node(&mut connection, name, Role::Worker)?;
         connection
             .drain_node(node.node, true)
             .map_err(|error| Failure::from(error).hint("See: zg node list"))?;
@@ -61,7 +63,7 @@ impl DrainCommand {
                 || "drained; it can be stopped".into(),
                 |blocker| format!("draining; do not stop it yet: {blocker}"),
             );
-            format!("{} is {state}\n", node.full_name())
+            format!("{} {} is {state}\n", node.role, node.full_name())
         });
         Ok(0)
     }

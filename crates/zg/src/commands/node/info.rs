@@ -1,7 +1,7 @@
 //! `zg node info`.
 
 use clap::Args;
-use client::admin::machine::{ServerNodes, state_word};
+use client::admin::machine::{role_position, state_word};
 use client::escape::{printable, quoted};
 use client::json;
 use client::quantity::{age_text, size_text};
@@ -14,33 +14,26 @@ use wire::capability_report::CapabilityReport;
 use wire::record::{InputCounts, NodeHealth, NodeRecord};
 use wire::resources::{WHOLE, thousandths_text};
 
-use super::list;
-use crate::ui::nodes::{select_node, served};
+use crate::ui::nodes::{duty, select_nodes, served};
 
-/// Show the details of a node, or the processes of a server
+const ROLE_HEADERS: [&str; 7] = ["ROLE", "STATE", "DUTY", "ID", ">PID", "VERSION", "ENDPOINT"];
+const ROLE_EXPENDABLE: [&str; 3] = ["PID", "VERSION", "ENDPOINT"];
+
+/// Show the roles and resources of a machine, or the details of one node
 #[derive(Args)]
 pub struct InfoCommand {
-    /// Name of the node, or the beginning of its ID
+    /// Name of the machine, or the beginning of a node's ID
     node: String,
 }
 
 impl InfoCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
-        let name = &self.node;
-
         let mut connection = context.connect()?;
-        let nodes = connection.nodes()?;
-        let servers = ServerNodes::among(&nodes);
-        let server = servers.iter().find(|server| server.name() == name);
-        if let Some(server) = server.filter(|_| nodes.iter().all(|node| node.name != *name)) {
-            let rows: Vec<Vec<String>> = server.nodes().map(list::row).collect();
-            let values = server.nodes().map(json::node).collect();
-            let output = &context.output;
-            output.value("nodes", values, || list::table(output, &rows));
-            return Ok(0);
-        }
+        let mut nodes = select_nodes(&mut connection, &self.node)?;
+        nodes.sort_by_key(role_position);
+        let worker = nodes.iter().find(|node| node.role == Role::Worker);
+        let node = worker.unwrap_or(&nodes[0]).clone();
 
-        let node = select_node(&mut connection, name)?;
         let inputs = connection
             .inputs()?
             .into_iter()
@@ -50,16 +43,14 @@ impl InfoCommand {
 
         let mut value = Value::from(json::node(&node));
         value["inputs"] = inputs.as_ref().map_or(Value::Null, json::inputs);
+        value["roles"] = nodes.iter().map(json::node).collect();
         value["machine"] = capability_report
             .as_ref()
             .map_or(Value::Null, capability_report_json);
         context.output.value("node", value, || {
             let mut rows = vec![
                 ("name", printable(node.full_name().as_bytes())),
-                ("id", node.node.to_string()),
                 ("role", node.role.word().to_owned()),
-                ("state", state_word(&node).to_owned()),
-                ("endpoint", printable(node.endpoint.as_bytes())),
                 (
                     "heartbeat",
                     format!("{} ago", age_text(node.health.silent_ms)),
@@ -86,10 +77,30 @@ impl InfoCommand {
             if let Some(counts) = inputs {
                 rows.extend(input_rows(counts));
             }
-            fields(&rows)
+
+            let roles: Vec<Vec<String>> = nodes.iter().map(role_row).collect();
+            let output = &context.output;
+            let table = output.table_with_expendable(&ROLE_HEADERS, &roles, &ROLE_EXPENDABLE);
+            if worker.is_none() && nodes.len() > 1 {
+                table
+            } else {
+                format!("{table}\n{}", fields(&rows))
+            }
         });
         Ok(0)
     }
+}
+
+fn role_row(node: &NodeRecord) -> Vec<String> {
+    vec![
+        node.role.word().to_owned(),
+        state_word(node).to_owned(),
+        duty(node).unwrap_or_default().to_owned(),
+        node.node.to_string(),
+        node.pid.to_string(),
+        node.version.clone(),
+        node.endpoint.clone(),
+    ]
 }
 
 /// The resources that a worker offers, and how much of them its chunks reserve and use.

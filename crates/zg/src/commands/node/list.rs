@@ -1,26 +1,33 @@
 //! `zg node list`.
 
+use std::collections::BTreeSet;
+
 use clap::Args;
-use client::admin::machine::{ServerNodes, state_word};
+use client::admin::machine::MachineNodes;
 use client::escape::printable;
 use client::json;
 use client::quantity::{cpus_text, size_text};
 use terminal::context::{CommandResult, Context};
-use terminal::output::Output;
 use wire::record::NodeRecord;
 
 use crate::ui::ids;
-use crate::ui::nodes::served;
+use crate::ui::nodes::{duty, served, use_cells};
 
-const HEADERS: [&str; 11] = [
-    "NAME", "ROLE", "STATE", "DUTY", ">PID", ">CPUS", ">MEMORY", ">GPUS", "SERVES", "VERSION",
-    "ENDPOINT",
+const HEADERS: [&str; 10] = [
+    "NAME", "ROLES", "STATE", "DUTY", ">CPUS", ">MEMORY", ">%CPU", ">%MEM", "SERVES", "VERSION",
 ];
+/// The columns that are added if a machine has GPUs, and their position.
+const GPU_HEADERS: [&str; 2] = [">GPUS", ">GPUS BUSY"];
+const GPU_POSITION: usize = 8;
+const EXPENDABLE: [&str; 3] = ["VERSION", "SERVES", "DUTY"];
 
-/// List all servers and nodes
+/// List the machines of the cluster
 ///
-/// Each server is shown as one line. To see its processes, run: zg node info SERVER. With --json or
-/// --quiet, each process is listed separately.
+/// CPUS, MEMORY and GPUS are what a worker offers. %CPU, %MEM and GPUS BUSY are the use of its
+/// whole machine, including other people's programs.
+///
+/// A machine runs one node for each of its roles. To see them, run: zg node info NAME. With --json
+/// or --quiet, each node is listed separately.
 #[derive(Args)]
 pub struct ListCommand;
 
@@ -33,29 +40,21 @@ impl ListCommand {
                 return ids::lines(nodes.iter().map(|node| node.node));
             }
 
-            let servers = ServerNodes::among(&nodes);
-            let mut rows: Vec<Vec<String>> = servers.iter().map(server_row).collect();
-            let in_servers: Vec<&NodeRecord> =
-                servers.iter().flat_map(ServerNodes::nodes).collect();
-            rows.extend(
-                nodes
-                    .iter()
-                    .filter(|node| !in_servers.contains(node))
-                    .map(row),
-            );
+            let mut headers = HEADERS.to_vec();
+            let shows_gpus = nodes.iter().any(has_gpus);
+            if shows_gpus {
+                headers.splice(GPU_POSITION..GPU_POSITION, GPU_HEADERS);
+            }
+            let machines = MachineNodes::among(&nodes);
+            let rows = Vec::from_iter(machines.iter().map(|machine| row(machine, shows_gpus)));
+            let table = output.table_with_expendable(&headers, &rows, &EXPENDABLE);
 
-            let mut lines = vec![table(output, &rows).trim_end().to_owned()];
+            let mut lines = vec![table.trim_end().to_owned()];
             lines.extend(nodes.iter().filter_map(health_line));
             lines.join("\n")
         });
         Ok(0)
     }
-}
-
-/// Formats the rows of nodes or servers.
-pub fn table(output: &Output, rows: &[Vec<String>]) -> String {
-    let expendable = ["PID", "VERSION", "ENDPOINT", "SERVES", "DUTY"];
-    output.table_with_expendable(&HEADERS, rows, &expendable)
 }
 
 fn health_line(node: &NodeRecord) -> Option<String> {
@@ -64,63 +63,38 @@ fn health_line(node: &NodeRecord) -> Option<String> {
     Some(printable(line.as_bytes()))
 }
 
-/// The row of a server's master, with the name, state and duties of the whole server.
-fn server_row(server: &ServerNodes<'_>) -> Vec<String> {
-    let state = state_word(server.master);
-    let state = match server.nodes().all(|node| state_word(node) == state) {
-        true => state.to_owned(),
-        false => {
-            let unwell = server.nodes().filter(|node| state_word(node) != "up");
-            let states = unwell.map(|node| format!("{}:{}", node.role, state_word(node)));
-            Vec::from_iter(states).join(",")
-        }
-    };
-    let duties = server.nodes().map(duty).filter(|duty| !duty.is_empty());
+fn has_gpus(node: &NodeRecord) -> bool {
+    node.offer.gpus > 0 || node.health.machine_use.is_some_and(|it| it.gpus > 0)
+}
 
-    let own = [
-        printable(server.name().as_bytes()),
-        "server".into(),
-        state,
-        Vec::from_iter(duties).join(","),
-        "-".into(),
+fn row(machine: &MachineNodes<'_>, shows_gpus: bool) -> Vec<String> {
+    let nodes = || machine.nodes.iter();
+    let duties = Vec::from_iter(nodes().filter_map(|node| duty(node)));
+    let versions = BTreeSet::from_iter(nodes().map(|node| node.version.as_str()));
+
+    let worker = machine.worker();
+    let cpus = worker.map(|worker| cpus_text(worker.cpus_milli));
+    let memory = worker.map(|worker| size_text(worker.memory));
+    let gpus = worker
+        .filter(|worker| worker.offer.gpus > 0)
+        .map(|worker| worker.offer.gpus.to_string());
+    let [cpu_use, memory_use, gpu_use] = use_cells(worker.and_then(|it| it.health.machine_use));
+
+    let mut row = vec![
+        machine.name(),
+        machine.roles_text(),
+        machine.state_text(),
+        duties.join(","),
+        cpus.unwrap_or_else(|| "-".into()),
+        memory.unwrap_or_else(|| "-".into()),
+        cpu_use,
+        memory_use,
+        worker.map(served).unwrap_or_default(),
+        Vec::from_iter(versions).join(","),
     ];
-    let of_master = row(server.master).split_off(own.len());
-    own.into_iter().chain(of_master).collect()
-}
-
-fn duty(node: &NodeRecord) -> &'static str {
-    match (node.is_leader, node.is_primary, node.is_learner) {
-        (true, ..) => "leader",
-        (_, true, _) => "primary",
-        (.., true) => "learner",
-        (false, false, false) => "",
+    if shows_gpus {
+        let cells = [gpus.unwrap_or_else(|| "-".into()), gpu_use];
+        row.splice(GPU_POSITION..GPU_POSITION, cells);
     }
-}
-
-pub fn row(node: &NodeRecord) -> Vec<String> {
-    vec![
-        printable(node.full_name().as_bytes()),
-        node.role.word().to_owned(),
-        state_word(node).to_owned(),
-        duty(node).to_owned(),
-        node.pid.to_string(),
-        if node.cpus_milli == 0 {
-            "-".into()
-        } else {
-            cpus_text(node.cpus_milli)
-        },
-        if node.memory == 0 {
-            "-".into()
-        } else {
-            size_text(node.memory)
-        },
-        if node.offer.gpus == 0 {
-            "-".into()
-        } else {
-            node.offer.gpus.to_string()
-        },
-        served(node),
-        printable(node.version.as_bytes()),
-        printable(node.endpoint.as_bytes()),
-    ]
+    row
 }

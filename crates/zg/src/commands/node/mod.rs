@@ -1,4 +1,4 @@
-//! `zg node`: list, drain, add and remove the processes of a cluster.
+//! `zg node`: list, drain, add and remove the machines of a cluster and their nodes.
 
 mod drain;
 mod info;

@@ -13,7 +13,7 @@ use crate::ui::nodes::select_node;
 /// The master exits and can never rejoin. To replace it, run: zg invite master
 #[derive(Args)]
 pub struct RemoveMasterCommand {
-    /// Name of the node, or the beginning of its ID
+    /// Name of the machine, or the beginning of its master's ID
     node: String,
 }
 
@@ -22,7 +22,7 @@ impl RemoveMasterCommand {
         let name = &self.node;
 
         let mut connection = context.connect()?;
-        let node = select_node(&mut connection, name)?;
+        let node = select_node(&mut connection, name, Role::Master)?;
         if node.role != Role::Master {
             let message = format!("'{name}' is a {}, not a master", node.role.word());
             return Err(Failure::usage(message).hint("See: zg node list"));

@@ -22,7 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The workers accept no new chunks in the meantime. `zg node undrain` cancels the restart.
 #[derive(Args)]
 pub struct RestartCommand {
-    /// Name of the worker, or the beginning of its ID
+    /// Name of the machine, or the beginning of its worker's ID
     #[arg(required_unless_present = "all")]
     node: Option<String>,
     /// Restart all workers except ephemeral ones
@@ -40,7 +40,7 @@ impl RestartCommand {
 
         let mut connection = context.connect()?;
         let nodes = match name {
-            Some(name) => vec![select_node(&mut connection, name)?],
+            Some(name) => vec![select_node(&mut connection, name, Role::Worker)?],
             None => connection
                 .nodes()?
                 .into_iter()

@@ -9,6 +9,7 @@ use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use serde_json::json;
 use terminal::context::{CommandResult, Context};
 use terminal::output::eprint;
+use wire::Role;
 use wire::secret::{NewSecret, SecretValue, VALUE_SIZE_MAX};
 
 use crate::ui::nodes::select_node;
@@ -40,7 +41,7 @@ impl SetCommand {
         check_secret_name(&name).map_err(|error| Failure::usage(error.to_string()))?;
         let nodes = allow_node
             .iter()
-            .map(|word| Ok(select_node(connection, word)?.node));
+            .map(|word| Ok(select_node(connection, word, Role::Worker)?.node));
         let nodes = nodes.collect::<Result<_, Failure>>()?;
         connection.set_secret(NewSecret {
             value: read_value(&name)?,

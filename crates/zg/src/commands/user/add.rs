@@ -57,9 +57,17 @@ pub fn invite_person(
     check_new(&path)?;
 
     let file = InvitationFile::Single(connection.invite(Role::Client, name, 1, valid)?);
-    let next_steps = format!(
+    let mut next_steps = format!(
         "Send it to {name} over a private channel. They log in with: zg login {}",
         quoted(&path)
     );
+
+    let mut workers = connection.nodes()?;
+    workers.retain(|node| node.role == Role::Worker);
+    if !workers.is_empty() && !workers.iter().any(|worker| worker.serves(name)) {
+        next_steps += &format!(
+            "\nNo worker serves {name} yet. After logging in, they add their own with: zg up HOST..."
+        );
+    }
     invite::write(output, &file, &path, &next_steps)
 }
