@@ -10,6 +10,7 @@ pub mod dev;
 pub mod doctor;
 pub mod layout;
 pub mod newcomer;
+mod parallel;
 pub mod ready;
 pub mod restore;
 pub mod server;

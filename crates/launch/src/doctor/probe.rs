@@ -2,7 +2,6 @@
 //! timeout.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::thread;
 
 use client::cluster::start_command;
 use client::{ClientError, Cluster, Connection};
@@ -15,6 +14,7 @@ use wire::record::{NodeRecord, StatusRecord};
 use wire::{Duration, MasterAddress, WallTime};
 
 use super::up_machines::UpMachines;
+use crate::parallel::in_parallel;
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -48,26 +48,9 @@ pub struct ClusterProbe {
     pub up: Option<UpMachines>,
 }
 
-/// Calls `work` for all items at the same time.
-fn each<T: Send, R: Send>(
-    items: impl IntoIterator<Item = T>,
-    work: impl Fn(&T) -> R + Sync,
-) -> Vec<(T, R)> {
-    let work = &work;
-    thread::scope(|scope| {
-        let start = |item| scope.spawn(move || (work(&item), item));
-        let threads: Vec<_> = items.into_iter().map(start).collect();
-        threads
-            .into_iter()
-            .map(|thread| thread.join().expect("no thread panics"))
-            .map(|(found, item)| (item, found))
-            .collect()
-    })
-}
-
 impl ClusterProbe {
     pub fn take(cluster: &Cluster, up: Option<UpMachines>) -> Self {
-        let masters = each(cluster.masters.clone(), |master| ask(cluster, master));
+        let masters = in_parallel(cluster.masters.clone(), |master| ask(cluster, master));
         let mut probe = Self {
             masters,
             addresses: BTreeMap::new(),
@@ -90,7 +73,7 @@ impl ClusterProbe {
             .collect();
         probe
             .masters
-            .extend(each(others, |master| ask(cluster, master)));
+            .extend(in_parallel(others, |master| ask(cluster, master)));
 
         let announced = listed
             .iter()
@@ -100,7 +83,7 @@ impl ClusterProbe {
             .filter(|address| host_and_port(address).is_some())
             .cloned()
             .collect();
-        probe.addresses = each(over_tcp, |address| dial(address, &cluster.via))
+        probe.addresses = in_parallel(over_tcp, |address| dial(address, &cluster.via))
             .into_iter()
             .collect();
 

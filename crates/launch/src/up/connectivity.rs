@@ -10,7 +10,8 @@ use node::reachability::{Dialed, dial};
 use super::error::HostError;
 use super::host::{self, Host, Listener, RunAs};
 use super::order::Step;
-use super::ports::{ServerPorts, in_parallel};
+use super::ports::ServerPorts;
+use crate::parallel::in_parallel;
 
 /// Maximum number of machines that are tested as servers.
 const CANDIDATES_MAX: usize = 16;
@@ -35,11 +36,11 @@ impl Connectivity {
             .filter(|host| host.is_usable() && !host.own.has_server())
             .take(CANDIDATES_MAX)
             .collect();
+
         let mut found = Self::default();
         let mut servers = running;
-        let listeners = in_parallel(&candidates, |host| listen_if_reachable(host));
         let mut held = Vec::new();
-        for (host, listener) in candidates.iter().zip(listeners) {
+        for (host, listener) in in_parallel(candidates, |host| listen_if_reachable(host)) {
             match listener {
                 Ok((listener, ports)) => {
                     found.candidates.push(host.name().to_owned());
@@ -58,8 +59,8 @@ impl Connectivity {
         found
     }
 
-    /// Chooses `count` available candidates that reach each other and the `servers`. It prefers those that
-    /// most machines reach, and then the first ones. Returns `None` if there are too few.
+    /// Chooses `count` available candidates that reach each other and the `servers`. It prefers
+    /// those that most machines reach, and then the first ones. Returns `None` if there are too few.
     pub fn choose(
         &self,
         servers: &[String],

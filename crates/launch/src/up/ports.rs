@@ -19,6 +19,8 @@ use serde::{Deserialize, Serialize};
 use wire::record::NodeRecord;
 use wire::{NodeId, Role};
 
+use crate::parallel::in_parallel;
+
 /// Time limit of a connection, and then of its greeting.
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// The first byte that every ZeroMQ socket sends.
@@ -85,7 +87,7 @@ impl ServerPorts {
     /// True if this machine can connect to all the ports without ssh.
     fn are_open(&self) -> bool {
         let results = in_parallel(&self.endpoints, |endpoint| greets(endpoint, &self.greeting));
-        results.into_iter().all(|is_open| is_open)
+        results.into_iter().all(|(_, is_open)| is_open)
     }
 
     /// Returns the first of `logins` that works without a prompt, and forwards to the machine.
@@ -120,11 +122,11 @@ impl Route {
     pub fn find(servers: &[ServerPorts]) -> Self {
         let blocked = blocked_among(servers);
         let needs_ssh = if blocked.is_empty() { &[] } else { servers };
-        let logins = in_parallel(needs_ssh, ServerPorts::working_login);
+        let logins = in_parallel(needs_ssh, |server| server.working_login());
 
         Self {
             blocked,
-            via: logins.into_iter().flatten().collect(),
+            via: logins.into_iter().filter_map(|(_, login)| login).collect(),
         }
     }
 
@@ -153,8 +155,8 @@ pub fn close_tunnels(dir: &ProcessDir) {
 
 /// Returns the machines among `servers` that this machine cannot reach without ssh.
 pub fn blocked_among(servers: &[ServerPorts]) -> Vec<String> {
-    let results = in_parallel(servers, ServerPorts::are_open);
-    let blocked = servers.iter().zip(results).filter(|(_, is_open)| !is_open);
+    let results = in_parallel(servers, |server| server.are_open());
+    let blocked = results.into_iter().filter(|(_, is_open)| !is_open);
     blocked.map(|(server, _)| server.machine.clone()).collect()
 }
 
@@ -198,17 +200,6 @@ fn first_bytes(target: &str, length: usize) -> Option<Vec<u8>> {
     let mut bytes = vec![0; length];
     connection.read_exact(&mut bytes).ok()?;
     Some(bytes)
-}
-
-/// Calls `work` for all items at the same time, and returns the results in their order.
-pub(super) fn in_parallel<I: Sync, R: Send>(items: &[I], work: impl Fn(&I) -> R + Sync) -> Vec<R> {
-    thread::scope(|scope| {
-        let threads: Vec<_> = items.iter().map(|it| scope.spawn(|| work(it))).collect();
-        let results = threads.into_iter().map(|thread| thread.join());
-        results
-            .map(|result| result.expect("the work does not panic"))
-            .collect()
-    })
 }
 
 #[cfg(test)]
