@@ -164,7 +164,9 @@ fn chunks_without_a_program_end_at_the_next_tick_and_take_no_slot() {
         ["master: batch 2 j1 attempt 1: 1034+476 none with 0 files"]
     );
     // Equal results are encoded once.
-    assert!(worker.frames.iter().all(|(_, frame)| frame.len() < 323));
+    for (_, frame) in &worker.frames {
+        assert!(frame.len() < wire::Kind::WorkerStatus.fixed_size() + 86);
+    }
     assert!(
         sent.iter().all(|word| !word.starts_with("start")),
         "{sent:?}"
