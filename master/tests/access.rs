@@ -145,6 +145,12 @@ fn the_job_of_another_account_appears_not_to_exist() {
             ..wire::SignalChunk::DEFAULT
         }
         .frame(CLIENT, b""),
+        wire::SaveChunk {
+            request: 2,
+            job_uuid: J1,
+            ..wire::SaveChunk::DEFAULT
+        }
+        .frame(CLIENT, b""),
         OpenStream {
             request: 2,
             job_uuid: J1,

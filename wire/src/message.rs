@@ -672,7 +672,8 @@ messages! {
         chunk: u32;
         /// Current attempt of the chunk; set by the leader.
         attempt: u32;
-        /// 1 = standard output, 2 = standard error.
+        /// 1 = standard output, 2 = standard error, 0 = the end of the stream that was written
+        /// last, regardless of `offset`.
         stream: u8;
         offset: u64;
         /// Number of bytes to return, at most 64 KiB.
@@ -893,5 +894,29 @@ messages! {
     75 GangChanged "gang_changed" from [Master] min 33 {
         /// Boot of the worker.
         boot: BootNonce;
+    } body "None."
+
+    /// Stores the files that a running chunk has written so far, as partial outputs. The leader
+    /// forwards the request to the chunk's worker. The client repeats it until the save has ended.
+    76 SaveChunk "save_chunk" from [Master Gateway Client] min 65 {
+        request: u64;
+        job_uuid: JobId;
+        /// Index of the chunk.
+        chunk: u32;
+        attempt: u32;
+        /// The ticket of the previous answer; 0 = this is the first request.
+        ticket: u64;
+    } body "None."
+
+    /// Answers `save_chunk`.
+    77 ChunkSaved "chunk_saved" from [Master Worker] min 43 {
+        request: u64;
+        /// Stands for the time of the first request; 0 = the attempt is not running, or its job
+        /// keeps no files.
+        ticket: u64;
+        /// A save that began after the first request has ended.
+        has_ended: bool;
+        /// The masters have recorded that save.
+        is_stored: bool;
     } body "None."
 }

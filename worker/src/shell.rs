@@ -27,7 +27,7 @@ use wire::{Duration, Instant, JobId, MasterAddress, PeerId, Role};
 use crate::ShellError;
 use crate::config::Config;
 use crate::core::{Action, Event, JobDetails, Parcel, ServerAddress, Worker};
-use crate::host::directory::{self, Directory};
+use crate::host::directory::Directory;
 use crate::host::disk::DiskMonitor;
 use crate::host::gpu_monitor::GpuMonitor;
 use crate::host::health_command::HealthCheck;
@@ -564,8 +564,7 @@ impl Shell {
                 to,
                 slot,
                 run,
-                stream,
-                offset,
+                part,
                 length,
                 answer,
             } => {
@@ -574,13 +573,13 @@ impl Shell {
                     let frame = self.outputs.reader.empty(&answer);
                     return self.perform(Action::Send { to, frame });
                 }
-                let path = directory::stream_of(&self.runs.slots.at(slot).path, stream);
+                let slot_path = self.runs.slots.at(slot).path.clone();
                 self.outputs.reader.request(ReadRequest {
                     to,
                     slot,
                     run,
-                    path,
-                    offset,
+                    slot_path,
+                    part,
                     length,
                     answer,
                 });

@@ -759,9 +759,13 @@ fn output_is_sent_while_the_requested_attempt_runs() {
     };
     assert_eq!(
         worker.receives(MASTER, read(0, 1, 1, 5, 100)),
-        ["send Output of j1.0 in 0 at 5+100"]
+        ["send 100 bytes of j1.0 in 0: From(Output, 5)"]
     );
-    let huge = format!("send Error of j1.0 in 0 at {}+65536", u64::MAX);
+    assert_eq!(
+        worker.receives(MASTER, read(0, 1, 0, 0, 100)),
+        ["send 100 bytes of j1.0 in 0: Latest"]
+    );
+    let huge = format!("send 65536 bytes of j1.0 in 0: From(Error, {})", u64::MAX);
     assert_eq!(
         worker.receives(MASTER, read(0, 1, 2, u64::MAX, u32::MAX)),
         [huge]

@@ -1,6 +1,7 @@
 //! Forwards requests for the output of running chunks to their workers, and the answers to the
-//! clients. Requests to requeue or signal a chunk, or to open a stream to it (`streams.rs`), take
-//! the same path. So does the query why a job is waiting, which goes to the primary load balancer.
+//! clients. Requests to requeue, signal or save a chunk, or to open a stream to it (`streams.rs`),
+//! take the same path. So does the query why a job is waiting, which goes to the primary load
+//! balancer.
 //!
 //! The leader stores no output. If a request or answer is lost, for example because the leader
 //! changed, the client asks again. The leader's view of the running chunks may be slightly stale,
@@ -10,8 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use wire::limit::OUTPUT_READ_SIZE_MAX;
 use wire::{
-    ChunkRange, ChunkRequeued, ChunkSignaled, Duration, ErrorCode, ExplainJob, FixedPart, Instant,
-    JobId, Kind, NodeId, OutputRead, OutputStream, PeerId, ReadOutput, RequeueChunk, SignalChunk,
+    ChunkRange, ChunkRequeued, ChunkSaved, ChunkSignaled, Duration, ErrorCode, ExplainJob,
+    FixedPart, Instant, JobId, Kind, NodeId, OutputRead, OutputStream, PeerId, ReadOutput,
+    RequeueChunk, SaveChunk, SignalChunk,
 };
 
 use super::event::{ErrorReply, Turn};
@@ -33,6 +35,7 @@ pub(super) enum ChunkRequest {
     Read(ReadOutput),
     Requeue(RequeueChunk),
     Signal(SignalChunk),
+    Save(SaveChunk),
 }
 
 impl ChunkRequest {
@@ -41,6 +44,7 @@ impl ChunkRequest {
             Self::Read(_) => Kind::ReadOutput,
             Self::Requeue(_) => Kind::RequeueChunk,
             Self::Signal(_) => Kind::SignalChunk,
+            Self::Save(_) => Kind::SaveChunk,
         }
     }
 
@@ -49,6 +53,7 @@ impl ChunkRequest {
             Self::Read(fixed) => fixed.request,
             Self::Requeue(fixed) => fixed.request,
             Self::Signal(fixed) => fixed.request,
+            Self::Save(fixed) => fixed.request,
         }
     }
 
@@ -57,6 +62,7 @@ impl ChunkRequest {
             Self::Read(fixed) => fixed.job_uuid,
             Self::Requeue(fixed) => fixed.job_uuid,
             Self::Signal(fixed) => fixed.job_uuid,
+            Self::Save(fixed) => fixed.job_uuid,
         }
     }
 
@@ -65,6 +71,7 @@ impl ChunkRequest {
             Self::Read(fixed) => fixed.chunk,
             Self::Requeue(fixed) => fixed.chunk,
             Self::Signal(fixed) => fixed.chunk,
+            Self::Save(fixed) => fixed.chunk,
         }
     }
 
@@ -73,6 +80,7 @@ impl ChunkRequest {
         match self {
             Self::Requeue(fixed) => fixed.attempt == attempt,
             Self::Signal(fixed) => fixed.attempt == attempt,
+            Self::Save(fixed) => fixed.attempt == attempt,
             Self::Read(_) => true,
         }
     }
@@ -92,6 +100,7 @@ impl ChunkRequest {
             }
             Self::Requeue(fixed) => RequeueChunk { request, ..fixed }.frame(sender, b""),
             Self::Signal(fixed) => SignalChunk { request, ..fixed }.frame(sender, b""),
+            Self::Save(fixed) => SaveChunk { request, ..fixed }.frame(sender, b""),
         }
     }
 
@@ -112,6 +121,11 @@ impl ChunkRequest {
             Self::Signal(_) => ChunkSignaled {
                 request,
                 ..ChunkSignaled::DEFAULT
+            }
+            .frame(sender, b""),
+            Self::Save(_) => ChunkSaved {
+                request,
+                ..ChunkSaved::DEFAULT
             }
             .frame(sender, b""),
         }
@@ -227,6 +241,7 @@ impl OutputRelay {
             ));
         }
         if let ChunkRequest::Read(read) = request
+            && read.stream != 0
             && OutputStream::from_number(read.stream).is_none()
         {
             return invalid(format!("unknown output stream {}", read.stream));

@@ -3,8 +3,8 @@
 use wire::JobExplained;
 use wire::WorkerStatus;
 use wire::{
-    ChunkRequeued, ChunkSignaled, ClientKey, ErrorCode, JobId, Kind, OutputRead, PeerId, Role,
-    StreamOpened, ToMaster,
+    ChunkRequeued, ChunkSaved, ChunkSignaled, ClientKey, ErrorCode, JobId, Kind, OutputRead,
+    PeerId, Role, StreamOpened, ToMaster,
 };
 
 use super::Core;
@@ -125,6 +125,7 @@ impl Core {
             ToMaster::SignalChunk(fixed, _) => {
                 self.relay(from, by, ChunkRequest::Signal(fixed), turn)
             }
+            ToMaster::SaveChunk(fixed, _) => self.relay(from, by, ChunkRequest::Save(fixed), turn),
             ToMaster::OpenStream(fixed, body) => {
                 let request = StreamRequest {
                     from,
@@ -163,6 +164,18 @@ impl Core {
                     from,
                     fixed.request,
                     |read| ChunkSignaled {
+                        request: read.request,
+                        ..fixed
+                    },
+                    body,
+                    turn,
+                );
+            }
+            ToMaster::ChunkSaved(fixed, body) => {
+                self.outputs.on_answer(
+                    from,
+                    fixed.request,
+                    |read| ChunkSaved {
                         request: read.request,
                         ..fixed
                     },

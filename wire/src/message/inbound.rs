@@ -10,6 +10,7 @@ inbound! {
         ChangeMaster DropFiles PinFile ForgetJob ChangeNode LedgerCommand ReadOutput OutputRead ChangeAccess ShareJob
         ChangeJob SubmitGraph RequeueChunk ChunkRequeued OpenStream StreamOpened AdoptResults ExplainJob
         JobExplained SignalChunk ChunkSignaled SwitchBuild LeaseRequest WorkerCapabilityReport ExtendWorkspace
+        SaveChunk ChunkSaved
     }
 }
 
@@ -32,7 +33,7 @@ inbound! {
     /// The messages that a worker accepts.
     ToWorker Worker {
         WorkerRequest FileRequest Error NodeWelcome InventoryRequest Retract Kill ResultConfirmed LeaderHeartbeat
-        ReadOutput Answer RequeueChunk OpenStream SignalChunk LeaseReply GangChanged
+        ReadOutput Answer RequeueChunk OpenStream SignalChunk LeaseReply GangChanged SaveChunk
     }
 }
 
@@ -49,6 +50,6 @@ inbound! {
     /// the storage node.
     ToClient Client {
         FileResponse Error JobAccepted Committed Answer WatchBatch PutGrant PutAck PutDone HaveResponse LedgerReply
-        OutputRead ChunkRequeued StreamOpened StreamPacket JobExplained ChunkSignaled
+        OutputRead ChunkRequeued StreamOpened StreamPacket JobExplained ChunkSignaled ChunkSaved
     }
 }

@@ -280,6 +280,13 @@ impl FileAddress {
             ..self
         })
     }
+
+    /// Returns the last `size` bytes of this piece, or all of it if it is shorter. `None` as for
+    /// `skip`.
+    pub fn last(self, size: u64) -> Option<Self> {
+        let (_, length) = self.piece?;
+        self.skip(length.saturating_sub(size))
+    }
 }
 
 impl fmt::Display for FileAddress {

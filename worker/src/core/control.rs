@@ -9,12 +9,17 @@ use wire::{
 };
 
 use super::Worker;
-use super::event::{Action, SlotIndex, StreamRequest};
+use super::event::{Action, OutputPart, SlotIndex, StreamRequest};
 use super::stop_reason::StopReason;
 
 impl Worker {
     /// The slot and the number of the run, if this attempt of the chunk is running here.
-    fn running_attempt(&self, job: JobId, chunk: u32, attempt: u32) -> Option<(SlotIndex, u64)> {
+    pub(super) fn running_attempt(
+        &self,
+        job: JobId,
+        chunk: u32,
+        attempt: u32,
+    ) -> Option<(SlotIndex, u64)> {
         let mut runs = self.slots.within(job, ChunkRange::one(chunk));
         runs.find(|(_, run)| run.attempt == attempt && run.result.is_none())
             .map(|(slot, run)| (slot, run.run))
@@ -47,8 +52,11 @@ impl Worker {
             request: request.request,
             ..OutputRead::DEFAULT
         };
-        let Some(((slot, run), stream)) = found.zip(OutputStream::from_number(request.stream))
-        else {
+        let part = match OutputStream::from_number(request.stream) {
+            Some(stream) => Some(OutputPart::From(stream, request.offset)),
+            None => (request.stream == 0).then_some(OutputPart::Latest),
+        };
+        let Some(((slot, run), part)) = found.zip(part) else {
             return self.send(from, empty, b"", actions);
         };
 
@@ -58,14 +66,12 @@ impl Worker {
             run: self.public_number(run),
             ..empty
         };
-        let offset = request.offset;
         let length = request.length.min(OUTPUT_READ_SIZE_MAX as u32);
         actions.push(Action::SendOutput {
             to: from,
             slot,
             run,
-            stream,
-            offset,
+            part,
             length,
             answer,
         });

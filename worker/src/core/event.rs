@@ -637,14 +637,22 @@ pub enum Action {
         to: PeerId,
         slot: SlotIndex,
         run: u64,
-        stream: OutputStream,
-        offset: u64,
+        part: OutputPart,
         length: u32,
         /// The fixed part of the answer.
         answer: OutputRead,
     },
     /// Open a stream to a run or move it to another relay, and answer the leader.
     OpenStream(Box<StreamRequest>),
+}
+
+/// The part of a run's output that a client reads.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum OutputPart {
+    /// A stream from this offset on.
+    From(OutputStream, u64),
+    /// The end of the stream that was written last.
+    Latest,
 }
 
 /// The leader's request for a stream.

@@ -246,6 +246,7 @@ impl Worker {
             retry: None,
             is_warned: false,
             signal_nonces: [None; 4],
+            requested_save: None,
             disturbance,
             deadline: None,
             held_until: None,

@@ -31,6 +31,7 @@ mod query;
 mod queue;
 mod registration;
 mod report;
+mod requested_saves;
 mod result;
 mod retry;
 mod saves;
@@ -52,8 +53,8 @@ use wire::{
 
 pub use capability_report::NeededEndpoint;
 pub use event::{
-    Action, DiskResource, DiskUsage, Disturbance, Event, JobDetails, JobUser, KeyedRun, Parcel,
-    Refusal, RunEnd, SlotIndex, StartTrouble, StreamRequest, Take, Usage,
+    Action, DiskResource, DiskUsage, Disturbance, Event, JobDetails, JobUser, KeyedRun, OutputPart,
+    Parcel, Refusal, RunEnd, SlotIndex, StartTrouble, StreamRequest, Take, Usage,
 };
 pub use gpus::GpuSample;
 pub use settings::{
@@ -484,6 +485,7 @@ impl Worker {
             ToWorker::ReadOutput(request, _) => self.on_read_output(from, &request, actions),
             ToWorker::RequeueChunk(request, _) => self.on_requeue(from, &request, now, actions),
             ToWorker::SignalChunk(request, _) => self.on_signal(from, &request, actions),
+            ToWorker::SaveChunk(request, _) => self.on_save_chunk(from, &request, now, actions),
             ToWorker::OpenStream(request, body) => {
                 self.on_open_stream(from, &request, body, actions)
             }

@@ -49,6 +49,8 @@ pub(super) struct SlotRun {
     pub(super) is_warned: bool,
     /// The nonces of the latest `signal_chunk` requests, newest first.
     pub(super) signal_nonces: [Option<u64>; 4],
+    /// The latest save that a client has requested.
+    pub(super) requested_save: Option<RequestedSave>,
     pub(super) disturbance: Option<Disturbance>,
     /// Time at which the run is killed, or at which the reading of its files is stopped.
     pub(super) deadline: Option<Instant>,
@@ -58,6 +60,20 @@ pub(super) struct SlotRun {
     pub(super) result: Option<ChunkResult>,
     /// The run's cache key, if its job is cached.
     pub(super) keyed: Option<KeyedRun>,
+}
+
+/// The progress of a save that a client has requested. See `requested_saves.rs`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum RequestedSave {
+    /// The run's next save includes its files.
+    Wanted,
+    Begun {
+        save: u64,
+    },
+    Ended {
+        save: u64,
+        is_stored: bool,
+    },
 }
 
 impl SlotRun {

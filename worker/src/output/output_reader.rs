@@ -7,9 +7,10 @@ use std::{io, thread};
 
 use node::Bell;
 use node::channel::{self, Inbox, Orders};
-use wire::{FixedPart, NodeId, OutputRead, PeerId};
+use wire::{FixedPart, NodeId, OutputRead, OutputStream, PeerId};
 
-use crate::core::SlotIndex;
+use crate::core::{OutputPart, SlotIndex};
+use crate::host::directory::stream_of;
 
 /// Maximum number of queued requests. Further requests are dropped; the client repeats them.
 const REQUESTS_MAX: usize = 64;
@@ -19,8 +20,8 @@ pub(crate) struct ReadRequest {
     pub(crate) to: PeerId,
     pub(crate) slot: SlotIndex,
     pub(crate) run: u64,
-    pub(crate) path: PathBuf,
-    pub(crate) offset: u64,
+    pub(crate) slot_path: PathBuf,
+    pub(crate) part: OutputPart,
     /// Maximum number of bytes to read.
     pub(crate) length: u32,
     /// Header of the response.
@@ -55,13 +56,14 @@ impl OutputReader {
                     to,
                     slot,
                     run,
-                    path,
-                    offset,
+                    slot_path,
+                    part,
                     length,
                     answer,
                 } in waiting
                 {
                     let empty = empty(&answer, node);
+                    let (path, offset) = locate(&slot_path, part, length);
                     let frame = match read_spool(&path, offset, length) {
                         Ok((written, bytes)) => OutputRead {
                             length: written,
@@ -122,6 +124,25 @@ fn empty(answer: &OutputRead, node: NodeId) -> Vec<u8> {
     .frame(node, b"")
 }
 
+/// Returns the spool file and the offset at which to read `length` bytes of `part`.
+fn locate(slot: &Path, part: OutputPart, length: u32) -> (PathBuf, u64) {
+    if let OutputPart::From(stream, offset) = part {
+        return (stream_of(slot, stream), offset);
+    }
+
+    // The clock of a file system is coarse. Standard output comes last, so that it wins a tie.
+    let paths = [OutputStream::Error, OutputStream::Output].map(|it| stream_of(slot, it));
+    let latest = paths
+        .iter()
+        .filter_map(|path| Some((path, path.symlink_metadata().ok()?)))
+        .filter(|(_, metadata)| metadata.len() > 0)
+        .max_by_key(|(_, metadata)| metadata.modified().ok());
+    match latest {
+        Some((path, metadata)) => (path.clone(), metadata.len().saturating_sub(length.into())),
+        None => (stream_of(slot, OutputStream::Output), 0),
+    }
+}
+
 /// Returns the length of a spool file and its bytes from `offset` on. A program may replace the
 /// file: anything but a regular file counts as empty.
 pub(crate) fn read_spool(path: &Path, offset: u64, length: u32) -> io::Result<(u64, Vec<u8>)> {
@@ -148,7 +169,30 @@ pub(crate) fn read_spool(path: &Path, offset: u64, length: u32) -> io::Result<(u
 
 #[cfg(test)]
 mod tests {
+    use std::time::{Duration, UNIX_EPOCH};
+
     use super::*;
+
+    #[test]
+    fn the_latest_output_is_the_end_of_the_stream_that_was_written_last() {
+        let slot = tempfile::tempdir().expect("a directory");
+        std::fs::create_dir(slot.path().join("spool")).expect("created");
+        let latest_after = |stream, text: &str, seconds| {
+            let path = stream_of(slot.path(), stream);
+            std::fs::write(&path, text).expect("written");
+            let file = File::open(path).expect("it opens");
+            file.set_modified(UNIX_EPOCH + Duration::from_secs(seconds))
+                .expect("it is ours");
+
+            let (path, offset) = locate(slot.path(), OutputPart::Latest, 4);
+            read_spool(&path, offset, 4).expect("readable").1
+        };
+
+        assert_eq!(latest_after(OutputStream::Error, "10%", 1), b"10%");
+        assert_eq!(latest_after(OutputStream::Output, "", 2), b"10%");
+        assert_eq!(latest_after(OutputStream::Output, "loaded", 2), b"aded");
+        assert_eq!(latest_after(OutputStream::Error, "10% 20%", 3), b" 20%");
+    }
 
     #[test]
     fn only_regular_files_are_read_from_any_offset() {

@@ -577,15 +577,12 @@ impl Scenario {
             Action::SendOutput {
                 slot,
                 run,
-                stream,
-                offset,
+                part,
                 length,
                 ..
             } => {
-                format!(
-                    "send {stream:?} of {} in {slot} at {offset}+{length}",
-                    self.chunk_of(*run)
-                )
+                let chunk = self.chunk_of(*run);
+                format!("send {length} bytes of {chunk} in {slot}: {part:?}")
             }
         }
     }
@@ -708,6 +705,10 @@ fn message_text(frame: &[u8]) -> String {
         Message::Killed(killed, _) => format!("killed {}", killed.request),
         Message::NodeHello(hello, _) => format!("hello {}", hello.request - FIRST_HELLO + 1),
         Message::ChunkSignaled(m, _) => format!("signaled {}: {}", m.request, m.was_running),
+        Message::ChunkSaved(m, _) => format!(
+            "saved {}: ended {}, stored {}",
+            m.ticket, m.has_ended, m.is_stored
+        ),
         Message::ChunkRequeued(m, _) => format!("requeued {}: {}", m.request, m.was_running),
         Message::StreamOpened(m, _) => format!("stream {} of attempt {}", m.request, m.attempt),
         Message::OutputRead(read, _) => {

@@ -174,6 +174,18 @@ pub(super) fn master_messages() -> Vec<Vec<u8>> {
             ..wire::ChunkSignaled::DEFAULT
         }
         .frame(MASTER, b""),
+        wire::SaveChunk {
+            job_uuid: JOBS[0],
+            attempt: 1,
+            ..wire::SaveChunk::DEFAULT
+        }
+        .frame(MASTER, b""),
+        wire::ChunkSaved {
+            request: 1,
+            ticket: 2,
+            ..wire::ChunkSaved::DEFAULT
+        }
+        .frame(MASTER, b""),
         wire::MasterNotice {
             generation: 1,
             is_full: true,

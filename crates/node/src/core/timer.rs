@@ -34,6 +34,10 @@ impl<K: Ord + Copy> TimerTable<K> {
         self.deadlines.remove(&timer);
     }
 
+    pub fn is_set(&self, timer: K) -> bool {
+        self.deadlines.contains_key(&timer)
+    }
+
     pub fn next_deadline(&self) -> Option<Instant> {
         self.deadlines.values().min().copied()
     }

@@ -124,6 +124,8 @@ impl<'a> LogRequest<'a> {
             | ToMaster::ChunkRequeued(..)
             | ToMaster::SignalChunk(..)
             | ToMaster::ChunkSignaled(..)
+            | ToMaster::SaveChunk(..)
+            | ToMaster::ChunkSaved(..)
             | ToMaster::OpenStream(..)
             | ToMaster::StreamOpened(..)
             | ToMaster::ExplainJob(..)

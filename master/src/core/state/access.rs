@@ -70,6 +70,7 @@ pub fn admit(
         ToMaster::SignalChunk(signal, _) => {
             admit_to_chunk(state, sender, signal.job_uuid, "signal")
         }
+        ToMaster::SaveChunk(save, _) => admit_to_chunk(state, sender, save.job_uuid, "save"),
         ToMaster::OpenStream(_, body)
             if StreamPurpose::from_record(body) == Ok(StreamPurpose::Output) =>
         {
@@ -89,6 +90,7 @@ pub fn admit(
         | ToMaster::OutputRead(..)
         | ToMaster::ChunkRequeued(..)
         | ToMaster::ChunkSignaled(..)
+        | ToMaster::ChunkSaved(..)
         | ToMaster::StreamOpened(..)
         | ToMaster::JobExplained(..)
         | ToMaster::LoadBalancerHeartbeat(..) => require(
