@@ -307,6 +307,17 @@ pub fn table(connection: &mut Connection, call: &Call) -> ApiResult {
         table = connection.result_table(vec![(job.clone(), chunks)])?;
     }
 
+    match call.query.get("latest").map(String::as_str) {
+        None => connection.add_latest_lines(&mut table.rows),
+        Some("none") => {}
+        Some(numbers) => {
+            let numbers =
+                ArraySpec::parse(numbers).map_err(|error| Problem::field("latest", error))?;
+            let rows = table.rows.iter_mut();
+            connection.add_latest_lines(rows.filter(|row| numbers.index(row.number).is_some()));
+        }
+    }
+
     let mut chunks = Vec::new();
     if call.flag("details")? {
         chunks.extend(table.rows.iter().map(|row| row.chunk.clone()));

@@ -6,7 +6,7 @@ use wire::query::{
     ChunkOfJob, FindJob, GetJob, ListFileUsers, ListJobs, ListRunning, ListStates, Paging,
 };
 use wire::record::{JobRecord, StateRecord};
-use wire::{ArraySpec, ErrorCode, FileId, JobId, NodeId};
+use wire::{ArraySpec, ChunkSet, ErrorCode, FileId, JobId, NodeId};
 
 use crate::{ClientError, Connection, JobSelector, array_text};
 
@@ -181,6 +181,13 @@ impl Connection {
                 },
             })?
             .items)
+    }
+
+    /// Returns the running chunks of a job, which are the first record of its states.
+    pub fn running_chunks(&mut self, job: JobId) -> Result<ChunkSet, ClientError> {
+        let page = Paging::new(0, 1);
+        let first = self.ask(&ListStates { job, page })?.items.pop();
+        Ok(first.map(|record| record.chunks).unwrap_or_default())
     }
 
     /// Returns the states of a job's chunks. Chunks that are not listed are waiting.

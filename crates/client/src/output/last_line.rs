@@ -1,14 +1,17 @@
 //! Reads the last lines that chunks have written.
 
 use wire::record::ChunkRecord;
-use wire::{ChunkState, FileAddress, OutputStream};
+use wire::{ChunkState, FileAddress, FixedPart, JobId, OutputStream, ReadOutput, ToClient};
 
+use crate::escape::without_control_sequences;
 use crate::{ClientError, Connection, ReadList};
 
 /// Number of bytes at the end of a stream that are searched for each of its last lines.
 const LINE_SIZE: u64 = 1 << 10;
 /// Like `LINE_SIZE`, but for a long line that may be an error message or a JSON object.
 const LONG_LINE_SIZE: u64 = 256 << 10;
+/// Like `LINE_SIZE`, but for a running chunk, whose line is read only once.
+const LATEST_LINE_SIZE: u32 = 4 << 10;
 
 /// The last line of a chunk, or why its output cannot be read.
 pub(crate) type LastLine = Result<Option<String>, ClientError>;
@@ -25,6 +28,33 @@ impl Connection {
         let end = end_of(chunk, stream, LINE_SIZE * count as u64);
         let bytes = end.and_then(|end| self.read_bytes(end).ok());
         last_lines_in(&bytes.unwrap_or_default(), count)
+    }
+
+    /// Returns the line that each of these running chunks has written last, on either stream, as a
+    /// terminal would show it. There is none if the chunk has ended or its worker does not respond.
+    pub fn latest_lines(&mut self, job: JobId, chunks: &[u32]) -> Vec<Option<String>> {
+        let sender = self.cluster.node;
+        let answers = self.request_each(chunks.len(), |position, request| {
+            ReadOutput {
+                request,
+                job_uuid: job,
+                chunk: chunks[position],
+                // The worker chooses the stream that was written last.
+                stream: 0,
+                length: LATEST_LINE_SIZE,
+                ..ReadOutput::DEFAULT
+            }
+            .frame(sender, b"")
+        });
+
+        let mut lines = Vec::new();
+        for answer in answers {
+            lines.push(match answer.as_deref().map(ToClient::decode) {
+                Some(Ok(ToClient::OutputRead(_, bytes))) => latest_line_in(bytes),
+                _ => None,
+            });
+        }
+        lines
     }
 
     /// Returns the last line of each chunk: from standard error if the chunk failed and wrote any,
@@ -108,9 +138,7 @@ fn ends_of(chunk: &ChunkRecord, size: u64) -> impl Iterator<Item = FileAddress> 
 
 /// The last `size` bytes of a stream.
 fn end_of(chunk: &ChunkRecord, stream: OutputStream, size: u64) -> Option<FileAddress> {
-    let address = chunk.result?.bundle?.stream(stream)?;
-    let (_, length) = address.piece?;
-    address.skip(length.saturating_sub(size))
+    chunk.result?.bundle?.stream(stream)?.last(size)
 }
 
 fn last_lines_in(bytes: &[u8], count: usize) -> Vec<String> {
@@ -124,4 +152,25 @@ fn last_lines_in(bytes: &[u8], count: usize) -> Vec<String> {
     };
     let lines: Vec<String> = text.trim_end().lines().map(shown).collect();
     lines[lines.len().saturating_sub(count)..].to_vec()
+}
+
+fn latest_line_in(bytes: &[u8]) -> Option<String> {
+    let text = without_control_sequences(&String::from_utf8_lossy(bytes));
+    last_lines_in(text.replace('\t', " ").as_bytes(), 1).pop()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_latest_line_of_a_progress_bar_is_its_latest_state() {
+        let latest = |text: &str| latest_line_in(text.as_bytes());
+
+        assert_eq!(latest("loading\n\r 1%|\r 2%|#  ").unwrap(), " 2%|#");
+        // The inner bar of two nested ones moves the cursor up afterwards.
+        assert_eq!(latest("\router\n\rinner\x1b[A\n").unwrap(), "inner");
+        assert_eq!(latest("\x1b[1;32mok\x1b[0m\t3\r\n").unwrap(), "ok 3");
+        assert_eq!(latest("\r  \r"), None);
+    }
 }

@@ -11,8 +11,8 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value, json};
-use wire::ChunkState;
 use wire::record::{ChunkRecord, JobRecord};
+use wire::{ChunkState, JobId};
 
 use crate::{ClientError, Connection};
 
@@ -45,6 +45,7 @@ pub struct ResultColumn {
 pub struct ResultRow {
     /// The number of the job.
     job: u64,
+    job_id: JobId,
     /// The number of the chunk in the job's array.
     pub number: u64,
     pub chunk: ChunkRecord,
@@ -110,6 +111,7 @@ impl Connection {
 
                 table.rows.push(ResultRow {
                     job: job.number,
+                    job_id: job.job,
                     number,
                     chunk,
                     parameters: positions.iter().copied().zip(cells).collect(),
@@ -123,6 +125,24 @@ impl Connection {
         table.numeric_parameters = &BTreeSet::from_iter(parameters) - &text_parameters;
         table.omits_fields = field_names.is_full;
         Ok(table)
+    }
+
+    /// Gives the running chunks among these rows their latest lines. Each line costs a request to a
+    /// worker, so callers pass only the rows that they show.
+    pub fn add_latest_lines<'a>(&mut self, rows: impl IntoIterator<Item = &'a mut ResultRow>) {
+        let mut by_job: BTreeMap<JobId, Vec<&mut ResultRow>> = BTreeMap::new();
+        for row in rows {
+            if row.chunk.state == ChunkState::Running {
+                by_job.entry(row.job_id).or_default().push(row);
+            }
+        }
+
+        for (job, rows) in by_job {
+            let chunks: Vec<u32> = rows.iter().map(|row| row.chunk.chunk).collect();
+            for (row, line) in rows.into_iter().zip(self.latest_lines(job, &chunks)) {
+                row.last_line = line;
+            }
+        }
     }
 }
 

@@ -18,9 +18,9 @@ use wire::record::{ChunkRecord, JobRecord};
 /// Print a table of a job's results
 ///
 /// Each chunk is a row, with its parameters, state, time, memory and last line of output. If that
-/// line is a JSON object, such as {"loss": 0.17}, its fields become columns too. The table is
-/// aligned on a terminal, and written as CSV to a pipe or a file. Several jobs share one table,
-/// which begins with the column `job`.
+/// line is a JSON object, such as {"loss": 0.17}, its fields become columns too. A running chunk
+/// shows its latest line, such as a progress bar. The table is aligned on a terminal, and written
+/// as CSV to a pipe or a file. Several jobs share one table, which begins with the column `job`.
 #[derive(Args)]
 pub struct TableCommand {
     /// Jobs or some of their chunks, e.g. 36, 36-38, last, a name, 36.failed or 36.1-3
@@ -41,6 +41,7 @@ impl TableCommand {
 
         let selected = select(connection, &self.job)?;
         let mut table = connection.result_table(selected)?;
+        connection.add_latest_lines(&mut table.rows);
         if let Some(column) = &self.sort {
             let sorted = table.sort(column, self.descending);
             sorted.map_err(|error| Failure::from(error).hint(""))?;
