@@ -10,15 +10,16 @@ use client::escape::printable;
 const LINE_SIZE_MAX: usize = 64 << 10;
 
 /// Labels one stream of a chunk. Output arrives in pieces; a line is written when it is complete,
-/// so that the lines of several streams do not mix on a terminal.
+/// so that the lines of several streams do not mix on a terminal. A progress bar completes its line
+/// with a carriage return, and each new state of the bar gets the label again.
 #[derive(Clone, Default)]
 pub struct LineLabel {
     /// The prefix of each line. If it is empty, the output is passed on unchanged.
     text: Vec<u8>,
     /// Labeled output that has not been written yet.
     held: Vec<u8>,
-    /// True if the last line is incomplete.
-    is_inside_line: bool,
+    /// The last byte of an incomplete line; `None` at the start of a line.
+    last_byte: Option<u8>,
 }
 
 impl LineLabel {
@@ -42,7 +43,7 @@ impl LineLabel {
 
     /// Ends the last line, so that the next output begins a new one.
     pub fn finish(&mut self, to: &mut dyn Write) -> io::Result<()> {
-        if std::mem::take(&mut self.is_inside_line) {
+        if self.last_byte.take().is_some() {
             self.held.push(b'\n');
         }
         to.write_all(&std::mem::take(&mut self.held))?;
@@ -60,24 +61,22 @@ impl Write for LabelWriter<'_> {
         let LineLabel {
             text,
             held,
-            is_inside_line,
+            last_byte,
         } = &mut *self.label;
         if text.is_empty() {
             return self.to.write(bytes);
         }
 
-        for line in bytes.split_inclusive(|byte| *byte == b'\n') {
-            if !*is_inside_line {
+        for line in bytes.split_inclusive(ends_line) {
+            let overwrites = *last_byte == Some(b'\r') && !ends_line(&line[0]);
+            if last_byte.is_none() || overwrites {
                 held.extend_from_slice(text);
             }
             held.extend_from_slice(line);
-            *is_inside_line = !line.ends_with(b"\n");
+            *last_byte = line.last().copied().filter(|byte| *byte != b'\n');
         }
 
-        let complete = held
-            .iter()
-            .rposition(|byte| *byte == b'\n')
-            .map_or(0, |at| at + 1);
+        let complete = held.iter().rposition(ends_line).map_or(0, |at| at + 1);
         let ready = if held.len() - complete > LINE_SIZE_MAX {
             held.len()
         } else {
@@ -91,6 +90,10 @@ impl Write for LabelWriter<'_> {
     fn flush(&mut self) -> io::Result<()> {
         self.to.flush()
     }
+}
+
+fn ends_line(byte: &u8) -> bool {
+    matches!(byte, b'\n' | b'\r')
 }
 
 #[cfg(test)]
@@ -121,6 +124,15 @@ mod tests {
         );
         assert_eq!(written(&mut label, &["no end"]), ["", "12: no end\n"]);
         assert_eq!(written(&mut label, &[""]), ["", ""]);
+    }
+
+    #[test]
+    fn a_progress_bar_keeps_its_label() {
+        let mut label = LineLabel::new(Some(&LoadedTable::default()), 1);
+        assert_eq!(
+            written(&mut label, &["\r5%", "\r9%", "\r", "\na\r\n"]),
+            ["1: \r", "1: 5%\r", "1: 9%\r", "\n1: a\r\n", ""]
+        );
     }
 
     #[test]
