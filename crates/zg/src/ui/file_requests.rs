@@ -187,7 +187,7 @@ enum Consent {
 
 /// Opens the terminal. Returns `None` unless a user can see this process's messages and reply to
 /// them.
-fn open_terminal() -> Option<File> {
+pub fn open_terminal() -> Option<File> {
     let terminal = File::options()
         .read(true)
         .write(true)

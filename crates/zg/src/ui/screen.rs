@@ -48,6 +48,10 @@ impl TerminalMode {
         MODE.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub fn try_lock() -> Option<MutexGuard<'static, Self>> {
+        MODE.try_lock().ok()
+    }
+
     /// Leaves raw mode. Does not wait for the reply to a prompt, because the terminal is not raw
     /// during a prompt anyway.
     pub fn restore() {

@@ -123,7 +123,7 @@ impl Attachment {
 }
 
 impl Interruption {
-    /// Returns the Ctrl-C forwarding for `jobs`, or `None` if Ctrl-C cancels them at once.
+    /// Returns the Ctrl-C forwarding for `jobs`, or `None` if they have several chunks.
     pub fn of(jobs: &[JobDraft]) -> Option<Self> {
         let [draft] = jobs else { return None };
         (draft.chunk_count().ok()? == 1).then_some(Self {

@@ -1,6 +1,7 @@
 //! `zg run`: submits a job or a graph, prints its output, and exits with its exit code.
 
 pub mod attachment;
+mod detach;
 mod forward;
 
 use clap::Args;
@@ -40,11 +41,12 @@ Examples:
 /// Submit a job, stream its output, and exit with its exit code
 ///
 /// The output of a single chunk is printed as it is written. If there are several chunks, the
-/// output of each is printed when it ends; --label shows which chunk wrote a line.
+/// output of each is printed when it ends; --label shows which chunk wrote a line. Until then, a
+/// terminal shows the latest line of each running chunk.
 ///
 /// If the job has a single chunk, piped or redirected input is forwarded to it. Ctrl-C sends it
-/// SIGINT, and a second Ctrl-C cancels the job. If there are several chunks, the first Ctrl-C
-/// cancels the job.
+/// SIGINT, and a second Ctrl-C cancels the job. If there are several chunks, Ctrl-C asks
+/// whether to cancel the job or to detach from it; without a terminal, it cancels the job.
 #[derive(Args)]
 #[command(after_help = EXAMPLES, mut_args = help::shorten)]
 #[command(mut_arg("wait", |wait| wait.hide(true)), mut_arg("follow", |follow| follow.hide(true)))]
@@ -176,6 +178,13 @@ impl PreparedRun {
             interruption,
         };
         let printed = printing.print(&mut connection, jobs);
+        if let Err(error) = &printed
+            && interruption.is_none()
+            && self.may_summarize
+            && detach::offer(&connection, error, number)
+        {
+            return Ok(detach::EXIT_CODE);
+        }
         let mut printed = printed
             .unwrap_or_else(|error| Err(printer::stop(&mut connection, error, number, &ids)))?;
         TerminalMode::restore();
