@@ -70,6 +70,8 @@ def screen(reader, command):
     printed = reader.run(f"TERM=xterm script --quiet --command {line} /dev/null").output
 
     uncolored = re.sub(r"\x1b\[\d*m", "", printed)
+    # A status of several lines is drawn without wrapping, and erased line by line.
+    uncolored = re.sub(r"(?s)\x1b\[\?7l.*?\x1b\[\?7h|\x1b\[A\x1b\[K", "", uncolored)
     lines = [line.split("\r\x1b[K")[-1] for line in uncolored.split("\r\n")]
     # A busy machine adds the first kind of line, and a machine without cgroups the next two. The
     # directories that are used in place depend on what the machine has besides the home.

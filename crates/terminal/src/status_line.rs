@@ -1,4 +1,5 @@
-//! The status line: one line of progress on standard error, which is redrawn in place.
+//! The status line: progress on standard error, which is redrawn in place. It may have further
+//! lines below it.
 //!
 //! Everything that `zg` prints goes through this module, which first erases the status line. It
 //! also ends a line that a program has left incomplete. So progress, messages and the output of
@@ -8,6 +9,9 @@ use std::io::{self, IsTerminal, Write};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 const ERASE_LINE: &str = "\r\x1b[K";
+const ERASE_LINE_ABOVE: &str = "\x1b[A\x1b[K";
+const WRAPPING_OFF: &str = "\x1b[?7l";
+const WRAPPING_ON: &str = "\x1b[?7h";
 
 static SCREEN: Mutex<Screen> = Mutex::new(Screen {
     line: CursorLine::Empty,
@@ -24,7 +28,10 @@ struct Screen {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum CursorLine {
     Empty,
-    Status,
+    /// The last line of the status, which has this many lines above it.
+    Status {
+        above: usize,
+    },
     /// Output of a program that does not end with a newline.
     ProgramOutput,
 }
@@ -35,18 +42,26 @@ impl Screen {
     }
 
     /// Returns the text that puts the cursor at the start of an empty line.
-    fn start_line(&mut self) -> &'static str {
+    fn start_line(&mut self) -> String {
         match std::mem::replace(&mut self.line, CursorLine::Empty) {
-            CursorLine::Empty => "",
-            CursorLine::Status => ERASE_LINE,
-            CursorLine::ProgramOutput => "\n",
+            CursorLine::Empty => String::new(),
+            CursorLine::Status { above } => ERASE_LINE.to_owned() + &ERASE_LINE_ABOVE.repeat(above),
+            CursorLine::ProgramOutput => "\n".to_owned(),
         }
     }
 
     fn draw(&mut self, text: &str) {
-        let text: String = text.chars().take(width()).collect();
+        let cut = |line: &str| line.chars().take(width()).collect();
+        let lines: Vec<String> = text.split('\n').map(cut).collect();
+        let above = lines.len() - 1;
+
+        let mut text = lines.join("\n");
+        // Wide characters could wrap a line, and erasing would then miss the first one.
+        if above > 0 {
+            text = format!("{WRAPPING_OFF}{text}{WRAPPING_ON}");
+        }
         write_stderr(&format!("{}{text}", self.start_line()));
-        self.line = CursorLine::Status;
+        self.line = CursorLine::Status { above };
     }
 
     /// Repeats an open prompt below other output, which could scroll it out of sight.
@@ -61,8 +76,8 @@ impl Screen {
     }
 
     fn erase(&mut self) {
-        if self.line == CursorLine::Status {
-            write_stderr(self.start_line());
+        if let CursorLine::Status { .. } = self.line {
+            write_stderr(&self.start_line());
         }
     }
 }
@@ -70,6 +85,13 @@ impl Screen {
 /// The number of characters that fit the status line. A full line would wrap on some terminals.
 pub fn width() -> usize {
     columns_of(io::stderr()).unwrap_or(80) - 1
+}
+
+/// The number of lines of the terminal.
+pub fn height() -> usize {
+    let size = rustix::termios::tcgetwinsize(io::stderr()).ok();
+    let rows = size.map(|size| size.ws_row).filter(|rows| *rows > 0);
+    rows.map_or(24, usize::from)
 }
 
 /// Shows `text` until something else is printed. Standard error must be a terminal.
@@ -88,7 +110,7 @@ pub fn erase() {
 /// Calls `ask`, which prints `prompt` and reads the reply. No progress is shown meanwhile.
 pub fn with_prompt<T>(prompt: &str, ask: impl FnOnce() -> T) -> T {
     let mut screen = Screen::lock();
-    write_stderr(screen.start_line());
+    write_stderr(&screen.start_line());
     screen.prompt = Some(prompt.to_owned());
     drop(screen);
 

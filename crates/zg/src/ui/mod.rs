@@ -12,6 +12,7 @@ pub mod live;
 pub mod nodes;
 pub mod printer;
 pub mod progress;
+pub mod running_lines;
 pub mod screen;
 pub mod session;
 pub mod sharing;

@@ -144,10 +144,8 @@ impl<'a> Printer<'a> {
                 .as_mut()
                 .filter(|_| self.connection.clock().now() >= draw_at)
             {
-                bar.show(
-                    &self.connection.job_by_id(self.submitted.job)?,
-                    self.connection.clock().now(),
-                );
+                let job = self.connection.job_by_id(self.submitted.job)?;
+                bar.show(self.connection, &job);
                 draw_at = self.connection.clock().now() + BAR_INTERVAL;
             }
 

@@ -15,6 +15,8 @@ use terminal::status_line;
 use wire::record::{ChunkCounts, ChunkRecord, JobRecord};
 use wire::{Cause, ChunkState, Instant, JobState, OutputStream};
 
+use super::running_lines::RunningLines;
+
 /// Maximum number of a failed chunk's last lines that are shown.
 const FAILURE_LINES_MAX: usize = 12;
 /// Minimum width of the bar itself, in columns.
@@ -45,17 +47,20 @@ pub struct JobBar {
     first: Option<(Instant, u64)>,
     /// The text of the last update.
     line: String,
+    below: RunningLines,
 }
 
 impl JobBar {
-    /// Updates the bar, and shows it in the status line.
-    pub fn show(&mut self, job: &JobRecord, now: Instant) {
-        status_line::show(self.update(job, now, status_line::width()));
+    /// Updates the bar, and shows it in the status line, above the lines of the running chunks.
+    pub fn show(&mut self, connection: &mut Connection, job: &JobRecord) {
+        self.update(job, connection.clock().now(), status_line::width());
+        self.below.update(connection, job);
+        self.redraw();
     }
 
     /// Shows the bar again, after other output has erased it.
     pub fn redraw(&self) {
-        status_line::show(&self.line);
+        status_line::show(&format!("{}{}", self.line, self.below.text));
     }
 
     /// Returns the bar as a line of at most `width` characters.

@@ -54,7 +54,7 @@ fn wait_job(
             let _ = show_first_failure(connection, output, record);
         }
         if let Some(bar) = &mut bar {
-            bar.show(record, connection.clock().now());
+            bar.show(connection, record);
         }
     };
 
