@@ -127,7 +127,7 @@ impl OutputCursor {
 
     /// Returns to the first byte, to deliver the output again.
     pub fn restart(&mut self) {
-        *self = Self::new(self.job, self.chunk, self.stream, self.begin);
+        *self = Self::new(self.job, self.chunk, self.stream, 0);
     }
 
     pub(crate) fn chunk(&self) -> (JobId, u32) {

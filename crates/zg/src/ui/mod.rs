@@ -17,5 +17,6 @@ pub mod screen;
 pub mod session;
 pub mod sharing;
 pub mod stdin;
+pub mod tail;
 pub mod wait;
 pub mod words;

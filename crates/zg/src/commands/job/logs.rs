@@ -6,17 +6,17 @@ use clap::Args;
 use client::jobs::selection::select_chunks;
 use client::report::Failure;
 use client::{
-    ChunkSelector, Connection, FollowedOutput, LoadedTable, OutputCursor, ReadError, ReadOutcome,
-    Streams,
+    ChunkSelector, Connection, FollowedOutput, LoadedTable, OutputCursor, ReadError, ReadList,
+    ReadOutcome, Streams,
 };
 use terminal::context::{CommandResult, Context};
 use terminal::job::survive_restarts;
 use terminal::output::eprint;
 use wire::record::{ChunkRecord, JobRecord};
-use wire::{ChunkState, ErrorCode, OutputStream};
+use wire::{ChunkState, ErrorCode, FileAddress, OutputStream};
 
 use crate::ui::label::LineLabel;
-use crate::ui::wait;
+use crate::ui::{tail, wait};
 
 /// Print the output of chunks, including running ones
 #[derive(Args)]
@@ -94,6 +94,9 @@ pub struct LogOptions {
     /// Keep printing new output until all chunks have ended
     #[arg(short, long)]
     follow: bool,
+    /// Print only the last N lines of each stream of each chunk; with --follow, begin there
+    #[arg(long, value_name = "N")]
+    tail: Option<usize>,
     /// Prefix each line with the row or number of its chunk
     #[arg(long)]
     label: bool,
@@ -113,6 +116,7 @@ impl LogOptions {
             stream,
             to,
             label: LineLabel::new(table, number),
+            tail: self.tail,
         };
         let first = printed(
             if self.stderr {
@@ -133,6 +137,37 @@ struct PrintedStream {
     stream: OutputStream,
     to: Box<dyn Write>,
     label: LineLabel,
+    /// The value of `--tail`.
+    tail: Option<usize>,
+}
+
+impl PrintedStream {
+    /// Prints the last `count` lines that a running chunk has written. Returns the position after
+    /// them, and the outcome of the read.
+    fn print_tail(
+        &mut self,
+        connection: &mut Connection,
+        job: &JobRecord,
+        chunk: u32,
+        count: usize,
+    ) -> Result<(OutputCursor, ReadOutcome), ReadError> {
+        let mut last_read = None;
+        let lines = tail::last_lines(count, |size| {
+            loop {
+                let mut cursor = OutputCursor::new(job.job, chunk, self.stream, 0).tail(size);
+                let mut bytes = Vec::new();
+                let outcome = connection.read_output(&mut cursor, &mut bytes)?;
+                if !matches!(outcome, ReadOutcome::Changed { .. }) {
+                    last_read = Some((cursor, outcome));
+                    return Ok::<_, ReadError>(bytes);
+                }
+            }
+        })?;
+
+        let mut to = self.label.writer(&mut self.to);
+        to.write_all(&lines).map_err(ReadError::Output)?;
+        Ok(last_read.expect("the stream was read"))
+    }
 }
 
 fn print_stored(
@@ -150,6 +185,9 @@ fn print_stored(
     for run in runs.iter().flatten() {
         pieces.extend(streams.iter().filter_map(|it| address(run, it.stream)));
     }
+    if options.tail.is_some() {
+        pieces = Vec::from_iter(pieces.iter().filter_map(|it| it.last(tail::FIRST_SIZE)));
+    }
     let mut list = connection.piece_list(pieces);
 
     for (chunk, run) in chunks.iter().zip(&runs) {
@@ -160,14 +198,42 @@ fn print_stored(
                 .hint(format!("See: zg chunk info {}.{number}", job.number)));
         }
 
-        for PrintedStream { stream, to, label } in &mut options.streams(table, number) {
+        for PrintedStream {
+            stream,
+            to,
+            label,
+            tail,
+        } in &mut options.streams(table, number)
+        {
             if let Some(address) = run.as_ref().and_then(|run| address(run, *stream)) {
-                connection.read_piece(&mut list, address, &mut label.writer(to))?;
+                print_piece(connection, &mut list, address, *tail, &mut label.writer(to))?;
             }
             label.finish(to).map_err(ReadError::Output)?;
         }
     }
     Ok(())
+}
+
+/// Prints a stored stream, or its last `count` lines.
+fn print_piece(
+    connection: &mut Connection,
+    list: &mut ReadList,
+    address: FileAddress,
+    count: Option<usize>,
+    to: &mut dyn Write,
+) -> Result<(), ReadError> {
+    let Some(count) = count else {
+        return connection.read_piece(list, address, to).map(drop);
+    };
+
+    let lines = tail::last_lines(count, |size| {
+        let mut bytes = Vec::new();
+        if let Some(end) = address.last(size) {
+            connection.read_piece(list, end, &mut bytes)?;
+        }
+        Ok::<_, ReadError>(bytes)
+    })?;
+    to.write_all(&lines).map_err(ReadError::Output)
 }
 
 /// Prints the output so far.
@@ -178,11 +244,20 @@ fn print_running(
     streams: &mut [PrintedStream],
 ) -> CommandResult {
     let number = job.array.number(chunk);
-    for PrintedStream { stream, to, label } in streams {
-        let mut cursor = OutputCursor::new(job.job, chunk, *stream, 0);
+    for printed in streams {
+        let mut cursor = OutputCursor::new(job.job, chunk, printed.stream, 0);
         loop {
-            match connection.read_output(&mut cursor, &mut label.writer(to))? {
+            let outcome = match printed.tail {
+                Some(count) => printed.print_tail(connection, job, chunk, count)?.1,
+                None => {
+                    let mut to = printed.label.writer(&mut printed.to);
+                    connection.read_output(&mut cursor, &mut to)?
+                }
+            };
+
+            match outcome {
                 ReadOutcome::Changed { rerun } => {
+                    let PrintedStream { to, label, .. } = printed;
                     label.finish(to).map_err(ReadError::Output)?;
                     wait::restart_output(&mut cursor, number, rerun);
                 }
@@ -207,8 +282,13 @@ fn follow(
     chunk: u32,
     printed: &mut [PrintedStream],
 ) -> CommandResult {
-    let cursor_of = |it: &PrintedStream| OutputCursor::new(job.job, chunk, it.stream, 0);
-    let mut cursors: Vec<_> = printed.iter().map(cursor_of).collect();
+    let mut cursors = Vec::new();
+    for stream in printed.iter_mut() {
+        cursors.push(match stream.tail {
+            Some(count) => stream.print_tail(connection, job, chunk, count)?.0,
+            None => OutputCursor::new(job.job, chunk, stream.stream, 0),
+        });
+    }
 
     loop {
         let mut writers: Vec<_> = printed
