@@ -11,7 +11,7 @@ use crate::reply;
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// Path, content type and content.
-const FILES: [(&str, &str, &[u8]); 29] = [
+const FILES: [(&str, &str, &[u8]); 31] = [
     (
         "/",
         "text/html; charset=utf-8",
@@ -41,6 +41,11 @@ const FILES: [(&str, &str, &[u8]); 29] = [
         "/dashboard/chunks.js",
         SCRIPT,
         include_bytes!("dashboard/chunks.js"),
+    ),
+    (
+        "/dashboard/curves.js",
+        SCRIPT,
+        include_bytes!("dashboard/curves.js"),
     ),
     (
         "/dashboard/element.js",
@@ -96,6 +101,11 @@ const FILES: [(&str, &str, &[u8]); 29] = [
         "/dashboard/log.js",
         SCRIPT,
         include_bytes!("dashboard/log.js"),
+    ),
+    (
+        "/dashboard/metrics.js",
+        SCRIPT,
+        include_bytes!("dashboard/metrics.js"),
     ),
     (
         "/dashboard/nodes.js",

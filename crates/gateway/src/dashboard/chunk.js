@@ -1,6 +1,7 @@
 // One chunk: its parameters, its exit code, its log as it is written, and its output files.
 
 import { downloadUrl, getJson, getPage, request, urlOf } from './api.js';
+import { curves } from './curves.js';
 import { definitions, html, placeholder, render } from './element.js';
 import { feed, nodeNames, throttled, whileVisible } from './feed.js';
 import { isPython, stateLabel, timeAgo } from './jobs.js';
@@ -126,7 +127,7 @@ function fileList(job, chunk) {
 
 /** The parameters of the chunk with this index. */
 async function parametersOf(job, index, signal) {
-  const { columns, rows } = await getJson(`${jobPath(job.id)}/table?offset=${index}&count=1`, signal);
+  const { columns, rows } = await getJson(`${jobPath(job.id)}/table?offset=${index}&count=1&latest=none`, signal);
   const names = columns.filter(({ kind }) => kind === 'parameter').map(({ name }) => name);
   return Object.fromEntries(names.map((name) => [name, rows[0]?.[name]]));
 }
@@ -153,7 +154,8 @@ export async function showResult(main, job, number, signal, onChange = () => {})
   let attempt = null;
   const attempts = div();
   const head = div({ class: 'head' }, h2('Log'), tabs, attempts, search(find));
-  main.append(result, section(head, fileNote, cutNote, log), files);
+  const learning = curves(jobPath(job.id), signal);
+  main.append(result, learning.element, section(head, fileNote, cutNote, log), files);
 
   /** Names the file on the worker's machine that gets the stream, if there is one. */
   function drawFileNote() {
@@ -196,6 +198,7 @@ export async function showResult(main, job, number, signal, onChange = () => {})
       ]),
     );
     render(files, fileList(job, chunk));
+    learning.show([{ ...chunk, name: `chunk ${chunk.chunk}` }]);
     drawFileNote();
     const last = chunk.attempt;
     if (last > 1 && attempts.dataset.last !== `${last}`) {

@@ -64,7 +64,7 @@ export async function showChunks(top, main, job, query, signal) {
   const nameOf = await nodeNames(signal);
 
   const bricks = wall(numbers, link, signal);
-  const list = results(query, link, nameOf, loadTable);
+  const list = results(jobPath(job.id), query, link, nameOf, loadTable, signal);
   const [notes, failed, times] = [div(), div(), div()];
   const download = a({ class: 'button', href: urlOf(`${jobPath(job.id)}/results`) }, 'Download all files');
   top.append(h2({ class: 'unseen' }, 'Results'), notes, list.element);
@@ -84,7 +84,8 @@ export async function showChunks(top, main, job, query, signal) {
   let newest = 0;
   async function loadTable() {
     const own = ++newest;
-    const wanted = new URLSearchParams({ details: 1, offset, count: CHUNKS_MAX, ...list.sorting() });
+    const latest = list.runningInSight().join(',') || 'none';
+    const wanted = new URLSearchParams({ details: 1, offset, count: CHUNKS_MAX, latest, ...list.sorting() });
     let answer;
     try {
       answer = await getExactJson(`${jobPath(job.id)}/table?${wanted}`, signal);

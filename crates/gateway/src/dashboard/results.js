@@ -1,11 +1,13 @@
-// The table of a job's results, which can be sorted and filtered, and a plot of the same chunks.
+// The table of a job's results, which can be sorted and filtered, and plots of the same chunks.
 //
 // The gateway computes and sorts the table. The user's choices are kept in the page's address, so that a reload or a link
 // shows the same.
 
 import { exitText, outputsOf } from './chunk.js';
+import { COUNTERS, curves } from './curves.js';
 import { attempt, html, placeholder, render, table } from './element.js';
 import { stateLabel, timeAgo } from './jobs.js';
+import { numericFields } from './metrics.js';
 import { isPicture, thumbnail } from './preview.js';
 import { scatter } from './scatter.js';
 import { compare, count, duration, elapsed, isNumber, plural, shortNumber, size, words } from './text.js';
@@ -26,6 +28,12 @@ const cellText = (value) => (typeof value === 'object' ? JSON.stringify(value) :
 function fieldCell(value) {
   if (typeof value !== 'number') return cellText(value);
   return span({ title: `${value}` }, shortNumber(value));
+}
+
+/** A field of a running chunk's latest line. It is no result, so sorting, filters and the plot do not use it. */
+function latestCell(line, name) {
+  const value = new Map(numericFields(line ?? '')).get(name);
+  return Number.isFinite(value) && span({ class: 'latest', title: 'So far' }, shortNumber(value));
 }
 
 const stateCell = (row) => [
@@ -53,10 +61,18 @@ function shownColumns(columns, link, nameOf) {
     const cell = (row) => column.value(row) ?? soFar(row);
     return { ...column, cell: (row) => isNumber(cell(row)) && format(cell(row)) };
   };
-  const field = (column) =>
-    made(column, { class: 'field', cell: ({ cells }) => cells[column.name] !== null && fieldCell(cells[column.name]) });
   const lastLine = own('last_line', 'Last line', { class: 'line' });
+  const field = ({ name, kind }) => {
+    const finalCell = ({ cells }) => cells[name] !== null && fieldCell(cells[name]);
+    const cell = (row) => (row.state === 'running' ? latestCell(lastLine.value(row), name) : finalCell(row));
+    return made({ name, kind }, { class: 'field', cell });
+  };
   const hasFields = (row) => ofKind('field').some(({ name }) => row.cells[name] !== null);
+  // A running chunk has its line only while it is in sight, so its column must not depend on that.
+  const lineCell = (row) => {
+    const line = hasFields(row) ? null : lastLine.value(row);
+    return (line || row.state === 'running') && code({ title: line }, line);
+  };
   const hasOutputs = (row) => !row.outputs || outputsOf(row).length > 0;
 
   return [
@@ -67,7 +83,7 @@ function shownColumns(columns, link, nameOf) {
     own('state', 'State', { cell: stateCell, class: 'outcome' }),
     measure('seconds', 'Duration', duration, (row) => row.started_at && elapsed(row.started_at, row.finished_at)),
     measure('memory_bytes', 'Memory', size, (row) => row.load?.memory_bytes),
-    { ...lastLine, cell: (row) => !hasFields(row) && lastLine.value(row) && code({ title: lastLine.value(row) }, lastLine.value(row)) },
+    { ...lastLine, cell: lineCell },
     { title: 'Node', cell: ({ node }) => node && nameOf(node), class: 'outcome' },
     { title: 'Started', cell: (row) => timeAgo(row.started_at), class: 'number' },
   ];
@@ -102,24 +118,26 @@ function isNumeric(column, rows) {
   return values.length > 0 && values.every(isNumber);
 }
 
+/** Names a chunk by its parameters, if it has any. */
+const rowName = (parameters, row) => parameters.map(({ name, value }) => `${name}=${value(row)}`).join(' ') || `chunk ${row.chunk}`;
+
 /** The finished chunks with the lowest and the highest value of a field. Only the user knows which is better. */
 function extremes(field, parameters, rows, link) {
   const valued = rows.filter((row) => row.state === 'finished' && plotted(field, row) !== null);
   const valueOf = (row) => Number(field.value(row));
   const named = (word, sign) => {
     const row = valued.reduce((best, other) => (sign * valueOf(other) < sign * valueOf(best) ? other : best));
-    const where = parameters.map(({ name, value }) => `${name}=${value(row)}`).join(' ') || `chunk ${row.chunk}`;
-    return span(`${word} `, b(shortNumber(valueOf(row))), ' at ', a({ href: link(row.chunk) }, where));
+    return span(`${word} `, b(shortNumber(valueOf(row))), ' at ', a({ href: link(row.chunk) }, rowName(parameters, row)));
   };
   return new Set(valued.map(valueOf)).size > 1 && li(b(field.name), named('lowest', 1), named('highest', -1));
 }
 
 /**
  * `link` returns the address of a chunk's view, and `nameOf` the name of a node. `reload` reads the table again, in the
- * order that `sorting` returns.
+ * order that `sorting` returns. `path` is the job's path in the API.
  */
-export function results(query, link, nameOf, reload) {
-  const choices = Object.fromEntries(['sort', 'descending', 'x', 'y'].map((name) => [name, query.get(name)]));
+export function results(path, query, link, nameOf, reload, signal) {
+  const choices = Object.fromEntries(['sort', 'descending', 'x', 'y', 'curve', 'along'].map((name) => [name, query.get(name)]));
   let columns = [];
   let rows = [];
   let isWhole = true;
@@ -128,12 +146,13 @@ export function results(query, link, nameOf, reload) {
   const filter = input({ type: 'search', 'aria-label': 'Filter chunks', value: query.get('filter') ?? '' });
   const [yChoice, xChoice] = [select(), select()];
   const [matches, summary, plot, list] = [span({ class: 'quiet', role: 'status' }), ul({ class: 'extremes' }), div(), div()];
+  const learning = curves(path, signal, choices, onChoice);
   const element = div(
     summary,
     div(
       { class: 'beside' },
       div(div({ class: 'controls' }, search(filter), matches), list),
-      div(div({ class: 'controls' }, label('Plot ', yChoice), label(' against ', xChoice)), plot),
+      div(learning.element, div({ class: 'controls' }, label('Plot ', yChoice), label(' against ', xChoice)), plot),
     ),
   );
   const ofKind = (kind) => columns.filter((column) => column.kind === kind);
@@ -149,7 +168,8 @@ export function results(query, link, nameOf, reload) {
 
   function drawPlot(selected) {
     const x = choose(xChoice, choices.x, ofKind('parameter')[0] ?? columns[0]);
-    const y = choose(yChoice, choices.y, ofKind('field').find((it) => isNumeric(it, rows)) ?? ofKind('seconds')[0]);
+    const result = ofKind('field').find((it) => !COUNTERS.includes(it.name) && isNumeric(it, rows));
+    const y = choose(yChoice, choices.y, result ?? ofKind('seconds')[0]);
     const pair = (column, row) => `${column.title}=${column.format?.(column.value(row)) ?? plotted(column, row)}`;
     const point = (row) => ({
       x: plotted(x, row),
@@ -211,6 +231,16 @@ export function results(query, link, nameOf, reload) {
     render(summary, lines.filter(Boolean).slice(0, EXTREMES_MAX));
     drawPlot(selected);
     drawTable(selected);
+    learning.show(selected.map((row) => ({ ...row, name: rowName(ofKind('parameter'), row), link: link(row.chunk) })));
+  }
+
+  /** True if a part of the chunk's row lies within both the table's frame and the window. */
+  function isInSight({ chunk }) {
+    const row = list.querySelector(`#chunk-${chunk}`);
+    if (!row) return false;
+    const { top, bottom } = row.getBoundingClientRect();
+    const frame = list.firstChild.getBoundingClientRect();
+    return bottom > Math.max(frame.top, 0) && top < Math.min(frame.bottom, innerHeight);
   }
 
   function onChoice() {
@@ -233,6 +263,11 @@ export function results(query, link, nameOf, reload) {
     element,
     /** The parameters of the gateway's table that give the chosen order. */
     sorting: () => (choices.sort ? { sort: choices.sort, descending: choices.descending ? 1 : 0 } : {}),
+    /** The numbers of the running chunks that the user can see, in ascending order. */
+    runningInSight() {
+      const running = rows.filter((row) => row.state === 'running' && isInSight(row));
+      return running.map(({ chunk }) => chunk).sort(compare);
+    },
     /** Returns to the order of the chunks. */
     unsort: () => Object.assign(choices, { sort: null, descending: null }),
     /** Shows a table of the gateway, with details. `total` is the number of the job's chunks. */

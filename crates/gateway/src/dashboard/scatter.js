@@ -1,4 +1,4 @@
-// Plots one column of a job's results against another.
+// Plots one column of a job's results against another, and draws the axes of any plot.
 
 import { html, svg } from './element.js';
 import { compare, isNumber, shortNumber } from './text.js';
@@ -48,32 +48,37 @@ function ticks({ places, label }, distance) {
   return found.map(([value, place]) => [label(value), place]);
 }
 
-/** A point is `{ x, y, state, title, onclick }`, with texts as values. A column has a `title`, and may have a `format`. */
-export function scatter(points, xColumn, yColumn) {
-  const across = axis(points.map(({ x }) => x), xColumn);
-  const up = axis(points.map(({ y }) => y), yColumn);
-  const letters = Math.max(...[...across.places.keys()].map((value) => across.label(value).length));
-
+/** Draws two axes around `marks`. An axis has a `title`, and `ticks` of the form `[text, place]`. */
+export function plotFrame(across, up, label, marks) {
   const gridLine = ([text, place]) => [
     svg.line({ x2: '100%', y1: percent(1 - place), y2: percent(1 - place) }),
     svg.text({ x: -10, y: percent(1 - place), dy: 4, 'text-anchor': 'end' }, text),
   ];
   const below = ([text, place]) => svg.text({ x: percent(place), y: '100%', dy: 20, 'text-anchor': 'middle' }, text);
+
+  return div(
+    { class: 'scatter' },
+    span({ class: 'up' }, up.title),
+    svg.svg({ role: 'img', 'aria-label': label }, up.ticks.map(gridLine), across.ticks.map(below), marks),
+    span(across.title),
+  );
+}
+
+/** A point is `{ x, y, state, title, onclick }`, with texts as values. A column has a `title`, and may have a `format`. */
+export function scatter(points, xColumn, yColumn) {
+  const across = axis(points.map(({ x }) => x), xColumn);
+  const up = axis(points.map(({ y }) => y), yColumn);
+  const letters = Math.max(...[...across.places.keys()].map((value) => across.label(value).length));
   const dot = ({ x, y, state, title, onclick }) =>
     svg.circle(
       { class: state, cx: percent(across.places.get(x)), cy: percent(1 - up.places.get(y)), r: 3.5, onclick },
       svg.title(title),
     );
 
-  return div(
-    { class: 'scatter' },
-    span({ class: 'up' }, up.title),
-    svg.svg(
-      { role: 'img', 'aria-label': `${yColumn.title} against ${xColumn.title}` },
-      ticks(up, LINE_DISTANCE_MIN).map(gridLine),
-      ticks(across, ((letters + 1) * LETTER_WIDTH) / WIDTH_MIN).map(below),
-      points.map(dot),
-    ),
-    span(across.title),
+  return plotFrame(
+    { ...across, ticks: ticks(across, ((letters + 1) * LETTER_WIDTH) / WIDTH_MIN) },
+    { ...up, ticks: ticks(up, LINE_DISTANCE_MIN) },
+    `${yColumn.title} against ${xColumn.title}`,
+    points.map(dot),
   );
 }
