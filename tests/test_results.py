@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from lab import make_venv
+from lab import make_venv, until
 
 # Prints the line of the file `lines` that has the number of its chunk.
 PRINT_LINE = "--shell 'echo before; sed -n ${ZG_CHUNK}p lines'"
@@ -42,6 +42,33 @@ def test_all_rows_are_sorted_by_number_and_those_without_one_come_last(ann):
         assert sorted(row["chunk"] for row in rows[-4:]) == ["1", "2", "3", "4"]
 
     ann.fails("zg table last --sort los", "los", "loss")
+
+
+@pytest.mark.ci
+def test_a_running_chunk_has_its_latest_line_but_no_fields(ann):
+    script = r"""[ $ZG_CHUNK = 1 ] && printf '\r1%%\r2%%' >&2 || echo '{"loss": 1}'; sleep 1000"""
+    ann.write({"script": script})
+    ann.ok("zg submit --array 1-2 -- sh script")
+
+    until("both have a line", lambda: all(row["last_line"] for row in table(ann)))
+
+    rows = table(ann)
+    assert [row["last_line"] for row in rows] == ["2%", '{"loss": 1}']
+    assert "loss" not in rows[0]
+
+
+@pytest.mark.ci
+def test_the_tail_of_a_log_is_the_same_while_its_chunk_runs_and_afterwards(ann, cluster):
+    expected = ann.ok("seq 100000 | tail -n 20000")
+
+    with cluster.workers[0].hold() as first, cluster.workers[1].hold() as second:
+        ann.ok(f"zg submit --shell 'seq 100000; {first}; {second}; echo end'")
+        until("it has written", lambda: ann.run("zg logs last --tail 1").output == "100000\n")
+        ann.ok("zg logs last --tail 20000", expected)
+        follower = ann.start("follower", "zg logs last --tail 2 --follow", "100000")
+
+    assert follower.wait(60) == 0 and ann.log("follower") == "99999\n100000\nend\n"
+    ann.ok("zg logs last --tail 20001", f"{expected}end\n")
 
 
 def test_fields_keep_their_values_and_hide_no_other_column(ann):

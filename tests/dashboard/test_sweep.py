@@ -26,6 +26,14 @@ BEGIN {
     printf "{\\"loss\\": %.4f}\\n", loss
 }
 """
+# Its third JSON line is incomplete while it waits for the command in its argument.
+LEARN = r"""
+echo loading
+printf '{"step": 1, "loss": %s, "odd": NaN}\n{"step": 2, "loss": 0.%s}\n{"st' $ZG_CHUNK $ZG_CHUNK
+sleep 0.1; printf '\r49%%\r50%%' >&2
+eval "$1"
+echo 'ep": 3, "loss": 0.0'$ZG_CHUNK}
+"""
 GRAPH = """
 name = "steps"
 job = [
@@ -104,6 +112,23 @@ def test_values_are_not_rounded_into_other_ones(site, person):
     person.browser.execute_script(f"location.hash = '#/jobs/{number}'")
     cells = person.until("cells", lambda: person.texts("td.field"))
     assert cells[:3] == ["9223372036854775809", "0.999996", "1.0000"]
+
+
+@pytest.mark.ci
+def test_running_chunks_show_their_lines_and_curves_that_grow(site, person):
+    site.ann.write({"learn": LEARN})
+    with site.hosts["h1"].hold() as wait:
+        number = site.ann.ok(f"zg -q submit --array 1-2 --cpus 0.1 -- sh learn '{wait}'").strip()
+        person.browser.execute_script(f"location.hash = '#/jobs/{number}'")
+
+        person.until("lines", lambda: person.texts("td.line") == ["50%", "50%"])
+        legend = ["chunk 1 0.1", "chunk 2 0.2"]
+        person.until("curves", lambda: person.texts(".legend li") == legend)
+
+    legend = ["chunk 1 0.01", "chunk 2 0.02"]
+    person.until("longer curves", lambda: person.texts(".legend li") == legend)
+    lengths = "return [...document.querySelectorAll('polyline')].map((it) => it.points.length)"
+    assert person.browser.execute_script(lengths) == [3, 3]
 
 
 def newest_job(ann):

@@ -175,6 +175,32 @@ def test_a_debugger_and_an_editor_work_in_a_terminal(ann, tmux):
 
 @pytest.mark.ci
 @pytest.mark.needs("tmux")
+def test_a_sweep_shows_its_latest_lines_and_asks_before_it_is_canceled(ann, tmux):
+    ann.write({"bar": r"printf 'loading\n\r1%%\r%s0%%' $1 >&2; sleep 1000"})
+    line = "clear; zg run --param n=4,7 -- sh bar {n}"
+
+    tmux.type(line, "70%")
+    tmux.expect("40%")
+    job = ann.json("job info last", "job")["number"]
+    assert tmux.screen().rstrip().endswith(f"\n  {job}.1 4  40%\n  {job}.2 7  70%")
+
+    tmux.ask("send-keys C-c")
+    tmux.expect("[cancel, detach]")
+    tmux.type("detach", f"zg wait {job}")
+    tmux.type("echo code $?", "code 130")
+    assert "0%" not in tmux.screen()
+    assert ann.json("job info last", "job")["chunks"]["running"] == 2
+    ann.ok("zg cancel last")
+
+    tmux.type(line, f"{job + 1}.2 7  70%")
+    tmux.ask("send-keys C-c")
+    tmux.expect("[cancel, detach]")
+    tmux.ask("send-keys C-c")
+    tmux.expect(f"Job {job + 1} was canceled")
+
+
+@pytest.mark.ci
+@pytest.mark.needs("tmux")
 def test_a_shell_has_the_workspace_and_ends_with_its_terminal(ann, tmux):
     ann.write({"data": "hello\n"})
 
