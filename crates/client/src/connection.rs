@@ -209,6 +209,12 @@ impl Connection {
         self.stop = Some(Stop::install(&self.endpoint.bell()));
     }
 
+    /// Catches signals, but lets them interrupt requests only after `catch_signals`.
+    pub fn defer_signals(&mut self) {
+        self.catch_signals();
+        self.ignore_signals();
+    }
+
     /// Stops signals from interrupting requests. Needed for requests that follow an interruption.
     pub fn ignore_signals(&mut self) {
         self.stop = None;

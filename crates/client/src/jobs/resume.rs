@@ -68,7 +68,6 @@ impl Connection {
             .iter()
             .try_for_each(|resumed| self.adopt(resumed))
         {
-            self.ignore_signals();
             let all: Vec<_> = draft
                 .jobs
                 .iter()

@@ -62,11 +62,11 @@ pub fn stop_on_hangup() {
     stop_on(Signal::SIGHUP);
 }
 
-/// Terminates this process with SIGINT if it has caught that signal. A shell aborts a loop only if
-/// the command died from the signal.
+/// Terminates this process with the last stop signal that it has caught, if any. A shell aborts a
+/// loop only if the command died from the signal.
 pub fn end_if_interrupted() {
-    if LAST.load(Ordering::SeqCst) == libc::SIGINT {
-        end_by(libc::SIGINT, SigSet::empty())
+    if let number @ 1.. = LAST.load(Ordering::SeqCst) {
+        end_by(number, SigSet::empty())
     }
 }
 

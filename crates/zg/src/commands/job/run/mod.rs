@@ -137,7 +137,8 @@ impl PreparedRun {
         let agreement = &self.agreement;
         let attachment = self.attach.prepare(&mut graph, output)?;
 
-        connection.catch_signals();
+        // An interrupted submission could still be accepted, and nothing would cancel its jobs.
+        connection.defer_signals();
         let submitted = match agreement {
             Some(agreement) => agreement.submit(&mut connection, &graph)?,
             None => connection.submit_graph(&graph)?,
@@ -155,6 +156,7 @@ impl PreparedRun {
 
         let puts = deliveries.submit_writes(&mut connection, output, submitted)?;
         let is_cached = graph.jobs.iter().any(|job| job.spec.cache.is_some());
+        connection.catch_signals();
         survive_restarts(&mut connection, output, number);
         let streams = Streams::new(connection.cluster());
         let _restore = RestoreTerminal;
