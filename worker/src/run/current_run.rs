@@ -37,6 +37,8 @@ pub(crate) struct CurrentRun {
     pub(crate) overfull: Option<String>,
     /// True once the program has started: from then on the spool files contain its output.
     pub(crate) has_started: bool,
+    /// The signals that have arrived before the program has started, oldest first.
+    pub(crate) pending_signals: Vec<(u8, wire::SignalTarget)>,
     /// The run's accumulated resource usage; `None` until it is first measured.
     pub(crate) totals: Option<RunTotals>,
     /// The number of the mount that has the run's inputs; see `Mount::current`.
@@ -70,6 +72,7 @@ impl CurrentRun {
             is_staging: false,
             overfull: None,
             has_started: false,
+            pending_signals: Vec::new(),
             totals: None,
             mount: None,
             bytes_being_copied: 0,

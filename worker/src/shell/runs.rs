@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use sandbox::overlay::remove_overlay;
 use sandbox::{ENGINE_AWAY, SlotEvent, SlotReport, StartError};
 use wire::stream::SessionCommand;
-use wire::{Duration, JobId};
+use wire::{Duration, JobId, SignalTarget};
 
 use crate::ShellError;
 use crate::core::{Disturbance, Event, RunEnd, SlotIndex, StartTrouble, Usage};
@@ -333,15 +333,22 @@ impl Shell {
         }
     }
 
-    /// Sends a signal that the job's owner has asked for.
-    pub(super) fn signal(
-        &mut self,
-        index: SlotIndex,
-        run: u64,
-        number: u8,
-        target: wire::SignalTarget,
-    ) {
+    /// Sends a signal that the job's owner has asked for. If the run is still being prepared, the
+    /// signal is sent when its program starts.
+    pub(super) fn signal(&mut self, index: SlotIndex, run: u64, number: u8, target: SignalTarget) {
         let slot = self.runs.slots.at(index);
+        if let Some(current) = slot.current.as_mut().filter(|it| !it.has_started) {
+            current.pending_signals.retain(|it| *it != (number, target));
+            current.pending_signals.push((number, target));
+
+            // These would end the program at its start, so its files are not needed.
+            let is_fatal = [libc::SIGINT, libc::SIGTERM, libc::SIGKILL].contains(&number.into());
+            if is_fatal && matches!(target, SignalTarget::Program | SignalTarget::All) {
+                self.cancel_staging(index, number.into());
+            }
+            return;
+        }
+
         let (number, target) = match slot.current.as_ref().and_then(|it| it.run.roster.as_ref()) {
             Some(roster) => gang::signal_for_member(roster, number, target),
             None => (number, target),
@@ -371,6 +378,9 @@ impl Shell {
 
                     let job = current.run.job.id;
                     let chunk = current.run.chunk;
+                    for (number, target) in std::mem::take(&mut current.pending_signals) {
+                        self.signal(slot, run, number, target);
+                    }
                     self.runs.close_ports(job, chunk);
                     self.serve_waiting_streams(slot, run);
                 }
