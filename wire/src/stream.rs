@@ -12,11 +12,9 @@ pub const PACKET_SIZE_MAX: usize = 64 << 10;
 /// Maximum amount of input that a worker offers to a program that has not read any yet: the
 /// capacity of the smallest pipe.
 pub const OFFER_SIZE_MAX: usize = 4_096;
-/// A stream ends if its other end is silent for this long.
-pub const SILENCE_MAX: Duration = Duration::from_secs(30);
-/// Like `SILENCE_MAX`, for `ClientStdin::Socket`, where the end of the stream discards running
-/// calls.
-pub const SOCKET_SILENCE_MAX: Duration = Duration::from_secs(300);
+/// A stream of output ends if its other end is silent for this long. Nothing is lost, because the
+/// next one continues at the same offsets. Other streams last until their worker ends them.
+pub const OUTPUT_SILENCE_MAX: Duration = Duration::from_secs(30);
 
 /// What a stream is connected to on the worker.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Oneof)]

@@ -113,6 +113,14 @@ pub struct Config {
         rename = "grace_max_ms"
     )]
     pub grace_max: Duration,
+    /// How long a terminal, piped input, a forwarded connection or an executor's process waits for
+    /// a client that does not respond.
+    #[serde(
+        default = "client_timeout",
+        deserialize_with = "node::settings::milliseconds",
+        rename = "client_timeout_ms"
+    )]
+    pub client_timeout: Duration,
     /// Fetching an input is restarted after this long without data.
     #[serde(
         default = "stage_timeout",
@@ -256,6 +264,10 @@ fn cdi_dirs() -> Vec<PathBuf> {
 
 fn grace_max() -> Duration {
     Duration::from_secs(120)
+}
+
+fn client_timeout() -> Duration {
+    Duration::from_secs(15 * 60)
 }
 
 fn stage_timeout() -> Duration {

@@ -142,6 +142,7 @@ impl InputState {
             free_bytes_min: config.free_bytes_min,
         };
         let context = StagingContext {
+            client_timeout: config.client_timeout,
             directory: directory.clone(),
             files: Arc::new(files),
             masters,

@@ -23,8 +23,8 @@ use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
 use stream::StreamSettings;
 use stream::records::RecordSocket;
-use wire::StreamId;
-use wire::stream::{ClientStdin, SILENCE_MAX, SOCKET_SILENCE_MAX, StreamPurpose};
+use wire::stream::{ClientStdin, OUTPUT_SILENCE_MAX, StreamPurpose};
+use wire::{Duration, StreamId};
 
 use crate::host::order_queue::REPORTS_MAX;
 use crate::host::startup::Startup;
@@ -41,6 +41,8 @@ const SESSIONS_MAX: usize = 64;
 
 pub(crate) struct StreamState {
     ourselves: LocalIdentity,
+    /// See `Config::client_timeout`.
+    pub(crate) client_timeout: Duration,
     /// The relay thread. Like `watcher`, it is started when it is first needed.
     relays: Option<RelayThread>,
     pub(crate) watcher: Option<SpoolWatcher>,
@@ -79,6 +81,7 @@ impl StreamState {
         let (reporter, reports) = channel::to_owner(REPORTS_MAX, &startup.bell);
         Self {
             ourselves: startup.ourselves.clone(),
+            client_timeout: startup.config.client_timeout,
             relays: None,
             watcher: None,
             runs: BTreeMap::new(),
@@ -130,13 +133,13 @@ impl StreamState {
             return Ok(false);
         }
 
-        let is_socket = purpose == StreamPurpose::Stdin && client_stdin == ClientStdin::Socket;
+        let silence_max = if is_output {
+            OUTPUT_SILENCE_MAX
+        } else {
+            self.client_timeout
+        };
         let settings = StreamSettings {
-            silence_max: if is_socket {
-                SOCKET_SILENCE_MAX
-            } else {
-                SILENCE_MAX
-            },
+            silence_max: Some(silence_max),
             token: Arc::default(),
         };
         streams.all.push((stream, is_output));

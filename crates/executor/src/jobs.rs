@@ -19,7 +19,7 @@ use serde_json::json;
 use submit::workspace::{Wait, WaitCause, computer_id};
 use wire::query::FindWanted;
 use wire::record::ChunkRecord;
-use wire::stream::{SOCKET_SILENCE_MAX, StreamPurpose};
+use wire::stream::StreamPurpose;
 use wire::{
     ArraySpec, Cause, ChunkRange, ChunkState, Duration, ErrorCode, Instant, JobId, NodeId,
     OutputStream,
@@ -117,8 +117,7 @@ impl Jobs {
         shared: Arc<Shared>,
         start_serving_files: StartServingFiles,
     ) -> Self {
-        let mut streams = Streams::new(connection.cluster());
-        streams.silence_max = SOCKET_SILENCE_MAX;
+        let streams = Streams::new(connection.cluster());
         Self {
             connection,
             shared,
@@ -199,7 +198,7 @@ impl Jobs {
             let message = &failure.message;
             self.shared
                 .program
-                .warn(&format!("{message}. Trying again; calls keep running"));
+                .warn(&format!("{message}. Trying again"));
         }
         Ok(())
     }

@@ -25,8 +25,8 @@ const TICK_INTERVAL: Duration = Duration::from_millis(100);
 const EVENTS_PER_TURN_MAX: usize = 256;
 
 pub struct StreamSettings {
-    /// The stream is lost if its other end is silent for this long.
-    pub silence_max: Duration,
+    /// The stream is lost if its other end is silent for this long; `None` = never.
+    pub silence_max: Option<Duration>,
     /// Dropped with the stream, so that its owner can count the streams that still use memory.
     pub token: Arc<()>,
 }
@@ -240,8 +240,9 @@ impl Pump {
         let moving = endpoint.moving();
         for (id, stream) in &mut self.streams {
             let is_moving = stream.relay.is_some_and(|relay| moving.contains(&relay));
-            stream.is_lost |=
-                !is_moving && now.since(stream.received_at) > stream.settings.silence_max;
+            let silence = now.since(stream.received_at);
+            let silence_max = stream.settings.silence_max;
+            stream.is_lost |= !is_moving && silence_max.is_some_and(|max| silence > max);
             self.active.insert(*id);
         }
     }

@@ -58,7 +58,7 @@ pub use policy::AWAITED_SIZE_MAX;
 pub use published::{InputKind, PublishedInput};
 use session::Fuser;
 pub use trace::{UsedPaths, WorkspacePlace};
-pub use workspace::{FetchedNews, MountedWorkspace, PATIENCE_MIN, WorkspaceSource};
+pub use workspace::{FetchedNews, MountedWorkspace, WorkspaceSource};
 
 /// Maximum number of withdrawn jobs that are queued for the keeper. If the queue is full, a job's
 /// name stays in the kernel's cache until the job is published again.

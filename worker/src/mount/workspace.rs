@@ -16,8 +16,6 @@ use super::waiting::SharedReply;
 use crate::core::Disturbance;
 use crate::lock;
 
-/// A run waits for an upload for as long as it has already run, but at least this long.
-pub const PATIENCE_MIN: Duration = Duration::from_secs(60);
 /// Maximum number of hidden paths that a note lists.
 const HIDDEN_MAX: usize = 8;
 
@@ -88,6 +86,8 @@ pub struct MountedWorkspace {
     pub(super) job: JobId,
     pub(super) spec: JobWorkspace,
     pub(super) source: Box<dyn WorkspaceSource>,
+    /// A run waits for an upload for as long as it has already run, but at least this long.
+    pub(super) patience_min: Duration,
     pub(super) waiting: Mutex<WaitingUses>,
     pub(super) has_new: Condvar,
     hidden: Mutex<BTreeSet<PathBuf>>,
@@ -103,11 +103,17 @@ impl fmt::Debug for MountedWorkspace {
 }
 
 impl MountedWorkspace {
-    pub fn new(job: JobId, spec: JobWorkspace, source: Box<dyn WorkspaceSource>) -> Self {
+    pub fn new(
+        job: JobId,
+        spec: JobWorkspace,
+        source: Box<dyn WorkspaceSource>,
+        patience_min: Duration,
+    ) -> Self {
         Self {
             job,
             spec,
             source,
+            patience_min,
             waiting: Mutex::default(),
             has_new: Condvar::new(),
             hidden: Mutex::default(),
@@ -137,7 +143,7 @@ impl MountedWorkspace {
     pub(super) fn patience(&self, slot_process: Option<u32>, since: Instant) -> Duration {
         let started_at = slot_process.and_then(|process| lock(&self.starts).get(&process).copied());
         let ran = between(started_at.unwrap_or(self.mounted_at), since);
-        ran.max(PATIENCE_MIN)
+        ran.max(self.patience_min)
     }
 
     pub(super) fn denied(&self, path: &Path, is_directory: bool) -> InputError {

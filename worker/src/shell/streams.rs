@@ -131,6 +131,7 @@ impl Shell {
         files: Vec<OwnedFd>,
     ) -> Result<(), ShellError> {
         let reporter = self.streams.reporter.clone();
+        let client_timeout = self.streams.client_timeout;
         let streams = self.streams.runs.entry(run).or_default();
         if let Some(number) = session {
             let on_abandoned = move || {
@@ -152,7 +153,7 @@ impl Shell {
         let on_failure = move || {
             let _ = reporter.send(StreamReport::StdinFailed { run });
         };
-        match RunStdin::start(files, client_stdin, has_engine, on_failure) {
+        match RunStdin::start(files, client_stdin, has_engine, client_timeout, on_failure) {
             Ok(stdin) => streams.stdin = Some(stdin),
             // The program may have seen the end of its input.
             Err(error) => {

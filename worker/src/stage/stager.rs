@@ -45,6 +45,8 @@ use crate::plan::job::{JobPlan, WorkspaceMode};
 
 /// The parts of the worker that staging uses.
 pub(crate) struct StagingContext {
+    /// See `Config::client_timeout`.
+    pub(crate) client_timeout: wire::Duration,
     pub(crate) directory: Directory,
     pub(crate) files: Arc<StoredFiles>,
     pub(crate) masters: MasterQueries,
@@ -92,6 +94,7 @@ impl Stager {
     /// Creates the sources. Fails if the thread for prefetch hints cannot be started.
     pub(crate) fn new(context: StagingContext) -> io::Result<Self> {
         let StagingContext {
+            client_timeout,
             directory,
             files,
             masters,
@@ -122,6 +125,7 @@ impl Stager {
                     masters: masters.clone(),
                 },
                 read_hints,
+                client_timeout,
             },
             results: JobResults {
                 files: files.clone(),

@@ -19,7 +19,7 @@ use rustix::io::{ioctl_fionbio, ioctl_fionread};
 use rustix::pipe::fcntl_setpipe_size;
 use sandbox::process::set_terminal_size;
 use stream::records::RecordSocket;
-use wire::stream::{ClientStdin, FromChunk, OFFER_SIZE_MAX, SILENCE_MAX, ToChunk};
+use wire::stream::{ClientStdin, FromChunk, OFFER_SIZE_MAX, ToChunk};
 
 use super::{spawn, write_all};
 use crate::lock;
@@ -31,8 +31,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 const WITHHELD: &str = "the program reads its standard input, which only `zg run` passes to a job of one \
                         chunk. To give all of it to each chunk, add --stdin -. For empty input, add < /dev/null";
-const LOST: &str =
-    "the program needs its standard input, but the client that submitted the job has disconnected";
+const LOST: &str = "the program needs its standard input, but the client that submitted the job has exited, \
+                    or was unreachable for longer than the worker's client_timeout_ms";
 const ENGINE: &str = "this worker runs images in a Docker Engine, which reads standard input even if the \
                       program does not. To pass it, add --stdin -. For empty input, add < /dev/null";
 
@@ -84,6 +84,7 @@ impl RunStdin {
         mut files: Vec<OwnedFd>,
         kind: ClientStdin,
         has_engine: bool,
+        client_timeout: Duration,
         on_failure: impl FnOnce() + Send + 'static,
     ) -> io::Result<Self> {
         let file = files.pop().ok_or(io::ErrorKind::NotFound)?;
@@ -91,7 +92,9 @@ impl RunStdin {
         if kind == ClientStdin::Socket {
             let socket = Arc::new(Mutex::new(Some(file)));
             let unattached = socket.clone();
-            spawn("stdin", move || close_unless_attached(&unattached, &client))?;
+            spawn("stdin", move || {
+                close_unless_attached(&unattached, &client, client_timeout)
+            })?;
             return Ok(Self {
                 socket,
                 state: None,
@@ -128,7 +131,7 @@ impl RunStdin {
                 ClientStdin::Withheld if has_engine => Some(ENGINE.to_owned()),
                 ClientStdin::Withheld => Some(WITHHELD.to_owned()),
                 _ => {
-                    close_unless_attached(&unattached, &client);
+                    close_unless_attached(&unattached, &client, client_timeout);
                     writer.copy_input()
                 }
             };
@@ -175,8 +178,12 @@ impl Drop for RunStdin {
 }
 
 /// Waits for the client's stream, and closes its socket if none arrives.
-fn close_unless_attached(socket: &Mutex<Option<OwnedFd>>, attached: &Receiver<()>) {
-    if attached.recv_timeout(SILENCE_MAX).is_err() {
+fn close_unless_attached(
+    socket: &Mutex<Option<OwnedFd>>,
+    attached: &Receiver<()>,
+    timeout: Duration,
+) {
+    if attached.recv_timeout(timeout).is_err() {
         lock(socket).take();
     }
 }

@@ -7,13 +7,14 @@
 use std::collections::BTreeMap;
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 
 use node::Bell;
 use node::channel::{self, Receiver, Sender, TryRecvError};
 use stream::{Pump, StreamSettings};
-use wire::stream::{RelayAddress, SILENCE_MAX, StreamPurpose};
+use wire::stream::{OUTPUT_SILENCE_MAX, RelayAddress, StreamPurpose};
 use wire::{
     Duration, ErrorCode, FixedPart, Instant, JobId, NodeId, OpenStream, Record, Role, StreamId,
     StreamOpened, ToClient,
@@ -24,6 +25,9 @@ use crate::{ClientError, Cluster, Connection};
 /// Time without a packet from a worker after which its stream moves to another relay. A worker
 /// sends a packet every second.
 const RELAY_SILENCE_MAX: Duration = Duration::from_millis(2_500);
+/// Time without a packet after which a stream counts as interrupted. Another relay has been tried
+/// by then.
+const INTERRUPTION_TIME: Duration = Duration::from_secs(5);
 /// Time after which a request is repeated. The leader may hold it for a second.
 const RESEND_INTERVAL: Duration = Duration::from_secs(2);
 /// Pause after a temporary refusal, and minimum time between two attempts to open a stream.
@@ -40,8 +44,7 @@ const MESSAGES_PER_TURN_MAX: usize = 256;
 pub struct Streams {
     cluster: Cluster,
     thread: Arc<Mutex<Option<StreamThread>>>,
-    /// A stream is lost if its worker sends nothing for this long.
-    pub silence_max: Duration,
+    is_interrupted: Arc<AtomicBool>,
 }
 
 /// A stream to one run of a chunk.
@@ -75,7 +78,8 @@ struct OpenOrder {
     job: JobId,
     chunk: u32,
     purpose: StreamPurpose,
-    silence_max: Duration,
+    /// True if the order waits through an outage of the cluster.
+    is_patient: bool,
     answer: Sender<Result<Opened, ClientError>>,
 }
 
@@ -101,6 +105,8 @@ struct Router {
     routes: BTreeMap<u64, StreamRoute>,
     /// The send time of the first request after the most recent response from a master.
     unanswered_since: Option<Instant>,
+    /// See `Streams::is_interrupted`.
+    is_interrupted: Arc<AtomicBool>,
 }
 
 impl Streams {
@@ -108,8 +114,17 @@ impl Streams {
         Self {
             cluster: cluster.clone(),
             thread: Arc::default(),
-            silence_max: SILENCE_MAX,
+            is_interrupted: Arc::default(),
         }
+    }
+
+    pub fn cluster(&self) -> &Cluster {
+        &self.cluster
+    }
+
+    /// True while the worker of an open stream has been out of reach for some seconds.
+    pub fn is_interrupted(&self) -> bool {
+        self.is_interrupted.load(Ordering::Relaxed)
     }
 
     /// Tries to open a stream to the chunk with index `chunk`. Callers may try again at once.
@@ -119,6 +134,16 @@ impl Streams {
         chunk: u32,
         purpose: StreamPurpose,
     ) -> Result<Opened, ClientError> {
+        self.try_open(job, chunk, purpose, false)
+    }
+
+    fn try_open(
+        &self,
+        job: JobId,
+        chunk: u32,
+        purpose: StreamPurpose,
+        is_patient: bool,
+    ) -> Result<Opened, ClientError> {
         let clock = node::Clock::new();
         let begun_at = clock.now();
         let (answer, answered) = channel::unbounded();
@@ -126,7 +151,7 @@ impl Streams {
             job,
             chunk,
             purpose,
-            silence_max: self.silence_max,
+            is_patient,
             answer,
         })?;
 
@@ -146,18 +171,18 @@ impl Streams {
         purpose: &StreamPurpose,
     ) -> Result<Option<ChunkStream>, ClientError> {
         loop {
-            match self.open(job, chunk, purpose.clone()) {
-                Ok(Opened::Stream(stream)) => return Ok(Some(stream)),
-                Ok(Opened::Over) => return Ok(None),
-                Ok(Opened::NotRunning) => {}
-                Err(error) if error.is_outage() => {}
-                Err(error) => return Err(error),
+            // An unanswered request must not be replaced: the worker may have accepted it, and a
+            // run has only one stream to its input.
+            match self.try_open(job, chunk, purpose.clone(), true)? {
+                Opened::Stream(stream) => return Ok(Some(stream)),
+                Opened::Over => return Ok(None),
+                Opened::NotRunning => {}
             }
         }
     }
 
     /// Ends all streams, and notifies their workers. Otherwise the workers would notice that this
-    /// process has exited only after `silence_max`.
+    /// process has exited only after their timeout.
     pub fn close(&self) {
         let thread = self
             .thread
@@ -180,7 +205,7 @@ impl Streams {
         let mut thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner);
         let thread = match &mut *thread {
             Some(thread) => thread,
-            unstarted => unstarted.insert(StreamThread::start(&self.cluster)?),
+            unstarted => unstarted.insert(StreamThread::start(self)?),
         };
 
         // If the thread has panicked, the order is dropped, and its sender gets no answer.
@@ -191,17 +216,18 @@ impl Streams {
 }
 
 impl StreamThread {
-    fn start(cluster: &Cluster) -> Result<Self, ClientError> {
+    fn start(streams: &Streams) -> Result<Self, ClientError> {
         let failed = |error| ClientError::local("the thread for streams", error);
         let (orders, received) = channel::unbounded();
         let (started, has_started) = channel::unbounded();
 
-        let cluster = cluster.clone();
+        let cluster = streams.cluster.clone();
+        let is_interrupted = streams.is_interrupted.clone();
         let pump = Pump::new(Role::Client).map_err(failed)?;
         let serve = move || match Connection::open(cluster) {
             Ok(connection) => {
                 let _ = started.send(Ok(connection.endpoint.bell()));
-                Router::new(connection, pump).serve(&received);
+                Router::new(connection, pump, is_interrupted).serve(&received);
             }
             Err(error) => drop(started.send(Err(error))),
         };
@@ -216,12 +242,13 @@ impl StreamThread {
 }
 
 impl Router {
-    fn new(connection: Connection, pump: Pump) -> Self {
+    fn new(connection: Connection, pump: Pump, is_interrupted: Arc<AtomicBool>) -> Self {
         Self {
             connection,
             pump,
             routes: BTreeMap::new(),
             unanswered_since: None,
+            is_interrupted,
         }
     }
 
@@ -284,9 +311,20 @@ impl Router {
         let has_new_target = self.leave_silent_master(now);
         let is_moving = !self.connection.endpoint.moving().is_empty();
 
+        let routes = self.routes.values();
+        let oldest = routes
+            .filter_map(|it| self.pump.received_at(it.request.stream))
+            .min();
+        let is_silent = oldest.is_some_and(|at| now.since(at) > INTERRUPTION_TIME);
+        self.is_interrupted
+            .store(is_silent && !is_moving, Ordering::Relaxed);
+
+        let timeout = self.connection.query_timeout;
         for (number, mut route) in std::mem::take(&mut self.routes) {
             let purpose = match route.opening.take() {
-                Some(opening) if now.since(opening.begun_at) > self.connection.timeout => {
+                Some(opening)
+                    if !opening.order.is_patient && now.since(opening.begun_at) > timeout =>
+                {
                     self.abandon(opening, now);
                     continue;
                 }
@@ -419,7 +457,7 @@ impl Router {
     fn open(&mut self, id: StreamId, order: OpenOrder, answer: &StreamOpened, now: Instant) {
         let opened = UnixStream::pair().map(|(of_pump, socket)| {
             let settings = StreamSettings {
-                silence_max: order.silence_max,
+                silence_max: (order.purpose == StreamPurpose::Output).then_some(OUTPUT_SILENCE_MAX),
                 token: Arc::default(),
             };
             self.pump.add(id, settings, now);

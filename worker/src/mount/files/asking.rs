@@ -187,7 +187,7 @@ fn is_overdue(
     fetched: &FetchedNews,
 ) -> bool {
     let silence = fetched.silence(&waiting_use.file_request(), waiting_use.waited());
-    if silence < crate::mount::PATIENCE_MIN {
+    if silence < workspace.patience_min {
         return false;
     }
 

@@ -541,7 +541,12 @@ fn an_unlisted_directory_with_an_input_still_gets_its_names_from_uploads() {
         }],
         ..JobWorkspace::default()
     };
-    let mounted = Arc::new(MountedWorkspace::new(JOB, spec, Box::new(NoSource)));
+    let mounted = Arc::new(MountedWorkspace::new(
+        JOB,
+        spec,
+        Box::new(NoSource),
+        wire::Duration::ZERO,
+    ));
     let workspace = PublishedInput {
         path: b"w".to_vec(),
         kind: InputKind::Workspace {

@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use content::workspace::{CopyChoice, Found, LayerEntry, Workspace, WorkspaceNode};
-use wire::EntryKind;
 use wire::job::{ChunkInput, ROOT_PATH, WORK_DIRECTORY};
 use wire::path::{as_path, check_path};
 use wire::workspace::JobWorkspace;
+use wire::{Duration, EntryKind};
 
 use crate::core::JobDetails;
 use crate::host::directory::{WORK_PLACE, WORKSPACE_PLACE, place_of};
@@ -28,6 +28,9 @@ use crate::stage::input_file::{InputFile, input_path, part_of, stored_input};
 use layers::{JobSource, Layers};
 use read_hints::ReadHints;
 use watched::watched_directories;
+
+/// Minimum time for which a run waits for an upload.
+const PATIENCE_MIN: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(crate) struct StagedWorkspace {
@@ -48,6 +51,8 @@ pub(crate) struct Workspaces {
     pub(crate) layers: Layers,
     /// The handle for prefetch hints; `None` without masters or a mount.
     pub(crate) read_hints: Option<ReadHints>,
+    /// See `Config::client_timeout`.
+    pub(crate) client_timeout: Duration,
 }
 
 impl Workspaces {
@@ -74,10 +79,17 @@ impl Workspaces {
                 layers: self.layers.clone(),
                 job: job.clone(),
             });
+            // To hold a run would end its terminal or its calls, which wait longer for their client.
+            let patience_min = if job.spec.inputs.client_stdin.is_streamed() {
+                PATIENCE_MIN.max(self.client_timeout)
+            } else {
+                PATIENCE_MIN
+            };
             mounted = Some(Arc::new(MountedWorkspace::new(
                 job.id,
                 spec.clone(),
                 source,
+                patience_min,
             )));
 
             if let Some(hints) = &self.read_hints {
