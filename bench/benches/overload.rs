@@ -57,7 +57,8 @@ fn submit(cluster: &BenchCluster, clients: usize) -> Measured {
             scope.spawn(move || {
                 let mut connection = connect(cluster);
                 connection.on_waiting = Some(Box::new(move |why| {
-                    busy.fetch_add(u64::from(why.contains("in progress")), Ordering::Relaxed);
+                    let is_busy = why.is_some_and(|why| why.contains("in progress"));
+                    busy.fetch_add(u64::from(is_busy), Ordering::Relaxed);
                 }));
                 connection.status().expect("a master answers");
                 all_connected.wait();

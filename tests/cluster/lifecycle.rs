@@ -59,10 +59,9 @@ fn a_stopped_cluster_resumes_and_neither_stop_nor_kill_leaves_anything_behind() 
         .read_line(&mut told)
         .expect("text");
     assert!(
-        told.contains("waiting for a master at tcp://") && told.contains("zg job info 3"),
+        told.contains("job 3 is out of reach; waiting for a master at tcp://"),
         "{told}"
     );
-    // A client's request times out after 30 s.
     assert!(
         clock.now().since(killed_at) < wire::Duration::from_secs(15),
         "a waiting command reports the wait promptly"

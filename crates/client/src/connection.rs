@@ -40,14 +40,24 @@ use resend::Resend;
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Time until a query fails. It is shorter than `TIMEOUT`, because a query changes nothing.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time until a patient connection reports an outage. An election needs no report.
+const OUTAGE_REPORT_DELAY: Duration = Duration::from_secs(5);
 const REQUESTS_IN_FLIGHT_MAX: usize = 64;
 const MESSAGES_PER_TURN_MAX: usize = 64;
 
 /// Called with the number of bytes transferred, and the total if it is known.
 pub type OnProgress = Box<dyn FnMut(u64, Option<u64>)>;
 
-/// Called with the reason when a request takes a long time, at most once for each request.
-pub type OnWaiting = Box<dyn FnMut(&str)>;
+/// Called with the reason when a request takes a long time, and with `None` at the next answer.
+pub type OnWaiting = Box<dyn FnMut(Option<&str>)>;
+
+/// How long requests and downloads continue beyond their timeout while the cluster is unavailable.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Patience {
+    None,
+    Until(Instant),
+    Forever,
+}
 
 /// A position in the masters' log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -68,10 +78,14 @@ pub struct Connection {
     pub timeout: Duration,
     /// Time until a query fails, at most `timeout`. Default: 10 s.
     pub query_timeout: Duration,
+    /// Default: none.
+    pub patience: Patience,
     pub pacing: Pacing,
     /// Whether ssh may ask the user when a request needs it. Default: never.
     pub prompts: Prompts,
     pub on_waiting: Option<OnWaiting>,
+    /// The role of the node whose silence was reported, until such a node answers.
+    waiting_for: Option<Role>,
     pub on_progress: Option<OnProgress>,
     /// During a transfer of several files: the size of the completed files and the size of all
     /// files, in bytes.
@@ -157,9 +171,11 @@ impl Connection {
             clock: Clock::new(),
             timeout: TIMEOUT,
             query_timeout: QUERY_TIMEOUT,
+            patience: Patience::None,
             pacing: Pacing::default(),
             prompts: Prompts::Never,
             on_waiting: None,
+            waiting_for: None,
             on_progress: None,
             transfer: None,
             endpoint,
@@ -196,6 +212,11 @@ impl Connection {
         self.masters
             .peers()
             .any(|peer| self.endpoint.is_refused(peer))
+    }
+
+    /// True if a request has waited for a long time, and nothing has been answered since.
+    pub fn is_waiting(&self) -> bool {
+        self.waiting_for.is_some()
     }
 
     /// The log position of the newest answer.
@@ -260,8 +281,12 @@ impl Connection {
         let frame = build(request);
         let start = self.clock.now();
         let mut deadline = start + timeout;
-        // Do not report a delay after only one lost message.
-        let mut report_at = Some(start + interval * 3 / 2);
+        let report_delay = match self.patience {
+            // Do not report a delay after only one lost message.
+            Patience::None => interval * 3 / 2,
+            Patience::Until(_) | Patience::Forever => OUTAGE_REPORT_DELAY,
+        };
+        let mut report_at = Some(start + report_delay);
         let mut refused = None;
         let probe = self.next_request();
         let mut resend = Resend::new(self.pacing, interval, start);
@@ -280,11 +305,12 @@ impl Connection {
                 return Ok(None);
             }
             if now >= deadline {
-                return Err(refused.unwrap_or_else(|| ClientError::NoMaster {
-                    endpoints: self.endpoints(),
-                    waited: now.since(start),
-                    dir: self.cluster.dir.clone(),
-                }));
+                if !self.keeps_waiting() {
+                    return Err(self.timeout_error(refused, now.since(start)));
+                }
+                deadline = now + timeout;
+                resend = Resend::new(self.pacing, interval, now);
+                report_at = Some(now + report_delay);
             }
 
             if now >= resend.at {
@@ -292,7 +318,11 @@ impl Connection {
             }
             let probe_at = self.probe_leader(probe, &mut resend, now);
             if report_at.take_if(|at| now >= *at).is_some() {
-                self.report_waiting(refused.as_ref());
+                let why = match &refused {
+                    Some(refusal) => format!("waiting for the cluster: {refusal}"),
+                    None => format!("waiting for a master at {}", self.endpoints()),
+                };
+                self.report_waiting(Role::Master, &why);
             }
 
             let timers = [Some(deadline), Some(resend.at), report_at, probe_at, end];
@@ -310,6 +340,7 @@ impl Connection {
                     self.note_position(&answer);
                     self.note_leader(from);
                     self.has_answer = true;
+                    self.report_answer(Role::Master);
                     return Ok(Some(frame));
                 }
             }
@@ -328,13 +359,44 @@ impl Connection {
         resend.on_sent(now, self.next_jitter());
     }
 
-    fn report_waiting(&mut self, refused: Option<&ClientError>) {
-        let why = match refused {
-            Some(refusal) => format!("waiting for the cluster: {refusal}"),
-            None => format!("waiting for a master at {}", self.endpoints()),
+    /// True if a request that has reached its timeout continues. A cluster whose directory was
+    /// deleted does not come back.
+    pub(crate) fn keeps_waiting(&self) -> bool {
+        let is_patient = match self.patience {
+            Patience::None => false,
+            Patience::Until(end) => self.clock.now() < end,
+            Patience::Forever => true,
         };
+        is_patient && self.cluster.dir.exists()
+    }
+
+    fn timeout_error(&self, refused: Option<ClientError>, waited: Duration) -> ClientError {
+        if let Patience::Until(_) = self.patience {
+            return ClientError::TimedOut {
+                what: "the cluster is still unavailable".into(),
+                waited: Duration::from_secs(waited.as_secs()),
+            };
+        }
+        refused.unwrap_or_else(|| ClientError::NoMaster {
+            endpoints: self.endpoints(),
+            waited,
+            dir: self.cluster.dir.clone(),
+        })
+    }
+
+    pub(crate) fn report_waiting(&mut self, role: Role, why: &str) {
+        self.waiting_for = Some(role);
         if let Some(on_waiting) = &mut self.on_waiting {
-            on_waiting(&why);
+            on_waiting(Some(why));
+        }
+    }
+
+    /// Ends a reported wait for a node with this role.
+    pub(crate) fn report_answer(&mut self, role: Role) {
+        if self.waiting_for.take_if(|it| *it == role).is_some()
+            && let Some(on_waiting) = &mut self.on_waiting
+        {
+            on_waiting(None);
         }
     }
 
@@ -615,8 +677,7 @@ mod tests {
     use super::*;
     use node::Certificate;
 
-    #[test]
-    fn the_error_for_a_silent_cluster_names_its_endpoint() {
+    fn connect_to_silent_cluster(dir: &str) -> Connection {
         // The listener is closed at once, so connections to its port are refused.
         let port = std::net::TcpListener::bind("127.0.0.1:0")
             .unwrap()
@@ -626,9 +687,9 @@ mod tests {
         let endpoint = format!("tcp://127.0.0.1:{port}");
         let cluster = Cluster {
             via: node::Via::default(),
-            dir: "/nowhere".into(),
+            dir: dir.into(),
             masters: vec![Server {
-                endpoint: endpoint.clone(),
+                endpoint,
                 key: Certificate::new().public,
             }],
             certificate: Certificate::new(),
@@ -636,8 +697,39 @@ mod tests {
         };
         let mut connection = Connection::open(cluster).unwrap();
         connection.timeout = Duration::from_millis(100);
+        connection
+    }
+
+    #[test]
+    fn the_error_for_a_silent_cluster_names_its_endpoint() {
+        let mut connection = connect_to_silent_cluster("/");
+
         let error = connection.status().unwrap_err();
+
+        let endpoint = &connection.cluster.masters[0].endpoint;
         assert!(matches!(error, ClientError::NoMaster { .. }), "{error}");
-        assert!(error.to_string().contains(&endpoint), "{error}");
+        assert!(error.to_string().contains(endpoint), "{error}");
+    }
+
+    #[test]
+    fn a_patient_request_continues_beyond_its_timeout() {
+        let mut connection = connect_to_silent_cluster("/");
+        let end = connection.clock.now() + connection.timeout * 3;
+        connection.patience = Patience::Until(end);
+
+        let error = connection.status().unwrap_err();
+
+        assert!(matches!(error, ClientError::TimedOut { .. }), "{error}");
+        assert!(end <= connection.clock.now());
+    }
+
+    #[test]
+    fn no_request_waits_for_a_cluster_whose_directory_was_deleted() {
+        let mut connection = connect_to_silent_cluster("/nowhere");
+        connection.patience = Patience::Forever;
+
+        let error = connection.status().unwrap_err();
+
+        assert!(matches!(error, ClientError::NoMaster { .. }), "{error}");
     }
 }

@@ -20,7 +20,7 @@ pub mod request;
 pub mod results;
 
 pub use cluster::Cluster;
-pub use connection::{Connection, OnProgress, OnWaiting, Pacing, Position};
+pub use connection::{Connection, OnProgress, OnWaiting, Pacing, Patience, Position};
 pub use error::{ClientError, ReadError};
 pub use files::batch::{Staged, Trust};
 pub use files::hash_index::{HashIndex, ResultDirectories, cache_directory, replace_cached};

@@ -486,7 +486,12 @@ fn check_reported_wait(script: Script, reason: &str) {
     let reported = Arc::new(Mutex::new(Vec::new()));
     connection.on_waiting = Some(Box::new({
         let reported = reported.clone();
-        move |why| reported.lock().expect("no panic").push(why.to_owned())
+        move |why| {
+            reported
+                .lock()
+                .expect("no panic")
+                .extend(why.map(str::to_owned))
+        }
     }));
 
     let begun = connection.clock().now();

@@ -11,7 +11,7 @@ use client::{Connection, JobRequest, Submitted};
 use submit::draft::{self, Defaults};
 use submit::local::script;
 use terminal::context::CommandResult;
-use terminal::job::{survive_restarts, wait_failure};
+use terminal::job::survive_outages;
 use terminal::output::{eprint, print};
 use wire::record::JobRecord;
 
@@ -261,10 +261,8 @@ fn exit_code(
     connection: &mut Connection,
     submitted: &Submitted,
 ) -> CommandResult {
-    survive_restarts(connection, &context.zg.output, submitted.number);
-    let ended: JobRecord = connection
-        .wait_job(submitted.job, None, |_, _| {})
-        .map_err(|error| wait_failure(error, submitted.number))?;
+    survive_outages(connection, &context.zg.output, submitted.number);
+    let ended: JobRecord = connection.wait_job(submitted.job, None, |_, _| {})?;
     if ended.counts.finished == ended.counts.total() {
         return Ok(0);
     }

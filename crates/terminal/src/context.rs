@@ -35,7 +35,7 @@ impl Context {
 
         let mut connection = Connection::open(cluster)?;
         connection.prompts = Prompts::Allowed;
-        connection.on_waiting = self.output.waiting_note("");
+        connection.on_waiting = self.output.waiting_note();
         Ok(connection)
     }
 }

@@ -1,38 +1,19 @@
 //! Waiting for a job and requeueing it, as both `zg` and Slurm's commands do.
 
-use client::cluster::start_command;
 use client::jobs::selection::select_chunks;
 use client::report::Failure;
-use client::{ChunkSelector, ClientError, Connection, array_text};
+use client::{ChunkSelector, Connection, Patience, array_text};
 use node::signal::{self, Signal};
 use wire::ErrorCode;
 use wire::record::JobRecord;
 
 use crate::output::Output;
 
-/// Makes later requests wait while the cluster restarts. The job is safe in the log, so there is no
-/// reason to time out.
-pub fn survive_restarts(connection: &mut Connection, output: &Output, number: u64) {
-    connection.query_timeout = connection.timeout;
-    connection.on_waiting = output.waiting_note(&format!(
-        "; the job continues without this command. See: zg job info {number}"
-    ));
-}
-
-/// Adds a hint to the error of a wait: the job itself has not failed.
-pub fn wait_failure(error: ClientError, number: u64) -> Failure {
-    let hint = match &error {
-        ClientError::TimedOut { .. } => format!("See: zg job info {number}"),
-        ClientError::NoMaster { dir, .. } => {
-            let next = match start_command(dir) {
-                Some(command) => format!("To start it: {command}"),
-                None => "See: zg doctor".to_owned(),
-            };
-            format!("Job {number} continues when the cluster runs again. {next}")
-        }
-        _ => return error.into(),
-    };
-    Failure::from(error).hint(hint)
+/// Makes later requests wait for as long as the cluster is unavailable. The job is safe in the log,
+/// so there is no reason to time out.
+pub fn survive_outages(connection: &mut Connection, output: &Output, number: u64) {
+    connection.patience = Patience::Forever;
+    connection.on_waiting = output.outage_status(number);
 }
 
 /// Requeues the selected chunks that are running. Returns the job and the number of chunks. Fails

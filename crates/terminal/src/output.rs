@@ -94,14 +94,39 @@ impl Output {
         }))
     }
 
-    /// Returns a callback that notes on standard error why a request is waiting, followed by
-    /// `advice`.
-    pub fn waiting_note(&self, advice: &str) -> Option<OnWaiting> {
+    /// Returns a callback that notes on standard error why a request is waiting.
+    pub fn waiting_note(&self) -> Option<OnWaiting> {
         if !self.shows_progress() {
             return None;
         }
-        let advice = advice.to_owned();
-        Some(Box::new(move |why| eprint(&format!("zg: {why}{advice}\n"))))
+        Some(Box::new(|why| {
+            if let Some(why) = why {
+                eprint(&format!("zg: {why}\n"));
+            }
+        }))
+    }
+
+    /// Returns a callback that shows why job `number` is out of reach: in the status line on a
+    /// terminal, else in one line for each outage. `--quiet` does not hide it, because the wait may
+    /// never end.
+    pub fn outage_status(&self, number: u64) -> Option<OnWaiting> {
+        if self.json {
+            return None;
+        }
+
+        let is_terminal = std::io::stderr().is_terminal();
+        let mut is_shown = false;
+        Some(Box::new(move |why| {
+            let text = why.map(|why| printable(why.as_bytes()));
+            match text.map(|why| format!("zg: job {number} is out of reach; {why}")) {
+                // A terminal in raw mode starts a new line in the column where the last one ended.
+                Some(text) if is_terminal => status_line::show(&format!("\r{text}")),
+                Some(text) if !is_shown => eprint(&format!("{text}\n")),
+                None if is_shown => status_line::erase(),
+                Some(_) | None => {}
+            }
+            is_shown = why.is_some();
+        }))
     }
 
     /// Prints `{ key: value }` as JSON, or `text` without `--json`.

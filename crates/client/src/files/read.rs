@@ -10,7 +10,7 @@ use std::io::{Read, Seek, SeekFrom, Write};
 use content::{Download, FetchError, RangeCheck, StoredRange};
 use wire::limit::BLOCK_SIZE;
 use wire::record::NodeRecord;
-use wire::{ErrorCode, FileAddress, FileId, Instant};
+use wire::{ErrorCode, FileAddress, FileId, Instant, Role};
 
 use crate::connection::storage::STORAGE_SILENCE_MAX;
 use crate::error::file_unknown;
@@ -180,11 +180,16 @@ impl Connection {
             }
             let now = self.clock.now();
             if let Some(taken) = take(&mut list.download, now) {
+                self.report_answer(Role::Storage);
                 return Ok(taken);
             }
 
             if now.since(received_at) >= self.timeout {
-                return Err(self.silent_storage("read", list.download.address().file));
+                if !self.keeps_waiting() {
+                    return Err(self.silent_storage("read", list.download.address().file));
+                }
+                self.report_waiting(Role::Storage, "waiting for a storage node");
+                received_at = now;
             }
             if now.since(silent_since) >= STORAGE_SILENCE_MAX {
                 self.update_replicas(list)?;

@@ -142,7 +142,13 @@ impl Connection {
         let mut follower = Follower::new(streams.clone(), job, chunk);
         loop {
             self.check_signals()?;
-            let event = follower.wait()?;
+            let event = follower.wait();
+            // This request reports an outage of the cluster, and then waits for its end or fails.
+            if event.is_err() || streams.is_interrupted() {
+                self.chunk_at(job, chunk)?;
+            }
+
+            let event = event.unwrap_or(LiveEvent::Idle);
             if let LiveEvent::Over = event {
                 break;
             }

@@ -20,7 +20,7 @@ use node::channel::{self, Receiver, RecvTimeoutError};
 use node::directory::host_name;
 use wire::query::ListAsking;
 use wire::workspace::AskingJobs;
-use wire::{Hash, Instant, JobId};
+use wire::{ErrorCode, Hash, Instant, JobId};
 
 use super::places::records_directory;
 use super::records::{self, Decisions, Wait, WaitCause, computer_id};
@@ -215,6 +215,11 @@ impl Agent {
         for job in jobs {
             let own = self.serve_job(job).unwrap_or_else(|failure| {
                 self.jobs.remove(&job);
+                // A command that waits for the job reports this outage itself.
+                if failure.has_code(ErrorCode::NoLeader) {
+                    return Vec::new();
+                }
+
                 let number = self.connection.job_by_id(job).map_or(0, |it| it.number);
                 vec![Wait {
                     job: job.to_string(),

@@ -10,10 +10,10 @@ use client::explain::waiting::logged_reason;
 use client::report::Failure;
 use client::request::COMMON;
 use client::{
-    ClientError, Connection, JobDraft, LoadedTable, ReadError, ReadList, Streams, Submitted,
+    ClientError, Connection, JobDraft, LoadedTable, Patience, ReadError, ReadList, Streams,
+    Submitted,
 };
 use submit::local::program;
-use terminal::job::wait_failure;
 use terminal::output::{Output, eprint};
 use terminal::status_line::{self, ProgramOutput};
 use wire::record::ChunkRecord;
@@ -345,12 +345,13 @@ pub fn stop(connection: &mut Connection, error: ReadError, number: u64, jobs: &[
         matches!(&error, ReadError::Output(it) if it.kind() == io::ErrorKind::BrokenPipe);
     let failure = match error {
         ReadError::Client(error) if !matches!(error, ClientError::Interrupted) => {
-            return wait_failure(error, number);
+            return error.into();
         }
         ReadError::Client(_) | ReadError::Output(_) => Failure::from(error),
     };
 
     connection.ignore_signals();
+    connection.patience = Patience::None;
     connection.timeout = CANCEL_TIMEOUT;
     // Cancel the last job first. Otherwise, canceling a job could start one that waits for it to
     // end.

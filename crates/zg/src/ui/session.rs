@@ -3,6 +3,7 @@
 use std::io::{self, Read, Write};
 use std::time::Duration;
 
+use client::Streams;
 use client::records::{PAYLOAD_SIZE_MAX, RecordSocket};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use wire::OutputStream;
@@ -12,6 +13,7 @@ use super::screen::{TerminalMode, terminal_size};
 
 /// Interval at which the size of the terminal is read.
 const SIZE_INTERVAL: Duration = Duration::from_millis(200);
+const CTRL_C: u8 = 3;
 
 /// Sends all of `input`. If it cannot be read, the stream is closed, so that the command does not
 /// mistake the error for the end of its input.
@@ -32,7 +34,9 @@ pub fn send_input(mut input: impl Read, socket: &RecordSocket) {
 
 /// Sends the keys and the size of a raw terminal, until the stream ends or the terminal is
 /// restored. Returns true if it has sent any key.
-pub fn send_keys(socket: &RecordSocket) -> bool {
+///
+/// While the worker is out of reach, Ctrl-C interrupts this process instead.
+pub fn send_keys(socket: &RecordSocket, streams: &Streams) -> bool {
     let timeout = Timespec::try_from(SIZE_INTERVAL).expect("it is short");
     let stdin = io::stdin();
     let mut size = None;
@@ -54,7 +58,9 @@ pub fn send_keys(socket: &RecordSocket) -> bool {
             return has_sent;
         };
 
-        if !keys.is_empty() {
+        if keys.contains(&CTRL_C) && streams.is_interrupted() {
+            let _ = node::signal::send(std::process::id() as i32, libc::SIGINT);
+        } else if !keys.is_empty() {
             has_sent = true;
             let _ = socket.send(&ToChunk::Input(keys));
         }

@@ -73,7 +73,7 @@ pub fn pass_terminal(streams: Streams, job: JobId) {
             // Until the terminal is raw, Ctrl-C cancels the job.
             TerminalMode::lock().set_raw(true);
             let _restore = RestoreTerminal;
-            is_used = send_keys(socket);
+            is_used = send_keys(socket, &streams);
             Ok(())
         });
     });

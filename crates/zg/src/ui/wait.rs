@@ -6,11 +6,11 @@ use client::escape::printable;
 use client::explain::waiting::ABOUT_TO_START;
 use client::jobs::selection::find_chunk;
 use client::report::{Failure, Notes};
-use client::{ClientError, Connection, OutputCursor, Submitted, json};
+use client::{ClientError, Connection, OutputCursor, Patience, Submitted, json};
 use submit::url::transfer_reason;
 use submit::workspace::computer_id;
 use terminal::context::CommandResult;
-use terminal::job::{survive_restarts, wait_failure};
+use terminal::job::survive_outages;
 use terminal::output::{Output, eprint};
 use wire::record::JobRecord;
 use wire::{ChunkState, Duration, ErrorCode, Instant, JobId};
@@ -69,7 +69,12 @@ fn wait_job(
     }
     connection
         .wait_job(job.job, deadline, show)
-        .map_err(|error| wait_failure(error, job.number))
+        .map_err(|error| match error {
+            ClientError::TimedOut { .. } => {
+                Failure::from(error).hint(format!("See: zg job info {}", job.number))
+            }
+            _ => error.into(),
+        })
 }
 
 fn show_first_failure(
@@ -122,7 +127,11 @@ pub fn wait_all(
     record: &JobRecord,
     deadline: Option<Instant>,
 ) -> Result<JobRecord, Failure> {
-    survive_restarts(connection, output, record.number);
+    survive_outages(connection, output, record.number);
+    if let Some(deadline) = deadline {
+        connection.patience = Patience::Until(deadline);
+    }
+
     let mut ended = record.clone();
     for part in connection.jobs_in(record)? {
         ended = wait_job(connection, output, &part, deadline)?;

@@ -10,7 +10,7 @@ use client::{
     ReadOutcome, Streams,
 };
 use terminal::context::{CommandResult, Context};
-use terminal::job::survive_restarts;
+use terminal::job::survive_outages;
 use terminal::output::eprint;
 use wire::record::{ChunkRecord, JobRecord};
 use wire::{ChunkState, ErrorCode, FileAddress, OutputStream};
@@ -50,7 +50,7 @@ impl LogsCommand {
                 .then(|| connection.table_of(&job))
                 .transpose()?;
             if options.follow {
-                survive_restarts(connection, output, job.number);
+                survive_outages(connection, output, job.number);
             }
 
             let is_stored = |chunk: &ChunkRecord| options.is_stored(chunk);

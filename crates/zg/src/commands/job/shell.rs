@@ -10,8 +10,8 @@ use client::jobs::selection::select_chunks;
 use client::records::RecordSocket;
 use client::report::Failure;
 use client::{
-    ChunkSelector, Connection, GraphDraft, Opened, PartialOutputChoice, ReadError, ResultEntry,
-    ResultPages, ResultSelector, Streams,
+    ChunkSelector, Connection, GraphDraft, OnWaiting, Opened, PartialOutputChoice, ReadError,
+    ResultEntry, ResultPages, ResultSelector, Streams,
 };
 use submit::draft::PreparedJobs;
 use terminal::context::{CommandResult, Context};
@@ -78,7 +78,8 @@ impl ShellCommand {
         let may_run = matches!(chunk.state, ChunkState::Waiting | ChunkState::Running);
         if may_run
             && self.attempt.is_none_or(|attempt| attempt == chunk.attempt)
-            && let Some(code) = beside_program(&mut connection, &job, chunk, words.clone())?
+            && let Some(code) =
+                beside_program(&mut connection, &context.output, &job, chunk, words.clone())?
         {
             return Ok(code);
         }
@@ -102,6 +103,7 @@ pub fn shell_command() -> [&'static str; 3] {
 /// exit code, or `None` if the chunk is not running.
 fn beside_program(
     connection: &mut Connection,
+    output: &Output,
     job: &JobRecord,
     chunk: &ChunkRecord,
     words: Vec<Vec<u8>>,
@@ -123,10 +125,16 @@ fn beside_program(
 
     connection.catch_signals();
     node::signal::stop_on_hangup();
-    let ended = converse(connection, socket);
+    let ended = converse(
+        connection,
+        &streams,
+        socket,
+        output.outage_status(job.number),
+    );
     streams.close();
 
-    let message = "the command was killed: its chunk has ended, or this client was unreachable";
+    let message =
+        "the command was killed: its chunk has ended, or this client was unreachable for too long";
     match ended {
         Ok(Some(code)) => Ok(Some(code)),
         Ok(None) => Err(Failure::new(ErrorCode::SessionLost, message)),
@@ -138,16 +146,22 @@ fn beside_program(
 }
 
 /// Passes input and output until the command ends, or a signal arrives.
-fn converse(connection: &Connection, socket: RecordSocket) -> Result<Option<u8>, ReadError> {
+fn converse(
+    connection: &Connection,
+    streams: &Streams,
+    socket: RecordSocket,
+    mut on_waiting: Option<OnWaiting>,
+) -> Result<Option<u8>, ReadError> {
     let has_terminal = is_interactive();
     let _restore = RestoreTerminal;
     TerminalMode::lock().set_raw(has_terminal);
 
     // These threads end with the process if they block.
     let sender = socket.clone();
+    let shared = streams.clone();
     thread::spawn(move || {
         if has_terminal {
-            send_keys(&sender);
+            send_keys(&sender, &shared);
         } else {
             send_input(io::stdin(), &sender);
         }
@@ -155,8 +169,16 @@ fn converse(connection: &Connection, socket: RecordSocket) -> Result<Option<u8>,
     let (ended, has_ended) = node::channel::unbounded();
     thread::spawn(move || ended.send(receive_output(&socket, io::stdout(), io::stderr())));
 
+    let mut is_interrupted = false;
     loop {
         connection.check_signals()?;
+        if let Some(on_waiting) = &mut on_waiting
+            && is_interrupted != streams.is_interrupted()
+        {
+            is_interrupted = !is_interrupted;
+            on_waiting(is_interrupted.then_some("waiting for its worker"));
+        }
+
         if let Ok(outcome) = has_ended.recv_timeout(SIGNAL_INTERVAL) {
             return outcome.map_err(ReadError::Output);
         }

@@ -136,6 +136,10 @@ impl Interruption {
     /// killed after its grace period. Fails with `Interrupted` if the job should be canceled
     /// instead.
     pub fn pass_on(self, printer: &mut Printer<'_>) -> Result<(), ReadError> {
+        if printer.connection.is_waiting() {
+            return Err(ClientError::Interrupted.into());
+        }
+
         let job = printer.submitted.job;
         let chunk = printer.connection.chunk_at(job, 0)?;
         if chunk.state != ChunkState::Running {

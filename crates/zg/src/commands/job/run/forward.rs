@@ -22,6 +22,9 @@ use crate::ui::session::{receive_output, send_input};
 
 /// How many times, and at which interval, `zg` checks for open connections before it exits.
 const LAST_BYTES_CHECKS: (u32, Duration) = (200, Duration::from_millis(10));
+/// Maximum number of connections. During an outage they pile up, and would use up the descriptors
+/// that `zg` needs to reconnect.
+const CONNECTIONS_MAX: usize = 256;
 
 /// The value of `--forward`.
 #[derive(Clone, Copy)]
@@ -84,6 +87,10 @@ impl PortListener {
         let open = Arc::downgrade(&open.0);
         thread::spawn(move || {
             for client in listener.incoming().flatten().filter(is_own) {
+                if open.strong_count() > CONNECTIONS_MAX {
+                    continue;
+                }
+
                 let streams = streams.clone();
                 let counted = open.upgrade();
                 thread::spawn(move || {

@@ -12,7 +12,7 @@ use client::{
 use slurm::TaskInput;
 use submit::draft::{Defaults, PreparedJobs};
 use terminal::context::{CommandResult, Context};
-use terminal::job::survive_restarts;
+use terminal::job::survive_outages;
 use terminal::output::{Output, eprint};
 use wire::{ErrorCode, JobState};
 
@@ -157,7 +157,7 @@ impl PreparedRun {
         let puts = deliveries.submit_writes(&mut connection, output, submitted)?;
         let is_cached = graph.jobs.iter().any(|job| job.spec.cache.is_some());
         connection.catch_signals();
-        survive_restarts(&mut connection, output, number);
+        survive_outages(&mut connection, output, number);
         let streams = Streams::new(connection.cluster());
         let _restore = RestoreTerminal;
         let _connections = attachment.start(&streams, submitted.job);

@@ -5,13 +5,13 @@ use std::path::PathBuf;
 use clap::Args;
 use client::report::Failure;
 use client::request::{COMMON, JobRequest};
-use client::{Connection, GraphDraft, JobDraft, LoadedTable, ReadError, Streams, Submitted};
+use client::{Connection, GraphDraft, JobDraft, LoadedTable, Streams, Submitted};
 use job::is_url;
 use serde_json::json;
 use submit::draft::{PreparedJobs, ResultTarget};
 use submit::url;
 use terminal::context::CommandResult;
-use terminal::job::{survive_restarts, wait_failure};
+use terminal::job::survive_outages;
 use terminal::output::{Output, eprint};
 
 use super::agreement::{check_served, wait_served};
@@ -171,7 +171,7 @@ impl Attendance {
             let ids = jobs.iter().map(|draft| draft.job).collect();
             file_requests::attend(connection.cluster(), ids, WithoutTerminal::Wait);
         }
-        survive_restarts(connection, output, submitted.number);
+        survive_outages(connection, output, submitted.number);
         let streams = Streams::new(connection.cluster());
         for (job, draft, table) in numbered(submitted, jobs, tables)
             .into_iter()
@@ -187,14 +187,10 @@ impl Attendance {
                 self.printing,
             )?;
             let mut served = Ok(());
-            let printed = printer.print_while(|connection| {
+            printer.print_while(|connection| {
                 served =
                     agreement.map_or(Ok(()), |agreement| check_served(connection, agreement, job));
                 served.is_ok()
-            });
-            printed.map_err(|error| match error {
-                ReadError::Client(error) => wait_failure(error, job.number),
-                ReadError::Output(_) => error.into(),
             })?;
             served?;
         }
