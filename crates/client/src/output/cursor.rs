@@ -34,7 +34,7 @@ const HEAD_SIZE_MAX: u64 = 4 << 20;
 pub struct OutputCursor {
     job: JobId,
     chunk: u32,
-    pub(crate) stream: OutputStream,
+    pub stream: OutputStream,
     /// Offset of the first byte to deliver.
     begin: u64,
     /// If set, `begin` moves to this many bytes before the end as soon as the stream's length is

@@ -17,7 +17,9 @@ use submit::local::program;
 use terminal::output::{Output, eprint};
 use terminal::status_line::{self, ProgramOutput};
 use wire::record::ChunkRecord;
-use wire::{ArraySpec, Cause, ChunkRange, ChunkSet, ChunkState, Duration, Instant, JobId};
+use wire::{
+    ArraySpec, Cause, ChunkRange, ChunkSet, ChunkState, Duration, ErrorCode, Instant, JobId,
+};
 
 use super::label::LineLabel;
 use super::live::LiveOutput;
@@ -55,6 +57,10 @@ pub struct Printer<'a> {
     unprinted: ChunkSet,
     /// Set for a job with a single chunk.
     live: Option<LiveOutput>,
+    /// True if each attempt continues the previous one, so that all their outputs are printed.
+    is_appending: bool,
+    /// False if standard output has the output of another attempt than the chunk's result.
+    is_output_intact: bool,
     /// If set, `print_while` returns at this time, and calls `continues` more often.
     pub deadline: Option<Instant>,
     output: &'a Output,
@@ -93,10 +99,11 @@ impl<'a> Printer<'a> {
         let has_bar = chunk_count > 1 && progress::is_shown_with_output(output);
         status_line::erase();
 
+        let is_appending = draft.spec.outputs.save_every_ms.is_some();
         let live = (chunk_count == 1).then(|| {
             let number = draft.spec.array.number(0);
-            let label = || LineLabel::new(options.label.then_some(&table), number);
-            LiveOutput::start(streams.clone(), submitted.job, number, label)
+            let label = LineLabel::new(options.label.then_some(&table), number);
+            LiveOutput::start(streams.clone(), submitted.job, number, label, is_appending)
         });
 
         Ok(Self {
@@ -108,6 +115,8 @@ impl<'a> Printer<'a> {
             chunk_count,
             unprinted: ChunkSet::full(chunk_count),
             live,
+            is_appending,
+            is_output_intact: true,
             deadline: None,
             output,
             table,
@@ -182,6 +191,21 @@ impl<'a> Printer<'a> {
     /// True if the output of all chunks is printed.
     pub fn is_complete(&self) -> bool {
         self.unprinted.is_empty()
+    }
+
+    /// Returns the failure to report if a restart has left the wrong output in a file or pipe.
+    pub fn output_failure(&self) -> Option<Failure> {
+        if self.is_output_intact {
+            return None;
+        }
+
+        let number = self.submitted.number;
+        let message = format!(
+            "job {number} was restarted, and the printed output is not the output of its last attempt"
+        );
+        let hint = format!("To get the right output: zg logs {number} --stdout");
+        let failure = Failure::new(ErrorCode::OutputChanged, message).hint(hint);
+        Some(failure.exit(self.exit.max(1)))
     }
 
     /// Prints changes that no event has reported: a hold, and chunks whose end events were missed.
@@ -274,22 +298,36 @@ impl<'a> Printer<'a> {
         Ok(())
     }
 
+    fn print_run(&mut self, list: &mut ReadList, run: &ChunkRecord) -> Result<(), ReadError> {
+        let Some(bundle) = run.result.and_then(|result| result.bundle) else {
+            return Ok(());
+        };
+
+        let number = self.array.number(run.chunk);
+        let streams: [(_, &mut dyn Write); 2] = [
+            (bundle.stdout(), &mut ProgramOutput::new(io::stdout())),
+            (bundle.stderr(), &mut ProgramOutput::new(io::stderr())),
+        ];
+        for (address, to) in streams {
+            let Some(address) = address else { continue };
+            let mut label = LineLabel::new(self.options.label.then_some(&self.table), number);
+            self.connection
+                .read_piece(list, address, &mut label.writer(to))?;
+            label.finish(to).map_err(ReadError::Output)?;
+        }
+        Ok(())
+    }
+
     fn print_chunk(&mut self, list: &mut ReadList, chunk: &ChunkRecord) -> Result<(), ReadError> {
         let number = self.array.number(chunk.chunk);
         if let Some(live) = &self.live {
-            live.finish(self.connection, chunk)?;
-        } else if let Some(bundle) = chunk.result.as_ref().and_then(|result| result.bundle) {
-            let streams: [(_, &mut dyn Write); 2] = [
-                (bundle.stdout(), &mut ProgramOutput::new(io::stdout())),
-                (bundle.stderr(), &mut ProgramOutput::new(io::stderr())),
-            ];
-            for (address, to) in streams {
-                let Some(address) = address else { continue };
-                let mut label = LineLabel::new(self.options.label.then_some(&self.table), number);
-                self.connection
-                    .read_piece(list, address, &mut label.writer(to))?;
-                label.finish(to).map_err(ReadError::Output)?;
+            self.is_output_intact = live.finish(self.connection, chunk)?;
+        } else if self.is_appending && chunk.attempt > 1 {
+            for run in self.connection.stored_runs(self.submitted.job, chunk)? {
+                self.print_run(list, &run)?;
             }
+        } else {
+            self.print_run(list, chunk)?;
         }
 
         self.summary.add(chunk);

@@ -13,7 +13,7 @@ use terminal::context::CommandResult;
 use terminal::job::survive_outages;
 use terminal::output::{Output, eprint};
 use wire::record::JobRecord;
-use wire::{ChunkState, Duration, ErrorCode, Instant, JobId};
+use wire::{ChunkState, Duration, ErrorCode, Instant, JobId, OutputStream};
 
 use super::progress::{self, JobBar, JobSummary, SUMMARIZED_MAX};
 
@@ -248,12 +248,18 @@ fn summary(record: &JobRecord) -> String {
 /// Rewinds `cursor` and prints a note, because the chunk's output no longer matches the printed
 /// text. `rerun` is the new attempt, if the chunk was restarted.
 pub fn restart_output(cursor: &mut OutputCursor, chunk: u64, rerun: Option<u32>) {
+    let stream = match cursor.stream {
+        OutputStream::Output => "standard output",
+        OutputStream::Error => "standard error",
+    };
     eprint(&match rerun {
         Some(attempt) => format!(
-            "zg: chunk {chunk} was restarted and its output differs; printing attempt {attempt} from the beginning\n"
+            "zg: chunk {chunk} was restarted and its {stream} differs; printing attempt {attempt} from the beginning\n"
         ),
         None => {
-            format!("zg: the output of chunk {chunk} has changed; printing it from the beginning\n")
+            format!(
+                "zg: the {stream} of chunk {chunk} has changed; printing it from the beginning\n"
+            )
         }
     });
     cursor.restart();

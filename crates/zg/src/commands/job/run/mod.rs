@@ -230,6 +230,9 @@ impl PreparedRun {
                 self.attendance.get.as_deref().filter(|_| missing == 0),
             );
         }
+        if let Some(failure) = printed.output_failure {
+            return Err(failure);
+        }
         if is_success {
             if progress::is_shown_with_output(output) {
                 output.note(&format!("zg: graph {number} finished"));
@@ -286,6 +289,8 @@ struct Printed {
     exit: u8,
     /// Why the first unsuccessful chunk did not finish.
     reason: Option<String>,
+    /// See `Printer::output_failure`.
+    output_failure: Option<Failure>,
     /// The summary of the last job.
     summary: Option<JobSummary>,
 }
@@ -368,6 +373,7 @@ impl JobPrinting<'_> {
             printed.unfinished += u64::from(printer.unfinished);
             printed.chunk_count += u64::from(printer.chunk_count);
             printed.exit = printed.exit.max(printer.exit.min(exit_max));
+            printed.output_failure = printed.output_failure.or(printer.output_failure());
             printed.reason = printed.reason.or(printer.reason);
             printed.summary = Some(printer.summary);
         }

@@ -173,6 +173,7 @@ impl Attendance {
         }
         survive_outages(connection, output, submitted.number);
         let streams = Streams::new(connection.cluster());
+        let mut output_failure = None;
         for (job, draft, table) in numbered(submitted, jobs, tables)
             .into_iter()
             .filter(|_| self.follow)
@@ -193,6 +194,7 @@ impl Attendance {
                 served.is_ok()
             })?;
             served?;
+            output_failure = output_failure.or(printer.output_failure());
         }
 
         let ended = match agreement {
@@ -213,7 +215,8 @@ impl Attendance {
         wait_for_transfers(connection, output, &[imports, puts].concat())?;
         let fetched = self.get.as_deref().filter(|_| missing == 0);
         wait::summarize(connection, output, &ended, fetched);
-        Ok(wait::report_ended(output, &[ended], false)?.max(missing))
+        let exit = wait::report_ended(output, &[ended], false)?.max(missing);
+        output_failure.map_or(Ok(exit), Err)
     }
 
     /// Returns the destinations of these jobs' results. Fails if a destination is unusable.
