@@ -32,6 +32,7 @@ _TRIES = 6
 _TIMEOUT = 120
 # Bytes of a file that are sent or received at a time.
 _BLOCK_SIZE = 1 << 20
+_OUT_OF_REACH = "out of reach"
 
 
 def print_note(line: str) -> None:
@@ -312,16 +313,28 @@ class Job:
     def wait(self, timeout: Optional[float] = None) -> dict[str, Any]:
         """Waits until the job has ended, for `timeout` seconds at most.
 
-        Returns `info`, whose `exit` is 0 for success.
+        Returns `info`, whose `exit` is 0 for success. The wait continues through an outage of the
+        network or the cluster.
         """
         end = None if timeout is None else time.monotonic() + timeout
         pause = 0.02
+        state = None
         while True:
-            info = self.info()
-            if info["exit"] is not None:
-                return info
+            try:
+                info = self.info()
+            except ZigguratError as error:
+                if not error.is_temporary:
+                    raise
+                if state != _OUT_OF_REACH:
+                    log.warning("ziggurat: job %s is %s; waiting", self.number, _OUT_OF_REACH)
+                state = _OUT_OF_REACH
+            else:
+                if info["exit"] is not None:
+                    return info
+                state = info["state"]
+
             if end is not None and time.monotonic() >= end:
-                raise TimeoutError(f"job {self.number} is {info['state']} after {timeout} s")
+                raise TimeoutError(f"job {self.number} is {state} after {timeout} s")
             time.sleep(pause if end is None else max(0, min(pause, end - time.monotonic())))
             pause = min(pause * 1.5, 1)
 
