@@ -3,7 +3,7 @@
 from .capabilities import require_machines, require_packages, require_programs, require_root
 from .cluster import KINDS, Cluster, DevCluster
 from .machine import Host, Machine
-from .shell import CommandFailed, Person, Shell, TimedOut, stop, until
+from .shell import CommandFailed, Person, Shell, TimedOut, Tmux, stop, until
 from .software import REPOSITORY, copy_venv, make_venv
 from .ssh import SshSite
 
@@ -19,6 +19,7 @@ __all__ = [
     "Shell",
     "SshSite",
     "TimedOut",
+    "Tmux",
     "copy_venv",
     "make_venv",
     "require_machines",

@@ -4,6 +4,7 @@ import json
 import os
 import pty
 import select
+import shlex
 import signal
 import subprocess
 import time
@@ -298,3 +299,24 @@ class Person(Shell):
         different = [name for name in names if local_files.get(name) != remote_files.get(name)]
         assert not different, f"{command}: these files differ: {different}"
         return local.output
+
+
+class Tmux:
+    """A terminal with a shell."""
+
+    def __init__(self, person):
+        self.person = person
+        self.ask("new-session -d -x 100 -y 30 'PS1=here: bash --norc'")
+
+    def ask(self, arguments):
+        return self.person.ok(f"tmux -S ~/tmux {arguments}")
+
+    def type(self, line, expected):
+        self.ask(f"send-keys -l {shlex.quote(line)} \\; send-keys Enter")
+        self.expect(expected)
+
+    def screen(self):
+        return self.ask("capture-pane -p")
+
+    def expect(self, text):
+        until(f"the terminal shows {text!r}", lambda: text in self.screen(), show=self.screen)

@@ -1,13 +1,11 @@
 """A job of one chunk is a process, as under ssh: its input, Ctrl-C, a terminal and ports."""
 
 import os
-import shlex
 import signal
-from subprocess import PIPE
 
 import pytest
 
-from lab import until
+from lab import Tmux, until
 
 pytestmark = pytest.mark.kinds("rootless", slow=["root"])
 
@@ -56,18 +54,6 @@ def test_input_that_cannot_be_streamed_fails_only_its_readers(ann, command):
 
 
 @pytest.mark.ci
-def test_a_lost_client_is_not_the_end_of_the_input(ann):
-    client = ann.start("run", "zg run -- sh -c 'read a; echo $a; cat; echo end'", stdin=PIPE)
-    client.stdin.write(b"first\n")
-    client.stdin.flush()
-    until("it has read", lambda: "first" in ann.log("run"))
-    client.kill()
-
-    ann.fails("zg wait last")
-    assert "end" not in ann.ok("zg job logs last")
-
-
-@pytest.mark.ci
 def test_a_new_attempt_gets_the_same_bytes_or_fails(ann):
     run = "zg -q run --retries 1 -- sh -c 'sha256sum > sum; [ $ZG_ATTEMPT = 2 ] && cat sum'"
     ann.ok("seq 10000000 > large")
@@ -75,6 +61,39 @@ def test_a_new_attempt_gets_the_same_bytes_or_fails(ann):
     ann.ok(f"seq 100000 | {run}", ann.ok("seq 100000 | sha256sum"))
     ann.ok(f"{run} < large", ann.ok("sha256sum < large"))
     ann.fails(f"cat large | {run}", "cannot be repeated", "--stdin")
+
+
+def restart_once(ann, options, first, second):
+    """Requeues a chunk that has printed `first`. Its next attempt prints `second`."""
+    script = f"""if [ $ZG_ATTEMPT = 1 ]; then echo {first}; echo one >&2; exec sleep 1000; fi
+        printf '{second}'; echo two >&2"""
+    ann.write({"work.sh": script})
+    client = ann.start("run", f"zg run {options} -- sh work.sh > ../out", "one\n")
+    until("it has printed", (ann.home / "out").read_text)
+
+    ann.ok("zg job requeue last")
+    return client.wait(60), (ann.home / "out").read_text()
+
+
+def test_two_attempts_are_never_mixed_in_a_file(ann):
+    assert restart_once(ann, "", "a", r"b\nc\n") == (1, "a\n")
+
+    ann.ok(ann.log("run").split(": ")[-1], "b\nc\n")
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("options, output", [("", "a\nb\n"), ("--checkpoint", "a\na\nb\n")])
+def test_repeated_output_is_skipped_unless_the_attempt_continues(ann, options, output):
+    assert restart_once(ann, options, "a", r"a\nb\n") == (0, output)
+
+
+@pytest.mark.ci
+def test_attempts_that_were_not_followed_are_appended_too(ann):
+    run = "zg run --checkpoint --retries 2 --retry-wait 0s"
+    script = "--shell 'echo $ZG_ATTEMPT; [ $ZG_ATTEMPT = 3 ]'"
+
+    ann.ok(f"{run} {script}", "1\n2\n3\n")
+    ann.ok(f"{run} --array 1-2 --keep-order {script}", "1\n2\n3\n" * 2)
 
 
 def test_a_run_with_streamed_input_is_never_reused(ann):
@@ -131,25 +150,21 @@ def test_ctrl_c_ends_a_loop_even_if_the_program_has_to_be_killed(ann):
     assert shell.wait(20) == -signal.SIGINT
 
 
-class Tmux:
-    """A terminal with a shell."""
+@pytest.mark.ci
+def test_a_signal_that_arrives_before_the_start_reaches_the_program(start_cluster):
+    cluster = start_cluster(workers=1, rootless=True)
+    ann, worker = cluster.login("ann"), cluster.workers[0].root
+    ann.ok("zg slurm ~/bin && zg run --no-input -- true")
+    slots = " ".join(worker.ok("pgrep -f '^zg-worker slot'").split())
 
-    def __init__(self, person):
-        self.person = person
-        self.ask("new-session -d -x 100 -y 30 'PS1=here: bash --norc'")
+    worker.ok(f"kill -STOP {slots}")
+    job = ann.ok("zg -q submit --no-input -- sleep 60").strip()
+    until("it is prepared", lambda: ann.json("job info last", "job")["chunks"]["running"])
+    ann.ok(f"~/bin/scancel --full --signal=USR1 {job}")
+    worker.ok(f"kill -CONT {slots}")
 
-    def ask(self, arguments):
-        return self.person.ok(f"tmux -S ~/tmux {arguments}")
-
-    def type(self, line, expected):
-        self.ask(f"send-keys -l {shlex.quote(line)} \\; send-keys Enter")
-        self.expect(expected)
-
-    def screen(self):
-        return self.ask("capture-pane -p")
-
-    def expect(self, text):
-        until(f"the terminal shows {text!r}", lambda: text in self.screen(), show=self.screen)
+    ann.fails(f"zg wait {job}")
+    assert ann.json(f"chunk list {job}", "chunks")[0]["signal"] == signal.SIGUSR1
 
 
 @pytest.fixture
@@ -257,7 +272,7 @@ def test_a_port_of_the_chunk_comes_to_this_computer_for_its_owner(ann, cluster):
     ann.fails("zg run --array 1-2 --forward 8125 -- true", "one chunk")
 
     client.terminate()
-    client.wait(60)
+    assert client.wait(60) == -signal.SIGTERM
 
 
 def test_a_connection_that_ends_with_its_chunk_is_complete_or_reset(ann):
