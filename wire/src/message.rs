@@ -140,7 +140,7 @@ messages! {
         disk_free: u64;
         /// Size of the node's disk, in bytes; 0 = unknown.
         disk_size: u64;
-        /// The worker's `health_command` has not passed, so it starts no chunks.
+        /// The worker is unhealthy, so it starts no chunks.
         is_unhealthy: bool;
         /// Heartbeat: number of CPUs of the worker's whole machine; 0 = this field and the next
         /// five are unknown.
@@ -155,6 +155,11 @@ messages! {
         machine_gpus: u32;
         /// Number of GPUs that the worker's chunks hold, or that other programs occupy.
         machine_gpus_used: u32;
+        /// The worker is unhealthy because it cannot reach the masters, and has no queued chunks
+        /// left. It cannot report results, so its chunks count as lost.
+        is_leaderless: bool;
+        /// Number of files that a storage node has found damaged and still keeps aside.
+        damaged_files: u32;
     } body "Results: `num_seals` seals (u32 first, u32 count, 16 bytes), one for each assignment that the chunks belong to; `num_files` stored files with receipts; then `num_runs` runs (see Results below). Heartbeat: the credit (only to load balancers), `num_items` chunk items, then varints for each chunk in these items: its run time so far in us, and either 0, or 1 plus the thousandths of a CPU that it uses, then its memory in bytes, its CPU time so far in us, and its peak memory in bytes. The varints of the last chunks may be omitted."
 
     /// Requests a file, or a range of it. The original 41-byte form is answered with the whole
@@ -368,6 +373,8 @@ messages! {
         is_holder: bool;
         /// The receiver is a worker that answers the commands of the primary load balancer.
         is_ready: bool;
+        /// At least one storage node is alive.
+        has_storage: bool;
     } body "From the leader to a load balancer: the record `RecentUse`. Otherwise none."
 
     /// Submits a job. Its uuid makes retries safe: a repeated submit is the same job.

@@ -52,7 +52,7 @@ fn a_worker_status_has_the_input_counters() {
     let numbers: String = (1..=6)
         .map(|number| format!("0{number}00000000000000"))
         .collect();
-    assert_eq!((hex(&frame[110..158]), frame.len()), (numbers, 237));
+    assert_eq!((hex(&frame[110..158]), frame.len()), (numbers, 242));
     let Ok(Message::WorkerStatus(status, _)) = Message::decode(&frame) else {
         panic!("not a worker_status")
     };

@@ -3,13 +3,15 @@
 //! The leader keeps the last report of each worker in memory. Any account can run a worker, so the
 //! leader limits the size of a report, and clients escape its texts.
 
-use crate::NodeId;
 use crate::capabilities::Capabilities;
+use crate::{Duration, NodeId};
 
 /// Maximum number of unreachable addresses in a capability report.
 pub const UNREACHABLE_MAX: usize = 16;
 /// Maximum size of each text in a capability report, in bytes.
 pub const TEXT_SIZE_MAX: usize = 1024;
+/// How long a worker may be without the masters, storage or its cache before it is unhealthy.
+pub const FAULT_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// The body of a `worker_capability_report`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
@@ -21,8 +23,7 @@ pub struct CapabilityReport {
     /// False until the worker has dialed the addresses of the cluster once.
     #[bilrost(3)]
     pub has_dialed: bool,
-    /// While the worker's `health_command` fails: the command's last line of output, or how it
-    /// failed.
+    /// The error that makes the worker unhealthy, such as the last line of its `health_command`.
     #[bilrost(4)]
     pub health_failure: Option<String>,
 }

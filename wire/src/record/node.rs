@@ -271,6 +271,9 @@ pub struct NodeHealth {
     /// Workers: the total use of the machine; `None` if it has not been reported.
     #[bilrost(10)]
     pub machine_use: Option<MachineUse>,
+    /// Storage nodes: see `WorkerStatus::damaged_files`.
+    #[bilrost(11)]
+    pub damaged_files: u32,
 }
 
 /// The nodes in a `node_welcome`.
