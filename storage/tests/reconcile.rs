@@ -59,6 +59,7 @@ fn periodic_result(action: &str) -> Option<DiskOutput> {
             file: FileId::NIL,
             length: 0,
             is_right: true,
+            damaged_count: 0,
         }),
         "empty trash" => Some(DiskOutput::TrashEmptied { is_full: false }),
         _ => None,
@@ -308,6 +309,7 @@ fn files_are_scrubbed_one_at_a_time_at_a_limited_rate() {
                         file: A,
                         length: 160 << 20,
                         is_right,
+                        damaged_count: 0,
                     },
                 );
                 assert_eq!(reported.len(), usize::from(!is_right), "{reported:?}");

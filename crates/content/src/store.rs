@@ -8,7 +8,8 @@
 //! files/ab/cd/<uuid>.dat           sealed files: verified, durable, read-only
 //! files/ab/cd/<uuid>.out           the outline of a file with several blocks
 //! partial/<uuid>.part .out         in a cache: a sparse file with some of its blocks, and its outline
-//! trash/                           deleted and damaged files, until the trash is emptied
+//! trash/                           deleted files, until the trash is emptied
+//! damaged/                         files that were found damaged, for 30 days
 //! ```
 //!
 //! A file is written to `staging/`, verified, synced, and renamed to its final name; then the
@@ -355,7 +356,7 @@ impl Store {
     /// Deletes files that have been in the trash for at least `age`, and old damaged replicas.
     pub fn empty_trash(&self, age: Duration) -> Result<(), StoreError> {
         self.empty(&self.layout.trash(), age)?;
-        self.empty(&self.dir().join("damaged"), age.max(DAMAGED_AGE_MAX))
+        self.empty(&self.layout.quarantine(), age.max(DAMAGED_AGE_MAX))
     }
 
     fn empty(&self, directory: &Path, age: Duration) -> Result<(), StoreError> {
@@ -405,6 +406,11 @@ impl Store {
         }
     }
 
+    /// Returns the number of damaged replicas that are kept aside.
+    pub fn damaged_count(&self) -> usize {
+        fs::read_dir(self.layout.quarantine()).map_or(0, Iterator::count)
+    }
+
     /// Opens a replica that was found to be damaged, and returns its length. Parts of it may still
     /// be intact.
     pub fn damaged(&self, file: FileId) -> Result<(File, u64), StoreError> {
@@ -422,23 +428,27 @@ impl Store {
 
     /// Moves a file to the trash.
     pub fn trash(&self, file: FileId) -> Result<(), StoreError> {
+        self.move_out(file, &self.layout.trash().join(format!("{file}.dat")))
+    }
+
+    /// Removes a file that cannot be read from the store, and keeps it as a damaged replica.
+    pub fn set_aside(&self, file: FileId) -> Result<(), StoreError> {
+        self.move_out(file, &self.layout.damaged(file))
+    }
+
+    fn move_out(&self, file: FileId, to: &Path) -> Result<(), StoreError> {
         self.check_disk()?;
         let _publishing = lock(&self.publishing);
-        self.rename_to_trash(file)?;
+        if let Err(error) = self.disk.move_file(&self.layout.of(file).1, to)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            return Err(error.into());
+        }
+
         lock(&self.cached).remove(&file);
         self.forget(file);
         let _ = self.disk.remove(&self.layout.outline(file));
         Ok(())
-    }
-
-    fn rename_to_trash(&self, file: FileId) -> io::Result<()> {
-        match self.disk.move_file(
-            &self.layout.of(file).1,
-            &self.layout.trash().join(format!("{file}.dat")),
-        ) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            Ok(()) | Err(_) => Ok(()),
-        }
     }
 
     fn forget(&self, file: FileId) {

@@ -68,6 +68,9 @@ impl Core {
         self.presence.on_inputs(&self.state, fixed);
         self.presence
             .set_disk(node, DiskState::of(fixed.is_full, fixed.is_stalled));
+        if record.role == Role::Storage {
+            self.presence.set_damaged_files(node, fixed.damaged_files);
+        }
         if fixed.disk_size > 0 {
             let space = DiskSpace {
                 free: fixed.disk_free,
@@ -242,6 +245,13 @@ impl Core {
             && self.presence.is_responsive(record.node, epoch)
     }
 
+    fn has_live_storage(&self, now: Instant) -> bool {
+        let grace = self.config.timings.grace_ms;
+        self.state
+            .listed_nodes()
+            .any(|it| it.role == Role::Storage && self.presence.is_alive(it.node, now, grace))
+    }
+
     fn send_heartbeat(&self, node: NodeId, to: PeerId, turn: &mut Turn<'_>) {
         let record = self.state.nodes.get(&node);
         let holder = WorkerBoot {
@@ -259,6 +269,7 @@ impl Core {
             must_restart: record.is_some_and(|record| record.is_restarting),
             is_holder: self.state.held.contains_key(&holder),
             is_ready: record.is_some_and(|record| self.is_ready_worker(record, turn.now)),
+            has_storage: self.has_live_storage(turn.now),
             ..LeaderHeartbeat::DEFAULT
         };
 

@@ -44,6 +44,8 @@ pub(super) struct Presence {
     disks: BTreeMap<NodeId, DiskState>,
     /// The disk space in the last heartbeat of each worker and storage node.
     spaces: BTreeMap<NodeId, DiskSpace>,
+    /// The number of damaged files in the last heartbeat of each storage node that has any.
+    damaged_files: BTreeMap<NodeId, u32>,
     /// The use of its machine in the last heartbeat of each worker.
     machine_uses: BTreeMap<NodeId, MachineUse>,
 }
@@ -231,6 +233,18 @@ impl Presence {
         self.spaces.get(&node).copied()
     }
 
+    pub(super) fn set_damaged_files(&mut self, node: NodeId, count: u32) {
+        if count == 0 {
+            self.damaged_files.remove(&node);
+        } else {
+            self.damaged_files.insert(node, count);
+        }
+    }
+
+    pub(super) fn damaged_files(&self, node: NodeId) -> u32 {
+        self.damaged_files.get(&node).copied().unwrap_or(0)
+    }
+
     pub(super) fn set_machine_use(&mut self, node: NodeId, machine_use: MachineUse) {
         self.machine_uses.insert(node, machine_use);
     }
@@ -389,6 +403,7 @@ impl Presence {
         self.capability_reports.remove(&worker);
         self.disks.remove(&worker);
         self.spaces.remove(&worker);
+        self.damaged_files.remove(&worker);
         self.machine_uses.remove(&worker);
     }
 

@@ -117,6 +117,8 @@ pub enum DiskOutput {
         file: FileId,
         length: u64,
         is_right: bool,
+        /// Number of damaged files that the store keeps aside.
+        damaged_count: u32,
     },
 }
 

@@ -227,6 +227,8 @@ struct Reconciler {
     stored_meanwhile: BTreeSet<FileId>,
     /// Missing and damaged files not yet reported to the masters.
     damaged: BTreeSet<FileId>,
+    /// Number of damaged files that the store kept aside at the last scrub.
+    damaged_count: u32,
     /// The file that was scrubbed last.
     scrubbed: FileId,
     /// True while the masters have paused deletion.

@@ -252,12 +252,14 @@ impl Storage {
             file,
             length,
             is_right,
+            damaged_count,
         }) = result
         else {
             unreachable!("a scrub returned {result:?}")
         };
         self.counts.scrubbed_files += u64::from(!file.is_nil());
         self.counts.scrubbed_bytes += length;
+        self.reconciler.damaged_count = damaged_count;
         // After the last file, `file` is nil, which restarts the scrub from the beginning.
         self.reconciler.scrubbed = file;
         let pause =

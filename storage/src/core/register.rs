@@ -70,6 +70,7 @@ impl Storage {
                 is_stalled,
                 disk_free: self.space.free,
                 disk_size: self.space.size,
+                damaged_files: self.reconciler.damaged_count,
                 ..WorkerStatus::DEFAULT
             }
             .frame(self.config.node, &[]);

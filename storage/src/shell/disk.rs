@@ -404,6 +404,7 @@ fn scrub(store: &Store, after: FileId) -> DiskOutput {
         file: next.unwrap_or(FileId::NIL),
         length,
         is_right,
+        damaged_count: u32::try_from(store.damaged_count()).unwrap_or(u32::MAX),
     }
 }
 
@@ -426,7 +427,7 @@ fn is_right(store: &Store, file: FileId) -> bool {
         // The disk is damaged, so the file has to be restored from another replica.
         Err(StoreError::Io(error)) if error.raw_os_error() == Some(libc::EIO) => {
             tracing::error!(%file, "cannot read a file: input/output error");
-            store.trash(file).is_err()
+            store.set_aside(file).is_err()
         }
         Err(error @ StoreError::FileUnknown(_)) => {
             tracing::warn!(%file, %error, "found a damaged file");

@@ -67,6 +67,18 @@ impl Store {
         Ok(committed)
     }
 
+    /// Writes and deletes a small file, to find out whether the cache works.
+    pub fn try_write(&self) -> io::Result<()> {
+        let path = self.layout.staging().join("probe");
+        fs::write(&path, "\n")?;
+        fs::remove_file(&path)
+    }
+
+    /// Creates the directories of a cache that was deleted while it was open.
+    pub fn create_directories(&self) -> io::Result<()> {
+        self.layout.create_directories()
+    }
+
     /// Sets the stores on this machine from which large files are borrowed. Later calls have no
     /// effect.
     pub fn borrow_from(&self, dirs: &[PathBuf]) {

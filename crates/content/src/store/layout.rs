@@ -47,7 +47,23 @@ impl StoreLayout {
 
     /// Returns the path at which a damaged replica of `file` is kept.
     pub(super) fn damaged(&self, file: FileId) -> PathBuf {
-        self.dir.join("damaged").join(format!("{file}.dat"))
+        self.quarantine().join(format!("{file}.dat"))
+    }
+
+    pub(super) fn quarantine(&self) -> PathBuf {
+        self.dir.join("damaged")
+    }
+
+    pub(super) fn create_directories(&self) -> io::Result<()> {
+        for directory in [
+            self.staging(),
+            self.files(),
+            self.trash(),
+            self.quarantine(),
+        ] {
+            fs::create_dir_all(directory)?;
+        }
+        Ok(())
     }
 
     /// Returns the two directories of `file`, the outer one first, and its path.
@@ -76,15 +92,7 @@ impl StoreLayout {
                 why: io::Error::to_string(&error),
             }
         };
-        for directory in [
-            dir,
-            &layout.staging(),
-            &layout.files(),
-            &layout.trash(),
-            &dir.join("damaged"),
-        ] {
-            fs::create_dir_all(directory).map_err(fail(directory))?;
-        }
+        layout.create_directories().map_err(fail(dir))?;
         layout.check("VERSION", VERSION, "the format")?;
         let lock = layout.lock().map_err(fail(dir))?;
         layout.check("NODE", &format!("{node}\n"), "the node")?;

@@ -130,6 +130,7 @@ fn result(order: &DiskOrder, plan: &mut Plan<'_>) -> DiskResult {
             file: *after,
             length: plan.number() >> 16,
             is_right: plan.one_in(2),
+            damaged_count: 0,
         },
         DiskOrder::Copy { files, .. } => {
             let hash = hash_bytes(b"input");

@@ -66,6 +66,7 @@ pub fn of(probe: &ClusterProbe) -> Vec<Finding> {
         majority(probe),
         addresses(probe),
         disks(probe),
+        damaged_files(probe),
         clocks(probe),
         versions(probe),
     ]
@@ -294,6 +295,26 @@ fn disks(probe: &ClusterProbe) -> Vec<Finding> {
         ))
     };
     all.into_values().filter_map(finding).collect()
+}
+
+fn damaged_files(probe: &ClusterProbe) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for node in probe.leader.iter().flat_map(|(_, nodes)| nodes) {
+        let files = match node.health.damaged_files {
+            0 => continue,
+            1 => "1 file".to_owned(),
+            count => format!("{count} files"),
+        };
+        findings.push(Finding::problem(
+            format!(
+                "the disk of storage {} has damaged {files}",
+                node.full_name()
+            ),
+            "on its machine, look for errors of the disk: dmesg. To list lost files: zg file fsck. \
+             To clear this message, empty damaged/ in the node's directory",
+        ));
+    }
+    findings
 }
 
 /// Names the jobs that use the most disk space on a full storage node.

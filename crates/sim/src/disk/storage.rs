@@ -269,6 +269,7 @@ impl StorageDisk {
             file: next.unwrap_or(FileId::NIL),
             length: 0,
             is_right,
+            damaged_count: 0,
         }
     }
 

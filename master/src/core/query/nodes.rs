@@ -1,6 +1,7 @@
 //! The records of nodes, and the status of the cluster.
 
 use wire::Resources;
+use wire::capability_report::FAULT_TIME_MAX;
 use wire::file_systems::Machine;
 use wire::query::{Page, Paging};
 use wire::quota::QuotaKind;
@@ -116,6 +117,15 @@ impl Core {
             held.add(&resources, 1);
         }
 
+        // Such a worker cannot send its error.
+        let reaches_only_primary =
+            now.since(contact) >= FAULT_TIME_MAX && self.is_ready_worker(record, now);
+        let failure = if reaches_only_primary {
+            Some("it reaches the load balancer, but cannot reach the leading master".to_owned())
+        } else {
+            self.presence.health_failure(record).cloned()
+        };
+
         let primary = self.presence.primary(&self.state.epoch);
         NodeHealth {
             silent_ms: now.since(contact).as_millis() as u64,
@@ -124,7 +134,8 @@ impl Core {
             held,
             load: load_of(runs.iter()),
             disk: self.disk_of(record.node, now),
-            failure: self.presence.health_failure(record).cloned(),
+            failure,
+            damaged_files: self.presence.damaged_files(record.node),
             space: self.presence.space(record.node),
             machine_use: self.presence.machine_use(record.node).filter(|_| is_up),
             is_suspect: primary.is_some_and(|view| view.suspects.contains(&record.node)),
