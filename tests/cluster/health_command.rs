@@ -11,7 +11,8 @@ fn check_with(dev: &Dev, script: &str) {
 }
 
 fn until_failure(dev: &Dev, line: &str) {
-    dev.wait_until(line, || dev.node("worker1")["health_failure"] == line);
+    let failure = format!("health_command: {line}");
+    dev.wait_until(line, || dev.node("worker1")["health_failure"] == failure);
 }
 
 #[test]
@@ -105,7 +106,7 @@ mod soak {
         mark.expect_gone();
         let explained = dev.zg(&["job", "explain", &job]).text();
         assert!(
-            explained.contains("health_command fails on all workers"),
+            explained.contains("all workers are unhealthy (worker1: health_command: timed out"),
             "{explained}"
         );
     }

@@ -6,6 +6,7 @@
 //! loop.
 
 mod disk;
+mod health;
 mod inputs;
 mod metrics;
 mod outputs;
@@ -30,13 +31,11 @@ use crate::core::{Action, Event, JobDetails, Parcel, ServerAddress, Worker};
 use crate::host::directory::Directory;
 use crate::host::disk::DiskMonitor;
 use crate::host::gpu_monitor::GpuMonitor;
-use crate::host::health_command::HealthCheck;
 use crate::host::machine_use::MachineMeter;
 use crate::host::scratch::{self, Scratch};
 use crate::host::startup::{Startup, cannot_start_threads};
 use crate::host::storage::StorageList;
 use crate::host::sweep::Sweeper;
-use crate::host::unreachable_addresses::Dialer;
 use crate::host::user::UserError;
 use crate::host::user_ids;
 use crate::output::{OutputState, ReadRequest};
@@ -46,6 +45,7 @@ use crate::stage::InputState;
 use crate::stage::chunk_run::ChunkRun;
 use crate::stage::threads::StageOrder;
 use crate::stream::StreamState;
+use health::HealthMonitor;
 
 const EVENTS_PER_TURN_MAX: usize = 256;
 /// How long to wait at exit until the masters have confirmed all results.
@@ -109,33 +109,20 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
 
     let mut membership = Ok(());
     let mut probe = node::disk::DiskProbe::start(&scratch.path).map_err(cannot_start_threads)?;
-    let mut dialer = Dialer::start(config.via.clone()).map_err(cannot_start_threads)?;
-    let health = config
-        .health_command
-        .clone()
-        .map(|command| HealthCheck::start(command, bell.clone()))
-        .transpose()
-        .map_err(cannot_start_threads)?;
+    let mut health = HealthMonitor::start(config, &shell).map_err(cannot_start_threads)?;
 
     while !stop.requested() && !shell.core.is_over() && membership.is_ok() {
         if let Some(line) = shell.ready_line.take_if(|_| shell.core.is_ready()) {
             // The reader may have closed the pipe by now, which must not stop the worker.
             let _ = writeln!(io::stdout(), "{line}");
         }
-        if let Some(outcome) = health.as_ref().and_then(HealthCheck::change) {
-            shell.step(Event::HealthChecked {
-                failure: outcome.err().map(|failure| failure.to_string()),
-            })?;
-        }
+        health.poll(&mut shell)?;
         shell.turn()?;
         if let Some(is_stalled) = probe.change(shell.now) {
             shell.step(Event::DiskStalled { is_stalled })?;
         }
         if let Some(space) = probe.new_space() {
             shell.step(Event::SpaceMeasured { space })?;
-        }
-        if let Some(unreachable) = dialer.change(shell.core.needed_endpoints()) {
-            shell.step(Event::Dialed { unreachable })?;
         }
         membership = shell.endpoint.check_membership(shell.core.master_link());
         if membership.is_ok() && shell.core.may_restart() {
@@ -147,6 +134,7 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
         });
     }
 
+    drop(health);
     tracing::info!(
         "worker stops: {}",
         shell.core.end_reason().unwrap_or("stop requested")

@@ -98,6 +98,14 @@ impl StreamState {
             .is_some_and(|token| token.strong_count() > 0)
     }
 
+    /// The runs for which `RunStdin::awaits_input` is true.
+    pub(crate) fn runs_with_open_stdin(&self) -> impl Iterator<Item = u64> {
+        self.runs
+            .iter()
+            .filter(|(_, streams)| streams.stdin.as_ref().is_some_and(RunStdin::awaits_input))
+            .map(|(run, _)| *run)
+    }
+
     pub(crate) fn order(&self, order: RelayOrder) {
         let relays = self.relays.as_ref();
         relays

@@ -3,8 +3,9 @@
 use wire::gang::{GangPhase, GangStart, GangState, GangStates, MemberAddress, MemberEnd};
 use wire::record::{ChunkItem, holding, records_bytes};
 use wire::{BootNonce, ChunkRange, Duration, FixedPart, Hash, LeaseReply, Message, NodeId, Record};
-use worker::core::{Event, RunEnd};
+use worker::core::{Event, HealthCheck, RunEnd};
 
+use crate::health;
 use crate::scenario::{BOOT, LB1, MASTER, Scenario, a_worker, job};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -150,4 +151,16 @@ fn the_loss_of_a_member_does_not_count_against_the_next_attempt() {
         sent.concat().contains("attempt 2: 0+1 requeued"),
         "{sent:?}"
     );
+}
+
+#[test]
+fn a_finished_chunk_on_the_machines_paths_waits_for_storage_instead_of_running_again() {
+    let mut worker = asking();
+    let request = last_request(&worker);
+    reply(&mut worker, request, &[0]);
+    worker.exits(job(1), 0, RunEnd::Code(0));
+    worker.collected(job(1), 0, true);
+
+    health::check(&mut worker, HealthCheck::Storage, Some("no storage"));
+    assert_eq!(health::wait(&mut worker, 300, true), [""; 0]);
 }

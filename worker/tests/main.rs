@@ -2,6 +2,7 @@
 
 mod assignment;
 mod credit;
+mod health;
 mod lease;
 mod life;
 mod neighbours;

@@ -5,7 +5,8 @@ use sim::hardware::Hardware;
 use sim::process::Ending;
 use sim::random::Random;
 use sim::scenario::Scenario;
-use wire::{Instant, JobId};
+use sim::world::MASTER;
+use wire::{ChunkState, Instant, JobId};
 
 use crate::plans::*;
 
@@ -263,4 +264,48 @@ fn a_broken_job_fails_at_full_speed_beside_the_resources_reserved_for_gpus() {
     let job = cluster.submit(array(20, 1.0, 100.0));
     cluster.run(SECOND);
     assert_eq!(running(&cluster, job), SLOTS as usize);
+}
+
+#[test]
+fn a_worker_without_the_masters_loses_its_chunks_and_recovers() {
+    let mut cluster = cluster_of(2, 1);
+    let cut_off = cluster.world.worker(0);
+    let other = cluster.world.worker(1);
+    cluster.cut(cut_off, MASTER);
+
+    // The other worker is still busy when the first one is given up.
+    let job = cluster.submit(array(3, 1.0, 25.0));
+    cluster.run(40 * SECOND);
+    assert!(cluster.worker(cut_off).core.health_failure().is_some());
+
+    cluster.until_ended(job);
+    for chunk in 0..3 {
+        assert_eq!(cluster.ended(job, chunk), Some(ChunkState::Finished));
+        let (last, attempt) = *cluster.history(job, chunk).last().unwrap();
+        assert_eq!(last, other);
+        assert!(attempt <= 2, "chunk {chunk} was lost more than once");
+    }
+
+    cluster.heal();
+    cluster.run(5 * SECOND);
+    let job = cluster.submit(array(2, 1.0, 1.0));
+    cluster.until_ended(job);
+    assert!(runs(&cluster, job).any(|run| run.host == cut_off));
+}
+
+#[test]
+fn a_long_outage_of_the_masters_repeats_no_chunk() {
+    let mut cluster = cluster_of(2, 1);
+    let ended = cluster.submit(array(1, 1.0, 10.0));
+    let running = cluster.submit(array(1, 1.0, 100.0));
+    cluster.until_started(running, 0, 1);
+
+    cluster.crash(MASTER);
+    cluster.run(60 * SECOND);
+    cluster.restart(MASTER);
+
+    for job in [ended, running] {
+        cluster.until_ended(job);
+        assert_eq!(cluster.runs(job, 0).len(), 1);
+    }
 }

@@ -298,7 +298,7 @@ impl LoadBalancer {
     /// The time from which the chunks of the worker's current boot count as lost.
     fn lost_at(&self, worker: &WorkerView) -> Option<Instant> {
         let own = self.primary.as_ref()?;
-        if worker.has_stopped() {
+        if worker.has_stopped() || worker.is_leaderless {
             return Some(self.now);
         }
         // In a new epoch, the worker's silence is measured from the start of the epoch until its

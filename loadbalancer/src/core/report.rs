@@ -45,7 +45,9 @@ impl LoadBalancer {
         let job = status.job_uuid;
         let worker = self.worker(node);
         let is_unfit = status.is_full || status.is_unhealthy;
-        if std::mem::replace(&mut worker.is_unfit, is_unfit) != is_unfit {
+        if is_unfit != worker.is_unfit || status.is_leaderless != worker.is_leaderless {
+            worker.is_unfit = is_unfit;
+            worker.is_leaderless = status.is_leaderless;
             worker.may_hold_unwanted = true;
             self.touch_worker(node);
         }
@@ -481,6 +483,16 @@ impl LoadBalancer {
             let listed = listed.entry(job).or_default();
             for range in pending {
                 listed.insert(range, ListedState::of(item));
+            }
+
+            // An attempt that was given up cannot deliver its result, so the chunk must not wait
+            // for it.
+            if let Some(view) = view.filter(|_| sender.is_leaderless) {
+                for (range, attempt) in view.pending_by_attempt(range) {
+                    if item.attempt < attempt {
+                        listed.remove(range);
+                    }
+                }
             }
         }
         InventoryChunks { listed, ended }

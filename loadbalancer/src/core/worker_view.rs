@@ -256,8 +256,10 @@ pub struct WorkerView {
     pub machine: Machine,
     /// True if an operator is draining or restarting the worker.
     pub is_draining: bool,
-    /// True while the worker's disk is almost full, or its `health_command` fails.
+    /// True while the worker's disk is almost full, or the worker is unhealthy.
     pub is_unfit: bool,
+    /// See `WorkerStatus::is_leaderless`.
+    pub is_leaderless: bool,
     /// Time of the last message, or of registration if there was none.
     pub last_received: Instant,
     pub silence: Silence,

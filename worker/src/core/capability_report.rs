@@ -88,7 +88,7 @@ impl Worker {
                 .clone()
                 .unwrap_or_default(),
             has_dialed: self.capability_report.unreachable.is_some(),
-            health_failure: self.health_failure.clone(),
+            health_failure: self.health.failure().cloned(),
         };
         if capability_report == CapabilityReport::default() {
             return;

@@ -1,6 +1,6 @@
 //! The events that a worker's core handles, the actions that it returns, and the data in them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use node::core::{Contacts, MasterAction};
 pub use sandbox::outcome::{RunEnd, Usage};
@@ -41,6 +41,19 @@ pub enum StartTrouble {
     NoMount,
     /// The slot's process is being replaced, or its directories cannot be prepared.
     SlotNotReady,
+}
+
+/// Something that must work for a worker to be healthy. If several fail, the first one is reported.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum HealthCheck {
+    /// A leader responds. The core checks this itself.
+    Masters,
+    /// At least one storage node is reachable.
+    Storage,
+    /// The cache can be written.
+    Cache,
+    /// The `health_command` passes.
+    Command,
 }
 
 /// A disk resource that can be exhausted.
@@ -383,9 +396,14 @@ pub enum Event<'a> {
     DiskStalled {
         is_stalled: bool,
     },
-    /// The outcome of the `health_command` has changed. No chunk starts while it is failing.
+    /// The outcome of a check. It holds until the next such event.
     HealthChecked {
+        check: HealthCheck,
         failure: Option<String>,
+    },
+    /// These runs are waiting for their files, for a read, or for the rest of a streamed input.
+    InputsAwaited {
+        runs: &'a BTreeSet<u64>,
     },
     /// The free space of the scratch directory's disk was measured.
     SpaceMeasured {

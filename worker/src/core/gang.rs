@@ -95,6 +95,12 @@ impl Members {
         reports
     }
 
+    /// True while the outputs of member 0 wait for the other members.
+    pub(super) fn awaits_others(&self, job: JobId, chunk: u32) -> bool {
+        let member = self.0.get(&(job, chunk));
+        member.is_some_and(|member| member.waiting_run.is_some())
+    }
+
     /// Makes the outputs of member 0 wait for the other members. Returns false for any other run.
     pub(super) fn holds_back(&mut self, job: JobId, chunk: u32, run: u64) -> bool {
         let member = self.0.get_mut(&(job, chunk));

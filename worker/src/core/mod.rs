@@ -21,6 +21,7 @@ mod disk;
 mod event;
 mod gang;
 mod gpus;
+mod health;
 mod invariant;
 mod job;
 mod lease;
@@ -53,8 +54,9 @@ use wire::{
 
 pub use capability_report::NeededEndpoint;
 pub use event::{
-    Action, DiskResource, DiskUsage, Disturbance, Event, JobDetails, JobUser, KeyedRun, OutputPart,
-    Parcel, Refusal, RunEnd, SlotIndex, StartTrouble, StreamRequest, Take, Usage,
+    Action, DiskResource, DiskUsage, Disturbance, Event, HealthCheck, JobDetails, JobUser,
+    KeyedRun, OutputPart, Parcel, Refusal, RunEnd, SlotIndex, StartTrouble, StreamRequest, Take,
+    Usage,
 };
 pub use gpus::GpuSample;
 pub use settings::{
@@ -66,7 +68,8 @@ use assignment::Assignment;
 use capability_report::CapabilityReportState;
 use cpus::CpuLoads;
 use credit::ReportedCredit;
-use job::WorkerJobs;
+use health::Health;
+use job::{StagingState, WorkerJobs};
 use lease::Lease;
 use query::Queries;
 use queue::Queue;
@@ -139,8 +142,7 @@ pub struct Worker {
     reported: ReportedCredit,
     is_disk_low: bool,
     is_disk_stalled: bool,
-    /// See `CapabilityReport::health_failure`.
-    health_failure: Option<String>,
+    health: Health,
     disk_space: DiskSpace,
     /// The last measured use of the machine's CPUs and memory.
     machine: MachineUse,
@@ -195,7 +197,7 @@ impl Worker {
             reported: ReportedCredit::default(),
             is_disk_low: false,
             is_disk_stalled: false,
-            health_failure: None,
+            health: Health::default(),
             disk_space: DiskSpace::default(),
             machine: MachineUse::default(),
             is_ready: settings.masters.is_empty(),
@@ -272,10 +274,8 @@ impl Worker {
             Event::SlotSignaled { slot } => self.return_runs(|other| other == slot, now, actions),
             Event::DiskLow { is_low } => self.on_disk_low(is_low, actions),
             Event::DiskStalled { is_stalled } => self.is_disk_stalled = is_stalled,
-            Event::HealthChecked { failure } => {
-                self.health_failure = failure;
-                self.capability_report.send_again();
-            }
+            Event::HealthChecked { check, failure } => self.on_health_checked(check, failure, now),
+            Event::InputsAwaited { runs } => self.on_inputs_awaited(runs, now, actions),
             Event::SpaceMeasured { space } => self.disk_space = space,
             Event::DiskMeasured { usage } => self.on_disk_measured(usage, actions),
             Event::FailedOnFullDisk { run, usage } => self.on_failed_on_full_disk(run, usage),
@@ -299,6 +299,7 @@ impl Worker {
         }
 
         if self.masters.leader() != leader {
+            self.review_health(now);
             self.resend_all_results(now, actions);
             self.request_lease(now, actions);
             self.capability_report.send_again();
@@ -366,6 +367,12 @@ impl Worker {
         self.results.len()
     }
 
+    /// True while the files of a job are being fetched.
+    pub fn is_staging(&self) -> bool {
+        let mut jobs = self.jobs.all();
+        jobs.any(|(_, job)| job.staging == StagingState::Fetching)
+    }
+
     /// True while outputs of ended chunks are being uploaded.
     pub fn is_uploading(&self) -> bool {
         self.results.is_uploading()
@@ -416,7 +423,7 @@ impl Worker {
     fn starts_chunks(&self) -> bool {
         let is_leaving =
             self.is_stopping || self.must_restart || self.lifetime != EndStage::Running;
-        !self.is_disk_low && !self.is_disk_stalled && self.health_failure.is_none() && !is_leaving
+        !self.is_disk_low && !self.is_disk_stalled && self.health.failure().is_none() && !is_leaving
     }
 
     fn on_frame(&mut self, from: PeerId, frame: &[u8], now: Instant, actions: &mut Vec<Action>) {
@@ -472,6 +479,9 @@ impl Worker {
                 if heartbeat.is_leader {
                     self.lease.is_holder = heartbeat.is_holder;
                     self.is_ready = heartbeat.is_ready;
+                    if !heartbeat.has_storage {
+                        self.health.outage_at = now;
+                    }
                 }
             }
             ToWorker::LeaseReply(reply, body) => self.on_lease_reply(&reply, body, now, actions),
@@ -553,7 +563,8 @@ impl Worker {
             confirmed_index: self.assignment.confirmed_index,
             is_full: self.is_disk_low,
             is_stalled: self.is_disk_stalled,
-            is_unhealthy: self.health_failure.is_some(),
+            is_unhealthy: self.health.failure().is_some(),
+            is_leaderless: self.health.is_leaderless() && self.queued_count() == 0,
             ..WorkerStatus::DEFAULT
         }
     }

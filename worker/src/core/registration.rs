@@ -323,6 +323,7 @@ impl Worker {
         self.reports_drained_at = drained_at + interval / START_REPORTS_PER_INTERVAL;
 
         self.check_activity(now);
+        self.review_health(now);
         let (num_items, running) = self.running_body(now);
         let status = self.idle_status(num_items);
         // Any master may become the next leader, and should then know which chunks are running.

@@ -40,12 +40,12 @@ pub(crate) enum HealthFailure {
 }
 
 /// The main loop's handle to the thread. Dropping it kills a running command.
-pub(crate) struct HealthCheck {
+pub(crate) struct HealthCommand {
     outcomes: Receiver<Outcome>,
     running: Option<(Sender<()>, JoinHandle<()>)>,
 }
 
-impl HealthCheck {
+impl HealthCommand {
     pub(crate) fn start(command: String, bell: Bell) -> io::Result<Self> {
         let (outcomes_tx, outcomes) = unbounded();
         let _ = outcomes_tx.send(Err(HealthFailure::Unchecked));
@@ -72,7 +72,7 @@ impl HealthCheck {
     }
 }
 
-impl Drop for HealthCheck {
+impl Drop for HealthCommand {
     fn drop(&mut self) {
         if let Some((stop, thread)) = self.running.take() {
             drop(stop);
@@ -97,10 +97,6 @@ impl Checker {
                 .check()
                 .unwrap_or_else(|error| Some(Err(HealthFailure::NotRun(error.kind()))));
             if let Some(outcome) = outcome.filter(|new| reported.as_ref() != Some(new)) {
-                match &outcome {
-                    Ok(()) => tracing::info!("health_command passes"),
-                    Err(line) => tracing::warn!("health_command fails, so no chunk starts: {line}"),
-                }
                 let _ = outcomes.send(outcome.clone());
                 bell.ring();
                 reported = Some(outcome);

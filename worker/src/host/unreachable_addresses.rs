@@ -46,9 +46,14 @@ impl Dialer {
     pub(crate) fn change(&mut self, needed: &[NeededEndpoint]) -> Option<Vec<Unreachable>> {
         if self.needed != needed {
             self.needed = needed.to_vec();
-            let _ = self.orders.send(self.needed.clone());
+            self.dial_now();
         }
         self.reports.try_iter().last()
+    }
+
+    /// Starts the next round without waiting for its time.
+    pub(crate) fn dial_now(&self) {
+        let _ = self.orders.send(self.needed.clone());
     }
 }
 

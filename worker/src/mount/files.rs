@@ -225,6 +225,16 @@ impl<K: Kernel> FileServer<K> {
             .fail_slow(|reader| is_ending(reader) || is_in_ending_slot(reader));
     }
 
+    pub(super) fn slots_with_slow_reads(&self) -> BTreeSet<u32> {
+        let mut slots = BTreeSet::new();
+        for reader in self.waiting.slow_readers() {
+            if let Ancestry::Child(slot) = origin_of(reader) {
+                slots.insert(slot);
+            }
+        }
+        slots
+    }
+
     /// Closes all cache files that are registered for passthrough but not open, so that evicting
     /// them frees disk space.
     pub(super) fn close_idle_files(&self) {

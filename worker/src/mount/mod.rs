@@ -10,7 +10,7 @@
 //! A worker that is not root mounts in namespaces (`namespace.rs`). Only its own programs can wait
 //! for that mount, so it needs no watchdog.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::thread;
@@ -142,6 +142,12 @@ impl Mount {
     /// been waiting since the previous call.
     pub fn fail_reads_of_ending(&self, slot_processes: &[u32]) {
         self.server.fail_reads_of_ending(slot_processes);
+    }
+
+    /// The ids of the slot processes whose programs have been waiting for a read since the last
+    /// call of `fail_reads_of_ending`.
+    pub fn slots_with_slow_reads(&self) -> BTreeSet<u32> {
+        self.server.slots_with_slow_reads()
     }
 
     /// Closes the cache files that no program has open, so that evicting them frees their space.

@@ -67,6 +67,15 @@ impl WaitingRequests {
         shared
     }
 
+    /// The processes whose requests were already waiting at the last call of `fail_slow`.
+    pub(super) fn slow_readers(&self) -> Vec<u32> {
+        let requests = lock(&self.0);
+        let slow = requests
+            .iter()
+            .filter(|request| request.is_slow && request.reply.strong_count() > 0);
+        slow.map(|request| request.reader).collect()
+    }
+
     /// Fails the requests that have waited since the previous call, if `is_ending` is true for
     /// their process.
     pub(super) fn fail_slow(&self, is_ending: impl Fn(u32) -> bool) {

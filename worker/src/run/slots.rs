@@ -1,6 +1,6 @@
 //! The pool of slots: starts and replaces their processes, and collects their events.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::CString;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -225,6 +225,23 @@ impl SlotPool {
             .filter(is_ending)
             .filter_map(|slot| Some(slot.link.as_ref()?.pid()))
             .collect()
+    }
+
+    /// The runs that are being staged, or whose slot process is in `readers`.
+    pub(crate) fn awaiting_inputs(&self, readers: &BTreeSet<u32>) -> BTreeSet<u64> {
+        let mut runs = BTreeSet::new();
+        for slot in self.slots.values() {
+            let is_reading = slot
+                .link
+                .as_ref()
+                .is_some_and(|it| readers.contains(&it.pid()));
+            if let Some(current) = &slot.current
+                && (current.is_staging || is_reading)
+            {
+                runs.insert(current.run.id);
+            }
+        }
+        runs
     }
 
     /// The slot that a run occupies.

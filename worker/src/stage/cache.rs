@@ -6,6 +6,7 @@
 //! dropped. So a job can read far more than the disk holds.
 
 pub(crate) mod deleted;
+pub(crate) mod probe;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::File;
@@ -496,6 +497,21 @@ mod tests {
             .commit(1, Expected::Anything, 3)
             .expect("valid content")
             .file
+    }
+
+    #[test]
+    fn a_deleted_cache_is_created_again_empty_and_private() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (cache, file) = a_cache(dir.path());
+        fs::remove_dir_all(cache.store.dir()).expect("deleted");
+
+        cache.probe().expect("created again");
+
+        let metadata = fs::metadata(cache.store.dir()).expect("it exists");
+        assert_eq!((metadata.mode() & 0o777, cache.used()), (0o700, 0));
+        assert!(!cache.holds(file, None));
+        assert_eq!(fetch(&cache), file);
+        assert!(cache.holds(file, None));
     }
 
     fn link(cache: &Cache, file: FileId, to: &Path) -> bool {

@@ -53,6 +53,7 @@ struct InputState {
     /// Number of bytes in the pipe before the program has read any.
     offered: u64,
     has_read: bool,
+    is_terminal: bool,
     /// Why the run fails if the program reads.
     failure: Option<String>,
 }
@@ -112,6 +113,7 @@ impl RunStdin {
         let state = Arc::new(Mutex::new(InputState {
             file: Some(file.clone()),
             has_read: has_terminal,
+            is_terminal: has_terminal,
             ..InputState::default()
         }));
 
@@ -153,6 +155,19 @@ impl RunStdin {
         let socket = lock(&self.socket).take();
         let _ = self.attached.send(());
         socket
+    }
+
+    /// True for a socket, and for an empty pipe whose end has not arrived. A terminal does not
+    /// count: a new attempt could not continue its session.
+    pub(crate) fn awaits_input(&self) -> bool {
+        self.state.as_ref().is_none_or(|state| {
+            let state = lock(state);
+            let is_empty = state
+                .file
+                .as_ref()
+                .is_some_and(|it| ioctl_fionread(it) == Ok(0));
+            !state.is_terminal && is_empty && state.failure.is_none()
+        })
     }
 
     /// True if the result of the run may depend on its input.

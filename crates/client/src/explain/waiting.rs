@@ -7,11 +7,12 @@ use wire::explanation::{Explanation, Obstacle, OccupiedWorker, PausedWorker, Ref
 use wire::record::{JobRecord, NodeRecord, StatusRecord};
 use wire::workspace::FileRequest;
 use wire::{
-    ChunkState, DependencyKind, Duration, ExplainJob, FixedPart, JobId, JobState, NodeState,
-    Record, Role, ToClient,
+    AccountId, ChunkState, DependencyKind, Duration, ExplainJob, FixedPart, JobId, JobState,
+    NodeState, Record, Role, ToClient,
 };
 
 use crate::admin::usage::{hours, hours_text};
+use crate::escape::printable;
 use crate::jobs::fit::{UNSERVED, unavailable_text};
 use crate::quantity::{age_text, size_text};
 use crate::{ClientError, Connection};
@@ -537,13 +538,6 @@ fn reason_of_nodes(
         };
         return Some(WaitReason::new("no_worker", text));
     }
-    if up.iter().all(|node| node.health.failure.is_some()) {
-        let text = format!(
-            "health_command fails on all workers: {}. See: zg node list",
-            names(&up)
-        );
-        return Some(WaitReason::new("resources", text));
-    }
     if up.iter().all(|node| status.full.contains(&node.node)) {
         return Some(WaitReason::new(
             "resources",
@@ -556,7 +550,28 @@ fn reason_of_nodes(
         .filter(|node| node.role == Role::Storage)
         .peekable();
     let text = "no storage node responds, so inputs cannot be read. See: zg node list";
-    (storage.peek().is_some() && storage.all(is_lost)).then(|| WaitReason::new("resources", text))
+    if storage.peek().is_some() && storage.all(is_lost) {
+        return Some(WaitReason::new("resources", text));
+    }
+
+    up.iter()
+        .all(|node| node.health.failure.is_some())
+        .then(|| {
+            let error = unhealthy_text(nodes, job.owner);
+            let text = format!("all workers are unhealthy{error}. See: zg node list");
+            WaitReason::new("resources", text)
+        })
+}
+
+/// Returns the error of the first unhealthy worker that serves `owner`, as an addition to a
+/// sentence. It is empty if there is none.
+fn unhealthy_text(nodes: &[NodeRecord], owner: AccountId) -> String {
+    for node in nodes.iter().filter(|node| node.serves(owner)) {
+        if let Some(failure) = &node.health.failure {
+            return printable(format!(" ({}: {failure})", node.full_name()).as_bytes());
+        }
+    }
+    String::new()
 }
 
 /// The text of the wait reason if the load balancer reports no obstacle.
@@ -572,9 +587,10 @@ fn reason_of_obstacle(job: &JobRecord, obstacle: &Obstacle, nodes: &[NodeRecord]
         ),
         Obstacle::NoWorker { why } => {
             let unavailable = unavailable_text(nodes, job.owner);
+            let error = unhealthy_text(nodes, job.owner);
             WaitReason::new(
                 "resources",
-                format!("{why}{unavailable}. See: zg node list"),
+                format!("{why}{unavailable}{error}. See: zg node list"),
             )
         }
         Obstacle::RunningMax => {

@@ -460,8 +460,7 @@ pub struct NodeJson {
     pub machine_use: Option<MachineUseJson>,
     /// True if chunks keep failing on this worker but not on others
     pub is_suspect: bool,
-    /// The last line of output of a worker's `health_command` while it is failing. The worker then
-    /// accepts no new work
+    /// The error that makes a worker unhealthy. The worker then accepts no new work
     pub health_failure: Option<String>,
     /// `ok`, `full` or `stalled`; a node accepts new work only if its disk is ok
     pub disk: &'static str,

@@ -140,7 +140,7 @@ const oneMachine = (machine) => [
 ];
 
 const workerDetails = (node) => [
-  node.health_failure && p({ class: 'problem' }, `Its health_command fails, so it accepts no new work: ${node.health_failure}`),
+  node.health_failure && p({ class: 'problem' }, `It is unhealthy, so it accepts no new work: ${node.health_failure}`),
   node.is_suspect && p({ class: 'problem' }, 'The chunks of an account keep failing on this worker.'),
   definitions([
     ...FREE.map(([title, cell]) => [title, cell(node)]),

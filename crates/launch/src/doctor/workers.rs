@@ -28,7 +28,7 @@ pub struct WorkerFindings {
 }
 
 impl WorkerFindings {
-    /// Examines all workers that are not lost, or just the worker `only`. `nodes` lists all nodes.
+    /// Examines all workers, or just the worker `only`. `nodes` lists all nodes.
     pub fn examine(
         connection: &mut Connection,
         nodes: &[NodeRecord],
@@ -45,11 +45,19 @@ impl WorkerFindings {
 
         let workers = nodes
             .iter()
-            .filter(|node| node.role == Role::Worker && is_alive(node))
+            .filter(|node| node.role == Role::Worker)
             .filter(|node| only.is_none_or(|only| only == node.node));
         let mut found = Self::default();
         let mut candidates = Vec::new();
         for node in workers {
+            if !is_alive(node) {
+                // A worker that cannot reach the masters is lost, but the reason may be known.
+                if let Some(failure) = node.health.failure.as_ref().filter(|_| node.serves(user)) {
+                    found.add_health_failure(node, failure);
+                }
+                continue;
+            }
+
             // Ignore reports from other accounts' workers, which could otherwise suggest any
             // command to this user.
             let capability_report = capability_reports
@@ -102,9 +110,7 @@ impl WorkerFindings {
         }
 
         if let Some(failure) = &capability_report.health_failure {
-            let what = format!("worker {WORKERS} has not passed its health_command: {failure}");
-            let next = "fix its machine; it accepts chunks again once the command passes";
-            self.add(worker, Finding::problem(what, next));
+            self.add_health_failure(worker, failure);
         }
 
         for unreachable in &capability_report.unreachable {
@@ -124,6 +130,12 @@ impl WorkerFindings {
             );
             self.add(worker, Finding::problem(what, next));
         }
+    }
+
+    fn add_health_failure(&mut self, worker: &NodeRecord, failure: &str) {
+        let what = format!("worker {WORKERS} is unhealthy: {failure}");
+        let next = "fix its machine or its network; it then accepts chunks again by itself";
+        self.add(worker, Finding::problem(what, next));
     }
 
     pub fn add_missing_capability(&mut self, worker: &NodeRecord, missing: &MissingCapability) {

@@ -83,7 +83,10 @@ impl From<StoreError> for InputError {
     fn from(error: StoreError) -> Self {
         match error {
             StoreError::DiskFull => Self::temporary(error),
-            StoreError::Io(error) => error.into(),
+            // The cache is broken, so the worker becomes unhealthy and another one takes over.
+            StoreError::Io(error) if error.kind() != io::ErrorKind::FileTooLarge => {
+                Self::temporary(error)
+            }
             _ => error.to_string().into(),
         }
     }
@@ -119,14 +122,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cache_without_descriptors_or_memory_does_not_make_an_input_missing() {
+    fn a_broken_cache_does_not_make_an_input_missing() {
         let kind_of = |errno| {
             let error = StoreError::from(io::Error::from_raw_os_error(errno));
             InputError::from(error).kind
         };
-        for errno in [libc::EMFILE, libc::ENFILE, libc::ENOMEM] {
+        for errno in [libc::EMFILE, libc::ENFILE, libc::ENOMEM, libc::EACCES] {
             assert_eq!(kind_of(errno), Disturbance::Temporary);
         }
-        assert_eq!(kind_of(libc::EACCES), Disturbance::InputMissing);
+        assert_eq!(kind_of(libc::EFBIG), Disturbance::InputMissing);
     }
 }

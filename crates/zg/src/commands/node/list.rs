@@ -59,7 +59,7 @@ impl ListCommand {
 
 fn health_line(node: &NodeRecord) -> Option<String> {
     let failure = node.health.failure.as_ref()?;
-    let line = format!("health_command of {}: {failure}", node.full_name());
+    let line = format!("{} is unhealthy: {failure}", node.full_name());
     Some(printable(line.as_bytes()))
 }
 
