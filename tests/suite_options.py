@@ -20,3 +20,14 @@ def pytest_addoption(parser):
         action="store_true",
         help="with -m real_slurm: write Slurm's answers to tests/slurm/*.cases",
     )
+    parser.addoption(
+        "--seed",
+        type=int,
+        help="with -m nemesis: the seed for the order and the targets of faults (default: random)",
+    )
+    parser.addoption(
+        "--faults",
+        metavar="LIST",
+        default="",
+        help="with -m nemesis: only the faults whose names contain one of these words",
+    )

@@ -35,7 +35,9 @@ pub(crate) const USAGE: &str = "Options of the nemesis:
   --out DIR       where to write the report
   --programs DIR  use the programs in DIR instead of those of the tests
   --from COMMIT   begin with that commit, upgrade and downgrade under load, and restore a backup;
-                  `current` switches between two builds of the current source";
+                  `current` switches between two builds of the current source
+
+`soak nemesis jobs [--seed=N] [--faults=LIST]` runs only the half with real jobs.";
 
 /// The value of `--from` that stands for the current source.
 pub(crate) const CURRENT: &str = "current";

@@ -24,7 +24,7 @@ const PARTS: &[Part] = &[
     },
     Part {
         name: "nemesis",
-        summary: "faults in a real cluster under load",
+        summary: "faults in a real cluster, under synthetic load and with real jobs",
         run: nemesis,
     },
     Part {
@@ -178,9 +178,20 @@ fn seeds(arguments: &[&str]) -> Result {
     run_tests(&Runner::Nextest, &mut tests)
 }
 
+/// Runs both halves of the nemesis, unless there are arguments for one of them.
 fn nemesis(arguments: &[&str]) -> Result {
     require(setup::NETWORKS)?;
-    nemesis::nemesis(arguments)
+    match arguments {
+        [] => nemesis::nemesis(&[]).and(nemesis_with_jobs(&[])),
+        ["jobs", options @ ..] => nemesis_with_jobs(options),
+        options => nemesis::nemesis(options),
+    }
+}
+
+fn nemesis_with_jobs(options: &[&str]) -> Result {
+    test::build()?;
+    let arguments = [&["--capture=no"], options].concat();
+    python_tests(&PYTEST_FOR_CI, "nemesis", &arguments)
 }
 
 fn upgrade(arguments: &[&str]) -> Result {
