@@ -118,28 +118,6 @@ def test_an_array_of_gangs(ann):
     ann.ok(line, "".join(f"{number}.1\n" for number in range(1, 41)))
 
 
-@pytest.mark.ci
-def test_each_member_gets_its_own_checkpoint_back(ann):
-    script = """
-        cat $ZG_PREVIOUS_DIR/state && exit
-        trap 'sleep 0.$ZG_NODE_RANK; echo saved $ZG_NODE_RANK > $ZG_OUTPUT_DIR/state; exit' TERM
-        echo ready; sleep 600 & wait"""
-    job = submit(ann, script, "--on-each", ready=2)
-    ann.ok(f"zg job requeue {job} && zg wait {job}")
-    ann.ok(f"zg logs {job} | sort", "saved 0\nsaved 1\n")
-
-
-@pytest.mark.slow
-def test_a_member_that_has_not_saved_gets_its_older_checkpoint(ann):
-    script = """case $ZG_ATTEMPT.$ZG_NODE_RANK in
-        1.?|2.1) echo $ZG_NODE_RANK.$ZG_ATTEMPT > state;;
-        2.0) echo model > model;;
-        3.?) echo $(cat $ZG_PREVIOUS_DIR/*); exit;;
-        esac; exit 1"""
-    assert run(ann, script, "--on-each --retries 2 --retry-wait 0s").code == 0
-    ann.ok("zg logs last | sort", "model 0.1\nmodel 1.2\n")
-
-
 def test_a_cancel_ends_all_members(cluster, ann):
     job = submit(ann, "zg on 1 'setsid sleep 617 & echo ready; wait'", "", ready=1)
     cluster.workers[1].root.ok("pgrep -fx 'sleep 617'")
@@ -170,7 +148,7 @@ def test_refusals_name_their_reasons(ann):
     ann.fails("zg run --nodes 0 true", "from 1 to 128")
     ann.fails("zg run --on-each true", "--on-each needs --nodes")
     ann.fails("zg on 1 true", "only inside a job with --nodes")
-    for option in ["--cache", "--redundancy 2", "--save-every 1m"]:
+    for option in ["--cache", "--redundancy 2", "--checkpoint"]:
         ann.fails(f"{RUN} {option} true", f"--nodes cannot be used with {option.split()[0]}")
 
 
@@ -180,7 +158,6 @@ def test_the_loss_of_a_member_is_no_failure_of_the_program(start_cluster):
     second = cluster.join(cluster.add_machine("worker2"), "--cpus 1")
     ann = cluster.login("ann")
     script = """
-        ls $ZG_PREVIOUS_DIR; touch $ZG_OUTPUT_DIR/half
         zg on 1 'hostname; [ $ZG_ATTEMPT = 2 ] || { echo ready; sleep 600; }'"""
     job = submit(ann, script, "", ready=1)
 

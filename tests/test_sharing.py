@@ -7,7 +7,7 @@ from slurm.clusters import NVIDIA_SMI
 
 # It saves its state at SIGTERM, and then exits as if it had succeeded.
 CHECKPOINTING = """#!/bin/sh
-test -e $ZG_PREVIOUS_DIR/state && exec cat $ZG_PREVIOUS_DIR/state
+test -e state && exec cat state
 trap 'echo resumed > state; exit 0' TERM
 echo started
 sleep 1000 & wait
@@ -38,7 +38,7 @@ def test_a_preempted_chunk_continues_from_its_files(cluster):
     bob.write({"work.sh": CHECKPOINTING})
     bob.fails("zg submit --preemptible --crash-limit 0 -- true", "--crash-limit 0")
 
-    job = submit(bob, "--preemptible --cpus 2 -- sh work.sh")
+    job = submit(bob, "--preemptible --checkpoint --cpus 2 -- sh work.sh")
     until("it has started", lambda: "started" in bob.run(f"zg logs {job}").output)
     ann.ok("zg run -- echo first", "first\n")
 
@@ -46,33 +46,15 @@ def test_a_preempted_chunk_continues_from_its_files(cluster):
     bob.ok(f"zg logs {job}", "resumed\n")
 
 
-@pytest.mark.ci
-@pytest.mark.parametrize("copied", [0, 6])
-def test_half_a_copy_does_not_replace_a_checkpoint(cluster, copied):
-    ann = cluster.login("ann")
-    attempts = f"""echo $ZG_ATTEMPT | tee log > log$ZG_ATTEMPT
-    case $ZG_ATTEMPT in
-        1) echo the first and longest > state;;
-        2) echo the second > state;;
-        3) head -c {copied} $ZG_PREVIOUS_DIR/state > state;;
-        4) exec cat $ZG_PREVIOUS_DIR/state $ZG_PREVIOUS_DIR/log;;
-    esac
-    kill $$"""
-    ann.write({"work.sh": attempts})
-
-    ann.notes("zg run --retries 3 -- sh work.sh", "its 'state' is only the beginning")
-    ann.ok("zg logs last", "the second\n2\n")
-
-
 @pytest.mark.slow
 def test_the_newest_of_many_checkpoints_is_passed_on(cluster):
     ann = cluster.login("ann")
-    attempts = """test $ZG_ATTEMPT = 105 && exec cat $ZG_PREVIOUS_DIR/state
+    attempts = """test $ZG_ATTEMPT = 105 && exec cat state
     echo $ZG_ATTEMPT > state
     exit 1"""
     ann.write({"work.sh": attempts})
 
-    ann.ok("zg run --retries 104 --retry-wait 0s -- sh work.sh", "104\n")
+    ann.ok("zg run --checkpoint --retries 104 --retry-wait 0s -- sh work.sh", "104\n")
 
 
 @pytest.mark.slow

@@ -74,6 +74,31 @@ impl Log {
         self.apply(batch.frame())
     }
 
+    /// Reports a periodic checkpoint of attempt 1, which refers to the files of `earlier` ones.
+    fn saves(&mut self, content: &[u8], earlier: &[&[u8]], duration_us: u64) -> u64 {
+        let file = a_file(content);
+        let bundle = Bundle {
+            file: file.file,
+            index_length: 1,
+            is_checkpoint: true,
+            ..Bundle::default()
+        };
+        let result = ChunkResult {
+            cause: Cause::WorkerLost,
+            bundle: Some(bundle),
+            duration_us,
+            ..a_result()
+        };
+
+        let runs = [a_run(0, &[result])];
+        let mut batch = failed(W1, J1, 1, &runs).file(file);
+        for content in earlier {
+            batch = batch.file(StoredFile::reference(a_file(content).file));
+        }
+        batch.fixed.state = StatusState::WritingBack as u8;
+        self.apply(batch.frame())
+    }
+
     fn cancel(&mut self) {
         self.apply(cancel(1, J1, 0, u32::MAX));
     }
@@ -330,4 +355,32 @@ fn a_chunk_lost_with_its_worker_keeps_output_that_is_recovered_later() {
         (log.state(), log.partial_outputs()),
         (Some(ChunkState::Failed), vec![(1, W1)])
     );
+}
+
+#[test]
+fn a_checkpoint_keeps_exactly_the_earlier_ones_that_it_refers_to() {
+    let mut log = Log::new(a_spec(1));
+    log.saves(b"first", &[], 1);
+    log.saves(b"second", &[b"first"], 2);
+    log.saves(b"third", &[b"first"], 3);
+    let needs = |log: &Log| [&b"first"[..], b"second", b"third"].map(|it| log.needed_by(it));
+    assert_eq!(needs(&log), [1, 0, 1]);
+
+    assert_eq!(log.saves(b"fourth", &[b"second"], 4), 0);
+    assert_eq!(needs(&log), [1, 0, 1]);
+
+    log.ends(W1, 1, Cause::None, b"result");
+    assert_eq!(needs(&log), [0, 0, 0]);
+}
+
+#[test]
+fn outputs_that_are_no_checkpoint_do_not_replace_one() {
+    let mut log = Log::new(a_spec(1));
+    log.saves(b"checkpoint", &[], 1);
+
+    log.writes(W1, 1, Cause::WorkerLost, b"after a crash", 2);
+    log.ends(W1, 1, Cause::Exit, b"incomplete");
+
+    assert_eq!(log.state(), Some(ChunkState::Failed));
+    assert_eq!(log.needed_by(b"checkpoint"), 1);
 }

@@ -512,42 +512,6 @@ for i in range(45): name = '%0100d' % i; os.mkdir(name); os.chdir(name)";
 
 #[test]
 #[ignore = "ci"]
-fn the_next_attempt_finds_the_files_of_the_previous_one() {
-    as_root!();
-    let dev = Dev::start(1);
-
-    // Each attempt is stopped after a second, and saves its state. Only attempt 2 saves no state.
-    let script = "n=$(cat $ZG_PREVIOUS_DIR/state || echo 0); cat $ZG_PREVIOUS_DIR/deep/er; ls $ZG_PREVIOUS_DIR >&2
-        test $ZG_ATTEMPT -gt 1 && touch $ZG_PREVIOUS_DIR/x && exit 9
-        trap 'test $ZG_ATTEMPT = 2 || echo $((n + 1)) > $ZG_OUTPUT_DIR/state; exit 1' TERM
-        mkdir -p deep; echo $ZG_ATTEMPT > deep/er
-        test $n -ge 2 && echo continued after $n && exit 0
-        sleep 100 & wait";
-
-    let ran = [
-        "run",
-        "--time-limit",
-        "1s",
-        "--retries",
-        "5",
-        "--",
-        "sh",
-        "-c",
-        script,
-    ];
-    dev.zg(&ran).expect_success();
-    assert_eq!(
-        dev.zg(&["job", "logs", "last"]).expect_success().text(),
-        "3\ncontinued after 2\n"
-    );
-    assert_eq!(
-        dev.list(&["chunk", "list", "last"], "chunks")[0]["attempt"],
-        4
-    );
-}
-
-#[test]
-#[ignore = "ci"]
 fn an_output_that_is_a_symlink_resolves_to_its_target() {
     as_root!();
     let dev = Dev::start(1);
@@ -579,7 +543,7 @@ fn the_outputs_of_a_running_program_are_saved() {
     rootless!();
     let dev = Dev::start(1);
     let script = "echo started; cd $ZG_OUTPUT_DIR; echo 1 > state; sleep 2; echo 2 > state; ln -s state last; sleep 1000";
-    dev.submit(&["--save-every", "500ms", "--", "sh", "-c", script]);
+    dev.submit(&["--checkpoint=500ms", "--", "sh", "-c", script]);
     dev.wait_until("both states were saved", || {
         dev.zg(&["job", "cat", "last.0/last"]).text() == "2\n"
     });

@@ -70,9 +70,10 @@ if n == 2: print('continued'); sys.exit(0)
 def save(*_): time.sleep(0.3); open('state', 'w').write(str(n + 1)); sys.exit(1)
 signal.signal(signal.SIGTERM, save); time.sleep(100)";
     dev.write("simulate", simulate);
-    let script = "cp $ZG_PREVIOUS_DIR/* . ; /usr/bin/python3 simulate; exit";
+    let script = "/usr/bin/python3 simulate; exit";
     dev.zg(&[
         "run",
+        "--checkpoint",
         "--input",
         "simulate",
         "--time-limit",
@@ -288,7 +289,7 @@ fn an_incomplete_save_does_not_replace_a_complete_one() {
     let dev = with_small_worker(&disk, &[]);
 
     let script = "cd $ZG_OUTPUT_DIR; echo 1 > state; sleep 2; chmod 0 state; echo 2 > state.new; echo next; sleep 100";
-    let job = dev.submit(&["--save-every", "1s", "--", "sh", "-c", script]);
+    let job = dev.submit(&["--checkpoint=1s", "--", "sh", "-c", script]);
     dev.wait_until("it has gone on", || {
         dev.zg(&["job", "logs", &job]).text() == "next\n"
     });
@@ -445,7 +446,7 @@ mod soak {
         ])
         .expect_success();
         let script = "head -c 180M /dev/zero > $ZG_OUTPUT_DIR/state; sleep 3";
-        dev.zg(&["run", "--save-every", "1s", "--", "sh", "-c", script])
+        dev.zg(&["run", "--checkpoint=1s", "--", "sh", "-c", script])
             .expect_success();
     }
 

@@ -246,12 +246,12 @@ def test_small_runs_and_a_refresh_do_not_hide_a_large_run(ann):
 
 
 def test_a_result_that_was_made_from_a_checkpoint_is_not_reused(ann):
-    script = "cat $ZG_PREVIOUS_DIR/state 2> /dev/null || { cp in state; exit 1; }"
+    script = "cat state 2> /dev/null || { cp in state; exit 1; }"
     for content in ["1\n", "2\n"]:
         ann.write({"in": content})
-        ann.ok(f"zg submit --cache --wait --retries 1 --shell '{script}'")
+        ann.ok(f"zg submit --cache --checkpoint --wait --retries 1 --shell '{script}'")
         ann.ok("zg logs last", content)
-    assert "a previous attempt" in ann.ok("zg explain last")
+    assert "resumed from a checkpoint" in ann.ok("zg explain last")
 
 
 @pytest.mark.ci

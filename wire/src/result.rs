@@ -1,5 +1,6 @@
 //! The result of a chunk, and where its outputs are stored.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::encoding::{Encoding, encode_fields};
@@ -43,6 +44,10 @@ pub struct Bundle {
     /// run. It is sent after the results of a batch.
     #[bilrost(8)]
     pub digest: Hash,
+    /// True if the outputs are a checkpoint: all files that the run had changed at one moment. It
+    /// is sent with the cause of the result.
+    #[bilrost(9)]
+    pub is_checkpoint: bool,
 }
 
 impl Bundle {
@@ -93,8 +98,11 @@ impl Bundle {
         };
         outputs.iter().map(move |output| {
             let length = output.stored_length();
-            end = end.saturating_add(length);
-            let piece = Some((end - length, length));
+            let (file, offset) = output.earlier.unwrap_or_else(|| {
+                end = end.saturating_add(length);
+                (file, end - length)
+            });
+            let piece = Some((offset, length));
             (output, (length > 0).then_some(FileAddress { file, piece }))
         })
     }
@@ -128,6 +136,11 @@ pub struct OutputEntry {
     /// The separate file that holds the bytes of the outputs; `None` if they are in the bundle. The
     /// same for all outputs of an index.
     pub contents: Option<Arc<ContentsFile>>,
+    /// In a checkpoint: the stored file and the offset at which an earlier checkpoint of the same
+    /// run has the bytes of this output. The bundle then does not repeat them.
+    pub earlier: Option<(FileId, u64)>,
+    /// In a checkpoint: true if the output comes from `$ZG_OUTPUT_DIR`.
+    pub is_in_output_dir: bool,
 }
 
 /// A stored file with only the bytes of one chunk's outputs, which a full storage node may drop
@@ -170,6 +183,8 @@ impl OutputEntry {
             target: Vec::new(),
             holes: Vec::new(),
             contents: None,
+            earlier: None,
+            is_in_output_dir: false,
         }
     }
 
@@ -207,7 +222,7 @@ impl OutputEntry {
         EntryTime::of_nanoseconds(self.modified_ns)
     }
 
-    /// Returns the number of bytes in the bundle.
+    /// Returns the number of stored bytes, which is the length without the holes.
     pub fn stored_length(&self) -> u64 {
         self.holes.iter().fold(self.length, |rest, (_, length)| {
             rest.saturating_sub(*length)
@@ -236,6 +251,46 @@ pub struct OutputIndex {
     pub stdout: Option<Hash>,
 }
 
+/// The fields of `OutputEntry` that few outputs have, by position. They end an encoded index.
+#[derive(Default, bilrost::Message)]
+struct RareFields {
+    #[bilrost(1)]
+    contents: Option<ContentsFile>,
+    #[bilrost(2)]
+    earlier: BTreeMap<u32, (FileId, u64)>,
+    #[bilrost(tag(3), encoding(packed))]
+    in_output_dir: BTreeSet<u32>,
+}
+
+impl RareFields {
+    fn of(outputs: &[OutputEntry]) -> Self {
+        let contents = outputs.first().and_then(|it| it.contents.as_deref());
+        let mut fields = Self {
+            contents: contents.cloned(),
+            ..Self::default()
+        };
+
+        for (position, output) in (0..).zip(outputs) {
+            if let Some(place) = output.earlier {
+                fields.earlier.insert(position, place);
+            }
+            if output.is_in_output_dir {
+                fields.in_output_dir.insert(position);
+            }
+        }
+        fields
+    }
+
+    fn apply_to(self, outputs: &mut [OutputEntry]) {
+        let contents = self.contents.map(Arc::new);
+        for (position, output) in (0..).zip(outputs) {
+            output.contents.clone_from(&contents);
+            output.earlier = self.earlier.get(&position).copied();
+            output.is_in_output_dir = self.in_output_dir.contains(&position);
+        }
+    }
+}
+
 /// Length of an index without outputs, in bytes.
 const INDEX_SIZE_MIN: u64 = 33;
 
@@ -245,9 +300,7 @@ impl OutputIndex {
         self.outputs.put(&mut to);
         if let Some(stdout) = &self.stdout {
             to.plain(stdout);
-            if let Some(contents) = self.outputs.first().and_then(|it| it.contents.as_ref()) {
-                to.raw(&contents.to_record());
-            }
+            to.raw(&RareFields::of(&self.outputs).to_record());
         }
         to.bytes
     }
@@ -280,10 +333,7 @@ impl OutputIndex {
             Some(*from.plain()?)
         };
         if !from.is_empty() {
-            let contents = Arc::new(ContentsFile::from_record(from.rest())?);
-            for output in &mut outputs {
-                output.contents = Some(contents.clone());
-            }
+            RareFields::from_record(from.rest())?.apply_to(&mut outputs);
         }
         let index = Self { outputs, stdout };
         index.outputs.iter().try_for_each(check_output)?;
@@ -317,9 +367,11 @@ const EXECUTOR_SHIFT: u8 = 6;
 /// The two bits below the executor are a result's sandbox level.
 const SANDBOX_SHIFT: u8 = 4;
 
-/// Flag bits stored with the cause of a result: a key follows, and the result is reused.
+/// Flag bits stored with the cause of a result: a key follows, the result is reused, and its bundle
+/// is a checkpoint.
 const HAS_KEY: u8 = 0x80;
 const IS_REUSED: u8 = 0x40;
+const IS_CHECKPOINT: u8 = 0x20;
 
 /// The result of a chunk, as measured by its worker.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
@@ -360,6 +412,11 @@ impl ChunkResult {
         self.cache.is_some_and(|mark| mark.is_reused)
     }
 
+    /// Returns the bundle if another attempt can continue from it.
+    pub fn checkpoint(&self) -> Option<Bundle> {
+        self.bundle.filter(|bundle| bundle.is_checkpoint)
+    }
+
     pub fn finished_at(&self) -> Option<WallTime> {
         self.started_at
             .map(|at| WallTime(at.0.saturating_add(self.duration_us)))
@@ -371,7 +428,8 @@ impl ChunkResult {
         let plain_exit = self.exit_code == Some(0)
             && self.signal.is_none()
             && self.cause == Cause::None
-            && self.cache.is_none();
+            && self.cache.is_none()
+            && self.checkpoint().is_none();
         // A missing start is written as zero. That cannot be relative to a base, so it has a flag.
         let never_started = self.started_at.is_none() && base != WallTime(0);
         let flags = [!plain_exit, self.bundle.is_some(), never_started, count > 1];
@@ -400,7 +458,9 @@ impl ChunkResult {
                     HAS_KEY
                 }
             });
-            to.raw(&[self.signal.unwrap_or(0), self.cause as u8 | cache_bits]);
+            let checkpoint_bit = self.checkpoint().map_or(0, |_| IS_CHECKPOINT);
+            let cause = self.cause as u8 | cache_bits | checkpoint_bit;
+            to.raw(&[self.signal.unwrap_or(0), cause]);
             if let Some(mark) = &self.cache {
                 to.plain(&mark.key);
             }
@@ -447,6 +507,7 @@ impl ChunkResult {
         let mut signal = None;
         let mut cause = Cause::None;
         let mut cache = None;
+        let mut is_checkpoint = false;
         if flags & 1 != 0 {
             let code = <Option<u32> as Encoding>::take(from)?
                 .map(u8::try_from)
@@ -464,13 +525,17 @@ impl ChunkResult {
                 });
                 number &= !(HAS_KEY | IS_REUSED);
             }
-            cause = Cause::from_number(number).ok_or(DecodeError::Body {
+            is_checkpoint = number & IS_CHECKPOINT != 0;
+            cause = Cause::from_number(number & !IS_CHECKPOINT).ok_or(DecodeError::Body {
                 what: "unknown Cause",
             })?;
         }
 
         let bundle = if flags & 2 != 0 {
-            Some(decode_bundle(files, from)?)
+            Some(Bundle {
+                is_checkpoint,
+                ..decode_bundle(files, from)?
+            })
         } else {
             None
         };

@@ -21,9 +21,9 @@ pub const SOFTWARE_LAYER_PATH: &[u8] = b".zg/view/software-";
 pub const OUTSIDE_RESULTS: &[u8] = b".zg/root";
 /// An empty result with this name, followed by an absolute path, marks a deleted file.
 pub const DELETED_RESULTS: &[u8] = b".zg/deleted";
-/// An empty output with this name, followed by `/NAME`, marks a file of an earlier attempt that
-/// this attempt has deleted. Only attempts that have not succeeded have such outputs.
-pub const DELETED_PREVIOUS: &[u8] = b".zg/deleted-previous";
+/// In a checkpoint, a file of the working directory has this name, followed by `/NAME`, if
+/// `$ZG_OUTPUT_DIR` has taken `NAME`.
+pub const SHADOWED_FILES: &[u8] = b".zg/shadowed";
 /// The first byte of an encoded `FileRequest::Lookup`.
 const LOOKUP_MARK: &[u8] = b"?";
 /// Maximum number of a job's open file requests. Further requests are repeated later.
@@ -152,7 +152,7 @@ impl JobWorkspace {
 /// Returns true for a result that is not in the working directory, or marks a deleted file.
 pub fn is_outside_result(name: &[u8]) -> bool {
     let name = as_path(name);
-    let prefixes = [OUTSIDE_RESULTS, DELETED_RESULTS, DELETED_PREVIOUS];
+    let prefixes = [OUTSIDE_RESULTS, DELETED_RESULTS, SHADOWED_FILES];
     prefixes.iter().any(|it| name.starts_with(as_path(it)))
 }
 

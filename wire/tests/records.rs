@@ -62,7 +62,7 @@ fn a_full_spec() -> JobSpec {
     spec.inputs.uses = vec![JOB];
 
     spec.outputs.patterns = vec![b"*".to_vec()];
-    spec.outputs.save_every_ms = Some(5);
+    spec.outputs.checkpoint_ms = Some(5);
     spec.outputs.keep = Keep::Streams;
     spec.host.cwd = Some(b"/c".to_vec());
     spec.host.stdout = Some(b"/o".to_vec());

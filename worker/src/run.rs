@@ -8,6 +8,7 @@ pub(crate) mod current_run;
 mod docker;
 pub(crate) mod error;
 mod execute;
+pub(crate) mod last_save;
 mod ports;
 pub(crate) mod record;
 pub(crate) mod slot;

@@ -27,7 +27,7 @@ use wire::{Duration, Instant, JobId, MasterAddress, PeerId, Role};
 
 use crate::ShellError;
 use crate::config::Config;
-use crate::core::{Action, Event, JobDetails, Parcel, ServerAddress, Worker};
+use crate::core::{Action, Event, JobDetails, ServerAddress, Worker};
 use crate::host::directory::Directory;
 use crate::host::disk::DiskMonitor;
 use crate::host::gpu_monitor::GpuMonitor;
@@ -174,9 +174,6 @@ enum Pending {
     Connecting {
         peer: PeerId,
         endpoint: String,
-    },
-    NotSaved {
-        save: u64,
     },
     /// An event that borrows nothing.
     Event(Event<'static>),
@@ -406,18 +403,6 @@ impl Shell {
                         endpoint: &endpoint,
                     })?;
                 }
-                Pending::NotSaved { save } => {
-                    let parcels = [Parcel {
-                        run: save,
-                        bundle: None,
-                        is_refused: false,
-                    }];
-                    self.step_once(Event::Uploaded {
-                        contents: None,
-                        file: None,
-                        parcels: &parcels,
-                    })?;
-                }
                 Pending::Event(event) => self.step_once(event)?,
             }
         }
@@ -510,8 +495,11 @@ impl Shell {
                 slot,
                 run: _,
                 save,
-                has_files,
-            } => self.save(slot, save, has_files),
+                is_checkpoint,
+            } => self.save(slot, save, is_checkpoint),
+            Action::ForgetSave { slot } => {
+                self.runs.slots.current(slot).last_save = Some(Arc::default());
+            }
             Action::Signal {
                 slot,
                 run,

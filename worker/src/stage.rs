@@ -70,7 +70,6 @@ pub(crate) struct InputState {
     pub(crate) staged_jobs: BTreeMap<JobId, Arc<StagedJob>>,
     pub(crate) stager: OrderQueue<StageOrder>,
     pub(crate) run_stager: OrderQueue<StageOrder>,
-    pub(crate) has_masters: bool,
     pub(crate) secrets: Arc<Secrets>,
     pub(crate) staged: Inbox<StagingResult>,
     /// Queries from the stagers to the masters.
@@ -165,7 +164,6 @@ impl InputState {
             staged_jobs: BTreeMap::new(),
             stager: start_stagers(&stager, JOB_STAGERS, &staged_tx)?,
             run_stager: start_stagers(&stager, RUN_STAGERS, &staged_tx)?,
-            has_masters,
             secrets,
             staged,
             queries,

@@ -186,6 +186,7 @@ fn refused_outputs_fail_the_chunk() {
         },
     ];
     worker.step(Event::Uploaded {
+        references: &[],
         contents: None,
         file: Some(&a_file()),
         parcels: &parcels,

@@ -1,8 +1,9 @@
 //! The outputs of running programs are saved, so that they survive the loss of the worker.
 
 use crate::scenario::{self, MASTER, MASTER2, a_bundle, a_file, a_worker, job};
-use wire::{Duration, ErrorCode, WallTime};
-use worker::core::{Event, LeftRun, Parcel, RunEnd};
+use wire::result::Bundle;
+use wire::{Duration, ErrorCode, FileId, WallTime};
+use worker::core::{Disturbance, Event, LeftRun, Parcel, RunEnd};
 
 const J1: u8 = 1;
 const SECOND: Duration = Duration::from_secs(1);
@@ -14,6 +15,7 @@ fn stored(worker: &mut scenario::Scenario, save: u64) -> Vec<String> {
         is_refused: false,
     }];
     worker.step(Event::Uploaded {
+        references: &[],
         contents: None,
         file: Some(&a_file()),
         parcels: &parcels,
@@ -44,8 +46,8 @@ fn outputs_are_saved_periodically_until_the_program_ends() {
     );
     assert_eq!(worker.confirm(1, 5), ["release run 2"]);
     // That save took 60 s, so the pause before the next one is much longer than usual.
-    assert_eq!(wait(&mut worker, 600 * SECOND), [""; 0]);
-    assert_eq!(wait(&mut worker, 60 * SECOND), ["save j1.0 as 3"]);
+    assert_eq!(wait(&mut worker, 590 * SECOND), [""; 0]);
+    assert_eq!(wait(&mut worker, 20 * SECOND), ["save j1.0 as 3"]);
     assert_eq!(
         worker.exits(job(J1), 0, RunEnd::Code(0)),
         ["release run 3", "collect 0 Everything"]
@@ -88,6 +90,7 @@ fn a_save_without_new_output_is_dropped() {
     }];
     assert_eq!(
         worker.step(Event::Uploaded {
+            references: &[],
             contents: None,
             file: None,
             parcels: &parcels
@@ -119,4 +122,64 @@ fn runs_left_by_an_earlier_process_are_reported() {
         [report.replace("batch 1", "batch 2")]
     );
     assert_eq!(worker.confirm(2, 5), ["release run 1"]);
+}
+
+/// Starts a job with a checkpoint every 10 s, and waits until its first save has begun.
+fn with_a_checkpoint_under_way() -> scenario::Scenario {
+    let mut worker = a_worker().build();
+    worker.spec.outputs.checkpoint_ms = Some(10_000);
+    worker.assign(1, job(J1), 0, 1);
+    assert_eq!(
+        wait(&mut worker, 10 * SECOND),
+        ["save j1.0 as 2 with files"]
+    );
+    worker
+}
+
+/// Reports that save 2 is stored as a checkpoint that refers to one earlier file.
+fn checkpoint_stored(worker: &mut scenario::Scenario) -> Vec<String> {
+    let bundle = Bundle {
+        is_checkpoint: true,
+        ..a_bundle(0)
+    };
+    worker.step(Event::Uploaded {
+        file: Some(&a_file()),
+        contents: None,
+        references: &[FileId([3; 16])],
+        parcels: &[Parcel {
+            run: 2,
+            bundle: Some(bundle),
+            is_refused: false,
+        }],
+    })
+}
+
+#[test]
+fn no_save_refers_to_a_checkpoint_that_the_masters_have_refused() {
+    let mut worker = with_a_checkpoint_under_way();
+    assert_eq!(
+        checkpoint_stored(&mut worker),
+        ["master: batch 1 j1 attempt 1: 0+1 worker_lost with 2 files"]
+    );
+    assert_eq!(
+        worker.master_refuses(1, ErrorCode::ReceiptInvalid),
+        ["forget the save of slot 0", "release run 2"]
+    );
+    assert_eq!(
+        worker.exits(job(J1), 0, RunEnd::Code(1)),
+        ["collect 0 Checkpoint"]
+    );
+}
+
+#[test]
+fn the_files_of_a_run_that_could_not_read_an_input_are_no_checkpoint() {
+    let mut worker = with_a_checkpoint_under_way();
+    let by = Disturbance::InputMissing;
+    worker.step(Event::Disturbed { run: 1, by });
+
+    assert_eq!(checkpoint_stored(&mut worker), ["release run 2"]);
+    assert_eq!(
+        worker.exits(job(J1), 0, RunEnd::Code(1)),
+        ["collect 0 PartialOutputs"]
+    );
 }

@@ -648,7 +648,7 @@ mod tests {
             modified_ns: 0,
             target: Vec::new(),
             holes: Vec::new(),
-            contents: None,
+            ..OutputEntry::empty()
         };
         let outputs = [output(b"a", 3), output(b"empty", 0), output(b"b", 4)];
         let value = json!(chunk(

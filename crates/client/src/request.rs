@@ -315,12 +315,15 @@ pub struct JobRequest {
     /// two minutes.
     #[arg(long, value_name = "TIME", help_heading = FAILURES)]
     pub grace: Option<Delay>,
-    /// Save the files in $ZG_OUTPUT_DIR at this interval while the program runs, e.g. 10m
+    /// Start each new attempt in the files of the last one, as a local program would after kill -9
     ///
-    /// If the worker is lost, the next attempt finds them in $ZG_PREVIOUS_DIR. Without this option,
-    /// only standard output and error are saved, every 30 s.
-    #[arg(long, value_name = "TIME", help_heading = FAILURES)]
-    pub save_every: Option<Interval>,
+    /// The files that would be results are saved when an attempt ends, and at this interval while
+    /// it runs (10m by default). Shared directories are not rolled back. Without this option, each
+    /// attempt starts clean.
+    #[arg(long, value_name = "INTERVAL", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = value::CHECKPOINT_INTERVAL, help_heading = FAILURES)]
+    #[serde(deserialize_with = "value::checkpoint_interval")]
+    pub checkpoint: Option<Interval>,
     /// Outputs to keep if a chunk fails or is canceled: all, streams (stdout and stderr) or none
     /// [default: all]
     #[arg(long, value_name = "WHAT", help_heading = FAILURES)]

@@ -100,7 +100,7 @@ const OPTIONS: &[(&str, &[&str])] = &[
         ],
     ),
     ("grace", &["0s", "30s", "x"]),
-    ("save_every", &["10m", "0s"]),
+    ("checkpoint", &["10m", "0s"]),
     ("keep", &["all", "none", "some"]),
     (
         "after",
@@ -210,7 +210,7 @@ fn flags_and_json_accept_the_same_values_and_refuse_the_others_with_the_same_tex
         }
     }
     let cases =
-        "mem=4 time_limit=0s save_every=0s redundancy=1 output=/etc/passwd output=../x output=[";
+        "mem=4 time_limit=0s checkpoint=0s redundancy=1 output=/etc/passwd output=../x output=[";
     for case in cases.split(' ') {
         assert!(refused.iter().any(|it| it == case), "{case} is accepted");
     }

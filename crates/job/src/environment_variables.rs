@@ -16,7 +16,6 @@ pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
         ("ZG_SCRATCH_DIR", "Its working directory, with the inputs."),
         ("ZG_INPUT_DIR", "Its inputs, read-only."),
         ("ZG_OUTPUT_DIR", "A directory whose files are always kept."),
-        ("ZG_PREVIOUS_DIR", "The files that earlier attempts have left, read-only."),
         ("ZG_ERROR_FILE", "A file whose contents are appended to the standard error of the chunk."),
         ("ZG_SUBMIT_DIR", "The directory from which the job was submitted."),
         ("ZG_NODE_ID", "The uuid of the worker."),

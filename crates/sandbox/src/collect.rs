@@ -9,12 +9,12 @@
 
 mod area;
 mod deletion_marks;
-pub(crate) mod deletion_watch;
 pub(crate) mod fast_path;
 mod host_writes;
 mod leftover;
 pub(crate) mod manifest;
 mod pack;
+pub(crate) mod restore;
 mod select_outputs;
 mod shared_inputs;
 mod unchanged;
@@ -22,7 +22,7 @@ mod workspace;
 mod written;
 
 use std::fs::File;
-use std::io::{self, Read, Seek};
+use std::io::{self, PipeWriter, Read, Seek};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsRawFd, OwnedFd};
 
@@ -36,7 +36,7 @@ use crate::copy_mode::stamp::open_stamps;
 use crate::linux::path::open_path;
 use crate::linux::syscall::fork;
 use crate::protocol::pack::{OuterArea, PackOrder, PackScope, WorkingDirectory, WorkspaceAreas};
-use crate::protocol::paths::DELETIONS;
+use crate::protocol::paths::SAVED_STAMPS;
 use crate::rootfs::Sandbox;
 use crate::security::child;
 use fast_path::Additions;
@@ -59,9 +59,8 @@ pub(crate) struct PackFiles {
     pub(crate) machine_overlay: Option<OwnedFd>,
     /// The stamps of the copies, if the run has some.
     pub(crate) stamps: Option<File>,
-    /// The record of `collect/deletion_watch.rs`, if the run has one and another attempt may
-    /// follow.
-    pub(crate) deletions: Option<File>,
+    /// For a save, the stamps of the files that are stored already.
+    pub(crate) saved_stamps: Option<File>,
     /// True if this process sees the files as the program did.
     pub(crate) is_in_sandbox: bool,
 }
@@ -81,11 +80,11 @@ impl PackFiles {
         let overlay = overlay.and_then(|path| open_path(as_path(path.to_bytes())).ok());
         let has_copies = order.has_copies && order.directory == WorkingDirectory::Slot;
         let stamps = has_copies.then(|| open_stamps(sandbox)).transpose()?;
-        let is_passed_on = matches!(order.scope, PackScope::Save | PackScope::PartialOutputs);
-        let deletions = is_passed_on.then(|| sandbox.slot_path(DELETIONS));
+        let saved_stamps =
+            (order.scope == PackScope::Save).then(|| sandbox.slot_path(SAVED_STAMPS));
 
         Ok(Self {
-            deletions: deletions.and_then(|path| File::open(path).ok()),
+            saved_stamps: saved_stamps.map(File::open).transpose()?,
             machine_overlay: overlay,
             stamps,
             slot,
@@ -93,6 +92,13 @@ impl PackFiles {
             inputs,
             is_in_sandbox: sandbox.confines(),
         })
+    }
+
+    /// False if deleted inputs cannot be found, because the run's overlay has disappeared with its
+    /// slot process.
+    fn shows_deletions(&self, order: &PackOrder) -> bool {
+        let is_merged = order.has_copies || self.is_in_sandbox || self.machine_overlay.is_some();
+        order.inputs.is_none() || self.inputs.is_some() && is_merged
     }
 }
 
@@ -105,28 +111,36 @@ pub(crate) fn create_pack(sandbox: &Sandbox, order: &PackOrder) -> io::Result<Fi
 
 /// Starts the packer and returns its process id. The packer exits with 0 if it has written the
 /// complete pack and its manifest. With `exit`, the packer leaves the slot's cgroup, so that it
-/// does not count against the memory of a running program.
+/// does not count against the memory of a running program. If it fails, it passes the reason to
+/// `failure`.
 pub(crate) fn start(
     order: &PackOrder,
     files: PackFiles,
     pack: &File,
     exit: Option<&GroupExit>,
+    failure: &PipeWriter,
 ) -> io::Result<pid_t> {
     let pid = fork(|| {
         if let Some(exit) = exit {
             exit.leave();
         }
 
-        let mut needed = vec![pack.as_raw_fd(), files.slot.as_raw_fd()];
+        let mut needed = vec![
+            pack.as_raw_fd(),
+            files.slot.as_raw_fd(),
+            failure.as_raw_fd(),
+        ];
         for file in [&files.container, &files.inputs, &files.machine_overlay] {
             needed.extend(file.as_ref().map(AsRawFd::as_raw_fd));
         }
-        for file in [&files.stamps, &files.deletions] {
+        for file in [&files.stamps, &files.saved_stamps] {
             needed.extend(file.as_ref().map(AsRawFd::as_raw_fd));
         }
         child::confine(order.user.as_ref(), needed)?;
 
-        pack::pack(order, &files, pack, SourceFiles::Consumed)
+        pack::pack(order, &files, pack, SourceFiles::Consumed).inspect_err(|error| {
+            let _ = rustix::io::write(failure, error.to_string().as_bytes());
+        })
     })?;
     Ok(pid)
 }

@@ -1,5 +1,5 @@
-//! The copier: a child of the slot process that makes the working directory, and the rest of the
-//! workspace, match the inputs.
+//! Makes the working directory, and the rest of the workspace, match the inputs. The copier
+//! (`process/copying.rs`) does this before a run.
 //!
 //! It replaces the overlay in copy mode, and on machines where overlays do not work. The directory
 //! may be empty, or as the job's previous chunk left it. A file whose stamp (`copy_mode/stamp.rs`)
@@ -13,28 +13,23 @@ use std::collections::BTreeMap;
 use std::ffi::CStr;
 use std::ffi::OsString;
 use std::fs::{self, File, FileType, Metadata, Permissions};
-use std::io::{self, ErrorKind, PipeReader, Read, Seek, Write};
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::io::{self, ErrorKind, Read, Seek, Write};
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, lchown, symlink};
 use std::path::{Path, PathBuf};
 
-use libc::pid_t;
 use node::remove::{metadata, remove_tree, set_directory_mode};
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, llistxattr, lremovexattr, utimensat};
 use rustix::process::{fchdir, getegid};
-use wire::Record;
 use wire::path::as_path;
 
 use crate::linux::path::{descriptor_path, is_directory, open_path};
-use crate::linux::syscall::fork;
-use crate::protocol::credentials::Credentials;
 use crate::protocol::paths::WORKSPACE;
 use crate::protocol::relocation::Relocation;
 use crate::protocol::start::CopyOrder;
 use crate::protocol::{MESSAGE_SIZE_MAX, StartError};
 use crate::rootfs::Sandbox;
-use crate::security::child;
 use stamp::{Stamps, open_stamps};
 
 /// The working directory, and a name beside it, relative to the slot's `zg`.
@@ -67,70 +62,19 @@ impl CopyFiles {
             stamps: open_stamps(sandbox)?,
         })
     }
-}
 
-/// A copier that was started.
-pub(crate) struct Copier {
-    pub(crate) pid: pid_t,
-    /// True once the copier's run was killed.
-    pub(crate) is_canceled: bool,
-    /// Delivers a `StartError` if the copier fails.
-    failure: PipeReader,
-}
-
-impl Copier {
-    /// Starts the copier as the given user. The copier exits with 0 if the working directory is
-    /// complete.
-    pub(crate) fn start(
-        order: &CopyOrder,
-        user: Option<&Credentials>,
-        files: CopyFiles,
-    ) -> io::Result<Self> {
-        let (failure, mut writer) = io::pipe()?;
-        rustix::io::ioctl_fionbio(&failure, true)?;
-
-        let pid = fork(|| {
-            let needed = vec![
-                files.slot.as_raw_fd(),
-                files.inputs.as_raw_fd(),
-                files.stamps.as_raw_fd(),
-                writer.as_raw_fd(),
-            ];
-            child::confine(user, needed)?;
-
-            let Err(failure) = copy_inputs(order, &files) else {
-                return Ok(());
-            };
-            writer.write_all(&failure.to_start_error().to_record())?;
-            Err(failure.source)
-        })?;
-
-        Ok(Self {
-            pid,
-            is_canceled: false,
-            failure,
-        })
-    }
-
-    /// Returns the reason why the copier failed. The error number is `EINTR` if the copier was
-    /// killed.
-    pub(crate) fn error(mut self) -> StartError {
-        let mut bytes = Vec::new();
-        let _ = self.failure.read_to_end(&mut bytes);
-
-        match StartError::from_record(&bytes) {
-            Ok(error) if !bytes.is_empty() => error,
-            Ok(_) | Err(_) => {
-                let message = "the program was not started: its inputs were being copied";
-                StartError::new(libc::EINTR, message.to_owned())
-            }
-        }
+    pub(crate) fn descriptors(&self) -> [RawFd; 3] {
+        [
+            self.slot.as_raw_fd(),
+            self.inputs.as_raw_fd(),
+            self.stamps.as_raw_fd(),
+        ]
     }
 }
 
 /// A file that could not be copied.
 #[derive(Debug)]
-struct CopyError {
+pub(crate) struct CopyError {
     /// As in `CopyOrder::renewed`.
     path: PathBuf,
     source: io::Error,
@@ -144,7 +88,7 @@ impl CopyError {
         }
     }
 
-    fn to_start_error(&self) -> StartError {
+    pub(crate) fn to_start_error(&self) -> StartError {
         let mut path = self.path.display().to_string();
         path.truncate(path.floor_char_boundary(MESSAGE_SIZE_MAX / 2));
         StartError {
@@ -154,7 +98,7 @@ impl CopyError {
     }
 }
 
-fn copy_inputs(order: &CopyOrder, files: &CopyFiles) -> Result<(), CopyError> {
+pub(crate) fn copy_inputs(order: &CopyOrder, files: &CopyFiles) -> Result<(), CopyError> {
     let root = Path::new("");
     fchdir(&files.slot)
         .map_err(io::Error::from)

@@ -42,6 +42,7 @@ mod security;
 
 pub use cgroup::{Group, Groups, TASKS_MAX, own_memory_limit};
 pub use collect::manifest::{PackManifest, PackedFile};
+pub use copy_mode::stamp::Stamps;
 pub use link::{SlotEvent, SlotLink};
 pub use linux::process_tree::{Ancestry, is_ending, origin_of};
 pub use linux::{descriptors, directory_state, namespace};
@@ -53,11 +54,13 @@ pub use protocol::pack::{
     OuterArea, PackOrder, PackScope, SharedInputs, WorkingDirectory, WorkspaceAreas,
 };
 pub use protocol::paths::{
-    CONTAINER_GROUPS, DELETIONS, GROUPS, MACHINE, SLOT, SLOT_DIRECTORIES, STAMPS,
+    CONTAINER_GROUPS, GROUPS, MACHINE, SAVED_STAMPS, SLOT, SLOT_DIRECTORIES, STAMPS,
     WORKER_EXECUTABLE, WORKER_NAME, WORKSPACE,
 };
 pub use protocol::settings::{NamespaceFiles, SlotSettings};
-pub use protocol::start::{Connected, CopyOrder, InPlace, ShownDirectory, StartProgram};
+pub use protocol::start::{
+    Connected, CopyOrder, InPlace, RestoreOrder, ShownDirectory, StartProgram,
+};
 pub use protocol::{ENGINE_AWAY, SlotCommand, SlotReport, StartError, outcome, relocation};
 pub use rootfs::overlay;
 pub use security::seccomp_landlock::denied_calls;

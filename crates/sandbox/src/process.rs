@@ -17,6 +17,7 @@ mod freezer;
 mod grace_period;
 pub(crate) mod lease;
 mod packing;
+mod saving;
 pub(crate) mod setup;
 mod signals;
 mod spawn;
@@ -25,7 +26,7 @@ mod stdio;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ffi::CString;
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, ErrorKind, PipeReader, Read, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
@@ -45,11 +46,10 @@ pub use stdio::connected::set_terminal_size;
 use crate::cgroup::mount::ShownUsage;
 use crate::cgroup::{CpuTime, Group, GroupExit, Memory, OomScore};
 use crate::collect;
-use crate::collect::deletion_watch::DeletionWatch;
-use crate::copy_mode::Copier;
 use crate::linux::clock::now;
 use crate::linux::process_tree::{self as tree, ProcessTree};
 use crate::protocol::outcome::{RunEnd, Usage};
+use crate::protocol::pack::PackScope;
 use crate::protocol::start::StartProgram;
 use crate::protocol::{
     Malformed, RUNS_MAX, SlotCommand, SlotReport, StartError, first_frame, frame_size,
@@ -188,6 +188,21 @@ struct RunningProgram {
     grace: Option<Grace>,
     /// Set while `main` is the copier. Holds the program to start after it.
     copying: Option<(Copier, StartProgram)>,
+    /// True if the program runs in a Docker Engine, so that it is no descendant of this process.
+    is_in_engine: bool,
+    /// Where the next skipped save is reported. Set if the run has checkpoints.
+    save_notes: ErrorFile,
+    /// True if the last save was skipped.
+    has_skipped_save: bool,
+}
+
+/// A copier that was started.
+struct Copier {
+    pid: pid_t,
+    /// True once the copier's run was killed.
+    is_canceled: bool,
+    /// Delivers a `StartError` if the copier fails.
+    failure: PipeReader,
 }
 
 /// A running packer.
@@ -198,6 +213,8 @@ struct RunningPacker {
     pid: pid_t,
     /// When to kill the packer. Set once it has been asked to stop.
     kill_at: Option<Instant>,
+    /// Delivers the reason if the packer fails.
+    failure: PipeReader,
 }
 
 impl RunningProgram {
@@ -216,6 +233,9 @@ impl RunningProgram {
             end: None,
             grace: None,
             copying: None,
+            is_in_engine: false,
+            save_notes: ErrorFile::default(),
+            has_skipped_save: false,
         }
     }
 
@@ -241,8 +261,6 @@ struct SlotProcess {
     sandbox: Sandbox,
     streams: Streams,
     error_file: ErrorFile,
-    /// Set while a run has files of earlier attempts.
-    deletions: Option<DeletionWatch>,
     all_cpus: CpuSet,
     incoming: Vec<u8>,
     outgoing: Vec<u8>,
@@ -295,7 +313,6 @@ impl SlotProcess {
             sandbox,
             streams: Streams::new()?,
             error_file: ErrorFile::default(),
-            deletions: None,
             all_cpus: sched_getaffinity(None)?,
             incoming,
             outgoing: Vec::new(),
@@ -331,9 +348,6 @@ impl SlotProcess {
             let timeout = self.timeout(is_new, has_delayed, checks_memory);
             let [is_readable, is_signaled] = self.wait(true, timeout)?;
 
-            if let Some(deletions) = &mut self.deletions {
-                deletions.take_events();
-            }
             if is_signaled && self.terminations.take() {
                 self.report(&SlotReport::Signaled);
             }
@@ -371,7 +385,7 @@ impl SlotProcess {
 
     /// Freezes the run if its lease has ended, or kills it if it cannot be frozen.
     fn enforce_lease(&mut self) {
-        if self.lease.enforce(&self.strays).is_ok() {
+        if !self.lease.is_due() || self.lease.enforce(&self.not_of_run()).is_ok() {
             return;
         }
 
@@ -403,18 +417,14 @@ impl SlotProcess {
             .find_map(|(applies, timeout)| applies.then_some(timeout))
     }
 
-    /// Waits until the link is readable, a child ends, output cannot be stored, the lease ends, a
-    /// watched directory changes, or the timeout expires. Returns whether the link is readable, and
-    /// whether SIGTERM is pending.
+    /// Waits until the link is readable, a child ends, output cannot be stored, the lease ends, or
+    /// the timeout expires. Returns whether the link is readable, and whether SIGTERM is pending.
     fn wait(&self, for_link: bool, timeout: Option<Duration>) -> io::Result<[bool; 2]> {
-        let deletions = self.deletions.as_ref().and_then(DeletionWatch::descriptor);
         let mut files = [
             self.link.as_fd(),
             self.terminations.as_fd(),
             self.streams.alarm(),
             self.lease.timer(),
-            // An array avoids an allocation. Waiting for the timer twice has no effect.
-            deletions.unwrap_or(self.lease.timer()),
         ]
         .map(|file| PollFd::new(file, PollFlags::POLLIN));
 
@@ -471,9 +481,11 @@ impl SlotProcess {
             }
             SlotCommand::Terminate { run, notice } => {
                 if self.has_run(run) {
+                    // A save must not use up the grace period. The end of the run is saved anyway.
+                    self.kill_packer();
                     // If the run is frozen, its stderr file may belong to the next attempt by now.
                     self.enforce_lease();
-                    if !self.lease.freezer.is_frozen() {
+                    if !self.lease.is_enforced() {
                         self.error_file.note(&notice);
                     }
                     let grace = Grace::begin(&self.processes_of_run());
@@ -522,6 +534,7 @@ impl SlotProcess {
                     start.lease_end = Some(lease_end);
                 }
             }
+            SlotCommand::Pack(order) if order.scope == PackScope::Save => self.save(&order),
             SlotCommand::Pack(order) => self.pack(&order),
             SlotCommand::StopPack { number } => {
                 if let Some(packer) = self
@@ -551,9 +564,16 @@ impl SlotProcess {
     /// The processes of the current run and of its sessions.
     fn processes_of_run(&self) -> ProcessTree {
         let mut processes = tree::descendants(tree::own_pid());
-        let packer = self.packer.as_ref().map(|packer| packer.pid);
-        processes.retain(|pid, _| !self.strays.contains_key(pid) && packer != Some(*pid));
+        let others = self.not_of_run();
+        processes.retain(|pid, _| !others.contains_key(pid));
         processes
+    }
+
+    /// The descendants that do not belong to the current run: the strays and the packer.
+    fn not_of_run(&self) -> ProcessTree {
+        let mut others = self.strays.clone();
+        others.extend(self.packer.iter().map(|it| (it.pid, tree::own_pid())));
+        others
     }
 
     /// Returns true if this run's main process is running. A command may arrive after it has ended.
@@ -607,7 +627,8 @@ impl SlotProcess {
                         return;
                     }
                     let start = self.waiting.pop_front().expect("checked above");
-                    if start.copy.is_some() && self.copied.take() != Some(start.run) {
+                    let needs_copier = start.copy.is_some() || start.restore.is_some();
+                    if needs_copier && self.copied.take() != Some(start.run) {
                         self.start_copying(start);
                     } else {
                         self.start(&start);

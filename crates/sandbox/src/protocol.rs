@@ -270,7 +270,7 @@ mod tests {
             connected: Connected::Pipes,
             hosts: vec![("10.0.0.1".into(), "w1".into())],
             shown_memory: 1 << 30,
-            work_place: string(b"view/home/ann/p/src"),
+            has_checkpoints: true,
             denied_devices: vec![string(b"/dev/nvidia1")],
             program: string(b"/bin/echo"),
             stdin_files: Some(string(b"/w/files")),
@@ -298,7 +298,10 @@ mod tests {
             stack_limit: Some(u64::MAX),
             inputs: Some(string(b"/run/in")),
             program_directory: Some(string(b"/w/bin")),
-            previous: Some(string(b"/w/previous/7")),
+            restore: Some(start::RestoreOrder {
+                pack: string(b"/w/outbox/7.checkpoint"),
+                workspace: None,
+            }),
             host_tmp: true,
             user: Some(Credentials {
                 user: 1001,

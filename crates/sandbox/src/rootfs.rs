@@ -6,7 +6,7 @@
 //! cluster:
 //!
 //! ```text
-//! /zg          the slot's directory: work/, out/, tmp/, and the mount points in/, bin/ and prev/
+//! /zg          the slot's directory: work/, out/, tmp/, and the mount points in/ and bin/
 //! /tmp         a symlink to /zg/tmp, so that programs can rename files between it and their outputs
 //! /proc, /dev/shm, /dev/pts, /run/lock   private to the sandbox
 //! /sys/fs/cgroup   only the slot's own cgroup (`cgroup/mount.rs`)
@@ -135,7 +135,6 @@ struct SandboxMounts {
     work_inputs: Option<CString>,
     has_copies: bool,
     program: Option<CString>,
-    previous: Option<CString>,
     host_tmp: bool,
     shown: Vec<ShownDirectory>,
     denied_devices: Vec<CString>,
@@ -309,7 +308,6 @@ impl Sandbox {
             work_inputs: start.work_inputs.clone(),
             has_copies: start.copy.is_some(),
             program: start.program_directory.clone(),
-            previous: start.previous.clone(),
             host_tmp: start.host_tmp,
             shown: start.shown.clone(),
             denied_devices: start.denied_devices.clone(),
@@ -366,10 +364,6 @@ impl Sandbox {
             }
         }
 
-        if let Some(previous) = &mounts.previous {
-            self.bind(previous, "/zg/prev".into())?;
-            mount_remount("/zg/prev", READ_ONLY, c"")?;
-        }
         if let Some(program) = &mounts.program {
             self.bind(program, "/zg/bin".into())?;
         }

@@ -439,6 +439,12 @@ impl Core {
         if let Err(refused) = self.state.check_reused(job, results) {
             return Ok(Some(refused));
         }
+        if job.partial_outputs.lacks_references(results) {
+            return refuse(
+                ErrorCode::ReceiptInvalid,
+                "this checkpoint refers to an earlier one that is no longer kept",
+            );
+        }
 
         let ResultBatch {
             attempt,

@@ -193,17 +193,19 @@ fn no_option_makes_root_open_a_path_of_the_user() {
             .uid(NOBODY)
             .gid(NOBODY));
         let stdout = format!("{logs}/z");
-        let again =
-            format!("[ $ZG_ATTEMPT = 2 ] && exec cat $ZG_PREVIOUS_DIR/z* <&-; {trick}\nexit 1");
+        let again = format!("[ $ZG_ATTEMPT = 2 ] && exec cat z* <&-; {trick}\nexit 1");
         let options: [(&[&str], String); 5] = [
             (&["--cwd", &cwd, "--output", "[az]*"], trick.clone()),
             (&["--stdout", &stdout], "echo appended".into()),
             (&["--output", "[az]*"], trick.clone()),
             (
-                &["--save-every", "1s"],
+                &["--checkpoint=1s"],
                 format!("cd $ZG_OUTPUT_DIR; {trick}\nsleep 1.2"),
             ),
-            (&["--retries", "1", "--retry-wait", "1ms"], again),
+            (
+                &["--retries", "1", "--retry-wait", "1ms", "--checkpoint"],
+                again,
+            ),
         ];
         for (option, script) in options {
             let common = ["--quiet", "submit", "--time-limit", "10s"];

@@ -302,10 +302,10 @@ pub struct JobOutputs {
     /// Patterns of output files. Each must match at least one file in the working directory.
     #[bilrost(tag(1), encoding(plainbytes))]
     pub patterns: Vec<Vec<u8>>,
-    /// Interval at which the output directory of running programs is saved, in milliseconds; `None`
-    /// means never.
+    /// Interval at which the files of running programs are saved, in milliseconds. If it is set, an
+    /// attempt starts in the last checkpoint of its chunk; otherwise it starts clean.
     #[bilrost(2)]
-    pub save_every_ms: Option<u64>,
+    pub checkpoint_ms: Option<u64>,
     #[bilrost(3)]
     pub keep: Keep,
     #[bilrost(4)]
@@ -314,6 +314,11 @@ pub struct JobOutputs {
     /// the logs, so that a full storage node can drop them afterwards.
     #[bilrost(5)]
     pub destination: Option<String>,
+    /// The jobs that this one resubmits, newest first. A chunk without a checkpoint of its own
+    /// starts in the checkpoint of their chunk with the same number. They are also in
+    /// `JobInputs::uses`.
+    #[bilrost(6)]
+    pub continues: Vec<JobId>,
 }
 
 /// The parts of the worker's machine that a job uses beyond its sandbox. Paths may contain

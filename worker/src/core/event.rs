@@ -386,6 +386,8 @@ pub enum Event<'a> {
         file: Option<&'a StoredFile>,
         /// The `ContentsFile` of the only parcel, if it has one.
         contents: Option<&'a StoredFile>,
+        /// If the only parcel is a save: the files of earlier checkpoints that it refers to.
+        references: &'a [FileId],
         parcels: &'a [Parcel],
     },
     /// Whether the disk is almost full. No chunk starts until it has space again.
@@ -460,6 +462,8 @@ pub enum Take {
     /// Partial outputs: like `Everything`, but for a failed or canceled run, so declared outputs
     /// may be missing.
     PartialOutputs,
+    /// Like `PartialOutputs`, in a form that the next attempt can start in.
+    Checkpoint,
     /// Standard output and error.
     Streams,
     /// The beginnings of standard output and error, because the disk is almost full.
@@ -582,8 +586,13 @@ pub enum Action {
         slot: SlotIndex,
         run: u64,
         save: u64,
-        /// Include the output directory.
-        has_files: bool,
+        /// Include the run's files.
+        is_checkpoint: bool,
+    },
+    /// The masters have not kept the last save of the slot's run, so the next one must not refer to
+    /// it.
+    ForgetSave {
+        slot: SlotIndex,
     },
     /// Send a signal that the job's owner has asked for.
     Signal {

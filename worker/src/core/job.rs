@@ -64,7 +64,7 @@ pub(super) struct WorkerJob {
     pub(super) keep: Keep,
     pub(super) client_stdin: ClientStdin,
     /// Interval at which output directories are saved.
-    pub(super) save_every: Option<Duration>,
+    pub(super) checkpoint_interval: Option<Duration>,
     /// Time when a chunk was last released, or when the job was added.
     idle_since: Instant,
 }
@@ -206,7 +206,7 @@ impl Worker {
             runs_once: spec.retry.crash_limit == 0,
             keep: spec.outputs.keep,
             client_stdin: spec.inputs.client_stdin,
-            save_every: spec.outputs.save_every_ms.map(Duration::from_millis),
+            checkpoint_interval: spec.outputs.checkpoint_ms.map(Duration::from_millis),
             idle_since: now,
         };
 

@@ -551,6 +551,8 @@ impl Worker {
             Take::Streams
         } else if result.cause == Cause::None && held.stop != StopReason::GangStopped {
             Take::Everything
+        } else if job.checkpoint_interval.is_some() && held.disturbance.is_none() {
+            Take::Checkpoint
         } else {
             Take::of_failed(job.keep)
         };

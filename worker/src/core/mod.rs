@@ -264,10 +264,11 @@ impl Worker {
             Event::Uploaded {
                 file,
                 contents,
+                references,
                 parcels,
             } => {
                 self.results.on_uploaded(file, contents, parcels, now);
-                self.on_saves_stored(file, parcels, now, actions);
+                self.on_saves_stored(file, references, parcels, now, actions);
             }
             Event::Ask { request, query } => self.on_ask(request, query, actions),
             Event::Stop => self.on_stop(now, actions),

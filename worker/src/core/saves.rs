@@ -1,9 +1,12 @@
 //! Saves: uploads of the partial outputs of running programs. They survive the loss of the worker.
 //!
-//! Standard output and error of a running program are saved every 30 s, and its output directory at
-//! the interval that the job sets. After a restart, a worker also saves the files that its previous
-//! process left in the slots. The masters keep the latest save of each attempt until the attempt's
-//! result arrives.
+//! Standard output and error of a running program are saved every 30 s. With `--checkpoint`, they
+//! are saved together with its files, at the interval that the job sets. After a restart, a worker
+//! also saves the files that its previous process left in the slots, but not as a checkpoint: the
+//! machine may have crashed before they reached its disk. The masters keep the latest save of each
+//! attempt until the attempt's result arrives.
+//!
+//! A disturbed run has seen errors that are not its own, so its files never become a checkpoint.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +14,7 @@ use wire::record::StoredFile;
 use wire::result::{Bundle, ChunkResult};
 use wire::run::{Run, encode_results};
 use wire::{
-    Cause, Duration, Executor, FixedPart, Instant, JobId, Keep, SandboxLevel, StatusState,
+    Cause, Duration, Executor, FileId, FixedPart, Instant, JobId, Keep, SandboxLevel, StatusState,
     WallTime, WorkerStatus,
 };
 
@@ -76,10 +79,18 @@ impl Saves {
 impl Worker {
     /// Schedules the first save of a run that has just started.
     pub(super) fn expect_save(&mut self, slot: SlotIndex, job: JobId, now: Instant) {
+        self.schedule_save(slot, job, Duration::ZERO, now);
+    }
+
+    /// Schedules a save after the job's interval, or after `pause` if that is longer.
+    fn schedule_save(&mut self, slot: SlotIndex, job: JobId, pause: Duration, now: Instant) {
         let job = self.jobs.at(job).expect("a job with chunks is known");
         if job.keep != Keep::None && job.seed_peer.is_none() && !self.settings.masters.is_empty() {
-            let interval = job.save_every.unwrap_or(self.settings.save_interval);
-            self.timers.set(Timer::Save(slot), now + interval);
+            let interval = job
+                .checkpoint_interval
+                .unwrap_or(self.settings.save_interval);
+            self.timers
+                .set(Timer::Save(slot), now + interval.max(pause));
         }
     }
 
@@ -106,17 +117,14 @@ impl Worker {
             started_at,
             found_at: at,
         };
-        let has_files = self
-            .jobs
-            .at(job)
-            .is_some_and(|job| job.save_every.is_some() && job.keep == Keep::All);
+        let interval = self.jobs.at(job).and_then(|job| job.checkpoint_interval);
 
         self.last_run += 1;
         actions.push(Action::Save {
             slot,
             run: run.run,
             save: self.last_run,
-            has_files,
+            is_checkpoint: interval.is_some(),
         });
         let running = Some((slot, run.run));
         self.saves.saves.insert(
@@ -134,6 +142,7 @@ impl Worker {
     pub(super) fn on_saves_stored(
         &mut self,
         file: Option<&StoredFile>,
+        references: &[FileId],
         parcels: &[Parcel],
         now: Instant,
         actions: &mut Vec<Action>,
@@ -147,6 +156,12 @@ impl Worker {
                 self.end_save(parcel.run, now, actions);
                 continue;
             };
+
+            let run = save.running.and_then(|(slot, _)| self.slots.at(slot));
+            if bundle.is_checkpoint && run.is_some_and(|run| run.disturbance.is_some()) {
+                self.end_save(parcel.run, now, actions);
+                continue;
+            }
 
             let LeftRun {
                 job,
@@ -183,12 +198,14 @@ impl Worker {
                 first: chunk,
                 ..own
             };
+            let mut files = vec![file.clone()];
+            files.extend(references.iter().copied().map(StoredFile::reference));
             let status = WorkerStatus {
                 num_runs: 1,
-                num_files: 1,
+                num_files: files.len() as u32,
                 ..of_chunk
             };
-            let body = encode_results(std::slice::from_ref(file), &[Run::new(chunk, [result])]);
+            let body = encode_results(&files, &[Run::new(chunk, [result])]);
             save.report = Some(Report {
                 batch,
                 frame: status.frame(self.settings.node, &body),
@@ -236,20 +253,20 @@ impl Worker {
             return;
         };
 
-        match self
-            .saves
-            .saves
-            .get_mut(&number)
-            .filter(|save| is_stale && save.running.is_none())
-        {
-            Some(save) => {
+        let save = self.saves.saves.get_mut(&number).expect("found above");
+        match save.running {
+            _ if !is_stale => self.end_save(number, now, actions),
+            Some((slot, _)) => {
+                actions.push(Action::ForgetSave { slot });
+                self.end_save(number, now, actions);
+            }
+            None => {
                 save.report = None;
                 actions.push(Action::Upload {
                     job: save.left.job,
                     run: number,
                 });
             }
-            None => self.end_save(number, now, actions),
         }
     }
 
@@ -264,7 +281,7 @@ impl Worker {
                 .is_some_and(|held| held.run == run && held.result.is_none())
         {
             let pause: Duration = now.since(save.begun_at) * PAUSE_FACTOR;
-            self.expect_save(slot, save.left.job, now + pause);
+            self.schedule_save(slot, save.left.job, pause, now);
         }
     }
 

@@ -14,7 +14,7 @@
 //! jobs/<uuid>/files/          its inputs, if they are not mounted; laid out as in the mount (`mount/inodes.rs`)
 //! images/<file>/rootfs        an unpacked container image, shared by all jobs that use it
 //! points/                     empty mount points for containers
-//! slot/<n>/zg/                the current run's /zg: work/, out/, tmp/, the mount points in/, bin/ and prev/, and
+//! slot/<n>/zg/                the current run's /zg: work/, out/, tmp/, the mount points in/ and bin/, and
 //!                             the error file; reused by the next run
 //! slot/<n>/overlay/           used by the kernel while inputs are shown there
 //! slot/<n>/container/         changes that a containerized run makes to its image, and the runtime's settings
@@ -22,11 +22,11 @@
 //! slot/<n>/passwd, group      the user database that the run sees
 //! slot/<n>/run                the run in the slot; see `run/record.rs`
 //! slot/<n>/stamps             shows which copies of inputs in zg/ are unchanged
-//! slot/<n>/deletions          the files of earlier attempts that the run has deleted
+//! slot/<n>/saved              shows which files are unchanged since the last checkpoint
 //! view/<n>/                   the overlay of a run in slot <n> that has no sandbox
 //! mount/                      the mount of a worker that is not root
 //! outbox/<run>.*              outputs that are not confirmed yet: the pack with the files, and long streams
-//! previous/<run>/             files left by earlier attempts of the run's chunk
+//! checkpoints/<run>           the checkpoint that the run starts in, as a pack
 //! left/                       the directory `slot` of the worker's earlier process, until its outputs are collected
 //! trash/<n>                   files to be deleted
 //! ```
@@ -59,7 +59,15 @@ use crate::core::DiskResource;
 
 /// The subdirectories that are emptied at each start.
 const CLEARED: [&str; 9] = [
-    "slot", "view", "mount", "jobs", "images", "outbox", "previous", "trash", "points",
+    "slot",
+    "view",
+    "mount",
+    "jobs",
+    "images",
+    "outbox",
+    "checkpoints",
+    "trash",
+    "points",
 ];
 
 /// The paths below a worker's data directory.
@@ -209,8 +217,8 @@ impl Directory {
     }
 
     /// Directory with the files left by earlier attempts of a run's chunk.
-    pub(crate) fn previous(&self, run: u64) -> PathBuf {
-        self.root.join("previous").join(run.to_string())
+    pub(crate) fn checkpoint(&self, run: u64) -> PathBuf {
+        self.root.join("checkpoints").join(run.to_string())
     }
 
     pub(crate) fn trash(&self) -> PathBuf {

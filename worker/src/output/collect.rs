@@ -56,6 +56,11 @@ pub(crate) fn scope_of(
         Take::Nothing | Take::Heads => return None,
         Take::Streams => PackScope::ErrorFile,
         Take::PartialOutputs => PackScope::PartialOutputs,
+        // Deleting all files of the last checkpoint is a change too.
+        Take::Checkpoint if current.run.is_resumed || current.last_save.is_some() => {
+            return Some(PackScope::Checkpoint);
+        }
+        Take::Checkpoint => PackScope::Checkpoint,
         Take::Everything => PackScope::Results,
     };
 
@@ -77,7 +82,7 @@ pub(crate) fn scope_of(
 }
 
 /// True unless this directory in `/zg` is empty or missing.
-pub(crate) fn has_something(slot: &Path, name: &str) -> bool {
+fn has_something(slot: &Path, name: &str) -> bool {
     !matches!(
         directory_state(&slot.join("zg").join(name)),
         Ok(DirState::Empty | DirState::Absent)
@@ -136,7 +141,6 @@ pub(crate) fn collect_streams(
     }
 
     let reasons = [&current.not_started, &current.overfull, &current.note];
-    outputs.notes.extend(current.run.previous_note.clone());
     outputs
         .notes
         .extend(reasons.into_iter().find_map(Option::clone));

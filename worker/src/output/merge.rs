@@ -1,7 +1,7 @@
 //! Adds the outputs of the other members of a gang to those of member 0.
 //!
 //! Their streams follow its own, and their files are appended to its pack. If those of one member
-//! are missing, no files are kept: the next attempt would take them for a whole checkpoint.
+//! are missing, no files are kept: the others could be taken for all.
 
 use std::fs::{self, File};
 use std::io::{self, Seek, SeekFrom, Write};
@@ -121,11 +121,7 @@ impl Merger {
     }
 
     fn add_files(&self, outputs: &mut RunOutputs, bundles: &[Bundle]) -> Result<(), MergeError> {
-        let own = outputs
-            .pack
-            .as_ref()
-            .map(|it| it.manifest(self.limits.size_max));
-        let mut manifest = own.transpose()?.unwrap_or_default();
+        let mut manifest = outputs.manifest(self.limits.size_max)?;
         let others = outputs_of_each(bundles, OutputScope::All, &self.reader());
 
         let path = self.directory.outbox(outputs.run.id, "pack");

@@ -1,8 +1,8 @@
 //! Assigns names to the files of several members in one result.
 //!
 //! If different files have the same name, the file of the lowest rank keeps it. The others are
-//! moved below the directories of their ranks. So are all files of an unsuccessful attempt, because
-//! the next attempt has to know which member wrote them.
+//! moved below the directories of their ranks. So are all files of an unsuccessful attempt, to
+//! show which member wrote them.
 
 use std::collections::BTreeMap;
 

@@ -16,6 +16,7 @@ use sandbox::{PackManifest, PackedFile};
 use wire::result::{Bundle, ContentsFile, OutputEntry, OutputIndex};
 use wire::{FileId, Hash};
 
+use crate::run::last_save::LastSave;
 use crate::stage::chunk_run::ChunkRun;
 use crate::stage::reuse::reads::WorkspaceTrace;
 
@@ -79,7 +80,7 @@ pub(crate) enum Pack {
 }
 
 impl Pack {
-    pub(super) fn manifest(&self, size_max: u64) -> io::Result<PackManifest> {
+    fn manifest(&self, size_max: u64) -> io::Result<PackManifest> {
         match self {
             Self::Bytes(bytes) => PackManifest::read(io::Cursor::new(bytes), size_max),
             Self::File(path) => PackManifest::read(File::open(path)?, size_max),
@@ -115,6 +116,8 @@ pub(crate) struct RunOutputs {
     pub(crate) failure: Option<String>,
     /// True if the program is still running. Its streams are then read from its slot.
     pub(crate) is_live: bool,
+    /// For the checkpoint of a running program, the one before it.
+    pub(crate) last_save: Arc<LastSave>,
     /// True if the run's program has succeeded.
     pub(crate) is_result: bool,
     /// The workspace paths that a cached run has accessed, if its workspace was mounted.
@@ -149,6 +152,7 @@ impl RunOutputs {
             pack: None,
             failure: None,
             is_live: false,
+            last_save: Arc::default(),
             is_result: false,
             trace: None,
         }
@@ -171,9 +175,11 @@ impl RunOutputs {
     pub(crate) fn contents(&self, output_size_max: u64) -> Option<Vec<SourcePart>> {
         let run = &self.run;
         let is_written = self.is_result && run.job.spec.outputs.destination.is_some();
-        let pack = self.pack.as_ref().filter(|_| is_written)?;
+        if !is_written {
+            return None;
+        }
 
-        let files = pack.manifest(output_size_max).ok()?.files;
+        let files = self.manifest(output_size_max).ok()?.files;
         let length: u64 = files.iter().map(|file| file.entry.stored_length()).sum();
         if length < CONTENTS_SIZE_MIN {
             return None;
@@ -189,7 +195,16 @@ impl RunOutputs {
 
     fn bytes_of(&self, files: &[PackedFile]) -> Vec<SourcePart> {
         let part = |file: &PackedFile| self.packed(file.offset, file.entry.stored_length());
-        files.iter().filter_map(part).collect()
+        let copied = files.iter().filter(|file| file.entry.earlier.is_none());
+        copied.filter_map(part).collect()
+    }
+
+    /// Reads the list of the files. It is empty if there is no pack.
+    pub(super) fn manifest(&self, size_max: u64) -> io::Result<PackManifest> {
+        let manifest = self.pack.as_ref().map(|pack| pack.manifest(size_max));
+        let mut manifest = manifest.transpose()?.unwrap_or_default();
+        self.last_save.fill_in(&mut manifest)?;
+        Ok(manifest)
     }
 
     /// Bytes held in memory.
@@ -228,14 +243,7 @@ impl RunOutputs {
         contents: Option<Arc<ContentsFile>>,
     ) -> PackedOutputs {
         let size_max = output_size_max;
-        let read = || {
-            let manifest = self
-                .pack
-                .as_ref()
-                .map(|pack| pack.manifest(size_max))
-                .transpose()?;
-            io::Result::Ok((manifest.unwrap_or_default(), self.stdout.hash()?))
-        };
+        let read = || io::Result::Ok((self.manifest(size_max)?, self.stdout.hash()?));
         match exhaustion::retry(read) {
             Ok((mut manifest, stdout)) => {
                 for file in &mut manifest.files {
@@ -284,6 +292,8 @@ impl RunOutputs {
             notes,
             notes_omitted,
             is_incomplete,
+            is_checkpoint,
+            stamps: _,
         } = manifest;
         let mut notes: Vec<String> = self
             .notes
@@ -315,11 +325,14 @@ impl RunOutputs {
         let mut outputs_length = 0;
         if files.iter().all(|file| file.entry.contents.is_none()) {
             parts.extend(self.bytes_of(&files));
-            outputs_length = files.iter().map(|file| file.entry.stored_length()).sum();
+            let copied = files.iter().filter(|file| file.entry.earlier.is_none());
+            outputs_length = copied.map(|file| file.entry.stored_length()).sum();
         }
 
         let outputs: Vec<OutputEntry> = files.into_iter().map(|file| file.entry).collect();
-        let is_needed = stdout.is_some() && (stdout_length > 0 || !outputs.is_empty());
+        let is_checkpoint = is_checkpoint && self.run.job.spec.outputs.checkpoint_ms.is_some();
+        let is_needed =
+            stdout.is_some() && (stdout_length > 0 || !outputs.is_empty() || is_checkpoint);
         let index = OutputIndex { outputs, stdout };
         let is_compared = is_needed && self.run.job.additions.redundant_run.is_some();
         let digest = if is_compared {
@@ -342,6 +355,7 @@ impl RunOutputs {
             stderr_length,
             outputs_length,
             digest,
+            is_checkpoint,
         };
         parts.insert(0, SourcePart::Bytes(index));
         PackedOutputs {

@@ -12,6 +12,7 @@
 //! storage node. On a shared disk, the waiting outputs may occupy the space that storage needs.
 
 use std::collections::BTreeMap;
+use std::error::Error;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -29,6 +30,7 @@ use wire::{Duration, ErrorCode, FileClass, FileId, Hash, Instant, JobId};
 use super::outbox::{PackedOutputs, RunOutputs};
 use crate::core::Parcel;
 use crate::host::storage::{Connections, StorageList};
+use crate::run::last_save::LastSave;
 use crate::stage::cache::Cache;
 
 /// Maximum number of runs that are queued for the uploader. The shell keeps the rest.
@@ -66,12 +68,30 @@ const CONTENTS_TRIES_MAX: u32 = 150;
 struct WorkerStopping;
 
 /// Outputs that were uploaded.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Uploaded {
     pub(crate) file: Option<StoredFile>,
     /// See `Event::Uploaded`.
     pub(crate) contents: Option<StoredFile>,
+    /// See `Event::Uploaded`.
+    pub(crate) references: Vec<FileId>,
+    /// Set if the only parcel is the checkpoint of a running program.
+    pub(crate) checkpoint: Option<Arc<LastSave>>,
     pub(crate) parcels: Vec<Parcel>,
+}
+
+impl Uploaded {
+    /// Reports that nothing of a run was stored.
+    fn nothing(run: u64, is_refused: bool) -> Self {
+        Self {
+            parcels: vec![Parcel {
+                run,
+                bundle: None,
+                is_refused,
+            }],
+            ..Self::default()
+        }
+    }
 }
 
 /// Consecutive uploads for one job.
@@ -284,22 +304,25 @@ impl Uploader {
     /// includes them.
     fn save(&mut self, outputs: &RunOutputs) -> Result<(), WorkerStopping> {
         let run = outputs.run.id;
-        let mut file = ResultFile::default();
-        self.add(&mut file, outputs, None);
-        let uploaded = self.upload_file(file);
-        let uploaded = uploaded.unwrap_or_else(|error| {
+        let uploaded = self.upload_save(outputs).unwrap_or_else(|error| {
             tracing::warn!(run, %error, "cannot save the outputs of a running program");
-            Uploaded {
-                file: None,
-                contents: None,
-                parcels: vec![Parcel {
-                    run,
-                    bundle: None,
-                    is_refused: false,
-                }],
-            }
+            Uploaded::nothing(run, false)
         });
         self.done.send(uploaded).map_err(|_| WorkerStopping)
+    }
+
+    fn upload_save(&mut self, outputs: &RunOutputs) -> Result<Uploaded, Box<dyn Error>> {
+        let manifest = outputs.manifest(self.output_size_max)?;
+        let mut file = ResultFile::default();
+        self.add(&mut file, outputs, None);
+        let mut uploaded = self.upload_file(file)?;
+
+        if let Some(bundle) = uploaded.parcels[0].bundle.filter(|it| it.is_checkpoint) {
+            let (checkpoint, references) = outputs.last_save.next(manifest, &bundle);
+            uploaded.checkpoint = Some(Arc::new(checkpoint));
+            uploaded.references = references;
+        }
+        Ok(uploaded)
     }
 
     fn finish(
@@ -389,15 +412,7 @@ impl Uploader {
         file.add(run, rest, None);
         self.upload_file(file).unwrap_or_else(|error| {
             tracing::error!(run, %error, "cannot upload standard output and error either");
-            Uploaded {
-                file: None,
-                contents: None,
-                parcels: vec![Parcel {
-                    run,
-                    bundle: None,
-                    is_refused: true,
-                }],
-            }
+            Uploaded::nothing(run, true)
         })
     }
 
@@ -411,9 +426,8 @@ impl Uploader {
         } = file;
         if length == 0 {
             return Ok(Uploaded {
-                file: None,
-                contents: None,
                 parcels,
+                ..Uploaded::default()
             });
         }
 
@@ -432,8 +446,8 @@ impl Uploader {
         }
         Ok(Uploaded {
             file: Some(stored),
-            contents: None,
             parcels,
+            ..Uploaded::default()
         })
     }
 

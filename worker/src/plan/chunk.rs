@@ -81,6 +81,12 @@ impl Chunk {
         }
     }
 
+    /// True if an earlier attempt, or the job that was resubmitted, may have left a checkpoint.
+    pub(crate) fn may_resume(&self) -> bool {
+        let outputs = &self.job.spec.outputs;
+        outputs.checkpoint_ms.is_some() && (self.attempt > 1 || !outputs.continues.is_empty())
+    }
+
     /// Number of the chunk in the job's array.
     pub(crate) fn chunk_number(&self) -> u64 {
         self.job.spec.array.number(self.chunk)

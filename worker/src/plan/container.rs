@@ -112,9 +112,6 @@ impl ContainerPlan {
         if let Some(directory) = &mounts.program_directory {
             self.mount_read_only(directory.clone(), "/zg/bin");
         }
-        if let Some(previous) = &mounts.previous {
-            self.mount_read_only(previous.clone(), "/zg/prev");
-        }
     }
 
     /// Mounts the volumes of a reserved container.

@@ -160,14 +160,13 @@ fn set_defaults(planner: &Planner<'_>, limits: &Limits, variables: &mut Environm
 }
 
 /// The environment variables that describe a run and its directories.
-fn run_variables(planner: &Planner<'_>, limits: &Limits) -> [(&'static str, Vec<u8>); 13] {
+fn run_variables(planner: &Planner<'_>, limits: &Limits) -> [(&'static str, Vec<u8>); 12] {
     let Planner {
         chunk, spec, zg, ..
     } = planner;
     let submitted = planner.inputs();
     let submitted = submitted.map(|it| it.join(shown_project_place(chunk)));
     let inputs = in_subdirectory(&spec.project, &planner.seen_as("in", submitted));
-    let previous = planner.seen_as("prev", planner.previous());
 
     [
         ("ZG_JOB_ID", chunk.job.shown_id().to_string().into()),
@@ -175,7 +174,6 @@ fn run_variables(planner: &Planner<'_>, limits: &Limits) -> [(&'static str, Vec<
         ("ZG_ATTEMPT", chunk.attempt.to_string().into()),
         ("ZG_INPUT_DIR", path_bytes(&inputs)),
         ("ZG_OUTPUT_DIR", path_bytes(&zg.join("out"))),
-        ("ZG_PREVIOUS_DIR", path_bytes(&previous)),
         ("ZG_SCRATCH_DIR", path_bytes(&planner.scratch)),
         ("ZG_ERROR_FILE", path_bytes(&zg.join("error"))),
         ("ZG_CPUS", thousandths_text(limits.cpus_milli.into()).into()),

@@ -112,9 +112,11 @@ impl JobPlan {
             _ if !shows_inputs => WorkLayer::Overlay,
             // Only copies can be adapted to another path.
             _ if moves_files(spec) || !host.has_overlay => WorkLayer::Copies,
-            Isolation::Sandbox(_) | Isolation::Crun => WorkLayer::Overlay,
-            Isolation::None | Isolation::Docker if host.is_root => WorkLayer::MachineOverlay,
-            Isolation::None | Isolation::Docker => WorkLayer::Copies,
+            Isolation::Sandbox(_) => WorkLayer::Overlay,
+            // Checkpoints are saved and restored outside the container's namespace.
+            Isolation::Crun if spec.outputs.checkpoint_ms.is_none() => WorkLayer::Overlay,
+            _ if host.is_root => WorkLayer::MachineOverlay,
+            Isolation::None | Isolation::Crun | Isolation::Docker => WorkLayer::Copies,
         };
 
         let can_mount = host.has_mount && layer != WorkLayer::Copies && is_confined;

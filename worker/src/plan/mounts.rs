@@ -32,12 +32,10 @@ pub(crate) struct Mounts {
     pub(crate) machine_overlay: Option<PathBuf>,
     /// The directory below `inputs` that the program sees as `/zg/in`.
     pub(crate) project_place: PathBuf,
-    /// The directory below `/zg` that receives the new files of the working directory.
-    pub(crate) work_place: PathBuf,
     /// The directory that the program sees as `/zg/bin`.
     pub(crate) program_directory: Option<PathBuf>,
-    /// The directory that the program sees as `/zg/prev`.
-    pub(crate) previous: Option<PathBuf>,
+    /// The pack with the checkpoint that the program starts in.
+    pub(crate) checkpoint: Option<PathBuf>,
     /// Further directories to mount in the sandbox, in this order.
     pub(crate) shown: Vec<ShownDirectory>,
     /// True if the program sees the machine's `/tmp`.
@@ -63,9 +61,8 @@ impl Mounts {
             copy: job_plan.copies_inputs().then(|| copy_order(planner)),
             machine_overlay: job_plan.machine_overlay(planner.slot.path),
             project_place: job_plan.project_place.clone(),
-            work_place: job_plan.work_place.clone(),
             program_directory: planner.program_directory(),
-            previous: planner.previous(),
+            checkpoint: planner.checkpoint(),
             shown,
             host_tmp: planner.spec.host.host_tmp,
             hosts: host_entries(planner),

@@ -48,6 +48,8 @@ pub(crate) struct Outputs {
     pub(crate) may_pack_in_slot: bool,
     /// True if the files that match a pattern may be on another member of a gang.
     pub(crate) is_partial: bool,
+    /// True if the job has `--checkpoint`.
+    pub(crate) has_checkpoints: bool,
 }
 
 impl Outputs {
@@ -78,6 +80,7 @@ impl Outputs {
             relocation: mounts.copy.as_ref().and_then(|it| it.relocation.clone()),
             may_pack_in_slot,
             is_partial: chunk.roster.is_some(),
+            has_checkpoints: planner.spec.outputs.checkpoint_ms.is_some(),
         })
     }
 }

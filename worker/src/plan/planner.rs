@@ -90,10 +90,10 @@ impl<'a> Planner<'a> {
         has_file.then(|| self.host.directory.program(job.id))
     }
 
-    /// The directory of the machine with the files of earlier attempts.
-    pub(super) fn previous(&self) -> Option<PathBuf> {
-        let previous = || self.host.directory.previous(self.chunk.id);
-        self.staged.has_previous.then(previous)
+    /// The pack with the checkpoint that the run starts in.
+    pub(super) fn checkpoint(&self) -> Option<PathBuf> {
+        let pack = || self.host.directory.checkpoint(self.chunk.id);
+        self.staged.is_resumed.then(pack)
     }
 
     /// Where the program finds a directory of the machine that a sandbox or a container mounts as

@@ -27,8 +27,8 @@ pub(crate) struct StagedInputs<'a> {
     pub(crate) machine: Option<&'a MachineLayout>,
     /// The real paths of the worker that a cached run may read without being traced.
     pub(crate) named_inputs: &'a [PathBuf],
-    /// True if `Directory::previous` has files of earlier attempts.
-    pub(crate) has_previous: bool,
+    /// True if the run starts in a checkpoint, which is at `Directory::checkpoint`.
+    pub(crate) is_resumed: bool,
     pub(crate) image: Option<&'a UnpackedImage>,
     /// The directories of a reserved container's volumes, in the order of `Service::volumes`.
     pub(crate) volumes: Vec<PathBuf>,

@@ -46,7 +46,7 @@ struct Case {
     image: Option<UnpackedImage>,
     machine: Option<MachineLayout>,
     named_inputs: Vec<PathBuf>,
-    has_previous: bool,
+    is_resumed: bool,
 }
 
 fn a_job() -> Case {
@@ -82,7 +82,7 @@ fn a_job() -> Case {
         image: None,
         machine: None,
         named_inputs: Vec::new(),
-        has_previous: false,
+        is_resumed: false,
     }
 }
 
@@ -253,7 +253,7 @@ impl Case {
         let staged = StagedInputs {
             machine: self.machine.as_ref(),
             named_inputs: &self.named_inputs,
-            has_previous: self.has_previous,
+            is_resumed: self.is_resumed,
             image: self.image.as_ref(),
             ..StagedInputs::default()
         };
@@ -380,9 +380,8 @@ impl Lines {
         self.show("mounts.is_copy", mounts.copy.is_some());
         self.show("mounts.machine_overlay", &mounts.machine_overlay);
         self.show("mounts.project_place", &mounts.project_place);
-        self.show("mounts.work_place", &mounts.work_place);
         self.show("mounts.program_directory", &mounts.program_directory);
-        self.show("mounts.previous", &mounts.previous);
+        self.show("mounts.checkpoint", &mounts.checkpoint);
         self.show("mounts.hosts", &mounts.hosts);
         self.show("mounts.home", home);
         for shown in &mounts.shown {
@@ -488,7 +487,7 @@ fn an_input_file_at_each_level_of_isolation() {
             .with_input("data")
             .with(|it| it.inputs.stdin = Some(0));
         job.job.program = b"#!/bin/sh".to_vec();
-        job.has_previous = true;
+        job.is_resumed = true;
         job
     };
 

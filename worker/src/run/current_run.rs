@@ -5,6 +5,7 @@ use std::sync::Arc;
 use image::{Engine, Port};
 use wire::record::RunTotals;
 
+use super::last_save::LastSave;
 use crate::core::Take;
 use crate::host::container_runtime::ContainerRuntime;
 use crate::host::directory::Directory;
@@ -54,6 +55,8 @@ pub(crate) struct CurrentRun {
     pub(crate) saved: (u64, u64),
     /// The number of the save that is being uploaded, and the stream lengths that it covers.
     pub(crate) saving: Option<(u64, (u64, u64))>,
+    /// The run's last stored checkpoint.
+    pub(crate) last_save: Option<Arc<LastSave>>,
     /// True once the run is written to the slot's `RunRecord`.
     pub(crate) is_recorded: bool,
 }
@@ -80,6 +83,7 @@ impl CurrentRun {
             lease_end: None,
             saved: (0, 0),
             saving: None,
+            last_save: None,
             is_recorded: false,
         }
     }

@@ -22,6 +22,7 @@ pub(crate) fn prepare_run(
 ) -> Result<(StartProgram, Outputs), ProgramError> {
     let mut start = slot_process::start(plan.command, plan.environment, plan.user)?;
     slot_process::set_streams(&mut start, plan.streams, slot)?;
+    slot_process::set_checkpoints(&mut start, &plan.mounts, &plan.outputs)?;
     slot_process::set_mounts(&mut start, plan.mounts)?;
     slot_process::set_limits(&mut start, plan.limits)?;
 

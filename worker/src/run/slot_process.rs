@@ -3,13 +3,14 @@
 use std::ffi::CString;
 use std::path::{Path, PathBuf};
 
-use sandbox::{Credentials, NulByte, StartProgram, c_path, c_string};
+use sandbox::{Credentials, NulByte, RestoreOrder, StartProgram, c_path, c_string};
 use wire::OutputStream;
 
 use crate::host::directory::stream_of;
 use crate::plan::command::Command;
 use crate::plan::limits::Limits;
 use crate::plan::mounts::Mounts;
+use crate::plan::outputs::Outputs;
 use crate::plan::streams::Streams;
 
 /// The message that starts a command, with neither files nor limits.
@@ -57,14 +58,27 @@ pub(super) fn set_mounts(start: &mut StartProgram, mounts: Mounts) -> Result<(),
     start.copy = mounts.copy;
     start.machine_overlay = optional(mounts.machine_overlay)?;
     start.work_inputs = Some(c_path(&mounts.project_place)?);
-    start.work_place = c_path(&mounts.work_place)?;
 
     start.program_directory = optional(mounts.program_directory)?;
-    start.previous = optional(mounts.previous)?;
     start.shown = mounts.shown;
     start.host_tmp = mounts.host_tmp;
     start.hosts = mounts.hosts;
     start.home = mounts.home.map(c_string).transpose()?;
+    Ok(())
+}
+
+pub(super) fn set_checkpoints(
+    start: &mut StartProgram,
+    mounts: &Mounts,
+    outputs: &Outputs,
+) -> Result<(), NulByte> {
+    start.has_checkpoints = outputs.has_checkpoints;
+    if let Some(pack) = &mounts.checkpoint {
+        start.restore = Some(RestoreOrder {
+            pack: c_path(pack)?,
+            workspace: outputs.workspace.clone(),
+        });
+    }
     Ok(())
 }
 

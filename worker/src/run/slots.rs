@@ -20,6 +20,7 @@ use wire::record::RunLoad;
 use wire::{Instant, JobId, SandboxLevel, WallTime};
 
 use super::current_run::CurrentRun;
+use super::last_save::LastSave;
 use super::slot::Slot;
 use crate::core::SlotIndex;
 use crate::host::directory::{Directory, HELD_ENTRIES_MAX, Held};
@@ -267,7 +268,7 @@ impl SlotPool {
     }
 
     /// Records that the outputs of a save are stored.
-    pub(crate) fn on_saved(&mut self, save: u64) {
+    pub(crate) fn on_saved(&mut self, save: u64, checkpoint: Option<&Arc<LastSave>>) {
         for current in self
             .slots
             .values_mut()
@@ -275,6 +276,9 @@ impl SlotPool {
         {
             if let Some((_, lengths)) = current.saving.filter(|(number, _)| *number == save) {
                 current.saved = lengths;
+                if let Some(checkpoint) = checkpoint {
+                    current.last_save = Some(checkpoint.clone());
+                }
             }
         }
     }

@@ -6,14 +6,15 @@ use sandbox::{PackOrder, PackScope};
 
 use super::{Pending, Shell};
 use crate::ShellError;
-use crate::core::{Action, Disturbance, Event, Parcel, SlotIndex, Take};
+use crate::core::{Action, Disturbance, Event, SlotIndex, Take};
 use crate::output::collect::{
-    OUTBOX_MEMORY_MAX, PackError, collect_streams, has_something, pack_order, scope_of,
-    stream_in_slot, stream_lengths,
+    OUTBOX_MEMORY_MAX, PackError, collect_streams, pack_order, scope_of, stream_in_slot,
+    stream_lengths,
 };
 use crate::output::merge;
 use crate::output::outbox::{Pack, RunOutputs};
 use crate::output::upload::Uploaded;
+use crate::run::last_save::LastSave;
 use crate::run::slot::READ_SIZE_MAX;
 
 impl Shell {
@@ -49,8 +50,8 @@ impl Shell {
     }
 
     /// Uploads the outputs that a running program has written so far, using `save` as their run
-    /// number. Unchanged streams are skipped unless output files are saved too.
-    pub(super) fn save(&mut self, index: SlotIndex, save: u64, has_files: bool) {
+    /// number. Unchanged streams are skipped unless they belong to a checkpoint.
+    pub(super) fn save(&mut self, index: SlotIndex, save: u64, is_checkpoint: bool) {
         let slot = self.runs.slots.at(index);
         let current = slot
             .current
@@ -64,27 +65,19 @@ impl Shell {
         };
 
         // Until the program has started, the spool files contain the output of the previous run.
-        if current.has_started {
-            let lengths = stream_lengths(&slot.path);
-            let has_files = has_files && has_something(&slot.path, "out");
-            if lengths != current.saved || has_files {
-                outputs.stdout = stream_in_slot(&slot.path, "stdout", lengths.0);
-                outputs.stderr = stream_in_slot(&slot.path, "stderr", lengths.1);
-                current.saving = Some((save, lengths));
-            }
-            if has_files {
-                let order = pack_order(
-                    &slot.path,
-                    current,
-                    save,
-                    PackScope::Save,
-                    &self.directory,
-                    self.outputs.limits,
-                );
-                outputs.pack = Some(Pack::File(self.directory.outbox(save, "pack")));
-                if !order.is_ok_and(|order| self.runs.slots.pack(index, order).is_ok()) {
-                    self.pending.push_back(Pending::NotSaved { save });
-                }
+        let lengths = stream_lengths(&slot.path);
+        if current.has_started && (lengths != current.saved || is_checkpoint) {
+            outputs.stdout = stream_in_slot(&slot.path, "stdout", lengths.0);
+            outputs.stderr = stream_in_slot(&slot.path, "stderr", lengths.1);
+            current.saving = Some((save, lengths));
+        }
+
+        // A run that is being stopped needs its grace period, and is saved when it ends.
+        if current.has_started && is_checkpoint && !current.is_ending {
+            outputs.last_save = current.last_save.clone().unwrap_or_default();
+            match self.pack_save(index, save, &outputs.last_save) {
+                Ok(()) => outputs.pack = Some(Pack::File(self.directory.outbox(save, "pack"))),
+                Err(error) => tracing::warn!(slot = index, %error, "cannot save a checkpoint"),
             }
         }
 
@@ -93,6 +86,21 @@ impl Shell {
         if outputs.pack.is_none() {
             self.outputs.uploader.push(outputs);
         }
+    }
+
+    fn pack_save(&mut self, index: SlotIndex, save: u64, last: &LastSave) -> Result<(), PackError> {
+        let slot = self.runs.slots.at(index);
+        last.write_stamps(&slot.path)?;
+
+        let order = pack_order(
+            &slot.path,
+            slot.current.as_ref().expect("the slot has a run"),
+            save,
+            PackScope::Save,
+            &self.directory,
+            self.outputs.limits,
+        )?;
+        Ok(self.runs.slots.pack(index, order)?)
     }
 
     /// Continues with a run or a save whose packer has ended.
@@ -116,24 +124,20 @@ impl Shell {
         }
 
         match self.outputs.outbox.get(&number) {
-            // A save replaces the previous one, so an incomplete save is worse than none.
-            Some(_) if is_interrupted => {
-                tracing::warn!(
-                    slot = index,
-                    "cannot save all files of a running program: its previous save stays"
-                );
-                self.pending.push_back(Pending::NotSaved { save: number });
+            // The masters keep these streams unless the attempt has a checkpoint already.
+            Some(outputs) if is_interrupted => {
+                tracing::warn!(slot = index, "a periodic checkpoint was skipped");
+                let streams = RunOutputs {
+                    stdout: outputs.stdout.clone(),
+                    stderr: outputs.stderr.clone(),
+                    is_live: true,
+                    ..RunOutputs::new(outputs.run.clone())
+                };
+                self.outputs.uploader.push(Arc::new(streams));
             }
             Some(outputs) => self.outputs.uploader.push(outputs.clone()),
             // The run has ended meanwhile.
             None => self.discard(&self.directory.outbox(number, "pack")),
-        }
-    }
-
-    /// Records which saves are stored, so that unchanged streams are not saved again.
-    pub(super) fn on_uploaded(&mut self, parcels: &[Parcel]) {
-        for parcel in parcels.iter().filter(|parcel| parcel.bundle.is_some()) {
-            self.runs.slots.on_saved(parcel.run);
         }
     }
 
@@ -194,13 +198,18 @@ impl Shell {
         while let Ok(Uploaded {
             file,
             contents,
+            references,
+            checkpoint,
             parcels,
         }) = self.outputs.uploaded.try_recv()
         {
-            self.on_uploaded(&parcels);
+            for parcel in parcels.iter().filter(|parcel| parcel.bundle.is_some()) {
+                self.runs.slots.on_saved(parcel.run, checkpoint.as_ref());
+            }
             self.step(Event::Uploaded {
                 file: file.as_ref(),
                 contents: contents.as_ref(),
+                references: &references,
                 parcels: &parcels,
             })?;
         }

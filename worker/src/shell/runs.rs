@@ -87,10 +87,9 @@ impl Shell {
             || run.inputs != run.job.id
             || run.job.additions.service.is_some()
             || run.job.spec.cache.is_some()
+            || run.may_resume()
             || has_secrets;
-        let may_have_previous = run.attempt > 1 && self.inputs.has_masters;
-        let order =
-            (needs_files || may_have_previous).then(|| StageOrder::Run(Box::new(run.clone())));
+        let order = needs_files.then(|| StageOrder::Run(Box::new(run.clone())));
         let is_staging = order.is_some();
         let current = CurrentRun {
             image,
@@ -120,7 +119,7 @@ impl Shell {
             .slot_of(run)
             .filter(|slot| self.runs.slots.current(*slot).is_staging)
         else {
-            self.discard(&self.directory.previous(run));
+            self.discard(&self.directory.checkpoint(run));
             // The run has ended before its own inputs were published.
             if !self.jobs.contains_key(&inputs) {
                 self.release_inputs(inputs);
@@ -145,7 +144,7 @@ impl Shell {
                 }
             }
             Err(InputError { why, kind }) => {
-                self.discard(&self.directory.previous(run));
+                self.discard(&self.directory.checkpoint(run));
                 self.pending
                     .push_back(Pending::Event(Event::Disturbed { run, by: kind }));
                 self.abandon(slot, format!("cannot fetch the inputs: {why}"));
@@ -378,8 +377,13 @@ impl Shell {
 
                     let job = current.run.job.id;
                     let chunk = current.run.chunk;
+                    // A container's runtime may still fail, and the start is then repeated.
+                    let is_restored = current.run.is_resumed && current.image.is_none();
                     for (number, target) in std::mem::take(&mut current.pending_signals) {
                         self.signal(slot, run, number, target);
+                    }
+                    if is_restored {
+                        self.discard(&self.directory.checkpoint(run));
                     }
                     self.runs.close_ports(job, chunk);
                     self.serve_waiting_streams(slot, run);
@@ -584,7 +588,8 @@ impl Shell {
 
         // The copy may be incomplete, and would no longer match its stamps.
         let state = self.runs.slots.at(slot);
-        let was_copying = state.copy.is_some();
+        let is_resumed = state.current.as_ref().is_some_and(|it| it.run.is_resumed);
+        let was_copying = state.copy.is_some() || is_resumed;
         state.forget_copy();
         self.runs.slots.current(slot).bytes_being_copied = 0;
 
@@ -658,10 +663,8 @@ impl Shell {
             slot.forget_copy();
         }
 
-        if run.has_previous {
-            let deletions = slot.path.join(sandbox::DELETIONS);
-            self.discard(&deletions);
-            self.discard(&self.directory.previous(run.id));
+        if run.is_resumed {
+            self.discard(&self.directory.checkpoint(run.id));
         }
         if run.inputs != run.job.id {
             self.release_inputs(run.inputs);

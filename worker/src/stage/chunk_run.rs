@@ -27,11 +27,8 @@ use crate::plan::staged::{StagedInputs, UnpackedImage};
 pub(crate) struct ChunkRun {
     assigned: Chunk,
     pub(crate) staged: Arc<StagedJob>,
-    /// True if `Directory::previous` has files of earlier attempts.
-    pub(crate) has_previous: bool,
-    /// A note for the run's standard error that explains why the files of the last attempt were not
-    /// used.
-    pub(crate) previous_note: Option<String>,
+    /// True if the run starts in a checkpoint, which is at `Directory::checkpoint`.
+    pub(crate) is_resumed: bool,
     /// The inputs that only this chunk has, in the form of `CopyOrder::renewed`.
     pub(crate) own_paths: Vec<Vec<u8>>,
     /// Replaces `StagedJob::environments` if the chunk has its own inputs.
@@ -58,8 +55,7 @@ impl ChunkRun {
         Self {
             assigned,
             staged: Arc::default(),
-            has_previous: false,
-            previous_note: None,
+            is_resumed: false,
             own_paths: Vec::new(),
             own_environments: None,
             own_copy_size: 0,
@@ -104,7 +100,7 @@ impl ChunkRun {
             shared_inputs: &self.shared_inputs,
             machine: self.machine_layout(),
             named_inputs: self.miss.as_ref().map_or(&[], |it| &it.named_inputs),
-            has_previous: self.has_previous,
+            is_resumed: self.is_resumed,
             image,
             volumes,
             secrets: Some(&self.secrets),
@@ -116,7 +112,7 @@ impl ChunkRun {
         let miss = self.miss.as_ref()?;
         let key = self.keyed?.mark.key;
         let run = self.staged.cached_run(self)?;
-        Some(record_of(run, key, miss, self.has_previous, trace))
+        Some(record_of(run, key, miss, self.is_resumed, trace))
     }
 
     /// Set if the run reads the worker's own directories through the mount.

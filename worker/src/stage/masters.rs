@@ -160,11 +160,16 @@ impl MasterQueries {
         job: &JobDetails,
         parts: &[TreeFile],
     ) -> Result<(), InputError> {
+        let files: Vec<FileId> = parts.iter().map(TreeFile::file).collect();
+        self.check_files(job, &files)
+    }
+
+    /// Refuses stored files unless the job's owner may read them.
+    pub(crate) fn check_files(&self, job: &JobDetails, files: &[FileId]) -> Result<(), InputError> {
         if !self.restrict_trees(job) {
             return Ok(());
         }
 
-        let files: Vec<FileId> = parts.iter().map(TreeFile::file).collect();
         for files in files.chunks(FILES_PER_QUERY) {
             let FileVerdicts { are_allowed } = self.ask(CheckShown {
                 job: job.id,
@@ -201,14 +206,14 @@ impl MasterQueries {
         Ok(deleted)
     }
 
-    /// The bundles left by the attempts of a chunk before `attempt`, oldest first.
-    pub(crate) fn previous(
+    /// The newest checkpoint among the partial outputs of a chunk's attempts before `attempt`.
+    pub(crate) fn last_checkpoint(
         &self,
         job: JobId,
         chunk: u32,
         attempt: u32,
-    ) -> Result<Vec<Bundle>, QueryError> {
-        let mut bundles = Vec::new();
+    ) -> Result<Option<Bundle>, QueryError> {
+        let mut last = None;
         let mut start = None;
         loop {
             let page = self.ask(ListPartialOutputs {
@@ -222,14 +227,13 @@ impl MasterQueries {
 
             for record in page.items {
                 if record.chunk != chunk || attempt <= record.attempt {
-                    return Ok(bundles);
+                    return Ok(last);
                 }
-                let bundle = record.result.and_then(|result| result.bundle);
-                bundles.extend(bundle.filter(Bundle::has_outputs));
+                last = record.result.and_then(|it| it.checkpoint()).or(last);
             }
 
             if page.next <= start {
-                return Ok(bundles);
+                return Ok(last);
             }
             start = page.next;
         }

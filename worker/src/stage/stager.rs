@@ -35,7 +35,7 @@ use super::source::workspace::read_hints::ReadHints;
 use super::source::{table, volumes};
 use super::staged::StagedJob;
 use super::stored_files::StoredFiles;
-use crate::core::{Disturbance, JobDetails};
+use crate::core::JobDetails;
 use crate::host::directory::Directory;
 use crate::host::user::UserRules;
 use crate::mount::Mount;
@@ -137,6 +137,7 @@ impl Stager {
             checkpoints: Checkpoints {
                 files: files.clone(),
                 masters: masters.clone(),
+                records: records.clone(),
                 directory: directory.clone(),
             },
             secrets: context.secrets,
@@ -298,21 +299,8 @@ impl Stager {
             volumes::provide(&self.directory, run.job.id, service)?;
         }
 
-        let owner = self.user_rules.owner_of_inputs(&run.job);
-        match self.checkpoints.restore(&run, owner) {
-            Ok(None) => {}
-            Ok(Some(restored)) => {
-                run.has_previous = true;
-                run.previous_note = restored.note;
-            }
-            // Without its checkpoint, the program would start from the beginning.
-            Err(error) if error.kind == Disturbance::Temporary => {
-                return Err(error.about("the files of earlier attempts"));
-            }
-            Err(error) => {
-                tracing::warn!(run = run.id, %error, "the files of earlier attempts are unavailable: the program starts without them");
-            }
-        }
+        let fetched = self.checkpoints.fetch(&run);
+        run.is_resumed = fetched.map_err(|error| error.about("the checkpoint"))?;
 
         self.replace_urls(&mut run);
         Ok(run)

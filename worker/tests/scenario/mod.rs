@@ -498,6 +498,7 @@ impl Scenario {
             })
             .collect();
         self.step(Event::Uploaded {
+            references: &[],
             contents: None,
             file: Some(&file),
             parcels: &parcels,
@@ -546,16 +547,17 @@ impl Scenario {
                 is_engine_to_blame: true,
                 ..
             } => format!("evict {slot} for the outbox"),
+            Action::ForgetSave { slot } => format!("forget the save of slot {slot}"),
             Action::Save {
                 run,
                 save,
-                has_files,
+                is_checkpoint,
                 ..
             } => {
                 format!(
                     "save {} as {save}{}",
                     self.chunk_of(*run),
-                    if *has_files { " with files" } else { "" }
+                    if *is_checkpoint { " with files" } else { "" }
                 )
             }
             Action::Signal { slot, number, .. } => format!("signal {number} to {slot}"),

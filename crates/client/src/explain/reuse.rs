@@ -309,7 +309,7 @@ impl JobComparison {
                 return (RunReason::Other(why.into()), None);
             }
             Access::EarlierAttempt => {
-                let why = "their earlier results were made with the files of a previous attempt";
+                let why = "their earlier results were resumed from a checkpoint";
                 return (RunReason::Other(why.into()), None);
             }
             _ if read.found.is_none() => (RunReason::Unknown, shown),

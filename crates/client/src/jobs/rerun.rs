@@ -1,8 +1,8 @@
 //! Runs chunks of a job again, together with the jobs that were aborted because of them.
 
-use wire::job::{ResultChunks, ResultInput};
+use wire::job::{JobSpec, ResultChunks, ResultInput};
 use wire::record::JobRecord;
-use wire::{ChunkRange, DependencyKind, JobState};
+use wire::{ChunkRange, DependencyKind, ErrorCode, JobState};
 
 use crate::{ClientError, Connection, GraphDraft, JobDraft, Resumption};
 
@@ -57,8 +57,9 @@ impl Connection {
         }
         first.start_at_once();
         self.wait_for_results(&mut first, job)?;
-        // The old job's canceled runs may still be using the same paths.
-        if job.counts.stopping > 0 && job::shares_paths(&first.spec) {
+        // The old job's canceled runs may still be using the same paths, or saving their files.
+        let has_checkpoints = first.spec.outputs.checkpoint_ms.is_some();
+        if job.counts.stopping > 0 && (has_checkpoints || job::shares_paths(&first.spec)) {
             let stopped = wire::job::Dependency::on(wire::DependencyKind::Any, job.job);
             first.spec.start.after.push(stopped);
         }
@@ -114,7 +115,27 @@ impl Connection {
         if job.owner != self.own_account()? {
             draft.spec.rerun_of = Some(job.job);
         }
+        if draft.spec.outputs.checkpoint_ms.is_some() {
+            self.continue_from(job, &mut draft.spec)?;
+        }
         Ok(draft)
+    }
+
+    /// Makes a copy of the spec of `job` continue from its checkpoints. A chunk may have got no
+    /// turn in `job`, so the jobs that it continued are kept, unless they were deleted since.
+    fn continue_from(&mut self, job: &JobRecord, spec: &mut JobSpec) -> Result<(), ClientError> {
+        let older = std::mem::replace(&mut spec.outputs.continues, vec![job.job]);
+        spec.inputs.uses.retain(|used| !older.contains(used));
+
+        for id in older {
+            match self.job_by_id(id) {
+                Ok(_) => spec.outputs.continues.push(id),
+                Err(error) if matches!(error.code(), Ok(ErrorCode::UnknownJob)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        spec.inputs.uses.extend(&spec.outputs.continues);
+        Ok(())
     }
 
     /// Builds the replacement of a job that was aborted because of one of `jobs`.

@@ -74,7 +74,7 @@ impl JobRequest {
             max_fails,
             signal,
             grace,
-            save_every,
+            checkpoint,
             keep,
             after,
             hold,
@@ -165,10 +165,11 @@ impl JobRequest {
             },
             outputs: JobOutputs {
                 patterns,
-                save_every_ms: save_every.map(|interval| interval.0),
+                checkpoint_ms: checkpoint.map(|interval| interval.0),
                 keep: keep.map_or(standard.outputs.keep, |keep| keep.0),
                 naming: result_names.map_or(ResultNames::default_for(&table), |it| it.0),
                 destination,
+                continues: Vec::new(),
             },
             host: HostAccess {
                 cwd: absolute("cwd", cwd)?,
@@ -314,10 +315,11 @@ impl JobRequest {
         } = inputs;
         let JobOutputs {
             patterns,
-            save_every_ms,
+            checkpoint_ms,
             keep,
             naming,
             destination,
+            continues: _,
         } = outputs;
         let result_names = unless(naming, ResultNames::default_for(&table)).map(ResultNames);
         let HostAccess {
@@ -415,7 +417,7 @@ impl JobRequest {
             max_fails: max_fails.map(Count),
             signal: signal.map(Signal),
             grace: unless(grace_ms, standard.limits.grace_ms).map(Delay),
-            save_every: save_every_ms.map(Interval),
+            checkpoint: checkpoint_ms.map(Interval),
             keep: unless(keep, standard.outputs.keep).map(Kept),
             after: after
                 .iter()

@@ -159,6 +159,8 @@ fn replace_command(draft: &mut JobDraft, mut command: Vec<Vec<u8>>) {
     spec.host.truncates = false;
 
     spec.outputs.patterns.clear();
+    spec.outputs.checkpoint_ms = None;
+    spec.outputs.continues.clear();
     spec.limits.time_limit_ms = None;
     spec.limits.signal = None;
     spec.retry = RetryPolicy::default();

@@ -242,6 +242,8 @@ fn bodies() -> Vec<Vec<u8>> {
         target: Vec::new(),
         holes: vec![(1, 2)],
         contents: None,
+        earlier: Some((wire::FileId([5; 16]), 9)),
+        is_in_output_dir: true,
     };
     let stdout = Some(entry.hash);
     bodies.push(

@@ -128,6 +128,7 @@ fn perform(
             };
             let file = (!is_refused).then_some(&file);
             Event::Uploaded {
+                references: &[],
                 contents: None,
                 file,
                 parcels: std::slice::from_ref(&parcel),

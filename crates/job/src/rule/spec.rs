@@ -42,6 +42,12 @@ pub fn check_spec(spec: &JobSpec, body: &JobBody<'_>, chunk_count: u32) -> Resul
     if spec.requirements.is_preemptible && spec.start.is_urgent {
         return Err(SpecError::PreemptibleUrgent);
     }
+    if spec.outputs.checkpoint_ms.is_some() && spec.outputs.keep != wire::Keep::All {
+        return Err(SpecError::Needs {
+            option: "--checkpoint",
+            other: "--keep all",
+        });
+    }
 
     check_amounts(spec)?;
     check_requirements(&spec.requirements)?;
@@ -102,8 +108,8 @@ fn check_members(spec: &JobSpec) -> Result<(), SpecError> {
         (spec.redundancy.is_some(), "--redundancy"),
         (spec.cache.is_some(), "--cache"),
         (
-            spec.outputs.save_every_ms.is_some(),
-            "--save-every: keep checkpoints in a shared --cwd",
+            spec.outputs.checkpoint_ms.is_some(),
+            "--checkpoint: keep checkpoints in a shared --cwd",
         ),
         (is_on_each && has_terminal, "both --on-each and --pty"),
         (client_stdin == ClientStdin::Socket, "an executor"),
@@ -300,7 +306,7 @@ fn check_amounts(spec: &JobSpec) -> Result<(), SpecError> {
     let amounts = [
         ("the memory", spec.limits.memory, 1),
         ("the time limit", spec.limits.time_limit_ms, 1),
-        ("the interval of saves", spec.outputs.save_every_ms, 1),
+        ("the interval of checkpoints", spec.outputs.checkpoint_ms, 1),
         ("the redundancy", spec.redundancy.map(u64::from), 2),
     ];
     for (what, amount, min) in amounts {

@@ -40,6 +40,8 @@ pub(super) struct Area {
     pub(super) prefix: Vec<u8>,
     /// For a part of a workspace, its path on the user's machine.
     pub(super) origin: Option<PathBuf>,
+    /// A path at which this process sees the area as the program did, together with its inputs.
+    pub(super) merged: Option<PathBuf>,
 }
 
 /// How the symlinks of an area are resolved.
@@ -72,6 +74,7 @@ impl Area {
             unlisted: BTreeSet::new(),
             prefix: Vec::new(),
             origin: None,
+            merged: None,
         }
     }
 
@@ -87,12 +90,26 @@ impl Area {
         Some(joined.components().collect())
     }
 
-    /// The path of a name in the sandbox, if this process is in one.
+    /// The path at which this process sees a name as the program did, if there is one.
     pub(super) fn seen(&self, name: &[u8]) -> Option<PathBuf> {
-        match &self.symlinks {
-            SymlinkScope::Sandbox { area, .. } => Some(area.join(self.inner(name))),
-            SymlinkScope::Beneath { .. } => None,
-        }
+        Some(self.merged.as_ref()?.join(self.inner(name)))
+    }
+
+    /// Makes the target of a symlink relative if it names the slot by its path on this machine,
+    /// which a later attempt does not have.
+    pub(super) fn portable_target(&self, symlink: &[u8], target: Vec<u8>) -> Vec<u8> {
+        let SymlinkScope::Beneath { base, area, .. } = &self.symlinks else {
+            return target;
+        };
+        let Some(in_slot) = real_path(base).and_then(|it| path(&target).strip_prefix(it).ok())
+        else {
+            return target;
+        };
+
+        let from = area.join(self.inner(symlink));
+        let up = from.iter().skip(1).map(|_| OsStr::new(".."));
+        let relative: PathBuf = up.chain(in_slot).collect();
+        relative.as_os_str().as_bytes().to_vec()
     }
 
     /// True if a path returned by `resolve` is in the job's workspace.

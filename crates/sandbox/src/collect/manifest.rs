@@ -10,7 +10,9 @@ use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 
 use wire::result::{OutputEntry, OutputIndex};
-use wire::{DecodeError, EntryKind, Reader, Writer, bytes_text};
+use wire::{DecodeError, EntryKind, Hash, Reader, Record, Writer, bytes_text};
+
+use crate::copy_mode::stamp::Stamps;
 
 /// Maximum number of files, directories and symlinks in the outputs of a chunk.
 pub(super) const OUTPUTS_MAX: usize = 65_536;
@@ -41,6 +43,11 @@ pub struct PackManifest {
     pub notes_omitted: u64,
     /// True if something that should have been kept is missing.
     pub is_incomplete: bool,
+    /// True if the files are a complete checkpoint.
+    pub is_checkpoint: bool,
+    /// For a save, the stamps of the files. A file that has not changed since the last save has no
+    /// bytes in the pack, and a placeholder in `OutputEntry::earlier`.
+    pub stamps: Stamps,
 }
 
 /// Why a manifest is refused. The texts continue a sentence about a chunk's outputs.
@@ -91,7 +98,9 @@ impl PackManifest {
         let mut to = Writer::new();
         to.varint(self.error_length)
             .varint(self.is_incomplete.into())
-            .varint(self.notes_omitted);
+            .varint(self.is_checkpoint.into())
+            .varint(self.notes_omitted)
+            .string(&self.stamps.to_record());
         to.varint(self.notes.len() as u64);
         for note in &self.notes {
             to.string(note.as_bytes());
@@ -104,7 +113,8 @@ impl PackManifest {
         to.string(
             &OutputIndex {
                 outputs,
-                stdout: None,
+                // Without a hash, the index would end after the usual fields.
+                stdout: Some(Hash::NIL),
             }
             .encode(),
         );
@@ -145,7 +155,9 @@ impl PackManifest {
         let from = &mut Reader::new(bytes);
         let error_length = from.varint()?;
         let is_incomplete = from.varint()? != 0;
+        let is_checkpoint = from.varint()? != 0;
         let notes_omitted = from.varint()?;
+        let stamps = Stamps::from_record(from.string()?)?;
         let mut notes = Vec::new();
         for _ in 0..from.varint()?.min(NOTES_MAX as u64 + 1) {
             notes.push(String::from_utf8_lossy(from.string()?).into_owned());
@@ -164,23 +176,27 @@ impl PackManifest {
             notes,
             notes_omitted,
             is_incomplete,
+            is_checkpoint,
+            stamps,
         })
     }
 
     /// Validates the manifest. `contents_length` is the number of bytes before the manifest.
     fn check(&self, contents_length: u64, size_max: u64) -> Result<(), ManifestError> {
         let mut total = self.error_length;
+        let mut copied = self.error_length;
         for PackedFile { entry, offset } in &self.files {
-            let length = entry.stored_length();
+            total = total.saturating_add(entry.stored_length());
+            let length = entry.earlier.map_or(entry.stored_length(), |_| 0);
             let is_inside = offset
                 .checked_add(length)
                 .is_some_and(|end| end <= contents_length);
             if !is_inside || entry.kind != EntryKind::File && entry.length != 0 {
                 return Err(ManifestError::OutsideOfPack);
             }
-            total = total.saturating_add(length);
+            copied = copied.saturating_add(length);
         }
-        if total > contents_length.min(size_max) || self.files.len() > OUTPUTS_MAX {
+        if copied > contents_length || total > size_max || self.files.len() > OUTPUTS_MAX {
             return Err(ManifestError::TooLarge);
         }
         let is_sorted = self
@@ -208,25 +224,13 @@ pub(super) fn shown(name: &[u8]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use wire::Hash;
-
     use super::*;
 
     fn a_file(name: &str, offset: u64, length: u64) -> PackedFile {
-        let name = name.into();
-        let kind = EntryKind::File;
-        let target = Vec::new();
-        let holes = Vec::new();
         let entry = OutputEntry {
-            name,
-            kind,
+            name: name.into(),
             length,
-            hash: Hash::NIL,
-            mode: 0o644,
-            modified_ns: 0,
-            target,
-            holes,
-            contents: None,
+            ..OutputEntry::empty()
         };
         PackedFile { entry, offset }
     }

@@ -3,6 +3,10 @@
 //! Small files are copied first, so that one huge file cannot use up the size limit or the time
 //! before them. Files that cannot be copied are listed in the manifest, and the chunk then does not
 //! count as finished.
+//!
+//! A checkpoint has the files that would be results without `--output`, but keeps symlinks as they
+//! are, and records which directory each file comes from. A save, which is the checkpoint of a
+//! frozen run, copies only the files whose stamps have changed since the last one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -11,14 +15,15 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 
 use content::Hasher;
-use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
+use rustix::fs::{FallocateFlags, Mode, OFlags, fallocate, fstatvfs, openat};
 use rustix::io::Errno;
 use wire::limit::MIB;
 use wire::result::OutputEntry;
-use wire::{EntryKind, Hash, bytes_text};
+use wire::workspace::SHADOWED_FILES;
+use wire::{EntryKind, FileId, Hash, bytes_text};
 
-use super::area::{Area, allow};
-use super::deletion_marks::{add_deleted, add_deleted_previous};
+use super::area::{Area, allow, joined};
+use super::deletion_marks::add_deleted;
 use super::host_writes::refuse_changes;
 use super::leftover::{Leftovers, PYTHON_CACHE};
 use super::manifest::{MANIFEST_SIZE_MAX, PackManifest, PackedFile, components, shown};
@@ -26,6 +31,7 @@ use super::select_outputs::{Finder, FoundOutput};
 use super::workspace::note_hidden;
 use super::written::{WrittenAreas, existing, slot_area};
 use super::{PackFiles, check_time};
+use crate::copy_mode::stamp::{Stamps, has_no_writer};
 use crate::protocol::pack::{PackOrder, PackScope, SharedInputs};
 use crate::protocol::paths::{SLOT_DIRECTORIES, WORKSPACE};
 
@@ -67,6 +73,9 @@ pub(super) fn pack(
         length: 0,
         listed: 0,
         buffer: Vec::new(),
+        saved: files.saved_stamps.as_ref().map(Stamps::read),
+        stamps: Stamps::default(),
+        unchanged_length: 0,
     };
 
     let is_live = order.scope == PackScope::Save;
@@ -84,21 +93,18 @@ pub(super) fn pack(
             "$ZG_OUTPUT_DIR",
             &mut manifest,
         );
-        let written = if is_live {
-            WrittenAreas::default()
-        } else {
-            WrittenAreas::open(order, files, &mut manifest)
-        };
+        let written = WrittenAreas::open(order, files, &mut manifest);
 
         let finder = find(order, out.as_ref(), &written, &mut manifest);
         let deleted = [finder.deleted, written.deleted.clone()].concat();
         let shadowed = finder.shadowed;
-        writer.copy_outputs(finder.found.into_values().collect(), &mut manifest);
-        writer.compare_shadowed(shadowed, &mut manifest);
-        add_deleted(deleted, &mut manifest);
-        if let Some(record) = &files.deletions {
-            add_deleted_previous(order, record, &mut manifest)?;
+        writer.copy_outputs(finder.found.into_values().collect(), b"", &mut manifest);
+        if order.scope.is_checkpoint() {
+            writer.copy_outputs(shadowed, SHADOWED_FILES, &mut manifest);
+        } else {
+            writer.compare_shadowed(shadowed, &mut manifest);
         }
+        add_deleted(deleted, &mut manifest);
     }
 
     if order.scope == PackScope::Results && files.is_in_sandbox {
@@ -121,14 +127,31 @@ pub(super) fn pack(
         )?;
     }
 
-    // A save replaces the previous save, which may contain the file that is missing here.
-    if is_live && manifest.is_incomplete {
-        return Err(io::Error::other("the save is incomplete"));
+    manifest.is_checkpoint =
+        order.scope.is_checkpoint() && !manifest.is_incomplete && files.shows_deletions(order);
+    if is_live && !manifest.is_checkpoint {
+        return Err(io::Error::other(manifest.notes.join("; ")));
+    } else if is_live {
+        // The notes about the files come with the end of the run.
+        manifest.notes.clear();
+        manifest.notes_omitted = 0;
+        manifest.stamps = reliable(writer.stamps, files).unwrap_or_default();
+    } else if order.scope == PackScope::Checkpoint && !manifest.is_checkpoint {
+        manifest
+            .note("these files are not a complete checkpoint, so no attempt starts in them".into());
     }
 
     pack.set_len(writer.length)?;
     pack.seek(SeekFrom::End(0))?;
     manifest.append_to(pack)
+}
+
+/// Removes the stamps that a later change might not alter.
+fn reliable(mut stamps: Stamps, files: &PackFiles) -> io::Result<Stamps> {
+    let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
+    let probe = openat(&files.slot, c".", flags, Mode::RUSR | Mode::WUSR)?;
+    stamps.check_with(&probe.into())?;
+    Ok(stamps)
 }
 
 /// Fails a run in copy mode that has written to `..`, which is its slot. Those files would be lost.
@@ -159,7 +182,7 @@ fn find<'a, 'm>(
     written: &'a WrittenAreas,
     manifest: &'m mut PackManifest,
 ) -> Finder<'a, 'm> {
-    let is_live = order.scope == PackScope::Save;
+    let is_checkpoint = order.scope.is_checkpoint();
     let keeps_caches = order
         .patterns
         .iter()
@@ -174,7 +197,6 @@ fn find<'a, 'm>(
         shadowed: Vec::new(),
         leftovers,
         manifest,
-        is_live,
         is_full: false,
         deleted: Vec::new(),
         hidden: BTreeSet::new(),
@@ -183,10 +205,13 @@ fn find<'a, 'm>(
     if let Some(out) = out {
         finder.add_all(out);
     }
+    for output in finder.found.values_mut() {
+        output.entry.is_in_output_dir = is_checkpoint;
+    }
 
     let work = written.work.as_ref().map(|work| &work.changes);
     let mut is_success = order.scope == PackScope::Results;
-    for pattern in order.patterns.iter().filter(|_| !is_live) {
+    for pattern in order.patterns.iter().filter(|_| !is_checkpoint) {
         let is_matched = work.is_some_and(|work| finder.add_matches(work, pattern.as_bytes()));
         if !is_matched && order.scope == PackScope::Results && !order.is_partial {
             finder.manifest.fail(format!(
@@ -201,7 +226,7 @@ fn find<'a, 'm>(
     if order.patterns.is_empty() || !is_success {
         let outer = written.outer.iter().map(|outer| &outer.changes);
         for area in work
-            .filter(|work| work.is_disposable)
+            .filter(|work| work.is_disposable || is_checkpoint)
             .into_iter()
             .chain(outer)
         {
@@ -211,6 +236,10 @@ fn find<'a, 'm>(
 
     note_hidden(&finder.hidden, finder.manifest);
     finder.drop_input_directories();
+    if is_checkpoint {
+        return finder;
+    }
+
     let is_declared =
         |area: &Area| out.is_some_and(|out| std::ptr::eq(out, area)) || !order.patterns.is_empty();
     let is_required =
@@ -231,6 +260,12 @@ struct PackWriter<'a> {
     /// Upper bound for the size of the copied files' entries in the manifest, in bytes.
     listed: usize,
     buffer: Vec<u8>,
+    /// For a save, the stamps of the files that are stored already.
+    saved: Option<Stamps>,
+    /// For a save, the stamps of its own files.
+    stamps: Stamps,
+    /// Bytes of the files that were not copied because they are stored already.
+    unchanged_length: u64,
 }
 
 impl PackWriter<'_> {
@@ -258,34 +293,40 @@ impl PackWriter<'_> {
         }
     }
 
-    fn copy_outputs(&mut self, mut found: Vec<FoundOutput<'_>>, manifest: &mut PackManifest) {
+    /// Copies outputs, and lists them below the directory `prefix`.
+    fn copy_outputs(
+        &mut self,
+        mut found: Vec<FoundOutput<'_>>,
+        prefix: &[u8],
+        manifest: &mut PackManifest,
+    ) {
         found.sort_by_key(|output| output.entry.length);
         for mut output in found {
             let offset = self.length;
-            match self.copy(&mut output) {
+            let name = joined(prefix, &output.entry.name);
+            match self.copy(&mut output, &name) {
                 Ok(()) => manifest.files.push(PackedFile {
-                    entry: output.entry,
+                    entry: OutputEntry {
+                        name,
+                        ..output.entry
+                    },
                     offset,
                 }),
-                Err(error)
-                    if self.order.scope == PackScope::Save
-                        && error.kind() == ErrorKind::NotFound => {}
                 Err(error) => manifest.leave_out(&output.entry.name, error),
             }
         }
-        manifest
-            .files
-            .sort_by(|a, b| components(&a.entry.name).cmp(components(&b.entry.name)));
+        manifest.sort();
     }
 
-    /// Copies the content of an output, if it has any, and completes its entry.
-    fn copy(&mut self, output: &mut FoundOutput<'_>) -> io::Result<()> {
+    /// Copies the content of an output, if it has any, and completes its entry. `name` is its name
+    /// in the pack.
+    fn copy(&mut self, output: &mut FoundOutput<'_>, name: &[u8]) -> io::Result<()> {
         let FoundOutput {
             entry,
             area,
             linked,
         } = output;
-        self.list(ENTRY_SIZE + entry.name.len() + entry.target.len())?;
+        self.list(ENTRY_SIZE + name.len() + entry.target.len())?;
         if entry.kind != EntryKind::File {
             return Ok(());
         }
@@ -294,7 +335,6 @@ impl PackWriter<'_> {
             Some((target, real)) => area.open_target(&entry.name, target, real)?,
             None => area.open_file(&entry.name)?,
         };
-        // A running program may have replaced the file since it was found.
         let metadata = file.metadata()?;
         entry.length = metadata.len();
         if metadata
@@ -308,12 +348,25 @@ impl PackWriter<'_> {
         }
 
         let length = entry.stored_length();
-        let space = self.order.size_max - self.length;
+        let space = self.order.size_max - self.length - self.unchanged_length;
         if length > space {
             let why = format!(
                 "it has {length} bytes, but only {space} are left of the limit for outputs"
             );
             return Err(io::Error::other(why));
+        }
+
+        if let Some(saved) = &self.saved {
+            let is_unchanged = saved.vouch_for(name, &metadata);
+            if has_no_writer(&file) {
+                self.list(ENTRY_SIZE + name.len())?;
+                self.stamps.insert(name, &metadata);
+            }
+            if is_unchanged {
+                self.unchanged_length += length;
+                entry.earlier = Some((FileId::NIL, 0));
+                return Ok(());
+            }
         }
 
         let may_take = self.sources == SourceFiles::Consumed

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use content::PathPattern;
 use wire::limit::PATH_SIZE_MAX;
 use wire::result::OutputEntry;
-use wire::{EntryKind, Hash, bytes_text};
+use wire::{EntryKind, bytes_text};
 
 use super::area::{Area, joined, parent_of, path};
 use super::check_time;
@@ -42,8 +42,6 @@ pub(super) struct Finder<'a, 'm> {
     pub(super) shadowed: Vec<FoundOutput<'a>>,
     pub(super) leftovers: Leftovers<'a>,
     pub(super) manifest: &'m mut PackManifest,
-    /// True if the program is still running, so that files may disappear.
-    pub(super) is_live: bool,
     /// True once `OUTPUTS_MAX` was exceeded.
     pub(super) is_full: bool,
     /// The workspace paths that the program has deleted.
@@ -118,7 +116,7 @@ impl<'a> Finder<'a, '_> {
         let read =
             check_time().and_then(|()| area.names(directory)?.take(OUTPUTS_MAX + 1).collect());
         let mut names: Vec<Vec<u8>> = read.unwrap_or_else(|error| {
-            self.unreadable(
+            self.manifest.leave_out(
                 &[path(directory).as_os_str().as_bytes(), b"/"].concat(),
                 &error,
             );
@@ -132,12 +130,6 @@ impl<'a> Finder<'a, '_> {
         }
         names.sort();
         names.iter().map(|name| joined(directory, name)).collect()
-    }
-
-    fn unreadable(&mut self, name: &[u8], error: &io::Error) {
-        if !(self.is_live && error.kind() == ErrorKind::NotFound) {
-            self.manifest.leave_out(name, error);
-        }
     }
 
     /// Adds one name. Returns true if it is a directory whose contents have to be added too.
@@ -160,7 +152,7 @@ impl<'a> Finder<'a, '_> {
             },
             Ok(None) => return false,
             Err(error) => {
-                self.unreadable(name, &error);
+                self.manifest.leave_out(name, &error);
                 return false;
             }
         };
@@ -187,6 +179,7 @@ impl<'a> Finder<'a, '_> {
         match self.found.get(name) {
             // Two patterns match the same name, or two directories are merged.
             Some(known) if std::ptr::eq(known.area, area) => {}
+            Some(_) if self.leftovers.order.scope.is_checkpoint() => self.shadowed.push(output),
             Some(known) if is_directory && known.entry.kind == EntryKind::Directory => {}
             Some(_) => self.shadowed.push(output),
             None if is_below_file => self.shadowed.push(output),
@@ -242,11 +235,13 @@ impl<'a> Finder<'a, '_> {
             )));
         }
 
-        let target = if kind == EntryKind::Symlink {
-            area.symlink_target(name)?
-        } else {
-            Vec::new()
-        };
+        let mut target = Vec::new();
+        if kind == EntryKind::Symlink {
+            target = area.symlink_target(name)?;
+        }
+        if self.leftovers.order.scope.is_checkpoint() {
+            target = area.portable_target(name, target);
+        }
         Ok(Some(OutputEntry {
             target,
             ..entry(name, kind, &metadata)
@@ -473,12 +468,9 @@ fn entry(name: &[u8], kind: EntryKind, metadata: &Metadata) -> OutputEntry {
         } else {
             0
         },
-        hash: Hash::NIL,
         mode: metadata.mode() & 0o777,
         modified_ns: modified_ns.clamp(0, u64::MAX.into()) as u64,
-        target: Vec::new(),
-        holes: Vec::new(),
-        contents: None,
+        ..OutputEntry::empty()
     }
 }
 

@@ -6,13 +6,16 @@ use std::io::{self, ErrorKind};
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
+use wire::job::WORK_DIRECTORY;
+
 use super::PackFiles;
 use super::area::{Area, SymlinkScope, open_directory, open_directory_of_machine, path};
 use super::leftover::WorkArea;
 use super::manifest::PackManifest;
 use super::unchanged::unlist_unchanged;
 use crate::copy_mode::stamp::Stamps;
-use crate::protocol::pack::{OuterArea, PackOrder, WorkingDirectory};
+use crate::linux::path::descriptor_path;
+use crate::protocol::pack::{OuterArea, PackOrder, PackScope, WorkingDirectory};
 use crate::protocol::paths::{SLOT, WORKSPACE};
 
 #[derive(Default)]
@@ -34,6 +37,8 @@ impl WrittenAreas {
             let part = workspace.and_then(|workspace| workspace.work.as_ref());
             let area = written.open_in_slot(order, files, part, Vec::new(), stamps.as_ref());
             area.map(Some)
+        } else if order.scope.is_checkpoint() {
+            Ok(None)
         } else {
             let inputs = None;
             foreign_area(order, files).map(|area| area.map(|changes| WorkArea { changes, inputs }))
@@ -59,11 +64,16 @@ impl WrittenAreas {
     ) -> io::Result<WorkArea> {
         let place = part.map_or(Path::new("work"), OuterArea::place);
         let mut area = WorkArea {
-            changes: slot_area(order, files, place, true)?,
+            changes: slot_area(order, files, place, order.scope != PackScope::Save)?,
             inputs: input_area(files, place),
         };
 
-        area.changes.origin = part.map(|part| part.origin().to_owned());
+        // Deletions are recorded by their origin, and a checkpoint needs them for all inputs.
+        let in_slot = order
+            .scope
+            .is_checkpoint()
+            .then_some(path(WORK_DIRECTORY.as_bytes()));
+        area.changes.origin = part.map(OuterArea::origin).or(in_slot).map(Path::to_owned);
         if let Some(inputs) = &mut area.inputs {
             inputs.prefix.clone_from(&prefix);
         }
@@ -128,8 +138,15 @@ pub(super) fn slot_area(
         }
     };
 
+    let merged = match &files.machine_overlay {
+        Some(overlay) => Some(Path::new(&descriptor_path(overlay)).join(place)),
+        None => files.is_in_sandbox.then(|| seen_path(order, place)),
+    };
+
     let directory = open_directory(&files.slot, place)?;
-    Ok(Area::new(directory, is_disposable, symlinks))
+    let mut area = Area::new(directory, is_disposable, symlinks);
+    area.merged = merged;
+    Ok(area)
 }
 
 /// The path against which a sandboxed program resolved the relative symlinks in a directory.

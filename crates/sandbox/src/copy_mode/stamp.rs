@@ -1,4 +1,5 @@
-//! Recognizes the copies of inputs that no program has changed, without reading them.
+//! Recognizes files that no program has changed, without reading them: the copies of inputs, and
+//! the files of the last checkpoint.
 //!
 //! A program can restore the length and the modification time of a file, but not its inode number
 //! and its `ctime`. Together they are the file's *stamp*. A stamp is unreliable in two cases, and
@@ -43,9 +44,10 @@ impl Stamp {
     }
 }
 
-/// The stamps of the copies in a slot, keyed by paths in the format of `CopyOrder::renewed`.
-#[derive(Debug, Default, Message)]
-pub(crate) struct Stamps {
+/// The stamps of files in a slot. The keys are paths in the format of `CopyOrder::renewed` for
+/// copies, and the names of the outputs for a checkpoint.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Message)]
+pub struct Stamps {
     #[bilrost(tag(1), encoding(map<plainbytes, general>))]
     by_path: BTreeMap<Vec<u8>, Stamp>,
 }
@@ -58,7 +60,7 @@ impl Stamps {
         Self::decode(&bytes[..]).unwrap_or_default()
     }
 
-    pub(crate) fn write(&self, file: &File) -> io::Result<()> {
+    pub fn write(&self, file: &File) -> io::Result<()> {
         let bytes = self.encode_to_vec();
         file.write_all_at(&bytes, 0)?;
         file.set_len(bytes.len() as u64)
@@ -66,6 +68,11 @@ impl Stamps {
 
     pub(crate) fn insert(&mut self, path: &[u8], file: &Metadata) {
         self.by_path.insert(path.to_vec(), Stamp::of(file));
+    }
+
+    /// Keeps only the stamps of the paths that `is_kept` accepts.
+    pub fn retain(&mut self, is_kept: impl Fn(&[u8]) -> bool) {
+        self.by_path.retain(|path, _| is_kept(path));
     }
 
     /// True if the file at this path has not changed since it got its stamp.
@@ -87,7 +94,8 @@ impl Stamps {
         fs::remove_file(probe).and(checked)
     }
 
-    fn check_with(&mut self, probe: &File) -> io::Result<()> {
+    /// Like `keep_reliable`, with an empty file that is open for reading and writing.
+    pub(crate) fn check_with(&mut self, probe: &File) -> io::Result<()> {
         if !notices_mapped_writes(probe)? {
             self.by_path.clear();
             return Ok(());
@@ -113,6 +121,14 @@ pub(crate) fn open_stamps(sandbox: &Sandbox) -> io::Result<File> {
     let mut options = File::options();
     options.read(true).write(true).create(true).truncate(false);
     options.open(sandbox.slot_path(STAMPS))
+}
+
+/// False if a process may have the file open for writing. Such a process can write through a
+/// mapping without changing the stamp. The kernel refuses a read lease exactly in that case.
+pub(crate) fn has_no_writer(file: &File) -> bool {
+    // SAFETY: these calls access no memory.
+    let set_lease = |kind: i32| unsafe { libc::fcntl(file.as_raw_fd(), libc::F_SETLEASE, kind) };
+    set_lease(libc::F_RDLCK) == 0 && set_lease(libc::F_UNLCK) == 0
 }
 
 /// The current time of the file system that `probe` is on. A file server's clock can differ from

@@ -53,9 +53,6 @@ impl SlotProcess {
 
         self.kill_all();
         self.lease.set(None);
-        if let Some(mut deletions) = self.deletions.take() {
-            deletions.take_events();
-        }
         let error_file = std::mem::take(&mut self.error_file);
         if is_out_of_memory {
             error_file.note("zg: *** oom-kill: the job has run out of memory ***\n");
@@ -205,10 +202,12 @@ impl SlotProcess {
         if let Some(packer) = self.packer.take_if(|packer| packer.pid == pid) {
             // The packer is not part of the run. If it exits with an error, its pack records the
             // error, but a save is dropped.
-            let is_interrupted = libc::WIFSIGNALED(status) || packer.is_live && status != 0;
+            if packer.is_live {
+                return self.on_save_packed(packer, status == 0);
+            }
             return self.report(&SlotReport::Packed {
                 number: packer.number,
-                is_interrupted,
+                is_interrupted: libc::WIFSIGNALED(status),
             });
         }
 

@@ -2,7 +2,8 @@
 //!
 //! Programs react to SIGSTOP and SIGCONT: `script` stops itself permanently, and any SIGCONT
 //! resumes a program. The cgroup freezer needs root. So the slot process attaches to each thread as
-//! a tracer and interrupts it. It uses SIGSTOP only if the machine forbids tracing.
+//! a tracer and interrupts it. It uses SIGSTOP only if a lease has ended and the machine forbids
+//! tracing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ptr::null_mut;
@@ -13,12 +14,20 @@ use rustix::process::Signal;
 use crate::linux::process_tree::{self as tree, ProcessTree, STOP_PASSES_MAX};
 
 /// A process of the run already has a tracer, such as a debugger, which would react to any stop.
+/// For a save, this also stands for a process that may not be traced.
 #[derive(Debug)]
 pub(crate) struct Traced;
 
+/// Why a run is frozen. It continues once no reason is left.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Reason {
+    Lease,
+    Save,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Freezer {
-    is_frozen: bool,
+    reasons: BTreeSet<Reason>,
     /// The threads that have halted, each with the signal that it was about to receive, or 0.
     halted: BTreeMap<pid_t, i32>,
     /// The processes that were sent SIGSTOP instead.
@@ -26,14 +35,19 @@ pub(crate) struct Freezer {
 }
 
 impl Freezer {
-    pub(crate) fn is_frozen(&self) -> bool {
-        self.is_frozen
+    pub(crate) fn is_frozen_for(&self, reason: Reason) -> bool {
+        self.reasons.contains(&reason)
     }
 
-    /// Halts all descendants of this process except `spared`. After an error, the caller must kill
-    /// them.
-    pub(crate) fn freeze(&mut self, spared: &ProcessTree) -> Result<(), Traced> {
-        self.is_frozen = true;
+    /// True if the thread has halted or ended.
+    pub(crate) fn has_halted(&self, thread: pid_t) -> bool {
+        self.halted.contains_key(&thread) || !tree::is_alive(thread)
+    }
+
+    /// Halts all descendants of this process except `spared`. After an error, some of them
+    /// still run.
+    pub(crate) fn freeze(&mut self, reason: Reason, spared: &ProcessTree) -> Result<(), Traced> {
+        self.reasons.insert(reason);
 
         // A halted thread cannot start new threads, so repeated passes eventually find them all.
         let mut seen = BTreeSet::new();
@@ -65,6 +79,7 @@ impl Freezer {
             // The thread is still attached from the previous freeze, and has not halted yet.
             Some(tracer) if tracer == tree::own_pid() => {}
             Some(_) => return Err(Traced),
+            None if !self.is_frozen_for(Reason::Lease) => return Err(Traced),
             None if tree::is_stopped(thread) => {}
             None => {
                 tree::signal(&[(pid, parent)].into(), Signal::STOP);
@@ -84,14 +99,20 @@ impl Freezer {
         };
 
         self.halted.insert(thread, signal);
-        if !self.is_frozen {
-            self.thaw();
-        }
+        self.resume_if_thawed();
     }
 
-    /// Resumes the processes. A thread that has not halted yet is released when it does.
-    pub(crate) fn thaw(&mut self) {
-        self.is_frozen = false;
+    /// Resumes the processes, unless they are frozen for another reason too. A thread that has not
+    /// halted yet is released when it does.
+    pub(crate) fn thaw(&mut self, reason: Reason) {
+        self.reasons.remove(&reason);
+        self.resume_if_thawed();
+    }
+
+    fn resume_if_thawed(&mut self) {
+        if !self.reasons.is_empty() {
+            return;
+        }
 
         for (thread, signal) in std::mem::take(&mut self.halted) {
             trace(libc::PTRACE_DETACH as _, thread, signal);

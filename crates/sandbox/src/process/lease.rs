@@ -16,7 +16,7 @@ use rustix::time::{
     timerfd_create, timerfd_settime,
 };
 
-use super::freezer::{Freezer, Traced};
+use super::freezer::{Freezer, Reason, Traced};
 use crate::linux::process_tree::ProcessTree;
 
 /// The current time on the clock that leases use.
@@ -54,24 +54,29 @@ impl SlotLease {
     /// Sets the end of the lease, and thaws the run unless the new end has passed too. With `None`,
     /// the lease never expires.
     pub(crate) fn set(&mut self, end: Option<u64>) {
-        if end == self.end || self.freezer.is_frozen() && has_ended(end) {
+        if end == self.end || self.is_enforced() && has_ended(end) {
             return;
         }
 
         self.end = end;
         self.set_timer(end);
-        self.freezer.thaw();
+        self.freezer.thaw(Reason::Lease);
     }
 
-    /// Freezes all descendants except `spared`, if the lease has ended. After an error, the caller
-    /// must kill them.
-    pub(crate) fn enforce(&mut self, spared: &ProcessTree) -> Result<(), Traced> {
-        if self.freezer.is_frozen() || !has_ended(self.end) {
-            return Ok(());
-        }
+    /// True if the run is frozen because its lease has ended.
+    pub(crate) fn is_enforced(&self) -> bool {
+        self.freezer.is_frozen_for(Reason::Lease)
+    }
 
+    /// True if the lease has ended, and the run has to be frozen.
+    pub(crate) fn is_due(&self) -> bool {
+        !self.is_enforced() && has_ended(self.end)
+    }
+
+    /// Freezes all descendants except `spared`. After an error, the caller must kill them.
+    pub(crate) fn enforce(&mut self, spared: &ProcessTree) -> Result<(), Traced> {
         self.set_timer(None);
-        self.freezer.freeze(spared)
+        self.freezer.freeze(Reason::Lease, spared)
     }
 
     fn set_timer(&self, at: Option<u64>) {

@@ -3,8 +3,10 @@
 
 use std::io;
 
+use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::process::Signal;
 
+use super::freezer::Reason;
 use super::{RunningPacker, SlotProcess, signal_child};
 use crate::collect::fast_path::Additions;
 use crate::collect::{self, PackFiles};
@@ -15,9 +17,14 @@ use crate::security::user::AsUser;
 
 impl SlotProcess {
     pub(super) fn pack(&mut self, order: &PackOrder) {
-        match self.pack_additions(order) {
-            Some(report) => self.report(&report),
-            None => self.start_packer(order),
+        if let Some(report) = self.pack_additions(order) {
+            self.report(&report);
+        } else if let Err(error) = self.start_packer(order) {
+            eprintln!("zg-worker slot: cannot start the packer: {error}");
+            self.report(&SlotReport::Packed {
+                number: order.number,
+                is_interrupted: true,
+            });
         }
     }
 
@@ -40,44 +47,32 @@ impl SlotProcess {
         Some(SlotReport::PackSent { pack, is_reset })
     }
 
-    fn start_packer(&mut self, order: &PackOrder) {
+    pub(super) fn start_packer(&mut self, order: &PackOrder) -> io::Result<()> {
         let is_live = order.scope == PackScope::Save;
-        let mut start = || {
-            if self.packer.is_some() || is_live != self.running.is_some() {
-                return Err(io::Error::other("the run has ended"));
-            }
-            // Leaving a cgroup takes milliseconds, so after a run the cgroup's limit is lifted
-            // instead.
-            if let Some(memory) = self.memory.as_mut().filter(|_| !is_live) {
-                memory.limit(None)?;
-            }
-            collect::start(
-                order,
-                PackFiles::open(&self.sandbox, order)?,
-                &collect::create_pack(&self.sandbox, order)?,
-                self.exit.as_ref().filter(|_| is_live),
-            )
-        };
-
-        match start() {
-            Ok(pid) => {
-                self.packer = Some(RunningPacker {
-                    number: order.number,
-                    pid,
-                    is_live,
-                    kill_at: None,
-                })
-            }
-            Err(error) => {
-                if !is_live {
-                    eprintln!("zg-worker slot: cannot start the packer: {error}");
-                }
-                self.report(&SlotReport::Packed {
-                    number: order.number,
-                    is_interrupted: true,
-                });
-            }
+        if self.packer.is_some() || is_live != self.running.is_some() {
+            return Err(io::Error::other("the slot is busy"));
         }
+        // Leaving a cgroup takes milliseconds, so after a run the cgroup's limit is lifted instead.
+        if let Some(memory) = self.memory.as_mut().filter(|_| !is_live) {
+            memory.limit(None)?;
+        }
+
+        let (failure, writer) = pipe_with(PipeFlags::CLOEXEC | PipeFlags::NONBLOCK)?;
+        let pid = collect::start(
+            order,
+            PackFiles::open(&self.sandbox, order)?,
+            &collect::create_pack(&self.sandbox, order)?,
+            self.exit.as_ref().filter(|_| is_live),
+            &writer.into(),
+        )?;
+        self.packer = Some(RunningPacker {
+            number: order.number,
+            pid,
+            is_live,
+            kill_at: None,
+            failure: failure.into(),
+        });
+        Ok(())
     }
 
     /// Kills the packer without waiting for it: it may be stuck on an unresponsive file system.
@@ -87,9 +82,10 @@ impl SlotProcess {
         };
         signal_child(packer.pid, Signal::KILL);
         self.strays.insert(packer.pid, tree::own_pid());
+        self.lease.freezer.thaw(Reason::Save);
         self.report(&SlotReport::Packed {
             number: packer.number,
-            is_interrupted: false,
+            is_interrupted: packer.is_live,
         });
     }
 }

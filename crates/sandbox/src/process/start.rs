@@ -16,7 +16,6 @@ use super::stdio::redirect::{self, ErrorFile};
 use super::{RunningProgram, SlotProcess, inherited};
 use crate::cgroup::OomScore;
 use crate::cgroup::mount::ShownUsage;
-use crate::collect::deletion_watch::DeletionWatch;
 use crate::linux::clock::now;
 use crate::protocol::credentials::Credentials;
 use crate::protocol::outcome::EXIT_CODE_NOT_STARTABLE;
@@ -35,13 +34,15 @@ impl SlotProcess {
         };
 
         match self.launch(start) {
-            Ok(main) => {
+            Ok((main, save_notes)) => {
                 self.running = Some(RunningProgram {
                     memory_max: start.memory,
                     shown_memory: start.shown_memory,
                     shown_usage: usage,
                     sweeper: start.sweeper.clone(),
                     has_terminal: start.has_terminal(),
+                    is_in_engine: start.is_runtime && start.container.is_none(),
+                    save_notes,
                     ..RunningProgram::new(run, main, started)
                 });
                 self.lease.set(start.lease_end);
@@ -53,7 +54,6 @@ impl SlotProcess {
             Err(error) => {
                 std::mem::take(&mut self.error_file).note(&format!("zg: {}\n", error.message));
                 self.streams.end();
-                self.deletions = None;
                 self.report(&SlotReport::Failed { run, error });
             }
         }
@@ -94,7 +94,8 @@ impl SlotProcess {
         usage.map_err(|error| StartError::of_slot(&error))
     }
 
-    fn launch(&mut self, start: &StartProgram) -> Result<pid_t, StartError> {
+    /// Returns the id of the main process, and the file for `RunningProgram::save_notes`.
+    fn launch(&mut self, start: &StartProgram) -> Result<(pid_t, ErrorFile), StartError> {
         self.sandbox
             .prepare(start)
             .map_err(|error| match error.kind() {
@@ -104,7 +105,6 @@ impl SlotProcess {
                 },
                 _ => in_slot(error),
             })?;
-        self.deletions = DeletionWatch::begin(&self.sandbox, start).map_err(in_slot)?;
         self.use_cpus(start).map_err(in_slot)?;
         self.streams.begin(start.output_size_max).map_err(in_slot)?;
         let stdin = self.open_stdin(start)?;
@@ -133,7 +133,8 @@ impl SlotProcess {
 
         self.error_file = ErrorFile::of(start, &files[2]);
         self.is_exposed = start.program_user().is_none();
-        self.launch_as_user(start, &files)
+        let main = self.launch_as_user(start, &files)?;
+        Ok((main, ErrorFile::for_saves(start, &files[2])))
     }
 
     fn launch_as_user(

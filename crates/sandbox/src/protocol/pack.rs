@@ -67,12 +67,21 @@ pub struct PackOrder {
 pub enum PackScope {
     /// Only `$ZG_ERROR_FILE`.
     ErrorFile = 0,
-    /// The output directory of a program that is still running.
+    /// A checkpoint of a program that is still running, which is frozen meanwhile.
     Save = 1,
     /// The partial outputs of a failed run: all of its files. Declared outputs may be missing.
     PartialOutputs = 2,
     /// All files of a run that has succeeded.
     Results = 3,
+    /// The checkpoint of a run that has ended without success.
+    Checkpoint = 4,
+}
+
+impl PackScope {
+    /// True if the files are packed so that `collect/restore.rs` can put them back.
+    pub(crate) fn is_checkpoint(self) -> bool {
+        matches!(self, Self::Save | Self::Checkpoint)
+    }
 }
 
 /// Where the working directory of a run is.

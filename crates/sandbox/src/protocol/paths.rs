@@ -3,8 +3,8 @@
 /// Where programs see the directory of their slot.
 pub const SLOT: &str = "/zg";
 
-/// The directories that programs find in `SLOT`. The last three are mount points.
-pub const SLOT_DIRECTORIES: &[&str] = &["work", "out", "tmp", "in", "bin", "prev"];
+/// The directories that programs find in `SLOT`. The last two are mount points.
+pub const SLOT_DIRECTORIES: &[&str] = &["work", "out", "tmp", "in", "bin"];
 
 /// The directory below `/zg` that holds a job's workspace, with the user's absolute paths below it.
 pub const WORKSPACE: &str = "view";
@@ -15,8 +15,8 @@ pub const MACHINE: &str = "machine";
 /// The file in a slot's directory that has the stamps of its copies.
 pub const STAMPS: &str = "stamps";
 
-/// The file in a slot's directory that lists the files of earlier attempts that a run has deleted.
-pub const DELETIONS: &str = "deletions";
+/// The file in a slot's directory that has the stamps of the files in its run's last checkpoint.
+pub const SAVED_STAMPS: &str = "saved";
 
 /// The cgroup mount point.
 pub const GROUPS: &str = "/sys/fs/cgroup";

@@ -6,6 +6,7 @@ use wire::stream::TerminalSize;
 
 use super::c_string::CText;
 use super::credentials::Credentials;
+use super::pack::WorkspaceAreas;
 use super::relocation::Relocation;
 
 /// The command to start a program. Paths are paths on the machine, unless a field says that the
@@ -50,9 +51,9 @@ pub struct StartProgram {
     /// A directory that the program sees as `/zg/bin`.
     #[bilrost(tag(12), encoding(CText))]
     pub program_directory: Option<CString>,
-    /// A directory that the program sees as `/zg/prev`.
-    #[bilrost(tag(13), encoding(CText))]
-    pub previous: Option<CString>,
+    /// The checkpoint that the program starts in.
+    #[bilrost(13)]
+    pub restore: Option<RestoreOrder>,
     /// Show the machine's `/tmp` instead of a private one.
     #[bilrost(14)]
     pub host_tmp: bool,
@@ -137,9 +138,9 @@ pub struct StartProgram {
     /// `/etc/hosts`.
     #[bilrost(39)]
     pub hosts: Vec<(String, String)>,
-    /// The directory below `/zg` that receives the new files of the working directory.
-    #[bilrost(tag(40), encoding(CText))]
-    pub work_place: CString,
+    /// True if checkpoints of the run will be saved.
+    #[bilrost(40)]
+    pub has_checkpoints: bool,
     /// The program's soft stack limit in bytes, which is capped by the slot process's hard limit.
     /// `None` keeps the slot process's soft limit.
     #[bilrost(41)]
@@ -220,4 +221,15 @@ pub struct CopyOrder {
     pub renewed: Vec<CString>,
     #[bilrost(2)]
     pub relocation: Option<Relocation>,
+}
+
+/// The command to put the files of a checkpoint back into the slot.
+#[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
+pub struct RestoreOrder {
+    /// The checkpoint, as a pack on the machine.
+    #[bilrost(tag(1), encoding(CText))]
+    pub pack: CString,
+    /// See `PackOrder::workspace`.
+    #[bilrost(2)]
+    pub workspace: Option<WorkspaceAreas>,
 }

@@ -453,8 +453,9 @@ impl WorkerShell {
                 run,
                 save,
                 slot: _,
-                has_files: _,
+                is_checkpoint: _,
             } => self.save(run, save, context),
+            Action::ForgetSave { .. } => {}
             Action::BindPorts { job, chunk, .. } => self.bind_ports(job, chunk, context),
             Action::ClosePorts { .. } => {}
             Action::Upload { job, run } | Action::Merge { job, run, .. } => {
@@ -502,9 +503,11 @@ impl WorkerShell {
         self.unstarted.remove(&run);
         self.uses.remove(&run);
         let is_kept = match take {
-            Take::Everything | Take::PartialOutputs | Take::Streams | Take::Heads => {
-                self.kept.contains_key(&run)
-            }
+            Take::Everything
+            | Take::PartialOutputs
+            | Take::Checkpoint
+            | Take::Streams
+            | Take::Heads => self.kept.contains_key(&run),
             Take::Nothing => {
                 self.kept.remove(&run);
                 false
@@ -847,6 +850,7 @@ impl WorkerShell {
             let parcels: Vec<Parcel> = bundles.into_iter().map(parcel).collect();
             self.step(
                 Event::Uploaded {
+                    references: &[],
                     contents: None,
                     file: Some(&file),
                     parcels: &parcels,

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use client::{Connection, Destination, Fetched, ReadError, ResultEntry, SentFiles};
 use wire::path::{as_path, check_path};
-use wire::workspace::{DELETED_PREVIOUS, DELETED_RESULTS, JobWorkspace, OUTSIDE_RESULTS};
+use wire::workspace::{DELETED_RESULTS, JobWorkspace, OUTSIDE_RESULTS, SHADOWED_FILES};
 use wire::{EntryKind, bytes_text};
 
 use super::protected::{ProtectedPaths, symlink_stays_in};
@@ -89,7 +89,7 @@ impl<'a> Planner<'a> {
             }
             return;
         }
-        if is_directory && name == Path::new(".zg") || name.starts_with(as_path(DELETED_PREVIOUS)) {
+        if is_directory && name == Path::new(".zg") || name.starts_with(as_path(SHADOWED_FILES)) {
             return;
         }
         let outside = absolute(name, OUTSIDE_RESULTS).filter(|_| !is_directory);

@@ -99,7 +99,7 @@ impl<'a> Printer<'a> {
         let has_bar = chunk_count > 1 && progress::is_shown_with_output(output);
         status_line::erase();
 
-        let is_appending = draft.spec.outputs.save_every_ms.is_some();
+        let is_appending = draft.spec.outputs.checkpoint_ms.is_some();
         let live = (chunk_count == 1).then(|| {
             let number = draft.spec.array.number(0);
             let label = LineLabel::new(options.label.then_some(&table), number);

@@ -172,7 +172,8 @@ pub struct ResultBatch {
     /// Proof that the chunks were assigned to the worker. Only the leader checks the seals.
     pub seals: Vec<Seal>,
     pub files: Vec<StoredFile>,
-    /// Files of earlier jobs, which hold the reused results.
+    /// Files of earlier jobs, which hold the reused results. For a save, the files of the earlier
+    /// checkpoints that it refers to.
     pub references: Vec<FileId>,
     pub runs: Vec<Run>,
 }

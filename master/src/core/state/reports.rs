@@ -35,6 +35,9 @@ impl State {
         };
         job.check_runs(runs)?;
         self.check_reused(job, results)?;
+        if job.partial_outputs.lacks_references(results) {
+            return Ok(0);
+        }
 
         let stamp = self.stamp;
         let is_success = state == StatusState::Succeeded;
@@ -95,7 +98,7 @@ impl State {
             .get_mut(&id)
             .filter(|job| may_remain || !job.partial_outputs.is_empty());
         let (partial_outputs, unused) = job
-            .map(|job| job.keep_partial_outputs(worker, attempt, is_success, own_runs))
+            .map(|job| job.keep_partial_outputs(results, own_runs))
             .unwrap_or_default();
 
         self.meter_results(results, changes.changed, applied);

@@ -47,17 +47,17 @@ pub(super) struct RunReads<'a> {
 }
 
 /// The record to store with the result of a run. `trace` is `None` unless the run's workspace was
-/// mounted. See `ChunkRun` for `has_previous`.
+/// mounted. See `ChunkRun` for `is_resumed`.
 pub(crate) fn record_of(
     run: CachedRun<'_>,
     key: Hash,
     miss: &CacheMiss,
-    has_previous: bool,
+    is_resumed: bool,
     trace: Option<&WorkspaceTrace>,
 ) -> ReadRecord {
     let is_mounted = run.workspace.is_some_and(|it| it.mounted.is_some());
     let has_lost_trace = trace.is_none() && is_mounted;
-    let reads = if has_previous {
+    let reads = if is_resumed {
         unknown_reads(Access::EarlierAttempt)
     } else if has_lost_trace {
         unknown_reads(Access::Tree)

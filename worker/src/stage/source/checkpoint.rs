@@ -1,207 +1,122 @@
-//! Restores the files that earlier attempts of a chunk have left, for `/zg/prev`.
+//! Fetches the checkpoint that a run starts in.
 //!
-//! Their names come from other workers, so they are written beneath a directory handle, without
-//! following symlinks.
-//!
-//! An attempt may be stopped while it copies its checkpoint back. So an attempt is skipped entirely
-//! if it has left a truncated version of any file that it was given. That is safe even if the
-//! program truncated the file on purpose: the next attempt starts as it would after the loss of a
-//! worker.
+//! That is the newest complete checkpoint of its chunk, and never a mixture of several. Its names
+//! come from another worker, so they are not opened here: the checkpoint becomes a pack again, which
+//! the slot restores with the rights of the job's user.
 
-mod versions;
-
-use std::collections::BTreeMap;
-use std::fs::{self, FileTimes, Permissions};
-use std::io::{self, Read, Seek, SeekFrom};
-use std::os::unix::fs::PermissionsExt;
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::Seek;
+use std::os::unix::fs::OpenOptionsExt;
 use std::sync::Arc;
 
-use content::{DirectoryEntry, DirectoryHandle, Hasher, Wanted};
-use wire::EntryKind;
-use wire::result::OutputEntry;
-use wire::{FileAddress, Hash, bytes_text};
+use content::Wanted;
+use sandbox::{PackManifest, PackedFile};
+use wire::result::Bundle;
+use wire::{ChunkState, FileAddress, FileId};
 
 use crate::host::directory::Directory;
-use crate::host::user::give;
 use crate::mount::fetcher::InputError;
-use crate::mount::listing::{OutputScope, Placed, outputs_of_each};
+use crate::mount::listing::{OutputScope, outputs_of_each};
 use crate::plan::chunk::Chunk;
 use crate::stage::masters::MasterQueries;
+use crate::stage::records::ChunkRecords;
 use crate::stage::stored_files::StoredFiles;
-use versions::{Checkpoint, PartialOutputs};
 
-/// A shortened file with more than this many bytes of holes counts as truncated without a
-/// comparison, because a program can create holes at no cost.
-const COMPARED_HOLES_MAX: u64 = 1 << 30;
-
-/// The files of earlier attempts were written.
-pub(crate) struct Restored {
-    /// Explains why the files of the last attempt were not used.
-    pub(crate) note: Option<String>,
-}
-
-/// The source of the files of earlier attempts.
+/// The source of checkpoints.
 pub(crate) struct Checkpoints {
     pub(crate) files: Arc<StoredFiles>,
     pub(crate) masters: MasterQueries,
+    pub(crate) records: ChunkRecords,
     pub(crate) directory: Directory,
 }
 
 impl Checkpoints {
-    /// Writes the files of earlier attempts as files of the user `owner`, if there are any.
-    pub(crate) fn restore(&self, run: &Chunk, owner: u32) -> Result<Option<Restored>, InputError> {
-        if run.attempt <= 1 || !self.masters.are_configured() {
-            return Ok(None);
-        }
-        let bundles = self.masters.previous(run.job.id, run.chunk, run.attempt)?;
-        if bundles.is_empty() {
-            return Ok(None);
-        }
+    /// Writes the run's checkpoint to `Directory::checkpoint`. Returns false if it has none.
+    pub(crate) fn fetch(&self, run: &Chunk) -> Result<bool, InputError> {
+        let Some(bundle) = self.find(run)? else {
+            return Ok(false);
+        };
 
-        let width = run.roster.as_ref().map_or(1, |roster| roster.peers.len());
-        let rank = run.roster.as_ref().map_or(0, |roster| roster.rank);
-        let mut checkpoint = Checkpoint::new(width);
-        let mut cut_off = None;
-        for outputs in outputs_of_each(&bundles, OutputScope::All, &self.files.reader())? {
-            let attempt = PartialOutputs::of_each(outputs, width);
-            cut_off = self.find_cut_off(&attempt, &checkpoint)?;
-            if cut_off.is_none() {
-                checkpoint.add(attempt);
-            }
+        match self.write_pack(run, bundle) {
+            Ok(()) => Ok(true),
+            // A worker that was counted as lost may still replace its checkpoint.
+            Err(error) if self.find(run)? != Some(bundle) => Err(InputError::temporary(error.why)),
+            Err(error) => Err(error),
         }
-
-        let path = self.directory.previous(run.id);
-        fs::create_dir(&path)?;
-        let root = DirectoryHandle::open(&path)?;
-        self.write_outputs(&checkpoint.files_for(rank), &root)?;
-        give(&path, owner)?;
-
-        let note = cut_off.map(|name| {
-            format!(
-                "the files of the last attempt were not used, because its '{}' is only the \
-                 beginning of an earlier one. If that is intended, put $ZG_ATTEMPT into its name",
-                bytes_text(&name)
-            )
-        });
-        Ok(Some(Restored { note }))
     }
 
-    /// Returns the name of a file that is a truncated version of the file that its member was
-    /// given. All members skip such an attempt, so that they continue from the same one.
-    fn find_cut_off(
-        &self,
-        attempt: &[PartialOutputs],
-        checkpoint: &Checkpoint,
-    ) -> Result<Option<Vec<u8>>, InputError> {
-        for (rank, partial_outputs) in attempt.iter().enumerate() {
-            let given = checkpoint.files_for(rank).into_iter();
-            let given: BTreeMap<&[u8], &Placed> = given.map(|it| (&it.0[..], it)).collect();
+    fn find(&self, run: &Chunk) -> Result<Option<Bundle>, InputError> {
+        if !run.may_resume() || !self.masters.are_configured() {
+            return Ok(None);
+        }
+        let own = self
+            .masters
+            .last_checkpoint(run.job.id, run.chunk, run.attempt)?;
+        if own.is_some() {
+            return Ok(own);
+        }
 
-            for output @ (name, ..) in &partial_outputs.files {
-                if let Some(original) = given.get(&name[..])
-                    && self.is_cut_off(output, original)?
-                {
-                    return Ok(Some(name.clone()));
-                }
+        for id in &run.job.spec.outputs.continues {
+            let job = self.masters.job(*id)?;
+            let Some(chunk) = job.array.index(run.chunk_number()) else {
+                continue;
+            };
+
+            let record = self.records.record(&job, chunk)?;
+            if record.state == ChunkState::Finished {
+                break;
+            }
+            let found = match record.result.and_then(|result| result.checkpoint()) {
+                Some(of_failure) => Some(of_failure),
+                None => self.masters.last_checkpoint(*id, chunk, u32::MAX)?,
+            };
+            if found.is_some() {
+                return Ok(found);
             }
         }
         Ok(None)
     }
 
-    fn is_cut_off(&self, output: &Placed, original: &Placed) -> Result<bool, InputError> {
-        let (_, entry, _) = output;
-        let (_, whole, _) = original;
-        if entry.kind != EntryKind::File || whole.length <= entry.length {
-            return Ok(false);
-        }
-        if COMPARED_HOLES_MAX < entry.length.saturating_sub(entry.stored_length()) {
-            return Ok(true);
-        }
+    fn write_pack(&self, run: &Chunk, bundle: Bundle) -> Result<(), InputError> {
+        let outputs = outputs_of_each(&[bundle], OutputScope::All, &self.files.reader())?.concat();
 
-        let beginning = self.hash_of_beginning(original, entry.length)?;
-        Ok(self.hash_of_beginning(output, entry.length)? == beginning)
-    }
+        let places = outputs.iter().filter_map(|(_, _, place)| *place);
+        let stored: BTreeSet<FileId> = places.map(|it| it.file).chain([bundle.file]).collect();
+        self.masters
+            .check_files(&run.job, &Vec::from_iter(stored))?;
 
-    /// The hash of the first `end` bytes of an output, with zeros for its holes.
-    fn hash_of_beginning(&self, output: &Placed, end: u64) -> Result<Hash, InputError> {
-        let (_, entry, place) = output;
-        let mut hasher = Hasher::default();
-        let mut hashed = 0;
+        // The pack and the restored files exist side by side.
+        let lengths = outputs.iter().map(|(_, entry, _)| entry.stored_length());
+        let length = lengths.fold(0, u64::saturating_add);
+        self.files
+            .check_space("it needs", length.saturating_mul(2))?;
 
-        if let Some((wanted, mut from)) = start_of(*place) {
-            for (offset, length) in entry.stored_parts() {
-                if end <= offset {
-                    break;
-                }
-                let length = length.min(end - offset);
-                io::copy(
-                    &mut io::repeat(0).take(offset.saturating_sub(hashed)),
-                    &mut hasher,
-                )?;
-                self.files.copy_range(wanted, from, length, &mut hasher)?;
-                from += length;
-                hashed = offset + length;
+        let path = self.directory.checkpoint(run.id);
+        let mut pack = File::options()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(path)?;
+        let mut manifest = PackManifest::default();
+        for (_, mut entry, place) in outputs {
+            entry.earlier = None;
+            let offset = pack.stream_position()?;
+            manifest.files.push(PackedFile { entry, offset });
+
+            if let Some(FileAddress {
+                file,
+                piece: Some((from, length)),
+            }) = place
+            {
+                let wanted = Wanted {
+                    file,
+                    hash: None,
+                    length: None,
+                };
+                self.files.copy_range(wanted, from, length, &mut pack)?;
             }
         }
-
-        io::copy(&mut io::repeat(0).take(end - hashed), &mut hasher)?;
-        Ok(hasher.finish())
+        Ok(manifest.append_to(&pack)?)
     }
-
-    fn write_outputs(&self, outputs: &[&Placed], root: &DirectoryHandle) -> Result<(), InputError> {
-        for (name, entry, place) in outputs {
-            // A newer attempt may have a file or symlink where an older one has a directory.
-            let to = match root.entry(name) {
-                Err(error) if error.kind() == io::ErrorKind::NotADirectory => continue,
-                to => to?,
-            };
-            if to.metadata()?.is_some() {
-                continue;
-            }
-
-            let written = match entry.kind {
-                EntryKind::Directory => to.create_directory().map(drop).map_err(InputError::from),
-                EntryKind::Symlink => to
-                    .create_symlink(&entry.target, entry.modified())
-                    .map_err(InputError::from),
-                EntryKind::File => self.write_output(entry, *place, &to),
-            };
-            written.map_err(|error| error.about(bytes_text(name)))?;
-        }
-        Ok(())
-    }
-
-    /// Restores an output file with its original holes, mode and modification time.
-    fn write_output(
-        &self,
-        entry: &OutputEntry,
-        place: Option<FileAddress>,
-        to: &DirectoryEntry,
-    ) -> Result<(), InputError> {
-        self.files.check_space("it needs", entry.stored_length())?;
-        let mut to = to.create_file(0o600)?;
-
-        if let Some((wanted, mut from)) = start_of(place) {
-            for (offset, length) in entry.stored_parts() {
-                to.seek(SeekFrom::Start(offset))?;
-                self.files.copy_range(wanted, from, length, &mut to)?;
-                from += length;
-            }
-        }
-
-        to.set_len(entry.length)?;
-        to.set_permissions(Permissions::from_mode(entry.mode & 0o777))?;
-        Ok(to.set_times(FileTimes::new().set_modified(content::entry_time(entry.modified())))?)
-    }
-}
-
-/// The stored file that has the bytes of an output, and their offset in it.
-fn start_of(place: Option<FileAddress>) -> Option<(Wanted, u64)> {
-    let (offset, _) = place?.piece?;
-    let wanted = Wanted {
-        file: place?.file,
-        hash: None,
-        length: None,
-    };
-    Some((wanted, offset))
 }

@@ -81,6 +81,21 @@ json_form!(
     JobPriority
 );
 
+/// The interval of `--checkpoint` without a value.
+pub const CHECKPOINT_INTERVAL: &str = "10m";
+
+/// Reads an interval, or a boolean. `true` stands for `CHECKPOINT_INTERVAL`.
+pub fn checkpoint_interval<'de, D: Deserializer<'de>>(
+    from: D,
+) -> Result<Option<Interval>, D::Error> {
+    let value = match Value::deserialize(from)? {
+        Value::Bool(true) => CHECKPOINT_INTERVAL.into(),
+        Value::Bool(false) => Value::Null,
+        other => other,
+    };
+    Option::deserialize(value).map_err(D::Error::custom)
+}
+
 /// Reads a list, or a single value as a list of one.
 pub fn list<'de, D: Deserializer<'de>, T: DeserializeOwned>(from: D) -> Result<Vec<T>, D::Error> {
     let items = match Value::deserialize(from)? {

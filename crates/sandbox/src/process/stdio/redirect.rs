@@ -108,6 +108,15 @@ impl ErrorFile {
         Self(is_kept.then(|| stderr.try_clone().ok()).flatten())
     }
 
+    /// Like `of` for a run with checkpoints, but also accepts the pipe to the spool file.
+    pub(crate) fn for_saves(start: &StartProgram, stderr: &OwnedFd) -> Self {
+        match (start.has_checkpoints, &start.stderr_file) {
+            (false, _) => Self::default(),
+            (true, Some(_)) => Self::of(start, stderr),
+            (true, None) => Self(stderr.try_clone().ok()),
+        }
+    }
+
     /// Appends a line. If that fails, the run's result still has the cause.
     pub(crate) fn note(&self, line: &str) {
         if let Some(file) = &self.0 {

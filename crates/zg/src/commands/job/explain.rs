@@ -78,24 +78,23 @@ fn explain(connection: &mut Connection, job: &JobRecord) -> Result<(Value, Strin
     Ok((value, text))
 }
 
-/// Suggests how to rerun the failed chunks. `zg job resubmit` keeps the job's limits, so it cannot
-/// help a chunk that has exceeded one.
+/// Suggests how to rerun the failed chunks. A chunk that has exceeded a limit needs a larger one.
 fn rerun_text(job: &JobRecord, failures: &Failures) -> String {
     let limits = [
-        (Cause::Oom.word(), "memory", "--mem"),
-        (Cause::Timeout.word(), "time", "--time-limit"),
+        (Cause::Oom.word(), "memory", "--mem SIZE"),
+        (Cause::Timeout.word(), "time", "--time-limit TIME"),
     ];
     let causes: Vec<&str> = failures.groups.iter().map(|group| &*group.cause).collect();
     let is_limit = |cause: &&str| limits.iter().any(|(limit, ..)| limit == cause);
 
+    let command = resubmit_command(job);
     let mut text = String::new();
     for (cause, resource, option) in limits {
         if causes.contains(&cause) {
-            text += &format!("for more {resource}: submit the job again with a larger {option}\n");
+            text += &format!("for more {resource}: {command} {option}\n");
         }
     }
     if !causes.iter().all(is_limit) {
-        let command = resubmit_command(job);
         text += &format!("to rerun the failed chunks and their dependent jobs: {command}\n");
     }
 
@@ -194,10 +193,10 @@ mod tests {
     }
 
     #[test]
-    fn after_oom_the_advice_is_more_memory_instead_of_resubmit() {
+    fn after_oom_the_advice_is_more_memory() {
         assert_eq!(
             advice("oom", None),
-            "for more memory: submit the job again with a larger --mem\n\
+            "for more memory: zg job resubmit 7.failed --with-dependents --mem SIZE\n\
              to keep the finished chunks after a change: add --resume to zg run or zg submit\n"
         );
     }

@@ -10,8 +10,8 @@ use super::change::resolve;
 
 /// Stop running chunks and start them again, as a new attempt of the same job
 ///
-/// The programs receive SIGTERM. This does not count as a retry. The next attempt finds the
-/// previous attempt's files in $ZG_PREVIOUS_DIR.
+/// The programs receive SIGTERM. This does not count as a retry. If the job has --checkpoint, the
+/// next attempt starts in the files of this one.
 #[derive(Args)]
 pub struct RequeueCommand {
     /// A job or some of its chunks, e.g. 36, 36.1 or 36.1-3

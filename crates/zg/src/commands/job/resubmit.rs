@@ -2,7 +2,9 @@
 
 use clap::Args;
 use client::jobs::selection::select_chunks;
+use client::quantity::parse_duration_ms;
 use client::report::Failure;
+use client::request::MemoryLimit;
 use client::{ChunkSelector, Connection, GraphDraft, Rerun};
 use terminal::context::{CommandResult, Context};
 use terminal::output::Output;
@@ -16,6 +18,8 @@ use super::submit::attend::Attendance;
 /// and rows. It keeps the same owner, even if an operator resubmits it. It starts immediately, even
 /// if the old job was held or had dependencies.
 ///
+/// If the job has --checkpoint, its unfinished chunks continue from their last checkpoints.
+///
 /// With 36.failed, the new job also takes over the results of the finished chunks. To rerun the
 /// failed chunks with changed files, repeat the original command with --resume instead.
 #[derive(Args)]
@@ -25,6 +29,12 @@ pub struct ResubmitCommand {
     /// Also resubmit the owner's jobs that were aborted because of this job
     #[arg(long)]
     with_dependents: bool,
+    /// New maximum run time of a chunk; 0s = no limit
+    #[arg(short, long, value_name = "TIME", value_parser = parse_duration_ms)]
+    time_limit: Option<u64>,
+    /// New memory per chunk, e.g. 8GiB
+    #[arg(long, value_name = "SIZE")]
+    mem: Option<MemoryLimit>,
     #[command(flatten)]
     attendance: Attendance,
 }
@@ -36,11 +46,21 @@ impl ResubmitCommand {
         let Self {
             chunks,
             with_dependents,
+            time_limit,
+            mem,
             attendance,
         } = self;
 
         attendance.check(false)?;
-        let graph = again(connection, output, &chunks, with_dependents)?;
+        let mut graph = again(connection, output, &chunks, with_dependents)?;
+
+        let limits = &mut graph.jobs[0].spec.limits;
+        if let Some(milliseconds) = time_limit {
+            limits.time_limit_ms = (milliseconds > 0).then_some(milliseconds);
+        }
+        if let Some(mem) = mem {
+            limits.memory = Some(mem.bytes());
+        }
         attendance.submit(connection, output, graph)
     }
 }

@@ -4,13 +4,17 @@
 //! Partial outputs never change the state of a chunk. They may arrive after the chunk or its job
 //! has ended, and after its record has moved to a segment. They are deleted some time after the end
 //! of the job.
+//!
+//! A checkpoint may refer to the files of earlier checkpoints of its attempt, which are kept as long
+//! as it is. Only another checkpoint, or the success of the attempt, replaces it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use wire::result::ChunkResult;
 use wire::run::{Alike, Run};
-use wire::{Cause, ChunkRange, ChunkState, DecodeError, FileId, NodeId};
+use wire::{Cause, ChunkRange, ChunkState, DecodeError, FileId, StatusState};
 
+use super::super::super::entry::ResultBatch;
 use super::super::results::{AcceptedResult, ResultRuns};
 use super::AcceptedJob;
 
@@ -28,6 +32,9 @@ pub struct PartialOutputs {
     /// their gangs.
     #[bilrost(tag(2), encoding(packed))]
     pub files: BTreeSet<FileId>,
+    /// The `files` of earlier checkpoints that a record refers to, by chunk and attempt.
+    #[bilrost(3)]
+    references: BTreeMap<(u32, u32), Vec<FileId>>,
 }
 
 impl PartialOutputs {
@@ -62,7 +69,20 @@ impl PartialOutputs {
         if runs.count() == 0 {
             self.by_attempt.remove(&attempt);
         }
+        self.references.remove(&(chunk, attempt));
         true
+    }
+
+    /// True if these results are a checkpoint that refers to a file which is no longer kept.
+    pub fn lacks_references(&self, results: &ResultBatch) -> bool {
+        let is_kept = |file| self.files.contains(file);
+        !results.has_ended() && !results.references.iter().all(is_kept)
+    }
+
+    /// True if the attempt has a checkpoint, and `result` would replace it with something else.
+    fn would_lose_checkpoint(&self, chunk: u32, attempt: u32, result: &ChunkResult) -> bool {
+        let known = self.get(chunk, attempt);
+        result.checkpoint().is_none() && known.is_some_and(|known| known.checkpoint().is_some())
     }
 
     /// The partial outputs of the chunks in `range`, by chunk and attempt.
@@ -99,6 +119,7 @@ impl AcceptedJob {
         let attempts = self.partial_outputs.by_attempt.values();
         let used: BTreeSet<FileId> = attempts
             .flat_map(ResultRuns::files)
+            .chain(self.partial_outputs.references.values().flatten().copied())
             .chain(self.member_files())
             .collect();
 
@@ -133,6 +154,9 @@ impl AcceptedJob {
         !result.is_reused()
             && !self.has_result(chunk, is_success, result)
             && known.is_none_or(|known| replaces(result, &known))
+            && !self
+                .partial_outputs
+                .would_lose_checkpoint(chunk, attempt, result)
     }
 
     /// True if `keep_partial_outputs` would keep the output of any of these runs.
@@ -149,14 +173,17 @@ impl AcceptedJob {
 
     /// Keeps the partial outputs of these runs, and drops the periodic saves that were made while
     /// they ran. Call this after applying their results. Returns the number of changed chunks, and
-    /// the files that are no longer used.
+    /// the files that are no longer used. `runs` are those of `results` that may leave outputs.
     pub fn keep_partial_outputs(
         &mut self,
-        worker: NodeId,
-        attempt: u32,
-        is_success: bool,
+        results: &ResultBatch,
         runs: &[Run],
     ) -> (u64, Vec<FileId>) {
+        let ResultBatch {
+            worker, attempt, ..
+        } = *results;
+        let is_success = results.state == StatusState::Succeeded;
+
         let mut kept = 0;
         let mut has_dropped = false;
         for (part, result) in runs.iter().flat_map(|run| run.within(run.range())) {
@@ -164,13 +191,22 @@ impl AcceptedJob {
                 let is_kept = result.bundle.is_some()
                     && self.is_partial_output(chunk, attempt, is_success, &result)
                     && self.partial_outputs.bytes() < BYTES_MAX;
-                if is_kept || self.has_result(chunk, is_success, &result) {
+                let is_superseded = self.has_result(chunk, is_success, &result)
+                    && (is_success
+                        || !self
+                            .partial_outputs
+                            .would_lose_checkpoint(chunk, attempt, &result));
+                if is_kept || is_superseded {
                     has_dropped |= self.partial_outputs.drop(chunk, attempt);
                 }
                 if is_kept {
                     let runs = self.partial_outputs.by_attempt.entry(attempt).or_default();
                     runs.keep(worker, attempt, chunk, &[Alike { count: 1, result }]);
                     kept += 1;
+                }
+                if is_kept && !results.has_ended() && !results.references.is_empty() {
+                    let references = &mut self.partial_outputs.references;
+                    references.insert((chunk, attempt), results.references.clone());
                 }
             }
         }

@@ -1,0 +1,210 @@
+//! Puts the files of a checkpoint back where `collect/pack.rs` has found them.
+//!
+//! The copier does this as the run's user, through the same overlay as the program. The slot is
+//! then in the state that the program itself would have left, so the next checkpoint, or the
+//! result, includes the restored files and deletions. The names come from another worker, so no
+//! symlink is followed.
+
+use std::fs::{self, File, FileTimes, Permissions};
+use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use content::DirectoryHandle;
+use node::remove::remove_tree;
+use wire::EntryKind;
+use wire::job::WORK_DIRECTORY;
+use wire::path::as_path;
+use wire::result::OutputEntry;
+use wire::workspace::{DELETED_RESULTS, OUTSIDE_RESULTS, SHADOWED_FILES};
+
+use super::area::{allow, open_directory};
+use super::manifest::{PackManifest, PackedFile, shown};
+use crate::linux::path::{descriptor_path, open_path};
+use crate::protocol::pack::{OuterArea, WorkspaceAreas};
+use crate::protocol::paths::SLOT;
+use crate::protocol::start::{RestoreOrder, StartProgram};
+use crate::rootfs::Sandbox;
+
+/// A checkpoint that is about to be restored.
+pub(crate) struct Restore<'a> {
+    pack: File,
+    /// The directory `/zg`, as the program will see it.
+    slot: OwnedFd,
+    workspace: Option<&'a WorkspaceAreas>,
+}
+
+impl<'a> Restore<'a> {
+    /// Opens the pack, and mounts the run's overlay if it has one.
+    pub(crate) fn open(
+        sandbox: &mut Sandbox,
+        start: &StartProgram,
+        order: &'a RestoreOrder,
+    ) -> io::Result<Self> {
+        let has_overlay = start.inputs.is_some() && start.copy.is_none();
+        let slot = if has_overlay {
+            sandbox.prepare(start)?;
+            let on_machine = start.machine_overlay.as_ref();
+            on_machine.map_or(SLOT.into(), |path| as_path(path.to_bytes()).to_owned())
+        } else {
+            sandbox.slot_path("zg")
+        };
+
+        Ok(Self {
+            pack: File::open(as_path(sandbox.host_path(&order.pack).to_bytes()))?,
+            slot: open_path(&slot)?,
+            workspace: order.workspace.as_ref(),
+        })
+    }
+
+    pub(crate) fn descriptors(&self) -> [RawFd; 2] {
+        [self.pack.as_raw_fd(), self.slot.as_raw_fd()]
+    }
+
+    pub(crate) fn run(&self) -> Result<(), RestoreError> {
+        let top = Path::new("");
+        let root = Path::new(&descriptor_path(&self.slot)).join(".");
+        let root = DirectoryHandle::open(&root).map_err(at(top))?;
+        let manifest = PackManifest::read(&self.pack, u64::MAX).map_err(at(top))?;
+
+        let mut deleted = Vec::new();
+        let mut files = Vec::new();
+        for file in manifest.files {
+            match as_path(&file.entry.name).strip_prefix(as_path(DELETED_RESULTS)) {
+                Ok(path) => deleted.push(self.place_of_origin(&Path::new("/").join(path))),
+                Err(_) => files.push((self.place_of(&file.entry), file)),
+            }
+        }
+        files.sort_by(|a, b| a.0.cmp(&b.0));
+
+        for place in &deleted {
+            self.remove(place).map_err(at(place))?;
+        }
+        for (place, file) in &files {
+            self.write(&root, place, file).map_err(at(place))?;
+        }
+
+        // New entries change the time of their directory, and need its permissions.
+        for (place, file) in files.iter().rev() {
+            if file.entry.kind == EntryKind::Directory {
+                let directory = open_directory(&self.slot, place).map_err(at(place))?;
+                File::open(descriptor_path(&directory))
+                    .and_then(|directory| set_attributes(&directory, &file.entry))
+                    .map_err(at(place))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The path of an output, relative to `/zg`.
+    fn place_of(&self, entry: &OutputEntry) -> PathBuf {
+        let name = as_path(&entry.name);
+        if entry.is_in_output_dir {
+            return Path::new("out").join(name);
+        }
+
+        let name = name.strip_prefix(as_path(SHADOWED_FILES)).unwrap_or(name);
+        if let Ok(path) = name.strip_prefix(as_path(OUTSIDE_RESULTS)) {
+            return self.place_of_origin(&Path::new("/").join(path));
+        }
+        let work = self.workspace.and_then(|workspace| workspace.work.as_ref());
+        work.map_or(Path::new("work"), OuterArea::place).join(name)
+    }
+
+    /// The place of an absolute path of the workspace, relative to `/zg`.
+    fn place_of_origin(&self, path: &Path) -> PathBuf {
+        let areas = self
+            .workspace
+            .iter()
+            .flat_map(|it| it.work.iter().chain(&it.outer));
+        let areas = areas.map(|area| (area.origin(), area.place()));
+
+        let mut deepest = (0, path.to_owned());
+        for (origin, place) in areas.chain([(Path::new(WORK_DIRECTORY), Path::new("work"))]) {
+            let depth = origin.iter().count();
+            if let Ok(inner) = path.strip_prefix(origin)
+                && depth > deepest.0
+            {
+                deepest = (depth, place.iter().chain(inner).collect());
+            }
+        }
+        deepest.1
+    }
+
+    /// Deletes whatever is at this place.
+    fn remove(&self, place: &Path) -> io::Result<()> {
+        let parent = place.parent().unwrap_or(Path::new(""));
+        let name = place.file_name().ok_or(ErrorKind::InvalidInput)?;
+        let removed = open_directory(&self.slot, parent).and_then(|parent| {
+            let path = Path::new(&descriptor_path(&parent)).join(name);
+            if fs::symlink_metadata(&path)?.is_dir() {
+                // `remove_tree` renames directories, which an overlay refuses for inputs.
+                fs::remove_dir_all(&path).or_else(|_| remove_tree(&path))
+            } else {
+                fs::remove_file(&path)
+            }
+        });
+
+        match removed {
+            Err(error)
+                if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) =>
+            {
+                Ok(())
+            }
+            removed => removed,
+        }
+    }
+
+    fn write(&self, root: &DirectoryHandle, place: &Path, file: &PackedFile) -> io::Result<()> {
+        let entry = &file.entry;
+        if entry.kind == EntryKind::Directory
+            && let Ok(directory) = open_directory(&self.slot, place)
+        {
+            allow(&directory, 0o700);
+            return Ok(());
+        }
+
+        self.remove(place)?;
+        let to = root.entry(place.as_os_str().as_bytes())?;
+        match entry.kind {
+            EntryKind::Directory => to.create_directory().map(drop),
+            EntryKind::Symlink => to.create_symlink(&entry.target, entry.modified()),
+            EntryKind::File => self.copy(file, to.create_file(0o600)?),
+        }
+    }
+
+    /// Writes a file with its original holes.
+    fn copy(&self, file: &PackedFile, mut to: File) -> io::Result<()> {
+        let mut pack = &self.pack;
+        pack.seek(SeekFrom::Start(file.offset))?;
+        for (offset, length) in file.entry.stored_parts() {
+            to.seek(SeekFrom::Start(offset))?;
+            io::copy(&mut pack.take(length), &mut to)?;
+        }
+
+        to.set_len(file.entry.length)?;
+        set_attributes(&to, &file.entry)
+    }
+}
+
+fn set_attributes(file: &File, entry: &OutputEntry) -> io::Result<()> {
+    file.set_times(FileTimes::new().set_modified(content::entry_time(entry.modified())))?;
+    file.set_permissions(Permissions::from_mode(entry.mode & 0o777))
+}
+
+/// A file that could not be restored.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot restore '{place}' from the checkpoint: {source}")]
+pub(crate) struct RestoreError {
+    place: String,
+    pub(crate) source: io::Error,
+}
+
+fn at(place: &Path) -> impl Fn(io::Error) -> RestoreError {
+    move |source| RestoreError {
+        place: shown(Path::new(SLOT).join(place).as_os_str().as_bytes()),
+        source,
+    }
+}
