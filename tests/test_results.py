@@ -71,6 +71,21 @@ def test_the_tail_of_a_log_is_the_same_while_its_chunk_runs_and_afterwards(ann, 
     ann.ok("zg logs last --tail 20001", f"{expected}end\n")
 
 
+@pytest.mark.kinds("rootless", slow=["bare", "root"])
+def test_the_current_files_of_a_running_chunk_are_listed_and_fetched(ann):
+    ann.write({"input": "unchanged\n"})
+    ann.ok("zg submit --array 1-2 --shell 'cat input; echo one > log; echo up; sleep 1000'")
+    until("it runs", lambda: "up" in ann.run("zg logs last.2").output)
+
+    assert [line.split()[-1] for line in ann.ok("zg job ls last.2").splitlines()] == ["log"]
+
+    ann.ok("zg job shell last.2 -- sh -c 'echo two >> log'")
+    ann.ok("zg -q get last.2 now > /dev/null; cat now/*", "one\ntwo\n")
+
+    ann.ok("zg job shell last.2 -- rm log")
+    ann.fails("zg job ls last.2", "has no files")
+
+
 def test_fields_keep_their_values_and_hide_no_other_column(ann):
     line = {"state": "good", "lr": 2, "id": 2**63 + 1, "text": 'a,"b" é', "deep": {"a": [1]}}
     ann.write({"line": json.dumps(line | {"long": "x" * 100_000}) + "\n"})

@@ -2,7 +2,7 @@
 
 use crate::scenario::{self, MASTER, MASTER2, a_bundle, a_file, a_worker, job};
 use wire::result::Bundle;
-use wire::{Duration, ErrorCode, FileId, WallTime};
+use wire::{Duration, ErrorCode, FileId, FixedPart, NodeId, SaveChunk, WallTime};
 use worker::core::{Disturbance, Event, LeftRun, Parcel, RunEnd};
 
 const J1: u8 = 1;
@@ -75,6 +75,58 @@ fn a_save_is_repeated_until_it_is_confirmed() {
     assert_eq!(
         worker.master_refuses(1, ErrorCode::UnknownJob),
         ["release run 2"]
+    );
+}
+
+fn requests_save(worker: &mut scenario::Scenario, ticket: u64) -> Vec<String> {
+    let request = SaveChunk {
+        job_uuid: job(J1),
+        attempt: 1,
+        ticket,
+        ..SaveChunk::DEFAULT
+    };
+    worker.receives(MASTER, request.frame(NodeId([9; 16]), b""))
+}
+
+#[test]
+fn a_client_waits_for_a_save_with_files_that_began_after_its_request() {
+    let mut worker = a_worker().build();
+    worker.assign(1, job(J1), 0, 1);
+    assert_eq!(wait(&mut worker, 30 * SECOND), ["save j1.0 as 2"]);
+
+    let pending = ["master: saved 3: ended false, stored false"];
+    assert_eq!(requests_save(&mut worker, 0), pending);
+    assert_eq!(wait(&mut worker, SECOND), [""; 0], "one at a time");
+    stored(&mut worker, 2);
+    worker.confirm(1, 5);
+
+    assert_eq!(requests_save(&mut worker, 3), pending);
+    assert_eq!(wait(&mut worker, SECOND), ["save j1.0 as 3 with files"]);
+    stored(&mut worker, 3);
+    assert_eq!(requests_save(&mut worker, 3), pending, "not confirmed");
+    worker.confirm(2, 6);
+
+    assert_eq!(
+        requests_save(&mut worker, 3),
+        ["master: saved 3: ended true, stored true"]
+    );
+    assert_eq!(wait(&mut worker, 31 * SECOND), ["save j1.0 as 4"]);
+}
+
+#[test]
+fn a_requested_save_that_has_only_streams_counts_as_failed() {
+    let mut worker = a_worker().build();
+    worker.assign(1, job(J1), 0, 1);
+    requests_save(&mut worker, 0);
+    assert_eq!(wait(&mut worker, SECOND), ["save j1.0 as 2 with files"]);
+
+    worker.step(Event::FilesNotSaved { slot: 0, save: 2 });
+    stored(&mut worker, 2);
+    worker.confirm(1, 5);
+
+    assert_eq!(
+        requests_save(&mut worker, 2),
+        ["master: saved 2: ended true, stored false"]
     );
 }
 

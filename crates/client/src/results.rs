@@ -11,6 +11,7 @@ mod index;
 mod listing;
 pub mod missing;
 mod names;
+mod running;
 mod selection;
 mod selector;
 mod shell_job;

@@ -65,7 +65,7 @@ pub fn download(
     let parts = parts_of(connection, found)?;
     let mut listings = Vec::new();
     for (job, below) in &parts {
-        let mut pages = selection.pages(connection, job)?;
+        let mut pages = selection.pages(connection, notes, job)?;
         if let Some(path) = &mut directory {
             let prefix = as_path(pages.names.take_template(path.as_os_str().as_bytes()));
             *path = if prefix == Path::new("") {

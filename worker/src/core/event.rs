@@ -346,6 +346,12 @@ pub enum Event<'a> {
     MergeFailed {
         run: u64,
     },
+    /// A save that should include the files of the slot's run has only its streams. `Uploaded`
+    /// follows.
+    FilesNotSaved {
+        slot: SlotIndex,
+        save: u64,
+    },
     /// The cache key of a run is known. If an earlier result is reused, `Exited` follows and no
     /// program is started.
     Keyed {

@@ -246,6 +246,7 @@ impl Worker {
                 address,
             } => self.on_ports_bound(job, chunk, address, now, actions),
             Event::MergeFailed { run } => self.on_merge_failed(run),
+            Event::FilesNotSaved { slot, save } => self.end_requested_save(slot, save, false),
             Event::Keyed { run, keyed } => self.on_keyed(run, keyed),
             Event::StartFailed { run, trouble, at } => {
                 self.on_start_failed(run, trouble, at, now, actions)

@@ -63,6 +63,7 @@ impl Worker {
         is_wanted
     }
 
+    /// Records the outcome of a save if a client has requested it. Only the first call counts.
     pub(super) fn end_requested_save(&mut self, slot: SlotIndex, save: u64, is_stored: bool) {
         if let Some(run) = self.slots.at(slot)
             && run.requested_save == Some(RequestedSave::Begun { save })

@@ -120,13 +120,15 @@ impl Worker {
         let interval = self.jobs.at(job).and_then(|job| job.checkpoint_interval);
 
         self.last_run += 1;
+        let run = run.run;
+        let is_requested = self.begin_requested_save(slot, self.last_run);
         actions.push(Action::Save {
             slot,
-            run: run.run,
+            run,
             save: self.last_run,
-            is_checkpoint: interval.is_some(),
+            is_checkpoint: interval.is_some() || is_requested,
         });
-        let running = Some((slot, run.run));
+        let running = Some((slot, run));
         self.saves.saves.insert(
             self.last_run,
             Save {
@@ -255,7 +257,11 @@ impl Worker {
 
         let save = self.saves.saves.get_mut(&number).expect("found above");
         match save.running {
-            _ if !is_stale => self.end_save(number, now, actions),
+            Some((slot, _)) if !is_stale => {
+                self.end_requested_save(slot, number, true);
+                self.end_save(number, now, actions);
+            }
+            None if !is_stale => self.end_save(number, now, actions),
             Some((slot, _)) => {
                 actions.push(Action::ForgetSave { slot });
                 self.end_save(number, now, actions);
@@ -280,6 +286,7 @@ impl Worker {
                 .at(slot)
                 .is_some_and(|held| held.run == run && held.result.is_none())
         {
+            self.end_requested_save(slot, number, false);
             let pause: Duration = now.since(save.begun_at) * PAUSE_FACTOR;
             self.schedule_save(slot, save.left.job, pause, now);
         }

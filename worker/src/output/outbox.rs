@@ -330,9 +330,9 @@ impl RunOutputs {
         }
 
         let outputs: Vec<OutputEntry> = files.into_iter().map(|file| file.entry).collect();
-        let is_checkpoint = is_checkpoint && self.run.job.spec.outputs.checkpoint_ms.is_some();
         let is_needed =
             stdout.is_some() && (stdout_length > 0 || !outputs.is_empty() || is_checkpoint);
+        let is_checkpoint = is_checkpoint && self.run.job.spec.outputs.checkpoint_ms.is_some();
         let index = OutputIndex { outputs, stdout };
         let is_compared = is_needed && self.run.job.additions.redundant_run.is_some();
         let digest = if is_compared {

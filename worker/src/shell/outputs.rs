@@ -81,6 +81,11 @@ impl Shell {
             }
         }
 
+        if is_checkpoint && outputs.pack.is_none() {
+            let event = Event::FilesNotSaved { slot: index, save };
+            self.pending.push_back(Pending::Event(event));
+        }
+
         let outputs = Arc::new(outputs);
         self.outputs.outbox.insert(save, outputs.clone());
         if outputs.pack.is_none() {
@@ -134,6 +139,10 @@ impl Shell {
                     ..RunOutputs::new(outputs.run.clone())
                 };
                 self.outputs.uploader.push(Arc::new(streams));
+                self.pending.push_back(Pending::Event(Event::FilesNotSaved {
+                    slot: index,
+                    save: number,
+                }));
             }
             Some(outputs) => self.outputs.uploader.push(outputs.clone()),
             // The run has ended meanwhile.

@@ -67,7 +67,7 @@ pub struct ResultPages<'a> {
     /// The names of the chunks' directories. Defaults to the chunk numbers.
     pub names: ResultDirectoryNames,
     /// Index of the next chunk.
-    next: u32,
+    pub(super) next: u32,
     /// Number of selected chunks that have not finished.
     pub unfinished: u64,
     /// Error messages for the chunks whose outputs cannot be listed.

@@ -6,7 +6,7 @@ use wire::record::JobRecord;
 
 use super::listing::{PartialOutputChoice, ResultPages, result_pages};
 use super::selector::ResultSelector;
-use crate::report::Failure;
+use crate::report::{Failure, Notes};
 use crate::{ChunkSelector, ClientError, Connection};
 
 // The arguments of the commands that read results. Clap would show a doc comment as their
@@ -37,10 +37,12 @@ impl Selection {
         }
     }
 
-    /// The selected results of a job, in the directories that its rows name.
+    /// The selected results of a job, in the directories that its rows name. If a single running
+    /// chunk is selected without an attempt, its files are saved first.
     pub fn pages<'a>(
         &'a self,
         connection: &mut Connection,
+        notes: &dyn Notes,
         job: &'a JobRecord,
     ) -> Result<ResultPages<'a>, Failure> {
         let mut pages = result_pages(
@@ -49,6 +51,10 @@ impl Selection {
             PartialOutputChoice::Attempt(self.attempt),
         )?;
         pages.names = connection.directory_names(job)?;
+
+        if pages.is_single() && job.counts.running > 0 && self.attempt.is_none() {
+            connection.save_if_running(notes, job, pages.next)?;
+        }
         Ok(pages)
     }
 

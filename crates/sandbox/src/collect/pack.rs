@@ -129,7 +129,7 @@ pub(super) fn pack(
 
     manifest.is_checkpoint =
         order.scope.is_checkpoint() && !manifest.is_incomplete && files.shows_deletions(order);
-    if is_live && !manifest.is_checkpoint {
+    if is_live && manifest.is_incomplete {
         return Err(io::Error::other(manifest.notes.join("; ")));
     } else if is_live {
         // The notes about the files come with the end of the run.

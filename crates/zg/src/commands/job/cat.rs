@@ -32,7 +32,7 @@ impl CatCommand {
             )));
         }
 
-        let mut pages = selection.pages(connection, &job)?;
+        let mut pages = selection.pages(connection, output, &job)?;
         let mut stdout = io::stdout().lock();
         let mut count = 0;
         while let Some(page) = pages.next(connection)? {

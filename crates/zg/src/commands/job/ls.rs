@@ -53,7 +53,7 @@ pub fn list_results(
     let mut exit = None;
 
     for (job, directory) in parts_of(connection, &found)? {
-        let mut pages = selection.pages(connection, &job)?;
+        let mut pages = selection.pages(connection, output, &job)?;
         let mut count = 0;
         while let Some(page) = pages.next(connection)? {
             count += page.len();
