@@ -36,7 +36,6 @@ const ENDING_INTERVAL: Duration = Duration::from_millis(50);
 const ENDING_TIME_MAX: Duration = Duration::from_secs(20);
 /// A process that has run for this long yields its resources to other accounts.
 const YIELD_AGE: Duration = Duration::from_secs(60);
-const OUTAGE_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) enum JobEvent {
@@ -67,7 +66,7 @@ pub(crate) struct Jobs {
     last_process: ProcessId,
     /// The chunks that still have to be canceled.
     unwanted: Vec<(JobId, ChunkRange)>,
-    warned_of_outage_at: Option<Instant>,
+    has_warned_of_outage: bool,
     warnings: BTreeSet<String>,
 }
 
@@ -129,7 +128,7 @@ impl Jobs {
             chunks: BTreeMap::new(),
             last_process: 0,
             unwanted: Vec::new(),
-            warned_of_outage_at: None,
+            has_warned_of_outage: false,
             warnings: BTreeSet::new(),
         }
     }
@@ -176,8 +175,9 @@ impl Jobs {
             if is_tick {
                 tick_at = clock.now() + TICK_INTERVAL;
             }
-            if let Err(failure) = self.advance(is_tick) {
-                self.survive(failure)?;
+            match self.advance(is_tick) {
+                Ok(()) => self.has_warned_of_outage &= self.connection.is_waiting(),
+                Err(failure) => self.survive(failure)?,
             }
         }
         Ok(())
@@ -189,12 +189,7 @@ impl Jobs {
             return Err(failure);
         }
 
-        let now = self.connection.clock().now();
-        if self
-            .warned_of_outage_at
-            .is_none_or(|at| now.since(at) >= OUTAGE_WARNING_INTERVAL)
-        {
-            self.warned_of_outage_at = Some(now);
+        if !std::mem::replace(&mut self.has_warned_of_outage, true) {
             let message = &failure.message;
             self.shared
                 .program
