@@ -13,6 +13,8 @@ use wire::{ChunkRange, FileId, Hash, JobId, NodeId};
 /// Maximum size of the table. Each range and each worker entry counts as one, and takes up to 100
 /// bytes.
 const TABLE_SIZE_MAX: usize = 1 << 18;
+/// Maximum number of keys. Every job adds one for its results, which only recent jobs ask for.
+const KEYS_MAX: usize = 4_096;
 /// The size that is counted for a key itself.
 const KEY_SIZE: usize = 16;
 /// Maximum number of ranges under one key, so that one long array does not displace all other keys.
@@ -110,7 +112,7 @@ impl DataTable {
         holders.used_at = self.uses;
         self.by_use.insert(self.uses, key);
 
-        while self.size > TABLE_SIZE_MAX {
+        while self.size > TABLE_SIZE_MAX || self.keys.len() > KEYS_MAX {
             let (_, oldest) = self
                 .by_use
                 .pop_first()

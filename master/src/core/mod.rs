@@ -638,7 +638,7 @@ impl Core {
                 self.presence.forget(*node, &self.state);
             }
         }
-        self.watchers.push(index, &applied.events, topics);
+        self.watchers.push(index, &applied.events, topics, turn.now);
 
         if self.is_ready() && self.state.nodes_version != nodes_version {
             self.announce_nodes(turn);

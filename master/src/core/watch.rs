@@ -29,6 +29,9 @@ pub(super) enum Topic {
 
 /// Approximate memory of an event, without its bytes.
 const EVENT_COST: usize = 64;
+/// Time for which events are kept. They include the definitions of jobs, which would otherwise fill
+/// all the memory that events may use, long after the jobs were deleted.
+const EVENT_TIME: Duration = Duration::from_secs(60);
 
 /// An encoded event.
 #[derive(Debug)]
@@ -42,6 +45,7 @@ struct EncodedEvent {
 #[derive(Debug)]
 struct EntryEvents {
     index: u64,
+    applied_at: Instant,
     events: Vec<EncodedEvent>,
     size: usize,
 }
@@ -96,6 +100,7 @@ impl Watchers {
         index: u64,
         events: &[LogEvent<'_>],
         topics: &mut BTreeSet<Topic>,
+        now: Instant,
     ) {
         if events.is_empty() {
             return;
@@ -109,15 +114,18 @@ impl Watchers {
             .sum();
         self.past.push_back(EntryEvents {
             index,
+            applied_at: now,
             events,
             size,
         });
         self.size += size;
-        while self.size > self.size_max
-            && let Some(oldest) = self.past.pop_front()
+
+        while let Some(oldest) = self.past.front()
+            && (self.size > self.size_max || now.since(oldest.applied_at) > EVENT_TIME)
         {
             self.size -= oldest.size;
             self.start = oldest.index;
+            self.past.pop_front();
         }
     }
 

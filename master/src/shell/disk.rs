@@ -231,8 +231,8 @@ fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> Result<JoinHandle<
 fn engine_config() -> raft_engine::Config {
     raft_engine::Config {
         // Above this total size, raft-engine rewrites and deletes old log files.
-        purge_threshold: ReadableSize::mb(256),
-        target_file_size: ReadableSize::mb(64),
+        purge_threshold: ReadableSize::mb(32),
+        target_file_size: ReadableSize::mb(8),
         enable_log_recycle: true,
         ..raft_engine::Config::default()
     }
