@@ -16,6 +16,13 @@ def pytest_addoption(parser):
         help="directory with the zg* programs (default: target/debug)",
     )
     parser.addoption(
+        "--jobs",
+        metavar="N",
+        type=int,
+        default=20_000,
+        help="with -m growth: the number of jobs (default: 20000)",
+    )
+    parser.addoption(
         "--record",
         action="store_true",
         help="with -m real_slurm: write Slurm's answers to tests/slurm/*.cases",

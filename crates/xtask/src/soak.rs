@@ -53,6 +53,11 @@ const PARTS: &[Part] = &[
         run: lab,
     },
     Part {
+        name: "growth",
+        summary: "20,000 jobs, after which memory, descriptors and disk must be level",
+        run: growth,
+    },
+    Part {
         name: "docker",
         summary: "containers in a real Docker",
         run: docker,
@@ -241,6 +246,11 @@ fn lab(arguments: &[&str]) -> Result {
         "slow",
         &[&[parallel.as_str()], arguments].concat(),
     )
+}
+
+fn growth(arguments: &[&str]) -> Result {
+    test::build()?;
+    python_tests(&PYTEST_FOR_CI, "growth", &[&["-s"], arguments].concat())
 }
 
 fn docker(arguments: &[&str]) -> Result {
