@@ -361,12 +361,9 @@ impl Default for Records {
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Retention {
-    /// Ended jobs and their outputs are deleted after this time.
+    /// Ended jobs, with their code and outputs, are deleted after this time.
     #[serde(deserialize_with = "node::settings::seconds")]
     pub jobs_s: Duration,
-    /// Outputs of failed attempts and canceled chunks are deleted after this time.
-    #[serde(deserialize_with = "node::settings::seconds")]
-    pub partial_outputs_s: Duration,
     /// Unused files are deleted after this time, unless they are pinned.
     #[serde(deserialize_with = "node::settings::seconds")]
     pub idle_files_s: Duration,
@@ -378,7 +375,6 @@ impl Default for Retention {
         let days = |days| Duration::from_secs(days * DAY);
         Self {
             jobs_s: days(30),
-            partial_outputs_s: days(3),
             idle_files_s: days(1),
         }
     }

@@ -545,7 +545,7 @@ fn the_worker_of_an_account_learns_only_which_of_its_files_exist() {
         master
             .asks_as(key, Role::Worker, query.clone())
             .expect("an answer")
-            .are_allowed
+            .are_stored
     };
     assert_eq!(stored(OPERATOR), [true, true, false]);
     assert_eq!(stored(worker), [true, false, false]);

@@ -4,12 +4,13 @@ use master::core::entry::Expiry;
 use master::core::log;
 use master::core::state::{RequestOutcome, State};
 use wire::change::{NodeStep, PinStep};
-use wire::job::Input;
+use wire::job::{Input, PROGRAM_PATH};
 use wire::record::{Receipt, StoredFile};
 use wire::result::{Bundle, ChunkResult};
+use wire::workspace::{LARGE_FILES_LAYER_PATH, PROJECT_LAYER_PATH};
 use wire::{
     AccountId, DropFiles, FileClass, FileId, FixedPart, ForgetJob, JobId, NodeId, NodeState,
-    RecordFile, Role, WallTime, Writer,
+    PinFile, Record, RecordFile, Role, WallTime, Writer,
 };
 
 use crate::scenario::frames::*;
@@ -74,7 +75,6 @@ impl Log {
         self.apply(
             Expiry {
                 jobs_before: WallTime(0),
-                partial_outputs_before: WallTime(0),
                 files_before,
                 ..Expiry::default()
             }
@@ -218,11 +218,142 @@ fn outputs_are_kept_until_their_job_is_deleted() {
         ),
         "numbers are not reused"
     );
-    assert_eq!(
-        (log.passes(IDLE - 1), log.passes(1)),
-        (changed(0), changed(1))
-    );
     assert!(!log.is_known(output.file));
+}
+
+/// A request number of a client other than the one that `Log` uses.
+const OTHER_CLIENT: u64 = 7 << 44;
+
+impl Log {
+    fn put_tree(&mut self, content: &[u8], parts: &[FileId]) -> FileId {
+        let tree = a_file(content);
+        self.apply(record_tree(&tree, parts));
+        tree.file
+    }
+
+    /// Submits a job whose inputs have these paths, and ends it.
+    fn run(&mut self, request: u64, job: JobId, inputs: &[(&[u8], FileId)]) {
+        let mut spec = a_spec(1);
+        let mut files = Vec::new();
+        for (path, file) in inputs {
+            spec.inputs.files.push(Input {
+                path: path.to_vec(),
+                ..Input::default()
+            });
+            files.push(*file);
+        }
+
+        let outcome = self.apply(submit_with(request, job, &spec, &files));
+        assert!(
+            matches!(outcome, RequestOutcome::Accepted { .. }),
+            "{outcome:?}"
+        );
+        self.apply(cancel(1, job, 0, u32::MAX));
+    }
+
+    fn claim(&mut self, request: u64, content: &[u8]) -> RequestOutcome {
+        let StoredFile { file, hash, .. } = a_file(content);
+        let fixed = PinFile {
+            request,
+            file_uuid: file,
+            ..PinFile::DEFAULT
+        };
+        self.apply(fixed.frame(CLIENT, &PinStep::Claim { hash }.to_record()))
+    }
+
+    fn make_space(&mut self, bytes: u64) -> RequestOutcome {
+        let is_for_quota = false;
+        self.apply(pin_file(
+            FileId::NIL,
+            PinStep::MakeSpace {
+                bytes,
+                is_for_quota,
+            },
+        ))
+    }
+}
+
+#[test]
+fn code_is_kept_as_long_as_its_job() {
+    let mut log = Log::new();
+    let script = log.put(b"script");
+    let project = log.put_tree(b"project", &[script]);
+    let large = log.put(&vec![0; 2 << 20]);
+    let large_files = log.put_tree(b"large files", &[large]);
+    let program = log.put(b"program");
+    let data = log.put(b"data");
+    let inputs = [
+        (PROJECT_LAYER_PATH, project),
+        (LARGE_FILES_LAYER_PATH, large_files),
+        (PROGRAM_PATH, program),
+        (b"data", data),
+    ];
+    log.run(1, J1, &inputs);
+
+    assert_eq!(log.passes(IDLE), changed(2));
+    assert_eq!(log.passes(IDLE), changed(1));
+    log.make_space(u64::MAX);
+    assert!([script, project, program].map(|file| log.is_known(file)) == [true; 3]);
+
+    log.forget(J1);
+    assert!([script, project, program].map(|file| log.is_known(file)) == [false; 3]);
+}
+
+#[test]
+fn removing_a_job_deletes_the_inputs_that_no_other_job_has_used() {
+    let mut log = Log::new();
+    let own = log.put(b"own");
+    let common = log.put(b"common");
+    let pinned = log.put(b"pinned");
+    log.pin(pinned, 1_000);
+    let tree = log.put_tree(b"tree", &[own, common, pinned]);
+    log.run(1, J1, &[(b"tree", tree)]);
+    log.run(1, J2, &[(b"common", common)]);
+
+    log.forget(J1);
+    let known = [tree, own, common, pinned].map(|file| log.is_known(file));
+    assert_eq!(known, [false, false, true, true]);
+
+    log.forget(J2);
+    assert!(!log.is_known(common));
+}
+
+#[test]
+fn a_claimed_file_stays_until_its_own_client_has_submitted_it() {
+    let mut log = Log::new();
+    let file = log.put(b"a");
+    assert_eq!(log.claim(OTHER_CLIENT, b"a"), changed(1));
+    log.run(1, J1, &[(b"a", file)]);
+
+    log.forget(J1);
+    assert_eq!(log.make_space(u64::MAX), changed(0));
+
+    log.run(OTHER_CLIENT + 1, J2, &[(b"a", file)]);
+    log.forget(J2);
+    assert_eq!(log.claim(1, b"a"), RequestOutcome::UnknownFile { file });
+}
+
+#[test]
+fn space_is_made_from_the_least_recently_used_inputs_but_not_from_uploads() {
+    let mut log = Log::new();
+    let uploading = log.put(b"uploading");
+    let old = log.put(b"old");
+    let new = log.put(b"newer");
+    log.run(1, J1, &[(b"in", old)]);
+    log.seconds += 1;
+    log.run(1, J2, &[(b"in", new)]);
+
+    assert_eq!(log.make_space(2), changed(3));
+    assert_eq!(
+        log.make_space(2),
+        changed(3),
+        "storage has not deleted it yet"
+    );
+    assert!(!log.is_known(old) && log.is_known(new));
+
+    log.drop(STORAGE, false, &[old]);
+    assert_eq!(log.make_space(100), changed(5));
+    assert!(log.is_known(uploading));
 }
 
 #[test]
@@ -237,7 +368,6 @@ fn old_jobs_are_deleted() {
         let (jobs_before, none) = (WallTime(seconds * SECOND), WallTime(0));
         Expiry {
             jobs_before,
-            partial_outputs_before: none,
             files_before: none,
             ..Expiry::default()
         }

@@ -273,7 +273,7 @@ impl Cluster {
                 let before = |bit: u8| WallTime(if second >> bit & 1 == 1 { u64::MAX } else { 0 });
                 Expiry {
                     jobs_before: before(0),
-                    partial_outputs_before: before(1),
+                    free_bytes: before(1).0 % 2,
                     files_before: before(2),
                     ..Expiry::default()
                 }
@@ -343,7 +343,6 @@ fn a_redundant_run_is_not_deleted_before_it_is_compared() {
     cluster.apply(
         Expiry {
             jobs_before: WallTime(u64::MAX),
-            partial_outputs_before: none,
             files_before: none,
             ..Expiry::default()
         }

@@ -5,10 +5,7 @@ use job::WAIT_HINT;
 use master::core::entry::CANCEL_RUNNING_MAX;
 use wire::job::{ChunkLimits, HostAccess, Input, JobInputs, JobSpec};
 use wire::record::StoredFile;
-use wire::result::{Bundle, ChunkResult};
-use wire::{
-    Cause, ClientKey, Duration, FileClass, FixedPart, Hash, Role, StatusState, WorkerStatus,
-};
+use wire::{ClientKey, Duration, FixedPart, Hash, Role, WorkerStatus};
 
 use crate::scenario::frames::*;
 use crate::scenario::*;
@@ -253,77 +250,36 @@ fn frequent_results_share_an_entry_and_delay_no_other_requests() {
 }
 
 #[test]
-fn partial_outputs_are_deleted_first_when_storage_is_full() {
+fn the_inputs_of_ended_jobs_are_deleted_early_when_storage_is_full() {
     let mut master = a_master().build();
     master
         .registers(W1_PEER, &a_node(W1, Role::Worker, 1))
         .registers(W2_PEER, &a_node(STORAGE, Role::Storage, 1));
+    let mut spec = a_spec(1);
+    spec.inputs.files.push(Input {
+        path: b"in".to_vec(),
+        ..Default::default()
+    });
     for (number, job) in [(1, J1), (2, J2)] {
-        master.receives(CLIENT_PEER, submit(number, job, &a_spec(1)));
-        master.receives(CLIENT_PEER, cancel(number, job, 0, 1));
-        let file = StoredFile {
-            class: FileClass::Result,
-            ..a_file(&job.0)
-        };
-        let bundle = Bundle {
-            file: file.file,
-            stdout_length: 1,
-            ..Bundle::default()
-        };
-        let left = ChunkResult {
-            cause: Cause::Canceled,
-            bundle: Some(bundle),
-            ..a_result()
-        };
-        let mut batch = failed(W1, job, 1, &[a_run(0, &[left])])
-            .file(file)
-            .number(number);
-        batch.fixed.state = StatusState::Canceled as u8;
-        master.receives(W1_PEER, batch.frame());
-        master.wait(Duration::from_secs(1));
+        let file = a_file(&job.0);
+        master.receives(CLIENT_PEER, record_file(number, &file));
+        master.receives(CLIENT_PEER, submit_with(number, job, &spec, &[file.file]));
     }
+    master.receives(CLIENT_PEER, cancel(1, J1, 0, 1));
 
-    let left = |master: &Scenario| {
-        let jobs = &master.core.state().jobs;
-        [J1, J2].map(|job| {
-            (
-                !jobs[&job].partial_outputs.is_empty(),
-                master.core.state().files.get(a_file(&job.0).file).is_some(),
-            )
-        })
-    };
-    let heartbeat = |is_full| {
-        WorkerStatus {
+    for (is_full, expected) in [(false, [true, true]), (true, [false, true])] {
+        let heartbeat = WorkerStatus {
             boot: boot(1),
             is_full,
             ..WorkerStatus::DEFAULT
-        }
-        .frame(STORAGE, b"")
-    };
+        };
+        master.receives_frames(&[(W2_PEER, heartbeat.frame(STORAGE, b""))]);
+        master.wait(Duration::from_secs(1));
 
-    master.receives_frames(&[(W2_PEER, heartbeat(false))]);
-    master.wait(Duration::from_secs(1));
-    assert_eq!(left(&master), [(true, true), (true, true)]);
-
-    master.receives_frames(&[(W2_PEER, heartbeat(true))]);
-    master.wait(Duration::from_secs(1));
-    assert_eq!(
-        left(&master),
-        [(false, false), (true, true)],
-        "the oldest first"
-    );
-
-    master.receives_frames(&[(W2_PEER, heartbeat(false))]);
-    master.wait(Duration::from_secs(60));
-    assert_eq!(
-        left(&master),
-        [(false, false), (true, true)],
-        "there is capacity again"
-    );
-
-    master.receives_frames(&[(W2_PEER, heartbeat(true))]);
-    master.wait(Duration::from_secs(1));
-    assert_eq!(left(&master), [(false, false); 2]);
+        let files = &master.core.state().files;
+        let are_stored = [J1, J2].map(|job| files.get(a_file(&job.0).file).is_some());
+        assert_eq!(are_stored, expected);
+    }
 }
 
 #[test]

@@ -7,9 +7,7 @@ use master::core::state::{RequestOutcome, State};
 use wire::job::{JobSpec, RetryPolicy};
 use wire::record::StoredFile;
 use wire::result::{Bundle, ChunkResult};
-use wire::{
-    Audience, Cause, ChunkRange, ChunkState, FixedPart, ForgetJob, NodeId, StatusState, WallTime,
-};
+use wire::{Audience, Cause, ChunkRange, ChunkState, NodeId, StatusState, WallTime};
 
 use crate::scenario::frames::*;
 
@@ -215,32 +213,21 @@ fn partial_outputs_are_kept_for_an_archived_chunk() {
 }
 
 #[test]
-fn partial_outputs_are_deleted_before_their_job_or_with_it() {
+fn partial_outputs_are_kept_until_their_job_is_deleted() {
     let mut log = Log::new(a_spec(1));
     log.cancel();
     log.ends(W1, 1, Cause::Canceled, b"a");
-    let expire = |before| {
-        let none = WallTime(0);
-        Expiry {
-            jobs_before: none,
-            partial_outputs_before: WallTime(before),
-            files_before: none,
-            ..Expiry::default()
-        }
-        .frame()
+
+    let everything_else = Expiry {
+        files_before: WallTime(u64::MAX),
+        free_bytes: u64::MAX,
+        ..Expiry::default()
     };
-    assert_eq!((log.apply(expire(999_999)), log.needed_by(b"a")), (0, 1));
-    assert_eq!((log.apply(expire(1_000_000)), log.needed_by(b"a")), (1, 0));
-    assert_eq!(log.partial_outputs(), []);
-    log.ends(W1, 1, Cause::Canceled, b"b");
-    log.apply(
-        ForgetJob {
-            job_uuid: J1,
-            ..ForgetJob::DEFAULT
-        }
-        .frame(CLIENT, b""),
-    );
-    assert_eq!(log.needed_by(b"b"), 0);
+    log.apply(everything_else.frame());
+    assert_eq!(log.needed_by(b"a"), 1);
+
+    log.apply(forget(1, J1));
+    assert!(log.0.files.get(a_file(b"a").file).is_none());
 }
 
 #[test]
@@ -251,16 +238,6 @@ fn deleted_partial_outputs_are_no_longer_shared() {
     log.apply(share_job(J1, Audience::Everybody, true));
     let (file, stranger) = (a_file(b"a").file, account("ann"));
     assert!(log.0.may_read(file, stranger));
-    let none = WallTime(0);
-    log.apply(
-        Expiry {
-            jobs_before: none,
-            partial_outputs_before: WallTime(1_000_000),
-            files_before: none,
-            ..Expiry::default()
-        }
-        .frame(),
-    );
     log.apply(forget(1, J1));
     assert!(!log.0.may_read(file, stranger));
 }

@@ -145,9 +145,12 @@ class Cluster(AbstractContextManager):
         self.operator.ok(f"zg user set-unix-user {name} {name}:{user_id}")
 
     def set_timing(self, name, value):
-        """Restarts the master with one setting in its table `[timings]`."""
+        self.configure_master("timings", name, value)
+
+    def configure_master(self, table, name, value):
+        """Restarts the master with one setting in a table that its settings do not have yet."""
         settings = "$(find /var/lib ~ -path '*/master/settings.toml')"
-        self.operator.ok(f"printf '[timings]\\n{name} = {value}\\n' >> {settings}")
+        self.operator.ok(f"printf '[{table}]\\n{name} = {value}\\n' >> {settings}")
 
         (master,) = self.operator.nodes("master")
         self.operator.ok(f"kill {master['pid']}")

@@ -19,6 +19,7 @@ COLUMNS = 100
 VARYING = re.compile(
     r"""
       \d{4}-\d\d-\d\d\ [\d:]{8} | [\d.]+\ s\b | [\d.]+\ cpu-hours | \d+\ %
+    | [A-Z][a-z]{2}\ \d\d\ \d\d:\d\d
     | ([\d.]+\ +)? [\d.]+\ [KMG]iB      # memory, after the seconds or the CPUs of a table's row
     | (?<=GiB) \ +\d+\ +\d+ (?=\ +operator)    # the use of a machine
     | \d+\ CPUs? | \d+\ inherited | TZ=\S+ | :\d{4,5}\b | /home/.*

@@ -33,7 +33,8 @@ BANK = """
 import os, random, sqlite3, subprocess
 bank = sqlite3.connect("bank")
 if os.environ["ZG_ATTEMPT"] != "1":
-    check = "select (select * from pragma_integrity_check), sum(money), max(money) > 0 from accounts"
+    integrity = "(select * from pragma_integrity_check)"
+    check = f"select {integrity}, sum(money), max(money) > 0 from accounts"
     print(*bank.execute(check).fetchone())
     raise SystemExit
 bank.execute("pragma synchronous = off")

@@ -74,3 +74,7 @@ pub const SEGMENT_CHUNKS_MAX: u32 = 65_536;
 
 /// Maximum number of pools in a cluster.
 pub const POOLS_MAX: usize = 1_000;
+
+/// Minimum time for which a storage node keeps a file that was deleted early, after it has reported
+/// the file to a peer as stored.
+pub const SHORT_GRACE_PERIOD: std::time::Duration = std::time::Duration::from_secs(20);

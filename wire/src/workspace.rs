@@ -13,6 +13,12 @@ use crate::{FileId, Hash, JobId, WallTime};
 
 /// The directory of the inputs that are layers. They take precedence in the order of the inputs.
 pub const LAYERS_PATH: &[u8] = b".zg/view/";
+/// The name of the layer with the project's small stored files.
+pub const PROJECT_LAYER_PATH: &[u8] = b".zg/view/project";
+/// The name of the layer with the project's large stored files.
+pub const LARGE_FILES_LAYER_PATH: &[u8] = b".zg/view/large";
+/// The name of the last layer, with the directories and the files that are not stored.
+pub const LISTING_LAYER_PATH: &[u8] = b".zg/view/listing";
 /// The name of the layer with the files of the table's rows.
 pub const ROWS_LAYER_PATH: &[u8] = b".zg/view/rows";
 /// The beginning of the name of an environment's layer.
@@ -102,6 +108,9 @@ pub struct WorkspaceOrigin {
     /// The evidence for the detected shared directories, which a worker must match.
     #[bilrost(5)]
     pub file_systems: FileSystems,
+    /// The commit that the project had checked out, if it is a git repository.
+    #[bilrost(6)]
+    pub git_commit: Option<String>,
 }
 
 /// The blocks of a layer that programs have read, in the order of their first reads.

@@ -187,7 +187,7 @@ impl Connection {
             listed_nodes: Vec::new(),
             storage_node: None,
             replicas: Vec::new(),
-            last_request: lower >> 1,
+            last_request: wire::change::first_request(lower),
             transmissions: 0,
             jitter: upper | 1,
             index: 0,

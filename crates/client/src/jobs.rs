@@ -14,6 +14,7 @@ pub(crate) mod rerun;
 pub(crate) mod resume;
 pub mod selection;
 pub(crate) mod selector;
+pub(crate) mod stored_project;
 pub(crate) mod submit;
 pub(crate) mod table;
 pub(crate) mod watch;

@@ -68,6 +68,8 @@ pub fn job(job: &JobRecord) -> JobJson {
         command: text(&job.command),
         array: array_text(&job.array),
         files_lost: job.files_lost,
+        stored_bytes: job.stored,
+        expires_at: job.expires_at.and_then(time),
         reused: job.reused,
         owner: owner(job),
         reason: logged_reason(job).map(|reason| reason.code),

@@ -31,13 +31,14 @@ pub use files::tree::{
 };
 pub use files::upload::{InputSource, stage_reader};
 pub use jobs::directory::{directory_name, directory_of};
-pub use jobs::draft::{HINTS_LAYER_PATH, JobDraft, LISTING_LAYER_PATH};
+pub use jobs::draft::{HINTS_LAYER_PATH, JobDraft};
 pub use jobs::fit::{FitCheck, FitRefusal};
 pub use jobs::graph::{GraphDraft, Resumption};
 pub use jobs::input_files::{FileContents, SentFiles, first_difference};
 pub use jobs::rerun::{Rerun, resubmit_command};
 pub use jobs::resume::NotResumable;
 pub use jobs::selector::{ChunkSelector, JobSelector, Selector, array_text, split_job};
+pub use jobs::stored_project::StoredProject;
 pub use jobs::submit::Submitted;
 pub use jobs::table::LoadedTable;
 pub use jobs::watch::Change;

@@ -14,12 +14,11 @@ use ledger::{Rejection, Reply};
 use node::settings::Server;
 use node::{Bind, Certificate, Clock, Endpoint, EndpointConfig, PeerClass};
 use wire::event::LogEvent;
-use wire::query::{AnyQuery, GetFile, LedgerAnswer, Page};
-use wire::record::{ChunkCounts, FileRecord, JobRecord};
+use wire::query::{AnyQuery, LedgerAnswer, Page};
+use wire::record::{ChunkCounts, JobRecord};
 use wire::{
-    Answer, BootNonce, Duration, ErrorCode, FileClass, FileId, FixedPart, JobAccepted, JobId,
-    JobState, Kind, LedgerReply, Message, NodeId, Record, WallTime, WatchBatch, Writer,
-    error_frame,
+    Answer, BootNonce, Committed, Duration, ErrorCode, FixedPart, JobAccepted, JobId, JobState,
+    Kind, LedgerReply, Message, NodeId, PinFile, Record, WallTime, WatchBatch, Writer, error_frame,
 };
 
 /// Returns the frames that answer a message. The second argument counts the messages received
@@ -231,21 +230,6 @@ fn answer(request: u64, body: &[u8]) -> Vec<u8> {
     .frame(MASTER, body)
 }
 
-fn a_file(hash: wire::Hash) -> FileRecord {
-    FileRecord {
-        parts_length: None,
-        file: FileId::of(hash),
-        hash,
-        length: 1,
-        class: FileClass::Input,
-        replicas: 1,
-        stored_at: WallTime(1),
-        needed_by: 1,
-        pinned_until: None,
-        name: Vec::new(),
-    }
-}
-
 /// A leader without jobs.
 fn leads() -> Script {
     Box::new(|message, _| vec![jobs(request_of(message), 0, &[])])
@@ -258,37 +242,30 @@ fn follows(leader: &ScriptedMaster) -> Script {
 }
 
 #[test]
-fn only_the_refused_or_lost_queries_of_a_batch_are_resent() {
+fn only_the_refused_or_lost_requests_of_a_batch_are_resent() {
     let (directory, own) = certificates();
     let files: Vec<std::path::PathBuf> = (0..4)
         .map(|number| directory.path().join(number.to_string()))
         .collect();
-    let mut hashes = Vec::new();
     for path in &files {
-        let bytes = path.as_os_str().as_encoded_bytes();
-        std::fs::write(path, bytes).expect("written");
-        hashes.push(content::hash_bytes(bytes));
+        std::fs::write(path, path.as_os_str().as_encoded_bytes()).expect("written");
     }
 
     let script = move |message: Message<'_>, before| {
-        let Message::Query(query, body) = message else {
-            panic!("{:?} was not expected", message.kind())
+        let Message::PinFile(PinFile { request, .. }, _) = message else {
+            // After its claims, the client asks for the list of storage nodes.
+            return vec![answer(request_of(message), b"")];
         };
-        let Ok(AnyQuery::GetFile(GetFile { file: asked })) = AnyQuery::from_record(body) else {
-            // After the queries about the files, the client asks for the list of storage nodes.
-            return vec![answer(query.request, b"")];
+        let committed = Committed {
+            request,
+            changed: 1,
+            ..Committed::DEFAULT
         };
-        let hash = hashes.iter().find(|hash| FileId::of(**hash) == asked);
-        let record = a_file(*hash.expect("it is one of ours"));
         match before {
-            // The second query is refused as busy, and the third is lost.
-            1 => vec![refused(
-                query.request,
-                ErrorCode::Busy,
-                "the backlog is full",
-            )],
+            // The second claim is refused as busy, and the third is lost.
+            1 => vec![refused(request, ErrorCode::Busy, "the backlog is full")],
             2 => vec![],
-            _ => vec![answer(query.request, &record.to_record())],
+            _ => vec![committed.frame(MASTER, b"")],
         }
     };
 
@@ -313,11 +290,9 @@ fn only_the_refused_or_lost_queries_of_a_batch_are_resent() {
         without_storage.to_string().contains("storage"),
         "{without_storage}"
     );
-    assert_eq!(
-        master.count_queries(|typed_query| matches!(typed_query, AnyQuery::GetFile(_))),
-        6,
-        "two queries are repeated"
-    );
+    let mut claims = master.received();
+    claims.retain(|frame| matches!(Message::decode(frame), Ok(Message::PinFile(..))));
+    assert_eq!(claims.len(), 6, "two claims are repeated");
 }
 
 #[test]

@@ -451,6 +451,16 @@ impl Store {
         Ok(())
     }
 
+    /// Like `trash`, but frees the file's disk space at once.
+    pub fn delete(&self, file: FileId) -> Result<(), StoreError> {
+        self.trash(file)?;
+        // If this fails, the file is deleted with the rest of the trash.
+        let _ = self
+            .disk
+            .remove(&self.layout.trash().join(format!("{file}.dat")));
+        Ok(())
+    }
+
     fn forget(&self, file: FileId) {
         lock(&self.files).remove(&file);
         lock(&self.hashes).remove(&file);

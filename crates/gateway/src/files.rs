@@ -224,6 +224,7 @@ pub fn put(connection: &mut Connection, call: &Call) -> ApiResult {
             return incomplete(upload);
         };
         // The file is stored already, so the client need not send the rest.
+        connection.claim_files(&[record.hash])?;
         upload.remove();
         return reply::json(json::put_file(named.file, record.length, record.hash));
     }

@@ -344,6 +344,22 @@ impl Client {
         );
     }
 
+    /// Asks the masters to delete unused files, as a client does when storage is full.
+    fn make_space(&mut self, context: &mut TurnContext<'_>) {
+        let file = FileId::NIL;
+        let step = PinStep::MakeSpace {
+            bytes: context.random.between(1, 20_000),
+            is_for_quota: false,
+        };
+        let fixed = PinFile {
+            request: self.next_request(),
+            file_uuid: file,
+            ..PinFile::DEFAULT
+        };
+        let frame = fixed.frame(self.node, &step.to_record());
+        self.send_request(ClientRequest::Remove { file }, frame, context);
+    }
+
     /// Drains or undrains a node. This replaces an earlier request for the same node.
     pub fn drain(&mut self, node: NodeId, is_drained: bool, context: &mut TurnContext<'_>) {
         self.open

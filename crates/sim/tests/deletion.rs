@@ -1,5 +1,6 @@
-//! Files are stored, used, deleted and stored again while machines crash. No file is deleted while
-//! it is needed, and at the end the disks contain exactly the files in the log.
+//! Files are stored, used, deleted and stored again while machines crash, jobs are removed and
+//! clients ask for space. No file is deleted while it is needed, and at the end the disks contain
+//! exactly the files in the log.
 
 use sim::client::{ClientLoad, JobPlan};
 use sim::process::Behaviour;

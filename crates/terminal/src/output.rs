@@ -333,14 +333,19 @@ pub fn eprint(text: &str) {
 
 /// Formats a time in the time zone of this machine or of `$TZ`. A zero time becomes `-`.
 pub fn local_time(time: WallTime) -> String {
+    formatted_time(time, "%Y-%m-%d %H:%M:%S")
+}
+
+/// Like `local_time`, but short enough for a column: Jan 04 13:05.
+pub fn local_minute(time: WallTime) -> String {
+    formatted_time(time, "%b %d %H:%M")
+}
+
+fn formatted_time(time: WallTime, format: &str) -> String {
     let known = DateTime::from_timestamp_micros(time.0 as i64).filter(|_| time != WallTime(0));
     known.map_or_else(
         || "-".into(),
-        |time| {
-            time.with_timezone(&Local)
-                .format("%Y-%m-%d %H:%M:%S")
-                .to_string()
-        },
+        |time| time.with_timezone(&Local).format(format).to_string(),
     )
 }
 

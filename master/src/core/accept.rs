@@ -15,7 +15,7 @@ use wire::{
     AccountId, ChunkSet, ClientKey, ErrorCode, Kind, Lost, StatusState, ToMaster, WallTime,
 };
 
-use wire::change::AccessChange;
+use wire::change::{AccessChange, ClientId, PinStep, client_of};
 
 use super::backlog::{PendingReply, ReplyKind, RequestKey};
 use super::entry::{
@@ -145,7 +145,9 @@ impl Core {
                 reply.job = cancel.job;
                 self.check_cancel(cancel)
             }
-            LogRequest::RecordFile(recorded) => self.check_file(recorded, by.account()),
+            LogRequest::RecordFile(recorded) => {
+                self.check_file(recorded, by.account(), client_of(reply.request))
+            }
             LogRequest::Results(results) => {
                 reply.job = results.job;
                 reply.reply = ReplyKind::ResultConfirmed;
@@ -181,6 +183,13 @@ impl Core {
             }
             LogRequest::SwitchBuild(build) => self.check_voters_have(build).and(PROPOSE),
             LogRequest::DropFiles(..) => PROPOSE,
+            // Deleting files cannot help an upload that is larger than every disk.
+            LogRequest::Pin(_, PinStep::MakeSpace { bytes, .. })
+                if self.presence.exceeds_storage(&self.state, *bytes) =>
+            {
+                UNCHANGED
+            }
+            LogRequest::Pin(_, PinStep::MakeSpace { .. }) => PROPOSE,
             LogRequest::Pin(file, _) if self.state.files.get(*file).is_none() => {
                 Ok(Some(RequestOutcome::UnknownFile { file: *file }))
             }
@@ -356,14 +365,14 @@ impl Core {
         }
     }
 
-    fn check_file(&self, recorded: &RecordedFile, account: AccountId) -> Check {
+    fn check_file(&self, recorded: &RecordedFile, account: AccountId, client: ClientId) -> Check {
         let RecordedFile { file, parts, .. } = recorded;
         self.check_receipts(file)?;
-        // A known file needs a new entry only if it would expire soon.
+        // A known file needs a new entry only if this client has no recent claim on it.
         let half = self.config.retention.idle_files_s.as_micros() as u64 / 2;
         let since = WallTime(self.state.stamp.0.saturating_sub(half));
         let is_new = !self.state.files.is_held(file.file, account)
-            || !self.state.files.is_stored(file, parts, since);
+            || !self.state.files.is_stored(file, parts, client, since);
         if is_new { PROPOSE } else { UNCHANGED }
     }
 

@@ -175,7 +175,8 @@ impl FileSync {
         for (position, (id, file)) in state.files.all_after(after).enumerate() {
             if file.replicas.contains(&node) {
                 files.push(id);
-                are_condemned.push(file.is_condemned);
+                // Only `removed_page` marks the others, because they bypass the trash.
+                are_condemned.push(file.is_condemned && !file.is_removed);
             }
             if files.len() >= FILES_MAX || position + 1 >= FILES_EXAMINED_MAX {
                 last = id;

@@ -229,6 +229,16 @@ impl Presence {
         self.spaces.insert(node, space);
     }
 
+    /// True if each storage node has reported a disk that is smaller than `bytes`.
+    pub(super) fn exceeds_storage(&self, state: &State, bytes: u64) -> bool {
+        let mut storage = state.nodes.values().filter(|it| it.role == Role::Storage);
+        storage.all(|it| {
+            self.spaces
+                .get(&it.node)
+                .is_some_and(|space| space.size < bytes)
+        })
+    }
+
     pub(super) fn space(&self, node: NodeId) -> Option<DiskSpace> {
         self.spaces.get(&node).copied()
     }

@@ -15,8 +15,8 @@ use std::cmp::Reverse;
 use ledger::{Rejection, View};
 use wire::limit::{FRAME_SIZE_MAX, KIB};
 use wire::query::{
-    AnyQuery, CheckReadable, CheckShown, CheckStored, ClusterSecret, FileVerdicts, KeyRights,
-    LedgerAnswer, ListFiles, Page, Paging, TokenAccount, TypedQuery,
+    AnyQuery, CheckReadable, CheckShown, CheckStored, ClusterSecret, ExistingFiles, FileVerdicts,
+    KeyRights, LedgerAnswer, ListFiles, Page, Paging, TokenAccount, TypedQuery,
 };
 use wire::record::NodeRecord;
 use wire::record::{AccountRecord, EventRecord, FileRecord};
@@ -317,10 +317,11 @@ impl Core {
         })
     }
 
-    fn stored(&self, by: Caller, check: &CheckStored) -> FileVerdicts {
+    fn stored(&self, by: Caller, check: &CheckStored) -> ExistingFiles {
         let account = by.account();
-        FileVerdicts {
-            are_allowed: check
+        ExistingFiles {
+            removals: self.state.files.removals,
+            are_stored: check
                 .files
                 .iter()
                 .map(|file| self.state.may_read(*file, account))

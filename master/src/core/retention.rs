@@ -15,16 +15,15 @@ pub(super) struct RetentionClock {
     /// The time of the newest entry when this master became leader (see `Leaps`), and the monotonic
     /// time at that moment.
     start: Option<(u64, Instant)>,
-    /// Earliest time at which the next job's partial outputs may be deleted early because storage
-    /// is full.
+    /// Earliest time at which further unused files may be deleted early because storage is full.
     spare_at: Instant,
     /// Earliest time of the next search for results that were written to a store.
     drop_at: Instant,
 }
 
-/// While storage is full, the interval between deleting the partial outputs of two jobs. Storage
-/// nodes need this time to free the space.
+/// While storage is full, unused files of `SPARE_BYTES` are deleted at this interval.
 const SPARE_INTERVAL: Duration = Duration::from_secs(10);
+const SPARE_BYTES: u64 = 1 << 30;
 
 /// The interval between deleting the contents of results that were written to a store.
 const DROP_INTERVAL: Duration = Duration::from_secs(1);
@@ -44,7 +43,7 @@ impl RetentionClock {
     }
 
     /// The request to delete data that is older than `retention` allows, if there is any. If
-    /// storage is full, the request also deletes the partial outputs of the oldest job.
+    /// storage is full, the request also deletes unused files that are not old yet.
     pub(super) fn expiry(
         &mut self,
         state: &State,
@@ -79,22 +78,17 @@ impl RetentionClock {
 
         let mut expiry = Expiry {
             jobs_before: before(retention.jobs_s),
-            partial_outputs_before: before(retention.partial_outputs_s),
             files_before: before(retention.idle_files_s),
-            drops_written: false,
+            ..Expiry::default()
         };
 
         if is_storage_full && now >= self.drop_at {
             expiry.drops_written = !state.written_results().is_empty();
             self.drop_at = now + DROP_INTERVAL;
         }
-        if is_storage_full
-            && now >= self.spare_at
-            && let Some(oldest) = state.jobs_with_partial_outputs(WallTime(u64::MAX)).next()
-        {
-            expiry.partial_outputs_before = expiry
-                .partial_outputs_before
-                .max(state.jobs[&oldest].ended_at());
+        if is_storage_full && now >= self.spare_at {
+            let spare = state.files.spare(None, state.stamp).next();
+            expiry.free_bytes = spare.map_or(0, |_| SPARE_BYTES);
             self.spare_at = now + SPARE_INTERVAL;
         }
 
@@ -103,14 +97,11 @@ impl RetentionClock {
             .first()
             .is_some_and(|ended| ended.at <= expiry.jobs_before)
             || state
-                .jobs_with_partial_outputs(expiry.partial_outputs_before)
-                .next()
-                .is_some()
-            || state
                 .files
                 .idle
                 .first()
                 .is_some_and(|idle| idle.since <= expiry.files_before);
-        (has_old || is_entry_due || expiry.drops_written).then_some(expiry)
+        let makes_space = expiry.drops_written || expiry.free_bytes > 0;
+        (has_old || is_entry_due || makes_space).then_some(expiry)
     }
 }

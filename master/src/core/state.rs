@@ -60,12 +60,13 @@ mod written_results;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use wire::change::{ClientId, client_of};
 use wire::event::LogEvent;
 use wire::owner::JobOwner;
 use wire::quota::Quotas;
 use wire::recent_use::RecentUse;
 use wire::record::{NodeRecord, Totals};
-use wire::{AccountId, ClientKey, FileId, Hash, JobId, NodeId, WallTime};
+use wire::{AccountId, ClientKey, FileId, Hash, JobId, NodeId, ToMaster, WallTime};
 
 use super::entry::{EpochGrant, LogRequest, split_account};
 use super::log;
@@ -167,9 +168,6 @@ pub struct State {
     /// Ended jobs, ordered by end time.
     #[bilrost(ignore)]
     pub(crate) jobs_ended: BTreeSet<TimedJob>,
-    /// The jobs in `jobs_ended` that have partial outputs.
-    #[bilrost(ignore)]
-    pub(crate) with_partial_outputs: BTreeSet<TimedJob>,
     /// Live jobs that request redundancy.
     #[bilrost(ignore)]
     pub(crate) redundant: BTreeSet<JobId>,
@@ -328,7 +326,13 @@ impl State {
         let event = describe(self, account, &request)
             .filter(|text| !self.admin_events.is_routine(account, text, self.stamp));
         let last_job_number = self.last_job_number;
-        let outcome = self.apply_request(request, owner, key, applied);
+
+        // From here on, the request's job references these files.
+        let client = ToMaster::decode(frame).map_or(0, |message| client_of(message.request()));
+        for file in request.inputs() {
+            self.files.end_claims(file, client);
+        }
+        let outcome = self.apply_request(request, owner, key, client, applied);
 
         let has_effect = matches!(outcome, RequestOutcome::Changed { changed: 1.. })
             || self.last_job_number > last_job_number;
@@ -344,13 +348,14 @@ impl State {
         request: LogRequest<'a>,
         account: AccountId,
         key: ClientKey,
+        client: ClientId,
         applied: &mut AppliedEntry<'a>,
     ) -> RequestOutcome {
         match request {
             LogRequest::Submit(submit) => self.submit(&submit, account, applied),
             LogRequest::SubmitGraph(graph) => self.submit_graph(&graph, account, applied),
             LogRequest::Cancel(cancel) => self.cancel(&cancel, applied).into(),
-            LogRequest::RecordFile(recorded) => self.record_file(&recorded, account).into(),
+            LogRequest::RecordFile(recorded) => self.record_file(&recorded, account, client).into(),
             LogRequest::Results(results) => self.results(&results, applied).into(),
             LogRequest::Register(record) => RequestOutcome::Changed {
                 changed: self.register(*record, applied),
@@ -381,7 +386,7 @@ impl State {
                 RequestOutcome::Changed { changed: 1 }
             }
             LogRequest::DropFiles(drop, files) => self.drop_replicas(&drop, files).into(),
-            LogRequest::Pin(file, step) => self.pin(file, &step, account).into(),
+            LogRequest::Pin(file, step) => self.pin(file, &step, account, client).into(),
             LogRequest::Forget(job) => self.forget_now(job).into(),
             LogRequest::Expire(expiry) => self.expire(expiry).into(),
             LogRequest::ChangeNode(change) => self.change_node(change, applied).into(),

@@ -67,8 +67,8 @@ pub enum DiskOrder {
         last: FileId,
         files: Vec<FileId>,
     },
-    /// Move files to the trash.
-    Discard { files: Vec<FileId> },
+    /// Move files to the trash, or with `is_final` delete them.
+    Discard { files: Vec<FileId>, is_final: bool },
     /// Delete files that have been in the trash for `age`.
     EmptyTrash { age: Duration },
     /// Check the file with the next higher id than `after`.

@@ -210,6 +210,8 @@ struct DropRequest {
     files: BTreeSet<FileId>,
     /// True if the files are missing or damaged.
     are_lost: bool,
+    /// True if the files are deleted to free space, so that they bypass the trash.
+    are_removed: bool,
     /// True if the masters have agreed, and the disk is deleting the files.
     is_agreed: bool,
 }
@@ -220,6 +222,8 @@ struct Reconciler {
     grace_periods: GracePeriods,
     /// Shorter grace periods, used instead of `grace_periods` for files that a user has deleted.
     short_grace_periods: GracePeriods,
+    /// True if an upload was refused for lack of disk space since the last cleanup of the trash.
+    needs_space: bool,
     dropping: Option<DropRequest>,
     /// True while the disk compares a page of the masters' file list with the store.
     is_comparing: bool,

@@ -8,6 +8,7 @@
 
 use std::collections::BTreeSet;
 
+use wire::limit::SHORT_GRACE_PERIOD;
 use wire::{DropFiles, Duration, ErrorCode, FileId, PeerId, ReconcileFiles, bit};
 
 use super::disk::{DiskOrder, DiskOutput, DiskResult};
@@ -16,9 +17,6 @@ use super::{DropRequest, Storage, Timer};
 
 /// Maximum number of files in one `drop_files`.
 const DROPPED_FILES_MAX: usize = 1_024;
-/// Grace period for files that a user has deleted. A peer usually records a file within this time
-/// of storing it.
-const SHORT_GRACE_PERIOD: Duration = Duration::from_secs(20);
 /// Time between cleanups of the trash.
 pub(super) const TRASH_INTERVAL: Duration = Duration::from_secs(60);
 /// Time between cleanups of the trash while the disk is full.
@@ -126,7 +124,7 @@ impl Storage {
         // Lost files are more urgent: they have to be replicated again.
         self.report_damaged();
         if !to_go.is_empty() && self.reconciler.dropping.is_none() {
-            self.drop_files(to_go, false);
+            self.drop_files(to_go, false, is_removed);
         }
     }
 
@@ -155,17 +153,18 @@ impl Storage {
             .take(DROPPED_FILES_MAX)
             .collect();
         if !damaged.is_empty() {
-            self.drop_files(damaged, true);
+            self.drop_files(damaged, true, false);
         }
     }
 
-    fn drop_files(&mut self, mut files: Vec<FileId>, are_lost: bool) {
+    fn drop_files(&mut self, mut files: Vec<FileId>, are_lost: bool, are_removed: bool) {
         files.truncate(DROPPED_FILES_MAX);
         let files: BTreeSet<FileId> = files.into_iter().collect();
         self.reconciler.dropping = Some(DropRequest {
             request: self.next_request(),
             files,
             are_lost,
+            are_removed,
             is_agreed: false,
         });
         self.ask_to_drop();
@@ -206,7 +205,11 @@ impl Storage {
         } else if !dropping.is_agreed {
             dropping.is_agreed = true;
             let files = dropping.files.iter().copied().collect();
-            self.order(PendingOrder::Discard, DiskOrder::Discard { files });
+            let is_final = dropping.are_removed;
+            self.order(
+                PendingOrder::Discard,
+                DiskOrder::Discard { files, is_final },
+            );
         }
     }
 
@@ -229,8 +232,11 @@ impl Storage {
     }
 
     pub(super) fn on_trash_due(&mut self) {
+        let needs_space = std::mem::take(&mut self.reconciler.needs_space);
         let age = if self.reconciler.keeps_all {
             Duration::MAX
+        } else if needs_space {
+            Duration::ZERO
         } else {
             self.config.limits.trash_time
         };

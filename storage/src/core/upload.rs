@@ -200,6 +200,7 @@ impl Storage {
             Err(DiskError::Refused(refusal)) => {
                 if refusal.code == ErrorCode::DiskFull {
                     // The file may simply be too large, so check whether the disk is really full.
+                    self.reconciler.needs_space = true;
                     self.timers.set_earlier(Timer::Trash, self.now);
 
                     let upload = self.uploads.open.get(&key);

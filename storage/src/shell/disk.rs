@@ -330,7 +330,7 @@ fn perform(store: &Store, order: DiskOrder, payload: &[u8]) -> (DiskResult, Vec<
             last,
             files,
         } => Ok(compare(store, group, after, last, &files)),
-        DiskOrder::Discard { files } => Ok(discard(store, files)),
+        DiskOrder::Discard { files, is_final } => Ok(discard(store, files, is_final)),
         DiskOrder::EmptyTrash { age } => Ok(empty_trash(store, age)),
         DiskOrder::Scrub { after } => Ok(scrub(store, after)),
         DiskOrder::Copy { .. } => unreachable!("copiers perform copies"),
@@ -369,10 +369,16 @@ fn have(store: &Store, files: &[FileId], is_read: bool) -> DiskOutput {
     }
 }
 
-fn discard(store: &Store, files: Vec<FileId>) -> DiskOutput {
+fn discard(store: &Store, files: Vec<FileId>, is_final: bool) -> DiskOutput {
     for file in files {
-        tracing::info!(%file, "moving a deleted file to the trash");
-        if let Err(error) = store.trash(file) {
+        let discarded = if is_final {
+            tracing::info!(%file, "deleting a removed file");
+            store.delete(file)
+        } else {
+            tracing::info!(%file, "moving a deleted file to the trash");
+            store.trash(file)
+        };
+        if let Err(error) = discarded {
             tracing::warn!(%file, %error, "cannot delete a file; the next comparison tries again");
         }
     }

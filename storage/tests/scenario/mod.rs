@@ -361,7 +361,7 @@ fn order_text(order: &DiskOrder) -> String {
             if *is_read { " read" } else { "" }
         ),
         DiskOrder::Compare { files, .. } => format!("compare {}", files.len()),
-        DiskOrder::Discard { files } => format!("discard {}", files.len()),
+        DiskOrder::Discard { files, .. } => format!("discard {}", files.len()),
         DiskOrder::EmptyTrash { .. } => "empty trash".into(),
         DiskOrder::Scrub { .. } => "scrub".into(),
         DiskOrder::Check { .. } => "check".into(),

@@ -36,9 +36,16 @@ pub struct JobRecord {
     /// Files of the job, inputs or results, that no storage node has any more.
     #[bilrost(11)]
     pub files_lost: u64,
-    /// Total size in bytes of the stored files that the job keeps. Only set while storage is full.
+    /// Total size in bytes of the job's inputs and outputs that are still stored. Other jobs may
+    /// share them. Counting takes long, so it is `None` until the job has ended or storage is full.
     #[bilrost(35)]
     pub stored: Option<u64>,
+    /// True while a storage node is full.
+    #[bilrost(40)]
+    pub is_storage_full: bool,
+    /// When the job and its files will be deleted; `None` if the job has not ended.
+    #[bilrost(41)]
+    pub expires_at: Option<WallTime>,
     #[bilrost(12)]
     pub owner: AccountId,
     #[bilrost(13)]
@@ -139,6 +146,8 @@ impl JobRecord {
             command: Vec::new(),
             files_lost: 0,
             stored: None,
+            is_storage_full: false,
+            expires_at: None,
             owner: AccountId::First,
             control: JobControl::default(),
             blocked: 0,

@@ -7,7 +7,7 @@ use crate::owner::NamedUser;
 use crate::quota::QuotaChange;
 use crate::secret::NewSecret;
 use crate::usage::{Budget, BudgetUnit, ProjectStep};
-use crate::{AccountId, Audience, ClientKey, NodeId, Role, Scope, WallTime, choice_record};
+use crate::{AccountId, Audience, ClientKey, Hash, NodeId, Role, Scope, WallTime, choice_record};
 
 /// The body of `change_job`: a change of how the chunks of a job are started.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Oneof)]
@@ -78,9 +78,39 @@ pub enum PinStep {
     /// Unpins the file, and deletes it at once if it is unreferenced.
     #[bilrost(tag(3), message)]
     Delete,
+    /// Keeps the file until this client (see `ClientId`) submits it with a job, or for as long as
+    /// an unused file is kept. Refused unless the stored file has this hash. Recording a file also
+    /// claims it.
+    #[bilrost(tag(4), message)]
+    Claim { hash: Hash },
+    /// Deletes unused files, because storage has refused this one. The answer counts the bytes that
+    /// become free.
+    #[bilrost(tag(5), message)]
+    MakeSpace {
+        bytes: u64,
+        /// True if the account's quota is exhausted, and false if the disk is full.
+        is_for_quota: bool,
+    },
 }
 
-choice_record!(PinStep, 1 - 3);
+choice_record!(PinStep, 1 - 5);
+
+/// Distinguishes the clients that share a key. It is the upper bits of a client's request numbers,
+/// which begin at a random value.
+pub type ClientId = u32;
+
+/// Number of the lower bits of a request number, which change from one request to the next.
+const COUNTER_BITS: u32 = 44;
+
+/// Returns a client's first request number. At least 2^43 further numbers have the same `ClientId`.
+pub fn first_request(random: u64) -> u64 {
+    (random >> 1) & !(1 << (COUNTER_BITS - 1))
+}
+
+/// Returns the client that has sent the request with this number.
+pub fn client_of(request: u64) -> ClientId {
+    (request >> COUNTER_BITS) as ClientId
+}
 
 /// The body of `change_node`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Oneof)]

@@ -312,6 +312,16 @@ pub struct FileVerdicts {
     pub are_allowed: Vec<bool>,
 }
 
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct ExistingFiles {
+    /// The result for each file of the query, in order.
+    #[bilrost(tag(1), encoding(packed))]
+    pub are_stored: Vec<bool>,
+    /// Number of files that were ever deleted early. When it changes, workers check all their files.
+    #[bilrost(2)]
+    pub removals: u64,
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct ListNodes {
     #[bilrost(1)]
@@ -703,7 +713,7 @@ queries! {
     30 ListSecrets "secrets" -> [SecretRecord];
     31 GetJobSecrets "job secrets" -> SecretsAnswer;
     32 GetRegistryLogin "registry login" -> RegistryLogin;
-    33 CheckStored "stored" -> FileVerdicts;
+    33 CheckStored "stored" -> ExistingFiles;
     34 ListUsage "usage" -> [UsageRecord];
     35 ListBudgets "budgets" -> [BudgetRecord];
     36 ListProjects "projects" -> [ProjectRecord];

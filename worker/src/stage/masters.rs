@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use content::tree::TreeFile;
 use node::channel::{self, Inbox, Outbox};
 use wire::query::{
-    AnyQuery, CheckShown, CheckStored, FileVerdicts, GetJob, ListChunks, ListPartialOutputs,
-    ListSegments, Paging, TypedQuery,
+    AnyQuery, CheckShown, CheckStored, ExistingFiles, FileVerdicts, GetJob, ListChunks,
+    ListPartialOutputs, ListSegments, Paging, TypedQuery,
 };
 use wire::record::{ChunkRecord, JobRecord, SegmentRecord};
 use wire::result::Bundle;
@@ -188,17 +188,22 @@ impl MasterQueries {
         Ok(())
     }
 
+    /// See `ExistingFiles::removals`.
+    pub(crate) fn removals(&self) -> Result<u64, QueryError> {
+        Ok(self.ask(CheckStored { files: Vec::new() })?.removals)
+    }
+
     /// Returns the given files that the cluster no longer has.
     pub(crate) fn deleted(&self, files: &[FileId]) -> Result<Vec<FileId>, QueryError> {
         let mut deleted = Vec::new();
         for files in files.chunks(FILES_PER_QUERY) {
-            let FileVerdicts { are_allowed } = self.ask(CheckStored {
+            let ExistingFiles { are_stored, .. } = self.ask(CheckStored {
                 files: files.to_vec(),
             })?;
             deleted.extend(
                 files
                     .iter()
-                    .zip(are_allowed)
+                    .zip(are_stored)
                     .filter(|(_, exists)| !exists)
                     .map(|(file, _)| *file),
             );

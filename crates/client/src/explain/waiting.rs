@@ -384,7 +384,7 @@ fn abort_reason(job: &JobRecord) -> Option<WaitReason> {
 /// Returns a reason if chunks have run, and storage may have no disk space for their results.
 fn capacity_reason(job: &JobRecord) -> Option<WaitReason> {
     let has_begun = job.started_at.is_some() || job.counts.running > 0;
-    let may_wait = job.stored.is_some() && has_begun && !job.state.is_terminal();
+    let may_wait = job.is_storage_full && has_begun && !job.state.is_terminal();
 
     let text = "a storage node is full, so results wait on their workers until it has disk space. For the largest jobs: zg doctor";
     may_wait.then(|| WaitReason::new("storage_full", text))

@@ -1,8 +1,8 @@
 //! Stores many files at the same time.
 //!
-//! A small file takes three round trips and almost no bandwidth: ask the masters for its record,
-//! upload it, record it. So the round trips of many small files overlap. Large files use the full
-//! bandwidth by themselves and are uploaded one at a time.
+//! A small file takes three round trips and almost no bandwidth: claim it with the masters, upload
+//! it if that fails, record it. So the round trips of many small files overlap. Large files use the
+//! full bandwidth by themselves and are uploaded one at a time.
 //!
 //! A record does not prove that storage still has the file, so the storage node is asked too, and
 //! missing files are uploaded again.
@@ -10,12 +10,14 @@
 use std::collections::BTreeSet;
 
 use content::{Put, PutContent, PutError, Source, upload_number};
+use wire::limit::SHORT_GRACE_PERIOD;
 use wire::record::StoredFile;
 use wire::{
-    ErrorCode, FileClass, FileId, FixedPart, Hash, Instant, NodeId, PeerId, RecordFile, ToClient,
-    Writer,
+    Duration, ErrorCode, FileClass, FileId, FixedPart, Hash, Instant, NodeId, PeerId, RecordFile,
+    ToClient, Writer,
 };
 
+use super::retention::SpaceWait;
 use crate::connection::storage::STORAGE_SILENCE_MAX;
 use crate::error::put_failed;
 use crate::{ClientError, Connection};
@@ -76,20 +78,8 @@ pub(crate) enum Found {
     Nowhere,
     /// The masters have a record of the file, but it has to be uploaded again.
     Recorded,
-    /// The file's parts are stored, but the file is unreferenced. Uploading it again usually
-    /// transfers no content, and prevents its deletion.
-    Idle,
     /// The file and all its parts are stored.
     Stored,
-}
-
-/// The masters' record of a file.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Recorded {
-    No,
-    /// The file is unreferenced, so it may be deleted soon.
-    Idle,
-    Needed,
 }
 
 /// An upload in progress.
@@ -110,6 +100,8 @@ struct PutReplies {
     no_space: Option<PutError>,
     /// The node's refusal of a file that the account may not store.
     not_allowed: Option<PutError>,
+    /// The uploads of such files.
+    refused: Vec<OpenPut>,
 }
 
 /// The outcome of uploading a batch.
@@ -121,27 +113,6 @@ struct PutBatch {
 }
 
 impl Connection {
-    fn recorded(&mut self, files: &[Staged]) -> Result<Vec<Recorded>, ClientError> {
-        let ids: Vec<_> = files.iter().map(|staged| staged.file).collect();
-        let records = self.each_file(&ids)?;
-        let recorded = |(staged, record): (&Staged, Option<wire::record::FileRecord>)| match record
-        {
-            Some(record) if record.hash == staged.hash && record.needed_by > 0 => {
-                Ok(Recorded::Needed)
-            }
-            Some(record) if record.hash == staged.hash => Ok(Recorded::Idle),
-            Some(_) => {
-                let detail = format!("another file is already stored as {}", staged.file);
-                Err(ClientError::Refused {
-                    code: ErrorCode::ExistsDifferent,
-                    detail,
-                })
-            }
-            None => Ok(Recorded::No),
-        };
-        files.iter().zip(records).map(recorded).collect()
-    }
-
     /// Stores the files that are not stored yet, and returns which of them were new to the masters.
     /// `source` opens a file. If a file is a tree, `parts` are the files that it lists.
     pub(crate) fn store_each(
@@ -174,27 +145,23 @@ impl Connection {
         Ok(is_new)
     }
 
-    /// Determines which files are stored, with one query per file to the masters and a single query
-    /// to storage.
+    /// Determines which files are stored, with one claim per file and a single query to storage.
     pub(crate) fn find_each(
         &mut self,
         files: &[BatchFile<'_>],
         trust: Trust,
     ) -> Result<Vec<Found>, ClientError> {
-        let staged: Vec<Staged> = files.iter().map(|file| file.staged).collect();
+        let hashes: Vec<Hash> = files.iter().map(|file| file.staged.hash).collect();
         let mut found = Vec::with_capacity(files.len());
         let mut asked = Vec::new();
-        for (file, recorded) in files.iter().zip(self.recorded(&staged)?) {
+        for (file, is_recorded) in files.iter().zip(self.claim_files(&hashes)?) {
             // A long list of parts takes several messages. An earlier client may have sent only
             // some of them, so such a tree is always recorded again.
             let is_trusted = trust == Trust::Known && file.parts.len() <= PARTS_PER_MESSAGE;
-            if recorded == Recorded::No {
+            if !is_recorded {
                 found.push(Found::Nowhere);
             } else if !is_trusted {
                 found.push(Found::Recorded);
-            } else if recorded == Recorded::Idle {
-                asked.extend(file.parts);
-                found.push(Found::Idle);
             } else {
                 asked.push(file.staged.file);
                 asked.extend(file.parts);
@@ -230,21 +197,38 @@ impl Connection {
         mut source: impl FnMut(usize) -> Result<Source, ClientError>,
     ) -> Result<(), ClientError> {
         let staged: Vec<Staged> = files.iter().map(|file| file.staged).collect();
-        let PutBatch {
-            mut stored,
-            refusal,
-        } = self.put_each(&staged, wanted, trust, &mut source)?;
+        let mut wanted = wanted.to_vec();
+        while !wanted.is_empty() {
+            // Unlike the monotonic clock, this one continues while a laptop is suspended.
+            let begun_at = self.clock.wall();
+            let PutBatch {
+                mut stored,
+                refusal,
+            } = self.put_each(&staged, &wanted, trust, &mut source)?;
 
-        // The stored files are recorded even after a refusal. Otherwise they would count against
-        // the account's quota, but could not be deleted.
-        if refusal.is_some() {
-            stored.retain(|(at, _)| files[*at].parts.is_empty());
+            // The stored files are recorded even after a refusal. Otherwise they would count against
+            // the account's quota, but could not be deleted.
+            if refusal.is_some() {
+                stored.retain(|(at, _)| files[*at].parts.is_empty());
+            }
+            stored.sort_by_key(|(at, _)| *at);
+            let records = stored.iter().map(|(at, file)| (file, files[*at].parts));
+            self.record_each(records)?;
+            if let Some(refusal) = refusal {
+                return Err(put_failed(refusal));
+            }
+
+            // If a job with the same content was removed, storage may have deleted a file between
+            // its receipt and its record. Now that the files are claimed, that cannot happen again.
+            let elapsed = Duration::from_micros(self.clock.wall().0.abs_diff(begun_at.0));
+            if elapsed < SHORT_GRACE_PERIOD / 2 {
+                break;
+            }
+            let ids: Vec<FileId> = wanted.iter().map(|at| staged[*at].file).collect();
+            let mut are_there = self.have_each(&ids)?.into_iter();
+            wanted.retain(|_| are_there.next() == Some(false));
         }
-        stored.sort_by_key(|(at, _)| *at);
-        let records = stored.iter().map(|(at, file)| (file, files[*at].parts));
-        self.record_each(records)?;
-
-        refusal.map_or(Ok(()), |refusal| Err(put_failed(refusal)))
+        Ok(())
     }
 
     /// Asks storage which of `files` it has.
@@ -278,9 +262,6 @@ impl Connection {
             stored: Vec::with_capacity(wanted.len()),
             refusal: None,
         };
-        if wanted.is_empty() {
-            return Ok(batch);
-        }
 
         let mut storage = self.storage()?;
         let mut wanted = wanted.iter().copied().peekable();
@@ -288,8 +269,17 @@ impl Connection {
         let mut received_at = self.clock.now();
         let mut silent_since = received_at;
         let mut full: BTreeSet<NodeId> = BTreeSet::new();
+        let mut refused: Vec<OpenPut> = Vec::new();
+        let mut space = SpaceWait::default();
         loop {
             self.check_signals()?;
+            if open.is_empty() && self.make_space(contents(&refused), true, &mut space)? {
+                open.append(&mut refused);
+                batch.refusal = None;
+                self.restart_puts(&mut open);
+                received_at = self.clock.now();
+                silent_since = received_at;
+            }
             while let Some(at) = wanted.peek().copied()
                 && batch.refusal.is_none()
                 && has_capacity(&open, files, at)
@@ -323,14 +313,26 @@ impl Connection {
                 silent_since = at;
             }
             batch.refusal = batch.refusal.or(replies.not_allowed);
+            refused.extend(replies.refused);
             if let Some(error) = replies.no_space {
                 full.extend(self.storage_node);
-                storage = self.next_storage(&full)?.ok_or_else(|| put_failed(error))?;
+                if let Some(next) = self.next_storage(&full)? {
+                    storage = next;
+                } else if self.make_space(contents(&open), false, &mut space)? {
+                    full.clear();
+                    received_at = self.clock.now();
+                    silent_since = received_at;
+                } else {
+                    return Err(put_failed(error));
+                }
                 self.restart_puts(&mut open);
                 continue;
             }
 
-            batch.stored.extend(self.finish_puts(files, &mut open));
+            for stored in self.finish_puts(files, &mut open) {
+                batch.stored.push(stored);
+                space = SpaceWait::default();
+            }
         }
     }
 
@@ -418,7 +420,8 @@ impl Connection {
                     received => received.map_err(put_failed)?,
                 }
             }
-            open.retain(|upload| !refused.contains(&upload.at));
+            let refused = open.extract_if(.., |upload| refused.contains(&upload.at));
+            replies.refused.extend(refused);
         }
         Ok(replies)
     }
@@ -484,6 +487,10 @@ impl Connection {
         };
         self.commit_each(bodies.len(), build).map(drop)
     }
+}
+
+fn contents(uploads: &[OpenPut]) -> impl Iterator<Item = PutContent> {
+    uploads.iter().map(|upload| upload.content)
 }
 
 fn class_of(staged: &Staged) -> FileClass {

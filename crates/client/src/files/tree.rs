@@ -108,7 +108,7 @@ impl LocalTree {
 
 impl Connection {
     /// Like `put_tree`, for several trees. Small trees share their round trips. A tree that is
-    /// already stored costs one query to the masters, however large it is.
+    /// already stored costs one request to the masters, however large it is.
     pub fn put_trees(&mut self, trees: &mut [&mut LocalTree]) -> Result<Vec<bool>, ClientError> {
         let mut are_new = Vec::with_capacity(trees.len());
         for trees in trees.chunks_mut(TREES_PER_BATCH_MAX) {
@@ -155,7 +155,7 @@ impl Connection {
             .enumerate()
         {
             let (tree, content) = origins[at];
-            let is_settled = tree.is_small() || matches!(found, Found::Idle | Found::Stored);
+            let is_settled = tree.is_small() || found == Found::Stored;
             if is_settled && found != Found::Stored {
                 missing.push(at);
             }

@@ -96,7 +96,7 @@ impl Connection {
     /// Stores `content`, whose hash and length are given in `staged`.
     pub fn store(&mut self, content: Source, staged: &Staged) -> Result<(), ClientError> {
         let mut content = Some(content);
-        let content = |_| Ok(content.take().expect("each content is read once"));
+        let content = |_| content.take().ok_or_else(|| file_unknown(staged.file));
         self.store_each(&[*staged], &[], Trust::Nothing, content)
             .map(|_| ())
     }

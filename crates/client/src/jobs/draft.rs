@@ -1,15 +1,13 @@
 //! A job that has not been submitted: its spec, its program and its input files.
 
 use wire::job::{JobBody, JobSpec};
-use wire::workspace::JobWorkspace;
+use wire::workspace::{JobWorkspace, LISTING_LAYER_PATH};
 use wire::{FileId, FixedPart, JobId, NodeId, SubmitJob, limit};
 
 use crate::{ClientError, Staged};
 
 /// The workspace layer with the files that earlier jobs have requested.
 pub const HINTS_LAYER_PATH: &[u8] = b".zg/view/asked";
-/// The last layer, with the directories and the files that are not stored.
-pub const LISTING_LAYER_PATH: &[u8] = b".zg/view/listing";
 
 /// A job that has not been submitted.
 #[derive(Debug, Clone)]

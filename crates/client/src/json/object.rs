@@ -44,6 +44,12 @@ pub struct JobJson {
     pub array: String,
     /// Number of the job's files that have no replica left
     pub files_lost: u64,
+    /// Size of the job's inputs and outputs that are still stored. Other jobs may share them.
+    /// Null until the job has ended or storage is full
+    pub stored_bytes: Option<u64>,
+    /// When the job and its files will be deleted. Null until the job has ended
+    #[schemars(extend("format" = "date-time"))]
+    pub expires_at: Option<String>,
     /// Number of chunks that reused the result of an earlier job; null if the job is not cached
     pub reused: Option<u64>,
     /// The account that submitted the job. Null for an operator

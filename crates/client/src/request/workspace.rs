@@ -39,6 +39,9 @@ pub(super) struct WorkspaceRequest {
     grants: Hash,
     /// Time at which the files were listed, in microseconds since 1970
     listed_at: u64,
+    /// The git commit that the project had checked out
+    #[serde(skip_serializing_if = "Option::is_none")]
+    git_commit: Option<String>,
     /// Encoded evidence for the detected shared directories, which a worker must match
     #[serde(with = "encoded")]
     #[schemars(with = "String")]
@@ -103,6 +106,7 @@ impl From<WorkspaceRequest> for JobWorkspace {
                 name: request.computer_name,
                 grants: request.grants,
                 listed_at: WallTime(request.listed_at),
+                git_commit: request.git_commit,
                 file_systems: request.file_systems,
             },
         }
@@ -125,6 +129,7 @@ impl From<JobWorkspace> for WorkspaceRequest {
             computer: workspace.origin.computer,
             grants: workspace.origin.grants,
             listed_at: workspace.origin.listed_at.0,
+            git_commit: workspace.origin.git_commit,
             file_systems: workspace.origin.file_systems,
         }
     }

@@ -9,17 +9,15 @@ use client::report::Failure;
 use client::{Connection, JobDraft, JobRequest, Staged};
 use submit::draft::{self, Defaults};
 use submit::workspace::watch::WorkspaceListing;
+use wire::job::RESERVED_PATH;
 use wire::stream::ClientStdin;
 use wire::workspace::SOFTWARE_LAYER_PATH;
-use wire::{Duration, Instant, JobId, WallTime};
+use wire::{JobId, WallTime};
 
 use crate::frame::{Definition, Demand};
 use crate::history::Version;
 use crate::{Shared, lock, system_failure};
 
-/// The cluster deletes unused files after a day, so the files of a job older than this are not
-/// reused.
-const UNUSED_TIME_MAX: Duration = Duration::from_secs(12 * 3_600);
 /// The directory of the inputs that are blobs.
 const BLOBS_PATH: &str = ".ziggurat";
 
@@ -28,8 +26,6 @@ pub(super) struct WorkspaceSource {
     command: Vec<String>,
     variables: BTreeMap<String, Option<String>>,
     current: Option<Arc<ExecutorWorkspace>>,
-    /// When the current workspace was captured or last submitted.
-    used_at: Instant,
     stored_blobs: BTreeMap<String, Staged>,
 }
 
@@ -58,7 +54,6 @@ impl WorkspaceSource {
             command: definition.command,
             variables: definition.variables,
             current: None,
-            used_at: Instant(0),
             stored_blobs: BTreeMap::new(),
         })
     }
@@ -74,6 +69,7 @@ impl WorkspaceSource {
         shared: &Shared,
         demand: &Demand,
     ) -> Result<(JobDraft, Arc<ExecutorWorkspace>, BTreeSet<String>), Failure> {
+        self.claim_files(connection)?;
         let workspace = self.current(connection, shared)?;
         let mut draft = workspace.draft.clone();
         draft.job = JobId::now();
@@ -100,19 +96,30 @@ impl WorkspaceSource {
         Ok((draft, workspace, names))
     }
 
+    /// Claims the files of the last job for the next one. If the cluster has deleted any of them
+    /// since, they are all uploaded again.
+    fn claim_files(&mut self, connection: &mut Connection) -> Result<(), Failure> {
+        let inputs = self
+            .current
+            .iter()
+            .flat_map(|it| &it.draft.spec.inputs.files);
+        let own = inputs.filter(|input| input.path.starts_with(RESERVED_PATH));
+        let mut hashes = Vec::from_iter(own.map(|input| input.hash));
+        hashes.extend(self.stored_blobs.values().map(|blob| blob.hash));
+
+        if connection.claim_files(&hashes)?.contains(&false) {
+            self.current = None;
+            self.stored_blobs.clear();
+        }
+        Ok(())
+    }
+
     pub(super) fn current(
         &mut self,
         connection: &mut Connection,
         shared: &Shared,
     ) -> Result<Arc<ExecutorWorkspace>, Failure> {
-        let now = connection.clock().now();
-        let is_expired = now.since(self.used_at) > UNUSED_TIME_MAX;
-        if is_expired {
-            self.stored_blobs.clear();
-        }
-
-        let earlier = self.current.clone().filter(|_| !is_expired);
-        let workspace = match earlier {
+        let workspace = match self.current.clone() {
             Some(workspace)
                 if !workspace.is_spoiled.load(Ordering::Relaxed)
                     && !lock(&shared.files).is_outdated(workspace.version)? =>
@@ -121,7 +128,6 @@ impl WorkspaceSource {
             }
             earlier => Arc::new(self.take_workspace(connection, shared, earlier.as_deref())?),
         };
-        self.used_at = now;
         Ok(self.current.insert(workspace).clone())
     }
 

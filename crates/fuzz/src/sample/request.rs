@@ -74,6 +74,10 @@ fn file_changes(file: &StoredFile) -> Vec<Vec<u8>> {
             name: Some(b"name".to_vec()),
         },
         PinStep::Unpin,
+        PinStep::MakeSpace {
+            bytes: 1_000,
+            is_for_quota: false,
+        },
         PinStep::Delete,
     ] {
         frames.push(

@@ -28,9 +28,9 @@ pub(crate) fn requests() -> Vec<Vec<u8>> {
         frames.push(
             Expiry {
                 jobs_before: before,
-                partial_outputs_before: before,
                 files_before: before,
                 drops_written: true,
+                free_bytes: 1_000,
             }
             .frame(),
         );

@@ -71,6 +71,7 @@ impl Client {
                 }
             }
             12..15 => self.forget_random_job(context),
+            16 if workload.is_about_files => self.make_space(context),
             15..17 if !self.files.is_empty() => {
                 let file = context.random.pick(&self.files).file;
                 self.remove(file, context);

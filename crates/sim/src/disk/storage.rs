@@ -156,7 +156,7 @@ impl StorageDisk {
                     unlisted,
                 }
             }
-            DiskOrder::Discard { files } => {
+            DiskOrder::Discard { files, .. } => {
                 for file in files {
                     self.files.remove(&file);
                     self.damaged.remove(&file);

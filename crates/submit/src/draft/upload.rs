@@ -7,11 +7,10 @@ use client::escape::quoted;
 use client::quantity::size_text;
 use client::report::Failure;
 use client::request::Text;
-use client::{
-    HashIndex, InputSource, JobRequest, LISTING_LAYER_PATH, LocalTree, Staged, json, stage_reader,
-};
+use client::{HashIndex, InputSource, JobRequest, LocalTree, Staged, json, stage_reader};
 use wire::ErrorCode;
 use wire::job::Project;
+use wire::workspace::LISTING_LAYER_PATH;
 
 use super::{DraftBuilder, has_project_dir};
 use crate::local::{is_stdin, source};

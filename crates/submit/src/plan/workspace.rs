@@ -9,16 +9,20 @@ use std::collections::BTreeSet;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use client::JobRequest;
 use client::report::Failure;
 use client::request::Text;
-use client::{JobRequest, LISTING_LAYER_PATH};
 use job::{TMP_DIRECTORIES, can_be_covered, is_in_tmp};
 use wire::job::MountKind;
-use wire::workspace::{JobWorkspace, LAYERS_PATH, WorkspaceOrigin, WorkspaceRoot};
+use wire::workspace::{
+    JobWorkspace, LARGE_FILES_LAYER_PATH, LAYERS_PATH, LISTING_LAYER_PATH, PROJECT_LAYER_PATH,
+    WorkspaceOrigin, WorkspaceRoot,
+};
 
 use super::plain::placed_inputs;
 use super::{JobFiles, PlannedTree, ProjectPlan, mount};
 use crate::local::LocalInput;
+use crate::workspace::git;
 use crate::workspace::kinds::{PathKind, PathKinds};
 use crate::workspace::policy::{Grants, UploadPolicy};
 use crate::workspace::records::{Hints, WorkspaceRecord, texts};
@@ -130,6 +134,7 @@ pub(crate) fn plan(
         name: node::directory::host_name(),
         grants: record.save()?,
         listed_at,
+        git_commit: wanted.project.as_deref().and_then(git::head),
         file_systems: files.options.sharing.evidence_for(&in_place),
     };
     planner.finish(&roots, origin, &own, &placed).map(Some)
@@ -240,6 +245,18 @@ impl WorkspacePlanner<'_> {
             title,
         });
         self.layers.len() - 1
+    }
+
+    /// Adds the layer of the project. It is kept as long as the job, so its large files go to a
+    /// layer of their own.
+    fn add_project_layer(&mut self) -> usize {
+        let title = Some("the project's large files".to_owned());
+        let large = self.add_layer(LARGE_FILES_LAYER_PATH, self.project_dir, title);
+        let title = Some("the project".to_owned());
+        let layer = self.add_layer(PROJECT_LAYER_PATH, self.project_dir, title);
+
+        self.scan.large_layers.insert(layer, large);
+        layer
     }
 
     /// Follows a path, and returns its entry if that is in the workspace.

@@ -15,29 +15,40 @@ pub(crate) const SETTINGS: [(&str, &str); 2] =
 const SECRET_WORDS: [&str; 5] = ["pass", "token", "secret", "extraheader", "apikey"];
 const CONFIGURATIONS: [&str; 3] = [".gitconfig", ".gitmodules", ".lfsconfig"];
 
-/// The absolute paths of a repository's tracked files. There are none if git fails.
-pub(crate) fn tracked_files(top: &Path) -> HashSet<PathBuf> {
+/// Runs git in a repository, and returns its output. `None` if git fails.
+fn run(top: &Path, arguments: &[&str]) -> Option<Vec<u8>> {
     if !top.join(".git").exists() {
-        return HashSet::new();
+        return None;
     }
 
     // A relative directory in `PATH` could lead to a program of the project.
     let search = std::env::var_os("PATH").unwrap_or_default();
     let search = std::env::split_paths(&search).filter(|it| it.is_absolute());
     let mut programs = search.map(|directory| directory.join("git"));
-    let Some(git) = programs.find(|path| crate::local::program::is_executable(path)) else {
-        return HashSet::new();
-    };
+    let git = programs.find(|path| crate::local::program::is_executable(path))?;
 
     // The configuration of a repository could name a program to run as its monitor.
     let output = Command::new(git)
-        .args(["-c", "core.fsmonitor=false", "ls-files", "-z"])
+        .args(["-c", "core.fsmonitor=false"])
+        .args(arguments)
         .current_dir(top)
         .env_remove("GIT_DIR")
         .env_remove("GIT_INDEX_FILE")
         .stdin(Stdio::null())
-        .output();
-    let names = output.map(|output| output.stdout).unwrap_or_default();
+        .output()
+        .ok()?;
+    output.status.success().then_some(output.stdout)
+}
+
+/// The commit that a repository has checked out.
+pub(crate) fn head(top: &Path) -> Option<String> {
+    let line = run(top, &["rev-parse", "--verify", "HEAD"])?;
+    Some(String::from_utf8(line).ok()?.trim_end().to_owned())
+}
+
+/// The absolute paths of a repository's tracked files. There are none if git fails.
+pub(crate) fn tracked_files(top: &Path) -> HashSet<PathBuf> {
+    let names = run(top, &["ls-files", "-z"]).unwrap_or_default();
 
     let names = names.split(|byte| *byte == 0);
     let inner = names.filter_map(|name| crate::local::inner_path(as_path(name)));

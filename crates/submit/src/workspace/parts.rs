@@ -8,10 +8,8 @@ use std::path::Path;
 
 use super::git;
 use super::rules::Rule;
-use super::scan::{EntryId, Scan};
+use super::scan::{EntryId, SMALL_SIZE_MAX, Scan};
 
-/// Maximum size of a small file, in bytes.
-pub(crate) const SMALL_SIZE_MAX: u64 = 1 << 20;
 /// Minimum size that is counted for an entry, in bytes.
 const ENTRY_SIZE_MIN: u64 = 256;
 /// A part with more entries than this is not scanned completely.

@@ -25,6 +25,8 @@ use super::software::is_apart_from_environment;
 
 /// Maximum number of symlinks that are followed in one path, as in Linux.
 const SYMLINKS_MAX: usize = 40;
+/// Maximum size of a small file, in bytes.
+pub(crate) const SMALL_SIZE_MAX: u64 = 1 << 20;
 const ROOT: EntryId = EntryId(0);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -63,6 +65,8 @@ pub(crate) struct Scan<'a> {
     entries: Vec<LocalEntry>,
     /// The error from reading a `.zgignore` file. Nothing in that file's directory is uploaded.
     pub error: Option<ClientError>,
+    /// For a layer that stores only small files, the earlier layer that stores its large files.
+    pub large_layers: BTreeMap<usize, usize>,
 }
 
 impl Index<EntryId> for Scan<'_> {
@@ -104,6 +108,7 @@ impl<'a> Scan<'a> {
             policy,
             entries: Vec::new(),
             error: None,
+            large_layers: BTreeMap::new(),
         };
         scan.add(ROOT, &Scope::outermost(), root.to_owned(), metadata);
         scan.entries[0].is_shown = true;
@@ -339,8 +344,10 @@ impl<'a> Scan<'a> {
             entry.is_hidden = true;
             return false;
         }
+        let large_layer = self.large_layers.get(&layer).copied();
+        let large_layer = large_layer.filter(|_| entry.metadata.len() > SMALL_SIZE_MAX);
         entry.is_present = true;
-        entry.layer = Some(layer);
+        entry.layer = Some(large_layer.unwrap_or(layer));
         self.show(file);
         true
     }

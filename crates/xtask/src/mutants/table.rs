@@ -374,10 +374,11 @@ pub(super) const MUTANTS: &[Mutant] = &[
         symptom: "deleted before the masters agreed",
         edits: &[Edit {
             directory: STORAGE,
-            code: "self.drop_files(to_go, false);",
+            code: "self.drop_files(to_go, false, is_removed);",
             replacement: "
                 if BUG {
-                    self.order(PendingOrder::Discard, DiskOrder::Discard { files: to_go });
+                    let order = DiskOrder::Discard { files: to_go, is_final: false };
+                    self.order(PendingOrder::Discard, order);
                 } else { CODE }",
         }],
     },

@@ -7,7 +7,7 @@ use client::request::Text;
 use client::{JobSelector, json};
 use job::TableRow;
 use serde_json::{Map, Value, json};
-use terminal::output::local_time;
+use terminal::output::local_minute;
 use wire::WallTime;
 use wire::record::{JobRecord, RunLoad};
 use wire::resources::thousandths_text;
@@ -37,18 +37,20 @@ pub const LIST_HEADERS: &[&str] = &[
     ">FAILED",
     "SUBMITTED",
     ">TIME",
+    ">SIZE",
     "COMMAND",
 ];
 
 /// The columns that are dropped on a narrow terminal, the least important first.
 pub const LIST_EXPENDABLE: &[&str] = &[
-    "SUBMITTED",
     "RUNNING",
     "ENDED",
     "TIME",
     "FAILED",
-    "NAME",
     "CHUNKS",
+    "SIZE",
+    "SUBMITTED",
+    "NAME",
 ];
 
 pub fn list_row(job: &JobRecord, now: WallTime) -> Vec<String> {
@@ -66,8 +68,9 @@ pub fn list_row(job: &JobRecord, now: WallTime) -> Vec<String> {
         number(counts.running),
         number(counts.ended()),
         number(counts.failed),
-        local_time(job.submitted_at),
+        local_minute(job.submitted_at),
         run_time.unwrap_or_else(|| "-".into()),
+        job.stored.map_or_else(|| "-".into(), size_text),
         printable(&job.command),
     ]
 }

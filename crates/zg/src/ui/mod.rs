@@ -2,6 +2,7 @@
 
 pub mod accounts;
 pub mod advice;
+pub mod directory;
 pub mod file_requests;
 pub mod findings;
 pub mod ids;

@@ -73,10 +73,17 @@ impl Core {
                 });
             if !is_known {
                 let path = bytes_text(&input.path);
-                let detail = format!(
-                    "input '{path}': no file {id} of {} bytes is stored",
-                    input.file_length
-                );
+                let detail = if input.is_layer() {
+                    format!(
+                        "the files of '{path}' are no longer stored: repeat the original command. \
+                         To restore the code of a job: zg get JOB --inputs"
+                    )
+                } else {
+                    format!(
+                        "input '{path}': no file {id} of {} bytes is stored",
+                        input.file_length
+                    )
+                };
                 return refuse(ErrorCode::FileUnknown, detail);
             }
         }

@@ -1,6 +1,7 @@
 //! Decodes the requests that are messages from other nodes, and checks their form.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 use wire::change::{AccessChange, JobStep, MasterStep, NewMaster, PinStep};
 use wire::gang::MemberReports;
@@ -278,6 +279,18 @@ impl<'a> Submit<'a> {
 }
 
 impl LogRequest<'_> {
+    /// The files that the request makes inputs of a job.
+    pub fn inputs(&self) -> BTreeSet<FileId> {
+        let mut inputs = BTreeSet::new();
+        for submit in self.submits().iter() {
+            inputs.extend(submit.body.inputs);
+        }
+        if let Self::ExtendWorkspace(_, upload) = self {
+            inputs.extend(upload.layer);
+        }
+        inputs
+    }
+
     /// The jobs that the request submits, in order.
     pub fn submits(&self) -> Cow<'_, [Submit<'_>]> {
         if let Self::Submit(submit) | Self::RunTask(_, submit) = self {

@@ -357,21 +357,21 @@ pub struct RecordedFile<'a> {
     pub by: NodeId,
 }
 
-/// Deletes old jobs, their partial outputs (from failed and canceled attempts), and unused files.
+/// Deletes old jobs and unused files.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct Expiry {
     /// Deletes jobs that ended before this time.
     #[bilrost(1)]
     pub jobs_before: WallTime,
-    /// Deletes the partial outputs of jobs that ended before this time.
-    #[bilrost(2)]
-    pub partial_outputs_before: WallTime,
     /// Deletes files that have been unused since before this time.
     #[bilrost(3)]
     pub files_before: WallTime,
     /// Deletes the contents of results that were written to a store.
     #[bilrost(4)]
     pub drops_written: bool,
+    /// Deletes unused files of this total size in bytes, whatever their age.
+    #[bilrost(5)]
+    pub free_bytes: u64,
 }
 
 /// Reports why a request is invalid. The text is sent to the client.

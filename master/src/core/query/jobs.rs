@@ -2,16 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use wire::ErrorCode;
 use wire::job::Dependency;
 use wire::limit::BLOCK_SIZE;
 use wire::query::{DefinitionPlace, ListFileUsers, ListJobs, Page, Paging, StoredInput};
 use wire::record::{Awaited, ChunkCounts, JobRecord};
+use wire::{ErrorCode, WallTime};
 
 use super::super::Core;
 use super::super::event::ErrorReply;
 use super::super::state::access::{may_see, owns};
-use super::super::state::{AcceptedJob, Caller, JobGraph};
+use super::super::state::{AcceptedJob, Caller, JobGraph, TrackedFile};
 use super::page::{after_previous, by_position, numbered, page_of};
 use super::select::JobOrGraph;
 use super::usage::load_of;
@@ -108,7 +108,9 @@ impl Core {
             finished_at: ended,
             name: graph.name.clone(),
             command: format!("{} jobs", graph.num_jobs).into_bytes(),
-            stored: None,
+            stored: (ended.is_some() || self.is_storage_full)
+                .then(|| self.stored_bytes(self.state.jobs_of(graph))),
+            expires_at: ended.map(|at| self.expiry_of(at)),
             files_lost: parts.iter().map(|job| job.files_lost).sum(),
             owner: graph.owner,
             num_jobs: Some(graph.num_jobs),
@@ -137,12 +139,6 @@ impl Core {
             files.iter().filter(|file| lost.contains(file)).count()
         };
 
-        let stored = self.is_storage_full.then(|| {
-            let files = self.state.files.with_contents(job.references()).into_iter();
-            let files = files.filter_map(|file| self.state.files.get(file));
-            files.map(|file| file.length).sum()
-        });
-
         let number_of = |other| Some(self.state.jobs.get(&other)?.number);
         let awaited = |on: &Dependency| {
             Some(Awaited {
@@ -165,7 +161,9 @@ impl Core {
             array: job.settings.array.clone(),
             command: job.settings.command.clone(),
             files_lost: files_lost as u64,
-            stored,
+            stored: (!job.is_live() || self.is_storage_full).then(|| self.stored_bytes([job])),
+            is_storage_full: self.is_storage_full,
+            expires_at: job.finished_at.map(|at| self.expiry_of(at)),
             owner: job.owner,
             control: job.control,
             blocked: job.count_open(&job.dependencies.blocked()),
@@ -197,6 +195,24 @@ impl Core {
             has_chunk_ids: job.settings.has_chunk_ids,
             open_file_requests: job.file_requests.open.len() as u32,
         }
+    }
+
+    /// The size of the inputs and outputs of these jobs that are still stored.
+    fn stored_bytes<'a>(&self, jobs: impl IntoIterator<Item = &'a AcceptedJob>) -> u64 {
+        let mut files = BTreeSet::new();
+        for job in jobs {
+            files.extend(self.state.stored_files(job));
+        }
+
+        let files = files.iter().filter_map(|file| self.state.files.get(*file));
+        files.map(TrackedFile::size).fold(0, u64::saturating_add)
+    }
+
+    /// The time at which a job that has ended at `ended_at` expires.
+    fn expiry_of(&self, ended_at: WallTime) -> WallTime {
+        let leaps = &self.state.leaps;
+        let kept_us = self.config.retention.jobs_s.as_micros() as u64;
+        leaps.stamp(leaps.counted(ended_at).saturating_add(kept_us))
     }
 
     /// Number of chunks in each state, including running ones.

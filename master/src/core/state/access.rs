@@ -377,6 +377,7 @@ fn check_account(
             Some(part) => Err(RequestOutcome::UnknownFile { file: *part }),
             None => Ok(()),
         },
+        LogRequest::Pin(_, PinStep::MakeSpace { .. }) => Ok(()),
         LogRequest::Pin(file, _) if state.files.is_held(*file, account) => Ok(()),
         LogRequest::Pin(file, step)
             if *step != PinStep::Delete && state.brings_image(account, *file) =>

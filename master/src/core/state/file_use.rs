@@ -1,10 +1,20 @@
 //! Which accounts may use which files, and which jobs need them.
 
-use wire::change::PinStep;
+use std::collections::BTreeSet;
+
+use wire::change::{ClientId, PinStep};
+use wire::job::PROGRAM_PATH;
+use wire::quota::QuotaKind;
+use wire::workspace::{LISTING_LAYER_PATH, PROJECT_LAYER_PATH};
 use wire::{AccountId, DropFiles, FileId, JobId, Role, WallTime};
 
 use super::super::entry::RecordedFile;
-use super::{Changed, RequestOutcome, State};
+use super::{AcceptedJob, Changed, RequestOutcome, State, TrackedFile};
+
+/// Maximum size in bytes of an input that is kept as code although it is not the project, and of
+/// all such inputs of one job.
+const SMALL_INPUT_BYTES_MAX: u64 = 1 << 20;
+const SMALL_INPUTS_BYTES_MAX: u64 = 32 << 20;
 
 impl State {
     /// Makes `files` readable to the accounts with which the job is shared.
@@ -57,6 +67,7 @@ impl State {
         &mut self,
         recorded: &RecordedFile<'_>,
         account: AccountId,
+        client: ClientId,
     ) -> Changed<bool> {
         let RecordedFile { file, parts, by } = recorded;
         // Storage nodes only report replicas. Only clients and workers renew a file's time of last
@@ -70,6 +81,7 @@ impl State {
         }
 
         let is_new = self.files.store(file, parts, self.stamp)?;
+        self.files.claim(file.file, client, self.stamp);
         Ok(self.files.hold(file.file, account) || is_new)
     }
 
@@ -92,7 +104,8 @@ impl State {
         file: FileId,
         step: &PinStep,
         account: AccountId,
-    ) -> Changed<bool> {
+        client: ClientId,
+    ) -> Changed {
         match step {
             PinStep::Pin { seconds, name } => {
                 let until = WallTime(
@@ -108,11 +121,77 @@ impl State {
             }
             PinStep::Delete => {
                 if !self.files.drop_hold(file, account, self.stamp) {
-                    return self.files.remove(file, self.stamp);
+                    return self.files.remove(file, self.stamp).map(u64::from);
                 }
             }
+            PinStep::Claim { hash } => {
+                let known = self.files.get(file);
+                if known.ok_or(RequestOutcome::UnknownFile { file })?.hash != *hash {
+                    let detail = format!("another file is already stored as {file}");
+                    return Err(RequestOutcome::ExistsDifferent { detail });
+                }
+                self.files.claim(file, client, self.stamp);
+            }
+            PinStep::MakeSpace {
+                bytes,
+                is_for_quota,
+            } => {
+                return Ok(self.make_space(account, *bytes, *is_for_quota));
+            }
         }
-        Ok(true)
+        Ok(1)
+    }
+
+    /// Deletes spare files for an upload of `account`. Returns the bytes that become free.
+    fn make_space(&mut self, account: AccountId, bytes: u64, is_for_quota: bool) -> u64 {
+        // An account without a quota could also displace the files of others by filling the disk.
+        let quota = self.quotas.limit(account, QuotaKind::Stored);
+        let only_of = quota.map(|_| account);
+        let can_fit = quota.map_or(!is_for_quota, |quota| bytes <= quota);
+
+        if self.recovery.is_deletion_paused || !can_fit {
+            0
+        } else if is_for_quota {
+            self.files.remove_spare(bytes, only_of, self.stamp)
+        } else {
+            self.files.free_disk_space(bytes, only_of, self.stamp)
+        }
+    }
+
+    /// The job's inputs and outputs that are still stored.
+    pub fn stored_files(&self, job: &AcceptedJob) -> BTreeSet<FileId> {
+        let used = self.files.used_by(job.number);
+        used.chain(job.references()).collect()
+    }
+
+    /// Keeps the code of a job that has just ended until the job is deleted: the layers that
+    /// describe its project, and its program and other layers if they are small.
+    pub(super) fn keep_code(&mut self, id: JobId) {
+        let job = &self.jobs[&id];
+
+        let mut code = BTreeSet::new();
+        let mut candidates = Vec::new();
+        for (file, input) in job.described_inputs() {
+            if input.path == PROJECT_LAYER_PATH || input.path == LISTING_LAYER_PATH {
+                code.insert(file);
+            } else if input.is_layer() || input.path == PROGRAM_PATH {
+                candidates.push(file);
+            }
+        }
+        candidates.extend(&job.file_requests.uploads);
+
+        let mut budget = SMALL_INPUTS_BYTES_MAX;
+        for file in candidates {
+            let size = self.files.get(file).map_or(u64::MAX, TrackedFile::size);
+            if size <= budget.min(SMALL_INPUT_BYTES_MAX) && code.insert(file) {
+                budget -= size;
+            }
+        }
+
+        for file in &code {
+            self.files.need(*file);
+        }
+        self.jobs.get_mut(&id).expect("found above").code = code;
     }
 
     /// Keeps the file until the job is deleted.
@@ -129,10 +208,12 @@ impl State {
 
     /// Releases the job's references to these files.
     pub(super) fn release_files(&mut self, id: JobId, files: &[FileId]) {
+        let job = &self.jobs[&id];
         for file in files {
             self.files.release(*file, self.stamp);
+            self.files.add_past_use(job.number, *file);
         }
-        let job = &self.jobs[&id];
+
         if !job.shared_with.is_empty() && !files.is_empty() {
             let references = job.shared_references();
             self.hide_files(id, files.iter().copied());

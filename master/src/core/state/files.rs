@@ -1,17 +1,20 @@
 //! Stored files: their replicas, references to them, and their deletion.
 //!
 //! A file is kept while something references it: a job that has not ended (its inputs), a job that
-//! has not been deleted (its outputs), a tree (its parts), or the ledger (archived rows). Without
-//! references it is kept until its pin ends and for some time after its last use. Then it is
-//! *condemned*: it cannot be used any more, and storage nodes delete their replicas. Uploading it
-//! again before the last replica is gone restores it.
+//! has not been deleted (its code and outputs), a tree (its parts), or the ledger (archived rows).
+//! Without references it is kept until its pin ends and for some time after its last use, unless it
+//! is deleted early (`files/early.rs`). Then it is *condemned*: it cannot be used, and storage
+//! nodes delete their replicas. Uploading it again before the last replica is gone restores it.
 //!
 //! References are counted while entries are applied, and time comes from the entries' stamps, so
 //! all masters agree.
 
+mod early;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
+use wire::change::ClientId;
 use wire::record::{FileRecord, StoredFile};
 use wire::{AccountId, DecodeError, FileClass, FileId, Hash, NodeId, WallTime};
 
@@ -65,7 +68,7 @@ pub struct TrackedFile {
     /// True if the file is being deleted. It cannot be used, but uploading it again restores it.
     #[bilrost(8)]
     pub is_condemned: bool,
-    /// True if the file was deleted on request, rather than by expiry.
+    /// True if the file was deleted early, rather than by expiry.
     #[bilrost(9)]
     pub is_removed: bool,
     /// The files that a tree contains, sorted. For results, their `ContentsFile` until it is
@@ -76,6 +79,15 @@ pub struct TrackedFile {
     /// Sorted.
     #[bilrost(11)]
     holders: Vec<FileHold>,
+    /// Total length of `parts`, in bytes.
+    #[bilrost(12)]
+    parts_length: u64,
+    /// The clients that are about to submit the file, each with the time of its claim.
+    #[bilrost(13)]
+    claims: BTreeMap<ClientId, WallTime>,
+    /// Numbers of the existing jobs that have released their reference to the file.
+    #[bilrost(tag(14), encoding(packed))]
+    past_users: BTreeSet<u64>,
 }
 
 /// An account's hold on a file. Accounts that store the same content know nothing of each other.
@@ -91,6 +103,11 @@ struct FileHold {
 }
 
 impl TrackedFile {
+    /// The length of the file and its parts, in bytes.
+    pub fn size(&self) -> u64 {
+        self.length.saturating_add(self.parts_length)
+    }
+
     fn hold_of(&self, account: AccountId) -> Option<&FileHold> {
         self.holders.iter().find(|hold| hold.account == account)
     }
@@ -179,7 +196,7 @@ pub struct FileTable {
     /// referenced.
     #[bilrost(ignore)]
     pub lost: BTreeSet<FileId>,
-    /// Files that users have deleted. They stay until every storage node has dropped its replica.
+    /// Files that were deleted early. They stay until every storage node has dropped its replica.
     #[bilrost(ignore)]
     pub removed: BTreeSet<FileId>,
     /// Unreferenced files, by the time at which they became idle.
@@ -187,6 +204,12 @@ pub struct FileTable {
     pub idle: BTreeSet<IdleFile>,
     #[bilrost(ignore)]
     tallies: BTreeMap<AccountId, FileTally>,
+    /// The `past_users` of all files, by job number.
+    #[bilrost(ignore)]
+    past_uses: BTreeSet<(u64, FileId)>,
+    /// See `ExistingFiles::removals`.
+    #[bilrost(4)]
+    pub removals: u64,
 }
 
 /// A file without references.
@@ -295,7 +318,10 @@ impl FileTable {
 
     /// Deletes the `contents_of` a file, which must exist, and returns its id.
     pub fn drop_contents(&mut self, id: FileId, stamp: WallTime) -> FileId {
-        let contents = self.change(id, |file| file.parts.remove(0));
+        let contents = self.change(id, |file| {
+            file.parts_length = 0;
+            file.parts.remove(0)
+        });
         let contents = contents.expect("the file exists");
 
         self.release(contents, stamp);
@@ -318,11 +344,6 @@ impl FileTable {
                 .iter()
                 .filter(|hold| account.is_first() || hold.account == account)
         };
-        let parts = file
-            .parts
-            .iter()
-            .filter_map(|part| self.get(*part))
-            .map(|part| part.length);
         Some(FileRecord {
             file: id,
             hash: file.hash,
@@ -337,8 +358,7 @@ impl FileTable {
                 .find(|name| !name.is_empty())
                 .cloned()
                 .unwrap_or_default(),
-            parts_length: (file.class == FileClass::Tree)
-                .then(|| parts.fold(0, u64::saturating_add)),
+            parts_length: (file.class == FileClass::Tree).then_some(file.parts_length),
         })
     }
 
@@ -389,14 +409,17 @@ impl FileTable {
             );
         }
 
+        let mut parts_length: u64 = 0;
         for part in &new_parts {
             self.need(*part);
+            parts_length = parts_length.saturating_add(self.by_id[part].length);
         }
         let replicas = self.add_replicas(file);
         let is_saved = self.change(id, |known| {
             known.wanted_at = known.wanted_at.max(stamp);
             known.parts.extend(&new_parts);
             known.parts.sort_unstable();
+            known.parts_length = known.parts_length.saturating_add(parts_length);
             if class == FileClass::Tree {
                 known.class = FileClass::Tree;
             }
@@ -406,9 +429,14 @@ impl FileTable {
         Ok(is_new || replicas || !new_parts.is_empty() || is_saved == Some(true))
     }
 
-    /// True if `store` would only renew the time of last use, and that time is already later than
-    /// `since`.
-    pub fn is_stored(&self, file: &StoredFile, parts: &[FileId], since: WallTime) -> bool {
+    /// True if `store` would record nothing new, and `client` has claimed the file after `since`.
+    pub fn is_stored(
+        &self,
+        file: &StoredFile,
+        parts: &[FileId],
+        client: ClientId,
+        since: WallTime,
+    ) -> bool {
         self.get(file.file).is_some_and(|known| {
             known.is_same(file)
                 && file
@@ -418,7 +446,7 @@ impl FileTable {
                 && parts
                     .iter()
                     .all(|part| known.parts.binary_search(part).is_ok())
-                && known.idle_since().is_none_or(|idle| idle >= since)
+                && known.claims.get(&client).is_some_and(|at| *at >= since)
         })
     }
 
@@ -468,10 +496,19 @@ impl FileTable {
     fn condemn(&mut self, id: FileId, stamp: WallTime) {
         let taken = self.change(id, |file| {
             file.is_condemned = true;
-            std::mem::take(&mut file.parts)
+            file.parts_length = 0;
+            file.claims.clear();
+            (
+                std::mem::take(&mut file.parts),
+                std::mem::take(&mut file.past_users),
+            )
         });
+        let (parts, past_users) = taken.expect("the file exists");
+        for job in past_users {
+            self.past_uses.remove(&(job, id));
+        }
+
         // The parts may be about to become parts of another tree, so they start a new idle period.
-        let parts = taken.expect("the file exists");
         for part in parts.iter() {
             self.release(*part, stamp);
         }
@@ -662,6 +699,7 @@ impl FileTable {
         let is_idle = self.by_id[&id].idle_since().is_some();
         if is_idle {
             self.change(id, |file| file.is_removed = true);
+            self.removals = self.removals.wrapping_add(1);
             self.condemn(id, stamp);
         }
         Ok(is_idle)
@@ -742,8 +780,8 @@ impl FileTable {
             let is_in_order = file.holders.is_sorted_by(|a, b| a.account < b.account)
                 && file.replicas.is_sorted()
                 && file.parts.is_sorted_by(|a, b| a < b);
-            let is_half_deleted =
-                file.is_condemned && (file.replicas.is_empty() || !file.parts.is_empty());
+            let is_in_use = !file.parts.is_empty() || !file.past_users.is_empty();
+            let is_half_deleted = file.is_condemned && (file.replicas.is_empty() || is_in_use);
             require(
                 is_in_order && !is_half_deleted,
                 "the replicas or parts of a file are inconsistent",
@@ -753,6 +791,8 @@ impl FileTable {
                 is_new && file.number <= self.last_number,
                 "two files have the same number",
             )?;
+            self.past_uses
+                .extend(file.past_users.iter().map(|job| (*job, id)));
             self.insert(id, file);
         }
         let parts: Vec<FileId> = self

@@ -7,13 +7,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wire::{AccountId, DecodeError, FileClass, FileId, JobId, WallTime};
+use wire::{AccountId, DecodeError, JobId};
 
 use super::super::entry::Expiry;
 use super::consistency::require;
 use super::outcome::Changed;
 use super::timed_job::TimedJob;
-use super::{AcceptedJob, RequestOutcome, State, TrackedFile};
+use super::{RequestOutcome, State};
 
 /// Maximum number of uuids that are remembered. They take about 3 MB in a snapshot.
 const FORGOTTEN_MAX: usize = 200_000;
@@ -144,13 +144,12 @@ impl State {
         self.hide_files(id, job.references());
         self.definitions.remove(&job);
         self.jobs_ended.remove(&TimedJob::new(job.ended_at(), id));
-        self.with_partial_outputs
-            .remove(&TimedJob::new(job.ended_at(), id));
         self.tallies.remove(&job);
         self.record_bytes -= job.record_bytes();
         for file in job.references().iter() {
             self.files.release(*file, self.stamp);
         }
+        self.files.forget_past_uses(job.number);
 
         // No client submits a redundant run, so its uuid need not be remembered.
         if job.settings.redundant_run.is_none() {
@@ -160,30 +159,14 @@ impl State {
         Ok(1)
     }
 
-    /// Deletes an ended job at a user's request, together with the results that nothing else uses.
+    /// Deletes an ended job at a user's request, together with the files that no other job uses.
     pub(super) fn forget_now(&mut self, id: JobId) -> Changed {
-        let made = self
-            .jobs
-            .get(&id)
-            .map_or(Vec::new(), AcceptedJob::references);
+        let files = self.jobs.get(&id).map(|job| self.stored_files(job));
         let changed = self.forget(id)?;
-        self.delete_unused(made);
-        Ok(changed)
-    }
 
-    /// Deletes the given files if they are unreferenced job outputs.
-    fn delete_unused(&mut self, files: impl IntoIterator<Item = FileId>) {
-        for file in self.files.with_contents(files) {
-            let is_unused = |known: &TrackedFile| {
-                known.class != FileClass::Input
-                    && known.idle_since().is_some_and(|since| since <= self.stamp)
-            };
-            if self.files.get(file).is_some_and(is_unused) {
-                self.files
-                    .remove(file, self.stamp)
-                    .expect("the file exists");
-            }
-        }
+        let files = files.into_iter().flatten().collect();
+        self.files.remove_unused(files, self.stamp);
+        Ok(changed)
     }
 
     /// Deletes old jobs and condemns unused files.
@@ -215,54 +198,16 @@ impl State {
         for job in &old {
             self.forget(*job)?;
         }
-        let partial_outputs = self.drop_partial_outputs(expiry.partial_outputs_before);
+        if expiry.free_bytes > 0 {
+            self.files
+                .free_disk_space(expiry.free_bytes, None, self.stamp);
+        }
         let written = if expiry.drops_written {
             self.drop_written()
         } else {
             0
         };
-        Ok(old.len() as u64
-            + partial_outputs
-            + written
-            + self.files.condemn_idle(expiry.files_before, self.stamp))
-    }
-
-    /// Jobs that ended before this time and still have partial outputs.
-    pub fn jobs_with_partial_outputs(&self, before: WallTime) -> impl Iterator<Item = JobId> + '_ {
-        self.with_partial_outputs
-            .iter()
-            .take_while(move |ended| ended.at <= before)
-            .map(|ended| ended.job)
-    }
-
-    /// Updates `with_partial_outputs` after a job has ended, or its partial outputs have changed.
-    pub(super) fn note_partial_outputs(&mut self, id: JobId) {
-        let job = &self.jobs[&id];
-        let Some(key) = job.finished_at.map(|ended_at| TimedJob::new(ended_at, id)) else {
-            return;
-        };
-        let _ = if job.partial_outputs.is_empty() {
-            self.with_partial_outputs.remove(&key)
-        } else {
-            self.with_partial_outputs.insert(key)
-        };
-    }
-
-    /// Deletes the partial outputs of jobs that ended before this time.
-    fn drop_partial_outputs(&mut self, before: WallTime) -> u64 {
-        let jobs: Vec<JobId> = self
-            .jobs_with_partial_outputs(before)
-            .take(EXPIRED_AT_ONCE_MAX)
-            .collect();
-        for job in &jobs {
-            let partial_outputs =
-                std::mem::take(&mut self.jobs.get_mut(job).expect("found above").partial_outputs);
-            let files: Vec<FileId> = partial_outputs.files.into_iter().collect();
-            self.note_partial_outputs(*job);
-            self.release_files(*job, &files);
-            self.delete_unused(files);
-        }
-        jobs.len() as u64
+        Ok(old.len() as u64 + written + self.files.condemn_idle(expiry.files_before, self.stamp))
     }
 
     /// True if the job existed and was deleted, and its uuid is still remembered.

@@ -40,14 +40,6 @@ impl State {
             .collect()
     }
 
-    pub(super) fn find_partial_outputs(&self) -> BTreeSet<TimedJob> {
-        self.jobs_ended
-            .iter()
-            .copied()
-            .filter(|ended| !self.jobs[&ended.job].partial_outputs.is_empty())
-            .collect()
-    }
-
     pub(super) fn find_redundant(&self) -> BTreeSet<JobId> {
         self.jobs_live
             .iter()
@@ -165,7 +157,6 @@ impl State {
         assert_eq!(self.shared_files, self.find_shared_files());
         assert_eq!(self.paid, self.find_paid());
         assert_eq!(self.definitions, Definitions::of(self.jobs.values()));
-        assert_eq!(self.with_partial_outputs, self.find_partial_outputs());
         assert_eq!(self.redundant, self.find_redundant());
         assert_eq!(self.tallies, JobTallies::of(self.jobs.values()));
         assert_eq!(self.node_index, NodeIndex::of(self.nodes.values()));

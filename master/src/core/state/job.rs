@@ -184,6 +184,9 @@ pub struct AcceptedJob {
     /// The workers of the last gang of a chunk, for a limited number of chunks.
     #[bilrost(45)]
     past_gangs: BTreeMap<u32, GangWorkers>,
+    /// The inputs that are kept from the end of the job until it is deleted.
+    #[bilrost(tag(50), encoding(packed))]
+    pub code: BTreeSet<FileId>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
@@ -278,6 +281,7 @@ impl AcceptedJob {
             holders: BTreeMap::new(),
             gangs: BTreeMap::new(),
             past_gangs: BTreeMap::new(),
+            code: BTreeSet::new(),
             file_requests: FileRequests::default(),
         }
     }
@@ -314,11 +318,15 @@ impl AcceptedJob {
         inputs.chain(&self.file_requests.uploads).copied()
     }
 
-    /// The files that the job references: `readable_files` until it ends, and its outputs, partial
-    /// outputs and segments.
+    /// The files that the job references: `readable_files` until it ends and `code` afterwards, and
+    /// its outputs, partial outputs and segments.
     pub fn references(&self) -> Vec<FileId> {
         let inputs = self.is_live().then(|| self.readable_files());
-        inputs.into_iter().flatten().chain(self.made()).collect()
+        let inputs = inputs
+            .into_iter()
+            .flatten()
+            .chain(self.code.iter().copied());
+        inputs.chain(self.made()).collect()
     }
 
     /// The `references` that sharing the job gives access to: all except its workspace.
@@ -539,6 +547,7 @@ impl AcceptedJob {
             && self.has_consistent_segments()
             && self.finished_at.is_none() == self.is_live()
             && self.submit_hash.is_none() == self.is_live()
+            && (self.code.is_empty() || !self.is_live())
     }
 
     /// Number of finished and failed chunks in the range.

@@ -95,8 +95,8 @@ impl State {
             self.forget_dependent(parent, job);
         }
 
+        self.keep_code(job);
         self.release_files(job, &inputs);
-        self.note_partial_outputs(job);
         let ended = self.jobs.get_mut(&job).expect("the job exists");
         ended.close();
         self.definitions.insert(ended);

@@ -113,7 +113,6 @@ impl State {
         );
         self.release_files(id, &unused);
         self.release_member_files(id);
-        self.note_partial_outputs(id);
 
         let changed = self.finish_changes(id, changes, applied);
         self.release_all(sender, &stopped, Release::Reported, applied);

@@ -109,7 +109,6 @@ impl State {
         self.shared_files = self.find_shared_files();
         self.paid = self.find_paid();
         self.definitions = Definitions::of(self.jobs.values());
-        self.with_partial_outputs = self.find_partial_outputs();
         self.redundant = self.find_redundant();
         self.tallies = JobTallies::of(self.jobs.values());
         self.node_index = NodeIndex::of(self.nodes.values());

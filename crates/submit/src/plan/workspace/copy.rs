@@ -8,7 +8,6 @@ use client::escape::quoted;
 use client::quantity::size_text;
 use client::report::Failure;
 use job::can_be_covered;
-use wire::workspace::LAYERS_PATH;
 
 use super::{BUDGET, WorkspacePlanner};
 use crate::local::LocalInput;
@@ -142,8 +141,7 @@ impl WorkspacePlanner<'_> {
             let path = self.scan[id].path.clone();
             self.store_environment(&path);
         }
-        let title = Some("the project".to_owned());
-        let layer = self.add_layer(&[LAYERS_PATH, b"project"].concat(), self.project_dir, title);
+        let layer = self.add_project_layer();
         for top in [project].into_iter().chain(repository) {
             self.scan.store_all(top, layer);
         }

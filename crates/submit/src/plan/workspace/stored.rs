@@ -12,10 +12,10 @@ use super::{BUDGET, WorkspacePlanner};
 use crate::local::LocalInput;
 use crate::plan::chunk_files::{chunk_directories, unreachable_files};
 use crate::workspace::bytecode;
-use crate::workspace::parts::{Part, SMALL_SIZE_MAX, divide, size_of_file};
+use crate::workspace::parts::{Part, divide, size_of_file};
 use crate::workspace::records::Hints;
 use crate::workspace::rules::{Rule, shipped_rules};
-use crate::workspace::scan::EntryId;
+use crate::workspace::scan::{EntryId, SMALL_SIZE_MAX};
 
 /// If the user waits for the job, a part that is not stored is listed only if it has at most this
 /// many entries.
@@ -152,8 +152,7 @@ impl WorkspacePlanner<'_> {
     fn store_project(&mut self) -> Vec<Part> {
         let directory = &self.files.here.path;
         let is_attended = self.files.options.is_attended;
-        let title = Some("the project".to_owned());
-        let layer = self.add_layer(&[LAYERS_PATH, b"project"].concat(), self.project_dir, title);
+        let layer = self.add_project_layer();
         self.store_named(layer);
 
         let wanted = self.wanted;

@@ -19,6 +19,7 @@ use wire::record::FileRecord;
 use wire::{FileAddress, FileClass};
 
 use super::cat::cat;
+use crate::ui::directory::{partial_path, write_directory};
 
 /// Copy a stored file or directory to this machine
 #[derive(Args)]
@@ -75,23 +76,8 @@ fn get_tree(
     record: &FileRecord,
     path: &Path,
 ) -> CommandResult {
-    if path.symlink_metadata().is_ok() {
-        let message = format!("{} already exists", path.display());
-        return Err(Failure::usage(message).hint("Choose a path that does not exist yet"));
-    }
-
     let tree = connection.tree(record.file, record.length)?;
-    let failed = |error: io::Error| Failure::unwritable(path, &error);
-    // The directory appears under its name only when it is complete.
-    let fresh = partial_path(path, &std::process::id().to_string());
-    connection.catch_signals();
-    let written = connection.get_tree(&tree, &fresh).map_err(Failure::from);
-    let written = written.and_then(|()| std::fs::rename(&fresh, path).map_err(failed));
-    if let Err(failure) = written {
-        // Ignore errors from the cleanup, so that the original error is reported.
-        let _ = std::fs::remove_dir_all(&fresh);
-        return Err(failure);
-    }
+    write_directory(connection, &tree, path)?;
 
     let mut value = json!({ "id": record.file.to_string(), "path": path.to_string_lossy() });
     value["tree"] = json::tree(&tree);
@@ -103,13 +89,6 @@ fn get_tree(
         )
     });
     Ok(0)
-}
-
-/// The temporary name of `path` until it is complete.
-fn partial_path(path: &Path, mark: &str) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(format!(".zg-{mark}"));
-    name.into()
 }
 
 /// Writes the file to `path` and returns its length.

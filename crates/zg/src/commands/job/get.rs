@@ -1,24 +1,28 @@
 //! `zg job get` and `--get`.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use client::Connection;
 use client::escape::quoted;
 use client::quantity::size_text;
-use client::report::Failure;
+use client::report::{Failure, listed};
 use client::request::Text;
 use client::results::Selection;
+use client::{Connection, HINTS_LAYER_PATH, StoredProject, json};
 use job::is_url;
 use serde_json::json;
 use submit::download::{DownloadOptions, Summary, check_selection, download, submit_writes};
 use submit::draft::ResultTarget;
+use submit::local::refuse_url;
 use submit::url::check_destination;
 use terminal::context::{CommandResult, Context};
 use terminal::output::Output;
 use wire::ErrorCode;
 use wire::record::JobRecord;
+use wire::workspace::LARGE_FILES_LAYER_PATH;
 
+use crate::ui::directory::write_directory;
 use crate::ui::file_requests::confirm;
 use crate::ui::wait::wait_for_transfers;
 
@@ -43,6 +47,12 @@ pub struct GetCommand {
     directory: Option<PathBuf>,
     #[command(flatten)]
     options: GetOptions,
+    /// Copy the project as the job saw it into a new directory, instead of the results
+    ///
+    /// The project's small files are kept as long as the job. Software environments are not copied.
+    /// The default directory is job-NUMBER-inputs.
+    #[arg(long, conflicts_with_all = ["merge", "force", "attempt"])]
+    inputs: bool,
 }
 
 impl GetCommand {
@@ -50,6 +60,9 @@ impl GetCommand {
         let connection = &mut context.connect()?;
         let output = &context.output;
 
+        if self.inputs {
+            return get_inputs(connection, output, &self.selection, self.directory);
+        }
         get(
             connection,
             output,
@@ -119,6 +132,69 @@ pub fn get(
         print_summary(output, summary, report);
     }
     Ok(downloaded.exit)
+}
+
+fn get_inputs(
+    connection: &mut Connection,
+    output: &Output,
+    selection: &Selection,
+    directory: Option<PathBuf>,
+) -> CommandResult {
+    if !selection.is_whole() {
+        return Err(
+            Failure::usage("--inputs copies the project of a whole job").hint("Name only the job")
+        );
+    }
+    if let Some(directory) = &directory {
+        refuse_url(directory, "Name a local directory")?;
+    }
+
+    let job = connection.job(&selection.results.chunks.job)?;
+    let number = job.number;
+    let Some(project) = connection.stored_project(&job)? else {
+        let message = format!("job {number} has no stored project");
+        return Err(Failure::usage(message).hint(format!("See: zg job info {number}")));
+    };
+    let path = directory.unwrap_or_else(|| format!("job-{number}-inputs").into());
+    connection.on_progress = output.transfer_progress(connection.clock());
+    write_directory(connection, &project.tree, &path)?;
+
+    let deleted = Vec::from_iter(deleted_parts(&project));
+    if !deleted.is_empty() {
+        output.note(&format!("zg: no longer stored: {}", deleted.join(", ")));
+    }
+    if !project.listed_only.is_empty() {
+        let names = listed(project.listed_only.iter().map(quoted));
+        output.note(&format!("zg: listed, but not stored: {names}"));
+    }
+
+    let not_stored = Vec::from_iter(project.listed_only.iter().map(|it| it.to_string_lossy()));
+    let value = json!({
+        "path": path.to_string_lossy(),
+        "tree": json::tree(&project.tree),
+        "deleted": deleted,
+        "not_stored": not_stored,
+    });
+    output.value("inputs", value, || {
+        format!("{} ({})", quoted(&path), json::tree_text(&project.tree))
+    });
+    Ok(0)
+}
+
+/// Describes the parts of a project that have been deleted.
+fn deleted_parts(project: &StoredProject) -> BTreeSet<&'static str> {
+    const REQUESTED: &str = "files that were uploaded on request";
+
+    let mut parts = BTreeSet::new();
+    for layer in &project.deleted_layers {
+        parts.insert(match &layer[..] {
+            LARGE_FILES_LAYER_PATH => "the project's files over 1 MiB",
+            HINTS_LAYER_PATH => REQUESTED,
+            _ => "files of --input or of the table",
+        });
+    }
+    parts.extend((project.deleted_uploads > 0).then_some(REQUESTED));
+    parts
 }
 
 /// Prints where the results are, and their size.

@@ -87,10 +87,13 @@ impl InfoCommand {
     }
 }
 
-/// The lines for copy mode and for the directories that chunks use in place. `places` is that field
-/// of the job's definition.
+/// The lines for the git commit, for copy mode and for the directories that chunks use in place.
+/// `places` is that field of the job's definition.
 fn place_lines(places: &Value) -> Vec<(&'static str, String)> {
     let mut lines = Vec::new();
+    if let Some(commit) = places["workspace"]["git_commit"].as_str() {
+        lines.push(("git commit", printable(commit.as_bytes())));
+    }
     if places["is_copy"] == true {
         lines.push(("mode", "copy".to_owned()));
     }
@@ -284,6 +287,11 @@ fn record_lines<'a>(output: &Output, job: &JobRecord) -> Vec<(&'a str, String)> 
         ("submitted", Some(local_time(job.submitted_at))),
         ("started", job.started_at.map(local_time)),
         ("finished", job.finished_at.map(local_time)),
+        ("expires", job.expires_at.map(local_time)),
+        (
+            "stored",
+            job.stored.filter(|bytes| *bytes > 0).map(size_text),
+        ),
         ("project", job.project.map(|project| project.to_string())),
         ("usage", client::admin::usage::summary(&job.used)),
         (

@@ -1,20 +1,28 @@
 //! `zg job list`.
 
 use clap::Args;
-use client::json;
 use client::report::Failure;
+use client::{ClientError, Connection, json};
 use serde_json::Value;
 use terminal::context::{CommandResult, Context};
 use wire::JobState;
+use wire::query::{ListJobs, Paging};
 use wire::record::JobRecord;
 
 use crate::ui::ids;
 use crate::ui::jobs::{LIST_EXPENDABLE, LIST_HEADERS, list_row};
 
+/// Number of ended jobs that the table shows by default.
+const RECENT_MAX: usize = 10;
+
 /// List jobs
+///
+/// Without --all or --filter, the table shows the unfinished jobs and the ten latest of the others,
+/// and --quiet and --json print only the unfinished jobs. SIZE counts a job's stored inputs and
+/// results, including those that it shares with other jobs.
 #[derive(Args)]
 pub struct ListCommand {
-    /// Include jobs that have ended
+    /// Include all jobs that have ended
     #[arg(short, long)]
     all: bool,
     /// List only jobs in these states, e.g. failed,canceled; includes jobs that have ended
@@ -39,10 +47,13 @@ impl ListCommand {
         if !filter.is_empty() {
             jobs.retain(|job| filter.contains(&job.state));
         }
-        let lists_unfinished = !all && filter.is_empty();
-        if jobs.is_empty() && lists_unfinished {
-            output.note("no job is waiting or running. See: zg job list --all");
+        let adds_recent = !all && filter.is_empty() && !output.is_json() && !output.is_quiet();
+        let has_older = adds_recent && add_recent(connection, &mut jobs, all_users)?;
+        if jobs.is_empty() && adds_recent {
+            output.note("there are no jobs");
+            return Ok(0);
         }
+
         // Building the JSON of many jobs takes longer than all the rest.
         let value = if output.is_json() {
             jobs.iter().map(json::job).collect()
@@ -57,7 +68,7 @@ impl ListCommand {
             let is_listed =
                 |job: &&JobRecord| job.graph.is_none_or(|graph| !numbers.contains(&graph));
             let jobs: Vec<&JobRecord> = jobs.iter().filter(is_listed).collect();
-            if output.is_quiet() || jobs.is_empty() && lists_unfinished {
+            if output.is_quiet() {
                 return ids::lines(jobs.iter().map(|job| job.number));
             }
 
@@ -71,8 +82,46 @@ impl ListCommand {
             }
             output.table_with_expendable(&headers, &rows, LIST_EXPENDABLE)
         });
+        if has_older {
+            output.note("For older jobs: zg job list --all");
+        }
         Ok(0)
     }
+}
+
+/// Adds the latest ended jobs and graphs to the unfinished ones. Returns true if there are more.
+fn add_recent(
+    connection: &mut Connection,
+    jobs: &mut Vec<JobRecord>,
+    of_all_users: bool,
+) -> Result<bool, ClientError> {
+    let mut query = ListJobs {
+        with_ended: true,
+        of_all_users,
+        is_newest_first: true,
+        page: Paging {
+            start: None,
+            limit: Some(100),
+        },
+    };
+
+    let mut recent = Vec::new();
+    while recent.len() <= RECENT_MAX {
+        let page = connection.ask(&query)?;
+        let ended = page.items.into_iter().filter(|job| job.state.is_terminal());
+        recent.extend(ended.filter(|job| job.graph.is_none()));
+        if page.next.is_none() {
+            break;
+        }
+        query.page.start = page.next;
+    }
+
+    let has_older = recent.len() > RECENT_MAX;
+    recent.truncate(RECENT_MAX);
+    jobs.extend(recent);
+    jobs.sort_by_key(|job| job.number);
+    jobs.dedup_by_key(|job| job.number);
+    Ok(has_older)
 }
 
 fn parse_state(word: &str) -> Result<JobState, Failure> {

@@ -10,9 +10,10 @@ use wire::ErrorCode;
 use super::change::to_change;
 use crate::ui::jobs::{Jobs, one_or_all};
 
-/// Delete the records of ended jobs
+/// Delete ended jobs and their files
 ///
-/// Output files that no other job uses are deleted within a minute.
+/// Inputs and results that no other job uses are deleted within about a minute, also from the caches
+/// of workers.
 #[derive(Args)]
 pub struct RemoveCommand {
     #[command(flatten)]

@@ -2,8 +2,7 @@
 //! attempts, from canceled runs, and from runs that have not ended.
 //!
 //! Partial outputs never change the state of a chunk. They may arrive after the chunk or its job
-//! has ended, and after its record has moved to a segment. They are deleted some time after the end
-//! of the job.
+//! has ended, and after its record has moved to a segment. They are kept until the job is deleted.
 //!
 //! A checkpoint may refer to the files of earlier checkpoints of its attempt, which are kept as long
 //! as it is. Only another checkpoint, or the success of the attempt, replaces it.

@@ -1,0 +1,84 @@
+//! The project directory of a job, as far as the cluster still stores it.
+
+use std::path::PathBuf;
+
+use content::tree::Tree;
+use content::workspace::{CopyChoice, Workspace};
+use wire::record::JobRecord;
+use wire::workspace::SOFTWARE_LAYER_PATH;
+use wire::{EntryKind, FileId};
+
+use crate::{ClientError, Connection};
+
+#[derive(Debug)]
+pub struct StoredProject {
+    pub tree: Tree<Vec<u8>>,
+    /// The entries that the job could see, but whose content is not stored. The paths are relative.
+    pub listed_only: Vec<PathBuf>,
+    /// The names of the layers that were stored with the job and have been deleted since.
+    pub deleted_layers: Vec<Vec<u8>>,
+    /// Number of the uploads for the job's file requests that have been deleted since.
+    pub deleted_uploads: usize,
+}
+
+impl Connection {
+    /// Reads the project of a job, without its software environments. Returns `None` if the job has
+    /// no project directory.
+    pub fn stored_project(
+        &mut self,
+        job: &JobRecord,
+    ) -> Result<Option<StoredProject>, ClientError> {
+        let draft = self.definition(job)?;
+        let spec = draft.spec.project.workspace.as_ref();
+        let Some(project_dir) = spec.and_then(|spec| spec.project_dir()) else {
+            return Ok(None);
+        };
+
+        let mut workspace = Workspace::default();
+        let mut deleted_layers = Vec::new();
+        for (file, input) in draft.inputs.iter().zip(&draft.spec.inputs.files) {
+            let is_wanted = input.is_layer() && !input.path.starts_with(SOFTWARE_LAYER_PATH);
+            if is_wanted && !self.push_if_stored(&mut workspace, *file)? {
+                deleted_layers.push(input.path.clone());
+            }
+        }
+        let mut deleted_uploads = 0;
+        for file in self.workspace_update(job.job, 0)?.layers {
+            deleted_uploads += usize::from(!self.push_if_stored(&mut workspace, file)?);
+        }
+
+        let Some(top) = workspace.find(project_dir).node() else {
+            return Ok(None);
+        };
+        let mut listed_only = Vec::new();
+        let bytes = workspace.to_tree(&top, &mut |path, node, is_known| {
+            let kind = workspace.entry(node.first).kind();
+            let has_children = workspace.children(node, 0).next().is_some();
+            if is_known || kind == EntryKind::Symlink || has_children {
+                return CopyChoice::Copy;
+            }
+            listed_only.extend(path.strip_prefix(project_dir).map(PathBuf::from));
+            CopyChoice::Skip
+        });
+
+        let tree = Tree::decode(bytes).map_err(|error| ClientError::Protocol(error.to_string()))?;
+        Ok(Some(StoredProject {
+            tree,
+            listed_only,
+            deleted_layers,
+            deleted_uploads,
+        }))
+    }
+
+    fn push_if_stored(
+        &mut self,
+        workspace: &mut Workspace,
+        layer: FileId,
+    ) -> Result<bool, ClientError> {
+        let is_stored = self.file(layer)?.is_some();
+        if is_stored {
+            workspace.push(self.layer(layer)?);
+        }
+        Ok(is_stored)
+    }
+}
