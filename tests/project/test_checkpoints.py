@@ -1,5 +1,8 @@
 """With `--checkpoint`, an attempt starts in the files of the last one, as after a local kill -9."""
 
+import re
+from contextlib import ExitStack
+
 import pytest
 
 from lab import until
@@ -50,22 +53,82 @@ while True:
 
 # A write through a mapping whose page is dirty already changes no time of the file.
 MAPPED = """
-import mmap, os, time
+import mmap, os, sys, time
 if os.environ["ZG_ATTEMPT"] != "1":
     print(open("mapped").read(1), os.path.getsize("data"))
     raise SystemExit
-open("data", "wb").write(os.urandom(20_000_000))
 with open("mapped", "w+") as file:
-    file.truncate(2_000_000)
-    file.write("0" * 2_000_000)
-    file.flush()
+    file.truncate(1)
     mapped = mmap.mmap(file.fileno(), 0)
 mapped[:1] = b"1"
-time.sleep(3)
+with open("data", "wb") as file:
+    file.write(os.urandom(20_000_000))
+open("ready", "w").close()
+os.system(sys.argv[1])
 mapped[:1] = b"2"
 open("done", "w").close()
 time.sleep(1000)
 """
+
+# Both programs resume in the way that their libraries document, and know nothing of Ziggurat.
+PACKAGES = "python=3.11 pytorch-cpu lightning emcee h5py"
+LIGHTNING = """
+import time, lightning, torch
+from lightning.pytorch.callbacks import ModelCheckpoint
+
+class Model(lightning.LightningModule):
+    def __init__(self):
+        super().__init__()
+        self.layer = torch.nn.Linear(8, 1)
+    def training_step(self, batch):
+        return torch.nn.functional.mse_loss(self.layer(batch), batch.sum(1, keepdim=True))
+    def on_train_epoch_start(self):
+        print("step", self.current_epoch, flush=True)
+        time.sleep(0.5)
+    def configure_optimizers(self):
+        return torch.optim.Adam(self.parameters())
+
+torch.manual_seed(1)
+model, data = Model(), torch.utils.data.DataLoader(torch.randn(64, 8), batch_size=16)
+saver = ModelCheckpoint("checkpoints", save_last=True)
+trainer = lightning.Trainer(max_epochs=60, callbacks=[saver], enable_progress_bar=False)
+trainer.fit(model, data, ckpt_path="last")
+print(model.layer.weight.tolist())
+"""
+EMCEE = """
+import time, emcee, numpy
+
+numpy.random.seed(1)
+backend = emcee.backends.HDFBackend("chain.h5")
+sampler = emcee.EnsembleSampler(8, 2, lambda x: -0.5 * x @ x, backend=backend)
+start = sampler.get_last_sample() if sampler.iteration else numpy.random.randn(8, 2)
+for _ in sampler.sample(start, iterations=60 - sampler.iteration):
+    print("step", sampler.iteration, flush=True)
+    time.sleep(0.5)
+print(sampler.get_chain().shape, sampler.get_chain().mean())
+"""
+
+
+class LoneWorker:
+    """The only worker of a cluster. A new machine takes its place when it is lost."""
+
+    def __init__(self, cluster):
+        self.cluster = cluster
+        self.ann = cluster.login("ann")
+        self.start()
+
+    def start(self):
+        machine = self.cluster.add_machine(f"worker{len(self.cluster.workers) + 1}")
+        self.process = self.cluster.join(machine, "--cpus 1")
+
+    def lose(self):
+        self.process.kill()
+        self.start()
+
+
+@pytest.fixture
+def lone_worker(start_cluster):
+    return LoneWorker(start_cluster(workers=0, rootless=True))
 
 
 def saved_files(ann, job):
@@ -97,42 +160,75 @@ def test_resubmit_continues_with_a_new_limit_and_a_plain_job_starts_clean(ann):
     ann.fails("zg job resubmit last --wait")
     ann.ok("zg job resubmit last --time-limit 1m --wait")
     ann.ok("zg logs last", "3\n")
-    assert "1m" in ann.ok("zg job info last")
+    assert re.search(r"time_limit +60s", ann.ok("zg job info last"))
 
 
 @pytest.mark.ci
-@pytest.mark.own_cluster
-def test_a_busy_database_survives_the_loss_of_its_worker(cluster, ann):
+def test_a_busy_database_survives_the_loss_of_its_worker(lone_worker):
+    ann = lone_worker.ann
     ann.write({"bank.py": BANK})
-    job = ann.ok("zg --quiet submit --checkpoint=200ms --node worker1,worker2 -- python3 bank.py")
+    job = ann.ok("zg --quiet submit --checkpoint=200ms -- python3 bank.py")
     job = job.strip()
     until("it is saved", lambda: "bank" in saved_files(ann, job))
 
-    kill_worker_of(cluster, ann, job)
+    lone_worker.lose()
     ann.ok(f"zg wait {job} > /dev/null && zg logs {job}", "ok 0 1\n")
 
 
 @pytest.mark.ci
-@pytest.mark.own_cluster
-def test_a_save_uploads_only_what_has_changed_but_misses_no_mapped_write(cluster, ann):
+def test_a_save_uploads_only_what_has_changed_but_misses_no_mapped_write(start_cluster):
+    lone_worker = LoneWorker(start_cluster(workers=0, rootless=True, delay=0.001))
+    ann = lone_worker.ann
+    machine = lone_worker.cluster.workers[0]
     ann.write({"mapped.py": MAPPED})
-    job = ann.ok("zg --quiet submit --checkpoint=200ms -- python3 mapped.py").strip()
-    until("its last state is saved", lambda: "done" in saved_files(ann, job))
-    large = [file for file in ann.json("file list", "files") if file["length"] > 20_000_000]
-    assert len(large) == 1, large
+    with ExitStack() as stack:
+        with machine.hold() as wait:
+            line = f"zg --quiet submit --checkpoint=200ms -- python3 mapped.py '{wait}'"
+            job = ann.ok(line).strip()
+            until("its data is saved", lambda: "ready" in saved_files(ann, job))
+            traffic = stack.enter_context(machine.link.measure())
+        until("its last state is saved", lambda: "done" in saved_files(ann, job))
+    assert traffic.bytes_up < 10_000_000
 
-    kill_worker_of(cluster, ann, job)
+    lone_worker.lose()
     ann.ok(f"zg wait {job} > /dev/null && zg logs {job}", "2 20000000\n")
 
 
 @pytest.mark.slow
 @pytest.mark.needs("strace")
 def test_a_run_that_cannot_be_frozen_gets_one_note(ann):
-    ended = ann.run("zg run --checkpoint=200ms -- strace -o /dev/null sleep 2")
-    assert ended.code == 0 and ended.error.count("checkpoint was skipped") == 1, ended
+    job = ann.ok("zg --quiet submit --checkpoint=200ms -- strace -o /dev/null sleep 1000").strip()
+    until("it has a note", lambda: "has a debugger" in ann.run(f"zg logs {job} --stderr").output)
+
+    ann.run(f"zg cancel {job}; zg wait {job}")
+    assert ann.ok(f"zg logs {job} --stderr").count("checkpoint was skipped") == 1
 
 
-def kill_worker_of(cluster, ann, job):
-    (chunk,) = ann.json(f"chunk list {job}", "chunks")
-    (worker,) = [it for it in cluster.workers if it.name == chunk["worker_name"]]
-    worker.kill()
+@pytest.mark.tools
+@pytest.mark.parametrize("program", [LIGHTNING, EMCEE], ids=["lightning", "emcee"])
+def test_a_public_program_reaches_its_local_result_after_two_interruptions(lone_worker, program):
+    ann = lone_worker.ann
+    prefix = ann.home / "envs/science"
+    ann.install("micromamba", "create", "-qy", "-p", prefix, "-c", "conda-forge", *PACKAGES.split())
+    ann.activate(prefix)
+    ann.timeout = 1200
+    ann.write({"main.py": program})
+    local = ann.ok("mkdir ../local; cd ../local; python $OLDPWD/main.py").splitlines()[-1]
+
+    job = ann.ok("zg --quiet submit --preemptible --checkpoint=2s -- python main.py").strip()
+
+    def wait_for_step(number):
+        def has_reached():
+            return f"step {number}\n" in ann.run(f"zg logs {job}").output
+
+        until(f"step {number}", has_reached, seconds=ann.timeout)
+
+    wait_for_step(10)
+    ann.ok("zg run --no-input -- true")
+    wait_for_step(30)
+    lone_worker.lose()
+
+    ann.ok(f"zg wait {job}")
+    lines = ann.ok(f"zg logs {job} --stdout").splitlines()
+    assert ann.json(f"chunk list {job}", "chunks")[0]["attempt"] == 3
+    assert lines[-1] == local and "step 15" not in lines, lines
