@@ -7,7 +7,7 @@ use master::core::state::{RequestOutcome, State};
 use wire::job::{JobSpec, RetryPolicy};
 use wire::record::StoredFile;
 use wire::result::{Bundle, ChunkResult};
-use wire::{Audience, Cause, ChunkRange, ChunkState, NodeId, StatusState, WallTime};
+use wire::{Audience, Cause, ChunkRange, ChunkState, FileClass, NodeId, StatusState, WallTime};
 
 use crate::scenario::frames::*;
 
@@ -72,11 +72,17 @@ impl Log {
         self.apply(batch.frame())
     }
 
-    /// Reports a periodic checkpoint of attempt 1, which refers to the files of `earlier` ones.
-    fn saves(&mut self, content: &[u8], earlier: &[&[u8]], duration_us: u64) -> u64 {
-        let file = a_file(content);
+    /// Reports a periodic checkpoint whose new bytes are `content`, and which refers to the bytes of
+    /// `earlier` ones.
+    fn saves(&mut self, attempt: u32, content: &[u8], earlier: &[&[u8]], duration_us: u64) -> u64 {
+        let contents = StoredFile {
+            class: FileClass::Contents,
+            ..a_file(content)
+        };
+        let file = a_file(&[b"logs of ", content].concat());
         let bundle = Bundle {
             file: file.file,
+            file_index: 1,
             index_length: 1,
             is_checkpoint: true,
             ..Bundle::default()
@@ -89,7 +95,7 @@ impl Log {
         };
 
         let runs = [a_run(0, &[result])];
-        let mut batch = failed(W1, J1, 1, &runs).file(file);
+        let mut batch = failed(W1, J1, attempt, &runs).file(contents).file(file);
         for content in earlier {
             batch = batch.file(StoredFile::reference(a_file(content).file));
         }
@@ -337,13 +343,13 @@ fn a_chunk_lost_with_its_worker_keeps_output_that_is_recovered_later() {
 #[test]
 fn a_checkpoint_keeps_exactly_the_earlier_ones_that_it_refers_to() {
     let mut log = Log::new(a_spec(1));
-    log.saves(b"first", &[], 1);
-    log.saves(b"second", &[b"first"], 2);
-    log.saves(b"third", &[b"first"], 3);
+    log.saves(1, b"first", &[], 1);
+    log.saves(1, b"second", &[b"first"], 2);
+    log.saves(1, b"third", &[b"first"], 3);
     let needs = |log: &Log| [&b"first"[..], b"second", b"third"].map(|it| log.needed_by(it));
     assert_eq!(needs(&log), [1, 0, 1]);
 
-    assert_eq!(log.saves(b"fourth", &[b"second"], 4), 0);
+    assert_eq!(log.saves(1, b"fourth", &[b"second"], 4), 0);
     assert_eq!(needs(&log), [1, 0, 1]);
 
     log.ends(W1, 1, Cause::None, b"result");
@@ -353,11 +359,22 @@ fn a_checkpoint_keeps_exactly_the_earlier_ones_that_it_refers_to() {
 #[test]
 fn outputs_that_are_no_checkpoint_do_not_replace_one() {
     let mut log = Log::new(a_spec(1));
-    log.saves(b"checkpoint", &[], 1);
+    log.saves(1, b"checkpoint", &[], 1);
 
     log.writes(W1, 1, Cause::WorkerLost, b"after a crash", 2);
     log.ends(W1, 1, Cause::Exit, b"incomplete");
 
     assert_eq!(log.state(), Some(ChunkState::Failed));
     assert_eq!(log.needed_by(b"checkpoint"), 1);
+}
+
+#[test]
+fn the_checkpoint_of_a_later_attempt_deletes_the_files_of_earlier_ones_but_not_their_logs() {
+    let mut log = Log::new(a_spec(1));
+    log.saves(1, b"first", &[], 1);
+    log.saves(2, b"second", &[], 1);
+
+    assert!(log.0.files.get(a_file(b"first").file).is_none());
+    assert_eq!(log.needed_by(b"logs of first"), 1);
+    assert_eq!(log.needed_by(b"second"), 1);
 }

@@ -96,9 +96,12 @@ impl Bundle {
             Some(contents) => (contents.file(), 0),
             None => (self.file, self.end() - self.outputs_length),
         };
+        // Other jobs read results without asking whether their owner may read such a file.
+        let is_checkpoint = self.is_checkpoint;
         outputs.iter().map(move |output| {
             let length = output.stored_length();
-            let (file, offset) = output.earlier.unwrap_or_else(|| {
+            let earlier = output.earlier.filter(|_| is_checkpoint);
+            let (file, offset) = earlier.unwrap_or_else(|| {
                 end = end.saturating_add(length);
                 (file, end - length)
             });
@@ -143,17 +146,17 @@ pub struct OutputEntry {
     pub is_in_output_dir: bool,
 }
 
-/// A stored file with only the bytes of one chunk's outputs, which a full storage node may drop
-/// once they are written to a store. The bundle's file lists it as one of its parts.
+/// A stored file with only the bytes of one chunk's outputs, so that they can be deleted before its
+/// logs: results that were written to a store, or a checkpoint that a later one has replaced.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct ContentsFile {
     #[bilrost(1)]
     pub hash: Hash,
     #[bilrost(2)]
     pub length: u64,
-    /// See `JobOutputs::destination`.
+    /// See `JobOutputs::destination`. `None` for a checkpoint.
     #[bilrost(3)]
-    pub destination: String,
+    pub destination: Option<String>,
 }
 
 impl ContentsFile {
@@ -163,10 +166,12 @@ impl ContentsFile {
 
     /// Returns the message that explains to users why the file is missing.
     pub fn dropped_text(&self) -> String {
-        format!(
-            "storage was full, and has dropped these results after they were written to {}. Read them there",
-            self.destination
-        )
+        match &self.destination {
+            Some(destination) => format!(
+                "storage was full, and has dropped these results after they were written to {destination}. Read them there"
+            ),
+            None => "a later checkpoint has replaced these files".into(),
+        }
     }
 }
 

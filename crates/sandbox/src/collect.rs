@@ -78,7 +78,7 @@ impl PackFiles {
             .and_then(|inputs| open_path(as_path(sandbox.host_path(inputs).to_bytes())).ok());
         let overlay = order.machine_overlay.as_ref();
         let overlay = overlay.and_then(|path| open_path(as_path(path.to_bytes())).ok());
-        let has_copies = order.has_copies && order.directory == WorkingDirectory::Slot;
+        let has_copies = order.has_copies && order.takes_work();
         let stamps = has_copies.then(|| open_stamps(sandbox)).transpose()?;
         let saved_stamps =
             (order.scope == PackScope::Save).then(|| sandbox.slot_path(SAVED_STAMPS));

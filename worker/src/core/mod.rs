@@ -269,7 +269,7 @@ impl Worker {
                 parcels,
             } => {
                 self.results.on_uploaded(file, contents, parcels, now);
-                self.on_saves_stored(file, references, parcels, now, actions);
+                self.on_saves_stored(file, contents, references, parcels, now, actions);
             }
             Event::Ask { request, query } => self.on_ask(request, query, actions),
             Event::Stop => self.on_stop(now, actions),

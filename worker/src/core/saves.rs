@@ -144,6 +144,7 @@ impl Worker {
     pub(super) fn on_saves_stored(
         &mut self,
         file: Option<&StoredFile>,
+        contents: Option<&StoredFile>,
         references: &[FileId],
         parcels: &[Parcel],
         now: Instant,
@@ -183,7 +184,7 @@ impl Worker {
                 signal: None,
                 cause: Cause::WorkerLost,
                 bundle: Some(Bundle {
-                    file_index: 0,
+                    file_index: contents.is_some().into(),
                     ..bundle
                 }),
                 cache: None,
@@ -200,7 +201,8 @@ impl Worker {
                 first: chunk,
                 ..own
             };
-            let mut files = vec![file.clone()];
+            // The masters expect a contents file immediately before its bundle's file.
+            let mut files = Vec::from_iter(contents.into_iter().chain([file]).cloned());
             files.extend(references.iter().copied().map(StoredFile::reference));
             let status = WorkerStatus {
                 num_runs: 1,

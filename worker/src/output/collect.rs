@@ -67,7 +67,8 @@ pub(crate) fn scope_of(
     // If permission to check is denied, assume that there is an error file.
     let has_error_file = || !is_untouched && !matches!(metadata(&slot.join("zg/error")), Ok(None));
     let has_files = || {
-        let directories = if current.outputs.foreign_directory.is_some() {
+        let directories = if current.outputs.foreign_directory.is_some() && take != Take::Checkpoint
+        {
             &["out", WORKSPACE][..]
         } else {
             &["out", "work", WORKSPACE, MACHINE]
@@ -75,8 +76,9 @@ pub(crate) fn scope_of(
         let is_declared = !current.outputs.patterns.is_empty();
         is_declared || !is_untouched && directories.iter().any(|name| has_something(slot, name))
     };
-    let has_checks =
-        !current.outputs.shared_inputs.is_empty() || current.outputs.relocation.is_some();
+    let has_checks = (take == Take::Checkpoint && current.image.is_some())
+        || !current.outputs.shared_inputs.is_empty()
+        || current.outputs.relocation.is_some();
     let needs_packer = scope != PackScope::ErrorFile && has_files() || has_checks;
     (needs_packer || has_error_file()).then_some(scope)
 }

@@ -170,18 +170,21 @@ impl RunOutputs {
         self.is_result && self.run.miss.is_some()
     }
 
+    fn may_be_checkpoint(&self) -> bool {
+        !self.is_result && self.run.job.spec.outputs.checkpoint_ms.is_some()
+    }
+
     /// Returns the parts of the run's `ContentsFile`, or `None` if the contents of the run's files
     /// go into the bundle.
     pub(crate) fn contents(&self, output_size_max: u64) -> Option<Vec<SourcePart>> {
         let run = &self.run;
         let is_written = self.is_result && run.job.spec.outputs.destination.is_some();
-        if !is_written {
+        if !is_written && !self.may_be_checkpoint() {
             return None;
         }
 
         let files = self.manifest(output_size_max).ok()?.files;
-        let length: u64 = files.iter().map(|file| file.entry.stored_length()).sum();
-        if length < CONTENTS_SIZE_MIN {
+        if copied_length(&files) < CONTENTS_SIZE_MIN {
             return None;
         }
 
@@ -195,8 +198,7 @@ impl RunOutputs {
 
     fn bytes_of(&self, files: &[PackedFile]) -> Vec<SourcePart> {
         let part = |file: &PackedFile| self.packed(file.offset, file.entry.stored_length());
-        let copied = files.iter().filter(|file| file.entry.earlier.is_none());
-        copied.filter_map(part).collect()
+        copied(files).filter_map(part).collect()
     }
 
     /// Reads the list of the files. It is empty if there is no pack.
@@ -325,14 +327,13 @@ impl RunOutputs {
         let mut outputs_length = 0;
         if files.iter().all(|file| file.entry.contents.is_none()) {
             parts.extend(self.bytes_of(&files));
-            let copied = files.iter().filter(|file| file.entry.earlier.is_none());
-            outputs_length = copied.map(|file| file.entry.stored_length()).sum();
+            outputs_length = copied_length(&files);
         }
 
         let outputs: Vec<OutputEntry> = files.into_iter().map(|file| file.entry).collect();
         let is_needed =
             stdout.is_some() && (stdout_length > 0 || !outputs.is_empty() || is_checkpoint);
-        let is_checkpoint = is_checkpoint && self.run.job.spec.outputs.checkpoint_ms.is_some();
+        let is_checkpoint = is_checkpoint && self.may_be_checkpoint();
         let index = OutputIndex { outputs, stdout };
         let is_compared = is_needed && self.run.job.additions.redundant_run.is_some();
         let digest = if is_compared {
@@ -370,6 +371,15 @@ impl RunOutputs {
         let pack = self.pack.as_ref().filter(|_| length > 0)?;
         Some(pack.range(offset, length))
     }
+}
+
+/// The files whose bytes are in the pack, and not in an earlier checkpoint.
+fn copied(files: &[PackedFile]) -> impl Iterator<Item = &PackedFile> {
+    files.iter().filter(|file| file.entry.earlier.is_none())
+}
+
+fn copied_length(files: &[PackedFile]) -> u64 {
+    copied(files).map(|file| file.entry.stored_length()).sum()
 }
 
 /// Returns how many bytes of standard output and error fit into `size_max`, and adds a note for

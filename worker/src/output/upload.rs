@@ -313,12 +313,14 @@ impl Uploader {
 
     fn upload_save(&mut self, outputs: &RunOutputs) -> Result<Uploaded, Box<dyn Error>> {
         let manifest = outputs.manifest(self.output_size_max)?;
-        let mut file = ResultFile::default();
-        self.add(&mut file, outputs, None);
-        let mut uploaded = self.upload_file(file)?;
+        let mut uploaded = self.upload_alone(outputs, outputs.contents(self.output_size_max))?;
 
-        if let Some(bundle) = uploaded.parcels[0].bundle.filter(|it| it.is_checkpoint) {
-            let (checkpoint, references) = outputs.last_save.next(manifest, &bundle);
+        if uploaded.parcels[0]
+            .bundle
+            .is_some_and(|it| it.is_checkpoint)
+        {
+            let contents = uploaded.contents.as_ref().map(|stored| stored.file);
+            let (checkpoint, references) = outputs.last_save.next(manifest, contents);
             uploaded.checkpoint = Some(Arc::new(checkpoint));
             uploaded.references = references;
         }
@@ -345,14 +347,15 @@ impl Uploader {
     fn store_one(&mut self, outputs: Arc<RunOutputs>, tries: u32) -> Result<(), WorkerStopping> {
         let run = outputs.run.id;
         let contents = outputs.contents(self.output_size_max);
-        let tries_max = if contents.is_some() {
+        let is_written = contents.is_some() && outputs.is_result;
+        let tries_max = if is_written {
             CONTENTS_TRIES_MAX
         } else {
             FULL_TRIES_MAX
         };
 
         // Each attempt reads all bytes, and hundreds of chunks may wait.
-        if contents.is_some() && self.is_out_of_space {
+        if is_written && self.is_out_of_space {
             self.postponed.push((outputs, tries.saturating_add(1)));
             return Ok(());
         }
@@ -387,15 +390,14 @@ impl Uploader {
         outputs: &RunOutputs,
         contents: Option<Vec<SourcePart>>,
     ) -> Result<Uploaded, PutError> {
-        let upload = |parts| self.upload_parts(parts, FileClass::Contents, true);
+        let upload = |parts| self.upload_parts(parts, FileClass::Contents, !outputs.is_live);
         let contents = contents.map(upload).transpose()?;
 
         let destination = outputs.run.job.spec.outputs.destination.clone();
-        let described = contents.as_ref().zip(destination);
-        let described = described.map(|(stored, destination)| ContentsFile {
+        let described = contents.as_ref().map(|stored| ContentsFile {
             hash: stored.hash,
             length: stored.length,
-            destination,
+            destination: destination.filter(|_| outputs.is_result),
         });
 
         let mut file = ResultFile::default();

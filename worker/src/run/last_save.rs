@@ -8,10 +8,10 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
-use sandbox::{PackManifest, SAVED_STAMPS, Stamps};
+use sandbox::{PackManifest, PackedFile, SAVED_STAMPS, Stamps};
 use wire::FileId;
 use wire::limit::MIB;
-use wire::result::{Bundle, OutputEntry};
+use wire::result::OutputEntry;
 
 /// A stored file is not worth a reference if fewer bytes than this are used.
 const USED_SIZE_MIN: u64 = MIB as u64;
@@ -50,29 +50,34 @@ impl LastSave {
     }
 
     /// Describes the save that follows this one. Also returns the stored files that it refers to.
-    /// `manifest` must be filled in, and stored as `bundle`.
-    pub(crate) fn next(&self, manifest: PackManifest, bundle: &Bundle) -> (Self, Vec<FileId>) {
-        let entries: Vec<OutputEntry> = manifest.files.into_iter().map(|it| it.entry).collect();
-        let earlier = entries.iter().filter_map(|entry| entry.earlier);
-        let references: BTreeSet<FileId> = earlier.map(|(file, _)| file).collect();
-
+    /// `manifest` must be filled in. `contents` is the stored file with the bytes that were copied,
+    /// unless they are in the bundle.
+    pub(crate) fn next(
+        &self,
+        manifest: PackManifest,
+        contents: Option<FileId>,
+    ) -> (Self, Vec<FileId>) {
+        let mut references = BTreeSet::new();
         let mut files = BTreeMap::new();
         let mut used = BTreeMap::<FileId, u64>::new();
-        for (entry, place) in bundle.places(&entries) {
-            if let Some((file, (offset, length))) = place.and_then(|it| Some((it.file, it.piece?)))
-            {
-                *used.entry(file).or_default() += length;
-                let entry = OutputEntry {
-                    earlier: Some((file, offset)),
-                    ..entry.clone()
-                };
+        let mut copied = 0;
+        for PackedFile { mut entry, .. } in manifest.files {
+            if let Some((file, _)) = entry.earlier {
+                references.insert(file);
+            } else {
+                entry.earlier = contents.map(|file| (file, copied));
+                copied += entry.stored_length();
+            }
+
+            if let Some((file, _)) = entry.earlier {
+                *used.entry(file).or_default() += entry.stored_length();
                 files.insert(entry.name.clone(), entry);
             }
         }
 
         let mut lengths = BTreeMap::new();
         for (file, used) in used {
-            let length = self.lengths.get(&file).copied().unwrap_or(bundle.end());
+            let length = self.lengths.get(&file).copied().unwrap_or(copied);
             if USED_SIZE_MIN.max(length / 2) <= used && lengths.len() < REFERENCES_MAX {
                 lengths.insert(file, length);
             }
@@ -92,18 +97,12 @@ impl LastSave {
 
 #[cfg(test)]
 mod tests {
-    use sandbox::PackedFile;
-
     use super::*;
 
     /// Stores a save with the number `number`. Each file is a name and a length in MiB, and counts as
     /// unchanged if `last` has it. Returns the numbers of the saves that it refers to.
     fn save(last: &mut LastSave, number: u8, files: &[(&str, u64)]) -> Vec<u8> {
         let mut manifest = PackManifest::default();
-        let mut bundle = Bundle {
-            file: FileId([number; 16]),
-            ..Bundle::default()
-        };
         for (name, mebibytes) in files {
             let mut entry = OutputEntry {
                 name: name.as_bytes().into(),
@@ -112,14 +111,12 @@ mod tests {
             };
             if last.files.contains_key(&entry.name) {
                 entry.earlier = Some((FileId::NIL, 0));
-            } else {
-                bundle.outputs_length += entry.length;
             }
             manifest.files.push(PackedFile { entry, offset: 0 });
         }
 
         last.fill_in(&mut manifest).expect("it has them");
-        let (next, references) = last.next(manifest, &bundle);
+        let (next, references) = last.next(manifest, Some(FileId([number; 16])));
         *last = next;
         references.iter().map(|file| file.0[0]).collect()
     }

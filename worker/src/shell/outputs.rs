@@ -24,6 +24,11 @@ impl Shell {
         slot.is_clean = false;
         let is_untouched = slot.is_untouched();
         let current = slot.current.as_mut().expect("the slot has a run");
+        // Before the start, the slot may have only a part of the last checkpoint.
+        let take = match take {
+            Take::Checkpoint if !current.has_started => Take::Streams,
+            take => take,
+        };
         current.has_started = false;
         current.take = Some(take);
         let Some(scope) = scope_of(&slot.path, is_untouched, current, take) else {

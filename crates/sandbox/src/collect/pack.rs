@@ -29,7 +29,7 @@ use super::leftover::{Leftovers, PYTHON_CACHE};
 use super::manifest::{MANIFEST_SIZE_MAX, PackManifest, PackedFile, components, shown};
 use super::select_outputs::{Finder, FoundOutput};
 use super::workspace::note_hidden;
-use super::written::{WrittenAreas, existing, slot_area};
+use super::written::{WrittenAreas, existing, note_image_directory, slot_area};
 use super::{PackFiles, check_time};
 use crate::copy_mode::stamp::{Stamps, has_no_writer};
 use crate::protocol::pack::{PackOrder, PackScope, SharedInputs};
@@ -107,6 +107,9 @@ pub(super) fn pack(
         add_deleted(deleted, &mut manifest);
     }
 
+    if order.scope == PackScope::Checkpoint {
+        note_image_directory(order, files, &mut manifest);
+    }
     if order.scope == PackScope::Results && files.is_in_sandbox {
         refuse_changes(order, files, &mut manifest);
     }

@@ -138,6 +138,7 @@ impl<'a> Restore<'a> {
         let parent = place.parent().unwrap_or(Path::new(""));
         let name = place.file_name().ok_or(ErrorKind::InvalidInput)?;
         let removed = open_directory(&self.slot, parent).and_then(|parent| {
+            allow(&parent, 0o700);
             let path = Path::new(&descriptor_path(&parent)).join(name);
             if fs::symlink_metadata(&path)?.is_dir() {
                 // `remove_tree` renames directories, which an overlay refuses for inputs.

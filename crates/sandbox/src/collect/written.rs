@@ -33,12 +33,10 @@ impl WrittenAreas {
         let stamps = files.stamps.as_ref().map(Stamps::read);
         let workspace = order.workspace.as_ref();
 
-        let work = if order.directory == WorkingDirectory::Slot {
+        let work = if order.takes_work() {
             let part = workspace.and_then(|workspace| workspace.work.as_ref());
             let area = written.open_in_slot(order, files, part, Vec::new(), stamps.as_ref());
             area.map(Some)
-        } else if order.scope.is_checkpoint() {
-            Ok(None)
         } else {
             let inputs = None;
             foreign_area(order, files).map(|area| area.map(|changes| WorkArea { changes, inputs }))
@@ -182,6 +180,28 @@ fn beneath(directory: &OwnedFd, seen: &Path) -> io::Result<SymlinkScope> {
         area: PathBuf::new(),
         seen: seen.into(),
     })
+}
+
+/// Adds a note if the run may have written to a working directory in its image.
+pub(super) fn note_image_directory(
+    order: &PackOrder,
+    files: &PackFiles,
+    manifest: &mut PackManifest,
+) {
+    let WorkingDirectory::Container(seen) = &order.directory else {
+        return;
+    };
+    let seen = path(seen.as_bytes());
+    let inner = seen.strip_prefix("/").unwrap_or(seen);
+
+    let changes = files.container.as_ref();
+    if !seen.starts_with(SLOT) && changes.is_none_or(|it| open_directory(it, inner).is_ok()) {
+        manifest.note(format!(
+            "the image's working directory {} is not part of the checkpoint. Write the program's \
+             state to {WORK_DIRECTORY}",
+            seen.display()
+        ));
+    }
 }
 
 /// Opens a working directory on the host or in an image. Returns `None` if no outputs are collected

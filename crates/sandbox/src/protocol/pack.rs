@@ -62,6 +62,13 @@ pub struct PackOrder {
     pub is_partial: bool,
 }
 
+impl PackOrder {
+    /// True if the files in `/zg/work` are packed.
+    pub(crate) fn takes_work(&self) -> bool {
+        self.directory == WorkingDirectory::Slot || self.scope.is_checkpoint()
+    }
+}
+
 /// Which files of a run are packed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Enumeration)]
 pub enum PackScope {

@@ -383,6 +383,13 @@ impl ResultBatch {
         }
 
         let ResultBody { seals, files, runs } = decode_batch(fixed, body)?;
+        let mut results = runs.iter().flat_map(|run| &run.results);
+        if state == StatusState::Succeeded && results.any(|it| it.result.checkpoint().is_some()) {
+            return Err(RequestError::Rule(
+                "a success cannot be a checkpoint".into(),
+            ));
+        }
+
         let seals = seals.to_vec();
         let (references, files): (Vec<StoredFile>, _) =
             files.into_iter().partition(StoredFile::is_reference);

@@ -112,6 +112,11 @@ impl State {
             partial_outputs > 0 || has_members,
         );
         self.release_files(id, &unused);
+        // Checkpoints are large and frequent, so the replaced ones do not wait to expire.
+        let mut reported = runs.iter().flat_map(|run| &run.results);
+        if reported.any(|alike| alike.result.checkpoint().is_some()) {
+            self.files.remove_if_spare(&unused, stamp);
+        }
         self.release_member_files(id);
 
         let changed = self.finish_changes(id, changes, applied);
@@ -135,7 +140,9 @@ impl State {
             let is_new = self.files.get(file.file).is_none();
             let parts = contents
                 .take()
-                .filter(|_| is_new && file.class == FileClass::Result);
+                .filter(|_| is_new && file.class == FileClass::Result)
+                // The bytes of a checkpoint are released before its logs.
+                .filter(|contents| !self.jobs[&id].partial_outputs.is_referenced(*contents));
 
             // If two files have the same uuid but different content, the first one stays.
             if self

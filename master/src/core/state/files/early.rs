@@ -95,6 +95,15 @@ impl FileTable {
         bytes
     }
 
+    /// Deletes those of `files` that are spare, even if an existing job has used them.
+    pub fn remove_if_spare(&mut self, files: &[FileId], stamp: WallTime) {
+        for id in files {
+            if self.get(*id).is_some_and(|file| file.is_spare(stamp)) {
+                self.remove(*id, stamp).expect("the file exists");
+            }
+        }
+    }
+
     /// The files that may be deleted to make space, the least recently used first. With `only_of`,
     /// these are the files that no other account holds.
     pub fn spare(&self, only_of: Option<AccountId>, now: WallTime) -> impl Iterator<Item = FileId> {

@@ -4,14 +4,14 @@
 //! Partial outputs never change the state of a chunk. They may arrive after the chunk or its job
 //! has ended, and after its record has moved to a segment. They are kept until the job is deleted.
 //!
-//! A checkpoint may refer to the files of earlier checkpoints of its attempt, which are kept as long
-//! as it is. Only another checkpoint, or the success of the attempt, replaces it.
+//! A checkpoint is replaced only by another one, or by the success of its attempt. The bytes of its
+//! files are stored apart from its logs, so that only the last attempt of a chunk keeps them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wire::result::ChunkResult;
+use wire::result::{Bundle, ChunkResult};
 use wire::run::{Alike, Run};
-use wire::{Cause, ChunkRange, ChunkState, DecodeError, FileId, StatusState};
+use wire::{Cause, ChunkRange, ChunkState, DecodeError, FileClass, FileId, StatusState};
 
 use super::super::super::entry::ResultBatch;
 use super::super::results::{AcceptedResult, ResultRuns};
@@ -31,7 +31,7 @@ pub struct PartialOutputs {
     /// their gangs.
     #[bilrost(tag(2), encoding(packed))]
     pub files: BTreeSet<FileId>,
-    /// The `files` of earlier checkpoints that a record refers to, by chunk and attempt.
+    /// The `files` that have the bytes of a checkpoint, by chunk and attempt.
     #[bilrost(3)]
     references: BTreeMap<(u32, u32), Vec<FileId>>,
 }
@@ -76,6 +76,34 @@ impl PartialOutputs {
     pub fn lacks_references(&self, results: &ResultBatch) -> bool {
         let is_kept = |file| self.files.contains(file);
         !results.has_ended() && !results.references.iter().all(is_kept)
+    }
+
+    /// True if the file has bytes of a checkpoint.
+    pub fn is_referenced(&self, file: FileId) -> bool {
+        self.references.values().flatten().any(|it| *it == file)
+    }
+
+    /// Records which files have the bytes of a new checkpoint, and forgets those of the chunk's
+    /// earlier attempts.
+    fn refer_to_bytes(&mut self, chunk: u32, checkpoint: &Bundle, results: &ResultBatch) {
+        let attempt = results.attempt;
+        let earlier = self
+            .references
+            .extract_if((chunk, 0)..(chunk, attempt), |_, _| true);
+        earlier.for_each(drop);
+
+        let mut files = Vec::new();
+        for pair in results.files.windows(2) {
+            if pair[0].class == FileClass::Contents && pair[1].file == checkpoint.file {
+                files.push(pair[0].file);
+            }
+        }
+        if !results.has_ended() {
+            files.extend(&results.references);
+        }
+        if !files.is_empty() {
+            self.references.insert((chunk, attempt), files);
+        }
     }
 
     /// True if the attempt has a checkpoint, and `result` would replace it with something else.
@@ -203,9 +231,10 @@ impl AcceptedJob {
                     runs.keep(worker, attempt, chunk, &[Alike { count: 1, result }]);
                     kept += 1;
                 }
-                if is_kept && !results.has_ended() && !results.references.is_empty() {
-                    let references = &mut self.partial_outputs.references;
-                    references.insert((chunk, attempt), results.references.clone());
+                if let Some(checkpoint) = result.checkpoint().filter(|_| is_kept) {
+                    self.partial_outputs
+                        .refer_to_bytes(chunk, &checkpoint, results);
+                    has_dropped = true;
                 }
             }
         }
