@@ -8,7 +8,7 @@ use crate::encoding::field_as;
 
 /// The format of data directories and backups. All other formats are refused, so raise it with a
 /// change after which existing data would be misread.
-pub const DATA_FORMAT: u32 = 7;
+pub const DATA_FORMAT: u32 = 8;
 /// The first bytes of a backup. The number of its format ends that line.
 pub const BACKUP_MAGIC: &str = "ziggurat backup ";
 
