@@ -120,6 +120,8 @@ pub struct Connection {
     /// Position of the newest answer.
     position: Position,
     stop: Option<Stop>,
+    /// Signals interrupt no request before this time.
+    signals_deferred_until: Option<Instant>,
 }
 
 impl Connection {
@@ -194,6 +196,7 @@ impl Connection {
             last_segment: None,
             position: Position::default(),
             stop: None,
+            signals_deferred_until: None,
         })
     }
 
@@ -228,12 +231,14 @@ impl Connection {
     /// the process.
     pub fn catch_signals(&mut self) {
         self.stop = Some(Stop::install(&self.endpoint.bell()));
+        self.signals_deferred_until = None;
     }
 
-    /// Catches signals, but lets them interrupt requests only after `catch_signals`.
+    /// Catches signals, but lets them interrupt requests only after `catch_signals`, or after the
+    /// time in which a working cluster answers.
     pub fn defer_signals(&mut self) {
         self.catch_signals();
-        self.ignore_signals();
+        self.signals_deferred_until = Some(self.clock.now() + OUTAGE_REPORT_DELAY);
     }
 
     /// Stops signals from interrupting requests. Needed for requests that follow an interruption.
@@ -243,8 +248,10 @@ impl Connection {
 
     /// Fails if a signal has arrived since `catch_signals`.
     pub fn check_signals(&self) -> Result<(), ClientError> {
+        let deferred_until = self.signals_deferred_until;
+        let is_deferred = deferred_until.is_some_and(|end| self.clock.now() < end);
         match self.stop {
-            Some(stop) if stop.requested() => Err(ClientError::Interrupted),
+            Some(stop) if stop.requested() && !is_deferred => Err(ClientError::Interrupted),
             Some(_) | None => Ok(()),
         }
     }

@@ -68,6 +68,7 @@ impl Connection {
             .iter()
             .try_for_each(|resumed| self.adopt(resumed))
         {
+            self.ignore_signals();
             let all: Vec<_> = draft
                 .jobs
                 .iter()

@@ -141,7 +141,13 @@ impl PreparedRun {
         connection.defer_signals();
         let submitted = match agreement {
             Some(agreement) => agreement.submit(&mut connection, &graph)?,
-            None => connection.submit_graph(&graph)?,
+            None => connection
+                .submit_graph(&graph)
+                .map_err(|error| match error {
+                    ClientError::Interrupted => Failure::from(error)
+                        .hint("The job may have been accepted. See: zg job list"),
+                    _ => Failure::from(error),
+                })?,
         };
         if file_requests::start_for(connection.cluster(), output, &graph.jobs) {
             let jobs = graph.jobs.iter().map(|draft| draft.job).collect();
