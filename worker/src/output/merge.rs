@@ -13,7 +13,7 @@ use std::thread;
 use content::PathPattern;
 use job::gang::rank_directory;
 use node::Outbox;
-use node::disk::free_bytes;
+use node::disk::{free_bytes, is_full};
 use sandbox::{PackManifest, PackedFile};
 use wire::gang::MemberEnd;
 use wire::result::Bundle;
@@ -82,6 +82,7 @@ impl Merger {
 
         let bundles = ends.iter().map(|end| end.result?.bundle);
         let bundles: Vec<Bundle> = bundles.map(Option::unwrap_or_default).collect();
+        let is_small = is_small(&outputs, &bundles, self.limits.free_bytes_min);
         let mut merged = self.add_streams(&mut outputs, &bundles);
         if ends.iter().all(|end| end.result.is_some()) {
             merged = merged.and_then(|()| self.add_files(&mut outputs, &bundles));
@@ -94,6 +95,9 @@ impl Merger {
                 outputs,
                 is_interrupted: false,
             },
+            Err(MergeError::Write(error)) if is_small && is_full(&error) => {
+                failed(outputs, &MergeError::Fetch(InputError::temporary(error)))
+            }
             Err(error) => failed(outputs, &error),
         }
     }
@@ -196,6 +200,14 @@ impl Merger {
             timeout: FETCH_TIMEOUT,
         }
     }
+}
+
+/// True if the outputs of all members are too small to be blamed for a full disk. The limit is the
+/// same as for a running program.
+fn is_small(own: &RunOutputs, others: &[Bundle], free_bytes_min: u64) -> bool {
+    let own = own.files().flat_map(fs::metadata).map(|file| file.len());
+    let others = others.iter().map(|it| it.end().saturating_sub(it.offset));
+    own.chain(others).fold(0, u64::saturating_add) < free_bytes_min / 4
 }
 
 /// Outputs that refer to the same files in the outbox.
