@@ -78,7 +78,7 @@ struct OpenOrder {
     job: JobId,
     chunk: u32,
     purpose: StreamPurpose,
-    /// True if the order waits through an outage of the cluster.
+    /// True if the order waits until its chunk runs or has ended, also through an outage.
     is_patient: bool,
     answer: Sender<Result<Opened, ClientError>>,
 }
@@ -170,14 +170,9 @@ impl Streams {
         chunk: u32,
         purpose: &StreamPurpose,
     ) -> Result<Option<ChunkStream>, ClientError> {
-        loop {
-            // An unanswered request must not be replaced: the worker may have accepted it, and a
-            // run has only one stream to its input.
-            match self.try_open(job, chunk, purpose.clone(), true)? {
-                Opened::Stream(stream) => return Ok(Some(stream)),
-                Opened::Over => return Ok(None),
-                Opened::NotRunning => {}
-            }
+        match self.try_open(job, chunk, purpose.clone(), true)? {
+            Opened::Stream(stream) => Ok(Some(stream)),
+            Opened::Over | Opened::NotRunning => Ok(None),
         }
     }
 
@@ -437,6 +432,13 @@ impl Router {
                 };
                 route.send_at = now + RELAY_SILENCE_MAX;
                 self.routes.insert(route.request.request, route);
+            }
+            // A new leader gives this answer even if its predecessor has opened the stream. The
+            // worker then accepts no other stream to the run's input, so the request is repeated.
+            (Some(opening), None) if opening.order.is_patient && !answer.is_over => {
+                route.opening = Some(opening);
+                route.send_at = now + RETRY_INTERVAL;
+                self.routes.insert(answer.request, route);
             }
             (Some(opening), None) => {
                 let opened = if answer.is_over {
