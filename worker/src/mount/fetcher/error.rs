@@ -84,9 +84,7 @@ impl From<StoreError> for InputError {
         match error {
             StoreError::DiskFull => Self::temporary(error),
             // The cache is broken, so the worker becomes unhealthy and another one takes over.
-            StoreError::Io(error) if error.kind() != io::ErrorKind::FileTooLarge => {
-                Self::temporary(error)
-            }
+            StoreError::Io(error) => Self::temporary(error),
             _ => error.to_string().into(),
         }
     }
@@ -130,6 +128,5 @@ mod tests {
         for errno in [libc::EMFILE, libc::ENFILE, libc::ENOMEM, libc::EACCES] {
             assert_eq!(kind_of(errno), Disturbance::Temporary);
         }
-        assert_eq!(kind_of(libc::EFBIG), Disturbance::InputMissing);
     }
 }
