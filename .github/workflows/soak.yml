@@ -16,7 +16,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [seeds, nemesis, upgrade, mutants, fuzz, slow, lab, docker, servers, tools, public, slurm, packages, vm]
+        part: [seeds, nemesis, upgrade, mutants, fuzz, slow, lab, growth, docker, servers, tools, public, slurm, packages, vm]
     steps:
       - uses: actions/checkout@v5
         with:

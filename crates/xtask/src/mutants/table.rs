@@ -398,7 +398,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         symptom: "timed out waiting until the damaged copy is replaced",
         edits: &[Edit {
             directory: STORAGE,
-            code: "self.drop_files(damaged, true);",
+            code: "self.drop_files(damaged, true, false);",
             replacement: "if !BUG { CODE }",
         }],
     },
