@@ -258,6 +258,7 @@ fn the_inputs_of_ended_jobs_are_deleted_early_when_storage_is_full() {
     let mut spec = a_spec(1);
     spec.inputs.files.push(Input {
         path: b"in".to_vec(),
+        file_length: size_of::<wire::JobId>() as u64,
         ..Default::default()
     });
     for (number, job) in [(1, J1), (2, J2)] {

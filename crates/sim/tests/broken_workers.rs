@@ -269,8 +269,8 @@ fn a_broken_job_fails_at_full_speed_beside_the_resources_reserved_for_gpus() {
 #[test]
 fn a_worker_without_the_masters_loses_its_chunks_and_recovers() {
     let mut cluster = cluster_of(2, 1);
-    let cut_off = cluster.world.worker(0);
-    let other = cluster.world.worker(1);
+    let cut_off = cluster.world.worker(1);
+    let other = cluster.world.worker(2);
     cluster.cut(cut_off, MASTER);
 
     // The other worker is still busy when the first one is given up.
