@@ -63,7 +63,7 @@ pub(super) struct WorkerJob {
     pub(super) runs_once: bool,
     pub(super) keep: Keep,
     pub(super) client_stdin: ClientStdin,
-    /// Interval at which output directories are saved.
+    /// Interval at which the files of a run are saved; `None` without `--checkpoint`.
     pub(super) checkpoint_interval: Option<Duration>,
     /// Time when a chunk was last released, or when the job was added.
     idle_since: Instant,

@@ -216,7 +216,7 @@ impl Directory {
         self.root.join("outbox").join(format!("{run}.{part}"))
     }
 
-    /// Directory with the files left by earlier attempts of a run's chunk.
+    /// The pack with the checkpoint that a run starts in.
     pub(crate) fn checkpoint(&self, run: u64) -> PathBuf {
         self.root.join("checkpoints").join(run.to_string())
     }

@@ -27,8 +27,7 @@ const FAILURE_PAUSE: Duration = Duration::from_secs(1);
 pub(crate) enum StageOrder {
     /// Prepare the files that all runs of a job share.
     Job(Arc<JobDetails>, Arc<JobPlan>),
-    /// Prepare the files of a run: its row, its own inputs, the files left by earlier attempts, and
-    /// its secrets.
+    /// Prepare the files of a run: its row, its own inputs, its checkpoint, and its secrets.
     Run(Box<ChunkRun>),
 }
 
