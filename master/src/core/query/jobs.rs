@@ -6,7 +6,7 @@ use wire::job::Dependency;
 use wire::limit::BLOCK_SIZE;
 use wire::query::{DefinitionPlace, ListFileUsers, ListJobs, Page, Paging, StoredInput};
 use wire::record::{Awaited, ChunkCounts, JobRecord};
-use wire::{ErrorCode, WallTime};
+use wire::{ErrorCode, FileClass, WallTime};
 
 use super::super::Core;
 use super::super::event::ErrorReply;
@@ -205,6 +205,7 @@ impl Core {
         }
 
         let files = files.iter().filter_map(|file| self.state.files.get(*file));
+        let files = files.filter(|file| file.class != FileClass::Segment);
         files.map(TrackedFile::size).fold(0, u64::saturating_add)
     }
 
