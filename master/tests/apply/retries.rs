@@ -59,7 +59,7 @@ fn a_failure_is_retried_while_retries_are_left_and_its_cause_is_listed() {
 }
 
 #[test]
-fn the_wait_before_a_retry_doubles_but_not_after_a_crash() {
+fn the_wait_before_a_retry_doubles_but_not_after_a_crash_or_a_timeout() {
     let mut replica = a_replica(JobSpec {
         retry: RetryPolicy {
             count: 9,
@@ -79,6 +79,13 @@ fn the_wait_before_a_retry_doubles_but_not_after_a_crash() {
     ));
     assert_eq!(events[1], "waiting for 4: 0+1");
     assert_eq!(replica.one(fails(4)).1[1], "waiting 4000 ms for 5: 0+1");
+
+    let timeout = ChunkResult {
+        cause: Cause::Timeout,
+        ..exit(1)
+    };
+    let (_, events) = replica.one(failed(W1, J1, 5, &[a_run(0, &[timeout])]).frame());
+    assert_eq!(events[1], "waiting 1000 ms for 6: 0+1");
 }
 
 #[test]

@@ -64,9 +64,14 @@ pub struct JobSettings {
 }
 
 impl JobSettings {
-    /// The delay in milliseconds before a failed chunk starts its `next` attempt.
-    pub(super) fn wait_ms(&self, next: Tries) -> u64 {
-        let doublings = next.failures().saturating_sub(1);
+    /// The delay in milliseconds before a failed chunk starts its `next` attempt. It does not grow
+    /// with timeouts, because a long program with checkpoints may need many.
+    pub(super) fn wait_ms(&self, next: Tries, is_timeout: bool) -> u64 {
+        let doublings = if is_timeout {
+            0
+        } else {
+            next.failures().saturating_sub(1)
+        };
         let wait_max = if self.port.is_none() {
             RETRY_WAIT_MS_MAX
         } else {

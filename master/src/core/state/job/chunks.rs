@@ -157,13 +157,10 @@ impl AcceptedJob {
                 same.iter().map(|(part, _)| part.count).sum(),
             );
             if let Some(again) = same[0].1 {
-                let is_interrupted = || {
-                    run.within(range)
-                        .any(|(_, result)| result.cause == Cause::Interrupted)
-                };
+                let has_cause = |cause| run.within(range).any(|(_, result)| result.cause == cause);
                 let wait_ms = if again.failures() > tries.failures() {
-                    self.settings.wait_ms(again)
-                } else if is_interrupted() {
+                    self.settings.wait_ms(again, has_cause(Cause::Timeout))
+                } else if has_cause(Cause::Interrupted) {
                     INTERRUPTED_WAIT_MS
                 } else {
                     0
