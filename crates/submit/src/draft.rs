@@ -373,7 +373,7 @@ impl<'a> DraftBuilder<'a> {
             self.connection,
             self.notes,
             self.earlier,
-            &self.prepared.graph.jobs,
+            &mut self.prepared.graph.jobs,
             &self.prepared.tables,
             &self.named,
             &self.imports,

@@ -3,6 +3,8 @@
 //! A finished row is kept if its values, its own input files, its `job:` inputs and any `{#}` in
 //! its command are unchanged, whatever happened to the code. All other rows run. The jobs of a
 //! graph are decided in dependency order, so that each knows which chunks of its parents are kept.
+//!
+//! With `--checkpoint`, the unfinished rows continue from their checkpoints.
 
 mod fingerprints;
 mod parents;
@@ -18,7 +20,7 @@ use client::{Connection, GraphDraft, JobDraft, LoadedTable, NotResumable, Resump
 use job::{ChunkValues, PlaceholderValues, RowIdentities, RowIdentity, TableRow, TemplateNames};
 use wire::job::JobSpec;
 use wire::record::{ChunkRecord, JobRecord};
-use wire::{ChunkState, ErrorCode};
+use wire::{ChunkState, ErrorCode, JobState};
 
 use crate::url::Import;
 pub use fingerprints::{FINGERPRINTS_PATH, Fingerprints, files_in_cells};
@@ -147,7 +149,7 @@ pub fn decide(
     connection: &mut Connection,
     notes: &dyn Notes,
     earlier: Vec<Option<EarlierJob>>,
-    jobs: &[JobDraft],
+    jobs: &mut [JobDraft],
     tables: &[LoadedTable],
     named: &[Vec<PathBuf>],
     imports: &[Import],
@@ -155,12 +157,18 @@ pub fn decide(
     let mut parents = Parents::new(imports);
     let mut resumed = Vec::new();
     for (position, earlier) in earlier.into_iter().enumerate() {
-        let new = &jobs[position];
+        let new = &mut jobs[position];
         let table = &tables[position];
         let kept = match &earlier {
             Some(earlier) => kept_chunks(connection, notes, &mut parents, earlier, new, table)?,
             None => BTreeMap::new(),
         };
+        if let Some(earlier) = &earlier
+            && can_continue(connection, notes, &mut parents, earlier, new, table)?
+        {
+            let older = &earlier.draft.spec.outputs.continues;
+            connection.continue_from(earlier.record.job, older, &mut new.spec)?;
+        }
 
         if let Some(EarlierJob { record, draft }) = earlier.filter(|_| !kept.is_empty()) {
             warning::warn_of_changes(connection, notes, &draft, new, &named[position], imports)?;
@@ -239,6 +247,56 @@ fn kept_chunks(
         ));
     }
     Ok(kept)
+}
+
+/// True if the unfinished chunks of `earlier` may have checkpoints that `new` can continue from.
+/// Workers find a checkpoint by the number of its chunk, so each such row must have kept its number.
+fn can_continue(
+    connection: &mut Connection,
+    notes: &dyn Notes,
+    parents: &mut Parents,
+    earlier: &EarlierJob,
+    new: &JobDraft,
+    table: &LoadedTable,
+) -> Result<bool, Failure> {
+    let EarlierJob { record, draft } = earlier;
+    let outputs = &draft.spec.outputs;
+    let may_have_saved = record.started_at.is_some() || !outputs.continues.is_empty();
+    let uses_checkpoints = outputs
+        .checkpoint_ms
+        .and(new.spec.outputs.checkpoint_ms)
+        .is_some();
+    if !uses_checkpoints || !may_have_saved || record.state == JobState::Finished {
+        return Ok(false);
+    }
+
+    let earlier_table = connection.load_table(draft)?;
+    let earlier_rows = JobRows::load(connection, draft, earlier_table)?;
+    let new_rows = JobRows::load(connection, new, table.clone())?;
+    for chunk in connection.chunks(record.job)? {
+        let before = earlier_rows.row(chunk.chunk)?;
+        let index = new.spec.array.index(before.number);
+        let Some(index) = index.filter(|_| chunk.state != ChunkState::Finished) else {
+            continue;
+        };
+
+        let now = new_rows.row(index)?;
+        let why = if now.id() == before.id() {
+            change(connection, parents, &before, &now)?
+        } else {
+            Some("its place in the table has changed".to_owned())
+        };
+        if let Some(why) = why {
+            notes.warn(&format!(
+                "warning: no chunk continues from its checkpoint, because of {}: {why}",
+                before.title()
+            ));
+            return Ok(false);
+        }
+    }
+
+    notes.note("zg: the unfinished chunks continue from their checkpoints");
+    Ok(true)
 }
 
 /// Returns the reason why a finished row has to run again, or `None` if its result is kept.

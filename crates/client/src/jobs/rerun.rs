@@ -2,7 +2,7 @@
 
 use wire::job::{JobSpec, ResultChunks, ResultInput};
 use wire::record::JobRecord;
-use wire::{ChunkRange, DependencyKind, ErrorCode, JobState};
+use wire::{ChunkRange, DependencyKind, ErrorCode, JobId, JobState};
 
 use crate::{ClientError, Connection, GraphDraft, JobDraft, Resumption};
 
@@ -116,18 +116,23 @@ impl Connection {
             draft.spec.rerun_of = Some(job.job);
         }
         if draft.spec.outputs.checkpoint_ms.is_some() {
-            self.continue_from(job, &mut draft.spec)?;
+            let older = std::mem::take(&mut draft.spec.outputs.continues);
+            draft.spec.inputs.uses.retain(|used| !older.contains(used));
+            self.continue_from(job.job, &older, &mut draft.spec)?;
         }
         Ok(draft)
     }
 
-    /// Makes a copy of the spec of `job` continue from its checkpoints. A chunk may have got no
-    /// turn in `job`, so the jobs that it continued are kept, unless they were deleted since.
-    fn continue_from(&mut self, job: &JobRecord, spec: &mut JobSpec) -> Result<(), ClientError> {
-        let older = std::mem::replace(&mut spec.outputs.continues, vec![job.job]);
-        spec.inputs.uses.retain(|used| !older.contains(used));
-
-        for id in older {
+    /// Makes `spec` continue from the checkpoints of `job`. A chunk may have got no turn in `job`,
+    /// so the `older` jobs that it continued count too, unless they were deleted since.
+    pub fn continue_from(
+        &mut self,
+        job: JobId,
+        older: &[JobId],
+        spec: &mut JobSpec,
+    ) -> Result<(), ClientError> {
+        spec.outputs.continues = vec![job];
+        for &id in older {
             match self.job_by_id(id) {
                 Ok(_) => spec.outputs.continues.push(id),
                 Err(error) if matches!(error.code(), Ok(ErrorCode::UnknownJob)) => {}
