@@ -87,6 +87,11 @@ impl HashIndex {
         Self::open("written", directory)
     }
 
+    /// Like `of_written`, but only for partial outputs.
+    pub(crate) fn of_partial(directory: &Path) -> Self {
+        Self::open("partial", directory)
+    }
+
     fn open(subject: &str, directory: &Path) -> Self {
         let name = format!(
             "{subject}-{}",

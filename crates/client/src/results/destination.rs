@@ -38,6 +38,8 @@ pub struct Destination {
     directory: PathBuf,
     handle: DirectoryHandle,
     written: HashIndex,
+    /// The `written` files that came from an unfinished chunk. A later version replaces them.
+    partial: HashIndex,
 }
 
 /// The action to take on the local entry at the path of a result.
@@ -59,6 +61,7 @@ impl Destination {
             directory: directory.to_owned(),
             handle,
             written: HashIndex::of_written(directory),
+            partial: HashIndex::of_partial(directory),
         }
     }
 
@@ -135,7 +138,8 @@ impl Destination {
         if local == Some(hash_of(result)) && found.is_symlink() == is_symlink {
             return Ok(Replacement::Needless);
         }
-        if self.is_forced || self.is_refreshed && written.is_some() {
+        let is_partial = self.partial.peek(FileStamp::of_file(&found)).is_some();
+        if self.is_forced || is_partial || self.is_refreshed && written.is_some() {
             return Ok(Replacement::Safe);
         }
         match seen.and_then(|seen| replacement_of(seen, &found, local)) {
@@ -212,6 +216,9 @@ impl Destination {
     /// Remembers that a result was written.
     pub(super) fn record(&mut self, result: &ResultEntry, stamp: FileStamp) {
         self.written.insert(stamp, hash_of(result));
+        if result.is_partial {
+            self.partial.insert(stamp, hash_of(result));
+        }
     }
 }
 
@@ -220,6 +227,7 @@ impl Destination {
 impl Drop for Destination {
     fn drop(&mut self) {
         self.written.save();
+        self.partial.save();
     }
 }
 
@@ -404,6 +412,7 @@ mod tests {
                 place: None,
                 is_match: false,
                 chunk: 0,
+                is_partial: false,
             };
             destination.check_write(&result).is_ok()
         };

@@ -25,6 +25,8 @@ pub struct ResultEntry {
     pub is_match: bool,
     /// Index of the chunk that produced the entry.
     pub chunk: u32,
+    /// True if the entry is a partial output, and not the result of its chunk.
+    pub is_partial: bool,
 }
 
 impl ResultEntry {
@@ -175,6 +177,7 @@ impl<'a> ResultPages<'a> {
             return;
         };
         let chunk = run.chunk;
+        let is_partial = run.state != ChunkState::Finished;
         let number = self.job.array.directory(chunk).unwrap_or_default();
         let is_alone = self.selector.is_single() && !self.names.has_template();
         let has_directory = !is_alone && !directory.is_empty();
@@ -206,6 +209,7 @@ impl<'a> ResultPages<'a> {
                     place: *place,
                     is_match,
                     chunk,
+                    is_partial,
                 });
                 continue;
             };
@@ -221,6 +225,7 @@ impl<'a> ResultPages<'a> {
                 place,
                 is_match,
                 chunk,
+                is_partial,
             });
 
             if target.kind != EntryKind::Directory {
@@ -241,6 +246,7 @@ impl<'a> ResultPages<'a> {
                     place: *place,
                     is_match: false,
                     chunk,
+                    is_partial,
                 });
             }
         }

@@ -124,6 +124,7 @@ mod tests {
             place: None,
             is_match: false,
             chunk: 0,
+            is_partial: false,
         }
     }
 

@@ -322,6 +322,7 @@ mod tests {
                 place: None,
                 is_match: false,
                 chunk: 0,
+                is_partial: false,
             };
             planner.add(result, false, false);
         }
