@@ -33,7 +33,7 @@ enum InputError {
         "an earlier attempt has read standard input that cannot be repeated. To store it first, add --stdin -"
     )]
     NotRepeatable,
-    #[error("the terminal was used by an earlier attempt, whose worker was lost")]
+    #[error("the terminal was used by an earlier attempt. For its files: zg get JOB --attempt N")]
     TerminalUsed,
 }
 
