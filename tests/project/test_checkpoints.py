@@ -51,6 +51,19 @@ while True:
     bank.commit()
 """
 
+# Prints each step before it notes it in a file. Its second attempt prints the number of steps.
+STEPS = """
+import itertools, os, time
+if os.environ["ZG_ATTEMPT"] != "1":
+    print(2, os.path.getsize("steps"))
+    raise SystemExit
+with open("steps", "wb", buffering=0) as steps:
+    for step in itertools.count():
+        os.write(1, f"1 {step}\\n".encode())
+        steps.write(b".")
+        time.sleep(0.0002)
+"""
+
 # A write through a mapping whose page is dirty already changes no time of the file.
 MAPPED = """
 import mmap, os, sys, time
@@ -164,6 +177,48 @@ def test_resubmit_continues_with_a_new_limit_and_a_plain_job_starts_clean(ann):
 
 
 @pytest.mark.ci
+def test_resume_continues_the_rows_that_are_unchanged(ann):
+    ann.write({"count.sh": "echo $1 >> count; cat count | wc -l; [ $(wc -l < count) = $1 ]"})
+    sweep = "--keep-order -- sh count.sh {n}"
+    ann.fails(f"{RUN} --retries 1 --param n=2,3 {sweep}")
+    ann.ok(f"{RUN} --resume --param n=2,3 {sweep}", "1\n2\n1\n2\n3\n")
+
+    ann.fails(f"{RUN} --param n=2 {sweep}")
+    ann.ok(f"{RUN} --resume --param n=1 {sweep}", "1\n")
+
+
+@pytest.mark.ci
+def test_a_result_replaces_the_partial_outputs_that_were_fetched(ann):
+    ann.write(
+        {"count.sh": "echo x >> count; echo $RANDOM$RANDOM > notes; [ $(wc -l < count) = 2 ]"}
+    )
+    ann.fails(f"{RUN} --get . -- bash count.sh")
+    ann.write({"notes": "edited"})
+
+    ann.fails("zg job resubmit last --get .", "notes")
+    ann.ok("cat count notes", "x\nx\nedited")
+
+
+@pytest.mark.ci
+def test_the_log_goes_back_to_the_checkpoint_with_the_files(lone_worker):
+    ann = lone_worker.ann
+    ann.write({"steps.py": STEPS})
+    client = ann.start("run", "zg run --checkpoint=1s -- python3 steps.py > ../out")
+    until("it is saved", lambda: "steps" in saved_files(ann, 1))
+
+    lone_worker.lose()
+
+    assert client.wait(120) == 0
+    printed = (ann.home / "out").read_text().splitlines()
+    *stored, last = ann.ok("zg logs 1 --stdout").splitlines()
+    # The program may have been frozen between printing a step and noting it.
+    assert int(last.split()[-1]) in [len(stored), len(stored) - 1]
+    assert stored == [f"1 {step}" for step in range(len(stored))]
+    assert printed[: len(stored)] == stored and printed[-1] == last
+    assert len({*printed}) == len(printed)
+
+
+@pytest.mark.ci
 def test_a_busy_database_survives_the_loss_of_its_worker(lone_worker):
     ann = lone_worker.ann
     ann.write({"bank.py": BANK})
@@ -231,4 +286,4 @@ def test_a_public_program_reaches_its_local_result_after_two_interruptions(lone_
     ann.ok(f"zg wait {job}")
     lines = ann.ok(f"zg logs {job} --stdout").splitlines()
     assert ann.json(f"chunk list {job}", "chunks")[0]["attempt"] == 3
-    assert lines[-1] == local and "step 15" not in lines, lines
+    assert lines[-1] == local and lines.count("step 5") == lines.count("step 15") == 1, lines

@@ -93,6 +93,7 @@ def test_attempts_that_were_not_followed_are_appended_too(ann):
     script = "--shell 'echo $ZG_ATTEMPT; [ $ZG_ATTEMPT = 3 ]'"
 
     ann.ok(f"{run} {script}", "1\n2\n3\n")
+    ann.ok("zg logs last", "1\n2\n3\n")
     ann.ok(f"{run} --array 1-2 --keep-order {script}", "1\n2\n3\n" * 2)
 
 

@@ -66,6 +66,7 @@ impl SlotEvent {
             | SlotReport::Started { .. }
             | SlotReport::Left { .. }
             | SlotReport::Opened { .. }
+            | SlotReport::Frozen { .. }
             | SlotReport::Interrupted { .. }
             | SlotReport::Signaled => false,
             SlotReport::Exited { .. }
@@ -306,6 +307,7 @@ impl SlotLink {
                 SlotReport::Started { .. }
                 | SlotReport::Left { .. }
                 | SlotReport::Opened { .. }
+                | SlotReport::Frozen { .. }
                 | SlotReport::Packed { .. }
                 | SlotReport::PackSent { .. }
                 | SlotReport::Interrupted { .. }

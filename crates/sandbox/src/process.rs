@@ -650,7 +650,10 @@ impl SlotProcess {
 
     fn report(&mut self, report: &SlotReport) {
         match report {
-            SlotReport::Ready | SlotReport::Started { .. } | SlotReport::Interrupted { .. } => (),
+            SlotReport::Ready
+            | SlotReport::Started { .. }
+            | SlotReport::Frozen { .. }
+            | SlotReport::Interrupted { .. } => (),
             SlotReport::Exited { .. }
             | SlotReport::Failed { .. }
             | SlotReport::Left { .. }

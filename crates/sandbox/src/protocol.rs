@@ -142,6 +142,13 @@ pub enum SlotReport {
         session: Option<u64>,
         count: u32,
     },
+    /// The run is frozen for a save, and its spool files have these lengths. `Packed` follows.
+    #[bilrost(tag(11), message)]
+    Frozen {
+        number: u64,
+        stdout_length: u64,
+        stderr_length: u64,
+    },
 }
 
 /// The reason why a program could not be started.
@@ -229,7 +236,7 @@ impl SlotCommand {
     }
 }
 
-choice_record!(SlotReport, 1 - 10);
+choice_record!(SlotReport, 1 - 11);
 
 impl SlotReport {
     /// Appends this report's frame.
@@ -300,6 +307,8 @@ mod tests {
             program_directory: Some(string(b"/w/bin")),
             restore: Some(start::RestoreOrder {
                 pack: string(b"/w/outbox/7.checkpoint"),
+                stdout: string(b"/w/outbox/7.stdout"),
+                stderr: string(b"/w/outbox/7.stderr"),
                 workspace: None,
             }),
             host_tmp: true,

@@ -26,7 +26,7 @@
 //! view/<n>/                   the overlay of a run in slot <n> that has no sandbox
 //! mount/                      the mount of a worker that is not root
 //! outbox/<run>.*              outputs that are not confirmed yet: the pack with the files, and long streams
-//! checkpoints/<run>           the checkpoint that the run starts in, as a pack
+//! checkpoints/<run>/          the checkpoint that the run starts in: its pack and its streams
 //! left/                       the directory `slot` of the worker's earlier process, until its outputs are collected
 //! trash/<n>                   files to be deleted
 //! ```
@@ -216,7 +216,7 @@ impl Directory {
         self.root.join("outbox").join(format!("{run}.{part}"))
     }
 
-    /// The pack with the checkpoint that a run starts in.
+    /// The directory with the checkpoint that a run starts in: `pack`, `stdout` and `stderr`.
     pub(crate) fn checkpoint(&self, run: u64) -> PathBuf {
         self.root.join("checkpoints").join(run.to_string())
     }

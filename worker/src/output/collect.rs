@@ -56,19 +56,15 @@ pub(crate) fn scope_of(
         Take::Nothing | Take::Heads => return None,
         Take::Streams => PackScope::ErrorFile,
         Take::PartialOutputs => PackScope::PartialOutputs,
-        // Deleting all files of the last checkpoint is a change too.
-        Take::Checkpoint if current.run.is_resumed || current.last_save.is_some() => {
-            return Some(PackScope::Checkpoint);
-        }
-        Take::Checkpoint => PackScope::Checkpoint,
+        // Even without files, the next attempt continues the streams.
+        Take::Checkpoint => return Some(PackScope::Checkpoint),
         Take::Everything => PackScope::Results,
     };
 
     // If permission to check is denied, assume that there is an error file.
     let has_error_file = || !is_untouched && !matches!(metadata(&slot.join("zg/error")), Ok(None));
     let has_files = || {
-        let directories = if current.outputs.foreign_directory.is_some() && take != Take::Checkpoint
-        {
+        let directories = if current.outputs.foreign_directory.is_some() {
             &["out", WORKSPACE][..]
         } else {
             &["out", "work", WORKSPACE, MACHINE]
@@ -76,9 +72,8 @@ pub(crate) fn scope_of(
         let is_declared = !current.outputs.patterns.is_empty();
         is_declared || !is_untouched && directories.iter().any(|name| has_something(slot, name))
     };
-    let has_checks = (take == Take::Checkpoint && current.image.is_some())
-        || !current.outputs.shared_inputs.is_empty()
-        || current.outputs.relocation.is_some();
+    let has_checks =
+        !current.outputs.shared_inputs.is_empty() || current.outputs.relocation.is_some();
     let needs_packer = scope != PackScope::ErrorFile && has_files() || has_checks;
     (needs_packer || has_error_file()).then_some(scope)
 }

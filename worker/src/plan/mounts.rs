@@ -34,7 +34,7 @@ pub(crate) struct Mounts {
     pub(crate) project_place: PathBuf,
     /// The directory that the program sees as `/zg/bin`.
     pub(crate) program_directory: Option<PathBuf>,
-    /// The pack with the checkpoint that the program starts in.
+    /// The directory with the checkpoint that the program starts in.
     pub(crate) checkpoint: Option<PathBuf>,
     /// Further directories to mount in the sandbox, in this order.
     pub(crate) shown: Vec<ShownDirectory>,

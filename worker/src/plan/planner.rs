@@ -90,10 +90,10 @@ impl<'a> Planner<'a> {
         has_file.then(|| self.host.directory.program(job.id))
     }
 
-    /// The pack with the checkpoint that the run starts in.
+    /// The directory with the checkpoint that the run starts in.
     pub(super) fn checkpoint(&self) -> Option<PathBuf> {
-        let pack = || self.host.directory.checkpoint(self.chunk.id);
-        self.staged.is_resumed.then(pack)
+        let directory = || self.host.directory.checkpoint(self.chunk.id);
+        self.staged.is_resumed.then(directory)
     }
 
     /// Where the program finds a directory of the machine that a sandbox or a container mounts as

@@ -73,9 +73,11 @@ pub(super) fn set_checkpoints(
     outputs: &Outputs,
 ) -> Result<(), NulByte> {
     start.has_checkpoints = outputs.has_checkpoints;
-    if let Some(pack) = &mounts.checkpoint {
+    if let Some(directory) = &mounts.checkpoint {
         start.restore = Some(RestoreOrder {
-            pack: c_path(pack)?,
+            pack: c_path(&directory.join("pack"))?,
+            stdout: c_path(&directory.join("stdout"))?,
+            stderr: c_path(&directory.join("stderr"))?,
             workspace: outputs.workspace.clone(),
         });
     }

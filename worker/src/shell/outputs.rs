@@ -113,6 +113,16 @@ impl Shell {
         Ok(self.runs.slots.pack(index, order)?)
     }
 
+    /// Makes the streams of a save end at the moment of its files.
+    pub(super) fn on_frozen(&mut self, index: SlotIndex, save: u64, stdout: u64, stderr: u64) {
+        let slot = &self.runs.slots.at(index).path;
+        // The uploader gets the save only when it is packed.
+        if let Some(outputs) = self.outputs.outbox.get_mut(&save).and_then(Arc::get_mut) {
+            outputs.stdout = stream_in_slot(slot, "stdout", stdout);
+            outputs.stderr = stream_in_slot(slot, "stderr", stderr);
+        }
+    }
+
     /// Continues with a run or a save whose packer has ended.
     pub(super) fn on_packed(&mut self, index: SlotIndex, number: u64, is_interrupted: bool) {
         if self

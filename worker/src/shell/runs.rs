@@ -416,6 +416,14 @@ impl Shell {
             SlotEvent::Reported(SlotReport::Failed { run, error }) => {
                 self.on_start_failed(slot, run, error)
             }
+            SlotEvent::Reported(SlotReport::Frozen {
+                number,
+                stdout_length,
+                stderr_length,
+            }) => {
+                self.on_frozen(slot, number, stdout_length, stderr_length);
+                Ok(())
+            }
             SlotEvent::Reported(SlotReport::Packed {
                 number,
                 is_interrupted,

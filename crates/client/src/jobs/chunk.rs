@@ -60,22 +60,6 @@ impl Connection {
         Ok(self.partial_outputs_page(job, first, None, limit)?.items)
     }
 
-    /// Returns the runs of a chunk that have stored outputs, oldest first. Its result comes last.
-    pub fn stored_runs(
-        &mut self,
-        job: JobId,
-        chunk: &ChunkRecord,
-    ) -> Result<Vec<ChunkRecord>, ClientError> {
-        let mut runs = self.partial_outputs_beyond(job, chunk.chunk)?.items;
-        runs.retain(|run| run.chunk == chunk.chunk);
-
-        if chunk.state.is_terminal() && chunk.result.is_some_and(|it| it.bundle.is_some()) {
-            runs.retain(|run| run.attempt != chunk.attempt);
-            runs.push(chunk.clone());
-        }
-        Ok(runs)
-    }
-
     /// Returns a page with all partial outputs of chunk `first`, and possibly some of later chunks.
     fn partial_outputs_beyond(
         &mut self,

@@ -8,6 +8,8 @@ use std::collections::BTreeSet;
 use std::io::{self, Read};
 use std::time::Duration;
 
+use wire::OutputStream;
+
 use super::freezer::{Reason, Traced};
 use super::{RunningPacker, SlotProcess};
 use crate::linux::clock::now;
@@ -37,10 +39,21 @@ enum SaveError {
 impl SlotProcess {
     /// Freezes the run and starts the packer.
     pub(super) fn save(&mut self, order: &PackOrder) {
-        let frozen = self.freeze_for_save();
-        if let Err(error) = frozen.and_then(|()| Ok(self.start_packer(order)?)) {
+        if let Err(error) = self.begin_save(order) {
             self.end_save(order.number, Some(error.to_string()));
         }
+    }
+
+    fn begin_save(&mut self, order: &PackOrder) -> Result<(), SaveError> {
+        self.freeze_for_save()?;
+
+        let report = SlotReport::Frozen {
+            number: order.number,
+            stdout_length: self.streams.flush(OutputStream::Output)?,
+            stderr_length: self.streams.flush(OutputStream::Error)?,
+        };
+        self.report(&report);
+        Ok(self.start_packer(order)?)
     }
 
     /// Handles the end of the packer of a save.

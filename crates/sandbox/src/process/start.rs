@@ -2,6 +2,7 @@
 //! limits.
 
 use std::ffi::CStr;
+use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::os::fd::OwnedFd;
 
@@ -9,17 +10,20 @@ use libc::pid_t;
 use rustix::fs::{FileType, OFlags, fstat};
 use rustix::io::Errno;
 use rustix::thread::{CpuSet, sched_setaffinity};
+use wire::OutputStream;
+use wire::path::as_path;
 
 use super::spawn::{launch, not_startable};
 use super::stdio::connected::ConnectedStreams;
 use super::stdio::redirect::{self, ErrorFile};
+use super::stdio::spool::Spool;
 use super::{RunningProgram, SlotProcess, inherited};
 use crate::cgroup::OomScore;
 use crate::cgroup::mount::ShownUsage;
 use crate::linux::clock::now;
 use crate::protocol::credentials::Credentials;
 use crate::protocol::outcome::EXIT_CODE_NOT_STARTABLE;
-use crate::protocol::start::StartProgram;
+use crate::protocol::start::{RestoreOrder, StartProgram};
 use crate::protocol::{ENGINE_AWAY, SlotReport, StartError};
 use crate::rootfs::input::InputDirectory;
 use crate::security::user::AsUser;
@@ -116,25 +120,35 @@ impl SlotProcess {
             input.unwrap_or(stdin),
             match output {
                 Some(output) => output,
-                None => {
-                    self.open_output(start, "output", &start.stdout, start.stdout_file.as_deref())?
-                }
+                None => self.open_output(start, OutputStream::Output)?,
             },
             match error {
                 Some(error) => error,
-                None => {
-                    self.open_output(start, "error", &start.stderr, start.stderr_file.as_deref())?
-                }
+                None => self.open_output(start, OutputStream::Error)?,
             },
         ];
         drop(acting);
         self.connect_run(start, &connected.of_worker)
             .map_err(in_slot)?;
+        if let Some(order) = &start.restore {
+            self.restore_streams(order).map_err(in_slot)?;
+        }
 
         self.error_file = ErrorFile::of(start, &files[2]);
         self.is_exposed = start.program_user().is_none();
         let main = self.launch_as_user(start, &files)?;
         Ok((main, ErrorFile::for_saves(start, &files[2])))
+    }
+
+    fn restore_streams(&mut self, order: &RestoreOrder) -> io::Result<()> {
+        for (stream, path) in [
+            (OutputStream::Output, &order.stdout),
+            (OutputStream::Error, &order.stderr),
+        ] {
+            let earlier = File::open(as_path(self.sandbox.host_path(path).to_bytes()))?;
+            self.streams.continue_from(stream, earlier)?;
+        }
+        Ok(())
     }
 
     fn launch_as_user(
@@ -178,20 +192,23 @@ impl SlotProcess {
         directory.open_below(&start.stdin, OFlags::RDONLY)
     }
 
-    /// Opens standard output or error: the job's own `file`, or else a pipe to `spool`. The caller
-    /// must have switched to the run's user, so that the program can reopen a pipe as
+    /// Opens standard output or error: the job's own file, or else a pipe to the spool file. The
+    /// caller must have switched to the run's user, so that the program can reopen a pipe as
     /// `/dev/stdout`.
     fn open_output(
         &mut self,
         start: &StartProgram,
-        what: &str,
-        spool: &CStr,
-        file: Option<&CStr>,
+        stream: OutputStream,
     ) -> Result<OwnedFd, StartError> {
+        let (what, spool, file) = match stream {
+            OutputStream::Output => ("output", &start.stdout, &start.stdout_file),
+            OutputStream::Error => ("error", &start.stderr, &start.stderr_file),
+        };
         let Some(file) = file else {
+            let path = self.sandbox.host_path(spool);
             return self
                 .streams
-                .pipe_to(self.sandbox.host_path(spool))
+                .pipe_to(Spool { stream, path })
                 .map_err(in_slot);
         };
 

@@ -232,4 +232,9 @@ pub struct RestoreOrder {
     /// See `PackOrder::workspace`.
     #[bilrost(2)]
     pub workspace: Option<WorkspaceAreas>,
+    /// The files with the standard output and error of the checkpoint, which the run continues.
+    #[bilrost(tag(3), encoding(CText))]
+    pub stdout: CString,
+    #[bilrost(tag(4), encoding(CText))]
+    pub stderr: CString,
 }

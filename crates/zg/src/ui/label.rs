@@ -92,7 +92,7 @@ impl Write for LabelWriter<'_> {
     }
 }
 
-fn ends_line(byte: &u8) -> bool {
+pub fn ends_line(byte: &u8) -> bool {
     matches!(byte, b'\n' | b'\r')
 }
 

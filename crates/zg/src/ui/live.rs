@@ -5,18 +5,16 @@
 //!
 //! If the chunk restarts, the output that it repeats is skipped. Output that differs is printed
 //! from its beginning, with a note. The exception is standard output to a file or pipe, where a
-//! program would take the mix of two attempts for a result: nothing more is written to it. The
-//! attempts of a job with `--checkpoint` continue each other, so their outputs are appended.
+//! program would take the mix of two attempts for a result: nothing more is written to it. With
+//! `--checkpoint`, the output continues at the first line that differs, wherever it goes.
 
-use std::collections::BTreeMap;
 use std::io::{self, IsTerminal, Write};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::thread;
 use std::time::Duration;
 
 use client::{
-    Cluster, Connection, FollowedOutput, Follower, LiveEvent, OutputCursor, ReadError, ReadOutcome,
-    Streams,
+    Connection, FollowedOutput, Follower, LiveEvent, OutputCursor, ReadError, ReadOutcome, Streams,
 };
 use terminal::output::eprint;
 use terminal::status_line::ProgramOutput;
@@ -24,6 +22,7 @@ use wire::record::ChunkRecord;
 use wire::{ChunkState, JobId, OutputStream};
 
 use super::label::LineLabel;
+use super::printed_lines::PrintedLines;
 use super::wait;
 
 /// Delay before the stream is opened. A chunk that ends within this time needs no stream.
@@ -36,21 +35,25 @@ pub struct LiveOutput {
 }
 
 struct LiveState {
-    job: JobId,
+    /// Standard output and error.
+    outputs: [(OutputCursor, Target); 2],
     /// The number of the chunk in its array.
     number: u64,
-    is_appending: bool,
     /// True if standard output must be the output of a single attempt.
     is_exact: bool,
-    /// The attempt that is being printed. Unless they are appended, all attempts count as the first.
-    attempt: u32,
-    cursors: BTreeMap<u32, [OutputCursor; 2]>,
-    labels: [LineLabel; 2],
     /// True once an attempt has contradicted the standard output. The chunk's result may still
     /// match it.
     is_stdout_paused: bool,
     error: Option<ReadError>,
     is_finished: bool,
+}
+
+/// Writes to one stream of this process.
+struct Target {
+    to: Box<dyn Write + Send>,
+    label: LineLabel,
+    /// Set if the job has checkpoints.
+    lines: Option<PrintedLines>,
 }
 
 impl LiveOutput {
@@ -59,16 +62,29 @@ impl LiveOutput {
         job: JobId,
         number: u64,
         label: LineLabel,
-        is_appending: bool,
+        has_checkpoints: bool,
     ) -> Self {
+        let output = |stream, to: Box<dyn Write + Send>| {
+            let target = Target {
+                to,
+                label: label.clone(),
+                lines: has_checkpoints.then(PrintedLines::default),
+            };
+            (OutputCursor::new(job, 0, stream, 0), target)
+        };
         let state = Arc::new(Mutex::new(LiveState {
-            job,
+            outputs: [
+                output(
+                    OutputStream::Output,
+                    Box::new(ProgramOutput::new(io::stdout())),
+                ),
+                output(
+                    OutputStream::Error,
+                    Box::new(ProgramOutput::new(io::stderr())),
+                ),
+            ],
             number,
-            is_appending,
-            is_exact: !is_appending && !io::stdout().is_terminal(),
-            attempt: 1,
-            cursors: BTreeMap::new(),
-            labels: [label.clone(), label],
+            is_exact: !has_checkpoints && !io::stdout().is_terminal(),
             is_stdout_paused: false,
             error: None,
             is_finished: false,
@@ -77,7 +93,7 @@ impl LiveOutput {
         let shared = state.clone();
         thread::spawn(move || {
             thread::sleep(START_DELAY);
-            follow(&streams, job, &shared);
+            follow(Follower::new(streams, job, 0), &shared);
         });
         Self { state }
     }
@@ -101,17 +117,11 @@ impl LiveOutput {
         let mut state = lock(&self.state);
         state.is_finished = true;
         state.error.take().map_or(Ok(()), Err)?;
-
-        if state.is_appending {
-            state.append_stored(connection, chunk, u32::MAX)?;
-            return Ok(true);
-        }
         state.print_stored(connection, chunk)
     }
 }
 
-fn follow(streams: &Streams, job: JobId, state: &Mutex<LiveState>) {
-    let mut follower = Follower::new(streams.clone(), job, 0);
+fn follow(mut follower: Follower, state: &Mutex<LiveState>) {
     while !lock(state).is_finished {
         // The caller notices an outage of the cluster itself.
         let event = follower.wait().unwrap_or(LiveEvent::Idle);
@@ -120,49 +130,18 @@ fn follow(streams: &Streams, job: JobId, state: &Mutex<LiveState>) {
         if state.is_finished || matches!(event, LiveEvent::Over) {
             return;
         }
-        match state.print(&mut follower, event, streams.cluster()) {
-            Ok(()) => {}
-            Err(ReadError::Client(error)) if error.is_outage() => {}
-            // `finish` tries again, and reports the error.
-            Err(ReadError::Client(_)) => return,
-            Err(error @ ReadError::Output(_)) => {
-                state.error = Some(error);
-                return;
-            }
+        if let Err(error) = state.print(&mut follower, event) {
+            state.error = Some(error);
+            return;
         }
     }
 }
 
 impl LiveState {
-    fn print(
-        &mut self,
-        follower: &mut Follower,
-        event: LiveEvent,
-        cluster: &Cluster,
-    ) -> Result<(), ReadError> {
-        if let LiveEvent::Started(stream) = &event
-            && self.is_appending
-            && self.attempt != stream.attempt
-        {
-            let mut connection = Connection::open(cluster.clone())?;
-            let chunk = connection.chunk_at(self.job, 0)?;
-            self.append_stored(&mut connection, &chunk, stream.attempt)?;
-            self.attempt = stream.attempt;
-        }
-
+    fn print(&mut self, follower: &mut Follower, event: LiveEvent) -> Result<(), ReadError> {
         let first = usize::from(self.is_stdout_paused);
-        let [mut to_output, mut to_error] = targets();
-        let ([output, error], [output_label, error_label]) = self.outputs();
-        let outputs = &mut [
-            FollowedOutput {
-                cursor: output,
-                to: &mut output_label.writer(&mut to_output),
-            },
-            FollowedOutput {
-                cursor: error,
-                to: &mut error_label.writer(&mut to_error),
-            },
-        ];
+        let outputs = self.outputs.each_mut();
+        let mut outputs = outputs.map(|(cursor, to)| FollowedOutput { cursor, to });
         let Some((position, attempt)) = follower.deliver(event, &mut outputs[first..])? else {
             return Ok(());
         };
@@ -176,90 +155,88 @@ impl LiveState {
             return Ok(());
         }
         self.restart(first + position, Some(attempt))
+            .map_err(ReadError::Output)
     }
 
-    /// Prints the stored output of the attempts from the current one up to, but excluding, `end`.
-    fn append_stored(
-        &mut self,
-        connection: &mut Connection,
-        chunk: &ChunkRecord,
-        end: u32,
-    ) -> Result<(), ReadError> {
-        let attempts = self.attempt..end;
-        for run in connection.stored_runs(self.job, chunk)? {
-            // The result may come from an earlier attempt, whose worker has come back.
-            if attempts.contains(&run.attempt) || self.is_finished && run == *chunk {
-                self.attempt = run.attempt;
-                self.print_stored(connection, &run)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Prints the rest of a run's stored output. Returns false if that is impossible for standard
+    /// Prints the rest of the stored output. Returns false if that is impossible for standard
     /// output.
     fn print_stored(
         &mut self,
         connection: &mut Connection,
-        run: &ChunkRecord,
+        chunk: &ChunkRecord,
     ) -> Result<bool, ReadError> {
         let mut is_intact = true;
-        for (position, mut to) in targets().into_iter().enumerate() {
+        for position in 0..self.outputs.len() {
             loop {
-                let (cursors, labels) = self.outputs();
-                let label = &mut labels[position];
-                let outcome = connection.read_stored_output(
-                    &mut cursors[position],
-                    run.clone(),
-                    &mut label.writer(&mut to),
-                )?;
-                label.finish(&mut to).map_err(ReadError::Output)?;
-
+                let (cursor, target) = &mut self.outputs[position];
+                let outcome = connection.read_stored_output(cursor, chunk.clone(), target)?;
                 let ReadOutcome::Changed { rerun } = outcome else {
                     break;
                 };
+
                 // A run that has lost its worker has stored less than was printed.
-                let is_cut_short = rerun.is_none() && run.state != ChunkState::Finished;
+                let is_cut_short = rerun.is_none() && chunk.state != ChunkState::Finished;
                 if position == STDOUT && self.is_exact {
                     is_intact = is_cut_short;
                     break;
                 }
-                if is_cut_short && self.is_appending {
+                if is_cut_short && target.lines.is_some() {
                     break;
                 }
-                self.restart(position, rerun)?;
+                self.restart(position, rerun).map_err(ReadError::Output)?;
             }
+
+            let (_, target) = &mut self.outputs[position];
+            target.finish().map_err(ReadError::Output)?;
         }
         Ok(is_intact)
     }
 
-    /// The cursors of the current attempt, and their labels.
-    fn outputs(&mut self) -> (&mut [OutputCursor; 2], &mut [LineLabel; 2]) {
-        let cursors = self.cursors.entry(self.attempt).or_insert_with(|| {
-            [OutputStream::Output, OutputStream::Error]
-                .map(|stream| OutputCursor::new(self.job, 0, stream, 0))
-        });
-        (cursors, &mut self.labels)
-    }
-
-    /// Prepares to print an output from its beginning.
-    fn restart(&mut self, position: usize, rerun: Option<u32>) -> Result<(), ReadError> {
+    /// Prepares to read an output from its beginning.
+    fn restart(&mut self, position: usize, rerun: Option<u32>) -> io::Result<()> {
         let number = self.number;
-        let (cursors, labels) = self.outputs();
-        labels[position]
-            .finish(&mut targets()[position])
-            .map_err(ReadError::Output)?;
-        wait::restart_output(&mut cursors[position], number, rerun);
+        let (cursor, target) = &mut self.outputs[position];
+        let Some(lines) = &mut target.lines else {
+            target.finish()?;
+            wait::restart_output(cursor, number, rerun);
+            return Ok(());
+        };
+
+        lines.restart(&mut target.label.writer(&mut target.to))?;
+        target.flush()?;
+        cursor.restart();
+        if position == STDOUT {
+            eprint(&format!(
+                "zg: chunk {number} went back to its last checkpoint, and prints the output since then again\n"
+            ));
+        }
         Ok(())
     }
 }
 
-/// The standard output and error of this process.
-fn targets() -> [Box<dyn Write>; 2] {
-    [
-        Box::new(ProgramOutput::new(io::stdout())),
-        Box::new(ProgramOutput::new(io::stderr())),
-    ]
+impl Target {
+    /// Writes everything that is held back.
+    fn finish(&mut self) -> io::Result<()> {
+        if let Some(lines) = &mut self.lines {
+            lines.end_replay(&mut self.label.writer(&mut self.to))?;
+        }
+        self.label.finish(&mut self.to)?;
+        self.to.flush()
+    }
+}
+
+impl Write for Target {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let mut to = self.label.writer(&mut self.to);
+        match &mut self.lines {
+            Some(lines) => lines.write(bytes, &mut to).map(|()| bytes.len()),
+            None => to.write(bytes),
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.label.writer(&mut self.to).flush()
+    }
 }
 
 fn lock(state: &Mutex<LiveState>) -> MutexGuard<'_, LiveState> {

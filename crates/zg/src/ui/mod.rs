@@ -11,6 +11,7 @@ pub mod json_text;
 pub mod label;
 pub mod live;
 pub mod nodes;
+pub mod printed_lines;
 pub mod printer;
 pub mod progress;
 pub mod running_lines;

@@ -57,8 +57,6 @@ pub struct Printer<'a> {
     unprinted: ChunkSet,
     /// Set for a job with a single chunk.
     live: Option<LiveOutput>,
-    /// True if each attempt continues the previous one, so that all their outputs are printed.
-    is_appending: bool,
     /// False if standard output has the output of another attempt than the chunk's result.
     is_output_intact: bool,
     /// If set, `print_while` returns at this time, and calls `continues` more often.
@@ -99,11 +97,17 @@ impl<'a> Printer<'a> {
         let has_bar = chunk_count > 1 && progress::is_shown_with_output(output);
         status_line::erase();
 
-        let is_appending = draft.spec.outputs.checkpoint_ms.is_some();
+        let has_checkpoints = draft.spec.outputs.checkpoint_ms.is_some();
         let live = (chunk_count == 1).then(|| {
             let number = draft.spec.array.number(0);
             let label = LineLabel::new(options.label.then_some(&table), number);
-            LiveOutput::start(streams.clone(), submitted.job, number, label, is_appending)
+            LiveOutput::start(
+                streams.clone(),
+                submitted.job,
+                number,
+                label,
+                has_checkpoints,
+            )
         });
 
         Ok(Self {
@@ -115,7 +119,6 @@ impl<'a> Printer<'a> {
             chunk_count,
             unprinted: ChunkSet::full(chunk_count),
             live,
-            is_appending,
             is_output_intact: true,
             deadline: None,
             output,
@@ -298,36 +301,22 @@ impl<'a> Printer<'a> {
         Ok(())
     }
 
-    fn print_run(&mut self, list: &mut ReadList, run: &ChunkRecord) -> Result<(), ReadError> {
-        let Some(bundle) = run.result.and_then(|result| result.bundle) else {
-            return Ok(());
-        };
-
-        let number = self.array.number(run.chunk);
-        let streams: [(_, &mut dyn Write); 2] = [
-            (bundle.stdout(), &mut ProgramOutput::new(io::stdout())),
-            (bundle.stderr(), &mut ProgramOutput::new(io::stderr())),
-        ];
-        for (address, to) in streams {
-            let Some(address) = address else { continue };
-            let mut label = LineLabel::new(self.options.label.then_some(&self.table), number);
-            self.connection
-                .read_piece(list, address, &mut label.writer(to))?;
-            label.finish(to).map_err(ReadError::Output)?;
-        }
-        Ok(())
-    }
-
     fn print_chunk(&mut self, list: &mut ReadList, chunk: &ChunkRecord) -> Result<(), ReadError> {
         let number = self.array.number(chunk.chunk);
         if let Some(live) = &self.live {
             self.is_output_intact = live.finish(self.connection, chunk)?;
-        } else if self.is_appending && chunk.attempt > 1 {
-            for run in self.connection.stored_runs(self.submitted.job, chunk)? {
-                self.print_run(list, &run)?;
+        } else if let Some(bundle) = chunk.result.as_ref().and_then(|result| result.bundle) {
+            let streams: [(_, &mut dyn Write); 2] = [
+                (bundle.stdout(), &mut ProgramOutput::new(io::stdout())),
+                (bundle.stderr(), &mut ProgramOutput::new(io::stderr())),
+            ];
+            for (address, to) in streams {
+                let Some(address) = address else { continue };
+                let mut label = LineLabel::new(self.options.label.then_some(&self.table), number);
+                self.connection
+                    .read_piece(list, address, &mut label.writer(to))?;
+                label.finish(to).map_err(ReadError::Output)?;
             }
-        } else {
-            self.print_run(list, chunk)?;
         }
 
         self.summary.add(chunk);

@@ -5,9 +5,9 @@
 //! the slot restores with the rights of the job's user.
 
 use std::collections::BTreeSet;
-use std::fs::File;
+use std::fs::{DirBuilder, File};
 use std::io::Seek;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::DirBuilderExt;
 use std::sync::Arc;
 
 use content::Wanted;
@@ -38,7 +38,7 @@ impl Checkpoints {
             return Ok(false);
         };
 
-        match self.write_pack(run, bundle) {
+        match self.write(run, bundle) {
             Ok(()) => Ok(true),
             // A worker that was counted as lost may still replace its checkpoint.
             Err(error) if self.find(run)? != Some(bundle) => Err(InputError::temporary(error.why)),
@@ -60,7 +60,7 @@ impl Checkpoints {
         for id in &run.job.spec.outputs.continues {
             let job = self.masters.job(*id)?;
             let Some(chunk) = job.array.index(run.chunk_number()) else {
-                continue;
+                break;
             };
 
             let record = self.records.record(&job, chunk)?;
@@ -78,7 +78,7 @@ impl Checkpoints {
         Ok(None)
     }
 
-    fn write_pack(&self, run: &Chunk, bundle: Bundle) -> Result<(), InputError> {
+    fn write(&self, run: &Chunk, bundle: Bundle) -> Result<(), InputError> {
         let outputs = outputs_of_each(&[bundle], OutputScope::All, &self.files.reader())?.concat();
 
         let places = outputs.iter().filter_map(|(_, _, place)| *place);
@@ -86,37 +86,44 @@ impl Checkpoints {
         self.masters
             .check_files(&run.job, &Vec::from_iter(stored))?;
 
-        // The pack and the restored files exist side by side.
+        // These files and the restored ones exist side by side.
         let lengths = outputs.iter().map(|(_, entry, _)| entry.stored_length());
+        let lengths = lengths.chain([bundle.stdout_length, bundle.stderr_length]);
         let length = lengths.fold(0, u64::saturating_add);
         self.files
             .check_space("it needs", length.saturating_mul(2))?;
 
-        let path = self.directory.checkpoint(run.id);
-        let mut pack = File::options()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(path)?;
+        let directory = self.directory.checkpoint(run.id);
+        DirBuilder::new().mode(0o700).create(&directory)?;
+        let create = |name| File::create_new(directory.join(name));
+        self.copy(bundle.stdout(), &mut create("stdout")?)?;
+        self.copy(bundle.stderr(), &mut create("stderr")?)?;
+
+        let mut pack = create("pack")?;
         let mut manifest = PackManifest::default();
         for (_, mut entry, place) in outputs {
             entry.earlier = None;
             let offset = pack.stream_position()?;
             manifest.files.push(PackedFile { entry, offset });
-
-            if let Some(FileAddress {
-                file,
-                piece: Some((from, length)),
-            }) = place
-            {
-                let wanted = Wanted {
-                    file,
-                    hash: None,
-                    length: None,
-                };
-                self.files.copy_range(wanted, from, length, &mut pack)?;
-            }
+            self.copy(place, &mut pack)?;
         }
         Ok(manifest.append_to(&pack)?)
+    }
+
+    fn copy(&self, place: Option<FileAddress>, to: &mut File) -> Result<(), InputError> {
+        let Some(FileAddress {
+            file,
+            piece: Some((from, length)),
+        }) = place
+        else {
+            return Ok(());
+        };
+
+        let wanted = Wanted {
+            file,
+            hash: None,
+            length: None,
+        };
+        self.files.copy_range(wanted, from, length, to)
     }
 }

@@ -11,7 +11,7 @@
 
 use std::ffi::CString;
 use std::fs::File;
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -20,6 +20,7 @@ use rustix::event::{EventfdFlags, epoll, eventfd};
 use rustix::fs::{Mode, OFlags};
 use rustix::io::{Errno, ioctl_fionbio, retry_on_intr};
 use rustix::pipe::{PipeFlags, pipe_with};
+use wire::OutputStream;
 
 use crate::protocol::credentials::Credentials;
 use crate::security::user::AsUser;
@@ -70,13 +71,19 @@ struct RunStreams {
 
 struct Pipe {
     reader: OwnedFd,
-    /// The spool file; `None` if `file` is one that the job has named.
-    path: Option<CString>,
+    /// `None` if `file` is one that the job has named.
+    spool: Option<Spool>,
     /// A spool file is opened when the first bytes arrive.
     file: Option<File>,
     /// The user with whose rights the file is written, so that quotas apply and a set-user-id bit
     /// is cleared.
     user: Option<Credentials>,
+}
+
+/// The file in which the worker expects a stream.
+pub(crate) struct Spool {
+    pub(crate) stream: OutputStream,
+    pub(crate) path: CString,
 }
 
 impl Streams {
@@ -140,9 +147,9 @@ impl Streams {
         Ok(())
     }
 
-    /// Returns the writing end of a new pipe whose content goes to the file at `path`.
-    pub(crate) fn pipe_to(&mut self, path: CString) -> io::Result<OwnedFd> {
-        self.add_pipe(Some(path), None, None)
+    /// Returns the writing end of a new pipe whose content goes to `spool`.
+    pub(crate) fn pipe_to(&mut self, spool: Spool) -> io::Result<OwnedFd> {
+        self.add_pipe(Some(spool), None, None)
     }
 
     /// Like `pipe_to`, for a file that is open already. Its bytes do not count towards the limit.
@@ -158,7 +165,10 @@ impl Streams {
     pub(crate) fn add_terminal(&mut self, master: OwnedFd, path: CString) -> io::Result<()> {
         self.add(Pipe {
             reader: master,
-            path: Some(path),
+            spool: Some(Spool {
+                stream: OutputStream::Output,
+                path,
+            }),
             file: None,
             user: None,
         })
@@ -166,14 +176,14 @@ impl Streams {
 
     fn add_pipe(
         &mut self,
-        path: Option<CString>,
+        spool: Option<Spool>,
         file: Option<File>,
         user: Option<Credentials>,
     ) -> io::Result<OwnedFd> {
         let (reader, writer) = pipe_with(PipeFlags::CLOEXEC)?;
         self.add(Pipe {
             reader,
-            path,
+            spool,
             file,
             user,
         })?;
@@ -185,6 +195,38 @@ impl Streams {
         let streams = self.current.as_mut().expect("a run has begun");
         streams.pipes.push(pipe);
         Ok(())
+    }
+
+    /// Starts the spool file of `stream`, if the run has one, with the output of earlier attempts.
+    pub(crate) fn continue_from(
+        &mut self,
+        stream: OutputStream,
+        mut earlier: impl Read,
+    ) -> io::Result<()> {
+        let streams = self.current.as_mut().expect("a run has begun");
+        if let Some(pipe) = streams.spooled(stream) {
+            let length = io::copy(&mut earlier, &mut pipe.open()?)?;
+            streams.space = streams.space.saturating_sub(length);
+        }
+        Ok(())
+    }
+
+    /// Stores what a frozen run has written to `stream`, and returns the length of its spool file.
+    pub(crate) fn flush(&mut self, stream: OutputStream) -> io::Result<u64> {
+        let mut watched = lock(&self.watched);
+        let Some(streams) = self.current.as_mut().or(watched.as_mut()) else {
+            return Err(io::Error::other("the run has ended"));
+        };
+
+        if streams.store_more(&mut self.buffer, &self.alarm) {
+            streams.store_more(&mut self.buffer, &self.alarm);
+        }
+        if streams.overflow.is_some() {
+            return Err(io::Error::other("the output cannot be stored"));
+        }
+
+        let file = streams.spooled(stream).and_then(|pipe| pipe.file.as_ref());
+        file.map_or(Ok(0), |file| Ok(file.metadata()?.len()))
     }
 
     /// Hands the pipes to the thread. Called if the run has not ended shortly after its start.
@@ -241,12 +283,18 @@ impl Streams {
             streams.store(&mut self.buffer);
         }
         let used = streams.pipes.into_iter().filter(|pipe| pipe.file.is_some());
-        self.used.extend(used.filter_map(|pipe| pipe.path));
+        self.used
+            .extend(used.filter_map(|pipe| Some(pipe.spool?.path)));
         streams.overflow
     }
 }
 
 impl RunStreams {
+    fn spooled(&mut self, stream: OutputStream) -> Option<&mut Pipe> {
+        let mut pipes = self.pipes.iter_mut();
+        pipes.find(|pipe| pipe.spool.as_ref().is_some_and(|it| it.stream == stream))
+    }
+
     /// Stores the content of the pipes. Returns true if more may follow.
     fn store(&mut self, buffer: &mut Vec<u8>) -> bool {
         let Self {
@@ -285,7 +333,7 @@ impl RunStreams {
 impl Pipe {
     /// Appends as many bytes as the remaining limit `space` allows.
     fn append(&mut self, bytes: &[u8], space: &mut u64) -> Result<(), Overflow> {
-        let space = if self.path.is_some() {
+        let space = if self.spool.is_some() {
             space
         } else {
             &mut { u64::MAX }
@@ -309,7 +357,7 @@ impl Pipe {
     }
 
     fn open(&mut self) -> io::Result<&File> {
-        if let Some(path) = self.path.as_ref().filter(|_| self.file.is_none()) {
+        if let Some(Spool { path, .. }) = self.spool.as_ref().filter(|_| self.file.is_none()) {
             // Without a sandbox, a program may have put a FIFO there, which must not block.
             let flags = OFlags::WRONLY
                 | OFlags::CREATE
@@ -341,15 +389,41 @@ mod tests {
         assert_eq!(rustix::io::write(pipe, bytes), Ok(bytes.len()));
     }
 
+    fn stdout_at(path: &std::path::Path) -> Spool {
+        Spool {
+            stream: OutputStream::Output,
+            path: CString::new(path.as_os_str().as_encoded_bytes()).expect("it has no NUL"),
+        }
+    }
+
+    #[test]
+    fn a_save_has_the_earlier_output_and_the_bytes_that_are_still_in_the_pipe() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("stdout");
+        let mut streams = Streams::new().expect("created");
+        streams.begin(9).expect("begun");
+        let pipe = streams.pipe_to(stdout_at(&path)).expect("a pipe");
+
+        for stream in [OutputStream::Output, OutputStream::Error] {
+            streams.continue_from(stream, &b"one "[..]).expect("copied");
+        }
+        write(&pipe, b"two ");
+        assert_eq!(streams.flush(OutputStream::Output).ok(), Some(8));
+        assert_eq!(streams.flush(OutputStream::Error).ok(), Some(0));
+
+        write(&pipe, b"three");
+        assert_eq!(streams.end(), Some(Overflow::Limit));
+        assert_eq!(std::fs::read(&path).expect("it exists"), b"one two t");
+    }
+
     #[test]
     fn each_run_gets_its_own_output_even_if_an_earlier_pipe_is_still_open() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("stdout");
-        let c_path = || CString::new(path.as_os_str().as_encoded_bytes()).expect("it has no NUL");
         let mut streams = Streams::new().expect("created");
         let mut run = |text: &[u8], size_max, is_watched| {
             streams.begin(size_max).expect("the file can be truncated");
-            let pipe = streams.pipe_to(c_path()).expect("a pipe");
+            let pipe = streams.pipe_to(stdout_at(&path)).expect("a pipe");
             if is_watched {
                 streams.watch().expect("watched");
             }
@@ -372,9 +446,7 @@ mod tests {
         let path = dir.path().join("stdout");
         let mut streams = Streams::new().expect("created");
         streams.begin(1 << 20).expect("begun");
-        let pipe = streams
-            .pipe_to(CString::new(path.as_os_str().as_encoded_bytes()).expect("no NUL"))
-            .expect("a pipe");
+        let pipe = streams.pipe_to(stdout_at(&path)).expect("a pipe");
         write(&pipe, &[1; 60_000]);
         streams.watch().expect("watched");
         // More than a pipe holds: this blocks until the thread reads.
