@@ -739,12 +739,21 @@ fn a_damaged_result_does_not_hide_its_neighbours() {
             "cat part || cat four/*/part",
         ])
     };
-    assert_eq!(cat("/2/part").expect_success().text(), "result 2\n");
-    assert_eq!(cat(".1-2").expect_success().text(), "result 1\nresult 2\n");
-    cat("").expect_error(
-        126,
-        &["the input from job 1", "no storage node has the file"],
-    );
+    let missing = ["the input from job 1", "no storage node has the file"];
+    cat("").expect_error(126, &missing);
+
+    // Workers do not read damaged files. Which results share a file depends on when they end.
+    for (record, chunk) in chunks.iter().zip(1..) {
+        let place = record["outputs"][0]["file"].as_str().expect("an address");
+        for results in [format!("/{chunk}/part"), format!(".{chunk}/part")] {
+            if place.starts_with(file) {
+                cat(&results).expect_error(126, &missing);
+            } else {
+                let text = cat(&results).expect_success().text();
+                assert_eq!(text, format!("result {chunk}\n"));
+            }
+        }
+    }
 }
 
 mod soak {
