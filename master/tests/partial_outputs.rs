@@ -357,6 +357,16 @@ fn a_checkpoint_keeps_exactly_the_earlier_ones_that_it_refers_to() {
 }
 
 #[test]
+fn a_job_has_started_with_the_attempt_of_its_first_checkpoint() {
+    let mut log = Log::new(a_spec(1));
+    log.writes(W1, 1, Cause::WorkerLost, b"only logs", 1);
+    assert_eq!(log.0.jobs[&J1].started_at, None);
+
+    log.saves(1, b"checkpoint", &[], 2);
+    assert_eq!(log.0.jobs[&J1].started_at, a_result().started_at);
+}
+
+#[test]
 fn outputs_that_are_no_checkpoint_do_not_replace_one() {
     let mut log = Log::new(a_spec(1));
     log.saves(1, b"checkpoint", &[], 1);

@@ -58,7 +58,7 @@ pub struct AcceptedJob {
     pub index: u64,
     #[bilrost(6)]
     pub submitted_at: WallTime,
-    /// Earliest start of any chunk, as reported by results and cancels.
+    /// Earliest start of any chunk, as reported by results, checkpoints and cancels.
     #[bilrost(7)]
     pub started_at: Option<WallTime>,
     /// Time at which the last chunk ended. `None` while the job is live.

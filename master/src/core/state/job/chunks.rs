@@ -396,7 +396,7 @@ impl AcceptedJob {
     }
 
     /// Records a chunk's start time `at`. The job keeps the earliest known start time.
-    fn start_at(&mut self, at: Option<WallTime>) {
+    pub(super) fn start_at(&mut self, at: Option<WallTime>) {
         self.started_at = at.into_iter().chain(self.started_at).min();
     }
 

@@ -235,6 +235,8 @@ impl AcceptedJob {
                     self.partial_outputs
                         .refer_to_bytes(chunk, &checkpoint, results);
                     has_dropped = true;
+                    // The next attempt continues this one, so the job's time includes it.
+                    self.start_at(result.started_at);
                 }
             }
         }
