@@ -1,5 +1,7 @@
 """Faults of a single node that last: its chunks run elsewhere, and commands name the fault."""
 
+from subprocess import PIPE
+
 import pytest
 
 from lab import until
@@ -51,6 +53,22 @@ def test_an_unhealthy_worker_returns_its_chunks_and_recovers(cluster, ann, fault
     as_root(worker, repair)
     ann.ok(f"zg wait {pinned} >&2 && zg logs {pinned}", "text\n")
     until("it is healthy", lambda: "unhealthy" not in ann.ok("zg node list"))
+
+
+def test_a_pipe_follows_its_chunk_away_from_a_worker_without_storage(cluster, ann):
+    client = ann.start("run", "zg run -- cat > ../out", stdin=PIPE)
+    client.stdin.write(b"first\n")
+    client.stdin.flush()
+    until("it has printed", lambda: ann.run("cat ../out").output)
+
+    (busy,) = [node["name"] for node in ann.nodes("worker") if node["chunks_running"]]
+    (worker,) = [machine for machine in cluster.workers if machine.name == busy]
+    as_root(worker, FAULTS["storage"][0])
+    client.stdin.write(b"second\n")
+    client.stdin.close()
+
+    assert client.wait(200) == 0
+    ann.ok("cat ../out", "first\nsecond\n")
 
 
 def test_a_deleted_cache_is_created_again(cluster, ann):

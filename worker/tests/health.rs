@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use wire::{Duration, FixedPart, LeaderHeartbeat, NodeId};
+use wire::stream::{RelayAddress, StreamOrder};
+use wire::{Duration, FixedPart, LeaderHeartbeat, NodeId, OpenStream, Record};
 use worker::core::{Event, HealthCheck, RunEnd};
 
 use crate::scenario::{MASTER, Scenario, a_worker, job};
@@ -100,6 +101,31 @@ fn a_result_that_cannot_be_stored_is_returned() {
     let batches = wait(&mut worker, 3, true);
     let expected = "batch 1 j1 attempt 1: 0+1 interrupted with 0 files";
     assert!(batches[0].ends_with(expected), "{batches:?}");
+}
+
+#[test]
+fn the_client_of_an_ended_run_does_not_wait_for_a_stream_without_a_relay() {
+    let order = StreamOrder {
+        purpose: Vec::new(),
+        relay: RelayAddress {
+            node: NodeId([8; 16]),
+            endpoint: "tcp://relay:7201".into(),
+            key: wire::ClientKey([8; 32]),
+        },
+    };
+    let request = OpenStream {
+        request: 7,
+        job_uuid: job(1),
+        attempt: 1,
+        worker_uuid: NodeId([1; 16]),
+        ..OpenStream::DEFAULT
+    };
+    let frame = request.frame(NodeId::NIL, &order.to_record());
+
+    let mut worker = with_unstored_result();
+    assert_eq!(worker.receives(MASTER, frame.clone()), ["move a stream"]);
+    wait(&mut worker, 30, true);
+    assert_eq!(worker.receives(MASTER, frame), ["master: stream 7 is over"]);
 }
 
 #[test]

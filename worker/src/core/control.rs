@@ -160,6 +160,7 @@ impl Worker {
         from: PeerId,
         request: &OpenStream,
         body: &[u8],
+        now: Instant,
         actions: &mut Vec<Action>,
     ) {
         let declined = StreamOpened {
@@ -170,6 +171,12 @@ impl Worker {
             return self.send(from, declined, b"", actions);
         };
 
+        let ended = StreamOpened {
+            is_over: true,
+            ..declined
+        };
+        let found = self.running_attempt(request.job_uuid, request.chunk, request.attempt);
+
         let mut new = None;
         if request.worker_uuid.is_nil() {
             let purpose = StreamPurpose::from_record(&purpose).ok();
@@ -177,22 +184,15 @@ impl Worker {
                 *purpose == StreamPurpose::Output || !self.is_self_test(request.job_uuid)
             };
             let Some(purpose) = purpose.filter(may_open) else {
-                let is_over = true;
-                return self.send(
-                    from,
-                    StreamOpened {
-                        is_over,
-                        ..declined
-                    },
-                    b"",
-                    actions,
-                );
+                return self.send(from, ended, b"", actions);
             };
-            let found = self.running_attempt(request.job_uuid, request.chunk, request.attempt);
             let Some((slot, run)) = found else {
                 return self.send(from, declined, b"", actions);
             };
             new = Some((slot, run, purpose));
+        } else if found.is_none() && self.health.time_without_storage(now).is_some() {
+            // No relay can deliver the end of the stream, and its client would wait for it.
+            return self.send(from, ended, b"", actions);
         }
 
         let answer = StreamOpened {

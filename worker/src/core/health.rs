@@ -48,7 +48,7 @@ impl Health {
 
     /// How long this worker has been without storage while the cluster was working. `None` until
     /// that makes it unhealthy.
-    fn time_without_storage(&self, now: Instant) -> Option<Duration> {
+    pub(super) fn time_without_storage(&self, now: Instant) -> Option<Duration> {
         let since = self.faults.get(&HealthCheck::Storage)?.since;
         Some(now.since(since.max(self.outage_at))).filter(|time| *time >= FAULT_TIME_MAX)
     }

@@ -499,7 +499,7 @@ impl Worker {
             ToWorker::SignalChunk(request, _) => self.on_signal(from, &request, actions),
             ToWorker::SaveChunk(request, _) => self.on_save_chunk(from, &request, now, actions),
             ToWorker::OpenStream(request, body) => {
-                self.on_open_stream(from, &request, body, actions)
+                self.on_open_stream(from, &request, body, now, actions)
             }
         }
     }

@@ -712,6 +712,7 @@ fn message_text(frame: &[u8]) -> String {
             m.ticket, m.has_ended, m.is_stored
         ),
         Message::ChunkRequeued(m, _) => format!("requeued {}: {}", m.request, m.was_running),
+        Message::StreamOpened(m, _) if m.is_over => format!("stream {} is over", m.request),
         Message::StreamOpened(m, _) => format!("stream {} of attempt {}", m.request, m.attempt),
         Message::OutputRead(read, _) => {
             format!("output {} of attempt {}", read.request, read.attempt)
