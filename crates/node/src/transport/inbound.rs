@@ -1,9 +1,11 @@
 //! The peers that have connected to this endpoint, with a stable number for each routing id.
 //!
 //! ZeroMQ does not report when a peer disconnects. Such a peer is removed when sending to it fails,
-//! or when the table is full and it has been silent longest.
+//! some time after another peer has got the descriptor of its connection, or when the table is full
+//! and it has been silent longest.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
+use std::os::fd::RawFd;
 
 use wire::PeerId;
 
@@ -11,6 +13,9 @@ use super::connection_limit::Holder;
 use super::message_admission::Grant;
 use crate::transport::peer::Identity;
 use crate::transport::queue::SendQueue;
+
+/// Number of peers that are added between two searches for disconnected ones.
+const SEARCH_INTERVAL: usize = 1_024;
 
 pub(crate) struct InboundPeer {
     /// Index of the ROUTER socket that the peer connected to.
@@ -34,6 +39,8 @@ pub(crate) struct InboundPeer {
     pub(crate) has_logged_refusal: bool,
     /// Number of the `drain` call that last received a message from the peer.
     pub(crate) last_turn: u64,
+    /// The descriptor on which that message arrived.
+    pub(crate) connection: Option<RawFd>,
 }
 
 pub(crate) struct InboundPeers {
@@ -41,6 +48,8 @@ pub(crate) struct InboundPeers {
     /// One map for each ROUTER socket, by its index.
     by_routing_id: Vec<HashMap<Vec<u8>, PeerId>>,
     peers_max: usize,
+    /// Number of peers that were added since the last search for disconnected ones.
+    added_count: usize,
 }
 
 impl InboundPeers {
@@ -49,6 +58,7 @@ impl InboundPeers {
             peers: HashMap::new(),
             by_routing_id: vec![HashMap::new(); routers],
             peers_max,
+            added_count: 0,
         }
     }
 
@@ -66,6 +76,11 @@ impl InboundPeers {
 
     /// Inserts a peer, and removes an earlier one with the same routing id.
     pub(crate) fn insert(&mut self, peer: PeerId, inbound: InboundPeer) {
+        self.added_count += 1;
+        if self.added_count == SEARCH_INTERVAL {
+            self.added_count = 0;
+            self.remove_disconnected();
+        }
         if self.peers.len() >= self.peers_max {
             self.remove_silent();
         }
@@ -83,15 +98,33 @@ impl InboundPeers {
         }
     }
 
-    /// Removes the quarter of the peers that has been silent longest. Removing many at once keeps a
-    /// flood of new peers cheap.
-    fn remove_silent(&mut self) {
+    /// Returns the peers with their last turns, beginning with the one that was silent longest.
+    fn by_age(&self) -> Vec<(u64, PeerId)> {
         let mut by_age: Vec<(u64, PeerId)> = self
             .peers
             .iter()
             .map(|(peer, inbound)| (inbound.last_turn, *peer))
             .collect();
         by_age.sort_unstable();
+        by_age
+    }
+
+    /// Removes the peers on whose descriptor a message of another peer has arrived since.
+    fn remove_disconnected(&mut self) {
+        let mut seen = HashSet::new();
+        for (_, peer) in self.by_age().into_iter().rev() {
+            if let Some(connection) = self.peers[&peer].connection
+                && !seen.insert(connection)
+            {
+                self.remove(peer);
+            }
+        }
+    }
+
+    /// Removes the quarter of the peers that has been silent longest. Removing many at once keeps a
+    /// flood of new peers cheap.
+    fn remove_silent(&mut self) {
+        let by_age = self.by_age();
         let count = by_age.len().div_ceil(4);
         tracing::warn!(
             count,
@@ -129,7 +162,22 @@ mod tests {
             queue: SendQueue::default(),
             has_logged_refusal: false,
             last_turn,
+            connection: None,
         }
+    }
+
+    #[test]
+    fn short_connections_do_not_pile_up_or_displace_a_silent_peer() {
+        let mut table = InboundPeers::new(1, usize::MAX);
+        for n in 0..10_000 {
+            let peer = InboundPeer {
+                connection: Some(if n == 0 { 3 } else { 4 }),
+                ..inbound(n, n)
+            };
+            table.insert(PeerId(n), peer);
+            assert!(table.peers.len() <= SEARCH_INTERVAL + 2);
+        }
+        assert!(table.get(PeerId(0)).is_some() && table.get(PeerId(9_999)).is_some());
     }
 
     #[test]

@@ -54,6 +54,7 @@ impl Endpoint {
         let inbound = self.inbound.get_mut(peer).expect("inserted above");
         inbound.has_delimiter = has_delimiter;
         inbound.last_turn = turn;
+        inbound.connection = connection;
 
         let Identity {
             key,
@@ -251,6 +252,7 @@ impl Endpoint {
             queue: SendQueue::new(self.queued_total.clone()),
             has_logged_refusal: false,
             last_turn: self.turn,
+            connection: None,
         };
         self.inbound.insert(peer, inbound);
         peer
