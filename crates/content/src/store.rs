@@ -448,6 +448,7 @@ impl Store {
         lock(&self.cached).remove(&file);
         self.forget(file);
         let _ = self.disk.remove(&self.layout.outline(file));
+        self.layout.remove_empty_directories(file);
         Ok(())
     }
 

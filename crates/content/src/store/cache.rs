@@ -169,11 +169,7 @@ impl Store {
             }
         }
 
-        // Remove empty directories, of which up to 65,792 could otherwise use up inodes. Removal
-        // fails for directories that are in use.
-        for directory in self.layout.of(file).0.iter().rev() {
-            let _ = fs::remove_dir(directory);
-        }
+        self.layout.remove_empty_directories(file);
         Ok(freed)
     }
 }

@@ -572,6 +572,22 @@ fn a_cache_never_renames_between_directories() {
 }
 
 #[test]
+fn a_deleted_file_leaves_no_empty_directory() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let store = Store::open(dir.path(), NODE).expect("opened");
+
+    for _ in 0..2 {
+        store.begin(1, None).expect("disk space");
+        store.write(1, 0, b"text").expect("disk space");
+        let stored = store.commit(1, Expected::Anything, 4).expect("valid");
+
+        store.delete(stored.file).expect("deleted");
+        let directories = fs::read_dir(store.layout.files()).expect("listed");
+        assert_eq!(directories.count(), 0);
+    }
+}
+
+#[test]
 fn a_cache_works_on_a_filesystem_without_hard_links() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = open(dir.path());

@@ -54,6 +54,14 @@ impl StoreLayout {
         self.dir.join("damaged")
     }
 
+    /// Removes the directories of a deleted file, unless they are in use. Up to 65,792 empty ones
+    /// would otherwise take 257 MiB. The caller must hold `Store::publishing`.
+    pub(super) fn remove_empty_directories(&self, file: FileId) {
+        for directory in self.of(file).0.iter().rev() {
+            let _ = fs::remove_dir(directory);
+        }
+    }
+
     pub(super) fn create_directories(&self) -> io::Result<()> {
         for directory in [
             self.staging(),
