@@ -101,6 +101,7 @@ class Model(lightning.LightningModule):
     def configure_optimizers(self):
         return torch.optim.Adam(self.parameters())
 
+print("start", flush=True)
 torch.manual_seed(1)
 model, data = Model(), torch.utils.data.DataLoader(torch.randn(64, 8), batch_size=16)
 saver = ModelCheckpoint("checkpoints", save_last=True)
@@ -111,6 +112,7 @@ print(model.layer.weight.tolist())
 EMCEE = """
 import time, emcee, numpy
 
+print("start", flush=True)
 numpy.random.seed(1)
 backend = emcee.backends.HDFBackend("chain.h5")
 sampler = emcee.EnsembleSampler(8, 2, lambda x: -0.5 * x @ x, backend=backend)
@@ -186,17 +188,23 @@ def test_resume_continues_the_rows_that_are_unchanged(ann):
     ann.fails(f"{RUN} --param n=2 {sweep}")
     ann.ok(f"{RUN} --resume --param n=1 {sweep}", "1\n")
 
+    ann.fails(f"{RUN} --param n=1,2 {sweep}")
+    ann.fails(f"{RUN} --resume --param n=2 {sweep}", "its place in the table has changed")
+    ended = ann.succeeds(f"{RUN} --resume --env RATE=2 --param n=2 {sweep}")
+    assert ended.output == "1\n2\n" and "checkpoints were made before" in ended.error
+
 
 @pytest.mark.ci
 def test_a_result_replaces_the_partial_outputs_that_were_fetched(ann):
-    ann.write(
-        {"count.sh": "echo x >> count; echo $RANDOM$RANDOM > notes; [ $(wc -l < count) = 2 ]"}
-    )
-    ann.fails(f"{RUN} --get . -- bash count.sh")
+    script = "echo x | tee -a count own notes; [ $(wc -l < count) = 2 ]"
+    ann.write({"count.sh": script})
+    ann.fails(f"{RUN} -- sh count.sh")
+    ann.write({"own": "x\n"})
+    ann.ok("zg get last .")
     ann.write({"notes": "edited"})
 
-    ann.fails("zg job resubmit last --get .", "notes")
-    ann.ok("cat count notes", "x\nx\nedited")
+    ann.fails("zg job resubmit last --get .", "notes", "own")
+    ann.ok("cat count own notes", "x\nx\nx\nedited")
 
 
 @pytest.mark.ci
@@ -268,7 +276,7 @@ def test_a_public_program_reaches_its_local_result_after_two_interruptions(lone_
     ann.activate(prefix)
     ann.timeout = 1200
     ann.write({"main.py": program})
-    local = ann.ok("mkdir ../local; cd ../local; python $OLDPWD/main.py").splitlines()[-1]
+    local = ann.ok("cp -r . ../local; cd ../local; python main.py").splitlines()[-1]
 
     job = ann.ok("zg --quiet submit --preemptible --checkpoint=2s -- python main.py").strip()
 
@@ -286,4 +294,5 @@ def test_a_public_program_reaches_its_local_result_after_two_interruptions(lone_
     ann.ok(f"zg wait {job}")
     lines = ann.ok(f"zg logs {job} --stdout").splitlines()
     assert ann.json(f"chunk list {job}", "chunks")[0]["attempt"] == 3
-    assert lines[-1] == local and lines.count("step 5") == lines.count("step 15") == 1, lines
+    assert [lines.count(line) for line in ["start", "step 5", "step 15"]] == [3, 1, 1], lines
+    assert lines[-1] == local

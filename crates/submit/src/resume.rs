@@ -159,19 +159,21 @@ pub fn decide(
     for (position, earlier) in earlier.into_iter().enumerate() {
         let new = &mut jobs[position];
         let table = &tables[position];
-        let kept = match &earlier {
-            Some(earlier) => kept_chunks(connection, notes, &mut parents, earlier, new, table)?,
-            None => BTreeMap::new(),
+        let Some(earlier) = earlier else {
+            parents.add_new(new, table, BTreeMap::new())?;
+            continue;
         };
-        if let Some(earlier) = &earlier
-            && can_continue(connection, notes, &mut parents, earlier, new, table)?
-        {
-            let older = &earlier.draft.spec.outputs.continues;
-            connection.continue_from(earlier.record.job, older, &mut new.spec)?;
-        }
+        let kept = kept_chunks(connection, notes, &mut parents, &earlier, new, table)?;
+        let continues = can_continue(connection, notes, &mut parents, &earlier, new, table)?;
 
-        if let Some(EarlierJob { record, draft }) = earlier.filter(|_| !kept.is_empty()) {
+        let EarlierJob { record, draft } = earlier;
+        if continues || !kept.is_empty() {
             warning::warn_of_changes(connection, notes, &draft, new, &named[position], imports)?;
+        }
+        if continues {
+            connection.continue_from(record.job, &draft.spec.outputs.continues, &mut new.spec)?;
+        }
+        if !kept.is_empty() {
             let moved = kept.iter().map(|(index, before)| (before.chunk, *index));
             resumed.push(Resumption {
                 job: new.job,
@@ -273,30 +275,44 @@ fn can_continue(
     let earlier_table = connection.load_table(draft)?;
     let earlier_rows = JobRows::load(connection, draft, earlier_table)?;
     let new_rows = JobRows::load(connection, new, table.clone())?;
-    for chunk in connection.chunks(record.job)? {
-        let before = earlier_rows.row(chunk.chunk)?;
-        let index = new.spec.array.index(before.number);
-        let Some(index) = index.filter(|_| chunk.state != ChunkState::Finished) else {
-            continue;
-        };
 
+    let mut unfinished = BTreeMap::new();
+    let mut unfinished_numbers = BTreeSet::new();
+    for chunk in connection.chunks(record.job)? {
+        if chunk.state != ChunkState::Finished {
+            let row = earlier_rows.row(chunk.chunk)?;
+            unfinished_numbers.insert(row.number);
+            unfinished.insert(row.id(), row);
+        }
+    }
+
+    let mut continues = false;
+    for index in 0..new.spec.array.count() as u32 {
         let now = new_rows.row(index)?;
-        let why = if now.id() == before.id() {
-            change(connection, parents, &before, &now)?
-        } else {
-            Some("its place in the table has changed".to_owned())
+        let why = match unfinished.get(&now.id()) {
+            Some(before) if before.number == now.number => {
+                change(connection, parents, before, &now)?
+            }
+            Some(_) => Some("its place in the table has changed".to_owned()),
+            None if unfinished_numbers.contains(&now.number) => {
+                Some("it has the place of another row".to_owned())
+            }
+            None => continue,
         };
         if let Some(why) = why {
             notes.warn(&format!(
                 "warning: no chunk continues from its checkpoint, because of {}: {why}",
-                before.title()
+                now.title()
             ));
             return Ok(false);
         }
+        continues = true;
     }
 
-    notes.note("zg: the unfinished chunks continue from their checkpoints");
-    Ok(true)
+    if continues {
+        notes.note("zg: the unfinished chunks continue from their checkpoints");
+    }
+    Ok(continues)
 }
 
 /// Returns the reason why a finished row has to run again, or `None` if its result is kept.

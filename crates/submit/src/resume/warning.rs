@@ -49,7 +49,7 @@ pub(super) fn warn_of_changes(
         count => format!(" and {} more", count - 1),
     };
     notes.warn(&format!(
-        "warning: the kept results were made before {}{others} changed",
+        "warning: the kept results or checkpoints were made before {}{others} changed",
         changed[0]
     ));
     Ok(())

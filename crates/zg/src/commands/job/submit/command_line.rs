@@ -48,6 +48,7 @@ pub struct JobCommandLine {
     /// {#} in its command are unchanged, whatever happened to the code. A row's own files are those
     /// of --each-file, and of --input or --stdin with a placeholder. JOB defaults to your newest
     /// job from this directory with the same command, or your newest graph with the same name.
+    /// With --checkpoint, the unfinished chunks continue from their checkpoints.
     #[arg(long, value_name = "JOB", num_args = 0..=1, require_equals = true, default_missing_value = "")]
     #[arg(help_heading = COMMON)]
     pub resume: Option<String>,
