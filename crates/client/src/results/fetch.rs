@@ -169,7 +169,7 @@ impl Connection {
         result: &ResultEntry,
         to: &DirectoryEntry,
         known: &Destination,
-    ) -> Result<FileStamp, ReadError> {
+    ) -> Result<Option<FileStamp>, ReadError> {
         let mut failure = None;
         let placed = place(result, to, known, |part| {
             let mut file = part.create_file(0o600)?;
@@ -268,11 +268,12 @@ impl Fetched {
     fn add(
         &mut self,
         result: &ResultEntry,
-        written: Result<FileStamp, ReadError>,
+        written: Result<Option<FileStamp>, ReadError>,
         known: &mut Destination,
     ) -> Result<(), ReadError> {
         match written {
-            Ok(stamp) => known.record(result, stamp),
+            Ok(Some(stamp)) => known.record(result, stamp),
+            Ok(None) => {}
             Err(error) => return self.fail(result, error),
         }
         self.files += 1;
@@ -311,8 +312,11 @@ fn check(result: &ResultEntry, hash: &Hash) -> Result<(), ReadError> {
 }
 
 /// Writes small files on several threads, since creating a file takes longer than writing it.
-fn write_all(files: &[(&ResultEntry, Vec<u8>)], known: &Destination) -> Vec<io::Result<FileStamp>> {
-    let write = |files: &[(&ResultEntry, Vec<u8>)]| -> Vec<io::Result<FileStamp>> {
+fn write_all(
+    files: &[(&ResultEntry, Vec<u8>)],
+    known: &Destination,
+) -> Vec<io::Result<Option<FileStamp>>> {
+    let write = |files: &[(&ResultEntry, Vec<u8>)]| -> Vec<io::Result<Option<FileStamp>>> {
         files
             .iter()
             .map(|(result, bytes)| write_small(result, bytes, &known.entry(&result.path)?, known))
@@ -342,7 +346,7 @@ fn write_small(
     bytes: &[u8],
     to: &DirectoryEntry,
     known: &Destination,
-) -> io::Result<FileStamp> {
+) -> io::Result<Option<FileStamp>> {
     place(result, to, known, |part| {
         let mut file = part.create_file(0o600)?;
         file.write_all(bytes)?;
@@ -351,13 +355,14 @@ fn write_small(
 }
 
 /// Writes the content of a result to `to`, unless it is already there. `create` writes to a
-/// temporary name, so that the file appears only when it is complete.
+/// temporary name, so that the file appears only when it is complete. Returns `None` if the file
+/// was left alone.
 fn place(
     result: &ResultEntry,
     to: &DirectoryEntry,
     known: &Destination,
     create: impl FnOnce(&DirectoryEntry) -> io::Result<()>,
-) -> io::Result<FileStamp> {
+) -> io::Result<Option<FileStamp>> {
     let replacement = known.check(result, to)?;
     if replacement != Replacement::Needless {
         let part = to.sibling(
@@ -373,13 +378,15 @@ fn place(
             })
             .and_then(|()| part.rename_to(to))
             .inspect_err(|_| drop(part.remove()))?;
+    } else if result.is_partial {
+        // It may be the user's own file, which must not become provisional.
+        return Ok(None);
     } else if result.entry.kind == EntryKind::File {
         finish(&to.open()?, result)?;
     }
 
-    Ok(FileStamp::of_file(
-        &to.metadata()?.ok_or(ErrorKind::NotFound)?,
-    ))
+    let placed = to.metadata()?.ok_or(ErrorKind::NotFound)?;
+    Ok(Some(FileStamp::of_file(&placed)))
 }
 
 fn modified(result: &ResultEntry) -> std::time::SystemTime {
