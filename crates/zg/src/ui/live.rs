@@ -44,6 +44,8 @@ struct LiveState {
     /// True once an attempt has contradicted the standard output. The chunk's result may still
     /// match it.
     is_stdout_paused: bool,
+    /// The last attempt that was reported to have gone back to a checkpoint.
+    noted_attempt: Option<u32>,
     error: Option<ReadError>,
     is_finished: bool,
 }
@@ -86,6 +88,7 @@ impl LiveOutput {
             number,
             is_exact: !has_checkpoints && !io::stdout().is_terminal(),
             is_stdout_paused: false,
+            noted_attempt: None,
             error: None,
             is_finished: false,
         }));
@@ -205,7 +208,7 @@ impl LiveState {
         lines.restart(&mut target.label.writer(&mut target.to))?;
         target.flush()?;
         cursor.restart();
-        if position == STDOUT {
+        if std::mem::replace(&mut self.noted_attempt, rerun) != rerun {
             eprint(&format!(
                 "zg: chunk {number} went back to its last checkpoint, and prints the output since then again\n"
             ));
