@@ -498,7 +498,7 @@ impl Shell {
                 is_checkpoint,
             } => self.save(slot, save, is_checkpoint),
             Action::ForgetSave { slot } => {
-                self.runs.slots.current(slot).last_save = Some(Arc::default());
+                self.runs.slots.current(slot).last_save = Arc::default();
             }
             Action::Signal {
                 slot,

@@ -55,8 +55,8 @@ pub(crate) struct CurrentRun {
     pub(crate) saved: (u64, u64),
     /// The number of the save that is being uploaded, and the stream lengths that it covers.
     pub(crate) saving: Option<(u64, (u64, u64))>,
-    /// The run's last stored checkpoint.
-    pub(crate) last_save: Option<Arc<LastSave>>,
+    /// The run's last stored checkpoint. It is empty if there is none.
+    pub(crate) last_save: Arc<LastSave>,
     /// True once the run is written to the slot's `RunRecord`.
     pub(crate) is_recorded: bool,
 }
@@ -83,7 +83,7 @@ impl CurrentRun {
             lease_end: None,
             saved: (0, 0),
             saving: None,
-            last_save: None,
+            last_save: Arc::default(),
             is_recorded: false,
         }
     }

@@ -277,7 +277,7 @@ impl SlotPool {
             if let Some((_, lengths)) = current.saving.filter(|(number, _)| *number == save) {
                 current.saved = lengths;
                 if let Some(checkpoint) = checkpoint {
-                    current.last_save = Some(checkpoint.clone());
+                    current.last_save = checkpoint.clone();
                 }
             }
         }

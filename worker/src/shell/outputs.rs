@@ -79,7 +79,7 @@ impl Shell {
 
         // A run that is being stopped needs its grace period, and is saved when it ends.
         if current.has_started && is_checkpoint && !current.is_ending {
-            outputs.last_save = current.last_save.clone().unwrap_or_default();
+            outputs.last_save = current.last_save.clone();
             match self.pack_save(index, save, &outputs.last_save) {
                 Ok(()) => outputs.pack = Some(Pack::File(self.directory.outbox(save, "pack"))),
                 Err(error) => tracing::warn!(slot = index, %error, "cannot save a checkpoint"),
