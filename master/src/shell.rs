@@ -577,7 +577,10 @@ impl Shell {
                 bytes,
                 nodes,
             } => self.segments.store(ticket, bytes, nodes),
-            Action::Compact { index } => self.disk.compact(index),
+            Action::Compact { index } => {
+                self.disk.compact(index);
+                node::memory::release_unused();
+            }
             Action::Log {
                 level: LogLevel::Debug,
                 line,

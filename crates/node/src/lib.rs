@@ -45,7 +45,7 @@ pub use system::channel::{Inbox, Outbox};
 pub use system::clock::Clock;
 pub use system::interfaces::interface_with;
 pub use system::{
-    bell, channel, child, clock, disk, exhaustion, remove, signal, tcp_table, trial, users,
+    bell, channel, child, clock, disk, exhaustion, memory, remove, signal, tcp_table, trial, users,
 };
 pub use transport::contacts::{introduce_masters, load as saved_contacts, move_master};
 pub use transport::context::AbortOnPanic;

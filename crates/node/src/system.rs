@@ -7,6 +7,7 @@ pub mod clock;
 pub mod disk;
 pub mod exhaustion;
 pub(crate) mod interfaces;
+pub mod memory;
 pub mod remove;
 pub mod signal;
 pub mod tcp_table;
