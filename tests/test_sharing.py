@@ -43,7 +43,7 @@ def test_a_preempted_chunk_continues_from_its_files(cluster):
     ann.ok("zg run -- echo first", "first\n")
 
     bob.ok(f"zg wait {job}")
-    bob.ok(f"zg logs {job}", "resumed\n")
+    bob.ok(f"zg logs {job}", "started\nresumed\n")
 
 
 @pytest.mark.slow
