@@ -15,6 +15,8 @@ use crate::state::Client;
 const FILE_SIZE: u64 = 4 << 20;
 /// Maximum number of stored files: the disks are small.
 const FILES_MAX: usize = 400;
+/// Time for which a file is pinned.
+const PIN_SECONDS: u64 = 7 * 86_400;
 /// Pause between two files.
 const FILE_PAUSE: Duration = Duration::from_millis(200);
 /// The program of a job that reads a file. It fails if the checksum differs from its argument.
@@ -29,7 +31,12 @@ impl Client<'_> {
             let number = self.random_below(u64::MAX);
             let content = content(number);
             let begun = self.shared.clock.now();
-            match self.connection.put_reader(&content[..]) {
+            // Like `zg file put`. Without a pin, an input of ended jobs makes space on a full disk.
+            let pinned = self.connection.put_reader(&content[..]).and_then(|staged| {
+                self.connection.pin_file(staged.file, PIN_SECONDS, None)?;
+                Ok(staged)
+            });
+            match pinned {
                 Ok(staged) => {
                     self.shared
                         .files
