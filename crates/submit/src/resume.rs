@@ -51,6 +51,13 @@ struct JobRows<'a> {
     fingerprints: Fingerprints,
 }
 
+/// An earlier job, and the job that resumes it.
+struct JobPair<'a> {
+    earlier: &'a JobRecord,
+    earlier_rows: JobRows<'a>,
+    new_rows: JobRows<'a>,
+}
+
 /// A chunk of the earlier job or of the new one.
 struct Row<'a> {
     job: &'a JobRows<'a>,
@@ -163,10 +170,17 @@ pub fn decide(
             parents.add_new(new, table, BTreeMap::new())?;
             continue;
         };
-        let kept = kept_chunks(connection, notes, &mut parents, &earlier, new, table)?;
-        let continues = can_continue(connection, notes, &mut parents, &earlier, new, table)?;
 
         let EarlierJob { record, draft } = earlier;
+        let earlier_table = connection.load_table(&draft)?;
+        let pair = JobPair {
+            earlier: &record,
+            earlier_rows: JobRows::load(connection, &draft, earlier_table)?,
+            new_rows: JobRows::load(connection, new, table.clone())?,
+        };
+        let kept = kept_chunks(connection, notes, &mut parents, &pair)?;
+        let continues = can_continue(connection, notes, &mut parents, &pair)?;
+
         if continues || !kept.is_empty() {
             warning::warn_of_changes(connection, notes, &draft, new, &named[position], imports)?;
         }
@@ -192,22 +206,22 @@ fn kept_chunks(
     connection: &mut Connection,
     notes: &dyn Notes,
     parents: &mut Parents,
-    earlier: &EarlierJob,
-    new: &JobDraft,
-    table: &LoadedTable,
+    pair: &JobPair<'_>,
 ) -> Result<BTreeMap<u32, ChunkRecord>, Failure> {
-    let earlier_table = connection.load_table(&earlier.draft)?;
-    let earlier_rows = JobRows::load(connection, &earlier.draft, earlier_table)?;
-    let new_rows = JobRows::load(connection, new, table.clone())?;
+    let JobPair {
+        earlier,
+        earlier_rows,
+        new_rows,
+    } = pair;
 
     let mut finished = BTreeMap::new();
-    for record in connection.chunks(earlier.record.job)? {
+    for record in connection.chunks(earlier.job)? {
         if record.state == ChunkState::Finished {
             finished.insert(earlier_rows.row(record.chunk)?.id(), record);
         }
     }
 
-    let total = new.spec.array.count();
+    let total = new_rows.spec.array.count();
     let mut kept = BTreeMap::new();
     let mut first_change = None;
     let mut changed_count = 0;
@@ -232,7 +246,7 @@ fn kept_chunks(
 
     notes.note(&format!(
         "zg: resuming job {}: {} of {total} chunks have finished, and keep their results",
-        title_of(&earlier.record),
+        title_of(earlier),
         kept.len()
     ));
     if let Some((row, why)) = first_change {
@@ -251,34 +265,32 @@ fn kept_chunks(
     Ok(kept)
 }
 
-/// True if the unfinished chunks of `earlier` may have checkpoints that `new` can continue from.
+/// True if the unfinished chunks may have checkpoints that the new job can continue from.
 /// Workers find a checkpoint by the number of its chunk, so each such row must have kept its number.
 fn can_continue(
     connection: &mut Connection,
     notes: &dyn Notes,
     parents: &mut Parents,
-    earlier: &EarlierJob,
-    new: &JobDraft,
-    table: &LoadedTable,
+    pair: &JobPair<'_>,
 ) -> Result<bool, Failure> {
-    let EarlierJob { record, draft } = earlier;
-    let outputs = &draft.spec.outputs;
-    let may_have_saved = record.started_at.is_some() || !outputs.continues.is_empty();
+    let JobPair {
+        earlier,
+        earlier_rows,
+        new_rows,
+    } = pair;
+    let outputs = &earlier_rows.spec.outputs;
+    let may_have_saved = earlier.started_at.is_some() || !outputs.continues.is_empty();
     let uses_checkpoints = outputs
         .checkpoint_ms
-        .and(new.spec.outputs.checkpoint_ms)
+        .and(new_rows.spec.outputs.checkpoint_ms)
         .is_some();
-    if !uses_checkpoints || !may_have_saved || record.state == JobState::Finished {
+    if !uses_checkpoints || !may_have_saved || earlier.state == JobState::Finished {
         return Ok(false);
     }
 
-    let earlier_table = connection.load_table(draft)?;
-    let earlier_rows = JobRows::load(connection, draft, earlier_table)?;
-    let new_rows = JobRows::load(connection, new, table.clone())?;
-
     let mut unfinished = BTreeMap::new();
     let mut unfinished_numbers = BTreeSet::new();
-    for chunk in connection.chunks(record.job)? {
+    for chunk in connection.chunks(earlier.job)? {
         if chunk.state != ChunkState::Finished {
             let row = earlier_rows.row(chunk.chunk)?;
             unfinished_numbers.insert(row.number);
@@ -287,7 +299,7 @@ fn can_continue(
     }
 
     let mut continues = false;
-    for index in 0..new.spec.array.count() as u32 {
+    for index in 0..new_rows.spec.array.count() as u32 {
         let now = new_rows.row(index)?;
         let why = match unfinished.get(&now.id()) {
             Some(before) if before.number == now.number => {

@@ -83,7 +83,9 @@ impl Sweeper {
         let count = self.cache.remove_unused(&deleted);
         if count > 0 {
             // An open file keeps its disk space.
-            self.mount.iter().for_each(|mount| mount.close_idle_files());
+            if let Some(mount) = &self.mount {
+                mount.close_idle_files();
+            }
             tracing::info!(count, "removed deleted files from the cache");
         }
 

@@ -87,10 +87,9 @@ impl PartialOutputs {
     /// earlier attempts.
     fn refer_to_bytes(&mut self, chunk: u32, checkpoint: &Bundle, results: &ResultBatch) {
         let attempt = results.attempt;
-        let earlier = self
-            .references
-            .extract_if((chunk, 0)..(chunk, attempt), |_, _| true);
-        earlier.for_each(drop);
+        while let Some((&earlier, _)) = self.references.range((chunk, 0)..(chunk, attempt)).next() {
+            self.references.remove(&earlier);
+        }
 
         let mut files = Vec::new();
         for pair in results.files.windows(2) {
