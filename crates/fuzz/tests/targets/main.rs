@@ -11,6 +11,7 @@ mod files;
 mod group;
 mod input;
 mod ledger;
+mod live;
 mod master;
 mod releases;
 mod snapshot;

@@ -15,6 +15,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("content", &["node", "wire"]),
     ("stream", &["node", "wire"]),
     ("gang", &["node", "job", "wire"]),
+    ("live", &["node", "wire"]),
     ("image", &[]),
     ("remote", &["content", "job", "wire"]),
     ("ledger", &["wire"]),
@@ -25,7 +26,8 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     (
         "worker",
         &[
-            "sandbox", "content", "gang", "image", "remote", "stream", "node", "job", "wire",
+            "sandbox", "content", "gang", "image", "live", "remote", "stream", "node", "job",
+            "wire",
         ],
     ),
     (
@@ -39,7 +41,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("terminal", &["client", "node", "wire"]),
     (
         "submit",
-        &["client", "content", "gang", "node", "job", "wire"],
+        &["client", "content", "gang", "live", "node", "job", "wire"],
     ),
     (
         "executor",
@@ -101,6 +103,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "worker",
             "ledger",
             "content",
+            "live",
             "node",
             "job",
             "wire",
