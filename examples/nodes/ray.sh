@@ -2,6 +2,12 @@
 # zg run --nodes 2 --mem 3G ./ray.sh
 # The daemons of Ray end with this script.
 set -e
+
+# Every connection needs this run's token. `zg on` forwards the environment variables.
+# Ray before 2.52 ignores them, and accepts any client.
+token=$(openssl rand -hex 32)
+export RAY_AUTH_MODE=token RAY_AUTH_TOKEN="$token"
+
 head=$ZG_HEAD_ADDRESS:$ZG_HEAD_PORT
 start='ray start --node-ip-address $ZG_NODE_ADDRESS --num-cpus $ZG_CPUS --disable-usage-stats'
 zg on 0 "$start --head --port $ZG_HEAD_PORT --include-dashboard false" >&2
