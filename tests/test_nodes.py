@@ -1,4 +1,4 @@
-"""A chunk with `--nodes` runs on machines that share no files, and ends on all of them."""
+"""A chunk with `--nodes` runs on machines without a shared file system, and ends on all of them."""
 
 import shutil
 
@@ -24,7 +24,7 @@ int main() {
   return MPI_Finalize();
 }
 """
-PACKAGES = "python=3.11 openmpi=5 mpi4py pytorch-cpu distributed ray-core pyspark openjdk=17"
+PACKAGES = "python=3.11 openmpi=5 mpi4py pytorch-cpu distributed ray-core>=2.52 pyspark openjdk=17"
 
 
 @pytest.fixture(scope="module")
@@ -77,13 +77,10 @@ def test_zg_on_leaves_the_list_of_a_loop_alone(ann):
     assert ended.output.split() == ["1", "2", "3", "4"], ended
 
 
-def test_the_files_of_all_members_form_one_result(ann):
-    script = "r=$ZG_NODE_RANK; mkdir d; echo $r > d/own$r; echo x > same; echo $r > clash"
-    ended = run(ann, script, "--on-each")
-    assert "member 1 are in zg-rank-1/: 'clash'" in ended.error, ended
-
-    expected = "clash:0 d/own0:0 d/own1:1 same:x zg-rank-1/clash:1\n"
-    ann.ok("grep -r . clash d same zg-* | sort | xargs", expected)
+def test_members_share_their_files(ann):
+    script = "mkdir d; echo 0 > d/all; zg on 1 'echo 1 >> d/all; cp d/all copy'; cat copy"
+    assert run(ann, script).output == "0\n1\n"
+    ann.ok("cat d/all copy", "0\n1\n0\n1\n")
 
 
 @pytest.mark.ci
@@ -130,9 +127,9 @@ def test_a_cancel_ends_all_members(cluster, ann):
 def test_mpirun_needs_no_options(ann, library):
     require_programs(f"mpicc.{library}", f"mpirun.{library}")
     ann.write({"sum.c": SUM})
-    ann.ok(f"mpicc.{library} sum.c -o sum")
     expected = "".join(f"rank {rank}, sum 6, member {rank // 2}\n" for rank in range(4))
-    ann.ok(f"{RUN} --cpus 2 mpirun.{library} ./sum | sort", expected)
+    line = f"mpicc.{library} sum.c -o sum && mpirun.{library} ./sum"
+    ann.ok(f"{RUN} --cpus 2 --shell '{line}' | sort", expected)
 
     # Our hint is part of a help text, which Open MPI 4 sometimes loses on the way to its daemon.
     for _ in range(5):
@@ -148,7 +145,7 @@ def test_refusals_name_their_reasons(ann):
     ann.fails("zg run --nodes 0 true", "from 1 to 128")
     ann.fails("zg run --on-each true", "--on-each needs --nodes")
     ann.fails("zg on 1 true", "only inside a job with --nodes")
-    for option in ["--cache", "--redundancy 2", "--checkpoint"]:
+    for option in ["--cache", "--redundancy 2"]:
         ann.fails(f"{RUN} {option} true", f"--nodes cannot be used with {option.split()[0]}")
 
 
@@ -167,15 +164,14 @@ def test_the_loss_of_a_member_is_no_failure_of_the_program(start_cluster):
 
 
 @pytest.mark.slow
-@pytest.mark.needs("mpirun.openmpi", "mpirun.mpich")
-def test_members_without_sandboxes_use_addresses(start_cluster):
+def test_members_without_sandboxes_need_a_shared_directory(start_cluster):
     cluster = start_cluster(**KINDS["bare"])
     ann = cluster.login("ann")
-    ended = run(ann, "for host in $ZG_HOSTS; do zg on $host touch on-$host; done")
-    assert ended.code == 0, ended
-    ann.ok("ls on-*", "".join(f"on-{worker.address}\n" for worker in cluster.workers))
-    for library in ["openmpi", "mpich"]:
-        ann.fails(f"{RUN} mpirun.{library} true", "Use --cwd")
+    ann.fails("zg run --nodes 2 true", "--cwd")
+
+    script = "for host in $ZG_HOSTS; do zg on $host echo $host; done"
+    addresses = "".join(f"{worker.address}\n" for worker in cluster.workers)
+    ann.ok(f"zg run --nodes 2 --cwd /tmp --shell '{script}'", addresses)
 
 
 @pytest.fixture(scope="module")

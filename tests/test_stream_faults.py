@@ -115,3 +115,46 @@ def test_a_file_is_sent_after_the_loss_of_the_only_server_known_at_the_submit(st
 
     ann.ok(f"zg job release {job} && zg wait {job}")
     ann.ok(f"zg logs {job}", "sent\n")
+
+
+WRITER = """import fcntl, os, time
+fcntl.flock(log := open("log", "a", buffering=1), fcntl.LOCK_EX)
+print("writing", flush=True)
+for number in range(10**9):
+    log.write(f"{number}\\n")
+    if not os.path.exists("log"):
+        print("a wrong answer", flush=True)
+    if os.path.exists("enough"):
+        break
+"""
+
+
+@pytest.mark.slow
+def test_no_write_of_a_shell_is_lost_or_repeated_while_its_relay_is_killed(start_cluster):
+    cluster = start_cluster(workers=1, rootless=True)
+    cluster.add_servers(2)
+    ann = cluster.login("ann")
+    ann.write({"write.py": WRITER})
+    client = ann.start("write", "zg shell -- python3 write.py", "writing")
+
+    log = ann.directory / "log"
+    for _ in kill_each_server(cluster):
+        size = log.stat().st_size
+        until("it goes on", lambda size=size: log.stat().st_size > size + 1_000)
+    ann.write({"enough": ""})
+    assert client.wait(60) == 0 and "wrong" not in ann.log("write"), ann.log("write")
+    numbers = log.read_text().split()
+    assert numbers == [str(it) for it in range(len(numbers))]
+
+
+@pytest.mark.slow
+def test_a_program_gets_no_wrong_answer_after_its_client_is_killed(start_cluster):
+    cluster = start_cluster(workers=1, rootless=True)
+    ann = cluster.login("ann")
+    ann.write({"write.py": WRITER})
+    ann.start("write", "exec zg shell -- python3 write.py", "writing").kill()
+
+    ann.ok("flock log true; zg cancel last")
+    ann.fails("zg wait last")
+    ann.ok("zg logs last 2>&1 | grep -v ^zg:", "writing\n")
+    cluster.workers[0].root.fails("pgrep -f write.p[y]")

@@ -1,12 +1,13 @@
-"""The files of an executor's calls in both modes, compared with a local pool."""
+"""The files of an executor's calls, compared with a local pool."""
 
 from pathlib import Path
 
 import pytest
 
 from lab import make_venv
+from lab.cluster import KINDS
 
-pytestmark = pytest.mark.kinds("rootless", slow=["root", "bare"])
+pytestmark = pytest.mark.kinds("rootless", slow=["root"])
 
 PROGRAMS = Path(__file__).with_name("programs") / "files"
 POOL = "from concurrent.futures import ProcessPoolExecutor as Executor"
@@ -32,3 +33,22 @@ def test_calls_see_and_leave_the_same_files(ann, cluster, name):
     ann.write({"local.py": program, "ours.py": program.replace(POOL, OURS), "../other/file": ""})
 
     ann.ok("python ours.py", ann.ok("python local.py"))
+
+
+READ_ONLY = """from pathlib import Path
+from ziggurat import Executor
+
+with Executor(python="/usr/bin/python3") as executor:
+    print(executor.submit(Path("data").read_text).result())
+    for name in ("data", "new"):
+        print(type(executor.submit(Path(name).write_text, "lost").exception()).__name__)
+"""
+
+
+@pytest.mark.slow
+def test_a_worker_that_cannot_mount_has_a_read_only_copy(start_cluster):
+    ann = start_cluster(**KINDS["bare"]).login("ann")
+    ann.activate(make_venv(ann.home / "venv"))
+    ann.write({"a.py": READ_ONLY, "data": "old"})
+    assert ann.notes("python a.py", "read-only copy") == "old\n" + "PermissionError\n" * 2
+    assert ann.notes("zg shell -- sh -c 'cat data; ! touch new'", "read-only copy") == "old"

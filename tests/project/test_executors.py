@@ -117,11 +117,6 @@ def test_behaviour(ann, case):
 
 
 @pytest.mark.slow
-def test_a_path_is_a_lock_for_at_most_one_call(ann):
-    ann.ok("python -m pytest -q -p no:cacheprovider --disable-plugin-autoload claims.py")
-
-
-@pytest.mark.slow
 def test_a_notebook_shows_its_progress_and_can_be_interrupted(ann, full_venv):
     ann.activate(full_venv)
     ann.write({"local.py": "def total(array, row): return float(array[row].sum())\n"})
@@ -392,15 +387,16 @@ def test_ctrl_c_in_snakemake_cancels_a_job_that_was_just_accepted(ann, full_venv
 
 
 @pytest.mark.slow
-def test_calls_run_without_a_sandbox_in_a_copy(programs):
+def test_calls_run_without_a_sandbox_in_place(programs):
     with Machine("bare", programs) as machine:
         dev = DevCluster(machine, "--workers 1")
         dev.configure("worker1", "sandbox = false")
         person = dev.operator
         person.activate(make_venv(machine.directory / "venv"))
-        person.write(READER)
+        call = "Executor().submit(os.mkdir, 'made').result()"
+        person.write({"a.py": f"import os\n{OURS}\n{call}"})
 
-        assert person.notes("python a.py", "run in a copy") == "x\n"
+        person.ok("python a.py && rmdir made")
 
 
 @pytest.mark.slow

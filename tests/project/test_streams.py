@@ -222,6 +222,9 @@ def test_a_shell_has_the_workspace_and_ends_with_its_terminal(ann, tmux):
 
     tmux.type("zg shell", "(zg)")
     tmux.type("rev data; stty size", "olleh\n30 100")
+    ann.write({"data": "edited\n"})
+    tmux.type("rev data > back; cat back", "detide")
+    ann.ok("cat back", "detide\n")
     tmux.ask("resize-window -x 90 -y 25")
     tmux.type("until stty size | grep ^25; do sleep 0.1; done", "25 90")
 

@@ -31,9 +31,12 @@ pub enum StreamPurpose {
     /// A new connection to a TCP port on which a process of the chunk listens.
     #[bilrost(4)]
     Port(u16),
+    /// The client's file server. See `JobInputs::has_live_files`.
+    #[bilrost(tag(5), message)]
+    Files,
 }
 
-choice_record!(StreamPurpose, 1 - 4);
+choice_record!(StreamPurpose, 1 - 5);
 
 /// The storage node that relays a stream.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
@@ -95,8 +98,8 @@ pub enum ClientStdin {
     /// error.
     #[bilrost(3)]
     Terminal(TerminalSize),
-    /// A Unix socket that carries the bytes of the stream in both directions. The program exchanges
-    /// files with its client there, so none are kept as results.
+    /// A Unix socket that carries the bytes of the stream in both directions, for an executor. No
+    /// files are kept as results.
     #[bilrost(tag(4), message)]
     Socket,
 }

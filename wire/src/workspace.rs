@@ -74,9 +74,13 @@ pub struct JobWorkspace {
     /// them inside `shared` and `in_place`, except in copy mode.
     #[bilrost(tag(9), encoding(plainbytes))]
     pub hidden: Vec<Vec<u8>>,
-    /// In copy mode, the real paths of the copied software environments, which are relocated.
+    /// The real paths of the stored software environments, if they need special handling: in copy
+    /// mode they are relocated, and in a live workspace they stay private.
     #[bilrost(tag(10), encoding(plainbytes))]
     pub environments: Vec<Vec<u8>>,
+    /// In a live workspace, the real paths of the inputs. They are read-only snapshots.
+    #[bilrost(tag(11), encoding(plainbytes))]
+    pub inputs: Vec<Vec<u8>>,
 }
 
 /// A file or directory of a workspace that programs see at a path.

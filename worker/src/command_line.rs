@@ -4,7 +4,8 @@
 //! programs in one slot, `zg-worker watch` is the watchdog of the mount, `zg-worker mount` and
 //! `zg-worker try-overlay` mount in namespaces, `zg-worker container` stands in for a container
 //! that runs in a Docker Engine, and `zg-worker transfer` performs transfers. `zg-worker member` is
-//! the agent of a gang member, inside which this executable also serves as `zg on`.
+//! the agent of a gang member, inside which this executable also serves as `zg on`. `zg-worker files`
+//! serves live files, and `attach`, `enter` and `protect` start a command in them.
 
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
@@ -23,6 +24,7 @@ use crate::config::EphemeralSettings;
 use crate::host::ephemeral::{self, BatchJob, EphemeralDir};
 use crate::host::subprocess;
 use crate::mount::mount_and_send;
+use crate::run::{entering, files_helper};
 use crate::{Config, ShellError, shell};
 
 /// Default of `--idle`.
@@ -207,6 +209,10 @@ pub fn main(mut arguments: Vec<OsString>) -> ExitCode {
             subprocess::finish(mount_and_send(Path::new(path), &source.to_string_lossy()))
         }
         [word, rest @ ..] if word == "member" => gang::agent::main(rest),
+        [word] if word == "files" => subprocess::finish(files_helper::run()),
+        [word, rest @ ..] if word == "attach" => entering::main(entering::attach, rest),
+        [word, rest @ ..] if word == "enter" => entering::main(entering::enter, rest),
+        [word, rest @ ..] if word == "protect" => entering::main(entering::protect, rest),
         [word, rest @ ..] if word == "on" => gang::on::main(rest),
         [word, port] if word == "connect" => subprocess::finish(crate::stream::port::connect(port)),
         [word, directory] if word == "try-overlay" => {

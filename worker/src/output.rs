@@ -4,7 +4,6 @@
 pub(crate) mod collect;
 pub(crate) mod interrupted_runs;
 pub(crate) mod merge;
-mod merged_names;
 pub(crate) mod outbox;
 mod output_reader;
 pub(crate) mod upload;

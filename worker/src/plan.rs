@@ -17,6 +17,7 @@ pub(crate) mod error;
 pub(crate) mod host;
 pub(crate) mod job;
 pub(crate) mod limits;
+pub(crate) mod live;
 pub(crate) mod machine;
 pub(crate) mod mounts;
 pub(crate) mod outputs;

@@ -5,6 +5,7 @@
 //! input (`stdin.rs`), or to a session command (`session.rs`). The main loop only decides which
 //! stream belongs to which run, so that no client can delay it.
 
+pub(crate) mod client_socket;
 pub(crate) mod follow;
 pub(crate) mod port;
 pub(crate) mod relay_thread;
@@ -28,6 +29,7 @@ use wire::{Duration, StreamId};
 
 use crate::host::order_queue::REPORTS_MAX;
 use crate::host::startup::Startup;
+use client_socket::ClientSocket;
 use follow::{Followers, SpoolWatcher};
 use relay_thread::{RelayOrder, RelayThread};
 use session::Session;
@@ -64,6 +66,9 @@ pub(crate) struct RunStreams {
     /// True once a client has a stream to standard input.
     has_client: bool,
     pub(crate) stdin: Option<RunStdin>,
+    /// True once a client has a stream for the live files.
+    has_file_server: bool,
+    pub(crate) files: Option<ClientSocket>,
     pub(crate) followers: Followers,
     pub(crate) sessions: BTreeMap<u64, Session>,
 }
@@ -136,6 +141,7 @@ impl StreamState {
             StreamPurpose::Stdin => {
                 client_stdin.is_streamed() && !std::mem::replace(&mut streams.has_client, true)
             }
+            StreamPurpose::Files => !std::mem::replace(&mut streams.has_file_server, true),
         };
         if !has_capacity {
             return Ok(false);

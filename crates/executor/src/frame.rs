@@ -4,14 +4,10 @@
 //! or writes are defined here.
 
 use std::collections::BTreeMap;
-use std::ffi::OsStr;
-use std::io::{self, Read};
-use std::os::unix::ffi::OsStrExt;
-use std::path::PathBuf;
+use std::io::Read;
 
 use client::report::Failure;
 use serde::Deserialize;
-use wire::Instant;
 
 use crate::ProcessId;
 
@@ -30,26 +26,15 @@ pub(crate) const FRAMES: u8 = 12;
 pub(crate) const GONE: u8 = 13;
 pub(crate) const NOTE: u8 = 14;
 pub(crate) const WARNING: u8 = 15;
-pub(crate) const ERROR: u8 = 16;
 // Frame kinds that are sent to processes.
-pub(crate) const LAYOUT: u8 = 20;
 pub(crate) const LEAVE: u8 = 23;
-// Frame kinds that are sent to and received from processes.
-pub(crate) const FILE: u8 = 30;
-pub(crate) const DATA: u8 = 31;
-pub(crate) const FILE_END: u8 = 32;
 // Frame kinds that processes send.
-pub(crate) const READY: u8 = 41;
-pub(crate) const RESULT: u8 = 43;
 pub(crate) const BYE: u8 = 48;
 
 /// Length of the name of a blob.
 pub(crate) const BLOB_NAME_SIZE: usize = 32;
-/// Maximum number of a file's bytes in one frame.
+/// Maximum number of a blob's bytes in one frame.
 pub(crate) const PIECE_SIZE_MAX: usize = 256 << 10;
-/// The version number for a file that the process has written itself.
-pub(crate) const OWN_VERSION: u64 = u64::MAX;
-
 pub(crate) struct Frame {
     pub kind: u8,
     pub body: Vec<u8>,
@@ -61,7 +46,6 @@ pub(crate) enum FromProgram {
     /// Frames for a process, with the blobs that they use.
     Send {
         process: ProcessId,
-        submitted_at: Instant,
         blobs: Vec<String>,
         frames: Vec<u8>,
     },
@@ -92,35 +76,6 @@ pub(crate) struct Demand {
     pub name: String,
     /// The blobs that a new job gets as inputs.
     pub blobs: Vec<String>,
-}
-
-/// The body of `FILE`.
-pub(crate) struct FileHeader {
-    pub kind: FileKind,
-    /// When sent to a process, the version of this content. When received from a process, the
-    /// version that it modified.
-    pub version: u64,
-    pub mode: u32,
-    pub modified_ns: i64,
-    /// The bytes before this offset stay as they are.
-    pub offset: u64,
-    /// Set by a process if its call may have created the path as a lock, which only one side can
-    /// acquire.
-    pub is_claim: bool,
-    pub path: PathBuf,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[repr(u8)]
-pub(crate) enum FileKind {
-    File = b'f',
-    Directory = b'd',
-    Symlink = b'l',
-    Removed = b'x',
-    /// The file was changed by importing the script or by the initializer.
-    SetUp = b's',
-    /// A call left the file in the chunk's private `/tmp`.
-    Temporary = b't',
 }
 
 impl Frame {
@@ -189,7 +144,6 @@ impl FromProgram {
             },
             SEND => Self::Send {
                 process: u32::from_le_bytes(take(body)?),
-                submitted_at: Instant(u64::from_le_bytes(take(body)?)),
                 blobs: (0..u32::from_le_bytes(take(body)?))
                     .map(|_| take_name(body))
                     .collect::<Option<_>>()?,
@@ -197,40 +151,5 @@ impl FromProgram {
             },
             _ => return None,
         })
-    }
-}
-
-impl FileHeader {
-    pub(crate) fn decode(mut body: &[u8]) -> io::Result<Self> {
-        Self::take(&mut body).ok_or_else(|| io::Error::other("a process has sent a damaged frame"))
-    }
-
-    fn take(body: &mut &[u8]) -> Option<Self> {
-        use FileKind::{Directory, File, Removed, SetUp, Symlink, Temporary};
-
-        let [letter] = take(body)?;
-        let mut kinds = [File, Directory, Symlink, Removed, SetUp, Temporary].into_iter();
-        Some(Self {
-            kind: kinds.find(|kind| *kind as u8 == letter)?,
-            version: u64::from_le_bytes(take(body)?),
-            mode: u32::from_le_bytes(take(body)?),
-            modified_ns: i64::from_le_bytes(take(body)?),
-            offset: u64::from_le_bytes(take(body)?),
-            is_claim: take(body)? != [0],
-            path: OsStr::from_bytes(body).into(),
-        })
-    }
-
-    pub(crate) fn append_to(&self, frames: &mut Vec<u8>) {
-        let parts: [&[u8]; 7] = [
-            &[self.kind as u8],
-            &self.version.to_le_bytes(),
-            &self.mode.to_le_bytes(),
-            &self.modified_ns.to_le_bytes(),
-            &self.offset.to_le_bytes(),
-            &[self.is_claim.into()],
-            self.path.as_os_str().as_bytes(),
-        ];
-        append(frames, FILE, &parts);
     }
 }

@@ -7,16 +7,16 @@
 mod workspace;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
 use std::thread;
 
-use client::escape::{printable, quoted};
+use client::escape::printable;
 use client::report::{Failure, Notes};
 use client::{ChunkStream, ClientError, Connection, OutputCursor, Streams};
 use node::channel::{Receiver, RecvTimeoutError};
 use serde_json::json;
-use submit::workspace::{Wait, WaitCause, computer_id};
+use submit::workspace::live::{Notice, ServedRun, WorkerOwner};
+use submit::workspace::{Wait, computer_id};
 use wire::query::FindWanted;
 use wire::record::ChunkRecord;
 use wire::stream::StreamPurpose;
@@ -28,7 +28,7 @@ use wire::{
 use crate::frame::{self, Definition, Demand};
 use crate::process::{self, Outgoing};
 use crate::{ProcessId, Shared, StartServingFiles, lock, system_failure};
-use workspace::{ExecutorWorkspace, WorkspaceSource};
+use workspace::{ExecutorWorkspace, WorkspaceSource, notice_text};
 
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
 /// How often, and for how long, a chunk's record is polled after its stream has ended.
@@ -42,9 +42,8 @@ pub(crate) enum JobEvent {
     Start(Box<Definition>),
     Want(Demand),
     Stop(ProcessId),
-    /// A line for the user, from a thread that must not wait for Python.
-    Warn(String),
-    Opened(ProcessId, ChunkStream),
+    /// The stream of a process for its calls, and the one for its files if they are live.
+    Opened(ProcessId, ChunkStream, Option<ChunkStream>),
     /// The stream of a process has ended, or could not be opened. The flag is true if the process
     /// exited cleanly.
     Closed(ProcessId, bool),
@@ -74,6 +73,8 @@ struct Chunk {
     job: Arc<SubmittedJob>,
     index: u32,
     state: ProcessState,
+    /// Dropped before its calls are repeated, so that a lost process can write nothing more.
+    files: Option<ServedRun>,
 }
 
 struct SubmittedJob {
@@ -205,8 +206,7 @@ impl Jobs {
             JobEvent::Stop(process) => self
                 .unwanted
                 .extend(self.chunks.get(&process).map(Chunk::range)),
-            JobEvent::Warn(line) => self.shared.program.warn(&line),
-            JobEvent::Opened(process, stream) => self.attach(process, stream)?,
+            JobEvent::Opened(process, calls, files) => self.attach(process, calls, files)?,
             JobEvent::Closed(process, true) => self.remove(process, "left", ""),
             JobEvent::Closed(process, false) => {
                 let since = self.connection.clock().now();
@@ -295,40 +295,43 @@ impl Jobs {
                 job: job.clone(),
                 index,
                 state: ProcessState::Waiting,
+                files: None,
             };
             self.chunks.insert(self.last_process, chunk);
-            self.open_stream(self.last_process, job.id, index)?;
+            self.open_streams(self.last_process, &job, index)?;
         }
 
-        if job.workspace.listed_at.is_some() {
+        if job.workspace.has_snapshot() {
             (self.start_serving_files)(self.connection.cluster());
         }
-        let workspaces: BTreeSet<_> = self
-            .chunks
-            .values()
-            .filter_map(|it| it.job.workspace.listed_at)
-            .collect();
-        lock(&self.shared.files).keep_workspaces(|listed_at| workspaces.contains(&listed_at));
         Ok(())
     }
 
-    fn open_stream(&self, process: ProcessId, job: JobId, index: u32) -> Result<(), Failure> {
+    fn open_streams(
+        &self,
+        process: ProcessId,
+        job: &SubmittedJob,
+        index: u32,
+    ) -> Result<(), Failure> {
         let streams = self.streams.clone();
         let shared = self.shared.clone();
+        let id = job.id;
+        let is_live = job.workspace.live.is_some();
+
         let open = move || {
-            shared.notify(
-                match streams.open_when_running(job, index, &StreamPurpose::Stdin) {
-                    Ok(Some(stream)) => JobEvent::Opened(process, stream),
-                    Ok(None) => JobEvent::Closed(process, false),
-                    Err(error) => JobEvent::End(Err(error.into())),
-                },
-            );
+            let event = open_streams(&streams, process, id, index, is_live);
+            shared.notify(event.unwrap_or_else(|error| JobEvent::End(Err(error.into()))));
         };
         thread::Builder::new().spawn(open).map_err(system_failure)?;
         Ok(())
     }
 
-    fn attach(&mut self, process: ProcessId, stream: ChunkStream) -> Result<(), Failure> {
+    fn attach(
+        &mut self,
+        process: ProcessId,
+        stream: ChunkStream,
+        files: Option<ChunkStream>,
+    ) -> Result<(), Failure> {
         let Some(job) = self.chunks.get(&process).map(|chunk| chunk.job.clone()) else {
             return Ok(());
         };
@@ -341,33 +344,26 @@ impl Jobs {
             }
         }
 
-        self.chunks.get_mut(&process).expect("found above").state = ProcessState::Running {
+        let chunk = self.chunks.get_mut(&process).expect("found above");
+        if let Some((live, files)) = job.workspace.live.as_ref().zip(files) {
+            chunk.files = Some(live.serve(files.socket).map_err(system_failure)?);
+        }
+        chunk.state = ProcessState::Running {
             worker: stream.worker,
             attempt: stream.attempt,
             since: self.connection.clock().now(),
             is_leaving: false,
         };
-        lock(&self.shared.files).add_process(process, job.workspace.version);
         process::start_writer(&self.shared, process, &stream.socket, job.blobs.clone())
             .map_err(system_failure)?;
-        if let Some(project) = &job.workspace.project {
-            let mut layout = Vec::new();
-            frame::append(
-                &mut layout,
-                frame::LAYOUT,
-                &[project.as_os_str().as_bytes()],
-            );
-            self.shared.enqueue(process, Outgoing::Frames(layout));
-        }
-
         let about = json!({ "id": job.id.to_string(), "number": job.number, "chunk": self.chunks[&process].name() });
         self.shared
             .program
             .send(frame::ATTACHED, process, about.to_string().as_bytes());
         let shared = self.shared.clone();
-        let read = move || match process::read_stream(&shared, process, stream.socket) {
-            Ok(has_left) => shared.notify(JobEvent::Closed(process, has_left)),
-            Err(failure) => shared.end_with(Err(failure)),
+        let read = move || {
+            let has_left = process::read_stream(&shared, process, stream.socket);
+            shared.notify(JobEvent::Closed(process, has_left));
         };
         thread::Builder::new().spawn(read).map_err(system_failure)?;
         Ok(())
@@ -376,23 +372,19 @@ impl Jobs {
     /// Fails if the worker belongs to another account, because its results are pickles, which can
     /// run arbitrary code here. Returns false if the worker has left the cluster.
     fn check_worker(&mut self, job: &SubmittedJob, worker: NodeId) -> Result<bool, Failure> {
-        let nodes = self.connection.nodes_with(|node| node.node == worker)?;
-        let Some(node) = nodes.iter().find(|node| node.node == worker) else {
-            return Ok(false);
+        let (worker, account) = match WorkerOwner::of(&mut self.connection, worker)? {
+            WorkerOwner::Trusted => return Ok(true),
+            WorkerOwner::Unknown => return Ok(false),
+            WorkerOwner::Other { worker, account } => (worker, account),
         };
 
-        if let Some(account) = node.account
-            && account != self.connection.own_account()?
-        {
-            let message = format!(
-                "job {} runs on {}, a worker of {account}. Its results are not unpickled, because that \
-                 could run any code here",
-                job.number, node.name
-            );
-            let hint = "Leave out project=, or select your own workers with node=";
-            return Err(Failure::new(ErrorCode::NotAllowed, message).hint(hint));
-        }
-        Ok(true)
+        let message = format!(
+            "job {} runs on {worker}, a worker of {account}. Its results are not unpickled, because \
+             that could run any code here",
+            job.number
+        );
+        let hint = "Leave out project=, or select your own workers with node=";
+        Err(Failure::new(ErrorCode::NotAllowed, message).hint(hint))
     }
 
     /// Reports to Python why the streams of processes have ended, once the chunk records show the
@@ -442,11 +434,11 @@ impl Jobs {
     }
 
     fn remove(&mut self, process: ProcessId, cause: &str, line: &str) {
-        let Some(chunk) = self.chunks.remove(&process) else {
+        let Some(mut chunk) = self.chunks.remove(&process) else {
             return;
         };
         lock(&self.shared.queues).remove(&process);
-        lock(&self.shared.files).remove_process(process);
+        chunk.files = None;
 
         let about = json!({ "chunk": chunk.name(), "cause": cause, "line": line });
         self.shared
@@ -468,7 +460,7 @@ impl Jobs {
         if self
             .chunks
             .values()
-            .any(|chunk| chunk.job.workspace.listed_at.is_some())
+            .any(|chunk| chunk.job.workspace.has_snapshot())
         {
             (self.start_serving_files)(self.connection.cluster());
         }
@@ -476,22 +468,7 @@ impl Jobs {
             if !self.chunks.values().any(|chunk| chunk.job.number == number) {
                 continue;
             }
-            lines.push(match cause {
-                WaitCause::Consent {
-                    file,
-                    subject,
-                    is_listing,
-                    ..
-                } => format!(
-                    "a call {} {}, and waits until you run: zg allow {}",
-                    if is_listing { "lists" } else { "reads" },
-                    printable(&file.0),
-                    quoted(subject.as_path())
-                ),
-                WaitCause::Failure(why) => {
-                    format!("calls wait for files that cannot be sent: {why}")
-                }
-            });
+            lines.push(notice_text(&Notice::Wait(cause)));
         }
 
         for line in lines {
@@ -539,6 +516,30 @@ impl Jobs {
         }
         Ok(())
     }
+}
+
+/// Opens the streams of a process, once its chunk runs.
+fn open_streams(
+    streams: &Streams,
+    process: ProcessId,
+    job: JobId,
+    index: u32,
+    is_live: bool,
+) -> Result<JobEvent, ClientError> {
+    let Some(calls) = streams.open_when_running(job, index, &StreamPurpose::Stdin)? else {
+        return Ok(JobEvent::Closed(process, false));
+    };
+    if !is_live {
+        return Ok(JobEvent::Opened(process, calls, None));
+    }
+
+    // Only the worker of the first stream is checked.
+    let files = streams.open_when_running(job, index, &StreamPurpose::Files)?;
+    let files = files.filter(|it| (it.worker, it.run) == (calls.worker, calls.run));
+    Ok(match files {
+        Some(files) => JobEvent::Opened(process, calls, Some(files)),
+        None => JobEvent::Closed(process, false),
+    })
 }
 
 /// Returns the cause to report in the `GONE` frame for a chunk that has ended.

@@ -2,20 +2,16 @@
 //!
 //! Python decides which process runs which call, and how many processes it wants. This crate
 //! submits their chunks (`jobs.rs`), passes frames between Python and the stream of each
-//! (`process.rs`), and keeps the files of both sides current (`files.rs`). It never reads a pickle.
+//! (`process.rs`), and serves them the files of this computer. It never reads a pickle.
 //! See `doc/decisions/0019-python-executor.md`.
 
 #![forbid(unsafe_code)]
 
 mod blobs;
-mod files;
 mod frame;
-mod history;
 mod jobs;
 mod process;
 mod program;
-mod push;
-mod writes;
 
 use std::collections::BTreeMap;
 use std::io::BufReader;
@@ -23,14 +19,11 @@ use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 
-use client::escape::quoted;
 use client::report::Failure;
 use client::{Cluster, Connection};
 use node::channel::{self, Sender};
-use wire::Instant;
 
 use blobs::Blobs;
-use files::Files;
 use frame::FromProgram;
 use jobs::{JobEvent, Jobs};
 use process::Outgoing;
@@ -45,7 +38,6 @@ pub type StartServingFiles = fn(&Cluster);
 /// The state shared by all threads.
 struct Shared {
     program: Program,
-    files: Mutex<Files>,
     blobs: Blobs,
     /// The queue of each process that has a stream.
     queues: Mutex<BTreeMap<ProcessId, Sender<Outgoing>>>,
@@ -63,7 +55,6 @@ pub fn serve(
     let (events, received) = channel::unbounded();
     let shared = Arc::new(Shared {
         program: Program::new(socket),
-        files: Mutex::new(Files::new()?),
         blobs: Blobs::new().map_err(system_failure)?,
         queues: Mutex::default(),
         events,
@@ -71,12 +62,9 @@ pub fn serve(
 
     let reading = shared.clone();
     thread::spawn(move || reading.end_with(read_program(&reading, reader)));
-    let watching = shared.clone();
-    thread::spawn(move || watching.end_with(files::watch(&watching.files)));
 
     let outcome = Jobs::new(connection, shared.clone(), start_serving_files).run(&received);
     shared.blobs.remove_all();
-    lock(&shared.files).forget_workspaces();
     outcome
 }
 
@@ -118,50 +106,17 @@ fn read_program(shared: &Shared, socket: UnixStream) -> Result<(), Failure> {
             }
             FromProgram::Send {
                 process,
-                submitted_at,
                 blobs,
                 frames,
             } => {
-                prepare_calls(shared, process, submitted_at, &blobs)?;
+                for name in &blobs {
+                    let blob = shared.blobs.find(name);
+                    let blob = blob.expect("Python sends a blob before it uses it");
+                    shared.enqueue(process, Outgoing::Blob(blob));
+                }
                 shared.enqueue(process, Outgoing::Frames(frames));
             }
         }
-    }
-    Ok(())
-}
-
-/// Queues the files and the blobs that a process needs for calls, the last of which was submitted
-/// at this time.
-fn prepare_calls(
-    shared: &Shared,
-    process: ProcessId,
-    submitted_at: Instant,
-    blobs: &[String],
-) -> Result<(), Failure> {
-    let pushes = lock(&shared.files).pushes(process, submitted_at)?;
-    for path in lock(&shared.files).take_edits() {
-        let line = format!(
-            "{} has changed, but calls keep the code from the executor's start. To use the edits, call restart()",
-            quoted(&path)
-        );
-        shared.notify(JobEvent::Warn(line));
-    }
-
-    // A process that is exiting returns its calls.
-    let Some(pushes) = pushes else {
-        shared.enqueue(process, Outgoing::Leave);
-        return Ok(());
-    };
-
-    for push in pushes {
-        shared.enqueue(process, Outgoing::File(push));
-    }
-    for name in blobs {
-        let blob = shared
-            .blobs
-            .find(name)
-            .expect("Python sends a blob before it uses it");
-        shared.enqueue(process, Outgoing::Blob(blob));
     }
     Ok(())
 }

@@ -5,19 +5,15 @@ use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread;
 
 use client::records::send_all;
-use client::report::Failure;
 use node::channel::{self, Receiver};
 
 use crate::blobs::Blob;
-use crate::frame::{self, FileHeader, Frame};
-use crate::push::{Push, SentFiles};
-use crate::writes::Writes;
-use crate::{ProcessId, Shared, lock, system_failure};
+use crate::frame::{self, Frame};
+use crate::{ProcessId, Shared, lock};
 
 /// Bytes of frames that are passed to Python at once.
 const BATCH_SIZE_MAX: usize = 256 << 10;
@@ -25,9 +21,6 @@ const BATCH_SIZE_MAX: usize = 256 << 10;
 /// A message in the ordered queue of a process.
 pub(crate) enum Outgoing {
     Frames(Vec<u8>),
-    File(Push),
-    /// The process has changed its copy of these files.
-    Written(Vec<PathBuf>),
     /// A blob, which is sent unless the process already has it.
     Blob(Arc<Blob>),
     Forget(String),
@@ -46,7 +39,7 @@ pub(crate) fn start_writer(
 
     let socket = socket.try_clone()?;
     let write = move || {
-        // A process must not continue if it is missing a file.
+        // A process must not continue if it is missing a blob.
         if write_stream(&socket, &queued, &inputs).is_err() {
             let _ = socket.shutdown(Shutdown::Write);
         }
@@ -59,18 +52,11 @@ fn write_stream(
     queued: &Receiver<Outgoing>,
     inputs: &BTreeSet<String>,
 ) -> io::Result<()> {
-    let mut files = SentFiles::default();
     let mut blobs = BTreeSet::new();
 
     for outgoing in queued {
         match outgoing {
             Outgoing::Frames(frames) => send_all(socket, &frames)?,
-            Outgoing::File(push) => files.send(&push, socket)?,
-            Outgoing::Written(paths) => {
-                for path in &paths {
-                    files.forget(path);
-                }
-            }
             Outgoing::Blob(blob) => {
                 if !inputs.contains(&blob.name) && blobs.insert(blob.name.clone()) {
                     send_blob(socket, &blob)?;
@@ -108,56 +94,21 @@ fn send_blob(socket: &UnixStream, blob: &Blob) -> io::Result<()> {
     }
 }
 
-/// Passes the frames of a process to Python, and writes the files of each call before its result.
-/// Returns true if the process exited cleanly.
-pub(crate) fn read_stream(
-    shared: &Shared,
-    process: ProcessId,
-    socket: UnixStream,
-) -> Result<bool, Failure> {
+/// Passes the frames of a process to Python. Returns true if the process exited cleanly.
+pub(crate) fn read_stream(shared: &Shared, process: ProcessId, socket: UnixStream) -> bool {
     let mut reader = BufReader::with_capacity(BATCH_SIZE_MAX, socket);
-    let mut writes = Writes::default();
     let mut batch = Vec::new();
     let mut has_left = false;
 
     while !has_left && let Some(Frame { kind, body }) = Frame::read(&mut reader) {
-        match kind {
-            frame::FILE => FileHeader::decode(&body)
-                .and_then(|it| writes.begin(it))
-                .map_err(system_failure)?,
-            frame::DATA => writes.extend(&body).map_err(system_failure)?,
-            frame::READY | frame::RESULT | frame::BYE => {
-                apply(shared, process, std::mem::take(&mut writes), &mut batch)?;
-                frame::append(&mut batch, kind, &[&body]);
-                has_left = kind == frame::BYE;
-            }
-            _ => frame::append(&mut batch, kind, &[&body]),
-        }
+        frame::append(&mut batch, kind, &[&body]);
+        has_left = kind == frame::BYE;
 
         let is_next_here = frame::is_complete(reader.buffer()) && !has_left;
-        if !batch.is_empty() && (!is_next_here || batch.len() >= BATCH_SIZE_MAX) {
+        if !is_next_here || batch.len() >= BATCH_SIZE_MAX {
             shared.program.send(frame::FRAMES, process, &batch);
             batch.clear();
         }
     }
-    Ok(has_left)
-}
-
-/// Writes the files of a call, or appends the error that it has to raise.
-fn apply(
-    shared: &Shared,
-    process: ProcessId,
-    writes: Writes,
-    batch: &mut Vec<u8>,
-) -> Result<(), Failure> {
-    if writes.list.is_empty() {
-        return Ok(());
-    }
-
-    let paths = writes.list.iter().map(|write| write.header.path.clone());
-    shared.enqueue(process, Outgoing::Written(paths.collect()));
-    if let Err(error) = lock(&shared.files).apply(process, writes)? {
-        frame::append(batch, frame::ERROR, &[error.to_string().as_bytes()]);
-    }
-    Ok(())
+    has_left
 }

@@ -18,10 +18,10 @@ use std::{env, process, thread};
 
 use node::signal::{self, Received, SignalQueue};
 
+use crate::channel::{Receiver, Sender};
 use crate::on::EXIT_CODE_FAILED;
 use crate::server::{Server, exit_code_of};
 use crate::signal::{RELAYED, blocked_signals, exit_like};
-use crate::stale::Exchange;
 use crate::variables::{ROSTER_VARIABLE, own_directory};
 use crate::{Roster, channel, each};
 
@@ -52,22 +52,18 @@ fn run(words: &[OsString]) -> io::Result<Infallible> {
     let Some((roster, directory)) = given.filter(|_| 2 <= words.len()) else {
         return Err(io::Error::other("only a worker can start a member"));
     };
-    let mut roster: Roster = serde_json::from_str(&roster)?;
-    let files = roster.files.take().filter(|_| 1 < roster.peers.len());
-    let listener = take_port(&roster)?;
+    let roster: Roster = serde_json::from_str(&roster)?;
+    let listener = take_port(&roster, roster.own().port)?;
 
     if roster.rank == 0 {
         check_hosts(&roster)?;
         for rank in 1..roster.peers.len() {
-            wait_for(&roster, rank)?;
+            wait_for(&roster, rank, roster.peers[rank].port)?;
         }
     }
 
     roster.write_files(&directory)?;
-    let new_file = directory.metadata()?;
-    let exchange = files.map(|files| Exchange::new(&roster, files, &new_file));
-    let server = Server::new(roster, words.to_vec(), exchange);
-
+    let server = Server::new(roster, words.to_vec());
     start_threads(&server, listener)?;
     if server.roster.rank == 0 {
         exit_like(lead(&server)?);
@@ -81,29 +77,17 @@ fn run(words: &[OsString]) -> io::Result<Infallible> {
 }
 
 /// Runs the job as member 0.
-fn lead(server: &Arc<Server>) -> io::Result<ExitStatus> {
-    server.exchange.as_ref().map_or(Ok(()), Exchange::start)?;
-    let shared = server.clone();
-    thread::spawn(move || shared.exchange.as_ref().map(Exchange::repeat));
-
+fn lead(server: &Server) -> io::Result<ExitStatus> {
     let status = if server.roster.is_on_each {
         each::run(&server.roster, &IS_STOPPING)?
     } else {
         run_command(server)?
     };
 
-    let exchange = server.exchange.as_ref().filter(|_| status.success());
-    let checked = exchange.map_or(Ok(()), Exchange::finish);
-
-    // If the job is being stopped, the other members may have exited already.
     if IS_STOPPING.load(Ordering::SeqCst) {
         wait_for_sessions(server);
-        return Ok(status);
     }
-    if let Some(exchange) = server.exchange.as_ref().filter(|_| !status.success()) {
-        exchange.explain_failure();
-    }
-    checked.map(|()| status)
+    Ok(status)
 }
 
 /// Runs the job's command with the streams and the terminal of this process.
@@ -128,18 +112,18 @@ fn run_command(server: &Server) -> io::Result<ExitStatus> {
     status
 }
 
-/// Binds this member's port. Retries, because the worker listens on the port until it is notified
-/// that the agent has started.
-fn take_port(roster: &Roster) -> io::Result<TcpListener> {
-    let own = roster.own();
+/// Binds a port of this member. Retries, because the worker listens on the port until it is
+/// notified that the agent has started.
+pub(crate) fn take_port(roster: &Roster, port: u16) -> io::Result<TcpListener> {
+    let ip = roster.own().ip;
     let bound = retry(|| {
         if roster.is_local() {
-            TcpListener::bind((own.ip, own.port))
+            TcpListener::bind((ip, port))
         } else {
-            listen(own.ip, own.port)
+            listen(ip, port)
         }
     });
-    bound.map_err(|error| io::Error::other(format!("cannot listen on port {}: {error}", own.port)))
+    bound.map_err(|error| io::Error::other(format!("cannot listen on port {port}: {error}")))
 }
 
 fn check_hosts(roster: &Roster) -> io::Result<()> {
@@ -161,21 +145,19 @@ fn check_hosts(roster: &Roster) -> io::Result<()> {
     Ok(())
 }
 
-/// Waits until a member's agent responds. Until that agent starts, its worker keeps connections
-/// waiting and then resets them. A member may therefore take any time to prepare, while a blocked
-/// port is still detected.
-fn wait_for(roster: &Roster, rank: usize) -> io::Result<()> {
-    let reached = retry(|| channel::call(roster, rank));
-
+/// Connects to a port of a member. Until its agent starts, its worker keeps connections waiting and
+/// then resets them. A member may therefore take any time to prepare, while a blocked port is still
+/// detected.
+pub(crate) fn wait_for(roster: &Roster, rank: usize, port: u16) -> io::Result<(Sender, Receiver)> {
+    let reached = retry(|| channel::call_port(roster, rank, port));
     let peer = &roster.peers[rank];
-    reached.map(drop).map_err(|error| {
+    reached.map_err(|error| {
         io::Error::other(format!(
-            "{} cannot reach {} at {}, port {}: {error}. Members need all TCP ports of each \
+            "{} cannot reach {} at {}, port {port}: {error}. Members need all TCP ports of each \
              other: check the firewall, and the --address of that worker",
             roster.own().worker,
             peer.worker,
             peer.ip,
-            peer.port
         ))
     })
 }
@@ -198,9 +180,6 @@ fn start_threads(server: &Arc<Server>, listener: TcpListener) -> io::Result<()> 
 
     let serving = server.clone();
     thread::spawn(move || serving.serve(&listener));
-    let watching = server.clone();
-    thread::spawn(move || watching.exchange.as_ref().map(Exchange::watch));
-
     let server = server.clone();
     let main = thread::current();
     thread::spawn(move || {

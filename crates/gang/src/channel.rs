@@ -2,14 +2,16 @@
 //!
 //! Both ends prove that they know the gang's secret without sending it: the handshake is the
 //! `NNpsk0` pattern of the Noise protocol (<https://noiseprotocol.org/noise.html>). The handshake
-//! also covers the rank of the destination, so a connection cannot be redirected to another member.
+//! also covers the rank and the port of the destination, so a connection cannot be redirected.
 //!
 //! A packet is a big-endian `u16` length followed by that many bytes. A message ends with the first
 //! packet that is not full.
 
+use std::collections::VecDeque;
 use std::io::{self, Read, Write};
-use std::net::{Shutdown, TcpStream};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::thread;
 use std::time::Duration;
 
 use rustix::net::sockopt;
@@ -28,6 +30,13 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 /// after nine unanswered probes.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(12);
 
+/// Maximum number of connections that have not sent a request yet. Anybody can open one, so the
+/// oldest is closed when the limit is reached.
+const STRANGERS_MAX: usize = 256;
+
+/// Pause after a failed `accept`, as when descriptors have run out.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
 /// The sending half. Its clones share the connection.
 #[derive(Clone)]
 pub(crate) struct Sender {
@@ -43,22 +52,61 @@ pub(crate) struct Receiver {
     received: u64,
 }
 
-/// Connects to the member with this rank.
+/// Connects to the agent of the member with this rank.
 pub(crate) fn call(roster: &Roster, rank: usize) -> io::Result<(Sender, Receiver)> {
-    let peer = &roster.peers[rank];
-    let stream = TcpStream::connect_timeout(&(peer.ip, peer.port).into(), CONNECT_TIMEOUT)?;
-    shake_hands(stream, &roster.secret, rank, true)
+    call_port(roster, rank, roster.peers[rank].port)
 }
 
-/// Performs the handshake on an incoming connection.
-pub(crate) fn answer(stream: TcpStream, roster: &Roster) -> io::Result<(Sender, Receiver)> {
-    shake_hands(stream, &roster.secret, roster.rank, false)
+pub(crate) fn call_port(roster: &Roster, rank: usize, port: u16) -> io::Result<(Sender, Receiver)> {
+    let address = (roster.peers[rank].ip, port).into();
+    let stream = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT)?;
+    shake_hands(stream, &roster.secret, rank, port, true)
+}
+
+/// Accepts connections forever. For each one that knows the secret and sends a message, calls
+/// `answer` on a thread of its own. Failures are reported by the other end.
+pub(crate) fn accept(
+    listener: &TcpListener,
+    roster: &Roster,
+    answer: impl Fn(Sender, Receiver, Message) + Sync,
+) {
+    let greet = |stranger: Arc<TcpStream>| -> io::Result<()> {
+        let port = stranger.local_addr()?.port();
+        let stream = stranger.try_clone()?;
+        let (sender, mut receiver) = shake_hands(stream, &roster.secret, roster.rank, port, false)?;
+        let request = receiver.receive()?;
+        drop(stranger);
+
+        answer(sender, receiver, request);
+        Ok(())
+    };
+
+    let mut strangers = VecDeque::<Weak<TcpStream>>::new();
+    thread::scope(|scope| {
+        for stream in listener.incoming() {
+            let Ok(stream) = stream.map(Arc::new) else {
+                thread::sleep(ACCEPT_PAUSE);
+                continue;
+            };
+
+            strangers.retain(|stranger| 0 < stranger.strong_count());
+            if strangers.len() == STRANGERS_MAX
+                && let Some(oldest) = strangers.pop_front().and_then(|it| it.upgrade())
+            {
+                let _ = oldest.shutdown(Shutdown::Both);
+            }
+            strangers.push_back(Arc::downgrade(&stream));
+
+            let _ = thread::Builder::new().spawn_scoped(scope, || greet(stream));
+        }
+    });
 }
 
 fn shake_hands(
     stream: TcpStream,
     secret: &[u8; 32],
     rank: usize,
+    port: u16,
     is_caller: bool,
 ) -> io::Result<(Sender, Receiver)> {
     stream.set_nodelay(true)?;
@@ -66,7 +114,7 @@ fn shake_hands(
     sockopt::set_tcp_keepidle(&stream, KEEPALIVE_INTERVAL)?;
     sockopt::set_tcp_keepintvl(&stream, KEEPALIVE_INTERVAL)?;
 
-    let prologue = format!("zg on 1, member {rank}");
+    let prologue = format!("zg on 1, member {rank}, port {port}");
     let builder = snow::Builder::new(PROTOCOL.parse().map_err(refused)?)
         .psk(0, secret)
         .and_then(|builder| builder.prologue(prologue.as_bytes()))
@@ -139,7 +187,7 @@ impl Receiver {
 
             record.extend_from_slice(&payload[..length]);
             if length < PAYLOAD_SIZE_MAX {
-                return Message::from_record(&record).map_err(io::Error::other);
+                return Message::from_record_lenient(&record).map_err(io::Error::other);
             }
         }
     }
@@ -176,20 +224,20 @@ mod tests {
     use std::thread;
 
     use super::*;
-    use crate::roster::tests::a_roster;
 
     /// Sends messages to member 0, authenticating with `secret`. Returns the messages that were
     /// received.
     fn deliver(secret: [u8; 32], rank: usize, messages: &[Message]) -> Vec<Message> {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let stream = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let address = listener.local_addr().unwrap();
+        let stream = TcpStream::connect(address).unwrap();
         let member = thread::spawn(move || {
-            let roster = a_roster(&["a x 10.0.0.1"], true);
-            let mut channel = answer(listener.accept().unwrap().0, &roster).ok();
+            let stream = listener.accept().unwrap().0;
+            let mut channel = shake_hands(stream, &[7; 32], 0, address.port(), false).ok();
             std::iter::from_fn(|| channel.as_mut()?.1.receive().ok()).collect()
         });
 
-        if let Ok((sender, _)) = shake_hands(stream, &secret, rank, true) {
+        if let Ok((sender, _)) = shake_hands(stream, &secret, rank, address.port(), true) {
             for message in messages {
                 sender.send(message).unwrap();
             }

@@ -102,7 +102,6 @@ impl OwnMember {
             set,
             unset: unset.into_keys().collect(),
             is_task: false,
-            caller: self.roster.rank as u32,
             umask: Some(umask(Mode::empty()).bits()),
             stack_size: getrlimit(Resource::Stack).current.or(Some(u64::MAX)),
         })

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use wire::{Instant, choice_record};
+use wire::choice_record;
 
 /// Environment variables, by name.
 pub(crate) type Variables = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -34,81 +34,6 @@ pub(crate) struct RemoteCommand {
     /// The soft limit on the stack size, in bytes. Many scripts for Fortran programs raise it.
     #[bilrost(7)]
     pub stack_size: Option<u64>,
-    /// The rank of the member that sent the command.
-    #[bilrost(8)]
-    pub caller: u32,
-}
-
-/// A member has created, changed or removed a file or a directory.
-#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
-pub(crate) struct Change {
-    /// See `stale.rs`.
-    #[bilrost(tag(1), encoding(plainbytes))]
-    pub name: Vec<u8>,
-    #[bilrost(2)]
-    pub rank: u32,
-    #[bilrost(3)]
-    pub state: EntryState,
-}
-
-/// All of a member's changes to an entry so far. Times use the gang's clock.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
-pub(crate) struct EntryState {
-    /// A lower bound on the time of the entry's first change.
-    #[bilrost(1)]
-    pub changed_at: Instant,
-    /// Like `changed_at`, ignoring removals.
-    #[bilrost(2)]
-    pub written_at: Option<Instant>,
-    /// Set if the entry was removed. It has not existed since this time.
-    #[bilrost(3)]
-    pub removed_at: Option<Instant>,
-    /// True if it was written without a rename or a removal, so that open descriptors show the
-    /// change.
-    #[bilrost(4)]
-    pub is_in_place: bool,
-}
-
-#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
-pub(crate) struct Changes {
-    #[bilrost(1)]
-    pub sender: u32,
-    /// By the gang's clock.
-    #[bilrost(2)]
-    pub sent_at: Instant,
-    /// The position of `changes` in the sender's log.
-    #[bilrost(3)]
-    pub first: u64,
-    #[bilrost(4)]
-    pub changes: Vec<Change>,
-    /// Number of the receiver's changes that the sender has.
-    #[bilrost(5)]
-    pub received: u64,
-    /// Only in a request.
-    #[bilrost(6)]
-    pub judgement: Judgement,
-    /// Only in a reply.
-    #[bilrost(7)]
-    pub complaint: Option<Complaint>,
-}
-
-/// The most serious change that a member has missed.
-#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
-pub(crate) struct Complaint {
-    #[bilrost(1)]
-    pub text: String,
-    /// False for a warning.
-    #[bilrost(2)]
-    pub is_failure: bool,
-}
-
-/// Whether the receiver compares the changes with what it has read.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Enumeration)]
-pub(crate) enum Judgement {
-    None = 0,
-    Interim = 1,
-    /// The job's command has succeeded.
-    Last = 2,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Oneof)]
@@ -138,9 +63,9 @@ pub(crate) enum Message {
     #[bilrost(tag(10), encoding(plainbytes))]
     Peeked(Vec<u8>),
 
-    /// A request, and its reply.
-    #[bilrost(11)]
-    Changes(Changes),
+    /// Opens a session with the file server, or carries a part of its stream.
+    #[bilrost(tag(11), encoding(plainbytes))]
+    Files(Vec<u8>),
 }
 
 choice_record!(Message, 1 - 11);

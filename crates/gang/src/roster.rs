@@ -19,26 +19,10 @@ pub struct Roster {
     pub peers: Vec<Peer>,
     pub(crate) secret: [u8; 32],
     pub(crate) head_port: u16,
+    /// The port of the file server of member 0.
+    pub(crate) files_port: u16,
     pub(crate) is_on_each: bool,
     pub(crate) is_of_slurm: bool,
-    /// False if the path of the working directory differs between members.
-    pub(crate) has_same_paths: bool,
-    /// Set only for an agent, and not for Slurm jobs, whose files are shared.
-    pub(crate) files: Option<MemberFiles>,
-}
-
-/// Where an agent finds the files of its member.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct MemberFiles {
-    /// The directory `zg` as programs see it.
-    pub current: Vec<u8>,
-    /// A directory that contains at least the files that programs have written to `current`. It can
-    /// be walked without fetching anything.
-    pub written: Vec<u8>,
-    /// The project directory, relative to `current` and to `written`.
-    pub project_dir: Vec<u8>,
-    /// The directories to watch from the start, by the names that `stale.rs` describes.
-    pub listed: Vec<String>,
 }
 
 /// One member.
@@ -89,12 +73,11 @@ impl Roster {
         Self {
             rank: gang.rank as usize,
             peers,
-            files: None,
             secret: gang.secret.0,
             head_port: members[0].free_port,
+            files_port: members[0].files_port,
             is_on_each: spec.command.is_on_each,
             is_of_slurm: spec.is_of_slurm(),
-            has_same_paths: has_sandboxes || spec.host.cwd.is_some(),
         }
     }
 

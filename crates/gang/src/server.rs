@@ -3,18 +3,16 @@
 //! Each command has its own process group, which is killed if the caller disconnects. Background
 //! processes that outlive the command keep running until the member ends.
 
-use std::collections::VecDeque;
 use std::ffi::{OsStr, OsString};
 use std::io::{self, PipeReader};
-use std::net::{Shutdown, TcpListener, TcpStream};
+use std::net::TcpListener;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicUsize, Ordering};
-use std::sync::{Arc, Weak};
 use std::thread;
-use std::time::Duration;
 
 use node::signal;
 use rustix::fs::Mode;
@@ -24,15 +22,8 @@ use crate::channel::{self, Receiver, Sender};
 use crate::lines::{forward, forward_lines, write_lines};
 use crate::message::{Message, RemoteCommand};
 use crate::signal::blocked_signals;
-use crate::stale::Exchange;
 use crate::variables::ROSTER_VARIABLE;
 use crate::{Roster, input};
-
-/// Maximum number of connections that have not sent a request yet. Anybody can open one, so the
-/// oldest is closed when the limit is reached.
-const STRANGERS_MAX: usize = 256;
-/// Pause after a failed `accept`, as when descriptors have run out.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 pub(crate) struct Server {
     pub roster: Roster,
@@ -42,8 +33,6 @@ pub(crate) struct Server {
     pub job_pid: AtomicI32,
     /// Number of commands whose callers are still connected.
     pub sessions: AtomicUsize,
-    /// `None` for a Slurm job, or if the gang has only one member.
-    pub exchange: Option<Exchange>,
 }
 
 /// A command that has started.
@@ -63,13 +52,12 @@ pub(crate) fn exit_code_of(error: &io::Error) -> u8 {
 }
 
 impl Server {
-    pub fn new(roster: Roster, job_words: Vec<OsString>, exchange: Option<Exchange>) -> Arc<Self> {
+    pub fn new(roster: Roster, job_words: Vec<OsString>) -> Arc<Self> {
         Arc::new(Self {
             roster,
             job_words,
             job_pid: AtomicI32::new(0),
             sessions: AtomicUsize::new(0),
-            exchange,
         })
     }
 
@@ -81,37 +69,14 @@ impl Server {
     }
 
     /// Serves each connection on a thread of its own, for ever.
-    pub fn serve(self: Arc<Self>, listener: &TcpListener) {
-        let mut strangers = VecDeque::<Weak<TcpStream>>::new();
-        for stream in listener.incoming() {
-            let Ok(stream) = stream.map(Arc::new) else {
-                thread::sleep(ACCEPT_PAUSE);
-                continue;
-            };
-
-            strangers.retain(|stranger| 0 < stranger.strong_count());
-            if strangers.len() == STRANGERS_MAX
-                && let Some(oldest) = strangers.pop_front().and_then(|it| it.upgrade())
-            {
-                let _ = oldest.shutdown(Shutdown::Both);
-            }
-            strangers.push_back(Arc::downgrade(&stream));
-
-            // Connection failures are reported by the caller.
-            let server = self.clone();
-            let _ = thread::Builder::new().spawn(move || server.answer(stream));
-        }
+    pub fn serve(&self, listener: &TcpListener) {
+        channel::accept(listener, &self.roster, |sender, receiver, request| {
+            // The caller reports a lost connection.
+            let _ = self.answer(&sender, receiver, request);
+        });
     }
 
-    fn answer(&self, stranger: Arc<TcpStream>) -> io::Result<()> {
-        let (sender, mut receiver) = channel::answer(stranger.try_clone()?, &self.roster)?;
-        let request = receiver.receive()?;
-        drop(stranger);
-
-        if let Message::Changes(changes) = request {
-            let exchange = self.exchange.as_ref().ok_or(io::ErrorKind::InvalidData)?;
-            return sender.send(&Message::Changes(exchange.answer(changes)));
-        }
+    fn answer(&self, sender: &Sender, mut receiver: Receiver, request: Message) -> io::Result<()> {
         let Message::Run(command) = request else {
             let variables = std::env::vars_os().filter(|(name, _)| name != ROSTER_VARIABLE);
             let variables = variables.map(|(name, value)| (name.into_vec(), value.into_vec()));
@@ -120,7 +85,7 @@ impl Server {
 
         self.sessions.fetch_add(1, Ordering::SeqCst);
         match self.start(&command) {
-            Ok(started) => self.attend(started, &command, &sender, receiver),
+            Ok(started) => self.attend(started, &command, sender, receiver),
             Err(error) => {
                 let line = format!("zg: {error} on {}\n", self.roster.own().host);
                 let _ = sender.send(&Message::Error(line.into_bytes()));
@@ -133,16 +98,7 @@ impl Server {
         Ok(())
     }
 
-    /// Exchanges file changes with the caller. Commands of `--on-each` skip this, because nothing
-    /// runs before or after them.
-    fn exchange_changes(&self, remote: &RemoteCommand) -> io::Result<()> {
-        let exchange = self.exchange.as_ref().filter(|_| remote.words.is_some());
-        exchange.map_or(Ok(()), |exchange| exchange.with(remote.caller as usize))
-    }
-
     fn start(&self, remote: &RemoteCommand) -> io::Result<Started> {
-        self.exchange_changes(remote)?;
-
         let mut command = self.job_command();
         if let Some(words) = &remote.words {
             let (program, arguments) = words.split_first().ok_or(io::ErrorKind::InvalidData)?;
@@ -205,7 +161,6 @@ impl Server {
                 }
                 has_ended.store(status.is_ok(), Ordering::SeqCst);
 
-                let status = self.exchange_changes(remote).and(status);
                 let sent = status.and_then(|status| sender.send(&Message::Exited(status)));
                 if sent.is_err() {
                     sender.close();

@@ -56,7 +56,7 @@ impl Session {
                 Message::Exited(status) => return Ok(ExitStatus::from_raw(status)),
                 Message::Describe
                 | Message::Variables(_)
-                | Message::Changes(_)
+                | Message::Files(_)
                 | Message::Run(_)
                 | Message::Input(_)
                 | Message::Peeked(_)

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 
 use job::gang::parse_counts;
 
+use crate::Roster;
 use crate::mpi::Library;
-use crate::{MemberFiles, Roster};
 
 /// The environment variable that passes the `Roster` to the agent, as JSON.
 pub const ROSTER_VARIABLE: &str = "ZG_ROSTER";
@@ -65,12 +65,6 @@ const INTERFACES: [&str; 2] = ["HYDRA_IFACE", "GLOO_SOCKET_IFNAME"];
 const NETWORK: &str = "OMPI_MCA_btl_tcp_if_include";
 /// Addresses with a shorter common prefix are not considered to be in the same network.
 const PREFIX_LENGTH_MIN: u32 = 8;
-
-/// A launcher that fails, for gangs whose members have different working directories. MPI would
-/// otherwise start its ranks in the home directory. MPICH ignores the exit code, so its launcher is
-/// killed once it has forwarded the message.
-const REFUSING_LAUNCHER: &str = "echo 'zg: MPI needs the same working directory on all members, \
-                                 but one has no sandbox. Use --cwd' >&2; sleep 2; kill -9 $PPID";
 
 fn guards() -> [(&'static str, String); 2] {
     Library::ALL.map(|library| library.guard("mpirun without --on-each"))
@@ -167,12 +161,8 @@ impl Roster {
     }
 
     /// The value of `ROSTER_VARIABLE`.
-    pub fn to_json(&self, files: Option<MemberFiles>) -> String {
-        let roster = Self {
-            files,
-            ..self.clone()
-        };
-        serde_json::to_string(&roster).expect("it has only texts and numbers")
+    pub fn to_json(&self) -> String {
+        serde_json::to_string(self).expect("it has only texts and numbers")
     }
 
     /// Creates the member's directory. Must be called by the member's agent.
@@ -195,11 +185,7 @@ impl Roster {
         fs::write(directory.join("open-mpi"), open_mpi)?;
         fs::write(directory.join("hydra"), hydra)?;
 
-        let line = if self.has_same_paths {
-            &format!("exec /proc/{agent}/exe on \"$@\"")
-        } else {
-            REFUSING_LAUNCHER
-        };
+        let line = format!("exec /proc/{agent}/exe on \"$@\"");
         let launcher = directory.join("launcher");
         fs::write(&launcher, format!("#!/bin/sh\n{line}\n"))?;
         fs::set_permissions(launcher, Permissions::from_mode(0o700))

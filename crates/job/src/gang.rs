@@ -3,12 +3,6 @@
 /// The directory with the files of a member's agent, inside the slot's directory.
 pub const AGENT_DIRECTORY: &str = "members";
 
-/// Returns the directory in a result for a member's files whose names conflict with files of a
-/// lower rank.
-pub fn rank_directory(rank: u32) -> String {
-    format!("zg-rank-{rank}")
-}
-
 /// Writes one count for each member as Slurm does: `2(x3),1`.
 pub fn counts_text(counts: &[u32]) -> String {
     let mut parts = Vec::new();

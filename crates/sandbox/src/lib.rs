@@ -47,6 +47,7 @@ pub use link::{SlotEvent, SlotLink};
 pub use linux::process_tree::{Ancestry, is_ending, origin_of};
 pub use linux::{descriptors, directory_state, namespace};
 pub use process::lease::{boot_time_us, is_slot_in_use};
+pub use process::live::{ATTACH_DESCRIPTOR, HELPER_DESCRIPTORS};
 pub use process::setup::{UnsupportedKernel, check_kernel};
 pub use protocol::c_string::{NulByte, c_path, c_string};
 pub use protocol::credentials::{CLUSTER_USER_HOME, CLUSTER_USER_NAME, Credentials, USER_FILES};
@@ -59,7 +60,7 @@ pub use protocol::paths::{
 };
 pub use protocol::settings::{NamespaceFiles, SlotSettings};
 pub use protocol::start::{
-    Connected, CopyOrder, InPlace, RestoreOrder, ShownDirectory, StartProgram,
+    Connected, CopyOrder, InPlace, LiveOrder, LivePoint, RestoreOrder, ShownDirectory, StartProgram,
 };
 pub use protocol::{ENGINE_AWAY, SlotCommand, SlotReport, StartError, outcome, relocation};
 pub use rootfs::overlay;

@@ -16,6 +16,7 @@ mod end;
 mod freezer;
 mod grace_period;
 pub(crate) mod lease;
+pub(crate) mod live;
 mod packing;
 mod saving;
 pub(crate) mod setup;
@@ -57,6 +58,7 @@ use crate::protocol::{
 use crate::rootfs::{Entered, Sandbox};
 use grace_period::Grace;
 use lease::SlotLease;
+use live::LiveRun;
 use setup::{READ_SIZE, prepare, receive_settings};
 use signals::{Terminations, wait_for, waiting_mask};
 use stdio::redirect::ErrorFile;
@@ -194,6 +196,7 @@ struct RunningProgram {
     save_notes: ErrorFile,
     /// True if the last save was skipped.
     has_skipped_save: bool,
+    live: Option<LiveRun>,
 }
 
 /// A copier that was started.
@@ -236,6 +239,7 @@ impl RunningProgram {
             is_in_engine: false,
             save_notes: ErrorFile::default(),
             has_skipped_save: false,
+            live: None,
         }
     }
 
@@ -365,7 +369,10 @@ impl SlotProcess {
             {
                 self.streams.watch()?;
             }
-            if checks_memory && self.has_run_out_of_memory() || self.streams.take_alarm() {
+            if checks_memory && self.has_run_out_of_memory()
+                || self.streams.take_alarm()
+                || self.has_lost_live_files()
+            {
                 self.kill_all();
             }
             if self

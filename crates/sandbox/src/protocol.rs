@@ -278,6 +278,16 @@ mod tests {
             hosts: vec![("10.0.0.1".into(), "w1".into())],
             shown_memory: 1 << 30,
             has_checkpoints: true,
+            live: Some(start::LiveOrder {
+                helper: vec![string(b"files")],
+                variables: vec![string(b"A=b")],
+                points: vec![start::LivePoint {
+                    at: string(b"/home/ann"),
+                    source: Some(string(b"work")),
+                    is_read_only: true,
+                }],
+                has_stream: true,
+            }),
             denied_devices: vec![string(b"/dev/nvidia1")],
             program: string(b"/bin/echo"),
             stdin_files: Some(string(b"/w/files")),
@@ -378,7 +388,7 @@ mod tests {
                 size_max: 9,
                 free_bytes_min: 7,
                 may_send: true,
-                is_partial: true,
+                has_agent: true,
             }),
             SlotCommand::StopPack { number: 3 },
             SlotCommand::Signal {

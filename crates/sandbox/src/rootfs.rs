@@ -43,6 +43,7 @@ mod foreign;
 mod host_path;
 pub(crate) mod input;
 mod ipc;
+pub(crate) mod live;
 mod mount_point;
 pub mod overlay;
 mod pids;

@@ -5,7 +5,6 @@ mod check;
 mod directory;
 mod merged;
 mod plan;
-mod protected;
 mod to_url;
 
 use std::collections::BTreeSet;

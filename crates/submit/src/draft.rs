@@ -45,6 +45,9 @@ pub enum Defaults {
     /// Like `Workspace`, for a job that the user waits for, so that little has to be uploaded in
     /// advance.
     AttendedWorkspace,
+    /// Like `AttendedWorkspace`, for a job whose programs use the current files of this computer.
+    /// The caller must serve them (`workspace::live`).
+    LiveWorkspace,
     Nothing,
     /// Like `Nothing`, and the job neither inherits the rows of another job nor has to match them.
     Slurm,
@@ -251,6 +254,7 @@ impl<'a> DraftBuilder<'a> {
         }
 
         let cluster = self.connection.cluster().clone();
+        let is_live = self.defaults == Defaults::LiveWorkspace;
         let mut options = LocalOptions {
             inputs: Vec::new(),
             chunk_inputs: Vec::new(),
@@ -261,7 +265,9 @@ impl<'a> DraftBuilder<'a> {
             built: self.take_built_software(&mut request)?,
             has_defaults,
             // A file that is not stored cannot be compared with what an earlier run has read.
-            is_attended: self.defaults == Defaults::AttendedWorkspace && !request.is_cached(),
+            is_attended: (is_live || self.defaults == Defaults::AttendedWorkspace)
+                && !request.is_cached(),
+            is_live,
             rules: UserRules::of_cluster(&cluster.dir)?,
             sharing: self.sharing.clone().unwrap_or_default(),
             computer: computer_id(&cluster),
@@ -286,9 +292,11 @@ impl<'a> DraftBuilder<'a> {
         let mut compared = resume::files_in_cells(&rows, &here.path)?;
         compared.extend(plan.in_place.iter().map(|path| path.0.clone()));
         self.add_objects(&mut request, &plan.urls)?;
+        let has_live_files = plan.has_live_files;
         self.add_plan(&mut request, plan)?;
 
         let mut draft = self.connection.draft(&request, &mut self.referents)?;
+        draft.spec.inputs.has_live_files = has_live_files;
         self.add_fingerprints(&mut draft, &rows, compared)?;
         self.prepared.graph.jobs.push(draft);
         self.prepared.tables.push(rows.table);

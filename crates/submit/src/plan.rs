@@ -59,6 +59,8 @@ pub struct ProjectPlan {
     pub urls: BTreeMap<String, bool>,
     /// The paths of the inputs that all chunks use in place.
     pub in_place: Vec<Text>,
+    /// See `JobInputs::has_live_files`.
+    pub has_live_files: bool,
 }
 
 /// The options of a job that refer to this machine.
@@ -80,6 +82,8 @@ pub struct LocalOptions {
     pub has_defaults: bool,
     /// True if the user waits for the job, so that little has to be stored with it.
     pub is_attended: bool,
+    /// True if programs should use the current files of this computer.
+    pub is_live: bool,
     pub rules: UserRules,
     pub sharing: Sharing,
     /// See `workspace::computer_id`.
@@ -263,13 +267,25 @@ pub fn plan(
     let wants_workspace = options.has_defaults && request.cwd.is_none() && !request.no_input;
     let is_shared = kinds.is_in_place(&here.path);
     let has_project = places::project_of(&here.path, home.as_deref()).is_some();
-    if wants_workspace && is_shared && !has_project && !request.is_cached() {
+    let has_no_snapshot = is_shared && !has_project && !request.is_cached();
+    // Workers that cannot mount the current files may have them anyway.
+    let is_nearby = is_shared || options.sharing.is_local_user();
+    let is_live_in_place =
+        options.is_live && is_copy && is_nearby && !request.copy && request.image.is_none();
+    if wants_workspace && (has_no_snapshot || is_live_in_place) {
         request.cwd = Some(Text(absolute_pattern(
             &here.path,
             Path::new("."),
             &rows.names(),
         )));
     }
+    if is_copy && !request.copy && request.cwd.is_none() && has_members(request) {
+        return Err(Failure::usage(
+            "the members of --nodes share their files through a mount, which this job cannot have",
+        )
+        .hint("Work in a directory that all workers share: --cwd DIR"));
+    }
+
     let has_shared_home = home.is_some_and(|home| kinds.is_in_place(&home));
 
     let files = JobFiles {
@@ -321,7 +337,12 @@ pub fn plan(
     plan.project.chunk_inputs = files.chunks.inputs;
 
     plan.project.is_copy = is_copy && plan.project.needs_mount(request.image.is_some());
-    if plan.project.is_copy {
+    let is_in_place = plan.project.is_copy && request.cwd.is_some();
+    let is_live = options.is_live && has_workspace && !is_in_place;
+    plan.has_live_files = is_live && request.nodes.is_none();
+    if is_live && let Some(note) = live_note(request, plan.project.is_copy) {
+        notes.warn(&format!("zg: {note}"));
+    } else if plan.project.is_copy && !is_live_in_place {
         let note = copy_note(request, is_shared, &plan.left_out);
         plan.notes.extend(note);
     }
@@ -344,6 +365,24 @@ fn kinds_of(
     let private_home = home.filter(|_| options.sharing.is_only_this_computer && can_keep_home);
     let tops = top_directories(&MountTable::read());
     PathKinds::new(tops, &options.sharing, &options.rules, private_home)
+}
+
+fn has_members(request: &JobRequest) -> bool {
+    request.nodes.is_some_and(|count| count.0 > 1)
+}
+
+/// Says why a job that should use the current files of this computer does not.
+fn live_note(request: &JobRequest, is_copy: bool) -> Option<String> {
+    let read_only = "so programs get a read-only copy of the project as it is now";
+    if request.nodes.is_some() {
+        Some("with --nodes, programs get a snapshot of your files, as with zg run".into())
+    } else if request.image.is_some() {
+        Some(format!("an image cannot mount your files, {read_only}"))
+    } else if request.copy || request.no_sandbox {
+        Some(format!("copy mode does not mount your files, {read_only}"))
+    } else {
+        is_copy.then(|| format!("no worker can mount your files, {read_only}"))
+    }
 }
 
 /// Says that copy mode was selected by default, and which private files the copy does not have.

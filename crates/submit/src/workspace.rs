@@ -1,5 +1,6 @@
 //! The client side of a job's workspace: the upload policy (`policy.rs`), the scan of local
-//! directories (`scan.rs`), and the uploads in response to workers' file requests (`agent.rs`).
+//! directories (`scan.rs`), the uploads in response to workers' file requests (`agent.rs`), and
+//! the file server of a live workspace (`live.rs`).
 //! `crate::plan` decides which files are stored with the job.
 //!
 //! See `doc/decisions/0032-workspaces.md`.
@@ -8,17 +9,18 @@ pub mod agent;
 pub(crate) mod bytecode;
 pub(crate) mod git;
 pub(crate) mod kinds;
+pub mod live;
 mod other_host;
 pub(crate) mod parts;
 pub(crate) mod places;
 pub(crate) mod policy;
+pub(crate) mod protected;
 pub(crate) mod records;
 pub(crate) mod rules;
 pub(crate) mod scan;
 pub mod sharing;
 pub(crate) mod software;
 mod upload;
-pub mod watch;
 
 pub use records::{Decisions, Wait, WaitCause, computer_id};
 pub use rules::{Rule, UserRules, shipped_rules};

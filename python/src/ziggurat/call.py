@@ -45,7 +45,7 @@ class CallFuture(concurrent.futures.Future[T]):
 
     job: Optional[Job] = None
     log: str = ""
-    _has_begun = _is_read = False
+    _has_begun = False
     # Asks the dispatcher to stop the call.
     _stop: Optional[Callable[[CallFuture], None]] = None
 
@@ -83,11 +83,6 @@ class CallFuture(concurrent.futures.Future[T]):
             raise error
         finally:
             del self, error
-
-    def exception(self, timeout: Optional[float] = None) -> Optional[BaseException]:
-        error = super().exception(timeout)
-        self._is_read = True
-        return error
 
     def _begin(self) -> bool:
         """Marks the call as running, unless it was canceled.
@@ -306,8 +301,6 @@ class Call:
     kind: Kind
     function: PickledCallable
     arguments: Pickled
-    # The submission time, in microseconds of `time.monotonic`. It sees the files as of then.
-    submitted_at: int = 0
     failures: int = 0
     # True if it was in a process that vanished, so that it may have been the cause. It then runs
     # alone, and `losses` counts how often that has happened.

@@ -75,11 +75,8 @@ class _Process:
     # The pieces of its next result, and the pieces of log records by thread.
     parts: list[bytes] = field(default_factory=list)
     records: defaultdict[int, bytes] = field(default_factory=lambda: defaultdict(bytes))
-    # The error that its next result must raise.
-    error: Optional[CallError] = None
     # Whether a call was running when it crashed, and how it has ended.
     crash: Optional[tuple[bool, str]] = None
-    open_file: str = ""
     # True while background programs started by its calls are running.
     has_programs: bool = False
 
@@ -90,9 +87,8 @@ class Dispatcher:
     def __init__(self, project: Project, settings: ProcessSettings) -> None:
         self.project, self.settings = project, settings
         self.pid = os.getpid()
-        # Errors that occurred after the calls had ended, and the calls whose files were refused.
+        # An error that occurred after the calls had ended.
         self._late_error: Optional[CallError] = None
-        self._refused: list[CallFuture] = []
 
         self._thread: Optional[threading.Thread] = None
         self._alarm, self._alarm_button = socket.socketpair()
@@ -123,10 +119,6 @@ class Dispatcher:
             self._error = error
 
     def add(self, calls: list[Call]) -> None:
-        now = time.monotonic_ns() // 1_000
-        for call in calls:
-            call.submitted_at = now
-
         with self._lock:
             if self._error is not None:
                 raise self._broken()
@@ -172,14 +164,8 @@ class Dispatcher:
             self._thread.join()
 
     def take_loss(self) -> Optional[BaseException]:
-        """Returns the error for files that were not downloaded, unless a future has already raised
-        it.
-
-        A program for a local pool need not read the futures of calls that cannot fail there.
-        """
-        unread = [it for it in self._refused if it.done() and not it._is_read]
-        error = self._late_error or next(filter(None, (it.exception() for it in unread)), None)
-        self._late_error, self._refused = None, []
+        """Returns the error for work that calls had left running, and that has not finished."""
+        error, self._late_error = self._late_error, None
         _failed.discard(self)
         return error
 
@@ -243,7 +229,7 @@ class Dispatcher:
             self._ask_for_processes(is_tick)
 
     def _has_finished(self) -> bool:
-        """Once all calls have ended, lets the processes exit. They may still send files."""
+        """Once all calls have ended, lets the processes exit. They may still write files."""
         if not self._is_closed or self._unfinished:
             return False
 
@@ -344,12 +330,12 @@ class Dispatcher:
         process.has_run_calls = True
         header = frames.CALLS_HEADER.pack(first, len(calls))
         content = frames.frame(frames.CALLS, header, pickle.dumps(items, 4))
-        self._link.send_to(number, max(call.submitted_at for call in calls), blobs, content)
+        self._link.send_to(number, blobs, content)
 
     def _dismiss(self, number: int, process: _Process) -> None:
         if not process.is_leaving:
             process.is_leaving = True
-            self._link.send_to(number, 0, [], frames.frame(frames.LEAVE))
+            self._link.send_to(number, [], frames.frame(frames.LEAVE))
 
     def _receive(self) -> None:
         for kind, number, body in self._link.receive():
@@ -383,10 +369,8 @@ class Dispatcher:
         header = frames.SETUP_HEADER.pack(settings.idle_timeout, settings.time_limit or 0)
         content = frames.frame(frames.SETUP, header, pickle.dumps(setup, 4))
 
-        # The script and the initializer see the files that the next call does.
-        submitted_at = self._scheduler.waiting[0].submitted_at if self._scheduler.waiting else 0
         blobs = settings.initializer.blobs() if settings.initializer else []
-        self._link.send_to(number, submitted_at, blobs, content)
+        self._link.send_to(number, blobs, content)
 
     def _on_frame(self, number: int, process: _Process, kind: int, body: bytes) -> None:
         if kind == frames.RESULT:
@@ -420,17 +404,12 @@ class Dispatcher:
             process.printer.flush(None)
             process.is_ready, self._failed_starts = True, 0
         elif kind == frames.ERROR:
-            process.error = CallError(text)
-        elif kind == frames.OPEN_FILE:
-            process.open_file = text
+            self._fail_late(CallError(f"after its last call, a process has failed: {text}"))
         elif kind == frames.ENDED:
             process.crash, process.is_leaving = (bool(body[0]), text[1:]), True
         elif kind == frames.BYE:
             process.is_leaving = True
             process.has_programs = False
-            if process.error is not None:
-                late = CallError(f"after its last call, a process has failed: {process.error}")
-                self._fail_late(late)
         elif kind == frames.WARNING and text not in self._warned:
             self._warned.add(text)
             log.warning("ziggurat: %s", text)
@@ -452,12 +431,6 @@ class Dispatcher:
         if process.parts:
             content, process.parts = b"".join([*process.parts, content]), []
         value, error = unpickled(is_ok, content)
-        if process.error is not None:
-            process.error.__context__ = error
-            error, process.error = process.error, None
-            self._refused.append(call.future)
-            _failed.add(self)
-
         process.printer.flush(call.future)
         self._end(call, value, error)
 
@@ -482,9 +455,6 @@ class Dispatcher:
             return
 
         self._flush_output(process)
-        if process.open_file and cause != "left" and not is_stopped and not crash:
-            text = f"a process was lost while {process.open_file} was open. {hint}"
-            self._fail_late(CallError(text))
         if process.has_programs:
             text = (
                 "a process exited before a program that a call had left running, so its files "
@@ -532,7 +502,6 @@ class Dispatcher:
             return self._complete(call, value, error)
 
         call.failures += 1
-        call.submitted_at = time.monotonic_ns() // 1_000
         self._queue_again([call])
 
     def _complete(self, call: Call, value: Any, error: Optional[BaseException]) -> None:

@@ -234,8 +234,8 @@ class Executor(concurrent.futures.Executor):
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         """Stops accepting calls. `cancel_futures` cancels the calls that are not running. Ctrl-C
-        while waiting cancels all. Raises `CallError` if files could not be downloaded, unless a
-        future has already shown that.
+        while waiting cancels all. Raises `CallError` if a thread or a program that a call had left
+        running has not finished.
         """
         self._dispatcher.close(cancel_futures)
         if wait:

@@ -59,10 +59,10 @@ class Link:
         with contextlib.suppress(BrokenPipeError, ConnectionResetError):
             self.socket.sendall(frames.frame(kind, *parts), socket.MSG_NOSIGNAL)
 
-    def send_to(self, process: int, submitted_at: int, blobs: list[Blob], content: bytes) -> None:
-        """Sends frames to a process, after their blobs and the files as of this time."""
+    def send_to(self, process: int, blobs: list[Blob], content: bytes) -> None:
+        """Sends frames to a process, after their blobs."""
         names = self._store(blobs)
-        header = frames.SEND_HEADER.pack(process, submitted_at, len(names))
+        header = frames.SEND_HEADER.pack(process, len(names))
         self.send(frames.SEND, header, "".join(names).encode(), content)
 
     def want(self, count: int, name: str, shared: list[Blob]) -> None:

@@ -226,44 +226,7 @@ def test_a_write_comes_back_or_fails(tmp_path):
 
 
 @pytest.mark.slow
-def test_of_two_calls_that_change_one_file_the_later_raises():
-    def append(number):
-        with open("rows.txt", "a") as file:
-            file.write(f"{number}\n")
-        time.sleep(3)
-
-    with Executor(2) as executor:
-        futures = [executor.submit(append, number) for number in range(2)]
-        (failed,) = [future for future in futures if future.exception()]
-
-    assert isinstance(failed.exception(), CallError) and "rows.txt" in str(failed.exception())
-    assert Path("rows.txt").read_text() == f"{1 - futures.index(failed)}\n"
-
-
-@pytest.mark.slow
-def test_a_call_does_not_replace_what_the_program_has_written_meanwhile():
-    Path("state").write_text("old")
-    with Executor(1) as executor:
-        future = executor.submit(lambda: [print("in"), time.sleep(3), Path("state").write_text("")])
-        until(lambda: future.log)
-        Path("state").write_text("mine")
-
-        assert "state" in str(future.exception()) and Path("state").read_text() == "mine"
-
-
-@pytest.mark.slow
-def test_files_that_were_refused_are_reported_even_if_no_future_is_read():
-    def claim(_):
-        os.remove("task")
-        time.sleep(3)
-
-    Path("task").write_text("1")
-    with pytest.raises(CallError, match="task"), Executor(2) as executor:
-        executor.map(claim, range(2))
-
-
-@pytest.mark.slow
-def test_a_call_cannot_change_a_database_that_the_program_has_open():
+def test_a_call_cannot_map_a_database_that_the_program_has_open():
     def insert():
         with contextlib.closing(sqlite3.connect("open.db")) as database, database:
             database.execute("insert into rows values (1)")
@@ -271,27 +234,80 @@ def test_a_call_cannot_change_a_database_that_the_program_has_open():
     database = sqlite3.connect("open.db")
     database.executescript("pragma journal_mode = wal; create table rows (number)")
     with Executor(1) as executor:
-        assert "locked" in str(executor.submit(insert).exception())
+        assert isinstance(executor.submit(insert).exception(), sqlite3.OperationalError)
         database.close()
         executor.submit(insert).result()
-
     assert sqlite3.connect("open.db").execute("select * from rows").fetchall() == [(1,)]
 
 
+def test_the_program_and_a_running_call_see_each_others_files():
+    def talk():
+        Path("question").write_text("?")
+        while not os.path.exists("answer"):
+            time.sleep(0.05)
+        return Path("answer").read_text(), os.environ["ZG_CHUNK"]
+
+    with Executor(1) as executor:
+        chunk = executor.submit(os.getenv, "ZG_CHUNK").result()
+        (Path.home() / "unrelated").touch()
+        future = executor.submit(talk)
+        until(Path("question").exists)
+        Path("draft").write_text("!")
+        os.rename("draft", "answer")
+        assert future.result() == ("!", chunk)
+
+
 @pytest.mark.slow
-def test_a_script_that_a_call_writes_is_data_and_an_edit_warns_at_once(caplog):
-    def read(name):
-        time.sleep(0.5)
-        return Path(name).read_text()
+def test_a_call_writes_only_what_may_be_written(caplog):
+    for directory in (".git", "data", Path.home() / "other"):
+        os.mkdir(directory)
+    with Executor(1, input=["data"]) as executor:
+        for path in (".git/config", "data/new", Path.home() / "other/new"):
+            assert isinstance(executor.submit(Path(path).touch).exception(), OSError)
+            assert not os.path.exists(path)
+        until(lambda: "zg allow" in caplog.text)
 
-    for name in ("made.py", "edited.py"):
-        Path(name).write_text("old")
-    with Executor(2) as executor:
-        executor.submit(Path("made.py").write_text, "new").result()
-        Path("edited.py").write_text("new")
+        zg("allow", Path.home() / "other")
+        until(lambda: not executor.submit(Path(path).touch).exception())
+    assert os.path.exists(path)
 
-        assert list(executor.map(read, ["made.py"] * 6 + ["edited.py"])) == ["new"] * 6 + ["old"]
-    assert "edited.py' has changed" in caplog.text and "made.py" not in caplog.text
+
+@pytest.mark.slow
+def test_a_module_that_is_imported_late_has_the_code_of_the_start():
+    def load(name):
+        importlib.invalidate_caches()
+        module = importlib.import_module(name)
+        return module.VALUE, module.__file__
+
+    Path("edited.py").write_text("VALUE = 'old'")
+    with Executor(1) as executor:
+        executor.submit(abs, 1).result()
+        for name in ("edited", "made"):
+            Path(f"{name}.py").write_text("VALUE = 'new'")
+        assert list(executor.map(load, ["edited", "made"])) == [
+            ("old", os.path.abspath("edited.py")),
+            ("new", os.path.abspath("made.py")),
+        ]
+
+
+@pytest.mark.slow
+def test_no_write_to_a_file_that_the_import_has_opened_is_lost():
+    Path("script.py").write_text("""
+import numpy, ziggurat
+log, table = open("log", "a", buffering=1), open("table", "w", buffering=1)
+mapped = numpy.memmap("numbers", numpy.uint8)
+
+def append(): log.write(f"{mapped[0]}\\n")
+def overwrite(): table.write("row\\n")
+def assign(): mapped[0] = 1
+
+if __name__ == "__main__":
+    with ziggurat.Executor(1) as executor:
+        print([bool(executor.submit(it).exception()) for it in (append, overwrite, assign)])
+""")
+    Path("numbers").write_bytes(b"\7")
+    assert subprocess.check_output([sys.executable, "script.py"]) == b"[False, True, True]\n"
+    assert Path("log").read_text() == "7\n"
 
 
 @pytest.mark.slow
@@ -307,38 +323,30 @@ def test_calls_share_a_cache_of_joblib():
 
 
 @pytest.mark.slow
-def test_rows_in_one_database_are_all_there_or_their_calls_raise():
+def test_rows_in_one_database_are_all_there():
     def insert(number):
-        with sqlite3.connect("rows.db") as database:
+        with sqlite3.connect("rows.db", timeout=60) as database:
             database.execute("insert into rows values (?)", [number])
-        time.sleep(0.5)
+        time.sleep(0.1)
 
     sqlite3.connect("rows.db").execute("create table rows (number)").connection.close()
     with Executor(3) as executor:
-        futures = [executor.submit(insert, number) for number in range(8)]
-        succeeded = [(it,) for it in range(8) if not futures[it].exception()]
-
+        list(executor.map(insert, range(40)))
     rows = sqlite3.connect("rows.db").execute("select * from rows order by number").fetchall()
-    assert rows and rows == succeeded
+    assert rows == [(it,) for it in range(40)]
 
 
 @pytest.mark.slow
 def test_a_write_to_the_temporary_directory_of_the_program_raises():
-    def write(directory):
-        os.makedirs(directory, exist_ok=True)
-        Path(directory, "result").write_text("1")
-
-    with Executor() as executor:
-        for parent in ("/tmp", "/var/tmp", "/dev/shm"):
-            with pytest.raises(CallError, match=f"{parent}/.*/result"):
-                executor.submit(write, tempfile.mkdtemp(dir=parent)).result()
+    with Executor() as executor, pytest.raises(FileNotFoundError):
+        executor.submit(Path(tempfile.mkdtemp(dir="/tmp"), "result").touch).result()
 
 
 @pytest.mark.slow
-def test_an_open_file_is_flushed_and_its_last_bytes_come_back_at_the_end():
+def test_a_file_that_stays_open_gets_its_last_bytes_at_the_end():
     def write(line):
         if not hasattr(sys, "journal"):
-            sys.journal = open("journal", "w")
+            sys.journal = open("journal", "w", buffering=1)
             atexit.register(sys.journal.write, "end\n")
         sys.journal.write(line)
 
@@ -415,18 +423,6 @@ def test_explain_counts_the_failed_calls_of_a_process():
     job.wait(60)
 
     assert "1 of 3 calls failed: ZeroDivisionError" in zg("job", "explain", str(job.number))
-
-
-@pytest.mark.slow
-def test_a_large_change_reaches_later_calls():
-    with Executor(1) as executor:
-        assert executor.submit(os.path.exists, "many").result() is False
-        os.mkdir("many")
-        for number in range(6_000):
-            Path(f"many/{number}").write_text(str(number))
-
-        assert len(executor.submit(os.listdir, "many").result()) == 6_000
-        assert executor.submit(Path("many/5999").read_text).result() == "5999"
 
 
 @pytest.mark.slow

@@ -179,6 +179,19 @@ impl JobSpec {
     pub fn is_of_slurm(&self) -> bool {
         self.command.is_of_slurm
     }
+
+    /// Returns true if all members of a chunk use the files of member 0. Otherwise they work in a
+    /// directory that their machines share.
+    pub fn members_share_files(&self) -> bool {
+        let has_others = self.requirements.members.is_some_and(|count| count > 1);
+        let has_own_files = self.host.cwd.is_none() || self.project.needs_mount(false);
+        has_others && has_own_files && !self.is_of_slurm()
+    }
+
+    /// Returns true if only a worker that can mount files may run the job.
+    pub fn needs_mount(&self) -> bool {
+        self.project.needs_mount(self.inputs.image.is_some()) || self.members_share_files()
+    }
 }
 
 /// The tags of a job, by key.
@@ -256,6 +269,10 @@ pub struct JobInputs {
     pub uses: Vec<JobId>,
     #[bilrost(8)]
     pub client_stdin: ClientStdin,
+    /// True if programs use the current files of the client, which serves them on a stream. Where
+    /// those cannot be mounted, the project directory is read-only.
+    #[bilrost(9)]
+    pub has_live_files: bool,
 }
 
 /// An input file, as the program sees it.

@@ -38,6 +38,9 @@ pub struct MemberAddress {
     /// Random bytes, which go into the gang's secret.
     #[bilrost(8)]
     pub nonce: Hash,
+    /// The port of the file server, which only member 0 uses.
+    #[bilrost(9)]
+    pub files_port: u16,
 }
 
 impl MemberAddress {

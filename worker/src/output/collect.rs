@@ -79,7 +79,7 @@ pub(crate) fn scope_of(
 }
 
 /// True unless this directory in `/zg` is empty or missing.
-fn has_something(slot: &Path, name: &str) -> bool {
+pub(crate) fn has_something(slot: &Path, name: &str) -> bool {
     !matches!(
         directory_state(&slot.join("zg").join(name)),
         Ok(DirState::Empty | DirState::Absent)
@@ -119,7 +119,7 @@ pub(crate) fn pack_order(
         size_max: limits.size_max.saturating_sub(stdout + stderr),
         free_bytes_min: limits.free_bytes_min,
         may_send: false,
-        is_partial: outputs.is_partial,
+        has_agent: outputs.has_agent,
     })
 }
 

@@ -1,7 +1,4 @@
-//! Adds the outputs of the other members of a gang to those of member 0.
-//!
-//! Their streams follow its own, and their files are appended to its pack. If those of one member
-//! are missing, no files are kept: the others could be taken for all.
+//! Appends the standard output and error of the other members of a gang to those of member 0.
 
 use std::fs::{self, File};
 use std::io::{self, Seek, SeekFrom, Write};
@@ -10,21 +7,16 @@ use std::path::Path;
 use std::sync::Arc;
 use std::thread;
 
-use content::PathPattern;
-use job::gang::rank_directory;
 use node::Outbox;
 use node::disk::{free_bytes, is_full};
-use sandbox::{PackManifest, PackedFile};
 use wire::gang::MemberEnd;
 use wire::result::Bundle;
-use wire::{Cause, Duration, FileAddress, bytes_text};
+use wire::{Cause, Duration, FileAddress};
 
 use super::collect::OutputLimits;
-use super::merged_names::{MergedNames, Place, parents};
-use super::outbox::{Pack, Piece, RunOutputs};
+use super::outbox::{Piece, RunOutputs};
 use crate::host::directory::Directory;
 use crate::mount::fetcher::{FetcherHandle, InputError, StoredReader};
-use crate::mount::listing::{OutputScope, outputs_of_each};
 use crate::stage::cache::Cache;
 
 /// Bytes that are fetched at once.
@@ -43,7 +35,7 @@ pub(crate) struct Merger {
 
 pub(crate) struct Merged {
     pub outputs: RunOutputs,
-    /// True if files are missing through no fault of the job.
+    /// True if output is missing through no fault of the job.
     pub is_interrupted: bool,
 }
 
@@ -58,7 +50,7 @@ enum MergeError {
 }
 
 impl Merger {
-    /// Merges on a thread of its own, because large files take long.
+    /// Merges on a thread of its own, because large streams take long.
     pub fn start(&self, own: Arc<RunOutputs>, ends: Vec<MemberEnd>, is_success: bool) {
         let merger = self.clone();
         let outputs = copy_of(&own);
@@ -83,14 +75,7 @@ impl Merger {
         let bundles = ends.iter().map(|end| end.result?.bundle);
         let bundles: Vec<Bundle> = bundles.map(Option::unwrap_or_default).collect();
         let is_small = is_small(&outputs, &bundles, self.limits.free_bytes_min);
-        let mut merged = self.add_streams(&mut outputs, &bundles);
-        if ends.iter().all(|end| end.result.is_some()) {
-            merged = merged.and_then(|()| self.add_files(&mut outputs, &bundles));
-        } else {
-            drop_files(&mut outputs);
-        }
-
-        match merged {
+        match self.add_streams(&mut outputs, &bundles) {
             Ok(()) => Merged {
                 outputs,
                 is_interrupted: false,
@@ -122,56 +107,6 @@ impl Merger {
             }
         }
         Ok(())
-    }
-
-    fn add_files(&self, outputs: &mut RunOutputs, bundles: &[Bundle]) -> Result<(), MergeError> {
-        let mut manifest = outputs.manifest(self.limits.size_max)?;
-        let others = outputs_of_each(bundles, OutputScope::All, &self.reader());
-
-        let path = self.directory.outbox(outputs.run.id, "pack");
-        let mut pack = match outputs.pack.replace(Pack::File(path.clone())) {
-            Some(Pack::Bytes(bytes)) => open_at_end(&path, &bytes)?,
-            Some(Pack::File(_)) | None => open_at_end(&path, &[])?,
-        };
-
-        let mut names = MergedNames::new(manifest.files.iter().map(|file| &file.entry));
-        for (files, rank) in others.map_err(MergeError::Fetch)?.into_iter().zip(1..) {
-            let mut moved = Vec::new();
-            for (name, mut entry, address) in files {
-                let place = if outputs.is_result {
-                    names.add(&mut entry, rank)
-                } else {
-                    names.add_below_rank(&mut entry, rank)
-                };
-                match place {
-                    Place::Own => {}
-                    Place::BelowRank => moved.push(name),
-                    Place::Shared => continue,
-                    Place::Taken => {
-                        let name = bytes_text(&entry.name);
-                        manifest.fail(format!(
-                            "a file of member {rank} is not kept: '{name}' exists"
-                        ));
-                        continue;
-                    }
-                }
-
-                let offset = pack.stream_position()?;
-                manifest.files.push(PackedFile { entry, offset });
-                if let Some(address) = address {
-                    self.fetch(address, &mut pack)?;
-                }
-            }
-            if outputs.is_result {
-                outputs.notes.extend(moved_note(&moved, rank));
-            }
-        }
-
-        if outputs.is_result {
-            check_patterns(&mut manifest, &outputs.run.output_patterns());
-        }
-        manifest.sort();
-        Ok(manifest.append_to(&pack)?)
     }
 
     /// Appends a piece of a stored file.
@@ -235,14 +170,7 @@ fn open_at_end(path: &Path, bytes: &[u8]) -> io::Result<File> {
     Ok(file)
 }
 
-fn drop_files(outputs: &mut RunOutputs) {
-    if let Some(Pack::File(path)) = outputs.pack.take() {
-        let _ = fs::remove_file(path);
-    }
-}
-
 fn failed(mut outputs: RunOutputs, error: &MergeError) -> Merged {
-    drop_files(&mut outputs);
     outputs.failure = Some(format!("cannot join the outputs of the members: {error}"));
     Merged {
         outputs,
@@ -257,40 +185,10 @@ fn note_ends(outputs: &mut RunOutputs, ends: &[MemberEnd]) {
         let what = match end.result.map(|result| result.cause) {
             Some(Cause::None | Cause::Canceled | Cause::Timeout) => continue,
             Some(cause) => format!("has ended the attempt: {cause}"),
-            None => "was lost, so the files of this attempt are not kept".into(),
+            None => "was lost".into(),
         };
         outputs
             .notes
             .push(format!("member {rank} on {} {what}", peer.worker));
-    }
-}
-
-fn moved_note(names: &[Vec<u8>], rank: u32) -> Option<String> {
-    let first = bytes_text(names.first()?);
-    let more = match names.len() - 1 {
-        0 => String::new(),
-        count => format!(" and {count} more"),
-    };
-    Some(format!(
-        "members have written different files with one name. Those of member {rank} are in {}/: \
-         '{first}'{more}",
-        rank_directory(rank)
-    ))
-}
-
-/// Each pattern of `--output` must match a file of some member.
-fn check_patterns(manifest: &mut PackManifest, patterns: &[Vec<u8>]) {
-    for pattern in patterns {
-        let text = String::from_utf8_lossy(pattern);
-        let matcher = PathPattern::new(text.trim_start_matches("./").trim_end_matches('/'));
-        let mut names = manifest
-            .files
-            .iter()
-            .flat_map(|file| parents(&file.entry.name).chain([&file.entry.name[..]]));
-        if !matcher
-            .is_ok_and(move |matcher| names.any(|name| matcher.matches(wire::path::as_path(name))))
-        {
-            manifest.fail(format!("no output matches '{text}'"));
-        }
     }
 }

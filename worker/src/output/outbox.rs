@@ -171,7 +171,7 @@ impl RunOutputs {
     }
 
     fn may_be_checkpoint(&self) -> bool {
-        !self.is_result && self.run.job.spec.outputs.checkpoint_ms.is_some()
+        !self.is_result && self.run.has_checkpoints()
     }
 
     /// Returns the parts of the run's `ContentsFile`, or `None` if the contents of the run's files

@@ -47,7 +47,7 @@ impl Command {
             command.make_transfer(planner.spec)?;
         }
         if planner.chunk.roster.is_some() {
-            command.wrap_in_agent()?;
+            command.wrap(&[c"member"])?;
         }
         Ok(command)
     }
@@ -135,10 +135,15 @@ impl Command {
         Ok(())
     }
 
-    /// Puts the agent of a gang's member in front of the command.
-    fn wrap_in_agent(&mut self) -> Result<(), NulByte> {
-        let program = std::mem::replace(&mut self.program, c_string(WORKER_EXECUTABLE)?);
-        let words = [c_string(WORKER_NAME)?, c"member".into(), program];
+    /// Makes a helper of the worker's executable start this command. The helper gets these words,
+    /// the program, and its complete `argv`.
+    pub(super) fn wrap(&mut self, helper: &[&CStr]) -> Result<(), NulByte> {
+        let mut words = vec![c_string(WORKER_NAME)?];
+        words.extend(helper.iter().copied().map(CString::from));
+        words.push(std::mem::replace(
+            &mut self.program,
+            c_string(WORKER_EXECUTABLE)?,
+        ));
         self.arguments.splice(..0, words);
         Ok(())
     }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use image::{Image, User};
 use sandbox::{CLUSTER_USER_HOME, CONTAINER_GROUPS, Credentials, GROUPS, SLOT, USER_FILES};
+use wire::job::WORK_DIRECTORY;
 use wire::path::as_path;
 
 use super::error::PlanError;
@@ -99,7 +100,10 @@ impl ContainerPlan {
             None if mounts.inputs.is_none() || mounts.copy.is_some() => slot.join("zg"),
             None => slot.join(CONTAINER).join("zg"),
         };
-        self.mount_writable(zg, SLOT);
+        self.mount_writable(zg.clone(), SLOT);
+        if mounts.is_read_only {
+            self.mount_read_only(zg.join("work"), WORK_DIRECTORY);
+        }
 
         // An engine that cannot see the overlay would silently use its empty mount point. This path
         // is missing there, so the engine fails instead.

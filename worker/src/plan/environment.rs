@@ -12,7 +12,6 @@ use wire::job::MountKind;
 use wire::resources::thousandths_text;
 
 use super::limits::Limits;
-use super::mounts::written_directory;
 use super::places::{in_subdirectory, moves_files, path_bytes};
 use super::planner::{Planner, shown_project_place};
 use crate::host::gpus::{RunGpus, VISIBLE_DEVICES};
@@ -86,16 +85,9 @@ pub(super) fn variables(planner: &Planner<'_>, limits: &Limits) -> Result<Vec<CS
         .collect()
 }
 
-/// The environment variable that describes the gang and the member's files to its agent.
-pub(super) fn agent_variable(planner: &Planner<'_>, roster: &Roster) -> Result<CString, NulByte> {
-    let files = (!planner.spec.is_of_slurm()).then(|| gang::MemberFiles {
-        current: path_bytes(&planner.zg),
-        written: path_bytes(&written_directory(planner)),
-        project_dir: path_bytes(&planner.job_plan.project_place),
-        listed: planner.staged.watched.to_vec(),
-    });
-    let json = roster.to_json(files);
-    c_string(format!("{}={json}", gang::ROSTER_VARIABLE))
+/// The environment variable that describes the gang to its agent and its file server.
+pub(super) fn roster_variable(roster: &Roster) -> Result<CString, NulByte> {
+    c_string(format!("{}={}", gang::ROSTER_VARIABLE, roster.to_json()))
 }
 
 /// The environment variables of the worker. A container gets those of its image instead.

@@ -70,6 +70,25 @@ pub(crate) enum WorkspaceMode {
     Copied,
 }
 
+/// Whose current files programs use, instead of a private snapshot.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) enum LiveFiles {
+    #[default]
+    None,
+    /// Those of member 0 of their gang.
+    OfGang,
+    /// Those of the job's client.
+    OfClient,
+    /// The client's files cannot be mounted. So changes would be lost, and are refused.
+    ReadOnlyCopy,
+}
+
+impl LiveFiles {
+    pub(crate) fn are_mounted(self) -> bool {
+        matches!(self, Self::OfGang | Self::OfClient)
+    }
+}
+
 /// How the chunks of a job run on this worker. The default has neither a sandbox nor inputs.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct JobPlan {
@@ -77,6 +96,7 @@ pub(crate) struct JobPlan {
     pub(super) layer: WorkLayer,
     /// How programs access the workspace; `None` if the job has no workspace.
     pub(crate) workspace: Option<WorkspaceMode>,
+    pub(crate) live_files: LiveFiles,
     /// True if the job cannot run here, because it needs its files at their original paths.
     pub(crate) lacks_mount: bool,
     /// True if programs find input files in their working directory, or in a mount.
@@ -134,6 +154,17 @@ impl JobPlan {
         let reaches_mount = host.directory.mount.is_some() && (is_confined || host.is_root);
         let writes_inputs = job.has_files() && !reaches_mount;
 
+        let has_fuse = host.has_mount && matches!(isolation, Isolation::Sandbox(_));
+        let live_files = if spec.members_share_files() {
+            LiveFiles::OfGang
+        } else if !spec.inputs.has_live_files {
+            LiveFiles::None
+        } else if workspace == Some(WorkspaceMode::Whole) && !job.is_foreign {
+            LiveFiles::OfClient
+        } else {
+            LiveFiles::ReadOnlyCopy
+        };
+
         let project_place = if has_image {
             "work".into()
         } else {
@@ -148,7 +179,9 @@ impl JobPlan {
             isolation,
             layer,
             workspace,
-            lacks_mount: project.needs_mount(has_image) && !keeps_paths,
+            live_files,
+            lacks_mount: project.needs_mount(has_image) && !keeps_paths
+                || live_files.are_mounted() && (!has_fuse || job.is_foreign),
             shows_inputs,
             writes_inputs,
             checks_inputs: writes_inputs && shows_inputs && !is_confined,

@@ -10,14 +10,12 @@ use wire::job::{JobMount, MountKind, Project, ROOT_PATH, WORK_DIRECTORY};
 use wire::path::as_path;
 use wire::workspace::JobWorkspace;
 
+use super::job::LiveFiles;
 use super::machine::MachineLayout;
 use super::places::{
     in_place_directories, in_place_directory_of, moves_files, own_roots, place_in_workspace,
 };
 use super::planner::Planner;
-
-/// Where the agent of a member sees the slot's directory without the inputs below it.
-const WRITTEN: &str = "/.written";
 
 /// Paths are paths on the machine. The fields of `StartProgram` describe them in detail.
 #[derive(Debug)]
@@ -44,6 +42,8 @@ pub(crate) struct Mounts {
     pub(crate) hosts: Vec<(String, String)>,
     /// The home directory for the sandbox's `/etc/passwd`.
     pub(crate) home: Option<Vec<u8>>,
+    /// True if a container gets the project directory read-only.
+    pub(crate) is_read_only: bool,
 }
 
 impl Mounts {
@@ -67,6 +67,7 @@ impl Mounts {
             host_tmp: planner.spec.host.host_tmp,
             hosts: host_entries(planner),
             home: planner.workspace_home(),
+            is_read_only: job_plan.live_files == LiveFiles::ReadOnlyCopy,
         })
     }
 }
@@ -98,15 +99,6 @@ fn host_entries(planner: &Planner<'_>) -> Vec<(String, String)> {
         .collect()
 }
 
-/// See `gang::MemberFiles::written`.
-pub(super) fn written_directory(planner: &Planner<'_>) -> PathBuf {
-    if planner.job_plan.has_sandbox() {
-        WRITTEN.into()
-    } else {
-        planner.slot.path.join("zg")
-    }
-}
-
 /// The directories to mount in a sandbox, with parents before their children.
 fn shown_directories(planner: &Planner<'_>) -> Result<Vec<ShownDirectory>, NulByte> {
     let Planner {
@@ -134,12 +126,6 @@ fn shown_directories(planner: &Planner<'_>) -> Result<Vec<ShownDirectory>, NulBy
     let is_outer = |shown: &ShownDirectory| !as_path(shown.at.to_bytes()).starts_with(SLOT);
     shown.sort_by_key(|shown| (is_outer(shown), shown.at.count_bytes()));
 
-    if chunk.roster.is_some() {
-        shown.push(ShownDirectory {
-            files: Some(c_path(planner.slot.path)?),
-            ..again(Path::new("zg"), Path::new(WRITTEN))?
-        });
-    }
     Ok(shown)
 }
 

@@ -46,8 +46,8 @@ pub(crate) struct Outputs {
     /// True if everything that the packer would read is in the slot, which the slot process sees as
     /// `/zg`. The files of other accounts are always left to a process without privileges.
     pub(crate) may_pack_in_slot: bool,
-    /// True if the files that match a pattern may be on another member of a gang.
-    pub(crate) is_partial: bool,
+    /// True for a member of a gang, whose agent has files in the slot.
+    pub(crate) has_agent: bool,
     /// True if the job has `--checkpoint`.
     pub(crate) has_checkpoints: bool,
 }
@@ -79,8 +79,8 @@ impl Outputs {
             shared_inputs: planner.staged.shared_inputs.to_vec(),
             relocation: mounts.copy.as_ref().and_then(|it| it.relocation.clone()),
             may_pack_in_slot,
-            is_partial: chunk.roster.is_some(),
-            has_checkpoints: planner.spec.outputs.checkpoint_ms.is_some(),
+            has_agent: chunk.roster.is_some(),
+            has_checkpoints: chunk.has_checkpoints(),
         })
     }
 }

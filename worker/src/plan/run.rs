@@ -2,16 +2,17 @@
 
 use std::ffi::CString;
 
-use sandbox::{Credentials, c_string};
+use sandbox::{Credentials, LiveOrder, c_string};
 use wire::stream::SessionCommand;
 
 use super::chunk::Chunk;
 use super::command::Command;
 use super::container::{ContainerPlan, credentials_of};
-use super::environment::{agent_variable, variables};
+use super::environment::{roster_variable, variables};
 use super::error::{PlanError, UnusableImage};
 use super::host::Host;
 use super::limits::Limits;
+use super::live;
 use super::mounts::Mounts;
 use super::outputs::Outputs;
 use super::planner::Planner;
@@ -30,6 +31,7 @@ pub(crate) struct RunPlan {
     pub(crate) user: Option<Credentials>,
     pub(crate) streams: Streams,
     pub(crate) mounts: Mounts,
+    pub(crate) live: Option<LiveOrder>,
     pub(crate) limits: Limits,
     pub(crate) outputs: Outputs,
     /// Set if a container runtime starts the program. Otherwise the slot process does.
@@ -64,17 +66,19 @@ impl RunPlan {
                 )?);
                 command
             }
-            None => Command::new(planner)?,
+            None => live::wrap_program(planner, Command::new(planner)?)?,
         };
 
         let mut environment = variables(planner, &limits)?;
         if let Some(roster) = chunk.roster.as_ref().filter(|_| container.is_none()) {
-            environment.insert(0, agent_variable(planner, roster)?);
+            environment.insert(0, roster_variable(roster)?);
         }
+        environment.extend(live::attach_variable(planner));
 
         Ok(Self {
             command,
             environment,
+            live: live::order(planner, &mounts)?,
             streams: Streams::new(planner),
             outputs: Outputs::new(planner, &mounts, user.clone())?,
             user,
@@ -126,7 +130,7 @@ impl SessionPlan {
         let mut environment = variables(planner, &Limits::new(planner))?;
         environment.push(variable);
         Ok(Self::InSlot {
-            command: Command::of_session(planner, words)?,
+            command: live::wrap_session(planner, Command::of_session(planner, words)?)?,
             environment,
             user: chunk.user.as_ref().map(|user| user.ids.clone()),
         })

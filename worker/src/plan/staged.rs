@@ -15,8 +15,6 @@ use crate::host::container_runtime::{ContainerRuntime, NoRuntime};
 #[derive(Default)]
 pub(crate) struct StagedInputs<'a> {
     pub(crate) workspace: Option<StoredWorkspace<'a>>,
-    /// See `gang::MemberFiles::listed`.
-    pub(crate) watched: &'a [String],
     /// See `StartProgram::layers`.
     pub(crate) layers: Vec<PathBuf>,
     /// The inputs that only this chunk has, in the form of `CopyOrder::renewed`.

@@ -357,11 +357,10 @@ impl Lines {
             if LAUNCHER_PREFIXES.iter().any(|it| name.starts_with(it)) {
                 continue;
             }
-            // The roster is long, and ends with the member's files.
-            let files = value.split_once(r#""files":"#).map(|(_, files)| files);
+            let is_roster = name == gang::ROSTER_VARIABLE;
             self.add(
                 &format!("${name}"),
-                files.map_or(value.into(), member_files),
+                if is_roster { "a roster" } else { value },
             );
         }
 
@@ -386,6 +385,18 @@ impl Lines {
         self.show("mounts.home", home);
         for shown in &mounts.shown {
             self.show("mounts.shown", describe(shown));
+        }
+
+        for point in plan.live.iter().flat_map(|live| &live.points) {
+            let source = match &point.source {
+                Some(source) => format!("live {source:?}"),
+                None if point.is_read_only => "the snapshot, read-only".into(),
+                None => "what it was".into(),
+            };
+            self.add(
+                "live.point",
+                format!("{:?} <- {source}", point.at).replace('"', ""),
+            );
         }
 
         let limits = &plan.limits;
@@ -418,7 +429,7 @@ impl Lines {
         }
         self.show("outputs.has_relocation", outputs.relocation.is_some());
         self.show("outputs.may_pack_in_slot", outputs.may_pack_in_slot);
-        self.show("outputs.is_partial", outputs.is_partial);
+        self.show("outputs.has_agent", outputs.has_agent);
     }
 
     fn add_container(&mut self, container: &ContainerPlan) {
@@ -438,17 +449,6 @@ impl Lines {
 fn split(variable: &CString) -> (&str, &str) {
     let text = variable.to_str().expect("variables are text");
     text.split_once('=').expect("it has a value")
-}
-
-fn member_files(json: &str) -> String {
-    let json = json.strip_suffix('}').expect("the roster ends here");
-    let files: Option<gang::MemberFiles> = serde_json::from_str(json).expect("it is valid");
-    let Some(files) = files else {
-        return "a roster without files".into();
-    };
-    let paths = [files.current, files.written, files.project_dir];
-    let [current, written, project] = paths.map(|it| String::from_utf8(it).expect("text"));
-    format!("a roster with current {current}, written {written}, project {project}")
 }
 
 /// `AT <- SOURCE`, and how a directory of the machine is mounted.

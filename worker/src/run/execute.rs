@@ -25,6 +25,7 @@ pub(crate) fn prepare_run(
     slot_process::set_checkpoints(&mut start, &plan.mounts, &plan.outputs)?;
     slot_process::set_mounts(&mut start, plan.mounts)?;
     slot_process::set_limits(&mut start, plan.limits)?;
+    start.live = plan.live;
 
     if let Some(container) = &plan.container {
         start = container::start(container, start, slot, directory, edits)?;

@@ -13,7 +13,7 @@ use crate::host::machine_name;
 
 /// The reserved ports, by job and chunk. The program's port is closed first, so it is free by the
 /// time the agent has bound its own port.
-pub(super) type MemberPorts = BTreeMap<(JobId, u32), [TcpListener; 2]>;
+pub(super) type MemberPorts = BTreeMap<(JobId, u32), [TcpListener; 3]>;
 
 impl RunState {
     pub(crate) fn bind_ports(
@@ -24,6 +24,7 @@ impl RunState {
     ) -> io::Result<MemberAddress> {
         let ip = self.host.ip;
         let of_program = gang::agent::listen(ip, 0)?;
+        let of_files = gang::agent::listen(ip, 0)?;
         let of_agent = gang::agent::listen(ip, 0)?;
 
         let mut nonce = Hash::NIL;
@@ -35,11 +36,13 @@ impl RunState {
             ip: ip.to_string(),
             port: of_agent.local_addr()?.port(),
             free_port: of_program.local_addr()?.port(),
+            files_port: of_files.local_addr()?.port(),
             cpus,
             has_sandbox: self.plan_of(job).has_sandbox(),
             nonce,
         };
-        self.ports.insert((job, chunk), [of_program, of_agent]);
+        self.ports
+            .insert((job, chunk), [of_program, of_files, of_agent]);
         Ok(address)
     }
 

@@ -161,8 +161,8 @@ impl Slot {
             .current
             .as_mut()
             .filter(|current| current.has_started && !current.is_recorded)
-            // One member's files are useless without the files of the other members.
-            .filter(|current| current.run.roster.is_none())
+            // In a gang, only member 0 has files.
+            .filter(|current| current.run.rank() == 0)
         else {
             return;
         };

@@ -8,8 +8,8 @@ use super::{Pending, Shell};
 use crate::ShellError;
 use crate::core::{Action, Disturbance, Event, SlotIndex, Take};
 use crate::output::collect::{
-    OUTBOX_MEMORY_MAX, PackError, collect_streams, pack_order, scope_of, stream_in_slot,
-    stream_lengths,
+    OUTBOX_MEMORY_MAX, PackError, collect_streams, has_something, pack_order, scope_of,
+    stream_in_slot, stream_lengths,
 };
 use crate::output::merge;
 use crate::output::outbox::{Pack, RunOutputs};
@@ -27,6 +27,12 @@ impl Shell {
         // Before the start, the slot may have only a part of the last checkpoint.
         let take = match take {
             Take::Checkpoint if !current.has_started => Take::Streams,
+            // The files of a gang are those of member 0.
+            Take::Everything | Take::PartialOutputs | Take::Checkpoint
+                if current.run.rank() > 0 =>
+            {
+                Take::Streams
+            }
             take => take,
         };
         current.has_started = false;
@@ -62,6 +68,7 @@ impl Shell {
             .current
             .as_mut()
             .expect("only a run in a slot is saved");
+        let is_checkpoint = is_checkpoint && current.run.rank() == 0;
         let mut run = current.run.clone();
         run.id = save;
         let mut outputs = RunOutputs {
@@ -192,6 +199,14 @@ impl Shell {
             None => {}
             Some(Ok(pack)) => outputs.pack = Some(pack),
             Some(Err(why)) => outputs.failure = Some(format!("cannot collect the outputs: {why}")),
+        }
+
+        if current.run.rank() > 0 && has_something(&slot.path, "out") {
+            outputs.failure = Some(format!(
+                "member {} has written to $ZG_OUTPUT_DIR, but with --cwd only that of member 0 is \
+                 kept. Write to the working directory",
+                current.run.rank()
+            ));
         }
 
         // The packer has compared the outputs with the inputs, so its lookups count too.

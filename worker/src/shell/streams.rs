@@ -4,17 +4,19 @@ use std::io;
 use std::os::fd::OwnedFd;
 
 use sandbox::WORKER_NAME;
-use wire::stream::{SessionCommand, StreamPurpose};
+use wire::stream::{ClientStdin, SessionCommand, StreamPurpose};
 use wire::{FixedPart, StreamId, StreamOpened};
 
 use super::{Pending, Shell};
 use crate::ShellError;
 use crate::core::{Action, Disturbance, Event, SlotIndex, StreamRequest};
-use crate::stream::StreamReport;
+use crate::plan::job::LiveFiles;
+use crate::stream::client_socket::ClientSocket;
 use crate::stream::follow::SpoolWatcher;
 use crate::stream::relay_thread::RelayOrder;
 use crate::stream::session::Session;
 use crate::stream::stdin::RunStdin;
+use crate::stream::{RunStreams, StreamReport};
 
 impl Shell {
     pub(super) fn open_stream(&mut self, request: StreamRequest) -> Result<(), ShellError> {
@@ -63,7 +65,10 @@ impl Shell {
         for (stream, purpose) in std::mem::take(&mut streams.waiting) {
             let served = match purpose {
                 StreamPurpose::Output => self.follow_output(slot, run, stream),
-                StreamPurpose::Stdin => self.attach_stdin(run, stream),
+                StreamPurpose::Stdin => {
+                    self.attach(run, stream, |it| it.stdin.as_ref()?.socket.take())
+                }
+                StreamPurpose::Files => self.attach(run, stream, |it| it.files.as_ref()?.take()),
                 StreamPurpose::Session(command) => self.start_session(slot, run, stream, &command),
                 StreamPurpose::Port(port) => {
                     let command = SessionCommand {
@@ -92,9 +97,14 @@ impl Shell {
         streams.followers.add(socket, path, watcher)
     }
 
-    fn attach_stdin(&mut self, run: u64, stream: StreamId) -> io::Result<()> {
-        let streams = self.streams.runs.get_mut(&run);
-        match streams.and_then(|streams| streams.stdin.as_mut()?.take_socket()) {
+    /// Connects a stream to the socket that `take` returns.
+    fn attach(
+        &self,
+        run: u64,
+        stream: StreamId,
+        take: fn(&RunStreams) -> Option<OwnedFd>,
+    ) -> io::Result<()> {
+        match self.streams.runs.get(&run).and_then(take) {
             Some(socket) => self.streams.order(RelayOrder::SetSocket(stream, socket)),
             None => self.streams.order(RelayOrder::Abort(stream)),
         }
@@ -128,7 +138,7 @@ impl Shell {
         slot: SlotIndex,
         run: u64,
         session: Option<u64>,
-        files: Vec<OwnedFd>,
+        mut files: Vec<OwnedFd>,
     ) -> Result<(), ShellError> {
         let reporter = self.streams.reporter.clone();
         let client_timeout = self.streams.client_timeout;
@@ -148,7 +158,16 @@ impl Shell {
         }
 
         let current = self.runs.slots.current(slot);
+        if current.run.plan.live_files == LiveFiles::OfClient {
+            // If this fails, the socket is closed, which ends the run.
+            let socket = files.pop().map(|it| ClientSocket::new(it, client_timeout));
+            streams.files = socket.and_then(Result::ok);
+        }
         let client_stdin = current.run.client_stdin();
+        if client_stdin == ClientStdin::Unused {
+            return Ok(());
+        }
+
         let has_engine = current.run.plan.has_engine();
         let on_failure = move || {
             let _ = reporter.send(StreamReport::StdinFailed { run });

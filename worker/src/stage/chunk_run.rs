@@ -94,7 +94,6 @@ impl ChunkRun {
 
         StagedInputs {
             workspace: workspace.map(|it| it.stored()),
-            watched: workspace.map_or(&[], |it| &it.watched),
             layers: self.layers(directory),
             own_paths: &self.own_paths,
             shared_inputs: &self.shared_inputs,

@@ -10,6 +10,7 @@ use std::time::Duration;
 use node::channel::{self, Receiver, Sender, TryRecvError};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::{Errno, ioctl_fionbio};
+use sandbox::outcome::EXIT_CODE_NOT_STARTABLE;
 use sandbox::process::set_terminal_size;
 use stream::records::{PAYLOAD_SIZE_MAX, RecordSocket};
 use wire::OutputStream;
@@ -24,7 +25,6 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// terminal, and stop if a background process keeps writing.
 const LAST_READS_MAX: u32 = 32;
 const KILL_TIME_MAX: Duration = Duration::from_secs(10);
-const EXIT_CODE_NOT_STARTABLE: u8 = 126;
 
 pub(crate) struct Session {
     /// The socket to the client. Set until the command's streams are open.

@@ -13,7 +13,6 @@ use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use node::channel::{self, Receiver, Sender};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::{ioctl_fionbio, ioctl_fionread};
 use rustix::pipe::fcntl_setpipe_size;
@@ -21,6 +20,7 @@ use sandbox::process::set_terminal_size;
 use stream::records::RecordSocket;
 use wire::stream::{ClientStdin, FromChunk, OFFER_SIZE_MAX, ToChunk};
 
+use super::client_socket::ClientSocket;
 use super::{spawn, write_all};
 use crate::lock;
 
@@ -37,11 +37,9 @@ const ENGINE: &str = "this worker runs images in a Docker Engine, which reads st
                       program does not. To pass it, add --stdin -. For empty input, add < /dev/null";
 
 pub(crate) struct RunStdin {
-    /// The socket for the client's stream, until one is opened.
-    socket: Arc<Mutex<Option<OwnedFd>>>,
+    pub(crate) socket: ClientSocket,
     /// The state of the input; `None` for `ClientStdin::Socket`.
     state: Option<Arc<Mutex<InputState>>>,
-    attached: Sender<()>,
     /// Keeps the stream open until the run ends, which signals the client to wait for the next run.
     own: Option<RecordSocket>,
 }
@@ -89,18 +87,11 @@ impl RunStdin {
         on_failure: impl FnOnce() + Send + 'static,
     ) -> io::Result<Self> {
         let file = files.pop().ok_or(io::ErrorKind::NotFound)?;
-        let (attached, client) = channel::unbounded();
         if kind == ClientStdin::Socket {
-            let socket = Arc::new(Mutex::new(Some(file)));
-            let unattached = socket.clone();
-            spawn("stdin", move || {
-                close_unless_attached(&unattached, &client, client_timeout)
-            })?;
             return Ok(Self {
-                socket,
+                socket: ClientSocket::new(file, client_timeout)?,
                 state: None,
                 own: None,
-                attached,
             });
         }
 
@@ -119,8 +110,7 @@ impl RunStdin {
 
         let (of_relay, own) = UnixStream::pair()?;
         let own = RecordSocket::new(own);
-        let socket = Arc::new(Mutex::new(Some(of_relay.into())));
-        let unattached = socket.clone();
+        let socket = ClientSocket::new(of_relay.into(), client_timeout)?;
         let writer = InputWriter {
             state: state.clone(),
             file,
@@ -132,10 +122,7 @@ impl RunStdin {
             let why = match kind {
                 ClientStdin::Withheld if has_engine => Some(ENGINE.to_owned()),
                 ClientStdin::Withheld => Some(WITHHELD.to_owned()),
-                _ => {
-                    close_unless_attached(&unattached, &client, client_timeout);
-                    writer.copy_input()
-                }
+                _ => writer.copy_input(),
             };
             if why.is_some_and(|why| writer.fail_on_read(why)) {
                 on_failure();
@@ -146,15 +133,7 @@ impl RunStdin {
             socket,
             state: Some(state),
             own: Some(own),
-            attached,
         })
-    }
-
-    /// The socket for the stream of the client. `None` if the client comes too late.
-    pub(crate) fn take_socket(&mut self) -> Option<OwnedFd> {
-        let socket = lock(&self.socket).take();
-        let _ = self.attached.send(());
-        socket
     }
 
     /// True for a socket, and for an empty pipe whose end has not arrived. A terminal does not
@@ -189,17 +168,6 @@ impl Drop for RunStdin {
         if let Some(own) = &self.own {
             own.close();
         }
-    }
-}
-
-/// Waits for the client's stream, and closes its socket if none arrives.
-fn close_unless_attached(
-    socket: &Mutex<Option<OwnedFd>>,
-    attached: &Receiver<()>,
-    timeout: Duration,
-) {
-    if attached.recv_timeout(timeout).is_err() {
-        lock(socket).take();
     }
 }
 

@@ -112,6 +112,7 @@ impl Connection {
     fn rerun_draft(&mut self, job: &JobRecord) -> Result<JobDraft, ClientError> {
         let mut draft = self.definition(job)?;
         draft.spec.inputs.client_stdin = draft.spec.inputs.client_stdin.detached();
+        draft.spec.inputs.has_live_files = false;
         if job.owner != self.own_account()? {
             draft.spec.rerun_of = Some(job.job);
         }

@@ -156,6 +156,7 @@ impl JobRequest {
                 stores: stores.into_iter().collect(),
             },
             inputs: JobInputs {
+                has_live_files: false,
                 client_stdin: if withholds_stdin {
                     ClientStdin::Withheld
                 } else {
@@ -306,6 +307,8 @@ impl JobRequest {
 
         let JobInputs {
             client_stdin,
+            // Only the client that has submitted the job serves its files.
+            has_live_files: _,
             files: _,
             stdin: _,
             program: _,

@@ -25,8 +25,10 @@ pub(super) struct WorkspaceRequest {
     in_place: Vec<Text>,
     /// Paths that chunks cannot read, and that are never part of a result
     hidden: Vec<Text>,
-    /// Software environments that are relocated in copy mode
+    /// Software environments that are relocated in copy mode, or private in a live workspace
     environments: Vec<Text>,
+    /// Inputs that are read-only snapshots in a live workspace
+    inputs: Vec<Text>,
     /// Host name of the computer that serves file requests
     computer_name: String,
     /// Identifies the process that serves file requests on that computer
@@ -101,6 +103,7 @@ impl From<WorkspaceRequest> for JobWorkspace {
             in_place: bytes(request.in_place),
             hidden: bytes(request.hidden),
             environments: bytes(request.environments),
+            inputs: bytes(request.inputs),
             origin: WorkspaceOrigin {
                 computer: request.computer,
                 name: request.computer_name,
@@ -125,6 +128,7 @@ impl From<JobWorkspace> for WorkspaceRequest {
             in_place: texts(workspace.in_place),
             hidden: texts(workspace.hidden),
             environments: texts(workspace.environments),
+            inputs: texts(workspace.inputs),
             computer_name: workspace.origin.name,
             computer: workspace.origin.computer,
             grants: workspace.origin.grants,

@@ -153,6 +153,7 @@ fn replace_command(draft: &mut JobDraft, mut command: Vec<Vec<u8>>) {
     chunk_inputs.retain(|input| input.to.as_deref() != Some(STDIN_PATH));
     spec.inputs.stdin = None;
     spec.inputs.client_stdin = ClientStdin::Unused;
+    spec.inputs.has_live_files = false;
     spec.host.stdin = None;
     spec.host.stdout = None;
     spec.host.stderr = None;

@@ -1,22 +1,20 @@
-//! The definition of an executor's jobs, with a workspace that is renewed when it is outdated.
+//! The definition of an executor's jobs, with the snapshot of the workspace from its start.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use client::report::Failure;
+use client::report::{Failure, Notes};
 use client::{Connection, JobDraft, JobRequest, Staged};
 use submit::draft::{self, Defaults};
-use submit::workspace::watch::WorkspaceListing;
+use submit::workspace::live::{LiveServer, LiveWorkspace, Notice};
+use wire::JobId;
 use wire::job::RESERVED_PATH;
 use wire::stream::ClientStdin;
-use wire::workspace::SOFTWARE_LAYER_PATH;
-use wire::{JobId, WallTime};
+use wire::workspace::{PROJECT_LAYER_PATH, SOFTWARE_LAYER_PATH};
 
+use crate::Shared;
 use crate::frame::{Definition, Demand};
-use crate::history::Version;
-use crate::{Shared, lock, system_failure};
 
 /// The directory of the inputs that are blobs.
 const BLOBS_PATH: &str = ".ziggurat";
@@ -25,6 +23,7 @@ pub(super) struct WorkspaceSource {
     request: JobRequest,
     command: Vec<String>,
     variables: BTreeMap<String, Option<String>>,
+    server: LiveServer,
     current: Option<Arc<ExecutorWorkspace>>,
     stored_blobs: BTreeMap<String, Staged>,
 }
@@ -32,16 +31,17 @@ pub(super) struct WorkspaceSource {
 /// A job without blobs and chunks.
 pub(super) struct ExecutorWorkspace {
     draft: JobDraft,
-    pub version: Version,
-    /// `None` if the job has no workspace.
-    pub listed_at: Option<WallTime>,
-    /// The local directory that is `/zg/work`. `None` if calls run in a directory of the worker.
-    pub project: Option<PathBuf>,
+    /// `None` if calls do not use the files of this computer through a mount.
+    pub live: Option<LiveWorkspace>,
     /// True once a chunk has failed on a file that has changed since it was listed.
     is_spoiled: AtomicBool,
 }
 
 impl ExecutorWorkspace {
+    pub(super) fn has_snapshot(&self) -> bool {
+        self.draft.spec.project.workspace.is_some()
+    }
+
     pub(super) fn spoil_if(&self, is_spoiled: bool) {
         self.is_spoiled.fetch_or(is_spoiled, Ordering::Relaxed);
     }
@@ -53,6 +53,7 @@ impl WorkspaceSource {
             request: JobRequest::from_json(definition.request)?,
             command: definition.command,
             variables: definition.variables,
+            server: LiveServer::new()?,
             current: None,
             stored_blobs: BTreeMap::new(),
         })
@@ -66,7 +67,7 @@ impl WorkspaceSource {
     pub(super) fn draft(
         &mut self,
         connection: &mut Connection,
-        shared: &Shared,
+        shared: &Arc<Shared>,
         demand: &Demand,
     ) -> Result<(JobDraft, Arc<ExecutorWorkspace>, BTreeSet<String>), Failure> {
         self.claim_files(connection)?;
@@ -117,15 +118,10 @@ impl WorkspaceSource {
     pub(super) fn current(
         &mut self,
         connection: &mut Connection,
-        shared: &Shared,
+        shared: &Arc<Shared>,
     ) -> Result<Arc<ExecutorWorkspace>, Failure> {
         let workspace = match self.current.clone() {
-            Some(workspace)
-                if !workspace.is_spoiled.load(Ordering::Relaxed)
-                    && !lock(&shared.files).is_outdated(workspace.version)? =>
-            {
-                workspace
-            }
+            Some(workspace) if !workspace.is_spoiled.load(Ordering::Relaxed) => workspace,
             earlier => Arc::new(self.take_workspace(connection, shared, earlier.as_deref())?),
         };
         Ok(self.current.insert(workspace).clone())
@@ -134,15 +130,14 @@ impl WorkspaceSource {
     fn take_workspace(
         &self,
         connection: &mut Connection,
-        shared: &Shared,
+        shared: &Arc<Shared>,
         earlier: Option<&ExecutorWorkspace>,
     ) -> Result<ExecutorWorkspace, Failure> {
-        let version = lock(&shared.files).begin_workspace()?;
         let request = self.request.clone();
         let mut prepared = draft::prepare(
             connection,
             request,
-            Defaults::AttendedWorkspace,
+            Defaults::LiveWorkspace,
             &shared.program,
         )?;
         shared.program.send_notes(&prepared.notes);
@@ -150,22 +145,13 @@ impl WorkspaceSource {
         let mut draft = prepared.graph.jobs.swap_remove(0);
         self.set_command(&mut draft);
         if let Some(earlier) = earlier {
-            keep_environments(&mut draft, &earlier.draft);
-        }
-        if let Some(listing) = WorkspaceListing::read(connection, &draft)? {
-            lock(&shared.files).add_workspace(connection.cluster(), &listing)?;
+            keep_code(&mut draft, &earlier.draft);
         }
 
-        let workspace = draft.spec.project.workspace.as_ref();
-        let project = match workspace.and_then(|workspace| workspace.project_dir()) {
-            _ if draft.spec.host.cwd.is_some() => None,
-            Some(project_dir) => Some(project_dir.to_owned()),
-            None => Some(std::env::current_dir().map_err(system_failure)?),
-        };
+        let warned = shared.clone();
+        let on_notice = move |notice| warned.program.warn(&notice_text(&notice));
         Ok(ExecutorWorkspace {
-            version,
-            listed_at: workspace.map(|workspace| workspace.origin.listed_at),
-            project,
+            live: LiveWorkspace::new(&self.server, connection, &draft, None, on_notice)?,
             is_spoiled: AtomicBool::new(false),
             draft,
         })
@@ -187,11 +173,18 @@ impl WorkspaceSource {
     }
 }
 
-/// Gives a job the software environments of an earlier job, ignoring anything installed since.
-fn keep_environments(draft: &mut JobDraft, earlier: &JobDraft) {
+pub(super) fn notice_text(notice: &Notice) -> String {
+    notice.text("a call", "input=")
+}
+
+/// Gives a job the environments and the project's stored files of an earlier job, so that all
+/// processes run the same code.
+fn keep_code(draft: &mut JobDraft, earlier: &JobDraft) {
     for (file, input) in earlier.inputs.iter().zip(&earlier.spec.inputs.files) {
         let position = draft.spec.input_at(&input.path);
-        if let Some(position) = position.filter(|_| input.path.starts_with(SOFTWARE_LAYER_PATH)) {
+        let is_code =
+            input.path.starts_with(SOFTWARE_LAYER_PATH) || input.path == PROJECT_LAYER_PATH;
+        if let Some(position) = position.filter(|_| is_code) {
             draft.inputs[position] = *file;
             draft.spec.inputs.files[position] = input.clone();
         }

@@ -29,7 +29,7 @@ pub struct JobShape {
     pub memory: Option<u64>,
     pub requirements: Requirements,
     pub has_image: bool,
-    /// See `Project::needs_mount`.
+    /// See `JobSpec::needs_mount`.
     pub needs_mount: bool,
     /// The detected shared directories that the job relies on, if any.
     pub file_systems: Option<Arc<FileSystems>>,
@@ -94,7 +94,7 @@ impl JobShape {
             memory: spec.limits.memory,
             requirements: spec.requirements.clone(),
             has_image: spec.inputs.image.is_some(),
-            needs_mount: spec.project.needs_mount(spec.inputs.image.is_some()),
+            needs_mount: spec.needs_mount(),
             file_systems: file_systems.cloned().map(Arc::new),
             needs_personal_worker: false,
             grace,

@@ -55,7 +55,10 @@ fn check_mount_points<'a>(
 }
 
 fn check_workspace(workspace: &JobWorkspace) -> Result<(), ProjectError> {
-    let count = workspace.roots.len() + workspace.shared.len() + workspace.in_place.len();
+    let count = workspace.roots.len()
+        + workspace.shared.len()
+        + workspace.in_place.len()
+        + workspace.inputs.len();
     if count > MOUNTS_MAX {
         return Err(ProjectError::TooManyRoots(count));
     }
@@ -77,6 +80,7 @@ fn check_workspace(workspace: &JobWorkspace) -> Result<(), ProjectError> {
         .chain(&workspace.project_dir)
         .chain(&workspace.hidden)
         .chain(&workspace.environments)
+        .chain(&workspace.inputs)
         .all(|path| is_workspace_path(path))
         && (workspace.subdirectory.is_empty() || check_path(&workspace.subdirectory).is_ok());
     if is_plain {

@@ -108,9 +108,10 @@ fn check_members(spec: &JobSpec) -> Result<(), SpecError> {
         (spec.redundancy.is_some(), "--redundancy"),
         (spec.cache.is_some(), "--cache"),
         (
-            spec.outputs.checkpoint_ms.is_some(),
-            "--checkpoint: keep checkpoints in a shared --cwd",
+            spec.members_share_files() && (spec.project.is_copy || spec.host.no_sandbox),
+            "--copy or --no-sandbox, unless --cwd names a shared directory",
         ),
+        (spec.inputs.has_live_files, "the live files of a client"),
         (is_on_each && has_terminal, "both --on-each and --pty"),
         (client_stdin == ClientStdin::Socket, "an executor"),
         (spec.command.is_noop, "--noop"),

@@ -15,7 +15,7 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::{FileExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
-use std::rc::Rc;
+use std::sync::Arc;
 
 use nix::sched::CloneFlags;
 use rustix::io::Errno;
@@ -76,7 +76,7 @@ pub(crate) struct ShownLimit {
 
 /// The file from which programs read their memory usage, if the kernel does not count it.
 #[derive(Clone, Debug)]
-pub(crate) struct ShownUsage(Rc<fs::File>);
+pub(crate) struct ShownUsage(Arc<fs::File>);
 
 /// Sources and mount points of read-only mounts, in the order in which they are made.
 #[derive(Debug, Default)]
@@ -134,7 +134,7 @@ impl ShownGroups {
         create_file(&top.join("memory.stat"))?.write_all_at(names.no_cache.as_bytes(), 0)?;
 
         let usage = create_file(&top.join(names.usage))?;
-        Ok(Some(ShownUsage(Rc::new(usage))))
+        Ok(Some(ShownUsage(Arc::new(usage))))
     }
 
     /// Creates the mount points below `at`. With `is_at_top`, each cgroup is the root of its

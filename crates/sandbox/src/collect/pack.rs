@@ -166,7 +166,7 @@ fn refuse_files_beside(
     for name in slot.names(b"")? {
         let name = name?;
         let mut known = SLOT_DIRECTORIES.iter().chain(&["error", WORKSPACE]);
-        let is_of_agent = order.is_partial && name == job::gang::AGENT_DIRECTORY.as_bytes();
+        let is_of_agent = order.has_agent && name == job::gang::AGENT_DIRECTORY.as_bytes();
         if !is_of_agent && !known.any(|known| known.as_bytes() == name) {
             manifest.fail(format!(
                 "it has created ../{}, which is outside the project directory. Write results \
@@ -216,7 +216,7 @@ fn find<'a, 'm>(
     let mut is_success = order.scope == PackScope::Results;
     for pattern in order.patterns.iter().filter(|_| !is_checkpoint) {
         let is_matched = work.is_some_and(|work| finder.add_matches(work, pattern.as_bytes()));
-        if !is_matched && order.scope == PackScope::Results && !order.is_partial {
+        if !is_matched && order.scope == PackScope::Results {
             finder.manifest.fail(format!(
                 "no output matches '{}'",
                 bytes_text(pattern.as_bytes())

@@ -7,10 +7,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use libc::pid_t;
+use rustix::fs::{AtFlags, CWD, FileType, StatxFlags, makedev, statx};
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_send_signal};
 
@@ -72,14 +72,23 @@ pub(crate) fn deleted_open_sizes(root: pid_t, device: u64) -> Vec<u64> {
             .flatten()
             .flatten()
         {
-            let Ok(file) = fs::metadata(descriptor.path()) else {
+            // A live file would wait for its server. Once it is deleted, it has no blocks.
+            let path = descriptor.path();
+            let Ok(file) = statx(
+                CWD,
+                &path,
+                AtFlags::STATX_DONT_SYNC,
+                StatxFlags::BASIC_STATS,
+            ) else {
                 continue;
             };
-            let is_nameless = file.is_file() && file.nlink() == 0;
-            let is_meant =
-                is_nameless && (file.dev() == device || is_in_overlay(&descriptor.path()));
-            if is_meant && seen.insert((file.dev(), file.ino())) {
-                held.push(file.blocks() * 512);
+
+            let is_file = FileType::from_raw_mode(file.stx_mode.into()).is_file();
+            let is_nameless = is_file && file.stx_nlink == 0 && file.stx_blocks > 0;
+            let own_device = makedev(file.stx_dev_major, file.stx_dev_minor);
+            let is_meant = is_nameless && (own_device == device || is_in_overlay(&path));
+            if is_meant && seen.insert((own_device, file.stx_ino)) {
+                held.push(file.stx_blocks * 512);
             }
         }
     }

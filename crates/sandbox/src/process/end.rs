@@ -111,6 +111,10 @@ impl SlotProcess {
         let deadline = now() + KILL_TIME_MAX;
         while self.reap() {
             let left = tree::kill_descendants(&self.strays);
+            // A killed process still waits for its file operations. They may fail now.
+            if let Some(running) = &mut self.running {
+                running.live = None;
+            }
             if left.is_empty() {
                 break;
             }
@@ -232,6 +236,9 @@ impl SlotProcess {
             .usage
             .max_rss_kib
             .max(usage.ru_maxrss.unsigned_abs());
+        if let Some(live) = running.live.as_mut().filter(|it| it.helper == Some(pid)) {
+            live.helper = None;
+        }
         if pid == running.main {
             running.set_end(if libc::WIFSIGNALED(status) {
                 RunEnd::Signal(libc::WTERMSIG(status) as u8)

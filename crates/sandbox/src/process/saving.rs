@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::io::{self, Read};
 use std::time::Duration;
 
+use libc::pid_t;
 use wire::OutputStream;
 
 use super::freezer::{Reason, Traced};
@@ -92,7 +93,16 @@ impl SlotProcess {
         }
 
         for milliseconds in HALT_TIMES_MS {
-            if self.halt_within(Duration::from_millis(milliseconds))? {
+            // A thread halts only when its file operation is done, so the file server comes last.
+            // From then on, the other members of a gang wait too.
+            let time = Duration::from_millis(milliseconds);
+            let helper = self
+                .running
+                .as_ref()
+                .and_then(|it| it.live.as_ref()?.helper);
+            if self.halt_within(time, helper)?
+                && (helper.is_none() || self.halt_within(time, None)?)
+            {
                 return Ok(());
             }
             // A run whose lease has ended meanwhile stays frozen.
@@ -103,16 +113,19 @@ impl SlotProcess {
         Err(SaveError::Blocked)
     }
 
-    /// Returns true once all threads of the run have halted.
-    fn halt_within(&mut self, time: Duration) -> Result<bool, SaveError> {
+    /// Returns true once all threads of the run have halted, except those of the process `spared`.
+    fn halt_within(&mut self, time: Duration, spared: Option<pid_t>) -> Result<bool, SaveError> {
         let deadline = now() + time;
         let mut halted_before = None;
         loop {
-            let frozen = self.lease.freezer.freeze(Reason::Save, &self.strays);
+            let mut others = self.strays.clone();
+            others.extend(spared.map(|pid| (pid, tree::own_pid())));
+            let frozen = self.lease.freezer.freeze(Reason::Save, &others);
             frozen.map_err(|Traced| SaveError::Traced)?;
             self.reap();
 
             let processes = self.processes_of_run().into_keys();
+            let processes = processes.filter(|pid| Some(*pid) != spared);
             let threads: BTreeSet<_> = processes.flat_map(tree::threads_of).collect();
             let freezer = &self.lease.freezer;
             if threads.iter().all(|thread| freezer.has_halted(*thread)) {

@@ -10,7 +10,7 @@ use std::convert::Infallible;
 use std::ffi::{CStr, CString};
 use std::io::{self, Read};
 use std::mem::MaybeUninit;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::Path;
 
 use libc::{c_int, c_void, pid_t};
@@ -23,7 +23,7 @@ use wire::path::as_path;
 use super::container::{ContainerLaunch, LaunchStep, lead_group};
 use crate::linux::syscall::{StringList, execute, last_errno, unblock_signals};
 use crate::protocol::StartError;
-use crate::protocol::outcome::EXIT_CODE_NOT_STARTABLE;
+use crate::protocol::outcome::{EXIT_CODE_NOT_FOUND, EXIT_CODE_NOT_STARTABLE};
 use crate::protocol::paths::{WORKER_EXECUTABLE, WORKER_NAME};
 use crate::protocol::start::StartProgram;
 use crate::rootfs::Sandbox;
@@ -39,8 +39,6 @@ const SHELL: &CStr = c"/bin/sh";
 /// Bytes of stack that a new process has until it executes its program.
 const CHILD_STACK_SIZE: usize = 32 * 1024;
 
-const EXIT_CODE_NOT_FOUND: u8 = 127;
-
 pub(crate) fn not_startable(what: &str, path: &CStr, errno: Errno) -> StartError {
     let message = format!(
         "{what} {}: {}",
@@ -53,9 +51,12 @@ pub(crate) fn not_startable(what: &str, path: &CStr, errno: Errno) -> StartError
 /// Starts the program with these standard streams, and returns its process id. It leads a new
 /// process group, or a new session if the streams are a terminal. No signal is blocked, and all
 /// already have their default actions in the slot process.
+///
+/// `inherited` are further descriptors, which the program gets from number 3 on.
 pub(crate) fn launch(
     start: &StartProgram,
     files: &[OwnedFd; 3],
+    inherited: &[OwnedFd],
     sandbox: &Sandbox,
 ) -> Result<pid_t, StartError> {
     let program = find_program(start)?;
@@ -104,12 +105,22 @@ pub(crate) fn launch(
         .transpose()
         .map_err(|error| StartError::new(0, format!("cannot confine the program: {error}")))?;
 
+    // They must not have the numbers that they are about to get.
+    let first_free = 3 + inherited.len() as c_int;
+    let inherited = inherited
+        .iter()
+        .map(|it| fcntl_dupfd_cloexec(it, first_free));
+    let inherited = inherited
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(|errno| StartError::of_slot(&errno.into()))?;
+
     let spawn = |program, arguments: &StringList<'_>| {
         NewProcess {
             program,
             arguments,
             variables: &variables,
             files,
+            inherited: &inherited,
             directory: &directory,
             has_terminal: start.has_terminal(),
             umask: start.umask,
@@ -154,6 +165,7 @@ pub(crate) fn launch_plain(arguments: &[CString]) -> Result<pid_t, Errno> {
         arguments: &StringList::new(arguments.iter().map(CString::as_c_str)),
         variables: &StringList::new([]),
         files: &files,
+        inherited: &[],
         directory: &directory,
         has_terminal: false,
         umask: None,
@@ -172,6 +184,7 @@ struct NewProcess<'a> {
     arguments: &'a StringList<'a>,
     variables: &'a StringList<'a>,
     files: &'a [OwnedFd; 3],
+    inherited: &'a [OwnedFd],
     directory: &'a OwnedFd,
     has_terminal: bool,
     umask: Option<u32>,
@@ -255,10 +268,19 @@ impl NewProcess<'_> {
             seccomp_landlock.enter()?;
         }
 
+        let mut next = 3;
+        for file in self.inherited {
+            // SAFETY: this process uses no descriptor of that number again.
+            if unsafe { libc::dup2(file.as_raw_fd(), next) } < 0 {
+                return Err(last_errno());
+            }
+            next += 1;
+        }
+
         // The kernel resolves the interpreter of a script before it closes descriptors, and some of
         // ours refer to files outside the sandbox.
         // SAFETY: this process has its own copy of the descriptors, and uses none of them again.
-        if unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, 0) } != 0 {
+        if unsafe { libc::syscall(libc::SYS_close_range, next, u32::MAX, 0) } != 0 {
             return Err(last_errno());
         }
 

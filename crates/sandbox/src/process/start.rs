@@ -5,6 +5,7 @@ use std::ffi::CStr;
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 
 use libc::pid_t;
 use rustix::fs::{FileType, OFlags, fstat};
@@ -13,6 +14,7 @@ use rustix::thread::{CpuSet, sched_setaffinity};
 use wire::OutputStream;
 use wire::path::as_path;
 
+use super::live::LiveRun;
 use super::spawn::{launch, not_startable};
 use super::stdio::connected::ConnectedStreams;
 use super::stdio::redirect::{self, ErrorFile};
@@ -38,7 +40,7 @@ impl SlotProcess {
         };
 
         match self.launch(start) {
-            Ok((main, save_notes)) => {
+            Ok((main, live, save_notes)) => {
                 self.running = Some(RunningProgram {
                     memory_max: start.memory,
                     shown_memory: start.shown_memory,
@@ -47,6 +49,7 @@ impl SlotProcess {
                     has_terminal: start.has_terminal(),
                     is_in_engine: start.is_runtime && start.container.is_none(),
                     save_notes,
+                    live,
                     ..RunningProgram::new(run, main, started)
                 });
                 self.lease.set(start.lease_end);
@@ -98,8 +101,11 @@ impl SlotProcess {
         usage.map_err(|error| StartError::of_slot(&error))
     }
 
-    /// Returns the id of the main process, and the file for `RunningProgram::save_notes`.
-    fn launch(&mut self, start: &StartProgram) -> Result<(pid_t, ErrorFile), StartError> {
+    /// Returns the id of the main process, and `RunningProgram::live` and `save_notes`.
+    fn launch(
+        &mut self,
+        start: &StartProgram,
+    ) -> Result<(pid_t, Option<LiveRun>, ErrorFile), StartError> {
         self.sandbox
             .prepare(start)
             .map_err(|error| match error.kind() {
@@ -114,7 +120,7 @@ impl SlotProcess {
         let stdin = self.open_stdin(start)?;
 
         let acting = act_as(start.user.as_ref(), start)?;
-        let connected = ConnectedStreams::open(start, false).map_err(in_slot)?;
+        let mut connected = ConnectedStreams::open(start, false).map_err(in_slot)?;
         let [input, output, error] = connected.of_program;
         let files = [
             input.unwrap_or(stdin),
@@ -128,6 +134,12 @@ impl SlotProcess {
             },
         ];
         drop(acting);
+        let mut stream = None;
+        if start.live.as_ref().is_some_and(|it| it.has_stream) {
+            let (of_helper, of_worker) = UnixStream::pair().map_err(in_slot)?;
+            stream = Some(of_helper.into());
+            connected.of_worker.push(of_worker.into());
+        }
         self.connect_run(start, &connected.of_worker)
             .map_err(in_slot)?;
         if let Some(order) = &start.restore {
@@ -136,8 +148,15 @@ impl SlotProcess {
 
         self.error_file = ErrorFile::of(start, &files[2]);
         self.is_exposed = start.program_user().is_none();
-        let main = self.launch_as_user(start, &files)?;
-        Ok((main, ErrorFile::for_saves(start, &files[2])))
+        let (main, live) = match &start.live {
+            Some(order) => {
+                let launched = self.launch_live(start, order, &files, stream);
+                let (main, live) = launched.inspect_err(|_| self.kill_all())?;
+                (main, Some(live))
+            }
+            None => (self.launch_as_user(start, &files, &[])?, None),
+        };
+        Ok((main, live, ErrorFile::for_saves(start, &files[2])))
     }
 
     fn restore_streams(&mut self, order: &RestoreOrder) -> io::Result<()> {
@@ -151,14 +170,15 @@ impl SlotProcess {
         Ok(())
     }
 
-    fn launch_as_user(
+    pub(super) fn launch_as_user(
         &self,
         start: &StartProgram,
         files: &[OwnedFd; 3],
+        inherited: &[OwnedFd],
     ) -> Result<pid_t, StartError> {
         OomScore::start_first_victim(self.oom_score.as_ref(), || {
             let _acting = act_as(start.program_user(), start)?;
-            launch(start, files, &self.sandbox)
+            launch(start, files, inherited, &self.sandbox)
         })
     }
 
@@ -280,7 +300,12 @@ impl SlotProcess {
         let files = connected.of_program;
         let files = files.map(|file| file.expect("a session has pipes or a terminal"));
 
-        self.launch_as_user(start, &files).inspect_err(|error| {
+        let launch = || self.launch_as_user(start, &files, &[]);
+        let launched = match self.running.as_ref().and_then(|it| it.live.as_ref()) {
+            Some(live) => live.inside(launch),
+            None => launch(),
+        };
+        launched.inspect_err(|error| {
             // If the client has disconnected, the message is lost.
             let _ = rustix::io::write(&files[2], format!("{}\n", error.message).as_bytes());
         })

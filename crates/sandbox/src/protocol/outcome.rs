@@ -11,7 +11,7 @@ use std::time::Duration;
 pub const RESULT_HOLD: Duration = Duration::from_millis(250);
 
 /// As in a shell, the exit code of a program that exists, but could not be started.
-pub(crate) const EXIT_CODE_NOT_STARTABLE: u8 = 126;
+pub const EXIT_CODE_NOT_STARTABLE: u8 = 126;
 
 /// How a run's program ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Oneof, bilrost::Message)]
@@ -51,3 +51,6 @@ pub struct Usage {
     #[bilrost(3)]
     pub max_rss_kib: u64,
 }
+
+/// The exit code of a program that does not exist, as in a shell.
+pub const EXIT_CODE_NOT_FOUND: u8 = 127;

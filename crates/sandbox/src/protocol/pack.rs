@@ -57,9 +57,9 @@ pub struct PackOrder {
     /// True if a small pack may be sent in the report, instead of being written to `pack`.
     #[bilrost(20)]
     pub may_send: bool,
-    /// True for a member of a gang. The files that match a pattern may be on another member.
+    /// True for a member of a gang. Its agent has files in the slot.
     #[bilrost(21)]
-    pub is_partial: bool,
+    pub has_agent: bool,
 }
 
 impl PackOrder {

@@ -145,6 +145,8 @@ pub struct StartProgram {
     /// `None` keeps the slot process's soft limit.
     #[bilrost(41)]
     pub stack_limit: Option<u64>,
+    #[bilrost(42)]
+    pub live: Option<LiveOrder>,
 }
 
 impl StartProgram {
@@ -173,9 +175,6 @@ pub enum Connected {
     Terminal(TerminalSize),
     /// Standard input is a Unix socket. In a container, so is standard output, because a Docker
     /// Engine copies each stream in one direction.
-    ///
-    /// The program first receives one byte. If its sandbox has an overlay, that byte carries two
-    /// read-only directories with the layout of `/zg`: the files that were changed, and the inputs.
     #[bilrost(tag(3), message)]
     Socket,
 }
@@ -237,4 +236,34 @@ pub struct RestoreOrder {
     pub stdout: CString,
     #[bilrost(tag(4), encoding(CText))]
     pub stderr: CString,
+}
+
+/// The command to mount live files for a run. See `process/live.rs`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
+pub struct LiveOrder {
+    /// The `argv` with which the worker's executable serves the mount.
+    #[bilrost(tag(1), encoding(unpacked<CText>))]
+    pub helper: Vec<CString>,
+    /// The helper's complete environment.
+    #[bilrost(tag(2), encoding(unpacked<CText>))]
+    pub variables: Vec<CString>,
+    /// What to mount, with parents before their children.
+    #[bilrost(3)]
+    pub points: Vec<LivePoint>,
+    /// True if the helper reaches its file server through the worker. The worker then receives the
+    /// other end of that socket, as the last descriptor of the `Opened` report.
+    #[bilrost(4)]
+    pub has_stream: bool,
+}
+
+/// A path of the sandbox at which a run with live files gets a mount.
+#[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
+pub struct LivePoint {
+    #[bilrost(tag(1), encoding(CText))]
+    pub at: CString,
+    /// A directory of the live mount. `None` keeps what the sandbox had at this path before.
+    #[bilrost(tag(2), encoding(CText))]
+    pub source: Option<CString>,
+    #[bilrost(3)]
+    pub is_read_only: bool,
 }

@@ -322,15 +322,20 @@ pub(crate) fn make_in_own(
 
 /// Mounts `source`, with the mounts below it, on `point`. Returns the root of the new mount.
 pub(crate) fn bind(source: &OwnedFd, point: &OwnedFd) -> io::Result<OwnedFd> {
-    let flags = OpenTreeFlags::OPEN_TREE_CLONE
-        | OpenTreeFlags::OPEN_TREE_CLOEXEC
-        | OpenTreeFlags::AT_RECURSIVE;
-    let mount = open_tree(source, "", flags | OpenTreeFlags::AT_EMPTY_PATH)?;
+    let mount = clone_tree(source)?;
     attach(&mount, point)?;
     Ok(mount)
 }
 
-fn attach(mount: impl AsFd, point: &OwnedFd) -> io::Result<()> {
+/// Returns a mount of `source`, with the mounts below it, that is attached nowhere yet.
+pub(super) fn clone_tree(source: &OwnedFd) -> io::Result<OwnedFd> {
+    let flags = OpenTreeFlags::OPEN_TREE_CLONE
+        | OpenTreeFlags::OPEN_TREE_CLOEXEC
+        | OpenTreeFlags::AT_RECURSIVE;
+    Ok(open_tree(source, "", flags | OpenTreeFlags::AT_EMPTY_PATH)?)
+}
+
+pub(super) fn attach(mount: impl AsFd, point: &OwnedFd) -> io::Result<()> {
     Ok(move_mount(
         mount,
         "",

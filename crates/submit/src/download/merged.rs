@@ -11,7 +11,7 @@ use wire::workspace::{DELETED_RESULTS, OUTSIDE_RESULTS};
 use wire::{EntryKind, JobId};
 
 use super::plan::absolute;
-use super::protected::{is_control_file, is_dot_file};
+use crate::workspace::protected::{is_control_file, is_dot_file};
 
 /// The file that marks its directory as a cache, in which conflicts do not count.
 pub(super) const CACHE_TAG: &str = "CACHEDIR.TAG";

@@ -12,7 +12,7 @@ use wire::path::{as_path, check_path};
 use wire::workspace::{DELETED_RESULTS, JobWorkspace, OUTSIDE_RESULTS, SHADOWED_FILES};
 use wire::{EntryKind, bytes_text};
 
-use super::protected::{ProtectedPaths, symlink_stays_in};
+use crate::workspace::protected::{ProtectedPaths, symlink_stays_in};
 
 /// The changes for one page. The paths to change are relative to the destination if they are inside
 /// it, and absolute otherwise.

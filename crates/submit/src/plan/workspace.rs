@@ -2,6 +2,7 @@
 //! acknowledged.
 
 mod copy;
+mod live;
 mod stored;
 mod wanted;
 
@@ -369,6 +370,7 @@ impl WorkspacePlanner<'_> {
             in_place: self.kinds.tops(PathKind::InPlace).map(bytes).collect(),
             hidden: hidden.map(|path| bytes(&path)).collect(),
             environments: Vec::new(),
+            inputs: Vec::new(),
             origin,
         };
         if self.files.is_copy {
@@ -378,6 +380,10 @@ impl WorkspacePlanner<'_> {
                 .extend(linked.iter().map(|path| bytes(path)));
             workspace.environments = self.relocated();
             self.plan.left_out = self.left_out_of_copy();
+        } else if self.is_live() {
+            workspace.environments = self.private_environments().map(bytes).collect();
+            let inputs = self.snapshot_inputs(inputs, placed)?;
+            workspace.inputs = inputs.iter().map(|path| bytes(path)).collect();
         }
 
         let has_image = self.request.image.is_some();

@@ -25,10 +25,12 @@ use std::path::{Path, PathBuf};
 use client::cluster::known::KnownClusters;
 use client::request::Text;
 use client::{ClientError, GIT_IGNORE, IgnoreFiles, ZG_IGNORE};
-use content::workspace::is_part_of_venv;
+use content::workspace::{ENVIRONMENT_MARKS, is_part_of_venv};
 use job::looks_private;
 use node::file_systems::MountTable;
+use rustix::fs::FileType;
 use serde::{Deserialize, Serialize};
+use wire::WallTime;
 use wire::path::as_path;
 
 use super::git;
@@ -128,6 +130,9 @@ pub(crate) struct UploadPolicy {
     project: Option<PathBuf>,
     directory: Option<PathBuf>,
     pub(crate) mounts: MountTable,
+    /// If set, a directory that got its mark later is no environment. A worker could have made the
+    /// mark, to reveal the private files below it.
+    pub(crate) environments_before: Option<WallTime>,
     tracked: OnceCell<HashSet<PathBuf>>,
 }
 
@@ -160,6 +165,7 @@ impl UploadPolicy {
             project: grants.project.as_ref().map(path_of),
             directory: grants.directory.as_ref().map(path_of),
             mounts: MountTable::read(),
+            environments_before: None,
             tracked: OnceCell::new(),
         };
 
@@ -266,12 +272,19 @@ impl UploadPolicy {
     }
 
     pub(crate) fn is_environment(&self, path: &Path) -> bool {
-        is_environment(path) && !self.is_above_user(path)
+        let has_old_marks = |time| {
+            let marks = ENVIRONMENT_MARKS.iter().map(|mark| path.join(mark));
+            let mut found = marks.flat_map(|mark| mark.symlink_metadata());
+            found.all(|mark| changed_at(&mark) < time)
+        };
+        is_environment(path)
+            && !self.is_above_user(path)
+            && self.environments_before.is_none_or(has_old_marks)
     }
 
-    /// Determines the policy for an entry. `metadata` describes the entry itself, and `above` is
+    /// Determines the policy for an entry. `kind` is the type of the entry itself, and `above` is
     /// the scope of its directory.
-    pub(crate) fn policy(&self, above: &Scope, path: &Path, metadata: &Metadata) -> Verdict {
+    pub(crate) fn policy(&self, above: &Scope, path: &Path, kind: FileType) -> Verdict {
         let is_usual = |name: &OsStr| is_part_of_venv(name) || name == "ssl";
         let mut inherited = above
             .beside_environment
@@ -285,7 +298,7 @@ impl UploadPolicy {
                 inherited = Scope::outermost().verdict;
             }
         }
-        let is_directory = metadata.is_dir();
+        let is_directory = kind.is_dir();
 
         // An environment has thousands of directories, so they are not examined.
         let is_examined =
@@ -314,7 +327,7 @@ impl UploadPolicy {
         let is_dot_file = path
             .file_name()
             .is_some_and(|it| it.as_bytes().starts_with(b"."));
-        let is_private = metadata.is_file()
+        let is_private = kind.is_file()
             && !verdict.is_in_environment
             && (!verdict.is_software || is_dot_file)
             && looks_private(path)
@@ -340,6 +353,13 @@ impl UploadPolicy {
             is_chosen,
             ..verdict
         }
+    }
+
+    /// True if an entry with this verdict appears not to exist to programs.
+    pub(crate) fn is_hidden(&self, path: &Path, kind: FileType, verdict: Verdict) -> bool {
+        let is_special = !kind.is_file() && !kind.is_dir() && !kind.is_symlink();
+        let is_passed = || kind.is_dir() && !verdict.is_ours && self.has_exception_below(path);
+        is_special || verdict.rule == Rule::Hide && !is_passed()
     }
 
     /// Reads the ignore files of a directory.
@@ -390,13 +410,19 @@ impl UploadPolicy {
     }
 
     /// True if the user has made something in this directory visible.
-    pub(crate) fn has_exception_below(&self, directory: &Path) -> bool {
+    fn has_exception_below(&self, directory: &Path) -> bool {
         let prefix = [directory.as_os_str().as_bytes(), b"/"].concat();
         let after = self.paths.range(prefix.clone()..);
         after
             .take_while(|(path, _)| path.starts_with(&prefix))
             .any(|(_, it)| it.is_input || it.chosen.is_some_and(|rule| rule != Rule::Hide))
     }
+}
+
+/// The time of an entry's last change.
+pub(crate) fn changed_at(metadata: &Metadata) -> WallTime {
+    let microseconds = metadata.ctime() * 1_000_000 + metadata.ctime_nsec() / 1_000;
+    WallTime(microseconds.max(0) as u64)
 }
 
 fn own_directories() -> impl Iterator<Item = PathBuf> {
@@ -416,9 +442,14 @@ fn has_own_name(path: &Path) -> bool {
     path.ends_with(b"/.zg") || KEY_ENDINGS.iter().any(|ending| path.ends_with(ending))
 }
 
-/// True for an invitation or a backup. This has to read the file, so it is checked only just before
-/// the file is stored.
-pub(crate) fn is_own_secret(path: &Path) -> bool {
+/// True for an invitation or a backup under any name. This has to read the file, so it is checked
+/// only just before its content is sent.
+pub(crate) fn is_own_secret(path: &Path, metadata: &Metadata) -> bool {
+    // Ziggurat creates these files readable by their owner only.
+    if !metadata.is_file() || metadata.mode() & 0o177 != 0 {
+        return false;
+    }
+
     let mut head = Vec::new();
     let _ = File::open(path).and_then(|file| file.take(32).read_to_end(&mut head));
     SECRET_BEGINNINGS

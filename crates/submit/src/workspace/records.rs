@@ -5,10 +5,10 @@
 //! If a record is lost, fewer files are uploaded, never more.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
-use std::io::{self, Read, Write};
+use std::fs;
+use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -19,11 +19,11 @@ use content::hash_bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tempfile::NamedTempFile;
-use wire::workspace::WorkspaceOrigin;
 use wire::{Hash, JobId, WallTime};
 
 use super::places::{real_home, records_directory};
 use super::policy::Grants;
+use super::rules::{Rule, UserRules};
 
 /// Maximum number of a project's other commands whose hints are used.
 const OTHER_HINTS_MAX: usize = 8;
@@ -140,73 +140,6 @@ impl WorkspaceRecord {
 
     pub(crate) fn load(hash: Hash) -> Option<Self> {
         load(&format!("workspace-{}", short(hash)))
-    }
-}
-
-/// A file to which the layers uploaded for one workspace are appended. It exists while an executor
-/// watches that workspace, and is deleted when this value is dropped.
-pub(crate) struct UploadLog {
-    path: PathBuf,
-    file: File,
-    /// The beginning of a layer whose rest is still being written.
-    unread: Vec<u8>,
-}
-
-impl UploadLog {
-    fn path_of(origin: &WorkspaceOrigin) -> Option<PathBuf> {
-        let name = format!("uploads-{}-{}", short(origin.computer), origin.listed_at.0);
-        Some(records_directory()?.join(name))
-    }
-
-    pub(crate) fn create(origin: &WorkspaceOrigin) -> io::Result<Self> {
-        let path = Self::path_of(origin).ok_or(io::ErrorKind::NotFound)?;
-        let mut options = File::options();
-        let file = options
-            .read(true)
-            .append(true)
-            .create(true)
-            .mode(0o600)
-            .open(&path)?;
-        Ok(Self {
-            path,
-            file,
-            unread: Vec::new(),
-        })
-    }
-
-    /// Appends a layer if the workspace is being watched. This must happen before a worker receives
-    /// the layer.
-    pub(crate) fn append(origin: &WorkspaceOrigin, layer: &[u8]) -> Result<(), Failure> {
-        let Some(path) = Self::path_of(origin).filter(|path| path.exists()) else {
-            return Ok(());
-        };
-        let record = [&(layer.len() as u64).to_le_bytes()[..], layer].concat();
-        let file = File::options().append(true).open(&path);
-        let written = file.and_then(|mut file| file.write_all(&record));
-        written.map_err(|error| Failure::unwritable(&path, &error))
-    }
-
-    /// The next layer, if it is complete.
-    pub(crate) fn next(&mut self) -> io::Result<Option<Vec<u8>>> {
-        self.file.read_to_end(&mut self.unread)?;
-
-        let Some((length, rest)) = self.unread.split_first_chunk() else {
-            return Ok(None);
-        };
-        let Some((layer, rest)) = rest.split_at_checked(u64::from_le_bytes(*length) as usize)
-        else {
-            return Ok(None);
-        };
-        let layer = layer.to_vec();
-        self.unread = rest.to_vec();
-        Ok(Some(layer))
-    }
-}
-
-impl Drop for UploadLog {
-    fn drop(&mut self) {
-        // A file that is left over is pruned with the other records.
-        let _ = fs::remove_file(&self.path);
     }
 }
 
@@ -339,6 +272,14 @@ impl Decisions {
 
     pub(crate) fn remove(job: JobId) {
         remove(&format!("decisions-{job}"));
+    }
+
+    /// Returns the rules with the paths that the user has allowed for this job.
+    pub(crate) fn added_to(&self, mut rules: UserRules) -> UserRules {
+        for path in &self.sent {
+            rules.paths.insert(path.as_path().to_owned(), Rule::Send);
+        }
+        rules
     }
 
     pub(crate) fn denies(&self, file: &Path) -> bool {

@@ -9,6 +9,7 @@ use std::ffi::{OsStr, OsString};
 use std::fs::{self, Metadata};
 use std::io::ErrorKind;
 use std::ops::Index;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 use std::rc::Rc;
 
@@ -16,6 +17,7 @@ use client::report::Failure;
 use client::{ClientError, FileSet};
 use content::tree::{DEPTH_MAX, EntryState};
 use content::workspace::ENVIRONMENT_MARKS;
+use rustix::fs::FileType;
 use wire::limit::NAME_SIZE_MAX;
 
 use super::git;
@@ -122,13 +124,10 @@ impl<'a> Scan<'a> {
         path: PathBuf,
         metadata: Metadata,
     ) -> EntryId {
-        let verdict = self.policy.policy(above, &path, &metadata);
-        let is_special = !metadata.is_file() && !metadata.is_dir() && !metadata.is_symlink();
-        let is_passed =
-            || metadata.is_dir() && !verdict.is_ours && self.policy.has_exception_below(&path);
-
+        let kind = FileType::from_raw_mode(metadata.mode());
+        let verdict = self.policy.policy(above, &path, kind);
         self.entries.push(LocalEntry {
-            is_hidden: is_special || verdict.rule == Rule::Hide && !is_passed(),
+            is_hidden: self.policy.is_hidden(&path, kind, verdict),
             is_private: verdict.rule == Rule::Ask && !self.policy.may_list(&path),
             is_unvisited: self.is_network_mount(&path),
             path,
@@ -409,9 +408,7 @@ fn is_absent(path: &Path) -> bool {
 impl LocalEntry {
     /// True for an invitation or a backup under any name.
     pub(crate) fn is_own_secret(&self) -> bool {
-        // Ziggurat creates these files readable by their owner only.
-        let is_private = std::os::unix::fs::MetadataExt::mode(&self.metadata) & 0o177 == 0;
-        self.metadata.is_file() && is_private && is_own_secret(&self.path)
+        is_own_secret(&self.path, &self.metadata)
     }
 
     fn put_into(&self, set: &mut FileSet) -> Result<(), Failure> {

@@ -93,6 +93,11 @@ impl Sharing {
         sharing
     }
 
+    /// True if all chunks run on this computer, as this Unix user.
+    pub fn is_local_user(&self) -> bool {
+        self.is_only_this_computer && self.found.is_same_user
+    }
+
     /// Returns the evidence for a job that uses these directories in place. Those that were not
     /// detected as shared are ignored.
     pub fn evidence_for(&self, directories: &[PathBuf]) -> FileSystems {

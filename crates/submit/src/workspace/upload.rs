@@ -18,8 +18,8 @@ use wire::{EntryKind, JobId};
 use super::git;
 use super::other_host::OtherHost;
 use super::parts::size_of_file;
-use super::policy::UploadPolicy;
-use super::records::{Decisions, Hints, UploadLog, Wait, WaitCause, WorkspaceRecord};
+use super::policy::{UploadPolicy, changed_at};
+use super::records::{Decisions, Hints, Wait, WaitCause, WorkspaceRecord};
 use super::rules::{Rule, UserRules};
 use super::scan::{EntryId, Scan};
 use super::software::is_apart_from_environment;
@@ -113,10 +113,7 @@ impl ServedJob {
         }
 
         let decisions = Decisions::load(self.job);
-        let mut rules = UserRules::of_cluster(&connection.cluster().dir)?;
-        for path in &decisions.sent {
-            rules.paths.insert(path.as_path().to_owned(), Rule::Send);
-        }
+        let rules = decisions.added_to(UserRules::of_cluster(&connection.cluster().dir)?);
         let record = self.record.clone().unwrap_or_default();
         let policy = UploadPolicy::new(&rules, &record.grants);
 
@@ -162,7 +159,6 @@ impl ServedJob {
         let project_dir = self.spec.project_dir().unwrap_or(Path::new("/"));
         let mut tree = LocalTree::read(project_dir, set, &mut HashIndex::of_sent(project_dir))?;
         connection.put_tree(&mut tree, Trust::Known)?;
-        UploadLog::append(&self.spec.origin, tree.tree().bytes())?;
         Ok(tree.staged().file)
     }
 }
@@ -322,11 +318,9 @@ impl<'a> Upload<'a> {
 
         let mut project = self.record.grants.project.iter();
         let is_in_project = project.any(|project| entry.path.starts_with(project.as_path()));
-        let changed_us =
-            i128::from(local.ctime()) * 1_000_000 + i128::from(local.ctime_nsec()) / 1_000;
         is_in_project
             && !git::is_in_objects(&entry.path)
-            && changed_us > i128::from(self.job.spec.origin.listed_at.0)
+            && changed_at(local) > self.job.spec.origin.listed_at
     }
 
     /// The content of an entry that the workspace has so far.
@@ -492,7 +486,7 @@ impl<'a> Upload<'a> {
 }
 
 /// True if this user owns a path.
-fn is_own(path: &Path) -> bool {
+pub(super) fn is_own(path: &Path) -> bool {
     let user = rustix::process::geteuid().as_raw();
     path.symlink_metadata().is_ok_and(|it| it.uid() == user)
 }

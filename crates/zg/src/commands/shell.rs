@@ -3,6 +3,7 @@
 use std::io::{self, IsTerminal};
 
 use clap::Args;
+use submit::draft::Defaults;
 use terminal::context::{CommandResult, Context};
 
 use super::job::run::RunCommand;
@@ -12,12 +13,13 @@ const EXAMPLES: &str = "\
 Examples:
   zg shell
   zg shell --gpus 1 --time-limit 2h
-  zg shell --get .";
+  zg shell --forward 8888 -- jupyter lab";
 
 /// Open a shell on a worker, with your files
 ///
-/// This is `zg run --pty` with a shell as the command, and it accepts the same options. The job
-/// ends when this command exits.
+/// Programs use your current files: they see your edits at once, and what they write is on this
+/// computer. Otherwise this is `zg run --pty` with a shell as the default command, and it accepts
+/// the same options. The job ends when this command exits.
 #[derive(Args)]
 #[command(about = "Open a shell on a worker, with your files", after_help = EXAMPLES)]
 #[command(mut_arg("pty", |pty| pty.hide(true)))]
@@ -35,6 +37,6 @@ impl ShellCommand {
         }
 
         self.run.attach.pty = io::stdin().is_terminal();
-        self.run.execute(context)
+        self.run.execute_with(context, Defaults::LiveWorkspace)
     }
 }

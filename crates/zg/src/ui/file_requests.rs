@@ -106,14 +106,19 @@ pub fn attend(cluster: &Cluster, jobs: Vec<JobId>, otherwise: WithoutTerminal) {
                     WaitCause::Consent { subject, .. } => subject.clone(),
                     WaitCause::Failure(why) => why.into(),
                 };
-                if let Some(job) = job.filter(|job| handled.insert((*job, key)))
-                    && let Err(failure) = handle(&cluster, job, &wait, otherwise)
-                {
-                    eprint(&failure.text(false));
+                if let Some(job) = job.filter(|job| handled.insert((*job, key))) {
+                    prompt(&cluster, job, &wait, otherwise);
                 }
             }
         }
     });
+}
+
+/// Asks the user about a job that waits for consent, and records the decision.
+pub fn prompt(cluster: &Cluster, job: JobId, wait: &Wait, otherwise: WithoutTerminal) {
+    if let Err(failure) = handle(cluster, job, wait, otherwise) {
+        eprint(&failure.text(false));
+    }
 }
 
 fn handle(

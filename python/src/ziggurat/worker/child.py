@@ -4,14 +4,12 @@ import atexit
 import mmap
 import os
 import pickle
-import shutil
 import signal
 import sys
 import time
 import traceback
 
-from . import forwarding, frames, leftovers
-from .files import FileExchange, StaleProcess
+from . import forwarding, frames, leftovers, live
 from .program import ClientProgram, mapped_input
 
 # Seconds that the threads or programs of calls may take to end, when the process exits.
@@ -19,21 +17,18 @@ _LEFTOVER_SECONDS = 30
 
 
 class Child:
-    def __init__(self, ends, layers, sees_detached):
-        self.ends, self.layers, self.pid = ends, layers, os.getpid()
+    def __init__(self, ends, mounter, sees_detached):
+        self.ends, self.mounter, self.pid = ends, mounter, os.getpid()
         self.sees_detached = sees_detached
         ends.become_child()
-        self.files = self.program = None
+        self.program = None
         self.leftovers = leftovers.ProgramFinder()
         # The token that was taken last.
         self.token = -1
         self.function = None
 
-        # Calls keep their temporary files apart from those that they write for the client.
-        self.blobs = os.path.join(os.environ["TMPDIR"], frames.DIRECTORY, "blobs")
-        os.environ["TMPDIR"] = os.path.join(os.environ["TMPDIR"], frames.DIRECTORY, "tmp")
+        self.blobs = os.path.join(os.environ["TMPDIR"], frames.DIRECTORY)
         os.makedirs(self.blobs)
-        os.makedirs(os.environ["TMPDIR"])
 
     def run(self):
         """Never returns."""
@@ -57,24 +52,11 @@ class Child:
             self.run_calls(body)
         elif kind == frames.SETUP:
             self.set_up(pickle.loads(body[frames.SETUP_HEADER.size :]))
-        elif kind == frames.LAYOUT:
-            # A program may list its directory. `ZG_INPUT_DIR` keeps this one.
-            shutil.rmtree(frames.DIRECTORY, ignore_errors=True)
-            self.files = FileExchange(os.fsdecode(body), self.layers, self.ends.send)
         elif kind == frames.BLOB:
             with open(self.blob_path(body[: frames.BLOB_NAME_SIZE].decode()), "ab") as file:
                 file.write(body[frames.BLOB_NAME_SIZE :])
         elif kind == frames.FORGET:
             os.remove(self.blob_path(body.decode()))
-        else:
-            self.receive_file(kind, body)
-
-    def receive_file(self, kind, body):
-        try:
-            self.files.receive(kind, body)
-        except StaleProcess:
-            # A new process gets the calls that follow.
-            self.leave()
 
     def blob_path(self, name):
         return os.path.join(self.blobs, name)
@@ -99,18 +81,13 @@ class Child:
 
         self.program.import_script()
         forwarding.replace_handlers(setup["logging"], self.ends.send)
-        if self.files:
-            self.files.discard_changes()
+        if self.mounter:
+            live.attach(self.mounter)
         self.end_output()
         self.ends.send(frames.IMPORTED)
 
         self.program.initialize()
         self.leftovers.exempt_servers()
-        for path in self.files.discard_changes()[:1] if self.files else []:
-            self.warn(
-                f"the initializer has written {path}, but only calls can return files. "
-                "Other processes do not see it, so it cannot be a lock"
-            )
         self.end_output()
         self.ends.send(frames.READY)
         self.ends.wake()
@@ -146,10 +123,7 @@ class Child:
             is_ok, content = False, self.program.describe(error)
         self.leave_if_forked(None)
 
-        # The files of a program that has ended before this scan are among the changes.
         has_programs = self.leftovers.has_programs()
-        if self.files:
-            self.files.send_changes()
         self.end_output()
 
         end = len(content) - len(content) % frames.PIECE_SIZE
@@ -175,9 +149,6 @@ class Child:
                 names = {f"'{it.name}'" for it in self.leftovers.found}
                 self.report_leftover(f"the program {', '.join(sorted(names))}")
             self.program.report_failures()
-        if self.program and self.files:
-            self.files.send_changes(is_last=True)
-
         self.end_output()
         self.ends.send(frames.BYE)
         os._exit(0)

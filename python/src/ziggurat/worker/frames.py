@@ -1,14 +1,14 @@
 """The frames between an executor, its child `zg`, and its processes.
 
 A frame is the length of its body, its kind, and the body. `zg` reads only the frames that are meant
-for it or describe files (`crates/executor/src/frame.rs`), and passes the others on.
+for it (`crates/executor/src/frame.rs`), and passes the others on.
 """
 
 import struct
 
 HEADER = struct.Struct("<IB")
 NUMBER = struct.Struct("<Q")
-# Maximum number of bytes in a piece of a file, of a result or of output.
+# Maximum number of bytes in a piece of a result or of output.
 PIECE_SIZE = 64 << 10
 # The directory of our inputs.
 DIRECTORY = ".ziggurat"
@@ -20,8 +20,8 @@ SEND = 3  # SEND_HEADER, the names of blobs, and frames for the process
 STOP = 4  # the number of a process, whose chunk is to be canceled
 BLOB = 5  # the name of a blob and its next piece; also from zg to processes
 FORGET = 6  # the name of a blob; likewise
-# The process, the time of the last submit in microseconds, and the number of blobs.
-SEND_HEADER = struct.Struct("<IQI")
+# The process, and the number of blobs.
+SEND_HEADER = struct.Struct("<II")
 BLOB_NAME_SIZE = 32
 
 # From zg to the executor. Each body begins with the number of a process, or with 0.
@@ -32,10 +32,8 @@ FRAMES = 12  # frames of the process
 GONE = 13  # JSON: why the process has ended
 NOTE = 14  # a line about the uploaded files
 WARNING = 15  # a line for the log; also from processes
-ERROR = 16  # among a process's frames: what its next RESULT or BYE has to raise
 
 # To a process.
-LAYOUT = 20  # the path of the project; without it, no files are exchanged
 SETUP = 21  # SETUP_HEADER and a pickled dictionary
 CALLS = 22  # CALLS_HEADER and a pickled list
 LEAVE = 23  # return the calls that have not started, and end
@@ -43,17 +41,6 @@ LEAVE = 23  # return the calls that have not started, and end
 SETUP_HEADER = struct.Struct("<dd")
 # The number of the first call in this process, and the number of calls.
 CALLS_HEADER = struct.Struct("<QI")
-
-# Between zg and a process.
-FILE = 30  # FILE_HEADER and an absolute path of the client
-DATA = 31  # a piece of its content, or the target of a symlink
-FILE_END = 32  # only to a process
-# The kind, version, mode and time of the file, the offset of its first piece, and whether it is a
-# claim (`claims.py`).
-FILE_HEADER = struct.Struct("<cQIqQ?")
-REGULAR, DIRECTORY_KIND, SYMLINK, REMOVED, SET_UP, TEMPORARY = b"f", b"d", b"l", b"x", b"s", b"t"
-# The version of a file that its process has written itself.
-OWN_VERSION = 2**64 - 1
 
 # From a process.
 IMPORTED = 40  # the script was imported
@@ -65,7 +52,7 @@ LOG = 45  # LOG_HEADER and a piece of a pickled record of `logging`
 RETURNED = 46  # the numbers of calls that will not run here
 ENDED = 47  # 1 if a call was running, and how the process has ended
 BYE = 48  # the process exits; its other calls have not started
-OPEN_FILE = 49  # the name of a file that is open for writing between calls, or nothing
+ERROR = 49  # what `shutdown` has to raise
 # The number of the call, whether it has returned a value, its seconds, and whether programs of
 # calls are still running.
 RESULT_HEADER = struct.Struct("<Q?d?")

@@ -12,12 +12,10 @@ import array
 import os
 import select
 import signal
-import socket
-import stat
 import sys
 import time
 
-from . import frames, leftovers
+from . import frames, leftovers, live
 from .child import Child
 from .ends import ChildEnds
 
@@ -35,7 +33,7 @@ _READ_SIZE = 256 << 10
 
 
 def main():
-    layers = _receive_layers()
+    mounter = live.take_mounter()
     # In a container, the stream is standard output too, and standard error is the only log.
     is_contained = sys.argv[1:] == ["contained"]
     stream = os.dup(0), os.dup(1 if is_contained else 0)
@@ -49,20 +47,11 @@ def main():
     if pid == 0:
         for descriptor in stream:
             os.close(descriptor)
-        Child(ends, layers, adopts_orphans).run()
+        Child(ends, mounter, adopts_orphans).run()
 
-    Supervisor(stream, ends, pid).run()
-
-
-def _receive_layers():
-    """Reads the first byte, and returns the directories that the worker has sent with it."""
-    if not stat.S_ISSOCK(os.fstat(0).st_mode):
-        os.read(0, 1)
-        return []
-
-    with socket.socket(fileno=os.dup(0)) as stream:
-        _, messages, _, _ = stream.recvmsg(1, socket.CMSG_SPACE(8), socket.MSG_CMSG_CLOEXEC)
-    return [descriptor for _, _, data in messages for descriptor in array.array("i", data)]
+    if mounter:
+        mounter.close()
+    Supervisor(stream, ends, pid, is_live=bool(mounter)).run()
 
 
 def _write_all(descriptor, content):
@@ -72,8 +61,9 @@ def _write_all(descriptor, content):
 
 
 class Supervisor:
-    def __init__(self, stream, ends, pid):
+    def __init__(self, stream, ends, pid, is_live):
         self.input, self.output = stream
+        self.is_live = is_live
         self.ends, self.pid = ends, pid
         ends.become_supervisor()
         signal.signal(signal.SIGCHLD, lambda *_: None)
@@ -108,7 +98,6 @@ class Supervisor:
         readers = [self.ends.wake_reader, *self.ends.outputs]
         if self.is_quiet:
             readers.append(self.ends.results)
-        # After BYE, the client may close the stream before the child has ended.
         if len(self.to_child) < _BACKLOG_MAX and not self.has_left:
             readers.append(self.input)
 
@@ -200,8 +189,10 @@ class Supervisor:
         """
         count = 0
         while message := self.ends.receive():
-            self.to_client.append(message)
             kind = message[frames.HEADER.size - 1]
+            # The client learns of the exit only after it, when mapped files have been written.
+            if kind != frames.BYE:
+                self.to_client.append(message)
             self.open_count -= kind in (frames.RESULT, frames.READY)
             self.has_left |= kind == frames.BYE
 
@@ -219,6 +210,8 @@ class Supervisor:
                 _write_all(number, content)
 
     def write_client(self):
+        if self.is_live and self.to_client:
+            live.wait_for_closed_files()
         try:
             _write_all(self.output, b"".join(self.to_client))
         except OSError:
@@ -227,7 +220,9 @@ class Supervisor:
         self.to_client.clear()
 
     def end(self, status):
-        if not self.has_left:
+        if self.has_left:
+            self.to_client.append(frames.frame(frames.BYE))
+        else:
             if self.is_late:
                 why = f"took longer than {self.time_limit:g} s"
             elif os.WIFSIGNALED(status):

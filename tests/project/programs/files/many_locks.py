@@ -24,8 +24,7 @@ if __name__ == "__main__":
     with Executor(3) as executor:
         futures = [executor.submit(claim, number // 3) for number in range(300)]
         list(executor.map(write, range(300)))
-        # On a cluster, a call that is too late may raise.
-        won = [future.result() for future in futures if not future.exception()]
+        won = [future.result() for future in futures]
 
     print(sorted(task for task in won if task is not None), len(os.listdir("out")))
     shutil.rmtree("locks")

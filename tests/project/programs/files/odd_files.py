@@ -6,7 +6,6 @@ import time
 from concurrent.futures import ProcessPoolExecutor as Executor
 
 LIST = "find out -printf '%p %y\\n' | sort; grep -r . out | sort"
-GIT = "git -C out/repository -c user.name=a -c user.email=a@example.org"
 kept = []
 
 
@@ -22,7 +21,7 @@ def read_on():
 
 
 if __name__ == "__main__":
-    run(f"mkdir -p out/run/deep out/repository; {GIT} init -q; echo a > out/repository/a")
+    run("mkdir -p out/run/deep")
     run(
         "cd out; echo start > feed; for n in 1 2 3 4; do echo $n > $n; touch -d 2020-01-01 $n; done"
     )
@@ -36,9 +35,6 @@ if __name__ == "__main__":
         call("cd out; mv 2 1; mv 3 2")
         call("cd out; mv 2 1; cp -p 4 copy; echo new > z; sleep 0.1; echo newer > a")
         print(run("cd out; cat 1; date -r copy +%Y; test z -nt a || echo in order"))
-
-        call(f"{GIT} status --short; {GIT} add a; {GIT} commit -qm a")
-        print(run(f"{GIT} status --short; rm -rf out/repository"))
 
         run("cd out; mv run old; mkdir run new; echo x > new/x; echo file > name")
         call("cd out; find run; rm name; mv new name")

@@ -3,7 +3,6 @@
 mod copy_mode;
 pub(crate) mod layers;
 pub(crate) mod read_hints;
-mod watched;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -27,7 +26,6 @@ use crate::plan::workspace::{StoredWorkspace, TreeBytes};
 use crate::stage::input_file::{InputFile, input_path, part_of, stored_input};
 use layers::{JobSource, Layers};
 use read_hints::ReadHints;
-use watched::watched_directories;
 
 /// Minimum time for which a run waits for an upload.
 const PATIENCE_MIN: Duration = Duration::from_secs(60);
@@ -42,8 +40,6 @@ pub(crate) struct StagedWorkspace {
     pub(crate) rows_layer: Option<usize>,
     /// The mounted workspace; `None` if the workspace is copied.
     pub(crate) mounted: Option<Arc<MountedWorkspace>>,
-    /// See `watched_directories`. Empty unless the job has members.
-    pub(crate) watched: Vec<String>,
 }
 
 /// The source of workspaces.
@@ -103,10 +99,7 @@ impl Workspaces {
         for layer in &layers {
             workspace.push(layer.tree().clone());
         }
-        let members = job.spec.requirements.members;
-        let watched = members.map(|_| watched_directories(&workspace, spec));
         let staged = StagedWorkspace {
-            watched: watched.unwrap_or_default(),
             spec: spec.clone(),
             layers,
             workspace,

@@ -1,7 +1,7 @@
 //! The patterns of files in the format of `.gitignore`.
 
 use std::path::Path;
-use std::rc::Rc;
+use std::sync::Arc;
 
 use ignore::gitignore::{Gitignore, GitignoreBuilder, gitconfig_excludes_path};
 
@@ -12,7 +12,7 @@ pub const ZG_IGNORE: &str = ".zgignore";
 
 /// The patterns that apply in a directory, from lowest to highest precedence.
 #[derive(Clone, Debug, Default)]
-pub struct IgnoreFiles(Vec<Rc<Gitignore>>);
+pub struct IgnoreFiles(Vec<Arc<Gitignore>>);
 
 impl IgnoreFiles {
     /// The patterns that git applies to a whole repository, in addition to the patterns in its
@@ -24,7 +24,7 @@ impl IgnoreFiles {
             // Both files are optional.
             let _ = patterns.add(file);
         }
-        Self(patterns.build().into_iter().map(Rc::new).collect())
+        Self(patterns.build().into_iter().map(Arc::new).collect())
     }
 
     pub(super) fn of_patterns(top: &Path, lines: &[String]) -> Result<Self, ClientError> {
@@ -38,7 +38,7 @@ impl IgnoreFiles {
                 .map_err(|error| failed(line, error))?;
         }
         let patterns = patterns.build().map_err(|error| failed("", error))?;
-        Ok(Self(vec![Rc::new(patterns)]))
+        Ok(Self(vec![Arc::new(patterns)]))
     }
 
     /// Returns these patterns plus the patterns in `file`, if it exists.
@@ -53,7 +53,7 @@ impl IgnoreFiles {
         if let Some(error) = error.filter(|_| !file.ends_with(GIT_IGNORE)) {
             return Err(ClientError::local(file.display(), error));
         }
-        all.0.push(Rc::new(patterns));
+        all.0.push(Arc::new(patterns));
         Ok(all)
     }
 

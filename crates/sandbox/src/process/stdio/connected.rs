@@ -89,17 +89,12 @@ pub fn set_terminal_size(master: &OwnedFd, size: TerminalSize) {
 impl SlotProcess {
     /// Prepares the worker's ends of a run's streams, and sends them to the worker.
     pub(crate) fn connect_run(&mut self, start: &StartProgram, ends: &[OwnedFd]) -> io::Result<()> {
-        match start.connected {
-            Connected::Nothing => return Ok(()),
-            Connected::Pipes => {}
-            Connected::Terminal(_) => {
-                let spool = self.sandbox.host_path(&start.stdout);
-                self.streams.add_terminal(ends[0].try_clone()?, spool)?;
-            }
-            Connected::Socket => {
-                let layers = self.sandbox.open_layers(start)?;
-                descriptors::send(&ends[0], &[0], &layers)?;
-            }
+        if ends.is_empty() {
+            return Ok(());
+        }
+        if start.has_terminal() {
+            let spool = self.sandbox.host_path(&start.stdout);
+            self.streams.add_terminal(ends[0].try_clone()?, spool)?;
         }
         self.pass_to_worker(start.run, None, ends)
     }

@@ -1,18 +1,19 @@
-//! Connects the only chunk of `zg run` to this process, as ssh does: its input, terminal and ports,
-//! and Ctrl-C.
+//! Connects the only chunk of `zg run` to this process, as ssh does: its input, terminal, ports
+//! and live files, and Ctrl-C.
 
 use std::io::{self, IsTerminal};
 
 use clap::Args;
 use client::report::Failure;
-use client::{ClientError, GraphDraft, JobDraft, ReadError, Streams};
+use client::{ClientError, Connection, GraphDraft, JobDraft, ReadError, Streams, Submitted};
 use terminal::output::Output;
 use wire::change::JobStep;
 use wire::record::ChunkRecord;
 use wire::stream::ClientStdin;
-use wire::{ChunkRange, ChunkState, Duration, JobId, SignalTarget};
+use wire::{ChunkRange, ChunkState, Duration, SignalTarget};
 
 use super::forward::{ForwardedPort, OpenConnections, PortListener};
+use super::live_files::LiveFiles;
 use crate::commands::job::submit::attend::HEADING;
 use crate::ui::printer::Printer;
 use crate::ui::screen::{terminal_size, terminal_type};
@@ -45,6 +46,7 @@ pub struct Attachment {
     has_terminal: bool,
     input: Option<OwnInput>,
     ports: Vec<PortListener>,
+    files: Option<LiveFiles>,
 }
 
 /// Forwards Ctrl-C to the only chunk of a job.
@@ -56,7 +58,12 @@ pub struct Interruption {
 
 impl AttachOptions {
     /// Decides what the jobs get as their standard input, and binds the ports.
-    pub fn prepare(&self, graph: &mut GraphDraft, output: &Output) -> Result<Attachment, Failure> {
+    pub fn prepare(
+        &self,
+        connection: &mut Connection,
+        graph: &mut GraphDraft,
+        output: &Output,
+    ) -> Result<Attachment, Failure> {
         let is_single = match &graph.jobs[..] {
             [draft] => draft.chunk_count()? == 1 && draft.spec.redundancy.is_none(),
             _ => false,
@@ -66,6 +73,10 @@ impl AttachOptions {
                 Failure::usage("--pty and --forward need a job of one chunk")
                     .hint("For a terminal in one of several chunks: zg job shell JOB.CHUNK"),
             );
+        }
+        if !is_single && graph.jobs.iter().any(|it| it.spec.inputs.has_live_files) {
+            return Err(Failure::usage("zg shell needs a job of one chunk")
+                .hint("For several chunks, use: zg run"));
         }
         if !self.forward.is_empty() && graph.jobs[0].spec.inputs.image.is_some() {
             return Err(Failure::usage(
@@ -78,6 +89,7 @@ impl AttachOptions {
             ports: ports.collect::<Result<_, _>>()?,
             has_terminal: self.pty && io::stdin().is_terminal(),
             input: None,
+            files: LiveFiles::new(connection, &graph.jobs[0])?,
         };
         if self.pty && !attachment.has_terminal {
             output
@@ -105,7 +117,11 @@ impl AttachOptions {
 
 impl Attachment {
     /// Serves the job's only chunk, for the rest of this process.
-    pub fn start(self, streams: &Streams, job: JobId) -> OpenConnections {
+    pub fn start(self, streams: &Streams, submitted: Submitted) -> OpenConnections {
+        let job = submitted.job;
+        if let Some(files) = self.files {
+            files.serve(streams.clone(), submitted);
+        }
         if self.has_terminal {
             node::signal::stop_on_hangup();
             stdin::pass_terminal(streams.clone(), job);

@@ -3,6 +3,7 @@
 pub mod attachment;
 mod detach;
 mod forward;
+mod live_files;
 
 use clap::Args;
 use client::report::Failure;
@@ -67,12 +68,16 @@ pub struct RunCommand {
 
 impl RunCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
+        self.execute_with(context, Defaults::AttendedWorkspace)
+    }
+
+    pub fn execute_with(self, context: &Context, defaults: Defaults) -> CommandResult {
         self.job.check()?;
         self.attendance.check(true)?;
         if self.job.dry_run {
             self.job.print_commands(context)
         } else {
-            self.run(context, Defaults::AttendedWorkspace)
+            self.run(context, defaults)
         }
     }
 
@@ -95,7 +100,7 @@ impl RunCommand {
             attach: self.attach,
             ignore_failures: self.ignore_failures,
             agreement,
-            may_summarize: defaults == Defaults::AttendedWorkspace,
+            may_summarize: defaults != Defaults::Slurm,
         };
         run.execute(connection, &context.output, prepared)
     }
@@ -135,7 +140,7 @@ impl PreparedRun {
             ..
         } = prepared;
         let agreement = &self.agreement;
-        let attachment = self.attach.prepare(&mut graph, output)?;
+        let attachment = self.attach.prepare(&mut connection, &mut graph, output)?;
 
         // An interrupted submission could still be accepted, and nothing would cancel its jobs.
         connection.defer_signals();
@@ -166,7 +171,7 @@ impl PreparedRun {
         survive_outages(&mut connection, output, number);
         let streams = Streams::new(connection.cluster());
         let _restore = RestoreTerminal;
-        let _connections = attachment.start(&streams, submitted.job);
+        let _connections = attachment.start(&streams, submitted);
         let interruption = Interruption::of(&graph.jobs);
 
         let jobs = attend::numbered(submitted, graph.jobs, tables);

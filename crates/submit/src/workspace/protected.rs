@@ -1,4 +1,4 @@
-//! The paths that a result never changes, because they decide which code runs on this computer and
+//! The paths that a worker never changes, because they decide which code runs on this computer and
 //! which files are uploaded from it.
 //!
 //! These are `.git` and `.zgignore` anywhere, and dot files and software outside the project. The
@@ -12,20 +12,20 @@ use client::ZG_IGNORE;
 use content::workspace::ENVIRONMENT_MARKS;
 use job::{is_of_system, without_dots};
 
-use crate::workspace::shipped_rules;
+use super::rules::shipped_rules;
 
 /// The environment variables that list directories with programs and libraries.
 const SEARCH_VARIABLES: [&str; 3] = ["PATH", "LD_LIBRARY_PATH", "PYTHONPATH"];
 
 /// All paths are real.
-pub(super) struct ProtectedPaths {
+pub(crate) struct ProtectedPaths {
     project: PathBuf,
     home: Option<PathBuf>,
     software: Vec<PathBuf>,
 }
 
 impl ProtectedPaths {
-    pub(super) fn of_user(project: &Path) -> Self {
+    pub(crate) fn of_user(project: &Path) -> Self {
         let home = std::env::home_dir().and_then(|home| home.canonicalize().ok());
 
         let mut software = Vec::new();
@@ -46,7 +46,7 @@ impl ProtectedPaths {
         }
     }
 
-    pub(super) fn contains(&self, path: &Path) -> bool {
+    pub(crate) fn contains(&self, path: &Path) -> bool {
         // The home is never a project, even if a job runs in it.
         let has_home = self.home.iter().any(|it| it.starts_with(&self.project));
         if !has_home && let Ok(inner) = path.strip_prefix(&self.project) {
@@ -59,7 +59,7 @@ impl ProtectedPaths {
 
     /// True for a dot file or a dot directory at the top of the home, where programs keep their
     /// settings and logs.
-    pub(super) fn is_setting(&self, path: &Path) -> bool {
+    pub(crate) fn is_setting(&self, path: &Path) -> bool {
         let inner = self.home.as_ref().and_then(|it| path.strip_prefix(it).ok());
         inner
             .and_then(|it| it.iter().next())
@@ -84,16 +84,16 @@ impl ProtectedPaths {
     }
 }
 
-pub(super) fn is_control_file(name: &OsStr) -> bool {
+pub(crate) fn is_control_file(name: &OsStr) -> bool {
     name.eq_ignore_ascii_case(".git") || name.eq_ignore_ascii_case(ZG_IGNORE)
 }
 
-pub(super) fn is_dot_file(name: &OsStr) -> bool {
+pub(crate) fn is_dot_file(name: &OsStr) -> bool {
     name.as_bytes().starts_with(b".")
 }
 
 /// True if a symlink at `path` would point into `directory`.
-pub(super) fn symlink_stays_in(path: &Path, target: &Path, directory: &Path) -> bool {
+pub(crate) fn symlink_stays_in(path: &Path, target: &Path, directory: &Path) -> bool {
     // After a path component that may be a symlink, `..` could lead anywhere.
     let components = target.components();
     let mut after_name = components.skip_while(|it| !matches!(it, Component::Normal(_)));

@@ -1,0 +1,189 @@
+//! The live files of a run: where they are mounted, which paths stay private, and how its commands
+//! get there.
+
+use std::collections::BTreeMap;
+use std::ffi::CString;
+use std::path::{Path, PathBuf};
+
+use live::{Layout, Route};
+use sandbox::{
+    ATTACH_DESCRIPTOR, LiveOrder, LivePoint, NulByte, SLOT, ShownDirectory, WORKER_NAME, WORKSPACE,
+    c_path, c_string,
+};
+use wire::path::as_path;
+use wire::stream::ClientStdin;
+
+use super::command::Command;
+use super::environment::roster_variable;
+use super::job::LiveFiles;
+use super::mounts::Mounts;
+use super::places::{in_place_directories, place_in_workspace};
+use super::planner::{Planner, shown_project_place};
+
+/// The environment variable that passes the `Layout` to the helper, as JSON.
+pub(crate) const LAYOUT_VARIABLE: &str = "ZG_LAYOUT";
+
+/// The directory in `/zg` with the run's private `__pycache__` directories.
+const BYTECODE: &str = "bytecode";
+
+/// Returns `None` unless the run's files are live.
+pub(super) fn order(planner: &Planner<'_>, mounts: &Mounts) -> Result<Option<LiveOrder>, NulByte> {
+    let live_files = planner.job_plan.live_files;
+    if !live_files.are_mounted() {
+        return Ok(None);
+    }
+
+    let sources = sources(planner, mounts);
+    let exceptions = exceptions(planner);
+    let layout = layout(planner, &sources, &exceptions);
+    let layout = serde_json::to_string(&layout).expect("it has only paths");
+
+    let mut variables = vec![c_string(format!("{LAYOUT_VARIABLE}={layout}"))?];
+    if let Some(roster) = &planner.chunk.roster {
+        variables.push(roster_variable(roster)?);
+    }
+
+    Ok(Some(LiveOrder {
+        helper: vec![c_string(WORKER_NAME)?, c"files".into()],
+        variables,
+        points: points(&sources, &exceptions)?,
+        has_stream: live_files == LiveFiles::OfClient,
+    }))
+}
+
+/// Each path at which the sandbox has a mount, with the directory of `/zg` that becomes live there.
+/// `None` if the mount stays as it is.
+fn sources<'a>(planner: &Planner<'_>, mounts: &'a Mounts) -> BTreeMap<PathBuf, Option<&'a Path>> {
+    let mut sources = BTreeMap::new();
+    if planner.job_plan.live_files == LiveFiles::OfGang {
+        for name in ["out", "work"] {
+            sources.insert(Path::new(SLOT).join(name), Some(Path::new(name)));
+        }
+    }
+
+    for shown in &mounts.shown {
+        sources.insert(as_path(shown.at.to_bytes()).to_owned(), source_of(shown));
+    }
+    sources
+}
+
+fn source_of(shown: &ShownDirectory) -> Option<&Path> {
+    let is_of_slot = shown.files.is_none() && shown.in_place.is_none();
+    let source = as_path(shown.source.to_bytes()).strip_prefix(SLOT);
+    source.ok().filter(|_| is_of_slot)
+}
+
+/// The paths in `/zg` that are not live: environments and inputs.
+fn exceptions(planner: &Planner<'_>) -> Vec<(PathBuf, Route)> {
+    let mut exceptions = Vec::new();
+    if let Some(workspace) = &planner.spec.project.workspace {
+        for path in &workspace.environments {
+            exceptions.push((place_in_workspace(as_path(path)), Route::Private));
+        }
+        for path in &workspace.inputs {
+            exceptions.push((place_in_workspace(as_path(path)), Route::ReadOnly));
+        }
+    }
+    exceptions
+}
+
+fn layout(
+    planner: &Planner<'_>,
+    sources: &BTreeMap<PathBuf, Option<&Path>>,
+    exceptions: &[(PathBuf, Route)],
+) -> Layout {
+    let workspace = planner.spec.project.workspace.as_ref();
+    let mut routes = BTreeMap::new();
+    for source in sources.values().flatten() {
+        routes.insert(source.to_path_buf(), Route::Live);
+    }
+
+    // The worker's own directories need mount points.
+    for path in workspace.into_iter().flat_map(in_place_directories) {
+        routes.insert(place_in_workspace(path), Route::Private);
+    }
+    routes.extend(exceptions.iter().cloned());
+
+    let home = workspace.and_then(|it| it.home()).map(place_in_workspace);
+    let is_of_client = planner.job_plan.live_files == LiveFiles::OfClient;
+    Layout {
+        served: if is_of_client { WORKSPACE } else { "" }.into(),
+        home: home.map(Into::into),
+        routes: routes
+            .into_iter()
+            .map(|(path, route)| (path.into(), route))
+            .collect(),
+        bytecode: BYTECODE.into(),
+    }
+}
+
+/// The exceptions are mounted again from the snapshot, so that they are read at its speed.
+fn points(
+    sources: &BTreeMap<PathBuf, Option<&Path>>,
+    exceptions: &[(PathBuf, Route)],
+) -> Result<Vec<LivePoint>, NulByte> {
+    let mut points = BTreeMap::new();
+    for (at, source) in sources {
+        points.insert(at.clone(), (*source, false));
+
+        for (path, route) in exceptions {
+            if let Some(inner) = source.and_then(|source| path.strip_prefix(source).ok()) {
+                let at = at.iter().chain(inner).collect();
+                points.insert(at, (None, *route == Route::ReadOnly));
+            }
+        }
+    }
+
+    let mut ordered = Vec::new();
+    for (at, (source, is_read_only)) in points {
+        ordered.push(LivePoint {
+            at: c_path(&at)?,
+            source: source.map(c_path).transpose()?,
+            is_read_only,
+        });
+    }
+    Ok(ordered)
+}
+
+/// An executor asks for the live files itself, after it has imported its script.
+fn attaches_itself(planner: &Planner<'_>) -> bool {
+    planner.spec.inputs.client_stdin == ClientStdin::Socket
+}
+
+/// The environment variable that tells an executor's process where to ask for the live files.
+pub(super) fn attach_variable(planner: &Planner<'_>) -> Option<CString> {
+    let is_needed = planner.job_plan.live_files.are_mounted() && attaches_itself(planner);
+    let variable = format!("ZG_ATTACH_DESCRIPTOR={ATTACH_DESCRIPTOR}");
+    is_needed.then(|| c_string(variable).expect("it has no NUL"))
+}
+
+/// Makes the program of a run start in the live files, or in a read-only copy.
+pub(super) fn wrap_program(
+    planner: &Planner<'_>,
+    mut command: Command,
+) -> Result<Command, NulByte> {
+    match planner.job_plan.live_files {
+        LiveFiles::None => {}
+        LiveFiles::OfClient if attaches_itself(planner) => {}
+        LiveFiles::OfGang | LiveFiles::OfClient => {
+            command.wrap(&[c"attach", &c_path(&command.directory)?])?;
+        }
+        LiveFiles::ReadOnlyCopy => {
+            let project_dir = planner.zg.join(shown_project_place(planner.chunk));
+            command.wrap(&[c"protect", &c_path(&project_dir)?])?;
+        }
+    }
+    Ok(command)
+}
+
+/// The slot process must not wait for a file server, so a session enters its directory itself.
+pub(super) fn wrap_session(
+    planner: &Planner<'_>,
+    mut command: Command,
+) -> Result<Command, NulByte> {
+    if planner.job_plan.live_files.are_mounted() {
+        let directory = std::mem::replace(&mut command.directory, "/".into());
+        command.wrap(&[c"enter", &c_path(&directory)?])?;
+    }
+    Ok(command)
+}

@@ -1,0 +1,39 @@
+//! A socket of a run that waits for the stream of its client.
+
+use std::io;
+use std::os::fd::OwnedFd;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use node::channel::{self, Sender};
+
+use super::spawn;
+use crate::lock;
+
+pub(crate) struct ClientSocket {
+    socket: Arc<Mutex<Option<OwnedFd>>>,
+    attached: Sender<()>,
+}
+
+impl ClientSocket {
+    /// Closes the socket unless it is taken within `timeout`.
+    pub(crate) fn new(socket: OwnedFd, timeout: Duration) -> io::Result<Self> {
+        let (attached, client) = channel::unbounded();
+        let socket = Arc::new(Mutex::new(Some(socket)));
+
+        let unattached = socket.clone();
+        spawn("client-socket", move || {
+            if client.recv_timeout(timeout).is_err() {
+                lock(&unattached).take();
+            }
+        })?;
+        Ok(Self { socket, attached })
+    }
+
+    /// Returns `None` if the client comes too late, or for the second time.
+    pub(crate) fn take(&self) -> Option<OwnedFd> {
+        let socket = lock(&self.socket).take();
+        let _ = self.attached.send(());
+        socket
+    }
+}
