@@ -40,7 +40,7 @@ from ziggurat import Executor
 
 with Executor(python="/usr/bin/python3") as executor:
     print(executor.submit(Path("data").read_text).result())
-    for name in ("data", "new"):
+    for name in ("data", "new", "../beside"):
         print(type(executor.submit(Path(name).write_text, "lost").exception()).__name__)
 """
 
@@ -50,5 +50,13 @@ def test_a_worker_that_cannot_mount_has_a_read_only_copy(start_cluster):
     ann = start_cluster(**KINDS["bare"]).login("ann")
     ann.activate(make_venv(ann.home / "venv"))
     ann.write({"a.py": READ_ONLY, "data": "old"})
-    assert ann.notes("python a.py", "read-only copy") == "old\n" + "PermissionError\n" * 2
+    assert ann.notes("python a.py", "read-only copy") == "old\n" + "PermissionError\n" * 3
     assert ann.notes("zg shell -- sh -c 'cat data; ! touch new'", "read-only copy") == "old"
+
+
+@pytest.mark.slow
+def test_a_call_without_a_workspace_cannot_create_a_file(ann):
+    ann.activate(make_venv(ann.home / "venv"))
+    ann.write({"a.py": READ_ONLY.replace("Executor(", 'Executor(no_input=True, input=["data"], ')})
+    ann.write({"data": "old"})
+    assert ann.ok("python a.py").splitlines()[2] == "PermissionError"

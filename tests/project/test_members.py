@@ -85,7 +85,7 @@ def test_a_checkpoint_shows_one_moment_although_a_member_is_killed_during_writes
     script = f"[ $ZG_ATTEMPT = 1 ] || exec echo $(wc -l < a) $(wc -l < b)\nzg on 1 '{COUNTER}'"
     ann.write({"job.sh": script})
     job = ann.ok("zg -q submit --nodes 2 --checkpoint=1s bash job.sh").strip()
-    until("it is saved", lambda: ann.run(f"zg get {job} --attempt 1 -o saved").code == 0)
+    until("it is saved", lambda: "b" in ann.run(f"zg job ls {job}.0 --attempt 1").output.split())
 
     workers[lost].kill()
     cluster.join(cluster.add_machine("worker3"), "--cpus 1")

@@ -5,7 +5,7 @@
 //! `zg-worker try-overlay` mount in namespaces, `zg-worker container` stands in for a container
 //! that runs in a Docker Engine, and `zg-worker transfer` performs transfers. `zg-worker member` is
 //! the agent of a gang member, inside which this executable also serves as `zg on`. `zg-worker files`
-//! serves live files, and `attach`, `enter` and `protect` start a command in them.
+//! serves live files, and `attach`, `enter`, `protect` and `seal` prepare the files of a command.
 
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
@@ -213,6 +213,7 @@ pub fn main(mut arguments: Vec<OsString>) -> ExitCode {
         [word, rest @ ..] if word == "attach" => entering::main(entering::attach, rest),
         [word, rest @ ..] if word == "enter" => entering::main(entering::enter, rest),
         [word, rest @ ..] if word == "protect" => entering::main(entering::protect, rest),
+        [word, rest @ ..] if word == "seal" => entering::main(entering::seal, rest),
         [word, rest @ ..] if word == "on" => gang::on::main(rest),
         [word, port] if word == "connect" => subprocess::finish(crate::stream::port::connect(port)),
         [word, directory] if word == "try-overlay" => {

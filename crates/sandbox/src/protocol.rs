@@ -389,6 +389,7 @@ mod tests {
                 free_bytes_min: 7,
                 may_send: true,
                 has_agent: true,
+                skips_workspace: true,
             }),
             SlotCommand::StopPack { number: 3 },
             SlotCommand::Signal {

@@ -338,9 +338,10 @@ pub fn plan(
 
     plan.project.is_copy = is_copy && plan.project.needs_mount(request.image.is_some());
     let is_in_place = plan.project.is_copy && request.cwd.is_some();
-    let is_live = options.is_live && has_workspace && !is_in_place;
+    let is_live = options.is_live && has_workspace;
     plan.has_live_files = is_live && request.nodes.is_none();
-    if is_live && let Some(note) = live_note(request, plan.project.is_copy) {
+    let note = live_note(request, plan.project.is_copy).filter(|_| is_live && !is_in_place);
+    if let Some(note) = note {
         notes.warn(&format!("zg: {note}"));
     } else if plan.project.is_copy && !is_live_in_place {
         let note = copy_note(request, is_shared, &plan.left_out);

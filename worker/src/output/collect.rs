@@ -120,6 +120,7 @@ pub(crate) fn pack_order(
         free_bytes_min: limits.free_bytes_min,
         may_send: false,
         has_agent: outputs.has_agent,
+        skips_workspace: outputs.skips_workspace,
     })
 }
 

@@ -15,7 +15,7 @@ use wire::stream::ClientStdin;
 
 use super::command::Command;
 use super::environment::roster_variable;
-use super::job::LiveFiles;
+use super::job::{LiveFiles, WorkspaceMode};
 use super::mounts::Mounts;
 use super::places::{in_place_directories, place_in_workspace};
 use super::planner::{Planner, shown_project_place};
@@ -168,9 +168,12 @@ pub(super) fn wrap_program(
         LiveFiles::OfGang | LiveFiles::OfClient => {
             command.wrap(&[c"attach", &c_path(&command.directory)?])?;
         }
+        LiveFiles::ReadOnlyCopy if planner.job_plan.workspace == Some(WorkspaceMode::Copied) => {
+            command.wrap(&[c"protect", &c_path(&planner.zg.join(WORKSPACE))?])?;
+        }
         LiveFiles::ReadOnlyCopy => {
             let project_dir = planner.zg.join(shown_project_place(planner.chunk));
-            command.wrap(&[c"protect", &c_path(&project_dir)?])?;
+            command.wrap(&[c"seal", &c_path(&project_dir)?])?;
         }
     }
     Ok(command)

@@ -48,6 +48,8 @@ pub(crate) struct Outputs {
     pub(crate) may_pack_in_slot: bool,
     /// True for a member of a gang, whose agent has files in the slot.
     pub(crate) has_agent: bool,
+    /// True if only the streams and `$ZG_OUTPUT_DIR` are collected.
+    pub(crate) skips_workspace: bool,
     /// True if the job has `--checkpoint`.
     pub(crate) has_checkpoints: bool,
 }
@@ -80,6 +82,7 @@ impl Outputs {
             relocation: mounts.copy.as_ref().and_then(|it| it.relocation.clone()),
             may_pack_in_slot,
             has_agent: chunk.roster.is_some(),
+            skips_workspace: planner.spec.inputs.has_live_files,
             has_checkpoints: chunk.has_checkpoints(),
         })
     }

@@ -3,7 +3,7 @@
 //! Each takes a directory, the program, and its complete `argv`.
 
 use std::ffi::OsString;
-use std::fs::{self, Permissions};
+use std::fs::{self, Metadata, Permissions};
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::fd::FromRawFd;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -16,6 +16,9 @@ use content::workspace::ENVIRONMENT_MARKS;
 use rustix::thread::{CapabilitySet, capabilities, set_capabilities, set_no_new_privs};
 use sandbox::ATTACH_DESCRIPTOR;
 use sandbox::outcome::{EXIT_CODE_NOT_FOUND, EXIT_CODE_NOT_STARTABLE};
+
+/// The directories that programs expect to be able to create in a home.
+const HOME_DIRECTORIES: [&str; 3] = [".cache", ".config", ".local"];
 
 /// Calls `prepare` with the directory, and executes the command. Returns only if either fails.
 pub(crate) fn main(prepare: fn(&Path) -> io::Result<()>, words: &[OsString]) -> ExitCode {
@@ -56,16 +59,42 @@ pub(crate) fn attach(directory: &Path) -> io::Result<()> {
     }
 }
 
-/// `zg-worker protect`: makes the copy of a project directory read-only, even for root.
+/// `zg-worker protect`: makes the copy of a workspace read-only, apart from its environments and
+/// the dot files of its home.
 pub(crate) fn protect(directory: &Path) -> io::Result<()> {
-    let mut open = vec![directory.to_owned()];
+    let home = std::env::home_dir().filter(|home| home.starts_with(directory));
+    if let Some(home) = &home {
+        for name in HOME_DIRECTORIES {
+            fs::create_dir_all(home.join(name))?;
+        }
+    }
+
+    let here = std::env::current_dir()?;
+    remove_write_permissions(directory, |path, _| {
+        let name = path.file_name().unwrap_or_default().as_encoded_bytes();
+        let is_setting = path.parent() == home.as_deref() && name.starts_with(b".");
+        let is_environment = ENVIRONMENT_MARKS.iter().any(|it| path.join(it).exists());
+        (is_setting || is_environment) && !here.starts_with(path)
+    })
+}
+
+/// `zg-worker seal`: forbids new files below a directory. Its files keep their permissions, because
+/// an overlay would copy them for that change.
+pub(crate) fn seal(directory: &Path) -> io::Result<()> {
+    remove_write_permissions(directory, |_, metadata| metadata.is_file())
+}
+
+/// Afterwards, not even root can write the entries, unless they or their ancestors are exempt.
+fn remove_write_permissions(
+    directory: &Path,
+    is_exempt: impl Fn(&Path, &Metadata) -> bool,
+) -> io::Result<()> {
+    let mut open = Vec::from_iter(directory.exists().then(|| directory.to_owned()));
     while let Some(path) = open.pop() {
         let metadata = path.symlink_metadata()?;
-        let is_environment = ENVIRONMENT_MARKS.iter().any(|it| path.join(it).exists());
-        if metadata.is_symlink() || is_environment && path != directory {
+        if metadata.is_symlink() || is_exempt(&path, &metadata) {
             continue;
         }
-
         fs::set_permissions(&path, Permissions::from_mode(metadata.mode() & !0o222))?;
         if metadata.is_dir() {
             for entry in fs::read_dir(&path)? {

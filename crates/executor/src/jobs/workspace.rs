@@ -159,6 +159,8 @@ impl WorkspaceSource {
 
     fn set_command(&self, draft: &mut JobDraft) {
         draft.spec.inputs.client_stdin = ClientStdin::Socket;
+        // Without a workspace, this makes the working directory read-only. Its files would be lost.
+        draft.spec.inputs.has_live_files |= draft.spec.host.cwd.is_none();
 
         let command = &mut draft.spec.command;
         command.arguments = self.command.iter().map(job::escape_placeholders).collect();

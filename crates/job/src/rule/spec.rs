@@ -173,6 +173,16 @@ fn check_host(spec: &JobSpec) -> Result<(), SpecError> {
         ),
         (has_terminal && spec.cache.is_some(), "--pty", "--cache"),
         (
+            spec.inputs.has_live_files && spec.cache.is_some(),
+            "zg shell",
+            "--cache: use zg run",
+        ),
+        (
+            spec.inputs.has_live_files && !spec.outputs.patterns.is_empty(),
+            "zg shell",
+            "--output: its files are not results",
+        ),
+        (
             client_stdin.is_streamed() && spec.redundancy.is_some(),
             "--redundancy",
             "--pty, or with input from the client",

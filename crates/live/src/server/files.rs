@@ -192,6 +192,11 @@ impl Session {
         let path = checked(&change.target.path)?;
         let entry = self.find(path)?;
         self.check_change(path, &entry)?;
+        if let Some(mode) = change.mode
+            && entry.metadata().map_err(errno_of)?.is_dir()
+        {
+            self.policy.check_directory_mode(mode)?;
+        }
         apply(change, &entry, false)?;
         self.describe(path, &entry)
     }

@@ -84,6 +84,9 @@ impl Session {
         let _names = self.server.share_names();
         let kind = FileType::from_raw_mode(mode);
         self.policy.check(path, Access::Write(kind))?;
+        if kind.is_dir() {
+            self.policy.check_directory_mode(mode)?;
+        }
 
         let (directory, name) = open_parent(&self.server.root, path)?;
         let permissions = Mode::from_raw_mode(mode & PERMISSIONS);

@@ -17,6 +17,10 @@ pub(crate) const PLACE: OFlags = OFlags::PATH.union(OFlags::NOFOLLOW).union(OFla
 
 /// Fails unless a path is empty or has only normal components.
 pub(crate) fn checked(path: &Bytes) -> Result<&Path, Errno> {
+    if path.0.len() >= libc::PATH_MAX as usize {
+        return Err(Errno::NAMETOOLONG);
+    }
+
     let mut names = path.0.split(|byte| *byte == b'/');
     let is_normal = |name: &[u8]| !matches!(name, b"" | b"." | b"..") && !name.contains(&0);
     if path.0.is_empty() || names.all(is_normal) {

@@ -37,6 +37,11 @@ pub trait Policy: Send + Sync {
         Ok(())
     }
 
+    /// Checks the permissions that a directory is about to get.
+    fn check_directory_mode(&self, _mode: u32) -> Result<(), Errno> {
+        Ok(())
+    }
+
     /// Checks that a symlink at `path` may have this target.
     fn check_symlink(&self, _path: &Path, _target: &Path) -> Result<(), Errno> {
         Ok(())

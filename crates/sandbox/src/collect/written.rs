@@ -30,6 +30,10 @@ pub(super) struct WrittenAreas {
 impl WrittenAreas {
     pub(super) fn open(order: &PackOrder, files: &PackFiles, manifest: &mut PackManifest) -> Self {
         let mut written = Self::default();
+        if order.skips_workspace {
+            return written;
+        }
+
         let stamps = files.stamps.as_ref().map(Stamps::read);
         let workspace = order.workspace.as_ref();
 

@@ -60,6 +60,9 @@ pub struct PackOrder {
     /// True for a member of a gang. Its agent has files in the slot.
     #[bilrost(21)]
     pub has_agent: bool,
+    /// True if the workspace stands for the client's live files, so that nothing in it is a result.
+    #[bilrost(22)]
+    pub skips_workspace: bool,
 }
 
 impl PackOrder {

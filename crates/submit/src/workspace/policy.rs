@@ -274,8 +274,9 @@ impl UploadPolicy {
     pub(crate) fn is_environment(&self, path: &Path) -> bool {
         let has_old_marks = |time| {
             let marks = ENVIRONMENT_MARKS.iter().map(|mark| path.join(mark));
-            let mut found = marks.flat_map(|mark| mark.symlink_metadata());
-            found.all(|mark| changed_at(&mark) < time)
+            let found = marks.flat_map(|mark| mark.symlink_metadata());
+            let newest = found.map(|mark| changed_at(&mark)).max();
+            newest.is_some_and(|newest| newest < time)
         };
         is_environment(path)
             && !self.is_above_user(path)
@@ -392,9 +393,7 @@ impl UploadPolicy {
         };
 
         let is_project = self.project.as_deref() == Some(path);
-        // Anybody can put a file into a directory like `/tmp`.
-        let is_public = metadata.mode() & 0o1002 == 0o1002 && !is_project;
-        if is_public {
+        if is_public(metadata.mode()) && !is_project {
             return Ok(scope);
         }
 
@@ -417,6 +416,11 @@ impl UploadPolicy {
             .take_while(|(path, _)| path.starts_with(&prefix))
             .any(|(_, it)| it.is_input || it.chosen.is_some_and(|rule| rule != Rule::Hide))
     }
+}
+
+/// True for the mode of a directory like `/tmp`, into which anybody can put a file.
+pub(crate) fn is_public(mode: u32) -> bool {
+    mode & 0o1002 == 0o1002
 }
 
 /// The time of an entry's last change.

@@ -168,6 +168,7 @@ class _NewModuleFinder:
     def find_spec(name, directories=None, target=None):
         for directory in sys.path if directories is None else directories:
             finder = sys.path_importer_cache.get(directory or os.getcwd())
-            if isinstance(finder, _SnapshotFinder) and (spec := finder.live.find_spec(name, target)):
+            spec = isinstance(finder, _SnapshotFinder) and finder.live.find_spec(name, target)
+            if spec:
                 return spec
         return None

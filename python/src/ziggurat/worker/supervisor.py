@@ -12,6 +12,7 @@ import array
 import os
 import select
 import signal
+import socket
 import sys
 import time
 

@@ -24,7 +24,7 @@ use wire::{Duration, Instant, JobId};
 use super::Notice;
 use super::rules::CurrentRules;
 use crate::workspace::git;
-use crate::workspace::policy::{Verdict, changed_at, is_own_secret};
+use crate::workspace::policy::{Verdict, changed_at, is_own_secret, is_public};
 use crate::workspace::protected::{ProtectedPaths, symlink_stays_in};
 use crate::workspace::records::{Decisions, WaitCause, WorkspaceRecord};
 use crate::workspace::rules::{Rule, UserRules};
@@ -36,6 +36,8 @@ const RULES_TIME: Duration = Duration::from_secs(1);
 /// The times of files may lag behind the clock by this many microseconds.
 const CLOCK_TICK_US: u64 = 20_000;
 
+/// Settings of git that have more bytes are not examined, and count as secret.
+const SETTINGS_SIZE_MAX: u64 = 1 << 20;
 /// Maximum number of notices, so that a worker cannot flood the terminal.
 const NOTICES_MAX: usize = 100;
 
@@ -320,6 +322,9 @@ impl LivePolicy {
         let kind = self.look(from)?;
         self.write(from, kind)?;
         self.write(to, kind)?;
+        if let Ok(replaced) = self.look(to) {
+            self.write(to, replaced)?;
+        }
 
         let mut open = vec![(from.to_owned(), kind)];
         while let Some((path, kind)) = open.pop() {
@@ -375,6 +380,14 @@ impl Policy for LivePolicy {
         }
     }
 
+    /// The rules of a directory must stay readable, and those of a public one are not trusted.
+    fn check_directory_mode(&self, mode: u32) -> Result<(), Errno> {
+        if mode & 0o500 != 0o500 || is_public(mode) {
+            return Err(Errno::PERM);
+        }
+        Ok(())
+    }
+
     fn check_symlink(&self, path: &Path, target: &Path) -> Result<(), Errno> {
         self.symlink(&absolute(path), target)
     }
@@ -417,7 +430,8 @@ fn is_secret(path: &Path, metadata: &Metadata) -> bool {
 /// True for git's settings if they have a password. The snapshot has them without it.
 fn has_credentials(path: &Path, metadata: &Metadata) -> bool {
     let is_settings = metadata.is_file() && git::is_configuration(path);
-    is_settings && fs::read(path).is_ok_and(|text| git::without_credentials(&text) != text)
+    let has_none = |text: Vec<u8>| git::without_credentials(&text) == text;
+    is_settings && (metadata.len() > SETTINGS_SIZE_MAX || !fs::read(path).is_ok_and(has_none))
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
 use live::errno_of;
-use rustix::fs::FileType;
+use rustix::fs::{Access, FileType, access};
 use rustix::io::Errno;
 use wire::WallTime;
 
@@ -46,15 +46,24 @@ impl CurrentRules {
     }
 
     fn scope_above(&mut self, path: &Path) -> Result<Scope, Errno> {
-        let Some(directory) = path.parent() else {
-            return Ok(Scope::outermost());
-        };
-        if let Some(scope) = self.scopes.get(directory) {
-            return Ok(scope.clone());
+        let mut scope = Scope::outermost();
+        let mut unknown = Vec::new();
+        for directory in path.ancestors().skip(1) {
+            if let Some(known) = self.scopes.get(directory) {
+                scope = known.clone();
+                break;
+            }
+            unknown.push(directory);
         }
 
-        let above = self.scope_above(directory)?;
-        let verdict = self.policy.policy(&above, directory, FileType::Directory);
+        for directory in unknown.into_iter().rev() {
+            scope = self.enter(&scope, directory)?;
+        }
+        Ok(scope)
+    }
+
+    fn enter(&mut self, above: &Scope, directory: &Path) -> Result<Scope, Errno> {
+        let verdict = self.policy.policy(above, directory, FileType::Directory);
         if self
             .policy
             .is_hidden(directory, FileType::Directory, verdict)
@@ -67,7 +76,8 @@ impl CurrentRules {
         }
 
         // Without its `.zgignore`, nothing in the directory is known to be allowed.
-        let scope = self.policy.enter(&above, directory, &metadata, verdict);
+        access(directory, Access::EXEC_OK)?;
+        let scope = self.policy.enter(above, directory, &metadata, verdict);
         let scope = scope.map_err(|_| Errno::ACCESS)?;
         self.scopes.insert(directory.to_owned(), scope.clone());
         Ok(scope)

@@ -220,6 +220,7 @@ fn secrets_and_protected_files_never_change() {
             laptop.link(path, "p/other-name"),
             laptop.rename(path, "p/other-name"),
             laptop.rename("p/x", path),
+            laptop.rename("p/repository", path),
             laptop.rename(directory, "out/moved"),
         ] {
             assert!(outcome.is_err(), "{path}");
@@ -252,4 +253,29 @@ fn no_hook_and_no_symlink_to_the_outside_is_planted() {
     ] {
         assert!(outcome.is_err(), "{outcome:?}");
     }
+}
+
+#[test]
+fn no_mode_of_a_directory_switches_its_rules_off() {
+    let laptop = Laptop::new();
+    let change_mode = |mode| {
+        laptop.session.call(Request::Change(Change {
+            target: laptop.path("p/d").into(),
+            mode: Some(mode),
+            ..Change::default()
+        }))
+    };
+
+    for mode in [0, 0o677, 0o1777] {
+        assert_eq!(change_mode(mode), Err(Errno::PERM));
+    }
+    assert!(change_mode(0o555).is_ok() && change_mode(0o777).is_ok());
+}
+
+#[test]
+fn a_very_deep_path_is_refused() {
+    let laptop = Laptop::new();
+    let read = |depth| laptop.read(&format!("p{}", "/a".repeat(depth)));
+    assert_eq!(read(1_900), Err(Errno::NOENT));
+    assert_eq!(read(100_000), Err(Errno::NAMETOOLONG));
 }
