@@ -152,7 +152,7 @@ def test_a_program_gets_no_wrong_answer_after_its_client_is_killed(start_cluster
     cluster = start_cluster(workers=1, rootless=True)
     ann = cluster.login("ann")
     ann.write({"write.py": WRITER})
-    ann.start("write", "exec zg shell -- python3 write.py", "writing").kill()
+    ann.start("write", "zg shell -- python3 write.py", "writing").kill()
 
     ann.ok("flock log true; zg cancel last")
     ann.fails("zg wait last")

@@ -79,8 +79,8 @@ def test_calls_share_their_files(ann, name):
 @pytest.mark.needs("curl")
 def test_a_notebook_is_saved_on_this_computer(ann):
     server = "jupyter server --port 8888 --IdentityProvider.token=secret"
-    client = ann.start("jupyter", f"exec zg shell --forward 8888 -- {server}")
-    until("it runs", lambda: "is running at" in ann.log("jupyter"), ann.timeout)
+    client = ann.start("jupyter", f"zg shell --forward 8888 -- {server}")
+    until("it runs", lambda: client.poll() or "is running at" in ann.log("jupyter"), ann.timeout)
 
     notebook = {"cells": [], "metadata": {"mark": 1}, "nbformat": 4, "nbformat_minor": 5}
     body = json.dumps({"type": "notebook", "content": notebook})

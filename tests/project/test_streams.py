@@ -218,13 +218,16 @@ def test_a_sweep_shows_its_latest_lines_and_asks_before_it_is_canceled(ann, tmux
 @pytest.mark.ci
 @pytest.mark.needs("tmux")
 def test_a_shell_has_the_workspace_and_ends_with_its_terminal(ann, tmux):
-    ann.write({"data": "hello\n"})
+    ann.write({"data": "hello\n", ".env": "secret"})
 
     tmux.type("zg shell", "(zg)")
     tmux.type("rev data; stty size", "olleh\n30 100")
     ann.write({"data": "edited\n"})
     tmux.type("rev data > back; cat back", "detide")
     ann.ok("cat back", "detide\n")
+    tmux.type("cat .env", "[always, this job, no]")
+    tmux.ask("send-keys C-c")
+    tmux.expect("Permission denied")
     tmux.ask("resize-window -x 90 -y 25")
     tmux.type("until stty size | grep ^25; do sleep 0.1; done", "25 90")
 
@@ -234,6 +237,20 @@ def test_a_shell_has_the_workspace_and_ends_with_its_terminal(ann, tmux):
 
     tmux.ask("kill-server")
     until("the job has ended", lambda: not ann.json("job list", "jobs"))
+
+
+@pytest.mark.slow
+def test_a_shell_says_why_it_refuses_a_file(ann):
+    ann.write({".env": "secret"})
+    ann.fails("zg shell -- cat .env", ".env, which needs: zg allow")
+    ann.fails("zg shell -- touch new.key", "creates", "zg allow")
+    ann.fails("zg shell -- mkdir .git", "only this computer may change .git")
+    ann.fails("zg shell -- ln -s /etc/passwd link", "must point to a place inside the project")
+    ann.fails("zg shell --cache -- true", "zg shell cannot be used with --cache")
+
+    refused = ann.run("zg shell -- mkdir ~/results").error
+    hint = refused.split("To permit that: ")[1].splitlines()[0]
+    ann.ok(f"{hint} && zg shell -- mkdir ~/results && test -d ~/results")
 
 
 def test_a_shell_in_a_failed_chunk_has_its_inputs_variables_and_partial_outputs(ann):

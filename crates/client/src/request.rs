@@ -398,7 +398,7 @@ pub struct JobRequest {
     ///
     /// The chunk has one member on each worker, and each member gets the job's --cpus, --mem and
     /// --gpus. Member 0 runs the command, and reaches the other members with `mpirun` or `zg on`.
-    /// Members see each other's new files only if you use --cwd.
+    /// All members share the files of member 0.
     #[arg(long, value_name = "N", help_heading = WHERE)]
     pub nodes: Option<Count>,
     /// With --nodes, run the command on every member; all must succeed

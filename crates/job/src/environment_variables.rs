@@ -39,7 +39,11 @@ pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
         ("ZG_HEAD_PORT", "A free TCP port there."),
         ("ZG_HOSTS", "The hosts of all members by rank, separated by spaces."),
         ("ZG_HOSTFILE", "A file with these hosts, one on each line."),
-        ("ZG_ROSTER", "The ports and the secret of `zg on`. Only the process that serves it has this variable."),
+        ("ZG_ROSTER", "The ports and the secret of `zg on`. Only the processes that serve it and the files have this variable."),
+    ]),
+    ("Set for Ziggurat's own processes in a job with live files", &[
+        ("ZG_LAYOUT", "The paths that are not live, for the process that serves the mount."),
+        ("ZG_ATTACH_DESCRIPTOR", "The socket on which an executor's process asks for the mount. Calls do not have this variable."),
     ]),
     ("Read by zg and the Python package", &[
         ("ZG_CLUSTER", "The name or directory of the cluster to use."),

@@ -205,7 +205,7 @@ impl Case {
 
     fn in_gang(mut self, rank: u32) -> Self {
         self.rank = Some(rank);
-        self
+        self.with(|spec| spec.requirements.members = Some(2))
     }
 
     fn of_slurm(self) -> Self {
@@ -519,6 +519,24 @@ fn a_workspace_in_each_mode() {
             job().with_crun().with_cluster_user()
         ),
         ("Docker, copy mode", job().with_docker().in_copy_mode()),
+    ]));
+}
+
+#[test]
+fn the_live_files_of_a_client() {
+    let job = || {
+        a_job().with_workspace().with(|spec| {
+            spec.inputs.has_live_files = true;
+            let workspace = spec.project.workspace.as_mut().expect("it has one");
+            workspace.environments.push("/home/ann/p/venv".into());
+            workspace.inputs.push("/home/ann/p/data".into());
+        })
+    };
+
+    assert_snapshot!(compared([
+        ("mounted", job()),
+        ("copy mode", job().in_copy_mode()),
+        ("crun", job().with_crun()),
     ]));
 }
 

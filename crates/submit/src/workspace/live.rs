@@ -49,6 +49,8 @@ pub enum Notice {
     Wait(WaitCause),
     /// A program could not write this path, and the user would have to allow `subject`.
     NotWritable { path: PathBuf, subject: PathBuf },
+    /// A program could not create this path, and no rule would permit it.
+    Forbidden { path: PathBuf, why: &'static str },
     /// Programs spend most of their time waiting to read files.
     Slow,
 }
@@ -156,7 +158,7 @@ impl Notice {
                 ..
             }) => format!(
                 "{who} {} {}, and waits until you run: zg allow {}",
-                if *is_listing { "lists" } else { "reads" },
+                consent_verb(file.as_path(), *is_listing),
                 printable(&file.0),
                 quoted(subject.as_path())
             ),
@@ -168,11 +170,25 @@ impl Notice {
                 quoted(path),
                 quoted(subject)
             ),
+            Self::Forbidden { path, why } => {
+                format!("{who} may not create {}: {why}", quoted(path))
+            }
             Self::Slow => format!(
                 "{who} spends most of its time waiting for your files. Data that does not change is \
                  faster with {option}"
             ),
         }
+    }
+}
+
+/// What a program does with a file that needs consent.
+pub fn consent_verb(file: &Path, is_listing: bool) -> &'static str {
+    if is_listing {
+        "lists"
+    } else if file.exists() {
+        "reads"
+    } else {
+        "creates"
     }
 }
 

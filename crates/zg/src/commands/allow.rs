@@ -34,6 +34,8 @@ Examples:
 ///
 /// A rule changes this for one file or directory, on this cluster only, and takes precedence over
 /// detection. Files that look private, such as .env, need a rule of their own.
+///
+/// `zg shell` and Python's executor use your files directly, so they can also change what you allow.
 #[derive(Args)]
 #[command(after_help = EXAMPLES)]
 pub struct AllowCommand {
@@ -70,7 +72,7 @@ impl AllowCommand {
         }
 
         for path in &self.paths {
-            self.apply(&mut rules, path)?;
+            self.apply(&mut rules, path, &context.output)?;
         }
         rules.save()?;
 
@@ -80,7 +82,7 @@ impl AllowCommand {
         Ok(0)
     }
 
-    fn apply(&self, rules: &mut UserRules, typed: &Path) -> Result<(), Failure> {
+    fn apply(&self, rules: &mut UserRules, typed: &Path, output: &Output) -> Result<(), Failure> {
         let real = typed.canonicalize();
         if self.remove {
             let absolute = std::path::absolute(typed).unwrap_or_default();
@@ -90,7 +92,15 @@ impl AllowCommand {
             return removed.ok_or_else(|| missing().hint("See: zg allow"));
         }
 
-        let real = real.map_err(|error| Failure::unreadable(typed, &error))?;
+        let is_send = !(self.ask || self.hide || self.shared);
+        let real = match (real, new_entry(typed).filter(|_| is_send)) {
+            (Ok(real), _) => real,
+            (Err(_), Some(new)) => {
+                output.note(&format!("zg: {} does not exist yet", quoted(&new)));
+                new
+            }
+            (Err(error), None) => return Err(Failure::unreadable(typed, &error)),
+        };
         if self.shared && !(real.is_dir() && can_be_covered(&real)) {
             let message = format!("{} cannot be shared", quoted(&real));
             return Err(Failure::usage(message).hint("Name a directory outside the system"));
@@ -105,6 +115,13 @@ impl AllowCommand {
         rules.paths.insert(real, rule);
         Ok(())
     }
+}
+
+/// The real path of a missing entry that a program could create.
+fn new_entry(typed: &Path) -> Option<PathBuf> {
+    let path = std::path::absolute(typed).ok()?;
+    let real = path.parent()?.canonicalize().ok()?.join(path.file_name()?);
+    (!real.is_symlink()).then_some(real)
 }
 
 /// The rules are stored on this computer, so they are listed even if the cluster is down.

@@ -9,6 +9,8 @@ use terminal::context::{CommandResult, Context};
 use super::job::run::RunCommand;
 use super::job::shell::shell_command;
 
+const COMMAND: &str = "Command to run [default: a shell]";
+
 const EXAMPLES: &str = "\
 Examples:
   zg shell
@@ -22,6 +24,7 @@ Examples:
 /// the same options. The job ends when this command exits.
 #[derive(Args)]
 #[command(about = "Open a shell on a worker, with your files", after_help = EXAMPLES)]
+#[command(mut_arg("command", |command| command.help(COMMAND).long_help(COMMAND)))]
 #[command(mut_arg("pty", |pty| pty.hide(true)))]
 pub struct ShellCommand {
     #[command(flatten)]

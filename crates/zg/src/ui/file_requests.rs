@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, IsTerminal, Write};
+use std::io::{self, BufRead, BufReader, IsTerminal, Read, Write};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -18,6 +18,8 @@ use client::request::Text;
 use client::{Cluster, JobDraft};
 use job::looks_private;
 use node::file_systems::MountTable;
+use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, tcgetattr, tcsetattr};
+use submit::workspace::live::consent_verb;
 use submit::workspace::{
     Decisions, Rule, UPLOADED_SIZE_MAX, UserRules, Wait, WaitCause, agent, computer_id,
 };
@@ -30,12 +32,23 @@ use super::screen::TerminalMode;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Number of polls between checks that the upload process is still running.
 const POLLS_PER_CHECK: u32 = 20;
+const CTRL_C: u8 = 3;
+/// Maximum number of bytes in a line that is typed.
+const LINE_SIZE_MAX: usize = 4_096;
 
 /// How to handle a file request that needs consent if there is no terminal.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum WithoutTerminal {
     Deny,
     Wait,
+}
+
+/// What kind of job needs consent.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Asker {
+    Snapshot(WithoutTerminal),
+    /// Its program gets an error if the consent is denied, and continues.
+    LiveFiles,
 }
 
 /// Starts the upload process if one of these jobs has a workspace, and returns true if so.
@@ -107,7 +120,7 @@ pub fn attend(cluster: &Cluster, jobs: Vec<JobId>, otherwise: WithoutTerminal) {
                     WaitCause::Failure(why) => why.into(),
                 };
                 if let Some(job) = job.filter(|job| handled.insert((*job, key))) {
-                    prompt(&cluster, job, &wait, otherwise);
+                    prompt(&cluster, job, &wait, Asker::Snapshot(otherwise));
                 }
             }
         }
@@ -115,18 +128,13 @@ pub fn attend(cluster: &Cluster, jobs: Vec<JobId>, otherwise: WithoutTerminal) {
 }
 
 /// Asks the user about a job that waits for consent, and records the decision.
-pub fn prompt(cluster: &Cluster, job: JobId, wait: &Wait, otherwise: WithoutTerminal) {
-    if let Err(failure) = handle(cluster, job, wait, otherwise) {
+pub fn prompt(cluster: &Cluster, job: JobId, wait: &Wait, asker: Asker) {
+    if let Err(failure) = handle(cluster, job, wait, asker) {
         eprint(&failure.text(false));
     }
 }
 
-fn handle(
-    cluster: &Cluster,
-    job: JobId,
-    wait: &Wait,
-    otherwise: WithoutTerminal,
-) -> Result<(), Failure> {
+fn handle(cluster: &Cluster, job: JobId, wait: &Wait, asker: Asker) -> Result<(), Failure> {
     let number = wait.number;
     let (file, subject, is_listing, is_over_limit) = match &wait.cause {
         WaitCause::Consent {
@@ -145,7 +153,7 @@ fn handle(
     };
 
     let amount = size_text(UPLOADED_SIZE_MAX);
-    let verb = if is_listing { "lists" } else { "reads" };
+    let verb = consent_verb(file.as_path(), is_listing);
     let reason = match is_over_limit {
         true => format!("job {number} has read {amount}, and reads {}", shown(file)),
         false => format!("job {number} {verb} {}", shown(file)),
@@ -160,11 +168,16 @@ fn handle(
     }
 
     let mut decisions = Decisions::load(job);
-    let question = format!(
+    let mut question = format!(
         "{reason}. Send {} to cluster {}?",
         shown(subject),
         name_of(cluster)
     );
+    if asker == Asker::LiveFiles {
+        question += " Programs may then change it too.";
+    }
+
+    let command = format!("zg allow {}", quoted(subject.as_path()));
     match open_terminal().map(|terminal| ask(terminal, &question)) {
         Some(Consent::Always) => {
             let mut rules = UserRules::of_cluster(&cluster.dir)?;
@@ -172,8 +185,11 @@ fn handle(
             return rules.save();
         }
         Some(Consent::ThisJob) => decisions.sent.push(subject.clone()),
-        None if otherwise == WithoutTerminal::Wait => {
-            let command = format!("zg allow {}", quoted(subject.as_path()));
+        None if asker == Asker::LiveFiles => {
+            eprint(&format!("zg: {reason}, which needs: {command}\n"));
+            decisions.denied.push(subject.clone());
+        }
+        None if asker == Asker::Snapshot(WithoutTerminal::Wait) => {
             eprint(&format!(
                 "zg: {reason}, and waits until you run: {command}\n"
             ));
@@ -231,22 +247,42 @@ fn ask(terminal: File, question: &str) -> Consent {
     let was_raw = mode.is_raw();
     mode.set_raw(false);
 
+    // Under a remote program, Ctrl-C must end the question. Otherwise that would take the next
+    // command for its reply.
+    let settings = tcgetattr(&terminal).ok().filter(|_| was_raw);
+    if let Some(mut settings) = settings.clone() {
+        settings.local_modes.remove(LocalModes::ISIG);
+        settings.special_codes[SpecialCodeIndex::VEOL] = CTRL_C;
+        let _ = tcsetattr(&terminal, OptionalActions::Now, &settings);
+    }
+
     let prompt = format!("{question} [always, this job, no]");
-    let consent = status_line::with_prompt(&prompt, || read_consent(terminal, &prompt));
+    let consent = status_line::with_prompt(&prompt, || read_consent(&terminal, &prompt));
+    if let Some(settings) = settings {
+        let _ = tcsetattr(&terminal, OptionalActions::Now, &settings);
+    }
     mode.set_raw(was_raw);
     consent
 }
 
-fn read_consent(mut terminal: File, prompt: &str) -> Consent {
+fn read_consent(mut terminal: &File, prompt: &str) -> Consent {
     // Discard input that was typed before the prompt, since it is not a reply.
-    let _ = rustix::termios::tcflush(&terminal, rustix::termios::QueueSelector::IFlush);
+    let _ = rustix::termios::tcflush(terminal, rustix::termios::QueueSelector::IFlush);
 
     loop {
-        let mut reply = String::new();
-        let read = writeln!(terminal, "{prompt}")
-            .and_then(|()| BufReader::new(&terminal).read_line(&mut reply));
-        match reply.trim().to_lowercase().as_str() {
-            _ if read.unwrap_or(0) == 0 => return Consent::No,
+        // A terminal returns one line for each read.
+        let mut line = [0; LINE_SIZE_MAX];
+        let read = writeln!(terminal, "{prompt}").and_then(|()| terminal.read(&mut line));
+        let reply = match read {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+            read => &line[..read.unwrap_or(0)],
+        };
+        match String::from_utf8_lossy(reply)
+            .trim()
+            .to_lowercase()
+            .as_str()
+        {
+            _ if reply.is_empty() || reply.contains(&CTRL_C) => return Consent::No,
             "a" | "always" => return Consent::Always,
             "t" | "this" | "this job" => return Consent::ThisJob,
             "n" | "no" => return Consent::No,

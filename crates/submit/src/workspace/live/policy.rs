@@ -25,7 +25,7 @@ use super::Notice;
 use super::rules::CurrentRules;
 use crate::workspace::git;
 use crate::workspace::policy::{Verdict, changed_at, is_own_secret, is_public};
-use crate::workspace::protected::{ProtectedPaths, symlink_stays_in};
+use crate::workspace::protected::{ProtectedPaths, is_control_file, symlink_stays_in};
 use crate::workspace::records::{Decisions, WaitCause, WorkspaceRecord};
 use crate::workspace::rules::{Rule, UserRules};
 use crate::workspace::upload::is_own;
@@ -197,7 +197,13 @@ impl LivePolicy {
         match self.refusal(path, kind) {
             None => Ok(()),
             Some(WriteRefusal::Failed(errno)) => Err(errno),
-            Some(WriteRefusal::Protected) => Err(Errno::ROFS),
+            Some(WriteRefusal::Protected) => {
+                // Even `git status` tries to write inside `.git`, which needs no message.
+                if path.file_name().is_some_and(is_control_file) {
+                    self.forbid(path, "only this computer may change .git and .zgignore");
+                }
+                Err(Errno::ROFS)
+            }
             Some(WriteRefusal::Private(verdict)) => Err(self.ask(path, verdict, false)),
             Some(WriteRefusal::NotAllowed) => {
                 let subject = match self.project() {
@@ -295,7 +301,7 @@ impl LivePolicy {
         let mut kind = notice.clone();
         match &mut kind {
             Notice::Wait(WaitCause::Consent { file, .. }) => file.0.clear(),
-            Notice::NotWritable { path, .. } => path.clear(),
+            Notice::NotWritable { path, .. } | Notice::Forbidden { path, .. } => path.clear(),
             Notice::Wait(WaitCause::Failure(_)) | Notice::Slow => {}
         }
 
@@ -313,8 +319,14 @@ impl LivePolicy {
         if symlink_stays_in(path, target, directory) {
             Ok(())
         } else {
+            self.forbid(path, "a symlink must point to a place inside the project");
             Err(Errno::PERM)
         }
+    }
+
+    fn forbid(&self, path: &Path, why: &'static str) {
+        let path = path.to_owned();
+        self.report(Notice::Forbidden { path, why });
     }
 
     /// Checks an entry that is moved, and everything below it.

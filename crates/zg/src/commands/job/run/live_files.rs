@@ -12,7 +12,8 @@ use terminal::output::eprint;
 use wire::stream::StreamPurpose;
 use wire::{ErrorCode, JobId};
 
-use crate::ui::file_requests::{self, WithoutTerminal};
+use crate::ui::file_requests::{self, Asker};
+use crate::ui::screen::TerminalMode;
 
 /// Interval at which a new attempt is looked for, while the last one still has its stream.
 const ATTEMPT_INTERVAL: Duration = Duration::from_millis(500);
@@ -48,7 +49,10 @@ impl LiveFiles {
         thread::spawn(move || {
             for notice in notices {
                 let Notice::Wait(cause) = notice else {
-                    eprint(&format!("zg: {}\n", notice.text("a program", "--input")));
+                    let text = notice.text("a program", "--input");
+                    let is_raw = TerminalMode::lock().is_raw();
+                    let end = if is_raw { "\r\n" } else { "\n" };
+                    eprint(&format!("zg: {text}{end}"));
                     continue;
                 };
                 let wait = Wait {
@@ -56,7 +60,7 @@ impl LiveFiles {
                     number: submitted.number,
                     cause,
                 };
-                file_requests::prompt(&cluster, submitted.job, &wait, WithoutTerminal::Deny);
+                file_requests::prompt(&cluster, submitted.job, &wait, Asker::LiveFiles);
             }
         });
     }
