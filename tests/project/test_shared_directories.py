@@ -205,3 +205,9 @@ def test_nothing_is_detected_where_chunks_run_as_another_user(start_cluster):
 
     ann.ok("zg run --shell 'echo 1 > /data/new'; test ! -e /data/new")
     assert "data/new" in ann.ok("zg job ls last")
+
+
+@pytest.mark.slow
+def test_a_shell_writes_the_project_and_the_shared_directories(ann):
+    ann.ok("zg shell -- sh -c 'echo 1 > here; echo 2 > /data/there'")
+    ann.ok("cat here /data/there", "1\n2\n")

@@ -315,3 +315,14 @@ def test_a_connection_that_ends_with_its_chunk_is_complete_or_reset(ann):
 
     assert ended.output == "7000000\n" or "ConnectionResetError" in ended.error, ended
     assert client.wait(60) == 0
+
+
+@pytest.mark.slow
+def test_a_shell_that_waits_for_a_lock_can_be_entered_and_canceled(ann):
+    ann.start("holder", "flock lock sh -c 'echo held; exec sleep 1000'", "held")
+    client = ann.start("shell", "zg shell -- sh -c 'echo waiting; flock lock true'", "waiting")
+
+    ann.write({"late": "new\n"})
+    ann.ok("zg job shell last -- cat late < /dev/null", "new\n")
+    ann.ok("zg cancel last")
+    assert client.wait(8) != 0

@@ -44,3 +44,23 @@ impl Mount {
         outcome
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Counts the reports in a minute in which each second begins with a wait of this length.
+    fn reports(wait_ms: u64) -> usize {
+        let mut slowness = Slowness::default();
+        let starts = (0..60).map(|second| Instant(second * 1_000_000));
+        let wait = Duration::from_millis(wait_ms);
+        starts
+            .filter(|start| slowness.add_wait(*start, *start + wait))
+            .count()
+    }
+
+    #[test]
+    fn waiting_is_reported_once_if_it_takes_most_of_the_time() {
+        assert_eq!([reports(300), reports(700)], [0, 1]);
+    }
+}
