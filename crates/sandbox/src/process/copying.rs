@@ -9,7 +9,7 @@ use std::os::fd::AsRawFd;
 
 use wire::Record;
 
-use super::start::in_slot;
+use super::spawn::in_slot;
 use super::{Copier, RunningProgram, SlotProcess};
 use crate::collect::restore::Restore;
 use crate::copy_mode::{CopyFiles, copy_inputs};

@@ -22,7 +22,7 @@ use rustix::process::{chroot, fchdir};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use super::SlotProcess;
-use super::start::in_slot;
+use super::spawn::in_slot;
 use crate::linux::namespace::create;
 use crate::linux::path::open_path;
 use crate::linux::syscall::fork;

@@ -39,6 +39,13 @@ const SHELL: &CStr = c"/bin/sh";
 /// Bytes of stack that a new process has until it executes its program.
 const CHILD_STACK_SIZE: usize = 32 * 1024;
 
+pub(super) fn in_slot(error: io::Error) -> StartError {
+    StartError {
+        message: format!("cannot prepare the slot: {error}"),
+        ..StartError::of_slot(&error)
+    }
+}
+
 pub(crate) fn not_startable(what: &str, path: &CStr, errno: Errno) -> StartError {
     let message = format!(
         "{what} {}: {}",

@@ -15,7 +15,7 @@ use wire::OutputStream;
 use wire::path::as_path;
 
 use super::live::LiveRun;
-use super::spawn::{launch, not_startable};
+use super::spawn::{in_slot, launch, not_startable};
 use super::stdio::connected::ConnectedStreams;
 use super::stdio::redirect::{self, ErrorFile};
 use super::stdio::spool::Spool;
@@ -315,13 +315,6 @@ impl SlotProcess {
 fn act_as(user: Option<&Credentials>, start: &StartProgram) -> Result<Option<AsUser>, StartError> {
     AsUser::of(user)
         .map_err(|errno| not_startable("cannot change the user for", &start.program, errno))
-}
-
-pub(super) fn in_slot(error: io::Error) -> StartError {
-    StartError {
-        message: format!("cannot prepare the slot: {error}"),
-        ..StartError::of_slot(&error)
-    }
 }
 
 /// A program could open paths relative to the descriptor of a directory, so it never gets one.
