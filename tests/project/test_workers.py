@@ -21,7 +21,8 @@ def first_project(ann):
 
 
 def worker_info(cluster):
-    worker = cluster.operator.nodes("worker")[0]
+    # A worker can run a job before the masters have learnt that it is ready.
+    worker = until("a worker is up", lambda: cluster.operator.nodes("worker"))[0]
     return cluster.operator.json(f"node info {worker['id']}", "node")["machine"]
 
 
@@ -247,6 +248,8 @@ def test_a_program_sees_a_mount_that_is_newer_than_the_worker(cluster, ann):
     ann.ok(line, "mounted\n")
 
 
+# The doctor would report the failures that other tests have caused on a worker.
+@pytest.mark.own_cluster
 @pytest.mark.kinds("rootless", ci=["bare"], slow=["root"])
 def test_the_doctor_finds_a_worker_that_runs_jobs(cluster):
     cluster.operator.ok("zg doctor")
