@@ -164,6 +164,11 @@ def test_results_from_the_worker_of_another_account_are_not_trusted(programs):
         for node in ("ann-pc", "worker1"):
             ann.ok(f"cd work; python a.py {node} && rm unpickled")
 
+        # Nor does a shell on that worker get her live files.
+        shell = "zg shell --project primes --node bob/bob-pc -- touch planted"
+        ann.notes(f"cd work; {shell}", "gets only its inputs")
+        ann.ok("test ! -e work/planted")
+
         # Nor does a download include a hook or a symlink to her files from there.
         planted = "mkdir .git; touch .git/config real; ln -s ~/.ssh/id key; ln -s real near"
         run = f"zg run --no-input --project primes --node bob/bob-pc --shell '{planted}'"

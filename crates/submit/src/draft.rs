@@ -255,6 +255,10 @@ impl<'a> DraftBuilder<'a> {
 
         let cluster = self.connection.cluster().clone();
         let is_live = self.defaults == Defaults::LiveWorkspace;
+        if is_live && is_paid {
+            let note = "zg: a paid job gets only its inputs, not your live files";
+            self.notes.warn(note);
+        }
         let mut options = LocalOptions {
             inputs: Vec::new(),
             chunk_inputs: Vec::new(),
