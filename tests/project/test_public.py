@@ -67,7 +67,7 @@ def run(_):
     load().optimize(lambda trial: (trial.suggest_float("x", -10, 10) - 2) ** 2, n_trials=3)
 
 if __name__ == "__main__":
-    with Executor(WORKERS) as pool:
+    with Executor(4) as pool:
         list(pool.map(run, range(4)))
     print(len(load().trials), "trials")
 """
@@ -297,16 +297,12 @@ def test_our_plugin_for_snakemake_runs_a_rule_in_its_conda_environment(ann):
     ann.ok("grep -c '/.snakemake/conda/.*/jq$' a.txt; tail -1 b.txt", "1\n42\n")
 
 
-def test_optuna_has_all_trials_in_its_journal_or_raises(ann):
+def test_optuna_has_all_trials_in_its_journal(ann):
     make_venv(ann, "optuna==4.5.0", "cloudpickle")
     add_our_package(ann)
 
-    ann.write({"study.py": OPTUNA_EXAMPLE.replace("WORKERS", "1")})
-    ann.ok("python study.py && rm journal.log", "12 trials\n")
-
-    ann.write({"study.py": OPTUNA_EXAMPLE.replace("WORKERS", "4")})
-    ended = ann.run("python study.py")
-    assert ended.output == "12 trials\n" or ended.code and "journal.log" in ended.error, ended
+    ann.write({"study.py": OPTUNA_EXAMPLE})
+    ann.ok("python study.py", "12 trials\n")
 
 
 def test_a_chapter_imports_and_reads_from_the_directories_above_it(ann):
