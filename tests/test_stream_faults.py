@@ -2,6 +2,7 @@
 
 import hashlib
 import os
+import signal
 from subprocess import PIPE
 
 import pytest
@@ -148,13 +149,26 @@ def test_no_write_of_a_shell_is_lost_or_repeated_while_its_relay_is_killed(start
 
 
 @pytest.mark.slow
-def test_a_program_gets_no_wrong_answer_after_its_client_is_killed(start_cluster):
-    cluster = start_cluster(workers=1, rootless=True)
+def test_a_program_waits_for_its_client_and_is_killed_before_it_gets_a_wrong_answer(start_cluster):
+    cluster = start_cluster(workers=1)
+    settings = "/var/lib/ziggurat/worker/settings.toml"
+    cluster.workers[0].root.ok(f"sed -i '1i client_timeout_ms = 8000' {settings}")
+    cluster.operator.ok("zg node restart worker1 --wait")
     ann = cluster.login("ann")
     ann.write({"write.py": WRITER})
-    ann.start("write", "zg shell -- python3 write.py", "writing").kill()
+    client = ann.start("write", "zg shell -- python3 write.py", "writing")
 
-    ann.ok("flock log true; zg cancel last")
+    client.send_signal(signal.SIGSTOP)
+    ann.ok("sleep 3")
+    log = ann.directory / "log"
+    size = log.stat().st_size
+    client.send_signal(signal.SIGCONT)
+    until("it goes on", lambda: log.stat().st_size > size + 1_000)
+
+    client.kill()
+    ann.ok("flock log true")
     ann.fails("zg wait last")
-    ann.ok("zg logs last 2>&1 | grep -v ^zg:", "writing\n")
+    ann.ok("zg logs last --stdout", "writing\n")
+    errors = ann.ok("zg logs last --stderr")
+    assert "no longer served" in errors and "Traceback" not in errors, errors
     cluster.workers[0].root.fails("pgrep -f write.p[y]")
