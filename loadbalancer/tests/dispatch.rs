@@ -101,6 +101,25 @@ fn a_tenth_of_a_second_of_short_chunks_is_prefetched_and_taken_back_after_a_seco
 }
 
 #[test]
+fn a_lost_worker_returns_with_an_unanswered_prefetch_of_an_ended_job() {
+    let (mut balancer, one) = running_short_chunks();
+    assert_eq!(
+        balancer.heartbeat(&one),
+        ["w1: assign #2 j1 4+40 attempt 1 behind 4"]
+    );
+    balancer.end(j(1), r(0, 44), ChunkState::Canceled);
+    balancer.log(&[LogEvent::JobEnded {
+        job: j(1),
+        state: JobState::Canceled,
+        at: WallTime(1),
+    }]);
+    balancer.wait(ms(60_000));
+
+    // The scenario checks that computing the worker's load again gives the same result.
+    balancer.heartbeat(&one);
+}
+
+#[test]
 fn nothing_is_prefetched_while_an_earlier_job_waits() {
     let (mut balancer, one) = running_short_chunks();
     assert_eq!(balancer.submit(j(2), 1), [""; 0]);

@@ -429,14 +429,18 @@ impl WorkerView {
 
         for job in &credit.jobs {
             // A worker cannot charge an account for a job that it does not serve. A job that has
-            // ended stays charged until its programs have ended too.
+            // ended stays charged until its programs have ended too. If the worker was lost in the
+            // meantime, only an unanswered assignment still knows that job.
             let (account, is_preemptible) =
                 match (self.load.jobs.get(&job.job), log.jobs.get(&job.job)) {
                     (Some(known), _) => (known.account, known.is_preemptible),
                     (None, Some(view)) if self.serves(view) => {
                         (view.owner.account, view.is_preemptible())
                     }
-                    (None, _) => continue,
+                    (None, _) => match self.unanswered_ranges().find(|it| it.job == job.job) {
+                        Some(sent) => (sent.need.account, sent.need.is_preemptible),
+                        None => continue,
+                    },
                 };
             let are_ends_known = job.ends_at.len() >= job.holding as usize;
             let of_job = JobLoad {
