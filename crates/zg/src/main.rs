@@ -104,14 +104,28 @@ fn command_tree() -> clap::Command {
     help::with_overview(help::with_aliases(Cli::command()).subcommands(role::commands()))
 }
 
+/// Parses a daily command without the `command_tree`, which takes longer to build than some
+/// commands take to run. Returns `None` for other commands, for help and for errors.
+fn parse_daily(words: &[OsString]) -> Option<Cli> {
+    let zg = GlobalFlags::augment_args(clap::Command::new("zg"));
+    let matches = zg
+        .subcommands(commands::daily())
+        .try_get_matches_from(words);
+    Cli::from_arg_matches(&matches.ok()?).ok()
+}
+
 fn parse() -> Result<Cli, clap::Error> {
+    let mut words: Vec<OsString> = std::env::args_os().collect();
+    if let Some(cli) = parse_daily(&words) {
+        return Ok(cli);
+    }
+
     let color = if std::env::var_os("NO_COLOR").is_some() {
         ColorChoice::Never
     } else {
         ColorChoice::Auto
     };
     let mut command = command_tree().color(color);
-    let mut words: Vec<OsString> = std::env::args_os().collect();
 
     // The `help` command of clap cannot have options.
     if matches!(&words[..], [_, help, all] if help == "help" && (all == "--all" || all == "-a")) {
@@ -156,6 +170,26 @@ mod tests {
     #[test]
     fn the_command_line_is_well_formed() {
         command_tree().debug_assert();
+    }
+
+    #[test]
+    fn daily_commands_have_the_same_options_with_and_without_the_tree() {
+        let options_of = |mut command: clap::Command| {
+            command.build();
+            let options = command.get_arguments().map(|it| format!("{it:?}"));
+            Vec::from_iter(options)
+        };
+        for daily in commands::daily() {
+            let complete = Cli::command().find_subcommand(daily.get_name()).cloned();
+            assert_eq!(options_of(daily), options_of(complete.unwrap()));
+        }
+
+        let parse = |line: &str| parse_daily(&Vec::from_iter(line.split(' ').map(Into::into)));
+        assert!(parse("zg run --json -- true").unwrap().global.json);
+        assert!(parse("zg -q job info 1").unwrap().global.quiet);
+        for line in ["zg", "zg job", "zg run --help", "zg run --tpus 1", "zg up"] {
+            assert!(parse(line).is_none(), "{line}");
+        }
     }
 
     #[test]

@@ -40,7 +40,7 @@ mod usage;
 mod user;
 mod whoami;
 
-use clap::Subcommand;
+use clap::{Args, Command, Subcommand};
 use terminal::context::{CommandResult, Context};
 
 #[derive(Subcommand)]
@@ -145,9 +145,28 @@ pub enum TopLevelCommand {
     Man(man::ManCommand),
 }
 
+/// The variants of `TopLevelCommand` that people and scripts run most often. The options of each
+/// are built only if it is parsed.
+///
+/// `#[command(defer = true)]` would do this for all commands, but would also move the global
+/// options to the top of their help.
+pub fn daily() -> [Command; 9] {
+    [
+        Command::new("run").defer(job::run::RunCommand::augment_args),
+        Command::new("submit").defer(job::submit::SubmitCommand::augment_args),
+        Command::new("list").defer(job::list::ListCommand::augment_args),
+        Command::new("logs").defer(job::logs::LogsCommand::augment_args),
+        Command::new("wait").defer(job::wait::WaitCommand::augment_args),
+        Command::new("get").defer(job::get::GetCommand::augment_args),
+        Command::new("cancel").defer(job::cancel::CancelCommand::augment_args),
+        Command::new("serve-files").defer(serve_files::ServeFilesCommand::augment_args),
+        Command::new("job").defer(job::JobCommand::augment_subcommands),
+    ]
+}
+
 impl TopLevelCommand {
     /// Runs the command. `tree` describes all commands.
-    pub fn execute(self, context: &Context, tree: fn() -> clap::Command) -> CommandResult {
+    pub fn execute(self, context: &Context, tree: fn() -> Command) -> CommandResult {
         match self {
             Self::Run(command) => command.execute(context),
             Self::Submit(command) => command.execute(context),
