@@ -19,6 +19,8 @@ const TOOLS: setup::Venv = setup::Venv {
 };
 /// Prints the licences of the software in the program.
 const NOTICES: &str = "crates/xtask/src/dist/notices.py";
+/// A linker script that drops debug information.
+const NO_DEBUG_INFO: &str = "crates/xtask/src/dist/no_debug_info.ld";
 
 /// The packages. All but the wheel are built by the script of the same name in the directory
 /// `dist`.
@@ -61,6 +63,7 @@ pub(crate) fn dist(names: &[&str]) -> Result<PathBuf> {
     let out = target()?.join("dist");
     let program = build_wheel(&path, &out)?;
     check_libraries(&program)?;
+    check_symbols(&program)?;
 
     let work = target()?.join("dist-work");
     for name in names.iter().filter(|name| **name != "wheel") {
@@ -100,6 +103,12 @@ fn build_wheel(path: &str, out: &Path) -> Result<PathBuf> {
             "--compatibility=manylinux_{}",
             GLIBC.replace('.', "_")
         ));
+    // Cargo asks the linker to strip debug information, and Zig then strips the names of functions
+    // too. Profilers and backtraces need them.
+    let script = root().join(NO_DEBUG_INFO);
+    maturin
+        .args(["--", "-Cstrip=none"])
+        .arg(format!("-Clink-arg=-Wl,-T,{}", script.display()));
     execute(maturin.env("PATH", path))?;
 
     let unpacked = target()?.join("dist-wheel");
@@ -108,6 +117,18 @@ fn build_wheel(path: &str, out: &Path) -> Result<PathBuf> {
         install "$2"/*.data/scripts/zg "$2/zg""#;
     shell(unpack, &[&out, &unpacked.to_string_lossy()])?;
     Ok(unpacked.join("zg"))
+}
+
+/// Fails if the program has no symbol table, which holds the names of its functions.
+fn check_symbols(program: &Path) -> Result {
+    let sections = output("readelf", &["--sections", &program.to_string_lossy()])?;
+    if !sections.contains(".symtab") {
+        return Err(format!(
+            "{} has no function names, so it cannot be profiled",
+            program.display()
+        ));
+    }
+    Ok(())
 }
 
 /// Fails if the program needs more than glibc. The rules of manylinux would allow that.
