@@ -139,11 +139,15 @@ impl Destination {
             return Ok(Replacement::Needless);
         }
         let is_partial = self.partial.peek(FileStamp::of_file(&found)).is_some();
-        if self.is_forced || is_partial || self.is_refreshed && written.is_some() {
+        if is_partial || written.is_some() && (self.is_forced || self.is_refreshed) {
             return Ok(Replacement::Safe);
         }
+
+        let is_of_workspace = seen.is_some() || result.path.starts_with(b"/");
         match seen.and_then(|seen| replacement_of(seen, &found, local)) {
             Some(replacement) => Ok(replacement),
+            None if self.is_forced && is_of_workspace => Ok(Replacement::AfterMovingAside),
+            None if self.is_forced => Ok(Replacement::Safe),
             None => conflict("a different file already exists; to replace it, add --force"),
         }
     }
@@ -375,6 +379,30 @@ mod tests {
             let kept = fs::read(path.join(".zg/replaced/job-7/b")).expect("moved");
             assert_eq!(kept, b"edited");
         }
+    }
+
+    #[test]
+    fn a_forced_result_moves_a_file_outside_the_project_aside() {
+        let (directory, mut destination) = a_destination(EntryState::Present, false);
+        let path = directory
+            .path()
+            .canonicalize()
+            .expect("it exists")
+            .join("new");
+        fs::write(&path, "never uploaded").expect("written");
+        destination.is_forced = true;
+
+        let result = ResultEntry {
+            path: path.as_os_str().as_bytes().to_vec(),
+            entry: OutputEntry::empty(),
+            place: None,
+            is_match: false,
+            chunk: 0,
+            is_partial: false,
+        };
+        let to = destination.entry(&result.path).expect("it exists");
+        let replacement = destination.check(&result, &to).expect("it is forced");
+        assert_eq!(replacement, Replacement::AfterMovingAside);
     }
 
     #[test]
