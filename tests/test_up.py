@@ -17,6 +17,21 @@ connection.settimeout(2)
 connection.connect("\\0" + sys.argv[1])
 print(connection.recv(1))
 """
+# At SIGTERM, the first attempt exits as if it had succeeded.
+TRAPPING = """test $ZG_ATTEMPT = 1 || exec echo complete
+trap 'echo truncated; exit 0' TERM
+sleep 2
+sleep 1000 & wait
+"""
+# Signals each process of the worker, the program first, as the shutdown of a machine may do.
+SHUT_DOWN = """below() { for child in $(pgrep -P $1); do below $child; echo $child; done; }
+supervisor=$(pgrep -f 'up-agent --supervis[e]')
+others=$(below $supervisor)
+kill $(pgrep -xf 'sh trapping.sh')
+sleep 0.05
+kill $others $supervisor 2> /dev/null
+while pgrep -f 'up-agent --supervis[e]'; do sleep 0.1; done
+"""
 
 
 def names(ann, role):
@@ -278,6 +293,34 @@ def test_the_cluster_local_stays_on_loopback_and_keeps_its_jobs(start_site):
     ann.ok("zg cluster use local > /dev/null && zg logs kept", "laptop\n")
     assert json.loads(ann.ok("zg --json down"))["machines"] == [{"name": "laptop", "error": None}]
     assert listening() == set()
+
+
+@pytest.mark.ci
+def test_a_program_that_exits_with_0_during_a_shutdown_runs_again(start_site):
+    ann = start_site(0).ann
+    ann.ok("zg up")
+    ann.write({"trapping.sh": TRAPPING, "shut_down.sh": SHUT_DOWN})
+    ann.ok("zg submit --name trapping -- sh trapping.sh")
+    until("the program waits", lambda: ann.run("pgrep -xf 'sleep 1000'").code == 0)
+
+    ann.ok("sh shut_down.sh")
+    ann.ok("zg up")
+
+    ann.ok("zg wait trapping")
+    ann.ok("zg logs trapping | tail -n 1", "complete\n")
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("options", ["", pytest.param("--dir /var/tmp/x", marks=pytest.mark.slow)])
+def test_a_worker_reads_large_inputs_from_the_storage_node_of_its_machine(start_site, options):
+    ann = start_site(0).ann
+    ann.ok(f"zg up {options}")
+    ann.ok("head -c 9500000 /dev/urandom > data")
+
+    ann.ok("zg -q run -- md5sum data", ann.ok("md5sum data"))
+
+    found = ann.run("find ~/.local ~/.cache /tmp /var/tmp -xdev -size 10M").output
+    assert ["/server/storage/" in path for path in found.split()] == [True], found
 
 
 @pytest.mark.ci

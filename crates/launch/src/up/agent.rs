@@ -46,6 +46,10 @@ const ROOT: &str = "ROOT";
 /// The file that records the topmost directory that was created for `--dir`.
 const CREATED: &str = "CREATED";
 const DATA_PREFIX: &str = "ziggurat-";
+/// The two places of this machine's storage node, relative to the worker's directory. The worker
+/// gets both, because the machine may become a server later. A worker that runs as root for another
+/// user has its directory elsewhere, and finds neither.
+const STORAGE_DIRS: [&str; 2] = ["../server/storage", "../data/server/storage"];
 
 /// Deletes the files that a stopped worker has outside of its directory. The caller provides it,
 /// because this crate does not depend on the worker.
@@ -287,6 +291,8 @@ impl Site {
         };
         place.settle(Role::Worker, via, || Ok(invitation))?;
         order.share.write(&self.worker())?;
+        self.worker()
+            .set_setting("storage_dirs", Some(to_json(&STORAGE_DIRS)?))?;
         self.background(Part::Worker).start()
     }
 
