@@ -6,6 +6,7 @@ mod apply;
 mod archive;
 mod builds;
 mod ephemeral_workers;
+mod file_requests;
 mod files;
 mod graphs;
 mod group;

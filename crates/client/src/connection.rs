@@ -262,21 +262,21 @@ impl Connection {
         &mut self,
         build: impl FnOnce(u64) -> Vec<u8>,
     ) -> Result<Frame, ClientError> {
-        self.request_within(self.timeout, build)
+        self.request_within(self.pacing.resend_interval, self.timeout, build)
     }
 
-    /// Like `request`, with another timeout.
+    /// Like `request`, with another timeout. `interval` is the time until the first resend.
     pub(crate) fn request_within(
         &mut self,
+        interval: Duration,
         timeout: Duration,
         build: impl FnOnce(u64) -> Vec<u8>,
     ) -> Result<Frame, ClientError> {
-        let answer = self.request_until(None, self.pacing.resend_interval, timeout, build)?;
+        let answer = self.request_until(None, interval, timeout, build)?;
         Ok(answer.expect("without `end` there is an answer or an error"))
     }
 
-    /// Like `request_within`, but returns `None` at `end`. `interval` is the time until the first
-    /// resend.
+    /// Like `request_within`, but returns `None` at `end`.
     pub(crate) fn request_until(
         &mut self,
         end: Option<Instant>,

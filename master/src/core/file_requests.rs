@@ -1,6 +1,7 @@
 //! The leader's handling of file requests for workspaces. It adds the workers' requests to the log,
 //! relays status between workers and users' computers, and times out requests that have waited too
-//! long.
+//! long. The query of a computer that has nothing to upload is parked until one of its jobs makes a
+//! request, so that the computer does not have to poll.
 
 use std::collections::BTreeMap;
 
@@ -8,12 +9,12 @@ use wire::query::{ListAsking, RequestFiles};
 use wire::workspace::{
     AskingJobs, FILE_REQUESTS_MAX, FileRequest, OpenFileRequest, WorkspaceUpdate,
 };
-use wire::{AccountId, Duration, ErrorCode, Hash, Instant, Kind, WallTime};
+use wire::{AccountId, Duration, ErrorCode, Hash, Instant, JobId, Kind, PeerId, Record, WallTime};
 
 use super::Core;
 use super::backlog::RequestKey;
 use super::entry::{NewFileRequests, abandon_file_requests_frame};
-use super::event::ErrorReply;
+use super::event::{ErrorReply, Turn};
 use super::state::access::owns;
 use super::state::{AcceptedJob, Caller};
 
@@ -23,6 +24,8 @@ const HOLD_MAX: Duration = Duration::from_secs(3 * 86_400);
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum number of jobs in an answer to `ListAsking`.
 const ASKING_MAX: usize = 10_000;
+/// Time for which a `ListAsking` is parked. It is shorter than the client's resend interval.
+const PARK_TIME: Duration = Duration::from_millis(800);
 
 /// The leader's state for the users' computers that serve file requests.
 #[derive(Debug, Default)]
@@ -30,6 +33,16 @@ pub(super) struct ServingComputers {
     /// The time at which each computer last reported an upload in progress.
     uploaded_at: BTreeMap<(AccountId, Hash), Instant>,
     checked_at: Option<Instant>,
+    /// The parked queries, at most one for each connection.
+    parked: BTreeMap<PeerId, ParkedQuery>,
+}
+
+#[derive(Debug)]
+struct ParkedQuery {
+    by: Caller,
+    request: u64,
+    list: ListAsking,
+    deadline: Instant,
 }
 
 fn computer_of(job: &AcceptedJob) -> Option<(AccountId, Hash)> {
@@ -105,6 +118,58 @@ impl Core {
             self.computers.uploaded_at.insert(computer, now);
         }
         jobs
+    }
+
+    /// Parks a query if its computer has unfinished jobs, but nothing to do. Returns true if so.
+    pub(super) fn park_if_idle(
+        &mut self,
+        from: PeerId,
+        by: Caller,
+        request: u64,
+        list: ListAsking,
+        now: Instant,
+    ) -> bool {
+        // A repeated query must not be parked for ever.
+        let earlier = self.computers.parked.remove(&from);
+        let deadline = earlier.map_or(now + PARK_TIME, |it| it.deadline);
+
+        let jobs = self.asking_jobs(by, list, now);
+        let is_idle = !list.is_uploading && jobs.count > 0 && jobs.asking.is_empty();
+        if is_idle {
+            let query = ParkedQuery {
+                by,
+                request,
+                list,
+                deadline,
+            };
+            self.computers.parked.insert(from, query);
+        }
+        is_idle
+    }
+
+    /// Answers the parked queries of the computers whose jobs have new file requests.
+    pub(super) fn wake_computers(&mut self, jobs: &[JobId], turn: &mut Turn<'_>) {
+        for job in jobs {
+            let computer = self.state.jobs.get(job).and_then(computer_of);
+            self.answer_parked(
+                |it| computer == Some((it.by.account(), it.list.computer)),
+                turn,
+            );
+        }
+    }
+
+    /// Answers the parked queries that have waited long enough.
+    pub(super) fn expire_parked_queries(&mut self, turn: &mut Turn<'_>) {
+        let now = turn.now;
+        self.answer_parked(|query| query.deadline <= now, turn);
+    }
+
+    fn answer_parked(&mut self, is_due: impl Fn(&ParkedQuery) -> bool, turn: &mut Turn<'_>) {
+        let parked = &mut self.computers.parked;
+        for (from, query) in Vec::from_iter(parked.extract_if(.., |_, query| is_due(query))) {
+            let jobs = self.asking_jobs(query.by, query.list, turn.now);
+            self.send_answer(from, query.request, &jobs.to_record(), turn);
+        }
     }
 
     /// Times out the file requests of a job whose chunks have been held for too long.

@@ -506,6 +506,7 @@ impl Core {
 
                     self.expire_output_reads(turn);
                     self.parked.expire(turn);
+                    self.expire_parked_queries(turn);
                     self.expire_backup(turn.now);
                     self.presence.expire_runs(turn.now);
                 }
@@ -647,6 +648,7 @@ impl Core {
         }
         if self.is_ready() {
             self.announce_gangs(&applied.members, turn);
+            self.wake_computers(&applied.asking, turn);
             self.archiver.on_events(
                 &applied.events,
                 &self.state,

@@ -90,6 +90,12 @@ impl Core {
             return Err(ErrorReply::new(ErrorCode::NotReady, detail));
         }
 
+        if let AnyQuery::ListAsking(list) = query
+            && self.park_if_idle(from, by, fixed.request, list, turn.now)
+        {
+            return Ok(());
+        }
+
         let asker = Asker {
             by,
             node: fixed.header.sender(),
@@ -233,7 +239,7 @@ impl Core {
         true
     }
 
-    fn send_answer(&self, to: PeerId, request: u64, body: &[u8], turn: &mut Turn<'_>) {
+    pub(super) fn send_answer(&self, to: PeerId, request: u64, body: &[u8], turn: &mut Turn<'_>) {
         let answer = Answer {
             request,
             index: self.state.index,

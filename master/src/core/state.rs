@@ -393,7 +393,7 @@ impl State {
             LogRequest::ChangeAccess(change) => self.change_access(change, key, applied).into(),
             LogRequest::Share(share) => self.share(share).into(),
             LogRequest::ChangeJob(change) => self.change_job(change, applied).into(),
-            LogRequest::AddFileRequests(asked) => self.add_file_requests(asked).into(),
+            LogRequest::AddFileRequests(asked) => self.add_file_requests(asked, applied).into(),
             LogRequest::ExtendWorkspace(job, upload) => {
                 self.add_upload(job, &upload, applied).into()
             }

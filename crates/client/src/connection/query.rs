@@ -6,7 +6,7 @@ use wire::query::{
     GetStatus, ListCapabilityReports, ListInputCounts, ListNodes, ListQuery, TypedQuery,
 };
 use wire::record::{NodeInputs, NodeRecord, StatusRecord};
-use wire::{ErrorCode, MasterAddress, NodeId, Role, ToClient};
+use wire::{Duration, ErrorCode, MasterAddress, NodeId, Role, ToClient};
 
 use crate::{ClientError, Connection};
 
@@ -14,10 +14,21 @@ impl Connection {
     /// Sends a query to the masters. The response reflects everything that this connection has
     /// changed or seen.
     pub fn ask<Q: TypedQuery>(&mut self, query: &Q) -> Result<Q::Answer, ClientError> {
+        self.ask_with_interval(query, self.pacing.resend_interval)
+    }
+
+    /// Like `ask`. `interval` is the time until the query is first sent again.
+    pub(crate) fn ask_with_interval<Q: TypedQuery>(
+        &mut self,
+        query: &Q,
+        interval: Duration,
+    ) -> Result<Q::Answer, ClientError> {
         let sender = self.cluster.node;
         let index = self.index;
         let timeout = self.timeout.min(self.query_timeout);
-        let frame = self.request_within(timeout, |request| query.frame(sender, request, index))?;
+        let frame = self.request_within(interval, timeout, |request| {
+            query.frame(sender, request, index)
+        })?;
         let ToClient::Answer(_, body) = ToClient::decode(&frame)? else {
             return Err(ClientError::Protocol(
                 "unexpected message in answer to a query".into(),

@@ -2,7 +2,9 @@
 //! something has changed.
 
 use wire::event::LogEvent;
+use wire::query::ListAsking;
 use wire::record::{ChunkRecord, JobRecord};
+use wire::workspace::AskingJobs;
 use wire::{ChunkRange, ChunkState, Duration, FixedPart, Instant, JobId, Reader, ToClient, Watch};
 
 use crate::{ClientError, Connection};
@@ -77,6 +79,12 @@ impl Connection {
             }
         }
         Ok(change)
+    }
+
+    /// Finds the jobs of a computer that have file requests. If it has only other jobs, the answer
+    /// takes up to a second.
+    pub fn watch_file_requests(&mut self, query: &ListAsking) -> Result<AskingJobs, ClientError> {
+        self.ask_with_interval(query, WATCH_RESEND_INTERVAL)
     }
 
     /// Waits until the chunk with index `chunk` has ended, and returns its record.

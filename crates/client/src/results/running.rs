@@ -55,17 +55,18 @@ impl Connection {
         let mut note_at = Some(self.clock.now() + NOTE_DELAY);
         let mut ticket = 0;
         loop {
-            let frame = self.request_within(self.query_timeout, |request| {
-                SaveChunk {
-                    request,
-                    job_uuid: job,
-                    chunk: chunk.chunk,
-                    attempt: chunk.attempt,
-                    ticket,
-                    ..SaveChunk::DEFAULT
-                }
-                .frame(sender, b"")
-            })?;
+            let frame =
+                self.request_within(self.pacing.resend_interval, self.query_timeout, |request| {
+                    SaveChunk {
+                        request,
+                        job_uuid: job,
+                        chunk: chunk.chunk,
+                        attempt: chunk.attempt,
+                        ticket,
+                        ..SaveChunk::DEFAULT
+                    }
+                    .frame(sender, b"")
+                })?;
             let ToClient::ChunkSaved(answer, _) = ToClient::decode(&frame)? else {
                 return Err(ClientError::Protocol(
                     "unexpected message in answer to a save".into(),

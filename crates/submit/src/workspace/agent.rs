@@ -18,6 +18,7 @@ use client::report::Failure;
 use client::{ClientError, Cluster, Connection};
 use node::channel::{self, Receiver, RecvTimeoutError};
 use node::directory::host_name;
+use rustix::net::{RecvFlags, recv};
 use wire::query::ListAsking;
 use wire::workspace::AskingJobs;
 use wire::{ErrorCode, Hash, Instant, JobId};
@@ -26,10 +27,12 @@ use super::places::records_directory;
 use super::records::{self, Decisions, Wait, WaitCause, computer_id};
 use super::upload::ServedJob;
 
-/// The masters are polled after a twentieth of the time since the last activity, within these
-/// limits.
-const POLL_MIN: Duration = Duration::from_millis(10);
-const POLL_MAX: Duration = Duration::from_secs(1);
+/// Pause between two queries. The leader answers only when a job requests a file, or after almost a
+/// second.
+const PAUSE: Duration = Duration::from_millis(10);
+/// Interval at which the masters are queried while there are no jobs, or after an error.
+/// `wake` ends it early.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval at which a file request that is waiting for the user's consent is checked again.
 const WAIT_INTERVAL: Duration = Duration::from_millis(200);
 /// How long the process stays alive without jobs, since the next command would start it again.
@@ -45,8 +48,8 @@ fn address_of(computer: Hash) -> io::Result<SocketAddr> {
     SocketAddr::from_abstract_name(format!("ziggurat-uploads-{id}"))
 }
 
-/// Wakes the process. Returns false if it has to be started. With `has_news`, it polls the masters
-/// immediately.
+/// Wakes the process. Returns false if it has to be started. With `has_news`, it stays alive
+/// for a new job.
 pub fn wake(cluster: &Cluster, has_news: bool) -> bool {
     let sent = UnixDatagram::unbound().and_then(|socket| {
         socket.set_nonblocking(true)?;
@@ -128,9 +131,9 @@ impl Agent {
     }
 
     fn list(&mut self) -> Result<AskingJobs, ClientError> {
-        self.connection.ask(&ListAsking {
+        self.connection.watch_file_requests(&ListAsking {
             computer: self.computer,
-            is_uploading: false,
+            is_uploading: self.jobs.values().any(|(job, _)| job.has_more_to_send()),
         })
     }
 
@@ -156,14 +159,16 @@ impl Agent {
         let mut has_jobs = true;
 
         while self.connection.cluster().dir.exists() {
-            match self.list() {
+            let listed = self.list();
+            let has_failed = listed.is_err();
+            match listed {
                 Ok(jobs) => {
                     seen_at = clock.now();
                     has_jobs = jobs.count > 0;
                     self.serve_all(&jobs.asking, has_jobs);
                 }
                 // A job may have been submitted while the request was timing out.
-                Err(_) if !has_jobs && receive_news(socket, POLL_MIN) => has_jobs = true,
+                Err(_) if !has_jobs && receive_news(socket, PAUSE) => has_jobs = true,
                 Err(_) if !has_jobs || self.is_key_refused() => return false,
                 Err(_) if self.since(seen_at) > OUTAGE_MAX => return false,
                 Err(_) => {
@@ -175,15 +180,16 @@ impl Agent {
                 }
             }
 
-            let idle = self.since(self.active_at);
-            if !has_jobs && idle > LINGER {
+            if !has_jobs && self.since(self.active_at) > LINGER {
                 return true;
             }
 
-            let is_waiting = self.waits.iter().any(|waits| !waits.is_empty());
-            let pause = match idle / 20 {
-                _ if is_waiting => WAIT_INTERVAL,
-                pause => pause.clamp(POLL_MIN, POLL_MAX),
+            let pause = if !has_jobs || has_failed {
+                IDLE_INTERVAL
+            } else if self.waits.iter().any(|waits| !waits.is_empty()) {
+                WAIT_INTERVAL
+            } else {
+                PAUSE
             };
             if receive_news(socket, pause) {
                 self.active_at = clock.now();
@@ -263,11 +269,18 @@ impl Agent {
     }
 }
 
-/// Waits up to `timeout` for a call of `wake`. Returns true if it has news.
+/// Waits up to `timeout` for a call of `wake`. Returns true if any call so far has news.
 fn receive_news(socket: &UnixDatagram, timeout: Duration) -> bool {
-    let mut has_news = [0];
-    let woken = socket.set_read_timeout(Some(timeout));
-    woken.and_then(|()| socket.recv(&mut has_news)).is_ok() && has_news != [0]
+    let _ = socket.set_read_timeout(Some(timeout));
+
+    let mut has_news = false;
+    let mut message = [0];
+    let mut flags = RecvFlags::empty();
+    while recv(socket, &mut message, flags).is_ok() {
+        has_news |= message != [0];
+        flags = RecvFlags::DONTWAIT;
+    }
+    has_news
 }
 
 /// Reports to the masters that an upload is in progress, until `done` is closed.

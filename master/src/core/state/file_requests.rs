@@ -45,7 +45,11 @@ impl State {
         Ok(Some(job).filter(|job| job.is_live()))
     }
 
-    pub(super) fn add_file_requests(&mut self, asked: NewFileRequests) -> Changed {
+    pub(super) fn add_file_requests(
+        &mut self,
+        asked: NewFileRequests,
+        applied: &mut AppliedEntry<'_>,
+    ) -> Changed {
         let file_request = PendingFileRequest {
             asked_at: self.stamp,
             holds_chunks: false,
@@ -61,6 +65,7 @@ impl State {
                 count += 1;
             }
         }
+        applied.asking.push(asked.job);
         Ok(count)
     }
 

@@ -109,6 +109,8 @@ pub struct AppliedEntry<'a> {
     pub switch: Option<BuildName>,
     /// The workers whose gangs have changed.
     pub members: BTreeSet<WorkerBoot>,
+    /// The jobs that have requested files.
+    pub asking: Vec<JobId>,
 }
 
 impl RequestOutcome {
