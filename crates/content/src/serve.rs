@@ -16,10 +16,13 @@ use wire::{
 };
 
 use crate::compression::compress;
+use crate::store::BlockKey;
 use crate::{Outline, Store, StoreError, outline_size};
 
 /// Headers of at least this size have both offset and length. A shorter one is the bare form.
 const RANGED_HEADER_SIZE_MIN: u64 = 57;
+/// Shorter ranges are compressed for each request, which costs little more than the request itself.
+const CACHED_LENGTH_MIN: u64 = 16 * 1024;
 
 /// A decoded `file_request`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,7 +67,7 @@ impl From<StoreError> for ServeRefusal {
     }
 }
 
-/// The requested data, in frames that share a mapping of the file.
+/// The requested data, in frames that share a mapping of the file or a compressed block.
 #[derive(Debug)]
 pub struct Served {
     pub file_length: u64,
@@ -231,19 +234,44 @@ impl Ask {
         };
 
         let length = range.end - range.start;
-        let mut served = Served {
+        if let Some(compressed) = self.read_compressed(store, range.start, length)? {
+            return Ok(Served {
+                file_length,
+                frames: vec![compressed],
+                plain_length: length as u32,
+            });
+        }
+        Ok(Served {
             file_length,
             frames: frames(store.map(self.file)?, range.start, length),
             plain_length: 0,
-        };
-        if self.accepts_compressed
-            && self.range != AskRange::Whole
-            && let Some(compressed) = compress(&served.frames[0])
-        {
-            served.frames = vec![compressed.into()];
-            served.plain_length = length as u32;
+        })
+    }
+
+    /// Returns a range in compressed form, if the receiver accepts that and the range shrinks.
+    fn read_compressed(
+        &self,
+        store: &Store,
+        offset: u64,
+        length: u64,
+    ) -> Result<Option<Frame>, StoreError> {
+        if !self.accepts_compressed || self.range == AskRange::Whole {
+            return Ok(None);
         }
-        Ok(served)
+
+        // A receiver that cannot verify the bytes gets those that `at_hand` has just verified.
+        if self.is_checked || length < CACHED_LENGTH_MIN {
+            let plain = frames(store.map(self.file)?, offset, length);
+            return Ok(compress(&plain[0]).map(Frame::from));
+        }
+
+        let key = BlockKey {
+            file: self.file,
+            offset,
+            length,
+        };
+        let block = store.compressed(key)?;
+        Ok(block.map(|bytes| Frame::shared(bytes.clone(), 0..bytes.len())))
     }
 
     /// Reads the requested range of a file that is held in memory. The bare form is refused.

@@ -4,6 +4,7 @@
 //! VERSION                          the format version; locked while a process has the store open
 //! NODE                             the node that owns the store
 //! GROUP                            the group of masters that may delete files
+//! SCRUB                            on a storage node: the progress of the search for damaged files
 //! staging/<upload>.part            uploads; deleted when the store is opened
 //! files/ab/cd/<uuid>.dat           sealed files: verified, durable, read-only
 //! files/ab/cd/<uuid>.out           the outline of a file with several blocks
@@ -31,10 +32,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, SystemTime};
 
-use memmap2::Mmap;
+use memmap2::{Advice, Mmap};
 use node::exhaustion;
 use wire::{FileId, Hash, NodeId};
 
+use crate::compression::compress;
 use crate::{Expected, Outline, OutlineHasher, hash_file, outline_file, outline_size};
 
 mod block_map;
@@ -43,6 +45,7 @@ mod cached;
 #[cfg(test)]
 mod cached_tests;
 mod commit;
+mod compressed;
 #[cfg(test)]
 mod crash_tests;
 mod disk;
@@ -57,6 +60,8 @@ mod upload;
 pub use block_map::BlockState;
 use cached::CacheShared;
 pub use cached::Cached;
+pub(crate) use compressed::BlockKey;
+use compressed::{CompressedBlock, CompressedBlocks};
 use disk::Disk;
 pub use disk::SEALED_AT;
 pub use error::StoreError;
@@ -94,6 +99,7 @@ pub struct Store {
     cache_shared: Arc<CacheShared>,
     /// The files that are currently mapped, with the most recently used one last.
     maps: Mutex<VecDeque<(FileId, Arc<Mmap>)>>,
+    compressed: Mutex<CompressedBlocks>,
     /// Held while a file is looked up and then renamed or deleted, to serialize commits of the same
     /// file.
     publishing: Mutex<()>,
@@ -140,6 +146,7 @@ impl Store {
             hashes: Mutex::default(),
             uploads: Mutex::default(),
             maps: Mutex::default(),
+            compressed: Mutex::default(),
             publishing: Mutex::default(),
             lock,
         })
@@ -353,6 +360,33 @@ impl Store {
         Ok(map)
     }
 
+    /// Returns a range of a stored file in compressed form, from the cache if possible. The range
+    /// must lie within the file.
+    pub(crate) fn compressed(&self, key: BlockKey) -> Result<CompressedBlock, StoreError> {
+        let entry = lock(&self.compressed).entry(key);
+        if let Some(block) = entry.get() {
+            return Ok(block.clone());
+        }
+
+        let map = self.map(key.file)?;
+        let offset = key.offset as usize;
+        let length = key.length as usize;
+        // A truncated file is shorter than its recorded length.
+        let Some(plain) = map.get(offset..offset + length) else {
+            return Err(StoreError::Unchecked(key.file));
+        };
+        let block = entry.get_or_init(|| {
+            // One call loads the pages faster than a fault for each of them.
+            let _ = map.advise_range(Advice::PopulateRead, offset, length);
+            let mut bytes = compress(plain)?;
+            bytes.shrink_to_fit();
+            Some(Arc::new(bytes))
+        });
+
+        lock(&self.compressed).on_filled(key);
+        Ok(block.clone())
+    }
+
     /// Deletes files that have been in the trash for at least `age`, and old damaged replicas.
     pub fn empty_trash(&self, age: Duration) -> Result<(), StoreError> {
         self.empty(&self.layout.trash(), age)?;
@@ -465,7 +499,15 @@ impl Store {
     fn forget(&self, file: FileId) {
         lock(&self.files).remove(&file);
         lock(&self.hashes).remove(&file);
+        self.drop_from_memory(file);
+    }
+
+    /// Drops the mapping and the compressed blocks of a file, so that it is read from the disk
+    /// again.
+    fn drop_from_memory(&self, file: FileId) {
+        // The mapping goes first, or a reader could fill the cache from it again.
         lock(&self.maps).retain(|(id, _)| *id != file);
+        lock(&self.compressed).remove_file(file);
     }
 
     fn check_disk(&self) -> Result<(), StoreError> {
@@ -616,7 +658,7 @@ impl Store {
         }
         lock(&self.files).insert(file, stat.length);
         lock(&self.hashes).insert(file, stat.hash);
-        lock(&self.maps).retain(|(id, _)| *id != file);
+        self.drop_from_memory(file);
 
         let kept = fs::read(self.layout.outline(file)).unwrap_or_default();
         if kept != outline.encode() {

@@ -1,9 +1,14 @@
 //! Tests of the responses to `file_request`.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{FileExt, PermissionsExt};
+use std::time::UNIX_EPOCH;
 
-use content::{Ask, Expected, Outline, Store, hash_bytes, outline_size};
+use content::{
+    Ask, AskRange, Expected, Outline, SEALED_AT, Served, Store, StoreError, decompress, hash_bytes,
+    outline_size,
+};
 use wire::limit::MIB;
 use wire::{ErrorCode, FileId, FilePart, FileRequest, FixedPart, Message, NodeId, ToClient};
 
@@ -154,4 +159,99 @@ fn a_piece_that_the_reader_cannot_verify_is_not_sent_from_a_damaged_block() {
 
     assert!(at_hand(0, false) && at_hand(MIB as u64, true));
     assert!(!at_hand(0, true) && !at_hand(MIB as u64 - 1, true));
+}
+
+/// A request for the first block of a file, from a receiver that accepts compressed blocks.
+fn first_block(file: FileId) -> Ask {
+    Ask {
+        file,
+        request: 9,
+        range: AskRange::Part {
+            offset: 0,
+            length: MIB as u64,
+        },
+        allows_damage: false,
+        is_checked: false,
+        accepts_compressed: true,
+    }
+}
+
+fn read_plain(store: &Store, ask: Ask) -> Vec<u8> {
+    let served = ask.read(store).expect("found");
+    decompress(&served.frames[0], served.plain_length.into()).expect("a compressed block")
+}
+
+/// Changes the first byte of a stored file as a faulty disk does, without a trace in its metadata.
+fn set_first_byte(store: &Store, file: FileId, byte: u8) {
+    let path = store.path(file).expect("stored");
+    let permissions = fs::metadata(&path).expect("exists").permissions();
+    fs::set_permissions(&path, Permissions::from_mode(0o644)).expect("changed");
+
+    let open = File::options().write(true).open(&path).expect("exists");
+    open.write_all_at(&[byte], 0).expect("written");
+    open.set_modified(UNIX_EPOCH + SEALED_AT).expect("changed");
+    open.set_permissions(permissions).expect("changed");
+    assert!(store.looks_sealed(file));
+}
+
+#[test]
+fn a_block_that_twenty_workers_fetch_at_once_is_compressed_once() {
+    let content = bytes(MIB);
+    let (_dir, store, file) = a_store(&content);
+
+    let responses: Vec<Served> = std::thread::scope(|scope| {
+        let read = || first_block(file).read(&store).expect("found");
+        let threads: Vec<_> = (0..20).map(|_| scope.spawn(read)).collect();
+        threads.into_iter().flat_map(|it| it.join()).collect()
+    });
+
+    let buffers: BTreeSet<_> = responses.iter().map(|it| it.frames[0].as_ptr()).collect();
+    assert_eq!((responses.len(), buffers.len()), (20, 1));
+    assert!(read_plain(&store, first_block(file)) == content);
+}
+
+#[test]
+fn a_deleted_file_is_not_served_from_the_cache() {
+    let (_dir, store, file) = a_store(&bytes(MIB));
+    read_plain(&store, first_block(file));
+
+    store.trash(file).expect("deleted");
+
+    let refusal = first_block(file).read(&store).expect_err("refused");
+    assert_eq!(refusal.code, StoreError::FileUnknown(file).code());
+}
+
+#[test]
+fn a_damaged_block_leaves_the_cache_when_its_file_is_replaced() {
+    let content = bytes(MIB);
+    let (_dir, store, file) = a_store(&content);
+    set_first_byte(&store, file, 0xFF);
+    assert_eq!(read_plain(&store, first_block(file))[0], 0xFF);
+
+    store.check(file).expect_err("damaged");
+    store.begin(2, None).expect("begun");
+    store.write(2, 0, &content).expect("written");
+    store
+        .commit(2, Expected::Anything, MIB as u64)
+        .expect("stored");
+
+    assert!(read_plain(&store, first_block(file)) == content);
+}
+
+#[test]
+fn a_block_that_was_misread_once_reaches_no_checked_request_and_is_dropped_by_a_check() {
+    let content = bytes(MIB);
+    let (_dir, store, file) = a_store(&content);
+    set_first_byte(&store, file, 0xFF);
+    assert_eq!(read_plain(&store, first_block(file))[0], 0xFF);
+    set_first_byte(&store, file, content[0]);
+
+    let checked = Ask {
+        is_checked: true,
+        ..first_block(file)
+    };
+    assert!(read_plain(&store, checked) == content);
+
+    store.check(file).expect("intact");
+    assert!(read_plain(&store, first_block(file)) == content);
 }

@@ -193,7 +193,7 @@ impl Store {
         {
             lock(&self.files).insert(committed.file, committed.length);
             // The file may have replaced a damaged one.
-            lock(&self.maps).retain(|(id, _)| *id != committed.file);
+            self.drop_from_memory(committed.file);
         }
         answers
     }
