@@ -80,6 +80,8 @@ def test_a_deleted_cache_is_created_again(cluster, ann):
     expect_sweep(ann, "--node worker1")
 
 
+# The first pass of the scrub begins a minute after the start, and the next one a week later.
+@pytest.mark.own_cluster
 def test_the_doctor_reports_a_disk_that_damages_files(cluster, ann):
     store = "/var/lib/ziggurat/server/storage"
     ann.write({"data": "text\n"})

@@ -20,6 +20,7 @@ use crate::core::{Action, CoreConfig, DiskOrder, Event, Storage, StorageLimits};
 mod disk;
 mod metrics;
 mod replicator;
+mod scrub;
 
 use disk::{FinishedOrder, StoreThreads};
 

@@ -71,8 +71,8 @@ pub enum DiskOrder {
     Discard { files: Vec<FileId>, is_final: bool },
     /// Delete files that have been in the trash for `age`.
     EmptyTrash { age: Duration },
-    /// Check the file with the next higher id than `after`.
-    Scrub { after: FileId },
+    /// Check the next file of the weekly pass over the store, if one is due.
+    Scrub,
 }
 
 /// The result of a successful order.
@@ -112,7 +112,7 @@ pub enum DiskOutput {
     /// Old files in the trash are deleted. `is_full` is true if the disk still has no space for new
     /// input files.
     TrashEmptied { is_full: bool },
-    /// The file that was checked; nil if the end of the store was reached.
+    /// The file that was checked; nil if none was due.
     Scrubbed {
         file: FileId,
         length: u64,

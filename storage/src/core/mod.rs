@@ -187,7 +187,7 @@ enum Timer {
     IdleUploads,
     /// Clean up the trash.
     Trash,
-    /// Check the next file, to find damage while intact replicas still exist elsewhere.
+    /// Check the next file that is due, to find damage while intact replicas still exist elsewhere.
     Scrub,
     /// Check whether unavailable storage nodes are back.
     Unavailable,
@@ -233,8 +233,6 @@ struct Reconciler {
     damaged: BTreeSet<FileId>,
     /// Number of damaged files that the store kept aside at the last scrub.
     damaged_count: u32,
-    /// The file that was scrubbed last.
-    scrubbed: FileId,
     /// True while the masters have paused deletion.
     keeps_all: bool,
 }
@@ -545,12 +543,7 @@ impl Storage {
             Timer::Heartbeat => self.on_heartbeat_due(),
             Timer::IdleUploads => self.on_idle_uploads(),
             Timer::Trash => self.on_trash_due(),
-            Timer::Scrub => self.order(
-                PendingOrder::Scrub,
-                DiskOrder::Scrub {
-                    after: self.reconciler.scrubbed,
-                },
-            ),
+            Timer::Scrub => self.order(PendingOrder::Scrub, DiskOrder::Scrub),
             Timer::Unavailable => self.on_unavailable_due(),
         }
     }

@@ -21,7 +21,7 @@ const DROPPED_FILES_MAX: usize = 1_024;
 pub(super) const TRASH_INTERVAL: Duration = Duration::from_secs(60);
 /// Time between cleanups of the trash while the disk is full.
 const FULL_TRASH_INTERVAL: Duration = Duration::from_secs(5);
-/// Average number of bytes per second that are read to find damaged files.
+/// Average number of bytes per second that a pass of the scrub reads to find damaged files.
 const SCRUB_RATE: u64 = 16 << 20;
 /// Minimum pause between scrubbing two files.
 const SCRUB_PAUSE: Duration = Duration::from_secs(1);
@@ -266,8 +266,7 @@ impl Storage {
         self.counts.scrubbed_files += u64::from(!file.is_nil());
         self.counts.scrubbed_bytes += length;
         self.reconciler.damaged_count = damaged_count;
-        // After the last file, `file` is nil, which restarts the scrub from the beginning.
-        self.reconciler.scrubbed = file;
+
         let pause =
             Duration::from_millis(length.saturating_mul(1_000) / SCRUB_RATE).max(SCRUB_PAUSE);
         self.timers.set(Timer::Scrub, self.now + pause);

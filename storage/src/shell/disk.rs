@@ -5,22 +5,24 @@
 //!
 //! - one thread makes all changes to the store, in order. It takes the queued orders as one batch,
 //!   so that the commits among them share their fsyncs.
-//! - one thread reads,
+//! - several threads read and compress blocks. Their results are returned in the order of the
+//!   requests, because a peer suspects that an overtaken request is lost.
 //! - one thread checks whole files,
 //! - several threads replicate files to other nodes.
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 
 use content::{Commit, Expected, LocalIdentity, ServeRefusal, Store, StoreError};
 use node::channel::{self, Inbox, Outbox, Receiver, Sender};
-use node::{Bell, Frame};
+use node::{Bell, Clock, Frame};
 use wire::{Duration, ErrorCode, FileId, Hash};
 
 use super::replicator::Replicator;
+use super::scrub::Scrub;
 use crate::core::{DiskError, DiskOrder, DiskOutput, DiskResult, DiskTicket, Sealed};
 
 /// Maximum number of orders whose commits share an fsync.
@@ -31,9 +33,14 @@ const FINISHED_MAX: usize = 256;
 /// Maximum number of missing files, and of unlisted files, that one comparison returns.
 const COMPARED_MAX: usize = 1_024;
 
+/// Number of reading threads. More would only wait for the one thread on which libzmq encrypts.
+const READERS: usize = 4;
 /// Number of threads for replicas that clients wait for. The other node combines the fsyncs of
 /// files that arrive together.
 const COPIERS: usize = 4;
+
+/// The function of a thread: it performs orders until their channel closes.
+type Work = fn(&Store, &Receiver<DiskJob>, &Outbox<FinishedOrder>);
 
 /// An order with the bytes to write.
 struct DiskJob {
@@ -50,16 +57,44 @@ pub(super) struct FinishedOrder {
     pub(super) content: Vec<Frame>,
 }
 
+/// Restores the order of the results of the reading threads.
+#[derive(Default)]
+struct ReadQueue {
+    /// The orders whose results have not been returned, oldest first. The tickets increase.
+    tickets: VecDeque<DiskTicket>,
+    /// The results that wait for those of earlier orders.
+    results: BTreeMap<DiskTicket, FinishedOrder>,
+}
+
+impl ReadQueue {
+    /// Takes the result of a read. The result of any other order is handed back.
+    fn push(&mut self, finished: FinishedOrder) -> Option<FinishedOrder> {
+        if self.tickets.binary_search(&finished.ticket).is_err() {
+            return Some(finished);
+        }
+        self.results.insert(finished.ticket, finished);
+        None
+    }
+
+    /// Returns the result of the oldest read, if it has finished.
+    fn pop(&mut self) -> Option<FinishedOrder> {
+        let finished = self.results.remove(self.tickets.front()?)?;
+        self.tickets.pop_front();
+        Some(finished)
+    }
+}
+
 /// Sends orders to the threads. The core limits their number, so the channels need no limit.
 pub(super) struct StoreThreads {
     writer: Sender<DiskJob>,
-    reader: Sender<DiskJob>,
+    readers: Sender<DiskJob>,
     checker: Sender<DiskJob>,
     copiers: Sender<DiskJob>,
     background_copier: Sender<DiskJob>,
     finished: Inbox<FinishedOrder>,
-    /// The writing and the reading thread.
-    threads: [JoinHandle<()>; 2],
+    reads: ReadQueue,
+    /// The writing thread and the reading threads.
+    threads: Vec<JoinHandle<()>>,
 }
 
 impl StoreThreads {
@@ -69,14 +104,12 @@ impl StoreThreads {
         bell: &Bell,
     ) -> io::Result<Self> {
         let (outbox, finished) = channel::to_owner(FINISHED_MAX, bell);
-        let start = |name: &str, work: fn(&Store, &Receiver<DiskJob>, &Outbox<FinishedOrder>)| {
-            let (orders, jobs) = channel::unbounded();
+        let start = |name: &str, jobs: Receiver<DiskJob>, work: Work| {
             let store = store.clone();
             let outbox = outbox.clone();
-            let thread = thread::Builder::new()
+            thread::Builder::new()
                 .name(name.into())
-                .spawn(move || work(&store, &jobs, &outbox))?;
-            io::Result::Ok((orders, thread))
+                .spawn(move || work(&store, &jobs, &outbox))
         };
 
         let unavailable = Arc::default();
@@ -95,21 +128,31 @@ impl StoreThreads {
             io::Result::Ok(orders)
         };
 
-        let (writer, write_thread) = start("disk-write", write)?;
-        let (reader, read_thread) = start("disk-read", read)?;
+        let (writer, jobs) = channel::unbounded();
+        let mut threads = vec![start("disk-write", jobs, write)?];
+
+        let (readers, jobs) = channel::unbounded();
+        for _ in 0..READERS {
+            threads.push(start("disk-read", jobs.clone(), read)?);
+        }
+
+        let (checker, jobs) = channel::unbounded();
+        start("disk-check", jobs, check)?;
+
         Ok(Self {
             writer,
-            reader,
-            checker: start("disk-check", read)?.0,
+            readers,
+            checker,
             copiers: start_copiers(COPIERS)?,
             background_copier: start_copiers(1)?,
             finished,
-            threads: [write_thread, read_thread],
+            reads: ReadQueue::default(),
+            threads,
         })
     }
 
     /// Starts an order. Never blocks.
-    pub(super) fn order(&self, ticket: DiskTicket, order: DiskOrder, payload: Option<Frame>) {
+    pub(super) fn order(&mut self, ticket: DiskTicket, order: DiskOrder, payload: Option<Frame>) {
         let thread = match &order {
             DiskOrder::Begin { .. }
             | DiskOrder::Write { .. }
@@ -119,10 +162,13 @@ impl StoreThreads {
             | DiskOrder::EmptyTrash { .. } => &self.writer,
             DiskOrder::Read { .. }
             | DiskOrder::Have { is_read: false, .. }
-            | DiskOrder::Compare { .. } => &self.reader,
-            DiskOrder::Check { .. }
-            | DiskOrder::Have { is_read: true, .. }
-            | DiskOrder::Scrub { .. } => &self.checker,
+            | DiskOrder::Compare { .. } => {
+                self.reads.tickets.push_back(ticket);
+                &self.readers
+            }
+            DiskOrder::Check { .. } | DiskOrder::Have { is_read: true, .. } | DiskOrder::Scrub => {
+                &self.checker
+            }
             DiskOrder::Copy {
                 is_awaited: true, ..
             } => &self.copiers,
@@ -140,23 +186,31 @@ impl StoreThreads {
             .expect("the disk threads run until the process ends");
     }
 
-    pub(super) fn next_finished(&self) -> Option<FinishedOrder> {
-        self.finished.try_recv().ok()
+    pub(super) fn next_finished(&mut self) -> Option<FinishedOrder> {
+        loop {
+            if let Some(read) = self.reads.pop() {
+                return Some(read);
+            }
+            let finished = self.finished.try_recv().ok()?;
+            if let Some(other) = self.reads.push(finished) {
+                return Some(other);
+            }
+        }
     }
 
-    /// Waits until the writing and the reading thread have finished their current order. Checks and
+    /// Waits until the writing and reading threads have finished their current order. Checks and
     /// replication can safely be interrupted, because they do not change the store until they
     /// finish.
     pub(super) fn close(self) {
         let Self {
             writer,
-            reader,
+            readers,
             finished,
             threads,
             ..
         } = self;
         // Without a receiver for results, each thread stops after its current order.
-        drop((finished, writer, reader));
+        drop((finished, writer, readers));
         for thread in threads {
             let _ = thread.join();
         }
@@ -180,6 +234,26 @@ fn read(store: &Store, jobs: &Receiver<DiskJob>, finished: &Outbox<FinishedOrder
             })
             .is_err()
         {
+            return;
+        }
+    }
+}
+
+/// Like `read`, for the thread that also scrubs.
+fn check(store: &Store, jobs: &Receiver<DiskJob>, finished: &Outbox<FinishedOrder>) {
+    let mut progress = Scrub::load(store);
+    for DiskJob { ticket, order, .. } in jobs {
+        let (result, content) = match order {
+            DiskOrder::Scrub => (Ok(scrub(store, &mut progress)), Vec::new()),
+            order => perform(store, order, &[]),
+        };
+
+        let done = FinishedOrder {
+            ticket,
+            result,
+            content,
+        };
+        if finished.send(done).is_err() {
             return;
         }
     }
@@ -332,7 +406,7 @@ fn perform(store: &Store, order: DiskOrder, payload: &[u8]) -> (DiskResult, Vec<
         } => Ok(compare(store, group, after, last, &files)),
         DiskOrder::Discard { files, is_final } => Ok(discard(store, files, is_final)),
         DiskOrder::EmptyTrash { age } => Ok(empty_trash(store, age)),
-        DiskOrder::Scrub { after } => Ok(scrub(store, after)),
+        DiskOrder::Scrub => unreachable!("the checking thread scrubs"),
         DiskOrder::Copy { .. } => unreachable!("copiers perform copies"),
     };
     (result, content)
@@ -401,11 +475,15 @@ fn is_full(store: &Store) -> bool {
     node::disk::free_bytes(store.dir()) < node::disk::STORAGE_FREE_BYTES_MIN
 }
 
-/// Checks the content of the file that follows `after`.
-fn scrub(store: &Store, after: FileId) -> DiskOutput {
-    let next = store.next_after(after);
+/// Checks the content of the next file, if one is due.
+fn scrub(store: &Store, progress: &mut Scrub) -> DiskOutput {
+    let next = progress.next_file(store, Clock::new().wall());
     let length = next.map_or(0, |file| store.length(file).unwrap_or(0));
     let is_right = next.is_none_or(|file| is_right(store, file));
+    if let Some(file) = next {
+        progress.on_read(store, file);
+    }
+
     DiskOutput::Scrubbed {
         file: next.unwrap_or(FileId::NIL),
         length,
@@ -519,4 +597,31 @@ fn begin(store: &Store, upload: u64, length: Option<u64>, is_result: bool) -> Di
         .begin(upload, length)
         .map_err(|error| refused(error.into()))?;
     Ok(DiskOutput::Begun)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Delivers the result of an order, and returns the tickets of the results that follow from it.
+    fn finish(queue: &mut ReadQueue, ticket: u64) -> Vec<u64> {
+        let other = queue.push(FinishedOrder {
+            ticket: DiskTicket(ticket),
+            result: Ok(DiskOutput::Aborted),
+            content: Vec::new(),
+        });
+        let results = other.into_iter().chain(std::iter::from_fn(|| queue.pop()));
+        results.map(|finished| finished.ticket.0).collect()
+    }
+
+    #[test]
+    fn reads_are_returned_in_order_and_delay_no_other_results() {
+        let mut queue = ReadQueue::default();
+        queue.tickets.extend([1, 3, 4].map(DiskTicket));
+
+        assert_eq!(finish(&mut queue, 3), [0; 0]);
+        assert_eq!(finish(&mut queue, 2), [2]);
+        assert_eq!(finish(&mut queue, 1), [1, 3]);
+        assert_eq!(finish(&mut queue, 4), [4]);
+    }
 }

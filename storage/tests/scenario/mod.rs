@@ -363,7 +363,7 @@ fn order_text(order: &DiskOrder) -> String {
         DiskOrder::Compare { files, .. } => format!("compare {}", files.len()),
         DiskOrder::Discard { files, .. } => format!("discard {}", files.len()),
         DiskOrder::EmptyTrash { .. } => "empty trash".into(),
-        DiskOrder::Scrub { .. } => "scrub".into(),
+        DiskOrder::Scrub => "scrub".into(),
         DiskOrder::Check { .. } => "check".into(),
         DiskOrder::Copy {
             to,

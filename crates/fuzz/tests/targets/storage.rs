@@ -126,8 +126,8 @@ fn result(order: &DiskOrder, plan: &mut Plan<'_>) -> DiskResult {
         }
         DiskOrder::Discard { .. } => DiskOutput::Discarded,
         DiskOrder::EmptyTrash { .. } => DiskOutput::TrashEmptied { is_full: false },
-        DiskOrder::Scrub { after } => DiskOutput::Scrubbed {
-            file: *after,
+        DiskOrder::Scrub => DiskOutput::Scrubbed {
+            file: FileId::NIL,
             length: plan.number() >> 16,
             is_right: plan.one_in(2),
             damaged_count: 0,

@@ -165,7 +165,7 @@ impl StorageDisk {
                 DiskOutput::Discarded
             }
             DiskOrder::EmptyTrash { .. } => DiskOutput::TrashEmptied { is_full: false },
-            DiskOrder::Scrub { after } => self.scrub(after),
+            DiskOrder::Scrub => self.scrub(),
         };
         Ok(output)
     }
@@ -257,13 +257,9 @@ impl StorageDisk {
         }
     }
 
-    fn scrub(&mut self, after: FileId) -> DiskOutput {
-        // A simulated run is too short to scrub all files, so check the damaged ones first.
-        let next = self
-            .damaged
-            .first()
-            .copied()
-            .or_else(|| self.list().find(|file| *file > after));
+    fn scrub(&mut self) -> DiskOutput {
+        // A simulated run is too short to scrub all files, so check only the damaged ones.
+        let next = self.damaged.first().copied();
         let is_right = next.is_none_or(|file| self.check(file));
         DiskOutput::Scrubbed {
             file: next.unwrap_or(FileId::NIL),
