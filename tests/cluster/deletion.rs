@@ -57,7 +57,8 @@ fn unreferenced_files_are_deleted_from_every_disk() {
         "until [ -e {} ]; do sleep 0.1; done; cp $ZG_INPUT_DIR/* $ZG_OUTPUT_DIR",
         go.display()
     );
-    let job = dev.submit(&["--host-tmp", "--input", &read, "--", "sh", "-c", &script]);
+    let options = ["--no-input", "--host-tmp", "--input", &read];
+    let job = dev.submit(&[&options[..], &["--", "sh", "-c", &script]].concat());
     dev.zg(&["file", "unpin", &read]).expect_success();
     dev.zg(&["job", "forget", &job])
         .expect_error(1, &["has not ended", "cancel"]);

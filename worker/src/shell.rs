@@ -287,7 +287,7 @@ impl Shell {
             self.step(Event::Stop)?;
         }
         if reads_due.is_some_and(|due| due <= self.now) {
-            self.inputs.fail_reads(&self.runs.slots.ending(), self.now);
+            self.inputs.check_reads(&self.runs.slots.ending(), self.now);
         }
         if self.disk.due <= self.now {
             self.check_disk()?;

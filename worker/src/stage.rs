@@ -200,12 +200,13 @@ impl InputState {
             .then_some(self.reads_checked_at + READS_CHECK_INTERVAL)
     }
 
-    /// Fails the reads of programs that are being stopped. `ending` has the process ids of their
-    /// slot processes.
-    pub(crate) fn fail_reads(&mut self, ending: &[u32], now: Instant) {
+    /// Fails the reads of programs that are being stopped, and unpins the files that are no longer
+    /// read. `ending` has the process ids of those programs' slot processes.
+    pub(crate) fn check_reads(&mut self, ending: &[u32], now: Instant) {
         self.reads_checked_at = now;
         if let Some(mount) = &self.mount {
             mount.fail_reads_of_ending(ending);
+            mount.unpin_unread_files();
         }
     }
 

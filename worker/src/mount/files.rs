@@ -2,13 +2,15 @@
 //!
 //! Names and attributes are answered from memory. If a file is complete in the cache, the kernel
 //! reads the cache file directly where possible (passthrough). Otherwise the worker reads the bytes
-//! and sends them to the kernel, which caches them.
+//! and sends them to the kernel, which caches them. Only root may use passthrough, so the mount of
+//! any other worker gets no opens, and a file that the kernel has cached costs no request.
 
 mod ahead;
 mod asking;
 mod lookup;
 mod machine;
 mod read;
+mod read_pins;
 mod traced;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,10 +40,13 @@ use crate::core::Disturbance;
 use crate::lock;
 
 pub(super) use read::ReadRequest;
+use read_pins::ReadPins;
 
 /// Time limit for opening a file and for looking up a file by id. It is short because a process
 /// cannot be killed while it waits for either.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
+/// A file without opens counts as closed after this time without a read.
+const UNREAD_TIME_MAX: Duration = Duration::from_secs(2);
 /// Maximum number of closed files that stay registered for passthrough, which makes the next open
 /// cheaper.
 const KEPT_MAX: usize = 1024;
@@ -102,6 +107,7 @@ pub(super) struct FileServer<K: Kernel> {
     counts: Counts,
     pub(super) allows_passthrough: AtomicBool,
     open: Mutex<OpenFiles<K>>,
+    being_read: ReadPins,
 }
 
 /// All open files.
@@ -174,6 +180,7 @@ impl<K: Kernel> FileServer<K> {
             counts: Counts::default(),
             allows_passthrough: AtomicBool::new(false),
             open: Mutex::new(OpenFiles::new(0)),
+            being_read: ReadPins::default(),
         }
     }
 
@@ -242,6 +249,11 @@ impl<K: Kernel> FileServer<K> {
         while let Some(inode) = open.idle.pop_over(0) {
             open.remove_unused(inode);
         }
+    }
+
+    /// Unpins the files without opens that programs have stopped reading.
+    pub(super) fn unpin_unread_files(&self) {
+        self.being_read.release_unread_for(UNREAD_TIME_MAX);
     }
 
     fn close_idle_files_if_evicted(&self) {
@@ -356,7 +368,9 @@ impl<K: Kernel> FileServer<K> {
             && (!has_waited || !self.cache.store().have(content.file))
             && let Some(listing) = self.inodes().listing_with(inode, content.file)
         {
-            return self.open_restored(inode, reader, (listing, pin), reply);
+            let server = self.clone();
+            let open = move |reply| server.open(inode, reader, true, reply);
+            return self.when_restored(listing, pin, reader, reply, K::fail_open, open);
         }
         let cached =
             match self
@@ -463,32 +477,38 @@ impl<K: Kernel> FileServer<K> {
             .request(wanted(content), NeededData::Whole, OPEN_TIMEOUT, then);
     }
 
-    /// Rebuilds a sparse result in the cache, then opens it.
-    fn open_restored(
+    /// Rebuilds a sparse result in the cache. Then passes the reply to `then`, or else to `fail`.
+    fn when_restored<R: Send + 'static>(
         self: &Arc<Self>,
-        inode: u64,
+        listing: Arc<Listing>,
+        pin: Pin,
         reader: u32,
-        (listing, pin): (Arc<Listing>, Pin),
-        reply: K::OpenReply,
+        reply: R,
+        fail: fn(R, i32),
+        then: impl FnOnce(R) + Send + 'static,
     ) {
         let server = self.clone();
-        let reply = self
-            .waiting
-            .add(reader, reply, |reply| K::fail_open(reply, libc::EIO));
+        let interrupt = |(reply, fail): (R, fn(R, i32))| fail(reply, libc::EIO);
+        let reply = self.waiting.add(reader, (reply, fail), interrupt);
+
         // Use a new thread, so that this one can answer other programs meanwhile. If the thread
         // cannot be started, the program gets an error.
         let started = thread::Builder::new()
             .name("restoring".into())
             .spawn(move || {
                 let restored = listing.restore(pin.file, &server.stored_reader());
-                let Some(reply) = reply.take() else { return };
+                let Some((reply, _)) = reply.take() else {
+                    return;
+                };
                 match restored {
-                    Ok(()) => server.open(inode, reader, true, reply),
+                    Ok(()) => then(reply),
                     Err(why) => {
                         server.failed(pin.file, reader, why);
-                        K::fail_open(reply, libc::EIO);
+                        fail(reply, libc::EIO);
                     }
                 }
+                // Without the pin, a full cache would evict the file before it is used.
+                drop(pin);
             });
         if let Err(error) = started {
             tracing::error!(%error, "cannot restore a result with holes");
@@ -611,6 +631,8 @@ impl<K: Kernel> FileServer<K> {
 
     /// Cancels the fetches of `files`, except for files that are still needed.
     pub(super) fn forget(&self, files: &BTreeSet<FileId>) {
+        // The next read of another job pins its file again.
+        self.being_read.release_unread_for(Duration::ZERO);
         files.iter().for_each(|file| {
             self.cache
                 .if_unneeded(*file, &|| self.fetcher.forget(*file))

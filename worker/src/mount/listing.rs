@@ -48,6 +48,8 @@ pub struct Listing {
     segment: Mutex<Option<(usize, Arc<Segment>)>>,
     /// Listed sparse results, with the address of their stored data. Holes are not stored.
     sparse: Mutex<BTreeMap<FileId, (OutputEntry, Option<FileAddress>)>>,
+    /// Locked while a sparse result is rebuilt.
+    restoring: Mutex<()>,
 }
 
 /// A result file: its path, its index entry, and the address of its stored bytes.
@@ -99,6 +101,7 @@ impl Listing {
             children,
             segment: Mutex::default(),
             sparse: Mutex::default(),
+            restoring: Mutex::default(),
         }
     }
 
@@ -204,6 +207,9 @@ impl Listing {
         let Some((entry, place)) = lock(&self.sparse).get(&file).cloned() else {
             return Ok(());
         };
+
+        // The kernel sends several reads of a file at once.
+        let _restoring = lock(&self.restoring);
         restore(&entry, place, from)
     }
 

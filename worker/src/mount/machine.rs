@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::thread;
 
 use content::reads::{Access, BYTECODE_DIRECTORY};
 use rustix::io::Errno;
@@ -23,6 +24,9 @@ pub use view::{MachineEntry, MachineListing, MachineView};
 /// Set in the numbers of this table, together with `ALIAS_BIT`.
 pub(super) const MACHINE_BIT: u64 = ALIAS_BIT >> 1;
 const MACHINE_BITS: u64 = ALIAS_BIT | MACHINE_BIT;
+
+/// Maximum number of files that stay open. Other files are opened for each read.
+const OPEN_FILES_MAX: usize = 256;
 
 /// What a run has found in the view. `None` is unknown, and never matches.
 pub type MachineReads = BTreeMap<(Access, PathBuf), Option<Hash>>;
@@ -73,6 +77,8 @@ pub(super) struct MachineInodes {
     /// Each node, with the number of runs that have looked it up.
     nodes: BTreeMap<u64, (Arc<MachineNode>, usize)>,
     by_key: BTreeMap<NodeKey, u64>,
+    /// Files that stay open from their first read, so that a program can go on reading them after
+    /// they were replaced.
     open: BTreeMap<u64, Arc<File>>,
 }
 
@@ -130,13 +136,20 @@ impl MachineInodes {
             return MachineReads::new();
         };
 
+        let mut unused = Vec::new();
         for inode in run.inodes {
             if let Entry::Occupied(mut node) = self.nodes.entry(inode) {
                 node.get_mut().1 -= 1;
                 if node.get().1 == 0 {
                     self.by_key.remove(&node.remove().0.key);
+                    unused.extend(self.open.remove(&inode));
                 }
             }
+        }
+
+        // Closing a file may wait for its file server. Without a thread, the files are closed here.
+        if !unused.is_empty() {
+            let _ = thread::Builder::new().spawn(move || drop(unused));
         }
         run.reads
     }
@@ -252,19 +265,14 @@ impl MachineInodes {
         }
     }
 
-    /// Returns the handle of a file that was just opened.
-    pub(super) fn add_open(&mut self, file: File) -> u64 {
-        let last = self.open.last_key_value();
-        let handle = last.map_or(0, |(handle, _)| handle + 1);
-        self.open.insert(handle, Arc::new(file));
-        handle
+    pub(super) fn open_file(&self, inode: u64) -> Option<Arc<File>> {
+        self.open.get(&inode).cloned()
     }
 
-    pub(super) fn open_file(&self, handle: u64) -> Option<Arc<File>> {
-        self.open.get(&handle).cloned()
-    }
-
-    pub(super) fn remove_open(&mut self, handle: u64) -> Option<Arc<File>> {
-        self.open.remove(&handle)
+    /// Keeps a file open until the last run that has looked it up ends, unless too many are open.
+    pub(super) fn keep_open(&mut self, inode: u64, file: &Arc<File>) {
+        if self.open.len() < OPEN_FILES_MAX && self.nodes.contains_key(&inode) {
+            self.open.entry(inode).or_insert_with(|| file.clone());
+        }
     }
 }

@@ -155,6 +155,11 @@ impl Mount {
         self.server.close_idle_files();
     }
 
+    /// Unpins the files that programs have stopped reading. Only a mount without opens has any.
+    pub fn unpin_unread_files(&self) {
+        self.server.unpin_unread_files();
+    }
+
     /// Counts of reads and opens by programs.
     pub fn counts(&self) -> InputCounts {
         self.server.counts()

@@ -33,8 +33,9 @@ use crate::lock;
 const TTL: Duration = Duration::from_secs(365 * 86_400);
 /// Number of threads that answer the kernel.
 const THREADS: usize = 3;
-/// Maximum number of background requests, such as readahead.
-const BACKGROUND_MAX: u16 = 64;
+/// Maximum number of background requests, such as readahead. Reads that wait for a user's computer
+/// count too, and must not hold up the reads of other jobs.
+const BACKGROUND_MAX: u16 = 4096;
 /// Maximum stacking depth of file systems for passthrough. With 1, the cache directory must not be
 /// on a stacked file system such as an overlay.
 const STACK_DEPTH: u32 = 1;
@@ -169,8 +170,9 @@ fn machine_entries(
 struct FuseHandler {
     server: Arc<FileServer<Fuser>>,
     kind: MountKind,
-    /// True if the kernel stops sending opens once one is refused. Linux 5.1 and later do.
-    can_refuse_opens: bool,
+    /// True if opens are answered, which only passthrough needs. Otherwise the first one is
+    /// refused, and the kernel sends no more.
+    has_opens: bool,
 }
 
 impl FuseHandler {
@@ -181,7 +183,7 @@ impl FuseHandler {
         Self {
             server: server.clone(),
             kind,
-            can_refuse_opens: false,
+            has_opens: kind == MountKind::Inputs && geteuid().is_root(),
         }
     }
 
@@ -191,15 +193,6 @@ impl FuseHandler {
             INodeNo(ENVIRONMENTS)
         } else {
             inode
-        }
-    }
-
-    /// Answers an open in the quiet mount, with the flags that the kernel assumes if it is refused.
-    fn open_quietly(&self, flags: FopenFlags, reply: ReplyOpen) {
-        if self.can_refuse_opens {
-            reply.error(Errno::ENOSYS);
-        } else {
-            reply.opened(FileHandle(0), flags | FopenFlags::FOPEN_KEEP_CACHE);
         }
     }
 }
@@ -221,15 +214,11 @@ impl Filesystem for FuseHandler {
         let _ = config.set_max_background(BACKGROUND_MAX);
         let _ = config.set_max_write(MIB as u32);
 
-        if self.kind == MountKind::Quiet {
-            let needed = InitFlags::FUSE_NO_OPEN_SUPPORT | InitFlags::FUSE_NO_OPENDIR_SUPPORT;
-            self.can_refuse_opens = config.capabilities().contains(needed);
+        if !self.has_opens {
             return Ok(());
         }
 
-        // The kernel allows passthrough only to root.
-        let is_supported = geteuid().is_root()
-            && config.add_capabilities(InitFlags::FUSE_PASSTHROUGH).is_ok()
+        let is_supported = config.add_capabilities(InitFlags::FUSE_PASSTHROUGH).is_ok()
             && config.set_max_stack_depth(STACK_DEPTH).is_ok();
         self.server
             .allows_passthrough
@@ -283,12 +272,12 @@ impl Filesystem for FuseHandler {
     }
 
     fn open(&self, request: &Request, inode: INodeNo, _: OpenFlags, reply: ReplyOpen) {
-        match self.kind {
-            _ if is_of_machine(inode.0) => {
-                self.server.open_on_machine(inode.0, request.pid(), reply)
-            }
-            MountKind::Inputs => self.server.open(inode.0, request.pid(), false, reply),
-            MountKind::Quiet => self.open_quietly(FopenFlags::empty(), reply),
+        if !self.has_opens {
+            reply.error(Errno::ENOSYS);
+        } else if is_of_machine(inode.0) {
+            Fuser::opened(reply, 0, true);
+        } else {
+            self.server.open(inode.0, request.pid(), false, reply);
         }
     }
 
@@ -309,10 +298,12 @@ impl Filesystem for FuseHandler {
             offset,
             size,
         };
-        match self.kind {
-            _ if is_of_machine(inode.0) => self.server.read_on_machine(handle.0, request, reply),
-            MountKind::Inputs => self.server.read(handle.0, request, reply),
-            MountKind::Quiet => self.server.read_unopened(request, reply),
+        if is_of_machine(inode.0) {
+            self.server.read_on_machine(request, reply);
+        } else if self.has_opens {
+            self.server.read(handle.0, request, reply);
+        } else {
+            self.server.read_unopened(request, reply);
         }
     }
 
@@ -326,9 +317,7 @@ impl Filesystem for FuseHandler {
         _: bool,
         reply: ReplyEmpty,
     ) {
-        if is_of_machine(inode.0) {
-            self.server.release_on_machine(handle.0);
-        } else {
+        if !is_of_machine(inode.0) {
             self.server.release(handle.0);
         }
         reply.ok();
@@ -337,8 +326,9 @@ impl Filesystem for FuseHandler {
     /// Never waits for a listing, because an overlay that copies up a directory opens it while
     /// blocking all renames on its disk.
     fn opendir(&self, _: &Request, inode: INodeNo, _: OpenFlags, reply: ReplyOpen) {
-        if self.kind == MountKind::Quiet {
-            return self.open_quietly(FopenFlags::FOPEN_CACHE_DIR, reply);
+        // The kernel then caches every listing, even that of the jobs, which only root can reach.
+        if !self.has_opens {
+            return reply.error(Errno::ENOSYS);
         }
 
         // The kernel may cache listings that never change.

@@ -67,7 +67,7 @@ impl Shell {
         let opens = opens.map(|(read, count)| (labels(&[("read", &read)]), count));
         to.counters(
             "worker_input_opens",
-            "Inputs opened by programs, with kernel passthrough or through the worker.",
+            "Inputs opened by programs, with kernel passthrough or through the worker. Only root sees opens.",
             opens,
         );
         to.counter(

@@ -103,55 +103,41 @@ impl<K: Kernel> FileServer<K> {
         self.on_machine(inode, reader, then, fail, list, answer);
     }
 
-    pub(in crate::mount) fn open_on_machine(
-        self: &Arc<Self>,
-        inode: u64,
-        reader: u32,
-        reply: K::OpenReply,
-    ) {
-        let open = move |server: &Self, node: &MachineNode| {
-            let opened = node.view.open_file(&node.path, &node.entry);
-            opened.inspect_err(|_| lock(&server.machine).failed(inode, &node.path))
-        };
-
-        let answer = |server: &Self, reply, file| {
-            let handle = lock(&server.machine).add_open(file);
-            K::opened(reply, handle, true);
-        };
-        self.on_machine(inode, reader, reply, K::fail_open, open, answer);
-    }
-
     pub(in crate::mount) fn read_on_machine(
         self: &Arc<Self>,
-        handle: u64,
         request: ReadRequest,
         reply: K::ReadReply,
     ) {
-        let ReadRequest {
-            inode,
-            reader,
-            offset,
-            size,
-        } = request;
+        let ReadRequest { inode, reader, .. } = request;
         let read = move |server: &Self, node: &MachineNode| {
-            let file = lock(&server.machine).open_file(handle).ok_or(Errno::BADF)?;
-
-            let length = node.entry.length.saturating_sub(offset).min(size.into());
-            let mut bytes = vec![0; length as usize];
-            if let Err(error) = file.read_exact_at(&mut bytes, offset) {
-                lock(&server.machine).failed(inode, &node.path);
-                return Err(Errno::from_io_error(&error).unwrap_or(Errno::STALE));
-            }
-            Ok(bytes)
+            let bytes = server.read_machine_file(node, request);
+            bytes.inspect_err(|_| lock(&server.machine).failed(inode, &node.path))
         };
 
         let answer = |_: &Self, reply, bytes: Vec<u8>| K::read(reply, &bytes);
         self.on_machine(inode, reader, reply, K::fail_read, read, answer);
     }
 
-    pub(in crate::mount) fn release_on_machine(&self, handle: u64) {
-        // Closing a file may wait for its file server, so the table must not be locked meanwhile.
-        let file = lock(&self.machine).remove_open(handle);
-        drop(file);
+    /// Opens the file if necessary, because the kernel may send no opens.
+    fn read_machine_file(
+        &self,
+        node: &MachineNode,
+        request: ReadRequest,
+    ) -> Result<Vec<u8>, Errno> {
+        let rest = node.entry.length.saturating_sub(request.offset);
+        let mut bytes = vec![0; rest.min(request.size.into()) as usize];
+
+        let known = lock(&self.machine).open_file(request.inode);
+        let file = match known {
+            Some(file) => file,
+            None => Arc::new(node.view.open_file(&node.path, &node.entry)?),
+        };
+        if (bytes.len() as u64) < node.entry.length {
+            lock(&self.machine).keep_open(request.inode, &file);
+        }
+
+        let read = file.read_exact_at(&mut bytes, request.offset);
+        read.map_err(|error| Errno::from_io_error(&error).unwrap_or(Errno::STALE))?;
+        Ok(bytes)
     }
 }

@@ -11,6 +11,7 @@ use crate::lock;
 use crate::mount::fetcher::{Block, CachePin, FetchedBytes, InputError};
 use crate::mount::input::Content;
 use crate::mount::kernel::Kernel;
+use crate::mount::policy::AWAITED_SIZE_MAX;
 
 thread_local! {
     /// A read buffer for each thread.
@@ -70,28 +71,67 @@ impl<K: Kernel> FileServer<K> {
         self.read_stored(request, read, cached, observation, reply);
     }
 
-    /// Reads a file of the quiet mount, for which the kernel sends no opens.
+    /// Reads a file for which the kernel sends no opens.
     pub(in crate::mount) fn read_unopened(
         self: &Arc<Self>,
         request: ReadRequest,
         reply: K::ReadReply,
     ) {
-        // No run uses an environment that is not visible in the mount.
-        let Some(content) = self.inodes().content(request.inode) else {
+        let ReadRequest { inode, reader, .. } = request;
+        let missing = self.inodes().missing(inode, None);
+        if let Some(missing) = missing {
+            let server = self.clone();
+            let then = move |answered| match answered {
+                Ok(()) => server.read_unopened(request, reply),
+                Err(error) => K::fail_read(reply, error),
+            };
+            return self.when_answered(inode, None, missing, reader, Box::new(then));
+        }
+
+        // No run uses a file that is not visible in the mount.
+        let Some(content) = self.inodes().content(inode) else {
             return K::fail_read(reply, libc::ESTALE);
         };
         if content.length == 0 {
             return K::read(reply, &[]);
         }
 
+        if content.is_whole()
+            && let Some(listing) = self.inodes().listing_with(inode, content.file)
+        {
+            let pin = CachePin::new(self.cache.clone(), content.file);
+            let server = self.clone();
+            let read = move |reply| server.read_content(request, content, true, reply);
+            return self.when_restored(listing, pin, reader, reply, K::fail_read, read);
+        }
+        self.read_content(request, content, false, reply);
+    }
+
+    /// Reads a file that is not open. `is_restored` is true for a sparse result.
+    fn read_content(
+        self: &Arc<Self>,
+        request: ReadRequest,
+        content: Content,
+        is_restored: bool,
+        reply: K::ReadReply,
+    ) {
         // Pin the file before reading its state: an eviction would look like a change.
         let pin = CachePin::new(self.cache.clone(), content.file);
-        let read = StoredRead::new(request, content, Some(pin));
         let store = self.cache.store();
-        match store.cached(content.file, content.hash, content.file_length) {
-            Ok(cached) => self.read_stored(request, read, &cached, &cached.observe(), reply),
-            Err(error) => self.fail_read(request, content, error.into(), reply),
+        let cached = match store.cached(content.file, content.hash, content.file_length) {
+            Ok(cached) => cached,
+            Err(error) => return self.fail_read(request, content, error.into(), reply),
+        };
+
+        // A full cache can drop the oldest blocks of an incomplete file, but not of a complete one.
+        if is_restored || cached.length > AWAITED_SIZE_MAX && !cached.is_whole() {
+            self.being_read.renew(&self.cache, content.file);
+        } else {
+            self.being_read.release(content.file);
         }
+
+        let read = StoredRead::new(request, content, Some(pin));
+        self.read_stored(request, read, &cached, &cached.observe(), reply);
     }
 
     fn read_stored(

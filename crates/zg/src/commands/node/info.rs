@@ -267,7 +267,6 @@ fn input_rows(counts: InputCounts) -> Vec<(&'static str, String)> {
     );
 
     let mut rows = vec![
-        ("opens", opens),
         ("errors", format!("{reads_failed} failed reads")),
         ("served", size_text(counts.bytes_served)),
         ("fetched", size_text(counts.bytes_fetched)),
@@ -280,10 +279,11 @@ fn input_rows(counts: InputCounts) -> Vec<(&'static str, String)> {
             ),
         ),
     ];
-    rows.extend(
-        counts
-            .hit_rate()
-            .map(|rate| ("hit rate", format!("{:.0} % of opens", rate * 100.0))),
-    );
+
+    // A worker without root sees no opens.
+    if let Some(rate) = counts.hit_rate() {
+        rows.insert(0, ("opens", opens));
+        rows.push(("hit rate", format!("{:.0} % of opens", rate * 100.0)));
+    }
     rows
 }
