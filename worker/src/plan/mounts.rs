@@ -13,7 +13,8 @@ use wire::workspace::JobWorkspace;
 use super::job::LiveFiles;
 use super::machine::MachineLayout;
 use super::places::{
-    in_place_directories, in_place_directory_of, moves_files, own_roots, place_in_workspace,
+    in_place_directories, in_place_directory_of, is_inside, moves_files, own_roots,
+    place_in_workspace,
 };
 use super::planner::Planner;
 
@@ -256,8 +257,10 @@ fn shown_path(
 
 /// The hidden paths inside a directory of the worker, relative to it.
 fn masked_in<'a>(workspace: &'a JobWorkspace, real: &'a Path) -> impl Iterator<Item = &'a Path> {
+    // This runs for each directory of the worker at each start, so the cheap test comes first.
     let hidden = workspace.hidden.iter().map(|path| as_path(path));
     hidden
+        .filter(move |path| is_inside(path, real))
         .filter(|path| in_place_directory_of(workspace, path).is_some())
         .filter_map(move |path| path.strip_prefix(real).ok())
 }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use sandbox::WORKSPACE;
 use wire::job::{JobSpec, Project};
-use wire::path::as_path;
+use wire::path::{as_path, is_within};
 use wire::workspace::JobWorkspace;
 
 /// True if the job's files are at other paths than on the user's computer. An image has the project
@@ -57,12 +57,20 @@ pub(crate) fn in_place_directory_of<'a>(
     real: &Path,
 ) -> Option<&'a Path> {
     let directory = in_place_directories(workspace)
-        .filter(|directory| real.starts_with(directory))
+        .filter(|directory| is_inside(real, directory))
         .max_by_key(|directory| directory.as_os_str().len())?;
 
     let is_deeper = |root: &Path| root != directory && root.starts_with(directory);
     let is_in_root = own_roots(workspace).any(|root| real.starts_with(root) && is_deeper(root));
     (!is_in_root).then_some(directory)
+}
+
+/// Like `Path::starts_with` for real paths, and many times faster.
+pub(super) fn is_inside(path: &Path, directory: &Path) -> bool {
+    is_within(
+        path.as_os_str().as_bytes(),
+        directory.as_os_str().as_bytes(),
+    )
 }
 
 pub(super) fn path_bytes(path: &Path) -> Vec<u8> {
