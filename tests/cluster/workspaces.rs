@@ -152,3 +152,24 @@ fn all_chunks_see_the_same_bytes_while_client_leader_and_worker_are_killed() {
         expected
     );
 }
+
+#[test]
+fn a_reused_layer_reaches_another_cluster_and_follows_edits_and_rules() {
+    rootless!(UserNamespaces, Fuse);
+    let dev = Dev::start_with(1, &["--no-gateway"]);
+    let other = Dev::start_with(1, &["--no-gateway"]);
+    // A layer is saved for reuse only if its files are older than 20 ms.
+    let script = format!(
+        "for number in $(seq 10 49); do seq $number 4000 > data$number; done; sleep 0.05
+        zg -q run -- true
+        zg -q --cluster {} run -- sh -c 'cat data*' > ../output; cat data* | cmp - ../output
+
+        cp -p data10 ../before; sed s/1/2/ ../before > data10; touch -r ../before data10
+        zg -q run -- head -1 data10
+        zg allow --hide data11 > /dev/null
+        zg -q run -- sh -c 'echo data1[012]'",
+        other.cluster.display()
+    );
+
+    assert_eq!(at_home(&dev, &script), "20\ndata10 data12\n");
+}

@@ -171,6 +171,22 @@ def test_a_file_that_changes_all_the_time_does_not_fail_the_submit(ann):
     writer.kill()
 
 
+@pytest.mark.ci
+def test_a_file_that_is_written_through_a_mapping_is_never_stale(ann):
+    script = (
+        "import mmap, subprocess, time\n"
+        "files = [open(name, 'r+b') for name in ['small', 'large']]\n"
+        "mappings = [mmap.mmap(file.fileno(), 0) for file in files]\n"
+        "for digit in b'123':\n"
+        "    for mapping in mappings:\n"
+        "        mapping[0] = digit\n"
+        "    time.sleep(0.05)\n"
+        "    subprocess.run('zg run -- head -qc1 small large', shell=True, check=True)\n"
+    )
+    ann.write({"driver.py": script, "small": "0", "large": "0" * 2_000_000})
+    ann.ok("python3 driver.py", "112233")
+
+
 @pytest.mark.needs("git")
 def test_the_credentials_of_git_stay_here(ann):
     ann.ok("git init -q && git remote add origin https://ann:CANARY@example.org/a.git")

@@ -4,12 +4,13 @@
 //! or unwritable at any time. Files are then read again, and no file is recognized as having been
 //! written by an earlier `zg job get`.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::fs::{self, DirBuilder, Metadata};
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::time::{Duration, UNIX_EPOCH};
 
 use content::hash_bytes;
@@ -22,22 +23,21 @@ const AGE_MAX: Duration = Duration::from_secs(90 * 86_400);
 const ENTRY_SIZE: usize = size_of::<FileStamp>() + size_of::<Hash>();
 
 /// Identifies a version of a local file by its device, inode, size and times, as git's index does.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) struct FileStamp([u8; 16]);
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub(crate) struct FileStamp(pub(crate) [u8; 16]);
 
 impl FileStamp {
     pub(crate) fn of_file(file: &Metadata) -> Self {
-        let times = [
-            file.mtime(),
-            file.mtime_nsec(),
-            file.ctime(),
-            file.ctime_nsec(),
-        ]
-        .map(|time| time as u64);
-        let numbers = [file.dev(), file.ino(), file.len()]
-            .into_iter()
-            .chain(times);
-        Self::of_bytes(&numbers.flat_map(u64::to_le_bytes).collect::<Vec<u8>>())
+        let numbers = [
+            file.dev(),
+            file.ino(),
+            file.len(),
+            file.mtime() as u64,
+            file.mtime_nsec() as u64,
+            file.ctime() as u64,
+            file.ctime_nsec() as u64,
+        ];
+        Self::of_bytes(numbers.map(u64::to_le_bytes).as_flattened())
     }
 
     /// Identifies a directory, regardless of its contents, until it is renamed or recreated.
@@ -70,9 +70,9 @@ impl FileStamp {
 #[derive(Debug, Default)]
 pub struct HashIndex {
     file: Option<PathBuf>,
-    /// The entries of the file that this process has not used.
-    unused: BTreeMap<FileStamp, Hash>,
-    used: BTreeMap<FileStamp, Hash>,
+    /// The entries of the file, which is read on first use.
+    saved: OnceLock<HashMap<FileStamp, Hash>>,
+    used: HashMap<FileStamp, Hash>,
     has_changed: bool,
 }
 
@@ -102,24 +102,27 @@ impl HashIndex {
 
     pub(crate) fn at(file: Option<PathBuf>) -> Self {
         Self {
-            unused: file.as_deref().map(read).unwrap_or_default(),
             file,
             ..Self::default()
         }
     }
 
     pub(crate) fn peek(&self, stamp: FileStamp) -> Option<Hash> {
-        self.used.get(&stamp).or(self.unused.get(&stamp)).copied()
+        let saved = self
+            .saved
+            .get_or_init(|| self.file.as_deref().map(read).unwrap_or_default());
+        self.used.get(&stamp).or_else(|| saved.get(&stamp)).copied()
     }
 
     /// Like `peek`, but also marks the entry as used, so that it is kept.
     pub(crate) fn find(&mut self, stamp: FileStamp) -> Option<Hash> {
-        self.used.extend(self.unused.remove_entry(&stamp));
-        self.used.get(&stamp).copied()
+        let hash = self.peek(stamp)?;
+        self.used.insert(stamp, hash);
+        Some(hash)
     }
 
     pub(crate) fn insert(&mut self, stamp: FileStamp, hash: Hash) {
-        self.has_changed |= self.find(stamp) != Some(hash);
+        self.has_changed |= self.peek(stamp) != Some(hash);
         self.used.insert(stamp, hash);
     }
 
@@ -192,7 +195,7 @@ impl ResultDirectories {
 }
 
 /// Reads the entries of an index file. A damaged file is treated as empty.
-fn read(file: &Path) -> BTreeMap<FileStamp, Hash> {
+fn read(file: &Path) -> HashMap<FileStamp, Hash> {
     let bytes = fs::read(file).unwrap_or_default();
     let entries = bytes
         .split_last_chunk()

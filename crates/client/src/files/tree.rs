@@ -2,13 +2,16 @@
 //!
 //! Files are collected first (`walk.rs`), then hashed (`pack.rs`), and read again when they are
 //! sent, so large files are never held in memory. The tree itself is stored last, so a stored tree
-//! implies that all its files are stored.
+//! implies that all its files are stored. The tree of an unchanged set is not built again
+//! (`reuse.rs`).
 
 mod ignore_files;
 mod layer;
 mod pack;
+mod reuse;
 mod walk;
 
+use std::cell::LazyCell;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
@@ -23,14 +26,17 @@ use super::batch::{BatchFile, Found, Staged, Trust};
 use super::upload::whole;
 use crate::{ClientError, Connection, HashIndex, ReadError, ReadList};
 pub use ignore_files::{GIT_IGNORE, IgnoreFiles, ZG_IGNORE};
-use pack::JoinedContent;
+use pack::Contents;
 pub use walk::{FileSet, SymlinkRule, WalkRules};
 
 /// Maximum number of trees in a batch that shares round trips, and the maximum number of stored
 /// files and bytes of each such tree.
 const TREES_PER_BATCH_MAX: usize = 12;
-const SMALL_PARTS_MAX: usize = 32;
+const SMALL_PARTS_MAX: usize = 128;
 const SMALL_SIZE_MAX: u64 = 32 << 20;
+/// Like `SMALL_PARTS_MAX`, for a reused tree. It is probably stored, so that claiming each of its
+/// files would be wasted.
+const REUSED_PARTS_MAX: usize = 4;
 
 /// Local files, as they were when they were read.
 #[derive(Debug)]
@@ -40,16 +46,19 @@ pub struct LocalTree {
     set: FileSet,
     tree: Tree<Vec<u8>>,
     hash: Hash,
-    contents: Vec<JoinedContent>,
     /// The index that may have supplied hashes.
     index: Option<PathBuf>,
+    /// The file in which the tree is kept for reuse.
+    saved_in: Option<PathBuf>,
+    /// True if the tree was loaded from that file.
+    is_reused: bool,
 }
 
 impl LocalTree {
     /// Hashes the files of a set that are not in `index`. `root` is the directory that they come
     /// from.
     pub fn read(root: &Path, mut set: FileSet, index: &mut HashIndex) -> Result<Self, ClientError> {
-        let (bytes, contents) = loop {
+        let bytes = loop {
             match pack::pack(&set, index, node::Clock::new().wall()) {
                 // Each file is copied at most once.
                 Err(_) if set.is_layer && set.copy_changed() => {}
@@ -59,6 +68,16 @@ impl LocalTree {
         index.save();
 
         let hash = hash_bytes(&bytes);
+        Self::new(root, set, bytes, hash, index)
+    }
+
+    fn new(
+        root: &Path,
+        set: FileSet,
+        bytes: Vec<u8>,
+        hash: Hash,
+        index: &HashIndex,
+    ) -> Result<Self, ClientError> {
         let tree = if set.is_layer {
             Tree::decode_layer(bytes)
         } else {
@@ -69,8 +88,9 @@ impl LocalTree {
             set,
             tree: tree.map_err(|error| ClientError::not_storable(root, error.to_string()))?,
             hash,
-            contents,
             index: index.file().map(Path::to_owned),
+            saved_in: None,
+            is_reused: false,
         })
     }
 
@@ -89,20 +109,30 @@ impl LocalTree {
     }
 
     fn parts(&self) -> Vec<FileId> {
-        self.contents.iter().map(|it| FileId::of(it.hash)).collect()
+        self.tree.files().iter().map(TreeFile::file).collect()
+    }
+
+    fn staged_parts(&self) -> impl Iterator<Item = Staged> {
+        let files = self.tree.files().iter();
+        files.map(|file| whole(file.hash, file.length.get()))
+    }
+
+    fn contents(&self) -> Contents<'_> {
+        Contents::new(&self.set, &self.tree)
     }
 
     fn is_small(&self) -> bool {
-        self.contents.len() <= SMALL_PARTS_MAX && self.stored_length() <= SMALL_SIZE_MAX
+        let parts_max = if self.is_reused {
+            REUSED_PARTS_MAX
+        } else {
+            SMALL_PARTS_MAX
+        };
+        self.tree.files().len() <= parts_max && self.stored_length() <= SMALL_SIZE_MAX
     }
 
     /// Bytes to store if nothing is stored yet, including the tree.
     pub fn stored_length(&self) -> u64 {
-        self.contents
-            .iter()
-            .map(|content| content.length)
-            .sum::<u64>()
-            + self.staged().length
+        self.tree.parts_length() + self.staged().length
     }
 }
 
@@ -133,18 +163,20 @@ impl Connection {
     ) -> Result<Vec<Option<bool>>, ClientError> {
         let parts: Vec<Vec<FileId>> = trees.iter().map(|tree| tree.parts()).collect();
 
-        // Each file is paired with its tree and, unless it is the tree itself, with its content.
+        // Each file is paired with the index of its tree and, unless it is the tree itself, with its
+        // position in that tree.
         let mut files = Vec::new();
         let mut origins = Vec::new();
-        for (tree, parts) in trees.iter().zip(&parts) {
-            for content in tree.contents.iter().filter(|_| tree.is_small()) {
-                let staged = whole(content.hash, content.length);
-                files.push(BatchFile { staged, parts: &[] });
-                origins.push((tree, Some(content)));
+        for (number, (tree, parts)) in trees.iter().zip(&parts).enumerate() {
+            if tree.is_small() {
+                for (position, staged) in tree.staged_parts().enumerate() {
+                    files.push(BatchFile { staged, parts: &[] });
+                    origins.push((number, Some(position)));
+                }
             }
             let staged = tree.staged();
             files.push(BatchFile { staged, parts });
-            origins.push((tree, None));
+            origins.push((number, None));
         }
 
         let mut outcomes = Vec::new();
@@ -154,20 +186,21 @@ impl Connection {
             .into_iter()
             .enumerate()
         {
-            let (tree, content) = origins[at];
-            let is_settled = tree.is_small() || found == Found::Stored;
+            let (number, position) = origins[at];
+            let is_settled = trees[number].is_small() || found == Found::Stored;
             if is_settled && found != Found::Stored {
                 missing.push(at);
             }
-            if content.is_none() {
+            if position.is_none() {
                 outcomes.push(is_settled.then_some(found == Found::Nowhere));
             }
         }
 
+        let contents = Vec::from_iter(trees.iter().map(|tree| LazyCell::new(|| tree.contents())));
         self.upload_batch(&files, &missing, Trust::Known, |at| {
             Ok(match origins[at] {
-                (_, Some(content)) => content.source(),
-                (tree, None) => Source::of_bytes(tree.tree.bytes().clone()),
+                (number, Some(position)) => contents[number].source(position),
+                (number, None) => Source::of_bytes(trees[number].tree.bytes().clone()),
             })
         })?;
         Ok(outcomes)
@@ -193,14 +226,11 @@ impl Connection {
 
     fn put_tree_once(&mut self, tree: &LocalTree, trust: Trust) -> Result<bool, ClientError> {
         let staged = tree.staged();
-        let parts: Vec<Staged> = tree
-            .contents
-            .iter()
-            .map(|content| whole(content.hash, content.length))
-            .collect();
+        let parts = Vec::from_iter(tree.staged_parts());
+        let contents = LazyCell::new(|| tree.contents());
 
         self.begin_transfer(tree.stored_length());
-        let stored = self.store_each(&parts, &[], trust, |at| Ok(tree.contents[at].source()));
+        let stored = self.store_each(&parts, &[], trust, |at| Ok(contents.source(at)));
         let stored = stored.and_then(|_| {
             // Store the tree last, so that a stored tree implies that all its files are stored.
             self.store_each(&[staged], &tree.parts(), trust, |_| {
@@ -215,7 +245,9 @@ impl Connection {
                 ..
             } => {
                 // A file may have changed without a change to its timestamps.
-                let _ = tree.index.as_ref().map(std::fs::remove_file);
+                for file in tree.index.iter().chain(&tree.saved_in) {
+                    let _ = std::fs::remove_file(file);
+                }
                 ClientError::changed(&tree.root)
             }
             other => other,

@@ -8,6 +8,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,6 +19,9 @@ use wire::{Duration, Instant};
 
 use crate::Clock;
 use crate::system::channel::{Receiver, Sender, unbounded};
+
+/// From linux/fcntl.h.
+const F_SETSIG: i32 = 10;
 
 /// Default for the free disk space, in bytes, that a master needs to accept new jobs and files.
 pub const MASTER_FREE_BYTES_MIN: u64 = 64 << 20;
@@ -178,5 +182,30 @@ fn probe(path: &Path, shared: &Weak<AtomicU64>, measured: &Sender<DiskSpace>, cl
             slow_since.store(u64::MAX, Ordering::Relaxed);
             std::thread::park_timeout(PROBE_INTERVAL);
         }
+    }
+}
+
+/// Returns true if a process has the file open for writing. Such a process can write through a
+/// mapping without changing the file's times. The kernel refuses a read lease exactly in that case.
+///
+/// # Errors
+///
+/// Fails if the file belongs to another user, or its file system has no leases. NFS may report a
+/// writer where there is none.
+pub fn has_writer(file: &File) -> io::Result<bool> {
+    // SAFETY: these commands access no memory.
+    let control = |command, argument: i32| match unsafe {
+        libc::fcntl(file.as_raw_fd(), command, argument)
+    } {
+        0 => Ok(()),
+        _ => Err(io::Error::last_os_error()),
+    };
+
+    // A writer that arrives during the lease causes a signal. SIGIO would end this process.
+    control(F_SETSIG, libc::SIGURG)?;
+    match control(libc::F_SETLEASE, libc::F_RDLCK) {
+        Ok(()) => control(libc::F_SETLEASE, libc::F_UNLCK).map(|()| false),
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(true),
+        Err(error) => Err(error),
     }
 }

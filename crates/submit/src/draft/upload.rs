@@ -59,7 +59,7 @@ impl DraftBuilder<'_> {
 
         for planned in plan.trees {
             let index = &mut HashIndex::of_sent(&planned.root);
-            let tree = LocalTree::read(&planned.root, planned.set, index)?;
+            let tree = LocalTree::reuse_or_read(&planned.root, &planned.path, planned.set, index)?;
             let title = planned.title.unwrap_or_else(|| "the inputs".into());
             let title = (planned.path != LISTING_LAYER_PATH).then_some(title);
 

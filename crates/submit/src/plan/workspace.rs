@@ -428,6 +428,9 @@ impl WorkspacePlanner<'_> {
             if let Some(inner) = program.as_ref().and_then(|it| it.strip_prefix("/").ok()) {
                 set.make_executable(inner);
             }
+            if layer.path == PROJECT_LAYER_PATH {
+                set.expect_edits();
+            }
             self.plan.trees.push(PlannedTree {
                 path: layer.path,
                 root: layer.root,

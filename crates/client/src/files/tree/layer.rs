@@ -27,6 +27,7 @@ impl FileSet {
         Self {
             root,
             is_layer: true,
+            is_edited: false,
         }
     }
 
@@ -82,10 +83,12 @@ impl FileSet {
     pub fn replace_content(&mut self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         let directory = self.pass(path.parent().unwrap_or(path));
         let name = path.file_name().unwrap_or_default().as_bytes();
-        match directory.children.get_mut(name) {
-            Some(SetEntry::File(file)) => file.copy_from(bytes),
-            Some(_) | None => Ok(()),
+        if let Some(SetEntry::File(file)) = directory.children.get_mut(name) {
+            file.copy_from(bytes)?;
+            // The stamp of the copy would differ each time, so the layer could never be reused.
+            file.stamp = FileStamp::of_bytes(&[b"replaced", bytes].concat());
         }
+        Ok(())
     }
 
     /// Adds this directory and its ancestors as entries that another layer describes.

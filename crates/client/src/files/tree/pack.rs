@@ -3,17 +3,16 @@
 //! Packs are filled in path order, and their boundaries are determined by the hashes of the paths.
 //! A new or changed file therefore changes only the pack that contains it, and all other packs are
 //! already stored. The index supplies the hashes of unchanged files and packs, so they are not even
-//! read.
+//! read. The files that a user edits get smaller packs than others.
 //!
 //! Python bytecode is packed separately, because an import reads the bytecode and not the source
 //! next to it.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::fs::File;
-use std::io::Read;
-use std::path::PathBuf;
+use std::io::{self, Read};
 
-use content::tree::{EntryState, PACK_SIZE_MAX, PACKED_SIZE_MAX, TreeWriter};
+use content::tree::{EntryState, PACK_SIZE_MAX, PACKED_SIZE_MAX, Tree, TreeWriter};
 use content::{Hasher, Source, SourcePart, hash_bytes};
 use wire::{EntryTime, Hash, WallTime};
 
@@ -24,29 +23,14 @@ use crate::files::hash_index::{FileStamp, HashIndex};
 
 /// Average size of a pack, in bytes.
 const PACK_SIZE: u64 = 1 << 20;
+/// Files that are edited are divided into about this many packs, of at least this average size in
+/// bytes. Each pack costs a record on the masters and a request of each worker.
+const EDITED_PACKS: u64 = 64;
+const EDITED_PACK_SIZE_MIN: u64 = 16 << 10;
 /// A file that changed this recently may change again without getting a new timestamp, so its hash
 /// is not cached. In microseconds: the first value is for file systems with sub-second timestamps,
 /// and the second for all others.
 const RECENT_US: [u64; 2] = [20_000, 2_000_000];
-
-/// A file to store: the concatenation of local files, each read up to the given length.
-#[derive(Debug)]
-pub(super) struct JoinedContent {
-    pub(super) hash: Hash,
-    pub(super) length: u64,
-    parts: Vec<(PathBuf, u64)>,
-}
-
-impl JoinedContent {
-    pub(super) fn source(&self) -> Source {
-        let part = |(path, length): &(PathBuf, u64)| SourcePart::File {
-            path: path.clone(),
-            offset: 0,
-            length: *length,
-        };
-        Source::new(self.parts.iter().map(part).collect())
-    }
-}
 
 /// The hash of a file, the index of the stored file that contains it, and its offset there.
 type FileContent = (Hash, Option<(u32, u64)>);
@@ -57,29 +41,33 @@ struct Packing<'a> {
     is_strict: bool,
     /// The time at which packing began, before any file was read.
     begun_at: WallTime,
-    contents: Vec<JoinedContent>,
+    /// Average size of a pack, in bytes.
+    pack_size: u64,
+    /// The hash and the length of each file to store.
+    contents: Vec<(Hash, u64)>,
     /// The position in `contents` of each hash.
     positions: BTreeMap<Hash, u32>,
     /// The content of each file, by its address in the set.
-    files: BTreeMap<*const SetFile, FileContent>,
+    files: HashMap<*const SetFile, FileContent>,
     /// The files of the pack that is being filled, and their total length.
     open: Vec<&'a SetFile>,
     open_length: u64,
 }
 
-/// Returns the bytes of the tree, and the files that it refers to.
+/// Returns the bytes of the tree.
 pub(super) fn pack(
     set: &FileSet,
     index: &mut HashIndex,
     now: WallTime,
-) -> Result<(Vec<u8>, Vec<JoinedContent>), ClientError> {
+) -> Result<Vec<u8>, ClientError> {
     let mut packing = Packing {
         index,
         is_strict: set.is_layer,
         begun_at: now,
+        pack_size: pack_size_of(set),
         contents: Vec::new(),
         positions: BTreeMap::new(),
-        files: BTreeMap::new(),
+        files: HashMap::new(),
         open: Vec::new(),
         open_length: 0,
     };
@@ -88,7 +76,75 @@ pub(super) fn pack(
         packing.add_directory(&set.root, &mut Vec::new(), is_bytecode)?;
         packing.close()?;
     }
-    Ok((packing.write(set), packing.contents))
+    Ok(packing.write(set))
+}
+
+fn pack_size_of(set: &FileSet) -> u64 {
+    if !set.is_edited {
+        return PACK_SIZE;
+    }
+
+    // With a power of two, the size rarely changes as a project grows.
+    let size = (packed_length(&set.root) / EDITED_PACKS).next_power_of_two();
+    size.clamp(EDITED_PACK_SIZE_MIN, PACK_SIZE)
+}
+
+/// The total length of the small files below a directory.
+fn packed_length(directory: &SetDirectory) -> u64 {
+    let lengths = directory.children.values().map(|entry| match entry {
+        SetEntry::Directory(inner) => packed_length(inner),
+        SetEntry::File(file) if file.length <= PACKED_SIZE_MAX => file.length,
+        SetEntry::File(_) | SetEntry::Symlink { .. } => 0,
+    });
+    lengths.sum()
+}
+
+/// The local files from which the stored files of a tree are read.
+pub(super) struct Contents<'a> {
+    /// The local files, by the position of their stored file and their offset in it.
+    files: BTreeMap<(u32, u64), &'a SetFile>,
+}
+
+impl<'a> Contents<'a> {
+    /// `tree` must describe `set`.
+    pub(super) fn new(set: &'a FileSet, tree: &Tree<Vec<u8>>) -> Self {
+        let entries = tree.entries();
+
+        let mut files = BTreeMap::new();
+        let mut open = vec![(&set.root, 0)];
+        while let Some((directory, at)) = open.pop() {
+            for (local, at) in directory.children.values().zip(tree.children(&entries[at])) {
+                match local {
+                    SetEntry::Directory(inner) => open.push((inner, at)),
+                    SetEntry::File(file) => files.extend(entries[at].place().zip(Some(file))),
+                    SetEntry::Symlink { .. } => {}
+                }
+            }
+        }
+        Self { files }
+    }
+
+    /// Opens the stored file at this position.
+    pub(super) fn source(&self, position: usize) -> Source {
+        let mut parts = Vec::new();
+        let mut offset = 0;
+        while let Some(file) = self.files.get(&(position as u32, offset)) {
+            parts.push(part_of(file));
+            offset += file.length;
+        }
+        Source::new(parts)
+    }
+}
+
+impl SetFile {
+    /// The time from which a further change to this file changes its stamp too.
+    pub(super) fn settled_at(&self) -> WallTime {
+        let EntryTime { s, ns } = self.changed;
+        let changed_us = (s as u64)
+            .saturating_mul(1_000_000)
+            .saturating_add(u64::from(ns / 1_000));
+        WallTime(changed_us.saturating_add(RECENT_US[usize::from(ns == 0)]))
+    }
 }
 
 impl<'a> Packing<'a> {
@@ -126,19 +182,20 @@ impl<'a> Packing<'a> {
         }
 
         if file.length > PACKED_SIZE_MAX {
-            let mut content = JoinedContent {
-                hash: Hash::NIL,
-                length: file.length,
-                parts: vec![part_of(file)],
+            let hash = match self.index.find(file.stamp) {
+                Some(hash) => hash,
+                None => {
+                    let local = |error| ClientError::local(file.path.display(), error);
+                    open_to_hash(file).map_err(local)?;
+                    Source::new(vec![part_of(file)])
+                        .hash()
+                        .map_err(put_failed)?
+                }
             };
-            content.hash = self
-                .index
-                .find(file.stamp)
-                .map_or_else(|| content.source().hash().map_err(put_failed), Ok)?;
             self.check_unchanged(file)?;
-            self.remember(file, content.hash);
-            let hash = content.hash;
-            let position = self.store(content);
+            self.remember(file, hash);
+
+            let position = self.store(hash, file.length);
             self.files.insert(file, (hash, Some((position, 0))));
             return Ok(());
         }
@@ -156,7 +213,7 @@ impl<'a> Packing<'a> {
                 .first_chunk()
                 .expect("a hash has 32 bytes"),
         );
-        if dice % PACK_SIZE < file.length {
+        if dice % self.pack_size < file.length {
             self.close()
         } else {
             Ok(())
@@ -179,21 +236,16 @@ impl<'a> Packing<'a> {
             known.and_then(|hashes| Some((self.index.find(stamp_of_pack(&hashes))?, hashes)));
         let (hash, hashes) = known.map_or_else(|| self.read_pack(&files), Ok)?;
 
-        let mut pack = JoinedContent {
-            hash,
-            length: 0,
-            parts: Vec::new(),
-        };
+        let mut length = 0;
         let mut offsets = BTreeMap::new();
         for (file, hash) in files.iter().zip(&hashes) {
             offsets.entry(*hash).or_insert_with(|| {
-                pack.parts.push(part_of(file));
-                pack.length += file.length;
-                pack.length - file.length
+                length += file.length;
+                length - file.length
             });
         }
 
-        let position = self.store(pack);
+        let position = self.store(hash, length);
         for (file, hash) in files.into_iter().zip(hashes) {
             self.files
                 .insert(file, (hash, Some((position, offsets[&hash]))));
@@ -210,7 +262,7 @@ impl<'a> Packing<'a> {
         for file in files {
             bytes.clear();
             // A log file may have grown in the meantime. Only its original length is sent.
-            let read = File::open(&file.path)
+            let read = open_to_hash(file)
                 .and_then(|opened| opened.take(file.length).read_to_end(&mut bytes));
             if read.map_err(|error| ClientError::local(file.path.display(), error))? as u64
                 != file.length
@@ -233,35 +285,30 @@ impl<'a> Packing<'a> {
 
     fn check_unchanged(&self, file: &SetFile) -> Result<(), ClientError> {
         let stamp = || Some(FileStamp::of_file(&file.path.metadata().ok()?));
-        if self.is_strict && stamp() != Some(file.stamp) {
+        if self.is_strict && file.copy.is_none() && stamp() != Some(file.stamp) {
             return Err(ClientError::changed(&file.path));
         }
         Ok(())
     }
 
     fn remember(&mut self, file: &SetFile, hash: Hash) {
-        let EntryTime { s, ns } = file.changed;
-        let changed_us = (s as u64)
-            .saturating_mul(1_000_000)
-            .saturating_add(u64::from(ns / 1_000));
-        let settled_us = changed_us.saturating_add(RECENT_US[usize::from(ns == 0)]);
-        if settled_us < self.begun_at.0 && file.copy.is_none() {
+        if file.settled_at() < self.begun_at && file.copy.is_none() {
             self.index.insert(file.stamp, hash);
         }
     }
 
     /// Returns the index of a stored file. Identical files are stored once.
-    fn store(&mut self, content: JoinedContent) -> u32 {
-        *self.positions.entry(content.hash).or_insert_with(|| {
-            self.contents.push(content);
+    fn store(&mut self, hash: Hash, length: u64) -> u32 {
+        *self.positions.entry(hash).or_insert_with(|| {
+            self.contents.push((hash, length));
             self.contents.len() as u32 - 1
         })
     }
 
     fn write(&self, set: &FileSet) -> Vec<u8> {
         let mut to = TreeWriter::new(set.root.modified);
-        for content in &self.contents {
-            to.add_stored(content.hash, content.length);
+        for (hash, length) in &self.contents {
+            to.add_stored(*hash, *length);
         }
 
         let mut open = VecDeque::from([(&set.root, 0)]);
@@ -297,8 +344,25 @@ impl<'a> Packing<'a> {
     }
 }
 
-fn part_of(file: &SetFile) -> (PathBuf, u64) {
-    (file.path.clone(), file.length)
+/// Opens a file whose hash will be remembered under its stamp.
+///
+/// Only the first write to a page of a memory mapping changes a file's times, until that page is
+/// written to the disk. So a file that has a writer is flushed first.
+fn open_to_hash(file: &SetFile) -> io::Result<File> {
+    let opened = File::open(&file.path)?;
+    if node::disk::has_writer(&opened).unwrap_or(false) {
+        // A read-only file system may refuse this.
+        let _ = opened.sync_data();
+    }
+    Ok(opened)
+}
+
+fn part_of(file: &SetFile) -> SourcePart {
+    SourcePart::File {
+        path: file.path.clone(),
+        offset: 0,
+        length: file.length,
+    }
 }
 
 fn stamp_of_pack(hashes: &[Hash]) -> FileStamp {

@@ -38,6 +38,13 @@ fn read(path: &Path, rules: &WalkRules<'_>) -> LocalTree {
     LocalTree::read(path, set_of(path, rules), &mut HashIndex::default()).unwrap()
 }
 
+fn assert_contents_match(local: &LocalTree) {
+    let contents = local.contents();
+    for (position, file) in local.tree().files().iter().enumerate() {
+        assert_eq!(contents.source(position).hash().unwrap(), file.hash);
+    }
+}
+
 /// The files and symlinks of a tree, in the notation of `a_directory`.
 fn listed(local: &LocalTree) -> String {
     let tree = local.tree();
@@ -87,9 +94,7 @@ fn small_files_are_packed_and_equal_files_are_stored_once() {
         dir.path().join("a").metadata().unwrap().modified().unwrap()
     );
 
-    for content in &local.contents {
-        assert_eq!(content.source().hash().unwrap(), content.hash);
-    }
+    assert_contents_match(&local);
     assert_eq!(
         read(dir.path(), &WalkRules::default()).staged(),
         local.staged()
@@ -184,11 +189,9 @@ fn one_more_file_changes_at_most_two_packs_and_unchanged_files_are_not_read() {
     (0..600).for_each(|number| write(format!("{number:04}")));
     let mut index = HashIndex::default();
     let mut packs = |set: &FileSet, now| -> Result<BTreeSet<(Hash, u64)>, ClientError> {
-        Ok(pack::pack(set, &mut index, WallTime(now))?
-            .1
-            .iter()
-            .map(|pack| (pack.hash, pack.length))
-            .collect())
+        let tree = Tree::decode(pack::pack(set, &mut index, WallTime(now))?).unwrap();
+        let packs = tree.files().iter();
+        Ok(packs.map(|pack| (pack.hash, pack.length.get())).collect())
     };
     let walk = || set_of(dir.path(), &WalkRules::default());
 
@@ -215,4 +218,166 @@ fn one_more_file_changes_at_most_two_packs_and_unchanged_files_are_not_read() {
         packs(&with_recent, u64::MAX).is_err(),
         "a file that had just changed is read again"
     );
+}
+
+#[test]
+fn an_edit_changes_a_small_part_of_the_packs_of_a_project() {
+    let dir = tempfile::tempdir().unwrap();
+    let write = |number: usize, line: &str| {
+        let text = format!("{number:04}").repeat(2_125) + line;
+        fs::write(dir.path().join(format!("{number}.py")), text).unwrap();
+    };
+    let packs = || -> BTreeSet<(Hash, u64)> {
+        let mut set = set_of(dir.path(), &WalkRules::default());
+        set.expect_edits();
+        let local = LocalTree::read(dir.path(), set, &mut HashIndex::default()).unwrap();
+        assert!(local.is_small());
+        local
+            .staged_parts()
+            .map(|it| (it.hash, it.length))
+            .collect()
+    };
+    for number in 0..200 {
+        write(number, "");
+    }
+
+    let mut before = packs();
+    let mut stored = 0;
+    for number in (0..200).step_by(10) {
+        write(number, "one more line");
+        let after = packs();
+        stored += after.difference(&before).map(|pack| pack.1).sum::<u64>();
+        before = after;
+    }
+    assert!(stored / 20 < 80_000, "{stored} bytes for 20 edits");
+}
+
+/// A directory whose tree is kept for reuse.
+struct Reused {
+    dir: tempfile::TempDir,
+    cache: tempfile::TempDir,
+}
+
+impl Reused {
+    fn new(entries: &str) -> Self {
+        Self {
+            dir: a_directory(entries),
+            cache: tempfile::tempdir().unwrap(),
+        }
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    fn set(&self) -> FileSet {
+        set_of(self.dir.path(), &WalkRules::default())
+    }
+
+    fn read_at(&self, set: FileSet, now: WallTime) -> LocalTree {
+        let index = &mut HashIndex::at(Some(self.cache.path().join("index")));
+        LocalTree::reuse_or_read_at(self.dir.path(), b"name", set, index, now).unwrap()
+    }
+
+    /// Reads a set long after its last change.
+    fn read(&self, set: FileSet) -> LocalTree {
+        self.read_at(set, WallTime(u64::MAX))
+    }
+
+    /// Asserts that the tree of a set is built once, and then reused.
+    fn assert_is_built_once(&self, set: impl Fn() -> FileSet) {
+        let expected = LocalTree::read(self.dir.path(), set(), &mut HashIndex::default()).unwrap();
+        for is_reused in [false, true] {
+            let local = self.read(set());
+            assert_eq!(local.is_reused, is_reused);
+            assert_eq!(local.staged(), expected.staged());
+            assert_contents_match(&local);
+        }
+    }
+}
+
+#[test]
+fn a_tree_is_reused_until_an_entry_changes() {
+    let tree = Reused::new("a=1 same=1 b/c=2 b/d=3 link>a");
+    tree.assert_is_built_once(|| tree.set());
+
+    let changes: [&dyn Fn() -> io::Result<()>; 7] = [
+        &|| fs::write(tree.path("b/c"), "longer"),
+        &|| fs::write(tree.path("b/new"), ""),
+        &|| fs::rename(tree.path("b/d"), tree.path("b/e")),
+        &|| fs::remove_file(tree.path("same")),
+        &|| fs::set_permissions(tree.path("a"), fs::Permissions::from_mode(0o700)),
+        &|| fs::remove_file(tree.path("link")).and(symlink("b", tree.path("link"))),
+        &|| fs::create_dir(tree.path("empty")),
+    ];
+    for change in changes {
+        change().unwrap();
+        tree.assert_is_built_once(|| tree.set());
+    }
+}
+
+#[test]
+fn a_file_with_the_size_and_time_of_its_predecessor_is_not_mistaken_for_it() {
+    let tree = Reused::new("a=1");
+    let other = a_directory("a=2");
+    tree.assert_is_built_once(|| tree.set());
+
+    let modified = tree.path("a").metadata().unwrap().modified().unwrap();
+    let file = fs::File::open(other.path().join("a")).unwrap();
+    file.set_modified(modified).unwrap();
+    tree.assert_is_built_once(|| {
+        let mut set = tree.set();
+        let source = other.path().join("a");
+        set.add(Path::new("a"), &source, &WalkRules::default())
+            .unwrap();
+        set
+    });
+}
+
+#[test]
+fn a_layer_is_not_reused_if_the_rules_treat_a_file_differently() {
+    let tree = Reused::new("a=1 b=2");
+    let layer = |state, content: Option<&[u8]>| {
+        let mut set = FileSet::layer();
+        for (name, state) in [("a", EntryState::Present), ("b", state)] {
+            set.put(
+                &tree.path(name),
+                &tree.path(name).metadata().unwrap(),
+                state,
+            );
+        }
+        if let Some(content) = content {
+            set.replace_content(&tree.path("b"), content).unwrap();
+        }
+        set
+    };
+
+    for state in [EntryState::Present, EntryState::Pending, EntryState::Hidden] {
+        tree.assert_is_built_once(|| layer(state, None));
+    }
+    for content in [b"x", b"y"] {
+        tree.assert_is_built_once(|| layer(EntryState::Present, Some(content)));
+    }
+}
+
+#[test]
+fn a_tree_with_a_file_that_has_just_changed_is_not_reused() {
+    let tree = Reused::new("a=1");
+    let changed = tree.path("a").metadata().unwrap().modified().unwrap();
+    let changed = changed.duration_since(std::time::UNIX_EPOCH).unwrap();
+
+    tree.read_at(tree.set(), WallTime(changed.as_micros() as u64 + 10_000));
+    tree.assert_is_built_once(|| tree.set());
+}
+
+#[test]
+fn a_damaged_tree_is_not_reused() {
+    let tree = Reused::new("name=1");
+    let file = tree.read(tree.set()).saved_in.unwrap();
+
+    let mut bytes = fs::read(&file).unwrap();
+    let name = bytes.windows(4).position(|it| it == b"name").unwrap();
+    bytes[name] = b'g';
+    fs::write(&file, bytes).unwrap();
+    tree.assert_is_built_once(|| tree.set());
 }

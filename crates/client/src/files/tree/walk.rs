@@ -23,6 +23,8 @@ pub struct FileSet {
     pub(super) root: SetDirectory,
     /// True for a workspace layer: see `FileSet::layer`.
     pub(super) is_layer: bool,
+    /// See `FileSet::expect_edits`.
+    pub(super) is_edited: bool,
 }
 
 #[derive(Debug)]
@@ -121,6 +123,11 @@ impl SetFile {
 impl FileSet {
     pub fn is_empty(&self) -> bool {
         self.root.children.is_empty()
+    }
+
+    /// Packs the files so that little has to be stored again after one of them has been edited.
+    pub fn expect_edits(&mut self) {
+        self.is_edited = true;
     }
 
     /// Adds a file or directory at the relative path `to`, replacing any existing entry. If
