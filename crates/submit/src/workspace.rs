@@ -11,6 +11,7 @@ pub(crate) mod git;
 pub(crate) mod kinds;
 pub mod live;
 mod other_host;
+mod parallel;
 pub(crate) mod parts;
 pub(crate) mod places;
 pub(crate) mod policy;

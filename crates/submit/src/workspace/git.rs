@@ -1,8 +1,8 @@
 //! Git support for workspaces: finds the tracked files, and removes credentials from git's
 //! configuration.
 
-use std::collections::HashSet;
 use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -46,13 +46,37 @@ pub(crate) fn head(top: &Path) -> Option<String> {
     Some(String::from_utf8(line).ok()?.trim_end().to_owned())
 }
 
-/// The absolute paths of a repository's tracked files. There are none if git fails.
-pub(crate) fn tracked_files(top: &Path) -> HashSet<PathBuf> {
-    let names = run(top, &["ls-files", "-z"]).unwrap_or_default();
+/// The absolute paths of a repository's tracked files, sorted by their bytes.
+#[derive(Default)]
+pub(crate) struct TrackedFiles(Vec<Vec<u8>>);
 
-    let names = names.split(|byte| *byte == 0);
-    let inner = names.filter_map(|name| crate::local::inner_path(as_path(name)));
-    inner.map(|inner| top.join(inner)).collect()
+impl TrackedFiles {
+    /// Asks git for the files. There are none if git fails.
+    pub(crate) fn of(top: &Path) -> Self {
+        let names = run(top, &["ls-files", "-z"]).unwrap_or_default();
+        let top = top.as_os_str().as_bytes();
+
+        let names = names.split(|byte| *byte == 0).filter(|it| !it.is_empty());
+        let mut paths = Vec::from_iter(names.map(|name| [top, b"/", name].concat()));
+        paths.sort();
+        paths.dedup();
+        Self(paths)
+    }
+
+    pub(crate) fn paths(&self) -> impl Iterator<Item = &Path> {
+        self.0.iter().map(|path| as_path(path))
+    }
+
+    pub(crate) fn contains(&self, path: &Path) -> bool {
+        let path = path.as_os_str().as_bytes();
+        self.0.binary_search_by(|it| it[..].cmp(path)).is_ok()
+    }
+
+    pub(crate) fn has_any_below(&self, directory: &Path) -> bool {
+        let prefix = [directory.as_os_str().as_bytes(), b"/"].concat();
+        let first = self.0.partition_point(|path| *path < prefix);
+        self.0.get(first).is_some_and(|it| it.starts_with(&prefix))
+    }
 }
 
 /// The real path of the repository, if `top` is one of its linked worktrees. The repository must
@@ -84,9 +108,10 @@ fn is_repository(name: &OsStr) -> bool {
 }
 
 pub(crate) fn is_configuration(path: &Path) -> bool {
-    let is_of_repository = (path.ends_with("config") || path.ends_with("config.worktree"))
+    let name = path.file_name().unwrap_or_default();
+    let is_of_repository = (name == "config" || name == "config.worktree")
         && path.iter().any(|name| is_repository(name) || name == "git");
-    is_of_repository || CONFIGURATIONS.iter().any(|name| path.ends_with(name))
+    is_of_repository || CONFIGURATIONS.iter().any(|known| name == *known)
 }
 
 /// Returns a configuration of the same length without passwords and tokens.

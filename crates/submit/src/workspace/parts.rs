@@ -3,12 +3,15 @@
 //! A tracked file is a part of its own. Otherwise a directory is stored whole or not at all, so
 //! that nothing is sent of a large data set that the job may not use.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
+use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
+
+use wire::path::is_within;
 
 use super::git;
 use super::rules::Rule;
-use super::scan::{EntryId, SMALL_SIZE_MAX, Scan};
+use super::scan::{EntryId, ReadLimit, SMALL_SIZE_MAX, Scan};
 
 /// Minimum size that is counted for an entry, in bytes.
 const ENTRY_SIZE_MIN: u64 = 256;
@@ -45,6 +48,7 @@ struct Division<'a, 'b> {
     parts: ProjectParts,
     /// A part with more bytes than this is not scanned completely.
     bytes_max: u64,
+    tracked: HashSet<EntryId>,
     /// The topmost of the ignored entries and of git's objects that were found so far.
     ignored: Vec<EntryId>,
     objects: Vec<EntryId>,
@@ -63,16 +67,19 @@ pub(crate) fn divide(
         scan,
         parts: ProjectParts::default(),
         bytes_max,
+        tracked: HashSet::new(),
         ignored: Vec::new(),
         objects: Vec::new(),
     };
 
-    let tracked = division.tracked();
+    let tracked = division.find_tracked(project);
     let (mut git, others) = division.tops(project, directory);
     git.extend(repository);
     division.parts.state = division.parts_of(git);
 
-    let is_near = |scan: &Scan<'_>, id: EntryId| scan[id].path.starts_with(directory);
+    let directory = directory.as_os_str().as_bytes();
+    let is_near =
+        |scan: &Scan<'_>, id: EntryId| is_within(scan[id].path.as_os_str().as_bytes(), directory);
     for near in [true, false] {
         for file in &tracked {
             if is_near(division.scan, *file) == near {
@@ -105,18 +112,32 @@ pub(crate) fn size_of_file(scan: &Scan<'_>, file: EntryId) -> u64 {
 }
 
 impl Division<'_, '_> {
-    /// The tracked files, smallest first.
-    fn tracked(&mut self) -> Vec<EntryId> {
-        let policy = self.scan.policy;
-        let found = policy
-            .tracked()
-            .iter()
-            .filter_map(|path| self.scan.find(path));
-        let mut files: Vec<EntryId> = found.collect();
+    /// Finds the tracked files. Returns those that could still be stored, smallest first.
+    fn find_tracked(&mut self, project: EntryId) -> Vec<EntryId> {
+        let tracked = self.scan.policy.tracked();
+        self.scan.read_ahead(&[project], ReadLimit::NONE, |entry| {
+            tracked.has_any_below(&entry.path)
+        });
+
+        // The files of a directory follow each other, so the directory is looked up only once.
+        let mut files = Vec::new();
+        let paths = Vec::from_iter(
+            tracked
+                .paths()
+                .flat_map(|it| it.parent().zip(it.file_name())),
+        );
+        for siblings in paths.chunk_by(|first, second| first.0 == second.0) {
+            if let Some(directory) = self.scan.find(siblings[0].0) {
+                for (_, name) in siblings {
+                    files.extend(self.scan.child(directory, name));
+                }
+            }
+        }
+        self.tracked.extend(&files);
 
         let scan = &*self.scan;
         files.retain(|id| scan[*id].can_be_sent() && !scan[*id].is_present);
-        files.sort_by_key(|id| (scan[*id].metadata.len(), scan[*id].path.as_os_str()));
+        files.sort_by_cached_key(|id| scan[*id].metadata.len());
         files
     }
 
@@ -162,6 +183,8 @@ impl Division<'_, '_> {
     }
 
     fn measure(&mut self, mut open: Vec<EntryId>) -> Part {
+        self.read_ahead(&open);
+
         let mut part = Part::default();
         let mut count = 0;
         while let Some(id) = open.pop() {
@@ -185,13 +208,33 @@ impl Division<'_, '_> {
                 part.directories.push(id);
                 part.bytes += ENTRY_SIZE_MIN;
                 open.extend(self.own_children(id));
-            } else if !entry.is_present && !self.scan.policy.tracked().contains(&entry.path) {
+            } else if !entry.is_present && !self.tracked.contains(&id) {
                 part.top.get_or_insert(id);
                 part.files.push(id);
                 part.bytes += size_of_file(self.scan, id);
             }
         }
         part
+    }
+
+    /// Reads the directories of the part that begins with these entries.
+    fn read_ahead(&mut self, tops: &[EntryId]) {
+        let Some(top) = tops.first().map(|id| &self.scan[*id]) else {
+            return;
+        };
+        let is_ignored = top.verdict.is_ignored;
+        let is_of_objects = git::is_in_objects(&top.path);
+
+        let limit = ReadLimit {
+            entries: ENTRIES_MAX,
+            bytes: self.bytes_max,
+        };
+        self.scan.read_ahead(tops, limit, |entry| {
+            !entry.is_unvisited
+                && !entry.verdict.is_software
+                && entry.verdict.is_ignored == is_ignored
+                && git::is_in_objects(&entry.path) == is_of_objects
+        });
     }
 
     /// The entries of a directory that belong to its part.

@@ -13,27 +13,27 @@
 //!
 //! Files in a project can therefore only restrict what is uploaded.
 
-use std::cell::OnceCell;
 use std::collections::{BTreeMap, HashSet};
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::fs::{File, Metadata};
 use std::io::Read;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
 use client::cluster::known::KnownClusters;
 use client::request::Text;
 use client::{ClientError, GIT_IGNORE, IgnoreFiles, ZG_IGNORE};
 use content::workspace::{ENVIRONMENT_MARKS, is_part_of_venv};
 use job::looks_private;
-use node::file_systems::MountTable;
+use node::file_systems::{MountTable, read_mounts};
 use rustix::fs::FileType;
 use serde::{Deserialize, Serialize};
 use wire::WallTime;
 use wire::path::as_path;
 
-use super::git;
+use super::git::TrackedFiles;
 use super::places::records_directory;
 use super::rules::{Rule, UserRules, shipped_rules};
 use super::software::is_environment;
@@ -130,10 +130,12 @@ pub(crate) struct UploadPolicy {
     project: Option<PathBuf>,
     directory: Option<PathBuf>,
     pub(crate) mounts: MountTable,
+    /// The mount points of the network file systems in `mounts`.
+    network_mounts: HashSet<OsString>,
     /// If set, a directory that got its mark later is no environment. A worker could have made the
     /// mark, to reveal the private files below it.
     pub(crate) environments_before: Option<WallTime>,
-    tracked: OnceCell<HashSet<PathBuf>>,
+    tracked: OnceLock<TrackedFiles>,
 }
 
 impl Scope {
@@ -158,15 +160,21 @@ impl Scope {
 
 impl UploadPolicy {
     pub(crate) fn new(rules: &UserRules, grants: &Grants) -> Self {
+        let listed = read_mounts().unwrap_or_default();
+        let mounts = MountTable::new(listed.clone());
+        let points = listed.into_iter().map(|mount| mount.point);
+        let remote = points.filter(|point| mounts.is_remote_point(point));
+
         let path_of = |text: &Text| text.as_path().to_owned();
         let mut policy = Self {
             paths: BTreeMap::new(),
             home: grants.home.as_ref().map(path_of),
             project: grants.project.as_ref().map(path_of),
             directory: grants.directory.as_ref().map(path_of),
-            mounts: MountTable::read(),
+            network_mounts: remote.map(PathBuf::into_os_string).collect(),
+            mounts,
             environments_before: None,
-            tracked: OnceCell::new(),
+            tracked: OnceLock::new(),
         };
 
         let directories = grants.project.iter().chain(&grants.searched);
@@ -203,10 +211,21 @@ impl UploadPolicy {
         let Some(home) = self.home.clone() else {
             return;
         };
+        let is_remote = self.mounts.is_remote(&home);
+
+        // Most of these paths do not exist, and many begin with the same name.
+        let mut tops = BTreeMap::new();
         for (rule, inner) in shipped_rules() {
             let path = home.join(inner);
+            let top = home.join(inner.iter().next().unwrap_or_default());
+            let has_top = *tops.entry(top).or_insert_with_key(|top| {
+                self.is_network_mount(top) || top.symlink_metadata().is_ok()
+            });
+
             // Every job uses the home, but not the network mounts that its symlinks lead to.
-            let real = if self.mounts.is_remote(&home) {
+            let real = if !has_top {
+                None
+            } else if is_remote {
                 path.canonicalize().ok()
             } else {
                 self.mounts.real_path(&path)
@@ -234,9 +253,14 @@ impl UploadPolicy {
         own.any(|own| own.starts_with(path))
     }
 
+    /// True if a real path is the mount point of a network file system.
+    pub(crate) fn is_network_mount(&self, path: &Path) -> bool {
+        self.network_mounts.contains(path.as_os_str())
+    }
+
     /// The files of the project that git tracks.
-    pub(crate) fn tracked(&self) -> &HashSet<PathBuf> {
-        let list = || self.project.as_deref().map(git::tracked_files);
+    pub(crate) fn tracked(&self) -> &TrackedFiles {
+        let list = || self.project.as_deref().map(TrackedFiles::of);
         self.tracked.get_or_init(|| list().unwrap_or_default())
     }
 
@@ -302,8 +326,7 @@ impl UploadPolicy {
         let is_directory = kind.is_dir();
 
         // An environment has thousands of directories, so they are not examined.
-        let is_examined =
-            is_directory && !inherited.is_software && !self.mounts.is_remote_point(path);
+        let is_examined = is_directory && !inherited.is_software && !self.is_network_mount(path);
         let has_keys = is_examined && KEY_FILES.iter().any(|name| path.join(name).exists());
         if inherited.is_ours || own.is_ours || has_keys || has_own_name(path) {
             return Verdict {

@@ -4,14 +4,14 @@
 //! The scan never follows a symlink, so the upload policy is always applied to an entry's real
 //! path. `Scan::store` is the only place that selects the content of a file for upload.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, Metadata};
 use std::io::ErrorKind;
 use std::ops::Index;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
-use std::rc::Rc;
+use std::sync::OnceLock;
 
 use client::report::Failure;
 use client::{ClientError, FileSet};
@@ -21,6 +21,7 @@ use rustix::fs::FileType;
 use wire::limit::NAME_SIZE_MAX;
 
 use super::git;
+use super::parallel;
 use super::policy::{Scope, UploadPolicy, Verdict, is_own_secret};
 use super::rules::Rule;
 use super::software::is_apart_from_environment;
@@ -29,10 +30,29 @@ use super::software::is_apart_from_environment;
 const SYMLINKS_MAX: usize = 40;
 /// Maximum size of a small file, in bytes.
 pub(crate) const SMALL_SIZE_MAX: u64 = 1 << 20;
+/// Maximum number of directories that are read ahead together.
+const BATCH_MAX: usize = 256;
+/// Minimum number of directories, and of one directory's entries, for which a thread is worthwhile.
+const DIRECTORIES_PER_THREAD_MIN: usize = 4;
+const ENTRIES_PER_THREAD_MIN: usize = 256;
 const ROOT: EntryId = EntryId(0);
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub(crate) struct EntryId(usize);
+
+/// Reading ahead stops after this many entries, or after files of this total size in bytes.
+#[derive(Clone, Copy)]
+pub(crate) struct ReadLimit {
+    pub entries: usize,
+    pub bytes: u64,
+}
+
+impl ReadLimit {
+    pub(crate) const NONE: Self = Self {
+        entries: usize::MAX,
+        bytes: u64::MAX,
+    };
+}
 
 pub(crate) struct LocalEntry {
     pub path: PathBuf,
@@ -54,7 +74,7 @@ pub(crate) struct LocalEntry {
     pub is_unvisited: bool,
     /// The layer of this entry and its descendants, unless an earlier layer includes them.
     layer: Option<usize>,
-    scope: Option<Rc<Scope>>,
+    scope: OnceLock<Box<Scope>>,
     children: BTreeMap<OsString, EntryId>,
     has_all_children: bool,
     /// The names that were looked up in this directory, and do not exist.
@@ -66,7 +86,7 @@ pub(crate) struct Scan<'a> {
     /// All scanned entries. Each entry comes after its parent directory.
     entries: Vec<LocalEntry>,
     /// The error from reading a `.zgignore` file. Nothing in that file's directory is uploaded.
-    pub error: Option<ClientError>,
+    pub error: OnceLock<ClientError>,
     /// For a layer that stores only small files, the earlier layer that stores its large files.
     pub large_layers: BTreeMap<usize, usize>,
 }
@@ -80,6 +100,39 @@ impl Index<EntryId> for Scan<'_> {
 }
 
 impl LocalEntry {
+    fn new(
+        policy: &UploadPolicy,
+        parent: EntryId,
+        above: &Scope,
+        path: PathBuf,
+        metadata: Metadata,
+    ) -> Self {
+        let kind = FileType::from_raw_mode(metadata.mode());
+        let verdict = policy.policy(above, &path, kind);
+        Self {
+            is_hidden: policy.is_hidden(&path, kind, verdict),
+            is_private: verdict.rule == Rule::Ask && !policy.may_list(&path),
+            is_unvisited: policy.is_network_mount(&path),
+            path,
+            metadata,
+            verdict,
+            parent,
+            is_shown: false,
+            is_present: false,
+            has_changed: false,
+            layer: None,
+            scope: OnceLock::new(),
+            children: BTreeMap::new(),
+            has_all_children: false,
+            absent: Vec::new(),
+        }
+    }
+
+    /// True for a directory that may be listed without consent.
+    fn may_be_listed(&self) -> bool {
+        self.can_be_listed() && !self.is_private && self.path.iter().count() < DEPTH_MAX
+    }
+
     /// True for a directory whose entries can be in a workspace.
     pub(crate) fn can_be_listed(&self) -> bool {
         self.metadata.is_dir() && !self.is_hidden && self.verdict.rule != Rule::Shared
@@ -106,63 +159,48 @@ impl<'a> Scan<'a> {
         let root = Path::new("/");
         let metadata = root.metadata().map_err(|error| Failure::io(root, &error))?;
 
-        let mut scan = Self {
+        let mut root = LocalEntry::new(policy, ROOT, &Scope::outermost(), root.into(), metadata);
+        root.is_shown = true;
+        Ok(Self {
             policy,
-            entries: Vec::new(),
-            error: None,
+            entries: vec![root],
+            error: OnceLock::new(),
             large_layers: BTreeMap::new(),
-        };
-        scan.add(ROOT, &Scope::outermost(), root.to_owned(), metadata);
-        scan.entries[0].is_shown = true;
-        Ok(scan)
+        })
     }
 
-    fn add(
-        &mut self,
-        parent: EntryId,
-        above: &Scope,
-        path: PathBuf,
-        metadata: Metadata,
-    ) -> EntryId {
-        let kind = FileType::from_raw_mode(metadata.mode());
-        let verdict = self.policy.policy(above, &path, kind);
-        self.entries.push(LocalEntry {
-            is_hidden: self.policy.is_hidden(&path, kind, verdict),
-            is_private: verdict.rule == Rule::Ask && !self.policy.may_list(&path),
-            is_unvisited: self.is_network_mount(&path),
-            path,
-            metadata,
-            verdict,
-            parent,
-            is_shown: false,
-            is_present: false,
-            has_changed: false,
-            layer: None,
-            scope: None,
-            children: BTreeMap::new(),
-            has_all_children: false,
-            absent: Vec::new(),
-        });
-        EntryId(self.entries.len() - 1)
-    }
-
-    fn is_network_mount(&self, path: &Path) -> bool {
-        path.parent().is_some() && self.policy.mounts.is_remote_point(path)
+    fn add(&mut self, name: OsString, entry: LocalEntry) -> EntryId {
+        let id = EntryId(self.entries.len());
+        self.entries[entry.parent.0].children.insert(name, id);
+        self.entries.push(entry);
+        id
     }
 
     pub(crate) fn ids(&self) -> impl Iterator<Item = EntryId> + use<> {
         (0..self.entries.len()).map(EntryId)
     }
 
-    fn scope(&mut self, directory: EntryId) -> Rc<Scope> {
-        if let Some(scope) = &self[directory].scope {
-            return scope.clone();
-        }
+    fn scope(&self, directory: EntryId) -> &Scope {
+        let entry = &self[directory];
+        entry.scope.get_or_init(|| {
+            let above = match directory {
+                ROOT => &Scope::outermost(),
+                _ => self.scope(entry.parent),
+            };
+            let entered = self
+                .policy
+                .enter(above, &entry.path, &entry.metadata, entry.verdict);
+            Box::new(entered.unwrap_or_else(|error| {
+                self.error.get_or_init(|| error);
+                let mut scope = Scope::outermost();
+                scope.verdict.is_chosen = true;
+                scope
+            }))
+        })
+    }
 
-        let above = match directory {
-            ROOT => Rc::new(Scope::outermost()),
-            _ => self.scope(self[directory].parent),
-        };
+    /// Reads the metadata of a network mount that is about to be entered.
+    fn visit(&mut self, directory: EntryId) {
         let entry = &mut self.entries[directory.0];
         if entry.is_unvisited
             && let Ok(metadata) = entry.path.join(".").metadata()
@@ -170,76 +208,114 @@ impl<'a> Scan<'a> {
             entry.metadata = metadata;
             entry.is_unvisited = false;
         }
-
-        let entry = &self[directory];
-        let entered = self
-            .policy
-            .enter(&above, &entry.path, &entry.metadata, entry.verdict);
-        let scope = entered.unwrap_or_else(|error| {
-            self.error = Some(error);
-            let mut scope = Scope::outermost();
-            scope.verdict.is_chosen = true;
-            scope
-        });
-        let own = &mut self.entries[directory.0].scope;
-        own.insert(Rc::new(scope)).clone()
     }
 
-    fn child(&mut self, directory: EntryId, name: &OsStr) -> Option<EntryId> {
+    /// Finds an entry of a directory by its name.
+    pub(crate) fn child(&mut self, directory: EntryId, name: &OsStr) -> Option<EntryId> {
         let entry = &self[directory];
         if entry.has_all_children || entry.children.contains_key(name) {
             return entry.children.get(name).copied();
         }
 
         let path = (entry.metadata.is_dir() && !entry.is_hidden).then(|| entry.path.join(name))?;
-        let metadata = if self.is_network_mount(&path) {
+        let metadata = if self.policy.is_network_mount(&path) {
             entry.metadata.clone()
         } else {
             path.symlink_metadata().ok()?
         };
+        self.visit(directory);
         let scope = self.scope(directory);
-        let child = self.add(directory, &scope, path, metadata);
-        self.entries[directory.0]
-            .children
-            .insert(name.into(), child);
-        Some(child)
+        let child = LocalEntry::new(self.policy, directory, scope, path, metadata);
+        Some(self.add(name.into(), child))
     }
 
     /// The entries of a directory, by name. `None` if it cannot be listed, or needs consent.
     pub(crate) fn children(&mut self, directory: EntryId) -> Option<Vec<EntryId>> {
+        self.read_each(vec![directory]);
+
         let entry = &self[directory];
-        if !entry.can_be_listed() || entry.is_private || entry.path.iter().count() >= DEPTH_MAX {
-            return None;
-        }
+        let children = entry.children.values().copied();
+        entry.has_all_children.then(|| children.collect())
+    }
 
-        if !entry.has_all_children {
-            let found: Vec<fs::DirEntry> =
-                fs::read_dir(&entry.path).and_then(Iterator::collect).ok()?;
-            let scope = self.scope(directory);
-            for found in found {
-                let name = found.file_name();
-                if self[directory].children.contains_key(&name) {
-                    continue;
-                }
-                if self.is_network_mount(&found.path()) {
-                    self.child(directory, &name);
-                    continue;
-                }
+    /// Reads the directories that `enters` selects, from `tops` downwards and in parallel. This
+    /// changes no layer, and only makes later calls faster.
+    pub(crate) fn read_ahead(
+        &mut self,
+        tops: &[EntryId],
+        mut limit: ReadLimit,
+        enters: impl Fn(&LocalEntry) -> bool,
+    ) {
+        let is_entered = |entry: &LocalEntry| entry.metadata.is_dir() && enters(entry);
+        let mut open = VecDeque::from_iter(tops.iter().copied());
+        open.retain(|id| is_entered(&self[*id]));
 
-                let metadata = match found.metadata() {
-                    Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-                        return None;
-                    }
-                    // The entry was deleted in the meantime.
-                    Err(_) => continue,
-                    Ok(metadata) => metadata,
-                };
-                let child = self.add(directory, &scope, found.path(), metadata);
-                self.entries[directory.0].children.insert(name, child);
+        // The batches grow slowly, so that little is read beyond the limit.
+        let mut batch_size = 1;
+        while !open.is_empty() && limit.entries > 0 && limit.bytes > 0 {
+            let batch = Vec::from_iter(open.drain(..batch_size.min(open.len())));
+            batch_size = BATCH_MAX.min(batch_size + batch.len());
+            self.read_each(batch.clone());
+
+            for &id in batch.iter().flat_map(|it| self[*it].children.values()) {
+                limit.entries = limit.entries.saturating_sub(1);
+                if is_entered(&self[id]) {
+                    open.push_back(id);
+                } else {
+                    limit.bytes = limit.bytes.saturating_sub(self[id].metadata.len());
+                }
             }
-            self.entries[directory.0].has_all_children = true;
         }
-        Some(self[directory].children.values().copied().collect())
+    }
+
+    /// Adds all entries of those directories that may be listed.
+    fn read_each(&mut self, mut directories: Vec<EntryId>) {
+        directories.retain(|id| !self[*id].has_all_children && self[*id].may_be_listed());
+        for directory in &directories {
+            self.visit(*directory);
+        }
+
+        let listings = parallel::map(&directories, DIRECTORIES_PER_THREAD_MIN, |directory| {
+            self.read(*directory)
+        });
+        for (directory, listing) in directories.into_iter().zip(listings) {
+            self.entries[directory.0].has_all_children = listing.is_some();
+            for (name, entry) in listing.into_iter().flatten() {
+                self.add(name, entry);
+            }
+        }
+    }
+
+    /// Reads the entries of a directory that are not known yet. `None` if it cannot be listed.
+    fn read(&self, directory: EntryId) -> Option<Vec<(OsString, LocalEntry)>> {
+        let parent = &self[directory];
+        let found: Vec<fs::DirEntry> = fs::read_dir(&parent.path)
+            .and_then(Iterator::collect)
+            .ok()?;
+        let scope = self.scope(directory);
+
+        let results = parallel::map(&found, ENTRIES_PER_THREAD_MIN, |found| {
+            let path = found.path();
+            let metadata = if self.policy.is_network_mount(&path) {
+                parent.metadata.clone()
+            } else {
+                found.metadata().map_err(|error| error.kind())?
+            };
+            let entry = LocalEntry::new(self.policy, directory, scope, path, metadata);
+            Ok((found.file_name(), entry))
+        });
+
+        let mut entries = Vec::with_capacity(results.len());
+        for result in results {
+            match result {
+                Ok((name, _)) if parent.children.contains_key(&name) => {}
+                Ok(new) => entries.push(new),
+                Err(ErrorKind::PermissionDenied) => return None,
+                // The entry was deleted in the meantime.
+                Err(_) => {}
+            }
+        }
+        Some(entries)
     }
 
     /// Finds a real path. Also returns `None` for a path below a hidden directory.
@@ -354,14 +430,13 @@ impl<'a> Scan<'a> {
     /// Stores a file, or all files of a directory that may be uploaded.
     pub(crate) fn store_all(&mut self, top: EntryId, layer: usize) {
         self.entries[top.0].layer.get_or_insert(layer);
+        self.read_ahead(&[top], ReadLimit::NONE, LocalEntry::is_stored_with_parent);
 
         let mut open = vec![top];
         while let Some(id) = open.pop() {
             if self[id].metadata.is_file() {
                 self.store(id, layer);
-            } else if self[id].verdict.rule != Rule::Ask
-                && !is_apart_from_environment(&self[id].path)
-            {
+            } else if self[id].is_stored_with_parent() {
                 open.extend(self.list(id).unwrap_or_default());
             }
         }
@@ -411,6 +486,11 @@ impl LocalEntry {
         is_own_secret(&self.path, &self.metadata)
     }
 
+    /// True for a directory that `Scan::store_all` enters.
+    fn is_stored_with_parent(&self) -> bool {
+        self.verdict.rule != Rule::Ask && !is_apart_from_environment(&self.path)
+    }
+
     fn put_into(&self, set: &mut FileSet) -> Result<(), Failure> {
         let is_empty = self.metadata.is_file() && self.metadata.len() == 0;
         let is_mount_point = self.metadata.is_dir() && self.verdict.rule == Rule::Shared;
@@ -444,5 +524,69 @@ impl LocalEntry {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::workspace::UserRules;
+    use crate::workspace::policy::Grants;
+
+    /// A project with 20 directories, each of which has 3 files of 1,000 bytes.
+    fn a_project() -> (tempfile::TempDir, PathBuf, UploadPolicy) {
+        let directory = tempfile::tempdir().unwrap();
+        let project = directory.path().canonicalize().unwrap();
+        for number in 0..20 {
+            let inner = project.join(format!("d{number:02}"));
+            fs::create_dir(&inner).unwrap();
+            for name in ["plain", "hidden", ".env"] {
+                fs::write(inner.join(name), [b'x'; 1_000]).unwrap();
+            }
+        }
+
+        let grants = Grants {
+            project: Some((&project).into()),
+            ..Grants::default()
+        };
+        let policy = UploadPolicy::new(&UserRules::default(), &grants);
+        (directory, project, policy)
+    }
+
+    #[test]
+    fn directories_that_are_read_in_parallel_obey_the_policy() {
+        let (_directory, project, policy) = a_project();
+        fs::write(project.join(".zgignore"), "hidden\n").unwrap();
+        fs::write(project.join("d19/.zgignore"), "*\n").unwrap();
+
+        let mut scan = Scan::new(&policy).unwrap();
+        let top = scan.find(&project).unwrap();
+        scan.store_all(top, 0);
+
+        let entries = scan.ids().map(|id| &scan[id]);
+        let stored = entries.filter(|it| it.is_present && it.metadata.is_file());
+        let mut stored = Vec::from_iter(stored.map(|it| it.path.clone()));
+        stored.sort();
+
+        let mut expected = vec![project.join(".zgignore")];
+        expected.extend((0..19).map(|number| project.join(format!("d{number:02}/plain"))));
+        assert_eq!(stored, expected);
+    }
+
+    #[test]
+    fn reading_ahead_stops_near_its_limit_and_shows_nothing() {
+        let (_directory, project, policy) = a_project();
+        let mut scan = Scan::new(&policy).unwrap();
+        let top = scan.find(&project).unwrap();
+
+        let limit = ReadLimit {
+            bytes: 10_000,
+            ..ReadLimit::NONE
+        };
+        scan.read_ahead(&[top], limit, |_| true);
+
+        let files = scan.ids().filter(|id| scan[*id].metadata.is_file()).count();
+        assert!((10..=20).contains(&files), "{files}");
+        assert!(scan.ids().all(|id| id == ROOT || !scan[id].is_shown));
     }
 }
