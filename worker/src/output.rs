@@ -6,6 +6,7 @@ pub(crate) mod interrupted_runs;
 pub(crate) mod merge;
 pub(crate) mod outbox;
 mod output_reader;
+pub(crate) mod pack;
 pub(crate) mod upload;
 
 use std::collections::BTreeMap;

@@ -37,6 +37,9 @@ macro_rules! test_at_both_levels {
     };
 }
 
+// It uses the macro above.
+mod packing;
+
 /// A slot in a sandbox, with a directory of inputs.
 struct Sandboxed {
     dir: SlotDir,

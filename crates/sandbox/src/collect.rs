@@ -1,15 +1,17 @@
 //! The packer: a child of the slot process that copies the files of a run into one file, the pack.
+//! Large files are linked beside it.
 //!
 //! A program chooses the names of its files, and may replace any of them with a symlink at any
 //! moment. So no privileged process opens them. The packer runs as the run's user, inside its
 //! sandbox if there is one, and has no capabilities and only its own descriptors. It can read only
 //! files that the program could have read too, and if it blocks, it delays only its own slot.
 //!
-//! A few small files are packed without a new process: see `collect/fast_path.rs`.
+//! If the run has left only small, plain files (`collect/additions.rs`), the slot process runs the
+//! same code itself, with the rights of the run's user.
 
+pub(crate) mod additions;
 mod area;
 mod deletion_marks;
-pub(crate) mod fast_path;
 mod host_writes;
 mod leftover;
 pub(crate) mod manifest;
@@ -22,12 +24,12 @@ mod workspace;
 mod written;
 
 use std::fs::File;
-use std::io::{self, PipeWriter, Read, Seek};
+use std::io::{self, PipeWriter};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsRawFd, OwnedFd};
 
 use libc::pid_t;
-use rustix::fs::{MemfdFlags, Mode, OFlags, memfd_create};
+use rustix::fs::{Mode, OFlags};
 use rustix::process::Signal;
 use wire::path::as_path;
 
@@ -35,12 +37,11 @@ use crate::cgroup::GroupExit;
 use crate::copy_mode::stamp::open_stamps;
 use crate::linux::path::open_path;
 use crate::linux::syscall::fork;
-use crate::protocol::pack::{OuterArea, PackOrder, PackScope, WorkingDirectory, WorkspaceAreas};
+use crate::protocol::pack::{PackOrder, PackScope, WorkingDirectory};
 use crate::protocol::paths::SAVED_STAMPS;
 use crate::rootfs::Sandbox;
 use crate::security::child;
-use fast_path::Additions;
-use pack::SourceFiles;
+use pack::PackTarget;
 
 /// Makes the packer stop reading and report the remaining files as omitted. This is not SIGTERM,
 /// which a batch system sends to all processes at once.
@@ -61,6 +62,8 @@ pub(crate) struct PackFiles {
     pub(crate) stamps: Option<File>,
     /// For a save, the stamps of the files that are stored already.
     pub(crate) saved_stamps: Option<File>,
+    /// See `PackOrder::links`. Without it, all files are copied.
+    pub(crate) links: Option<OwnedFd>,
     /// True if this process sees the files as the program did.
     pub(crate) is_in_sandbox: bool,
 }
@@ -90,6 +93,7 @@ impl PackFiles {
             slot,
             container,
             inputs,
+            links: None,
             is_in_sandbox: sandbox.confines(),
         })
     }
@@ -107,6 +111,18 @@ pub(crate) fn create_pack(sandbox: &Sandbox, order: &PackOrder) -> io::Result<Fi
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
     let path = sandbox.host_path(&order.pack);
     Ok(rustix::fs::open(&*path, flags, Mode::RUSR | Mode::WUSR)?.into())
+}
+
+/// Creates the directory in which the packer links large files. It belongs to the packer's user,
+/// who can reach it only through the returned descriptor.
+pub(crate) fn create_links_directory(sandbox: &Sandbox, order: &PackOrder) -> io::Result<OwnedFd> {
+    let path = sandbox.host_path(&order.links);
+    let path = as_path(path.to_bytes());
+    rustix::fs::mkdir(path, Mode::RWXU)?;
+    if let Some(user) = &order.user {
+        std::os::unix::fs::lchown(path, Some(user.user), None)?;
+    }
+    open_path(path)
 }
 
 /// Starts the packer and returns its process id. The packer exits with 0 if it has written the
@@ -130,7 +146,12 @@ pub(crate) fn start(
             files.slot.as_raw_fd(),
             failure.as_raw_fd(),
         ];
-        for file in [&files.container, &files.inputs, &files.machine_overlay] {
+        for file in [
+            &files.container,
+            &files.inputs,
+            &files.machine_overlay,
+            &files.links,
+        ] {
             needed.extend(file.as_ref().map(AsRawFd::as_raw_fd));
         }
         for file in [&files.stamps, &files.saved_stamps] {
@@ -138,35 +159,20 @@ pub(crate) fn start(
         }
         child::confine(order.user.as_ref(), needed)?;
 
-        pack::pack(order, &files, pack, SourceFiles::Consumed).inspect_err(|error| {
+        pack::pack(order, &files, PackTarget::File(pack)).inspect_err(|error| {
             let _ = rustix::io::write(failure, error.to_string().as_bytes());
         })
     })?;
     Ok(pid)
 }
 
-/// Packs in this process, and returns the pack. Does not modify any of the `additions`.
-pub(crate) fn to_bytes(
-    order: &PackOrder,
-    files: &PackFiles,
-    additions: &Additions,
-) -> io::Result<Vec<u8>> {
+/// Packs in this process, and returns the pack.
+pub(crate) fn to_bytes(order: &PackOrder, files: &PackFiles) -> io::Result<Vec<u8>> {
     // A limit on the CPU time of this process sends the same signal.
     check_time()?;
 
-    // The ancestors of the working directory need not be searched again.
-    let mut order = order.clone();
-    if let Some(WorkspaceAreas { work, outer, .. }) = &mut order.workspace {
-        let work = work.as_ref().map(OuterArea::place);
-        outer.retain(|outer| additions.has_below(outer.place(), work));
-    }
-
-    let mut pack = File::from(memfd_create(c"pack", MemfdFlags::CLOEXEC)?);
-    pack::pack(&order, files, &pack, SourceFiles::Kept)?;
-
     let mut bytes = Vec::new();
-    pack.rewind()?;
-    pack.read_to_end(&mut bytes)?;
+    pack::pack(order, files, PackTarget::Memory(&mut bytes))?;
     Ok(bytes)
 }
 

@@ -41,7 +41,7 @@ mod rootfs;
 mod security;
 
 pub use cgroup::{Group, Groups, TASKS_MAX, own_memory_limit};
-pub use collect::manifest::{PackManifest, PackedFile};
+pub use collect::manifest::{PackManifest, PackedFile, PackedPlace};
 pub use copy_mode::stamp::Stamps;
 pub use link::{SlotEvent, SlotLink};
 pub use linux::process_tree::{Ancestry, is_ending, origin_of};
@@ -56,7 +56,7 @@ pub use protocol::pack::{
 };
 pub use protocol::paths::{
     CONTAINER_GROUPS, GROUPS, MACHINE, SAVED_STAMPS, SLOT, SLOT_DIRECTORIES, STAMPS,
-    WORKER_EXECUTABLE, WORKER_NAME, WORKSPACE,
+    WORKER_EXECUTABLE, WORKER_NAME, WORKSPACE, slot_directory_mode,
 };
 pub use protocol::settings::{NamespaceFiles, SlotSettings};
 pub use protocol::start::{

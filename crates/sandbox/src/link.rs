@@ -36,8 +36,8 @@ use crate::protocol::{RUNS_MAX, SlotCommand, SlotReport, TooLong, first_frame, f
 /// that the slot process itself waits for killed processes.
 const LEAVE_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// Size of the read buffer in bytes, enough for several reports.
-const READ_SIZE: usize = 1024;
+/// Size of the read buffer in bytes, enough for most reports with a pack.
+const READ_SIZE: usize = 128 * 1024;
 
 /// An event from a slot.
 #[derive(Debug, PartialEq, Eq)]
@@ -69,10 +69,9 @@ impl SlotEvent {
             | SlotReport::Frozen { .. }
             | SlotReport::Interrupted { .. }
             | SlotReport::Signaled => false,
-            SlotReport::Exited { .. }
-            | SlotReport::Failed { .. }
-            | SlotReport::Packed { .. }
-            | SlotReport::PackSent { .. } => true,
+            SlotReport::Exited { .. } | SlotReport::Failed { .. } | SlotReport::Packed { .. } => {
+                true
+            }
         }
     }
 }
@@ -83,6 +82,7 @@ impl SlotEvent {
 pub struct SlotLink {
     socket: UnixStream,
     child: Child,
+    read_buffer: Vec<u8>,
     incoming: Vec<u8>,
     outgoing: Vec<u8>,
     reports: VecDeque<SlotReport>,
@@ -133,6 +133,7 @@ impl SlotLink {
         let mut link = SlotLink {
             socket,
             child,
+            read_buffer: vec![0; READ_SIZE],
             incoming: Vec::new(),
             outgoing: Vec::new(),
             reports: VecDeque::new(),
@@ -309,7 +310,6 @@ impl SlotLink {
                 | SlotReport::Opened { .. }
                 | SlotReport::Frozen { .. }
                 | SlotReport::Packed { .. }
-                | SlotReport::PackSent { .. }
                 | SlotReport::Interrupted { .. }
                 | SlotReport::Signaled => (),
                 SlotReport::Exited { run, end, .. } => {
@@ -418,11 +418,10 @@ impl SlotLink {
     }
 
     fn read(&mut self) {
-        let mut bytes = [0; READ_SIZE];
         while self.state == LinkState::Open && self.reports.is_empty() {
-            match descriptors::receive(&self.socket, &mut bytes, &mut self.files) {
+            match descriptors::receive(&self.socket, &mut self.read_buffer, &mut self.files) {
                 Ok(0) => self.state = LinkState::Closed,
-                Ok(length) => self.take(&bytes[..length]),
+                Ok(length) => self.take(length),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return,
                 Err(error) if error.kind() == ErrorKind::Interrupted => (),
                 Err(_) => self.state = LinkState::Closed,
@@ -430,8 +429,9 @@ impl SlotLink {
         }
     }
 
-    fn take(&mut self, bytes: &[u8]) {
-        self.incoming.extend_from_slice(bytes);
+    /// Decodes the reports that the first `length` bytes of the read buffer complete.
+    fn take(&mut self, length: usize) {
+        self.incoming.extend_from_slice(&self.read_buffer[..length]);
         let mut taken = 0;
         loop {
             match first_frame(&self.incoming[taken..]).and_then(|body| {

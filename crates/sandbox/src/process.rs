@@ -47,10 +47,11 @@ pub use stdio::connected::set_terminal_size;
 use crate::cgroup::mount::ShownUsage;
 use crate::cgroup::{CpuTime, Group, GroupExit, Memory, OomScore};
 use crate::collect;
+use crate::collect::additions::{Additions, CleanDirectories};
 use crate::linux::clock::now;
 use crate::linux::process_tree::{self as tree, ProcessTree};
-use crate::protocol::outcome::{RunEnd, Usage};
-use crate::protocol::pack::PackScope;
+use crate::protocol::outcome::{RunEnd, SlotContents, Usage};
+use crate::protocol::pack::{PackOrder, PackScope};
 use crate::protocol::start::StartProgram;
 use crate::protocol::{
     Malformed, RUNS_MAX, SlotCommand, SlotReport, StartError, first_frame, frame_size,
@@ -181,7 +182,13 @@ struct RunningProgram {
     /// See `StartProgram::shown_memory`.
     shown_memory: u64,
     shown_usage: Option<ShownUsage>,
+    /// When the run's memory is checked next.
+    memory_check_at: Instant,
     is_out_of_memory: bool,
+    /// See `StartProgram::inputs`.
+    inputs: Option<CString>,
+    /// True if the inputs were copied into the slot.
+    has_copies: bool,
     sweeper: Vec<CString>,
     has_terminal: bool,
     /// How the main process ended.
@@ -210,9 +217,7 @@ struct Copier {
 
 /// A running packer.
 struct RunningPacker {
-    /// True if the packer saves the files of a program that is still running.
-    is_live: bool,
-    number: u64,
+    order: PackOrder,
     pid: pid_t,
     /// When to kill the packer. Set once it has been asked to stop.
     kill_at: Option<Instant>,
@@ -230,7 +235,10 @@ impl RunningProgram {
             memory_max: None,
             shown_memory: 0,
             shown_usage: None,
+            memory_check_at: started + MEMORY_CHECK_INTERVAL,
             is_out_of_memory: false,
+            inputs: None,
+            has_copies: false,
             sweeper: Vec::new(),
             has_terminal: false,
             end: None,
@@ -282,6 +290,9 @@ struct SlotProcess {
     running: Option<RunningProgram>,
     lease: SlotLease,
     packer: Option<RunningPacker>,
+    /// The files of the last run, until they are packed. `None` if it has changed anything else.
+    additions: Option<Additions>,
+    clean_directories: CleanDirectories,
     /// The running session commands, with their run and session numbers.
     joined: BTreeMap<pid_t, (u64, u64)>,
     waiting: VecDeque<StartProgram>,
@@ -328,6 +339,8 @@ impl SlotProcess {
             running: None,
             lease: SlotLease::new()?,
             packer: None,
+            additions: None,
+            clean_directories: CleanDirectories::default(),
             joined: BTreeMap::new(),
             waiting: VecDeque::new(),
             copied: None,
@@ -346,11 +359,8 @@ impl SlotProcess {
             // Any reports that are still queued were delayed in the previous iteration.
             let has_delayed = !self.outgoing.is_empty();
             let is_new = self.streams.are_unwatched();
-            let checks_memory = self.running.as_ref().is_some_and(|running| {
-                running.memory_max.is_some() || running.shown_usage.is_some()
-            });
-            let timeout = self.timeout(is_new, has_delayed, checks_memory);
-            let [is_readable, is_signaled] = self.wait(true, timeout)?;
+            let timeout = self.timeout(is_new, has_delayed);
+            let [is_readable, is_signaled, is_alarmed] = self.wait(true, timeout)?;
 
             if is_signaled && self.terminations.take() {
                 self.report(&SlotReport::Signaled);
@@ -369,8 +379,8 @@ impl SlotProcess {
             {
                 self.streams.watch()?;
             }
-            if checks_memory && self.has_run_out_of_memory()
-                || self.streams.take_alarm()
+            if self.check_memory()
+                || is_alarmed && self.streams.take_alarm()
                 || self.has_lost_live_files()
             {
                 self.kill_all();
@@ -403,7 +413,7 @@ impl SlotProcess {
     }
 
     /// The time until the loop has something to do without being woken.
-    fn timeout(&self, is_new: bool, has_delayed: bool, checks_memory: bool) -> Option<Duration> {
+    fn timeout(&self, is_new: bool, has_delayed: bool) -> Option<Duration> {
         let is_ending = self
             .running
             .as_ref()
@@ -417,16 +427,17 @@ impl SlotProcess {
             (is_new, OUTPUT_DELAY),
             (has_delayed, STARTED_DELAY),
             (is_ending, grace_period::CHECK_INTERVAL),
-            (checks_memory, MEMORY_CHECK_INTERVAL),
         ];
         timeouts
             .into_iter()
             .find_map(|(applies, timeout)| applies.then_some(timeout))
+            .or_else(|| self.running.as_ref()?.time_to_memory_check())
     }
 
     /// Waits until the link is readable, a child ends, output cannot be stored, the lease ends, or
-    /// the timeout expires. Returns whether the link is readable, and whether SIGTERM is pending.
-    fn wait(&self, for_link: bool, timeout: Option<Duration>) -> io::Result<[bool; 2]> {
+    /// the timeout expires. Returns whether the link is readable, whether SIGTERM is pending, and
+    /// whether output cannot be stored.
+    fn wait(&self, for_link: bool, timeout: Option<Duration>) -> io::Result<[bool; 3]> {
         let mut files = [
             self.link.as_fd(),
             self.terminations.as_fd(),
@@ -441,8 +452,8 @@ impl SlotProcess {
             timeout.map(Into::into),
             Some(waiting_mask()),
         ) {
-            Ok(_) => Ok([&files[0], &files[1]].map(|file| file.any() != Some(false))),
-            Err(nix::Error::EINTR) => Ok([false; 2]),
+            Ok(_) => Ok([0, 1, 2].map(|at| files[at].any() != Some(false))),
+            Err(nix::Error::EINTR) => Ok([false; 3]),
             Err(errno) => Err(errno.into()),
         }
     }
@@ -542,12 +553,12 @@ impl SlotProcess {
                 }
             }
             SlotCommand::Pack(order) if order.scope == PackScope::Save => self.save(&order),
-            SlotCommand::Pack(order) => self.pack(&order),
+            SlotCommand::Pack(order) => self.pack(order),
             SlotCommand::StopPack { number } => {
                 if let Some(packer) = self
                     .packer
                     .as_mut()
-                    .filter(|packer| packer.number == number)
+                    .filter(|packer| packer.order.number == number)
                 {
                     packer.kill_at.get_or_insert(now() + PACKER_STOP_TIME_MAX);
                     signal_child(packer.pid, collect::STOP);
@@ -616,6 +627,7 @@ impl SlotProcess {
             end,
             usage: Usage::default(),
             memory_peak_bytes: None,
+            contents: SlotContents::Outputs,
         });
     }
 
@@ -634,6 +646,7 @@ impl SlotProcess {
                         return;
                     }
                     let start = self.waiting.pop_front().expect("checked above");
+                    self.additions = None;
                     let needs_copier = start.copy.is_some() || start.restore.is_some();
                     if needs_copier && self.copied.take() != Some(start.run) {
                         self.start_copying(start);
@@ -666,7 +679,6 @@ impl SlotProcess {
             | SlotReport::Left { .. }
             | SlotReport::Opened { .. }
             | SlotReport::Packed { .. }
-            | SlotReport::PackSent { .. }
             | SlotReport::Signaled => self.is_urgent = true,
         }
         report.append_to(&mut self.outgoing);

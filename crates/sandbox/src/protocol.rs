@@ -16,7 +16,7 @@ pub(crate) mod start;
 
 use wire::{Record, choice_record};
 
-use outcome::{EXIT_CODE_NOT_STARTABLE, RunEnd, Usage};
+use outcome::{EXIT_CODE_NOT_STARTABLE, RunEnd, SlotContents, Usage};
 use pack::PackOrder;
 use settings::SlotSettings;
 use start::StartProgram;
@@ -71,7 +71,7 @@ pub enum SlotCommand {
         target: wire::SignalTarget,
     },
     /// Copy the files of the run that has just ended, or of the current run, into a pack. Answered
-    /// by `Packed` or `PackSent`.
+    /// by `Packed`.
     #[bilrost(8)]
     Pack(PackOrder),
     /// Make the packer finish its pack with the files that it has read so far.
@@ -104,6 +104,7 @@ pub enum SlotReport {
         usage: Usage,
         /// Peak memory of all processes of the run together, if they exceeded its limit.
         memory_peak_bytes: Option<u64>,
+        contents: SlotContents,
     },
     #[bilrost(tag(4), message)]
     Failed { run: u64, error: StartError },
@@ -115,10 +116,19 @@ pub enum SlotReport {
         #[bilrost(encoding(varint))]
         exit_code: u8,
     },
-    /// The packer has ended. `is_interrupted` means that it could not start or was killed, which is
-    /// no fault of the run.
+    /// The answer to `Pack`.
     #[bilrost(tag(6), message)]
-    Packed { number: u64, is_interrupted: bool },
+    Packed {
+        number: u64,
+        /// True if the packer could not start or was killed, which is no fault of the run.
+        is_interrupted: bool,
+        /// The pack, unless it was written to `PackOrder::pack`.
+        #[bilrost(encoding(plainbytes))]
+        pack: Option<Vec<u8>>,
+        /// True if the run's files are deleted, so that `/zg` needs no cleaning before the next run
+        /// with the same inputs.
+        is_reset: bool,
+    },
     /// The slot has received SIGTERM from outside its sandbox, so the worker is probably being
     /// stopped.
     #[bilrost(tag(7), message)]
@@ -126,24 +136,16 @@ pub enum SlotReport {
     /// The run is killed, because its lease has ended and it cannot be frozen. `Exited` follows.
     #[bilrost(tag(8), message)]
     Interrupted { run: u64 },
-    /// Replaces `Packed` for a small pack. `is_reset` means that the run's files are deleted, and
-    /// that the overlay can serve the next chunk of the job.
-    #[bilrost(tag(9), message)]
-    PackSent {
-        #[bilrost(encoding(plainbytes))]
-        pack: Vec<u8>,
-        is_reset: bool,
-    },
     /// The program of a run, or a session command, is about to start. `count` descriptors come with
     /// this report: the other ends of its `Connected` streams, standard input first.
-    #[bilrost(tag(10), message)]
+    #[bilrost(tag(9), message)]
     Opened {
         run: u64,
         session: Option<u64>,
         count: u32,
     },
     /// The run is frozen for a save, and its spool files have these lengths. `Packed` follows.
-    #[bilrost(tag(11), message)]
+    #[bilrost(tag(10), message)]
     Frozen {
         number: u64,
         stdout_length: u64,
@@ -236,18 +238,29 @@ impl SlotCommand {
     }
 }
 
-choice_record!(SlotReport, 1 - 11);
+choice_record!(SlotReport, 1 - 10);
 
 impl SlotReport {
+    /// The report of a packer that could not start or was killed.
+    pub(crate) fn not_packed(number: u64) -> Self {
+        Self::Packed {
+            number,
+            is_interrupted: true,
+            pack: None,
+            is_reset: false,
+        }
+    }
+
     /// Appends this report's frame.
     pub fn append_to(&self, buffer: &mut Vec<u8>) {
-        let mut report = self.clone();
-        if let Self::Failed { error, .. } = &mut report {
-            error
-                .message
-                .truncate(error.message.floor_char_boundary(MESSAGE_SIZE_MAX));
-        }
-        append_frame(buffer, &report.to_record());
+        let Self::Failed { run, error } = self else {
+            return append_frame(buffer, &self.to_record());
+        };
+
+        let mut error = error.clone();
+        let length = error.message.floor_char_boundary(MESSAGE_SIZE_MAX);
+        error.message.truncate(length);
+        append_frame(buffer, &Self::Failed { run: *run, error }.to_record());
     }
 
     /// Decodes the body of one frame.
@@ -377,6 +390,7 @@ mod tests {
                 number: 3,
                 user: None,
                 pack: string(b"/w/outbox/3"),
+                links: string(b"/w/outbox/3.links"),
                 scope: PackScope::PartialOutputs,
                 directory: WorkingDirectory::Container(string(b"/srv")),
                 patterns: vec![string(b"*.txt")],
@@ -422,6 +436,7 @@ mod tests {
             end,
             usage,
             memory_peak_bytes: Some(6),
+            contents: SlotContents::Scratch,
         };
         let error = StartError {
             exit_code: 127,
@@ -447,12 +462,11 @@ mod tests {
         });
         let rest = [
             SlotReport::Signaled,
+            SlotReport::not_packed(4),
             SlotReport::Packed {
-                number: 4,
-                is_interrupted: true,
-            },
-            SlotReport::PackSent {
-                pack: vec![0, 255],
+                number: 5,
+                is_interrupted: false,
+                pack: Some(vec![0, 255]),
                 is_reset: true,
             },
         ];

@@ -17,9 +17,9 @@
 //!
 //! For a job with inputs, the slot process also mounts an overlay at `/zg`. It shows the inputs in
 //! `/zg/work`. Files that a program writes go to the slot's directory. To start programs quickly,
-//! the overlay stays mounted for the next run of the same job, unless an input was changed or much
-//! was written (`collect/fast_path.rs`). In copy mode, and where overlays do not work, the slot has
-//! copies of the inputs instead (`copy_mode.rs`).
+//! the overlay stays mounted for the next run of the same job, unless an input was changed or very
+//! many files were written (`collect/additions.rs`). In copy mode, and where overlays do not work,
+//! the slot has copies of the inputs instead (`copy_mode.rs`).
 //!
 //! A job's workspace is in the same overlay, below `/zg/view`. Its parts are mounted at the paths
 //! that they have on the user's machine (`rootfs/bind_mount.rs`). None of these paths is a
@@ -140,8 +140,8 @@ struct SandboxMounts {
     shown: Vec<ShownDirectory>,
     denied_devices: Vec<CString>,
     hosts: Vec<(String, String)>,
-    /// `StartProgram::changes`, or 0 without inputs. An overlay must be mounted again after the
-    /// worker has changed the slot's directory below it.
+    /// See `StartProgram::changes`. Everything must be mounted again after the worker has changed
+    /// the slot's directory.
     changes: u64,
 }
 
@@ -313,11 +313,7 @@ impl Sandbox {
             shown: start.shown.clone(),
             denied_devices: start.denied_devices.clone(),
             hosts: start.hosts.clone(),
-            changes: if start.inputs.is_none() {
-                0
-            } else {
-                start.changes
-            },
+            changes: start.changes,
         };
 
         // A mount point may have been deleted on the host, which also removes the mount.

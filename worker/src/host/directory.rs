@@ -25,7 +25,7 @@
 //! slot/<n>/saved              shows which files are unchanged since the last checkpoint
 //! view/<n>/                   the overlay of a run in slot <n> that has no sandbox
 //! mount/                      the mount of a worker that is not root
-//! outbox/<run>.*              outputs that are not confirmed yet: the pack with the files, and long streams
+//! outbox/<run>.*              outputs that are not confirmed yet: the pack, links to large files, and long streams
 //! checkpoints/<run>/          the checkpoint that the run starts in: its pack and its streams
 //! left/                       the directory `slot` of the worker's earlier process, until its outputs are collected
 //! trash/<n>                   files to be deleted
@@ -45,12 +45,9 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use node::remove::{metadata, remove_tree, set_directory_mode};
-use rustix::fs::{
-    AtFlags, CWD, Dir, FileType, Mode, OFlags, ResolveFlags, lgetxattr, lremovexattr, openat2,
-    statat,
-};
+use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags, ResolveFlags, openat2, statat};
 use rustix::io::Errno;
-use sandbox::directory_state::DEFAULT_ACL;
+use sandbox::directory_state::remove_program_attributes;
 use sandbox::overlay::remove_overlay;
 use wire::{JobId, OutputStream};
 
@@ -211,7 +208,7 @@ impl Directory {
         held_by_tree(&self.root.join("outbox"), HELD_ENTRIES_MAX)
     }
 
-    /// A file with outputs of a run. `part` is `pack`, `stdout` or `stderr`.
+    /// A file with outputs of a run. `part` is `pack`, `links`, `stdout` or `stderr`.
     pub(crate) fn outbox(&self, run: u64, part: &str) -> PathBuf {
         self.root.join("outbox").join(format!("{run}.{part}"))
     }
@@ -339,16 +336,12 @@ pub(crate) fn held_by_tree(path: &Path, entries_max: u64) -> Held {
     held
 }
 
-/// Restores a directory's mode and removes its default ACL. Does not follow symlinks.
+/// Restores a directory's mode, and removes its ACLs and other attributes. Does not follow symlinks.
 pub(crate) fn restore_mode(path: &Path, mode: u32) -> io::Result<()> {
-    // Checking for the ACL is cheaper than removing one that does not exist.
-    if lgetxattr(path, DEFAULT_ACL, &mut [0_u8; 0]).is_ok() {
-        let _ = lremovexattr(path, DEFAULT_ACL);
-    }
     if metadata(path)?.is_some_and(|it| it.is_dir() && it.mode() & 0o7777 != mode) {
         set_directory_mode(CWD, path, mode)?;
     }
-    Ok(())
+    remove_program_attributes(path)
 }
 
 /// Turns `path` into an empty directory. It deletes immediately, because moving to the trash may fail

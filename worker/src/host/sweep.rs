@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::{fs, io, thread};
 
 use node::channel::{self, Orders};
-use node::remove::{move_away, remove_tree};
+use node::remove::{metadata, move_away, remove_tree};
 
 /// Maximum number of trees that are queued for deletion. Further trees are deleted by the caller.
 const WAITING_MAX: usize = 1024;
@@ -52,7 +52,8 @@ impl Sweeper {
         self.number += 1;
         let to = self.trash.join(self.number.to_string());
         match move_away(path, &to) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            // The error is the same if a program has deleted the trash.
+            Err(_) if metadata(path)?.is_none() => return Ok(()),
             renamed => renamed?,
         }
         self.pending.fetch_add(1, Ordering::Relaxed);

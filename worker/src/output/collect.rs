@@ -2,8 +2,7 @@
 //! packer.
 //!
 //! The slot stays occupied until its packer has ended. Long streams are renamed into the outbox,
-//! and short ones are read into memory. A run that has left no files needs no packer: it costs a
-//! few checks and no change on disk.
+//! and short ones are read into memory. A run that has left no files needs no packer.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -11,10 +10,8 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use node::remove::metadata;
-use sandbox::directory_state::{DirState, directory_state};
-use sandbox::{
-    MACHINE, NulByte, PackOrder, PackScope, WORKSPACE, WorkingDirectory, c_path, c_string,
-};
+use sandbox::outcome::SlotContents;
+use sandbox::{NulByte, PackOrder, PackScope, WorkingDirectory, c_path, c_string};
 
 use super::outbox::{Piece, RunOutputs};
 use crate::core::Take;
@@ -44,13 +41,7 @@ pub(crate) enum PackError {
 }
 
 /// Selects what the packer takes from a slot. Returns `None` if there is nothing to take.
-/// `is_untouched` means that the program left no files in the slot.
-pub(crate) fn scope_of(
-    slot: &Path,
-    is_untouched: bool,
-    current: &CurrentRun,
-    take: Take,
-) -> Option<PackScope> {
+pub(crate) fn scope_of(current: &CurrentRun, take: Take) -> Option<PackScope> {
     let scope = match take {
         _ if current.not_started.is_some() => return None,
         Take::Nothing | Take::Heads => return None,
@@ -61,29 +52,10 @@ pub(crate) fn scope_of(
         Take::Everything => PackScope::Results,
     };
 
-    // If permission to check is denied, assume that there is an error file.
-    let has_error_file = || !is_untouched && !matches!(metadata(&slot.join("zg/error")), Ok(None));
-    let has_files = || {
-        let directories = if current.outputs.foreign_directory.is_some() {
-            &["out", WORKSPACE][..]
-        } else {
-            &["out", "work", WORKSPACE, MACHINE]
-        };
-        let is_declared = !current.outputs.patterns.is_empty();
-        is_declared || !is_untouched && directories.iter().any(|name| has_something(slot, name))
-    };
-    let has_checks =
-        !current.outputs.shared_inputs.is_empty() || current.outputs.relocation.is_some();
-    let needs_packer = scope != PackScope::ErrorFile && has_files() || has_checks;
-    (needs_packer || has_error_file()).then_some(scope)
-}
-
-/// True unless this directory in `/zg` is empty or missing.
-pub(crate) fn has_something(slot: &Path, name: &str) -> bool {
-    !matches!(
-        directory_state(&slot.join("zg").join(name)),
-        Ok(DirState::Empty | DirState::Absent)
-    )
+    let outputs = &current.outputs;
+    let has_patterns = scope != PackScope::ErrorFile && !outputs.patterns.is_empty();
+    let has_checks = !outputs.shared_inputs.is_empty() || outputs.relocation.is_some();
+    (current.contents == SlotContents::Outputs || has_patterns || has_checks).then_some(scope)
 }
 
 /// The command that packs the files of a run, under the number of the run or of a save.
@@ -103,6 +75,7 @@ pub(crate) fn pack_order(
         number,
         user: outputs.user.clone(),
         pack: c_path(&directory.outbox(number, "pack"))?,
+        links: c_path(&directory.outbox(number, "links"))?,
         scope,
         directory: outputs
             .foreign_directory

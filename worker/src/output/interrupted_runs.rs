@@ -12,7 +12,8 @@ use sandbox::{PackOrder, SlotLink, SlotSettings, WORKER_EXECUTABLE, c_string};
 use wire::{SandboxLevel, WallTime};
 
 use super::collect::{OutputLimits, PackError, collect_streams, pack_order, scope_of};
-use super::outbox::{Pack, RunOutputs};
+use super::outbox::RunOutputs;
+use super::pack::Pack;
 use crate::core::{COLLECT_TIME_MAX, LeftRun};
 use crate::host::directory::Directory;
 use crate::run::current_run::CurrentRun;
@@ -73,12 +74,7 @@ fn collect(
     directory: &Directory,
     limits: OutputLimits,
 ) -> RunOutputs {
-    let scope = scope_of(
-        slot,
-        false,
-        current,
-        current.take.expect("the run has ended"),
-    );
+    let scope = scope_of(current, current.take.expect("the run has ended"));
     let packed = scope.map(|scope| {
         let order = pack_order(slot, current, current.run.id, scope, directory, limits)?;
         pack(slot, order).map_err(PackError::Slot)
@@ -86,7 +82,10 @@ fn collect(
     let mut outputs = collect_streams(slot, current, READ_SIZE_MAX, directory);
     match packed {
         None => {}
-        Some(Ok(())) => outputs.pack = Some(Pack::File(directory.outbox(current.run.id, "pack"))),
+        Some(Ok(())) => {
+            let user = current.outputs.user.as_ref();
+            outputs.pack = Some(Pack::in_outbox(directory, current.run.id, user));
+        }
         Some(Err(why)) => outputs.failure = Some(format!("cannot collect the outputs: {why}")),
     }
     outputs

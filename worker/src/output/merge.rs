@@ -1,6 +1,6 @@
 //! Appends the standard output and error of the other members of a gang to those of member 0.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Seek, SeekFrom, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
@@ -140,9 +140,8 @@ impl Merger {
 /// True if the outputs of all members are too small to be blamed for a full disk. The limit is the
 /// same as for a running program.
 fn is_small(own: &RunOutputs, others: &[Bundle], free_bytes_min: u64) -> bool {
-    let own = own.files().flat_map(fs::metadata).map(|file| file.len());
     let others = others.iter().map(|it| it.end().saturating_sub(it.offset));
-    own.chain(others).fold(0, u64::saturating_add) < free_bytes_min / 4
+    others.fold(own.size(), u64::saturating_add) < free_bytes_min / 4
 }
 
 /// Outputs that refer to the same files in the outbox.

@@ -16,6 +16,7 @@ use sandbox::{PackManifest, PackedFile};
 use wire::result::{Bundle, ContentsFile, OutputEntry, OutputIndex};
 use wire::{FileId, Hash};
 
+use super::pack::Pack;
 use crate::run::last_save::LastSave;
 use crate::stage::chunk_run::ChunkRun;
 use crate::stage::reuse::reads::WorkspaceTrace;
@@ -66,36 +67,6 @@ impl Piece {
             Self::File { path, .. } => SourcePart::File {
                 path: path.clone(),
                 offset: 0,
-                length,
-            },
-        }
-    }
-}
-
-/// The files that a run has left, with their manifest.
-#[derive(Clone, Debug)]
-pub(crate) enum Pack {
-    Bytes(Vec<u8>),
-    File(PathBuf),
-}
-
-impl Pack {
-    fn manifest(&self, size_max: u64) -> io::Result<PackManifest> {
-        match self {
-            Self::Bytes(bytes) => PackManifest::read(io::Cursor::new(bytes), size_max),
-            Self::File(path) => PackManifest::read(File::open(path)?, size_max),
-        }
-    }
-
-    /// Returns a range of the pack. The range must come from the manifest.
-    fn range(&self, offset: u64, length: u64) -> SourcePart {
-        match self {
-            Self::Bytes(bytes) => {
-                SourcePart::Bytes(bytes[offset as usize..][..length as usize].to_vec())
-            }
-            Self::File(path) => SourcePart::File {
-                path: path.clone(),
-                offset,
                 length,
             },
         }
@@ -197,8 +168,10 @@ impl RunOutputs {
     }
 
     fn bytes_of(&self, files: &[PackedFile]) -> Vec<SourcePart> {
-        let part = |file: &PackedFile| self.packed(file.offset, file.entry.stored_length());
-        copied(files).filter_map(part).collect()
+        let Some(pack) = &self.pack else {
+            return Vec::new();
+        };
+        copied(files).flat_map(|file| pack.bytes_of(file)).collect()
     }
 
     /// Reads the list of the files. It is empty if there is no pack.
@@ -215,14 +188,17 @@ impl RunOutputs {
             Piece::Bytes(bytes) => bytes.len(),
             Piece::File { .. } => 0,
         };
-        let of_pack = match &self.pack {
-            Some(Pack::Bytes(bytes)) => bytes.len(),
-            Some(Pack::File(_)) | None => 0,
-        };
+        let of_pack = self.pack.as_ref().map_or(0, Pack::memory);
         memory(&self.stdout) + memory(&self.stderr) + of_pack
     }
 
-    /// The files in the outbox that belong to these outputs.
+    /// The size of the streams and files, in bytes.
+    pub(super) fn size(&self) -> u64 {
+        let of_pack = self.pack.as_ref().map_or(0, Pack::size);
+        of_pack.saturating_add(self.stdout.length() + self.stderr.length())
+    }
+
+    /// The files and directories in the outbox that belong to these outputs.
     pub(crate) fn files(&self) -> impl Iterator<Item = &Path> {
         let streams = [&self.stdout, &self.stderr]
             .into_iter()
@@ -230,11 +206,7 @@ impl RunOutputs {
                 Piece::File { path, .. } if !self.is_live => Some(path.as_path()),
                 Piece::File { .. } | Piece::Bytes(_) => None,
             });
-        let pack = match &self.pack {
-            Some(Pack::File(path)) => Some(path.as_path()),
-            Some(Pack::Bytes(_)) | None => None,
-        };
-        streams.chain(pack)
+        streams.chain(self.pack.iter().flat_map(Pack::paths))
     }
 
     /// Turns all outputs into a bundle. The files stay in place. `contents` is set if their bytes
@@ -321,7 +293,8 @@ impl RunOutputs {
         let stderr_length = stderr_kept + error_length + notes.len() as u64;
         let mut parts = vec![self.stdout.head(stdout_kept), self.stderr.head(stderr_kept)];
         // The contents of `$ZG_ERROR_FILE` follow standard error.
-        parts.extend(self.packed(0, error_length));
+        let pack = self.pack.as_ref().filter(|_| error_length > 0);
+        parts.extend(pack.map(|pack| pack.range(0, error_length)));
         parts.push(SourcePart::Bytes(notes.into_bytes()));
 
         let mut outputs_length = 0;
@@ -364,12 +337,6 @@ impl RunOutputs {
             bundle,
             is_refused,
         }
-    }
-
-    /// A range of the pack; `None` if it is empty.
-    fn packed(&self, offset: u64, length: u64) -> Option<SourcePart> {
-        let pack = self.pack.as_ref().filter(|_| length > 0)?;
-        Some(pack.range(offset, length))
     }
 }
 
@@ -476,7 +443,11 @@ mod tests {
         let pack = dir.path().join("pack");
         fs::write(&pack, "the packer was killed here").expect("written");
         let outputs = RunOutputs {
-            pack: Some(Pack::File(pack)),
+            pack: Some(Pack::File {
+                path: pack,
+                links: dir.path().join("links"),
+                user: None,
+            }),
             ..run_outputs()
         };
         assert_eq!(

@@ -218,8 +218,10 @@ impl Uploader {
         waiting: &channel::Receiver<Arc<RunOutputs>>,
     ) -> Vec<Arc<RunOutputs>> {
         let mut gathered = Vec::from_iter(first);
+        let mut size: u64 = 0;
         while let Some((series, last)) = self.series.zip(gathered.last()) {
-            let may_wait = last.run.job.id == series.job && last.files().next().is_none();
+            size = size.saturating_add(last.size());
+            let may_wait = last.run.job.id == series.job && size < FILE_SIZE_MIN;
             let now = self.clock.now();
             if !may_wait || now >= series.next_at() {
                 break;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use image::{Engine, Port};
+use sandbox::outcome::SlotContents;
 use wire::record::RunTotals;
 
 use super::last_save::LastSave;
@@ -22,6 +23,8 @@ pub(crate) struct CurrentRun {
     pub(crate) outputs: Outputs,
     /// Which outputs are collected. Set once the program has ended.
     pub(crate) take: Option<Take>,
+    /// What the program has left in its slot. Set once it has ended.
+    pub(crate) contents: SlotContents,
     /// True once the run was sent SIGTERM or SIGKILL.
     pub(crate) is_ending: bool,
     /// The container image that the program runs in.
@@ -67,6 +70,7 @@ impl CurrentRun {
             run,
             outputs: Outputs::default(),
             take: None,
+            contents: SlotContents::default(),
             is_ending: false,
             image: None,
             port: None,

@@ -97,7 +97,11 @@ impl LastSave {
 
 #[cfg(test)]
 mod tests {
+    use sandbox::PackedPlace;
+
     use super::*;
+
+    const PLACE: PackedPlace = PackedPlace::Copied { offset: 0 };
 
     /// Stores a save with the number `number`. Each file is a name and a length in MiB, and counts as
     /// unchanged if `last` has it. Returns the numbers of the saves that it refers to.
@@ -112,7 +116,10 @@ mod tests {
             if last.files.contains_key(&entry.name) {
                 entry.earlier = Some((FileId::NIL, 0));
             }
-            manifest.files.push(PackedFile { entry, offset: 0 });
+            manifest.files.push(PackedFile {
+                entry,
+                place: PLACE,
+            });
         }
 
         last.fill_in(&mut manifest).expect("it has them");
@@ -147,7 +154,10 @@ mod tests {
             ..OutputEntry::empty()
         };
         let mut manifest = PackManifest::default();
-        manifest.files.push(PackedFile { entry, offset: 0 });
+        manifest.files.push(PackedFile {
+            entry,
+            place: PLACE,
+        });
 
         assert!(LastSave::default().fill_in(&mut manifest).is_err());
     }

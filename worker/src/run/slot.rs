@@ -2,15 +2,13 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::{MetadataExt, lchown};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::{fs, io};
 
 use image::{Engine, Port};
 use node::remove::{metadata, remove_tree};
-use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_NOW, utimensat};
 use rustix::process::geteuid;
-use sandbox::directory_state::{Snapshot, is_untouched};
-use sandbox::{Group, SLOT_DIRECTORIES, STAMPS, SlotLink, WORKSPACE};
+use sandbox::{Group, SLOT_DIRECTORIES, STAMPS, SlotLink, WORKSPACE, slot_directory_mode};
 use wire::{Hash, Instant, JobId, NodeId, WallTime};
 
 use super::copies::SlotCopy;
@@ -47,11 +45,8 @@ pub(crate) struct Slot {
     pub(crate) current: Option<CurrentRun>,
     /// True if the slot's directories are ready for the next program.
     pub(crate) is_clean: bool,
-    /// Snapshot of the directories that programs see, taken when they were last clean. `None` if a
-    /// later change could go undetected.
-    clean_state: Option<Snapshot>,
-    /// The owner of the slot's directories. Valid while they match `clean_state`.
-    owner: Option<u32>,
+    /// True if `/zg` has nothing of an earlier run, so that cleaning can leave it alone.
+    pub(crate) is_reset: bool,
     /// The user id of the account that has used the slot last. See `JobUser::id`.
     pub(crate) account: Option<u32>,
     /// True while the slot process is exiting because the next run needs a new one.
@@ -79,9 +74,9 @@ pub(crate) struct Slot {
     /// Set while the slot's working directory has copies of inputs, which cleaning then leaves
     /// there.
     pub(crate) copy: Option<SlotCopy>,
-    /// Set while `/zg/view` has only the overlay's copies of directories of these inputs, which
-    /// cleaning then leaves there. See `Chunk::inputs`.
-    pub(crate) workspace_kept_for: Option<JobId>,
+    /// Set while `/zg` may have the overlay's copies of directories of these inputs, even if it is
+    /// reset. See `Chunk::inputs`.
+    pub(crate) overlay_inputs: Option<JobId>,
 }
 
 impl Slot {
@@ -93,8 +88,7 @@ impl Slot {
             named_for: None,
             current: None,
             is_clean: false,
-            clean_state: None,
-            owner: None,
+            is_reset: false,
             account: None,
             is_replaced: false,
             deaths: 0,
@@ -108,7 +102,7 @@ impl Slot {
             leftover_container: None,
             record: None,
             copy: None,
-            workspace_kept_for: None,
+            overlay_inputs: None,
         }
     }
 
@@ -186,8 +180,7 @@ impl Slot {
     /// Makes the next cleaning empty the working directory.
     pub(crate) fn forget_copy(&mut self) {
         self.copy = None;
-        self.workspace_kept_for = None;
-        self.clean_state = None;
+        self.is_reset = false;
         self.is_clean = false;
     }
 
@@ -301,10 +294,6 @@ impl Slot {
             return Ok(());
         }
         let (id, group) = user.unwrap_or_default();
-        if self.owner == Some(id) {
-            return Ok(());
-        }
-
         let zg = self.path.join("zg");
         for path in ["work", "out", "tmp"]
             .iter()
@@ -316,21 +305,7 @@ impl Slot {
                 self.changes += 1;
             }
         }
-        self.owner = Some(id);
         Ok(())
-    }
-
-    /// True if the last program has changed nothing in the directories that it saw. Otherwise they
-    /// must be cleaned.
-    pub(crate) fn is_untouched(&mut self) -> bool {
-        // A change inside the kept directories may not be visible in the top-level directories.
-        let snapshot = self.clean_state.take().filter(|_| !self.keeps_workspace());
-        self.clean_state = snapshot.filter(Snapshot::is_current);
-        self.clean_state.is_some()
-    }
-
-    fn keeps_workspace(&self) -> bool {
-        self.copy.is_some() || self.workspace_kept_for.is_some()
     }
 
     /// Empties the slot's directories for the next program. A program may have done anything to
@@ -353,9 +328,8 @@ impl Slot {
     }
 
     fn clean_by_renaming(&mut self, sweeper: &mut Sweeper) -> io::Result<()> {
-        let is_same = self.clean_state.is_some();
         let spool = self.path.join("spool");
-        if !is_same && !spool.is_dir() {
+        if !spool.is_dir() {
             fs::create_dir_all(&spool)?;
         }
         for name in ["stdout", "stderr"] {
@@ -368,79 +342,49 @@ impl Slot {
         }
 
         crun::clean(&self.path, sweeper)?;
-        if is_same {
-            return Ok(());
+        if !self.is_reset {
+            self.replace_directories(sweeper)?;
         }
+        Ok(())
+    }
 
-        self.owner = None;
+    /// Replaces everything in `/zg` with empty directories, except for the copies of inputs.
+    fn replace_directories(&mut self, sweeper: &mut Sweeper) -> io::Result<()> {
+        self.changes += 1;
         if self.copy.is_none() {
             remove_tree(&self.path.join(STAMPS))?;
         }
 
         let zg = self.path.join("zg");
-        let mut is_changed = metadata(&zg)?.is_some_and(|it| it.mode() & 0o7777 != 0o755);
-        match restore_mode(&zg, 0o755).and_then(|()| fs::read_dir(&zg)) {
-            Ok(entries) => {
-                for entry in entries {
-                    let name = entry?.file_name();
-                    let is_kept = name == WORKSPACE && self.keeps_workspace();
-                    if !is_kept && !SLOT_DIRECTORIES.iter().any(|known| name == *known) {
-                        sweeper.discard(&zg.join(name))?;
-                        is_changed = true;
-                    }
-                }
+        if metadata(&zg)?.is_none() {
+            fs::create_dir_all(&zg)?;
+            fs::create_dir_all(self.path.join("overlay"))?;
+            fs::create_dir_all(overlay_of(&self.path))?;
+        }
+        restore_mode(&zg, slot_directory_mode(""))?;
+
+        for entry in fs::read_dir(&zg)? {
+            let entry = entry?;
+            let name = entry.file_name();
+            let is_copy = self.copy.is_some() && (name == "work" || name == WORKSPACE);
+            if is_copy && entry.file_type()?.is_dir() {
+                continue;
             }
-            Err(_) => {
-                fs::create_dir_all(&zg)?;
-                fs::create_dir_all(self.path.join("overlay"))?;
-                fs::create_dir_all(overlay_of(&self.path))?;
+            if fs::remove_dir(entry.path()).is_err() {
+                sweeper.discard(&entry.path())?;
             }
         }
 
         for name in SLOT_DIRECTORIES {
             let path = zg.join(name);
-            let mode = if *name == "tmp" { 0o1777 } else { 0o755 };
-            let has_copy = *name == "work" && self.copy.is_some();
-            if has_copy && metadata(&path)?.is_some_and(|found| found.is_dir()) {
-                continue;
-            }
-            if is_untouched(&path, mode) {
-                reset_times(&path)?;
-            } else {
-                sweeper.discard(&path)?;
+            if metadata(&path)?.is_none() {
                 fs::create_dir(&path)?;
-                restore_mode(&path, mode)?;
-                is_changed = true;
+                restore_mode(&path, slot_directory_mode(name))?;
             }
         }
-        reset_times(&zg)?;
 
-        self.changes += u64::from(is_changed);
-        self.clean_state = Snapshot::take(
-            SLOT_DIRECTORIES
-                .iter()
-                .map(|name| zg.join(name))
-                .chain([zg.clone()]),
-        );
+        self.overlay_inputs = None;
+        self.is_reset = true;
         Ok(())
     }
-}
-
-/// Sets the times of a directory to now if a program may have chosen them, as `cp -a` does. Doing
-/// that always would keep `Snapshot::take` from ever succeeding.
-fn reset_times(path: &Path) -> io::Result<()> {
-    let found = fs::symlink_metadata(path)?;
-    if (found.mtime(), found.mtime_nsec()) == (found.ctime(), found.ctime_nsec()) {
-        return Ok(());
-    }
-
-    let now = Timespec {
-        tv_sec: 0,
-        tv_nsec: UTIME_NOW,
-    };
-    let times = Timestamps {
-        last_access: now,
-        last_modification: now,
-    };
-    Ok(utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)?)
 }

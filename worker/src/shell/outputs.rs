@@ -2,17 +2,20 @@
 
 use std::sync::Arc;
 
+use sandbox::directory_state::has_entries;
+use sandbox::outcome::SlotContents;
 use sandbox::{PackOrder, PackScope};
 
 use super::{Pending, Shell};
 use crate::ShellError;
 use crate::core::{Action, Disturbance, Event, SlotIndex, Take};
 use crate::output::collect::{
-    OUTBOX_MEMORY_MAX, PackError, collect_streams, has_something, pack_order, scope_of,
-    stream_in_slot, stream_lengths,
+    OUTBOX_MEMORY_MAX, PackError, collect_streams, pack_order, scope_of, stream_in_slot,
+    stream_lengths,
 };
 use crate::output::merge;
-use crate::output::outbox::{Pack, RunOutputs};
+use crate::output::outbox::RunOutputs;
+use crate::output::pack::Pack;
 use crate::output::upload::Uploaded;
 use crate::run::last_save::LastSave;
 use crate::run::slot::READ_SIZE_MAX;
@@ -22,7 +25,6 @@ impl Shell {
     pub(super) fn collect(&mut self, index: SlotIndex, take: Take) {
         let slot = self.runs.slots.at(index);
         slot.is_clean = false;
-        let is_untouched = slot.is_untouched();
         let current = slot.current.as_mut().expect("the slot has a run");
         // Before the start, the slot may have only a part of the last checkpoint.
         let take = match take {
@@ -37,8 +39,9 @@ impl Shell {
         };
         current.has_started = false;
         current.take = Some(take);
-        let Some(scope) = scope_of(&slot.path, is_untouched, current, take) else {
-            return self.finish_collecting(index, None, false);
+        slot.is_reset |= current.contents == SlotContents::Nothing;
+        let Some(scope) = scope_of(current, take) else {
+            return self.finish_collecting(index, None);
         };
 
         let order = pack_order(
@@ -56,7 +59,7 @@ impl Shell {
             self.runs.slots.pack(index, order).map_err(PackError::Slot)
         });
         if let Err(why) = started {
-            self.finish_collecting(index, Some(Err(why)), false);
+            self.finish_collecting(index, Some(Err(why)));
         }
     }
 
@@ -88,7 +91,7 @@ impl Shell {
         if current.has_started && is_checkpoint && !current.is_ending {
             outputs.last_save = current.last_save.clone();
             match self.pack_save(index, save, &outputs.last_save) {
-                Ok(()) => outputs.pack = Some(Pack::File(self.directory.outbox(save, "pack"))),
+                Ok(()) => outputs.pack = Some(Pack::in_outbox(&self.directory, save, None)),
                 Err(error) => tracing::warn!(slot = index, %error, "cannot save a checkpoint"),
             }
         }
@@ -132,22 +135,16 @@ impl Shell {
 
     /// Continues with a run or a save whose packer has ended.
     pub(super) fn on_packed(&mut self, index: SlotIndex, number: u64, is_interrupted: bool) {
-        if self
-            .runs
-            .slots
-            .at(index)
-            .current
-            .as_ref()
-            .is_some_and(|current| current.run.id == number)
-        {
+        let current = self.runs.slots.at(index).current.as_ref();
+        if let Some(current) = current.filter(|current| current.run.id == number) {
+            let pack = Pack::in_outbox(&self.directory, number, current.outputs.user.as_ref());
             if is_interrupted {
                 self.pending.push_back(Pending::Event(Event::Disturbed {
                     run: number,
                     by: Disturbance::Temporary,
                 }));
             }
-            let pack = Pack::File(self.directory.outbox(number, "pack"));
-            return self.finish_collecting(index, Some(Ok(pack)), false);
+            return self.finish_collecting(index, Some(Ok(pack)));
         }
 
         match self.outputs.outbox.get(&number) {
@@ -173,13 +170,11 @@ impl Shell {
     }
 
     /// Moves the outputs of the slot's run to the outbox, and frees the slot. `packed` is `None` if
-    /// no packer was needed, and an error if none could be started. For `is_reset`, see
-    /// `SlotReport::PackSent`.
+    /// no packer was needed, and an error if none could be started.
     pub(super) fn finish_collecting(
         &mut self,
         index: SlotIndex,
         packed: Option<Result<Pack, PackError>>,
-        is_reset: bool,
     ) {
         let read_size_max = if self.outputs.outbox_memory < OUTBOX_MEMORY_MAX {
             READ_SIZE_MAX
@@ -188,11 +183,7 @@ impl Shell {
         };
 
         let slot = self.runs.slots.at(index);
-        // The packer deletes large files below the overlay, and may leave nothing to clean. The
-        // same overlay would still show those files, and the next program would write into them.
-        slot.changes += u64::from(packed.is_some() && !is_reset);
         let current = slot.current.take().expect("the slot has a run");
-        slot.workspace_kept_for = is_reset.then_some(current.run.inputs);
 
         let mut outputs = collect_streams(&slot.path, &current, read_size_max, &self.directory);
         match packed {
@@ -201,7 +192,7 @@ impl Shell {
             Some(Err(why)) => outputs.failure = Some(format!("cannot collect the outputs: {why}")),
         }
 
-        if current.run.rank() > 0 && has_something(&slot.path, "out") {
+        if current.run.rank() > 0 && has_entries(&slot.path.join("zg/out")) {
             outputs.failure = Some(format!(
                 "member {} has written to $ZG_OUTPUT_DIR, but with --cwd only that of member 0 is \
                  kept. Write to the working directory",

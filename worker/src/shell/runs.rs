@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::atomic::Ordering;
 
+use sandbox::outcome::SlotContents;
 use sandbox::overlay::remove_overlay;
 use sandbox::{ENGINE_AWAY, SlotEvent, SlotReport, StartError};
 use wire::stream::SessionCommand;
@@ -11,7 +12,7 @@ use wire::{Duration, JobId, SignalTarget};
 use crate::ShellError;
 use crate::core::{Disturbance, Event, RunEnd, SlotIndex, StartTrouble, Usage};
 use crate::mount::fetcher::InputError;
-use crate::output::outbox::Pack;
+use crate::output::pack::Pack;
 use crate::plan::slot::SlotNeeds;
 use crate::run::container;
 use crate::run::copies::SlotCopy;
@@ -201,8 +202,8 @@ impl Shell {
 
         let slot = self.runs.slots.at(index);
         let run = &slot.current.as_ref().expect("the slot has a run").run;
-        let has_other_workspace = slot.workspace_kept_for.is_some_and(|it| it != run.inputs);
-        if has_other_workspace || slot.copy.as_ref().is_some_and(|copy| !copy.serves(run)) {
+        let has_other_inputs = slot.overlay_inputs.is_some_and(|it| it != run.inputs);
+        if has_other_inputs || slot.copy.as_ref().is_some_and(|copy| !copy.serves(run)) {
             slot.forget_copy();
         }
 
@@ -251,6 +252,11 @@ impl Shell {
         let slot = self.runs.slots.at(index);
         let current = slot.current.as_mut().expect("the slot has a run");
         current.outputs = outputs;
+        current.contents = SlotContents::default();
+        slot.is_reset = false;
+        if start.inputs.is_some() && start.copy.is_none() {
+            slot.overlay_inputs = Some(current.run.inputs);
+        }
         if start.copy.is_some() {
             let copy = SlotCopy::of(&current.run);
             current.bytes_being_copied = match slot.copy {
@@ -395,7 +401,11 @@ impl Shell {
                 end,
                 usage,
                 memory_peak_bytes,
-            }) => self.on_program_exited(slot, run, end, usage, memory_peak_bytes),
+                contents,
+            }) => {
+                self.runs.slots.current(slot).contents = contents;
+                self.on_program_exited(slot, run, end, usage, memory_peak_bytes)
+            }
             SlotEvent::Reported(SlotReport::Opened {
                 run,
                 session,
@@ -427,12 +437,14 @@ impl Shell {
             SlotEvent::Reported(SlotReport::Packed {
                 number,
                 is_interrupted,
+                pack,
+                is_reset,
             }) => {
-                self.on_packed(slot, number, is_interrupted);
-                self.settle()
-            }
-            SlotEvent::Reported(SlotReport::PackSent { pack, is_reset }) => {
-                self.finish_collecting(slot, Some(Ok(Pack::Bytes(pack))), is_reset);
+                self.runs.slots.at(slot).is_reset |= is_reset;
+                match pack {
+                    Some(pack) => self.finish_collecting(slot, Some(Ok(Pack::Bytes(pack)))),
+                    None => self.on_packed(slot, number, is_interrupted),
+                }
                 self.settle()
             }
             SlotEvent::Reported(SlotReport::Interrupted { run }) => {

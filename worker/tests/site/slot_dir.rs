@@ -144,6 +144,7 @@ pub fn end(slot: &mut SlotLink, expected: u64) -> End {
             end,
             usage,
             memory_peak_bytes,
+            ..
         } if run == expected => End {
             end,
             usage,

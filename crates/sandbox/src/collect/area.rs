@@ -9,14 +9,14 @@ use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs::{self, File, Metadata, Permissions};
 use std::io;
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use job::TMP_DIRECTORIES;
-use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
+use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, ResolveFlags, fstat, openat2, unlinkat};
 use rustix::io::Errno;
 
 use super::check_time;
@@ -146,15 +146,12 @@ impl Area {
         &self,
         name: &[u8],
     ) -> io::Result<impl Iterator<Item = io::Result<Vec<u8>>>> {
+        let directory = self.open_allowed(name, OFlags::RDONLY | OFlags::DIRECTORY, 0o700)?;
         if self.is_disposable {
-            allow(&self.find(name)?, 0o700);
+            // A directory that can be listed may still forbid opening its entries.
+            allow(&directory, 0o700);
         }
-        let directory = open(
-            &self.directory,
-            self.inner(name),
-            OFlags::RDONLY | OFlags::DIRECTORY,
-            BENEATH,
-        )?;
+
         let names = rustix::fs::Dir::new(directory)?
             .map(|entry| Ok(entry?.file_name().to_bytes().to_vec()));
         Ok(names.filter(move |entry| match entry.as_deref() {
@@ -166,27 +163,25 @@ impl Area {
 
     /// Opens a regular file for reading.
     pub(super) fn open_file(&self, name: &[u8]) -> io::Result<File> {
-        if self.is_disposable {
-            allow(&self.find(name)?, 0o400);
-        }
-        open_regular(|flags| open(&self.directory, self.inner(name), flags, BENEATH))
+        open_regular(|flags| self.open_allowed(name, flags, 0o400))
     }
 
-    /// Deletes a file and returns it, open for reading and writing. Only for a disposable area.
-    pub(super) fn take_file(&self, name: &[u8]) -> io::Result<File> {
-        allow(&self.find(name)?, 0o600);
-        let file = open_regular(|flags| {
-            open(
-                &self.directory,
-                self.inner(name),
-                flags | OFlags::RDWR,
-                BENEATH,
-            )
-        })?;
+    /// Opens a name. In a disposable area, gives its owner the permissions `bits` if necessary.
+    fn open_allowed(&self, name: &[u8], flags: OFlags, bits: u32) -> io::Result<File> {
+        match open(&self.directory, self.inner(name), flags, BENEATH) {
+            Err(error) if self.is_disposable && error.kind() == io::ErrorKind::PermissionDenied => {
+                allow(&self.find(name)?, bits);
+                open(&self.directory, self.inner(name), flags, BENEATH)
+            }
+            opened => opened,
+        }
+    }
+
+    /// Deletes a file. Only for a disposable area.
+    pub(super) fn remove_file(&self, name: &[u8]) -> io::Result<()> {
         let parent = self.find(parent_of(name))?;
         let last = path(name).file_name().expect("a file has a name");
-        rustix::fs::unlinkat(parent, last, rustix::fs::AtFlags::empty())?;
-        Ok(file)
+        Ok(unlinkat(parent, last, AtFlags::empty())?)
     }
 
     /// The path of the area, in the terms of [`Area::resolve`].
@@ -351,12 +346,7 @@ pub(super) fn open_directory_of_machine(name: &Path) -> io::Result<OwnedFd> {
     .into())
 }
 
-fn open(
-    base: impl std::os::fd::AsFd,
-    name: &Path,
-    flags: OFlags,
-    resolve: ResolveFlags,
-) -> io::Result<File> {
+fn open(base: impl AsFd, name: &Path, flags: OFlags, resolve: ResolveFlags) -> io::Result<File> {
     loop {
         match openat2(&base, name, flags | OFlags::CLOEXEC, Mode::empty(), resolve) {
             // A lease is being broken, or a rename elsewhere has disturbed the lookup.
@@ -382,13 +372,13 @@ fn open_regular(open: impl FnOnce(OFlags) -> io::Result<File>) -> io::Result<Fil
 
 /// Gives the owner of a file or directory these permissions. If that fails, so does the access that
 /// follows.
-pub(super) fn allow(file: &impl AsRawFd, bits: u32) {
-    let path = descriptor_path(file);
-    if let Ok(metadata) = fs::metadata(&path)
-        && !metadata.is_symlink()
-        && metadata.mode() & bits != bits
+pub(super) fn allow(file: &(impl AsFd + AsRawFd), bits: u32) {
+    if let Ok(found) = fstat(file)
+        && !FileType::from_raw_mode(found.st_mode).is_symlink()
+        && found.st_mode & bits != bits
     {
-        let _ = fs::set_permissions(path, Permissions::from_mode(metadata.mode() | bits));
+        let mode = Permissions::from_mode(found.st_mode | bits);
+        let _ = fs::set_permissions(descriptor_path(file), mode);
     }
 }
 

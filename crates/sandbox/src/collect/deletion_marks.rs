@@ -6,7 +6,7 @@ use wire::bytes_text;
 use wire::result::OutputEntry;
 use wire::workspace::DELETED_RESULTS;
 
-use super::manifest::{OUTPUTS_MAX, PackManifest, PackedFile};
+use super::manifest::{OUTPUTS_MAX, PackManifest, PackedFile, PackedPlace};
 
 /// Adds an empty file for each absolute workspace path, or for the topmost deleted directory above
 /// it. The run fails unless all are recorded, because a download would keep the other files.
@@ -28,7 +28,8 @@ pub(super) fn add_deleted(mut paths: Vec<PathBuf>, manifest: &mut PackManifest) 
             mode: 0o644,
             ..OutputEntry::empty()
         };
-        manifest.files.push(PackedFile { entry, offset: 0 });
+        let place = PackedPlace::Copied { offset: 0 };
+        manifest.files.push(PackedFile { entry, place });
     }
 
     manifest.sort();

@@ -95,7 +95,7 @@ pub(super) fn is_same_file(work: &Area, inputs: &Area, name: &[u8]) -> io::Resul
         area.metadata(name)
             .map(|it| (it.mode(), it.len(), it.mtime(), it.mtime_nsec()))
     };
-    if describe(work)? != describe(inputs)? {
+    if describe(inputs)? != describe(work)? {
         return Ok(false);
     }
 

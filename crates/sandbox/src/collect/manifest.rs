@@ -6,7 +6,6 @@
 //!
 //! The packer runs as the job's user, so the worker validates a manifest as untrusted input.
 
-use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 
 use wire::result::{OutputEntry, OutputIndex};
@@ -23,11 +22,20 @@ const NOTES_MAX: usize = 20;
 /// Maximum number of bytes of a file name in a note.
 const SHOWN_SIZE_MAX: usize = 200;
 
-/// An output, and the position of its stored bytes in the pack.
+/// An output, and the location of its stored bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PackedFile {
     pub entry: OutputEntry,
-    pub offset: u64,
+    pub place: PackedPlace,
+}
+
+/// The location of an output's stored bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PackedPlace {
+    /// In the pack, from this offset on.
+    Copied { offset: u64 },
+    /// In the file with this number as its name in `PackOrder::links`, which also has the holes.
+    Linked { number: u64 },
 }
 
 /// The description of a pack.
@@ -94,7 +102,7 @@ impl PackManifest {
     }
 
     /// Writes the manifest at the current position of the pack.
-    pub fn append_to(self, mut pack: &File) -> io::Result<()> {
+    pub fn append_to(self, mut pack: impl Write) -> io::Result<()> {
         let mut to = Writer::new();
         to.varint(self.error_length)
             .varint(self.is_incomplete.into())
@@ -105,10 +113,10 @@ impl PackManifest {
         for note in &self.notes {
             to.string(note.as_bytes());
         }
-        let (outputs, offsets): (Vec<_>, Vec<_>) = self
+        let (outputs, places): (Vec<_>, Vec<_>) = self
             .files
             .into_iter()
-            .map(|file| (file.entry, file.offset))
+            .map(|file| (file.entry, file.place))
             .unzip();
         to.string(
             &OutputIndex {
@@ -118,8 +126,11 @@ impl PackManifest {
             }
             .encode(),
         );
-        for offset in offsets {
-            to.varint(offset);
+        for place in places {
+            match place {
+                PackedPlace::Copied { offset } => to.varint(0).varint(offset),
+                PackedPlace::Linked { number } => to.varint(1).varint(number),
+            };
         }
         let length = to.bytes.len() as u64;
         pack.write_all(&to.raw(&length.to_le_bytes()).bytes)
@@ -164,10 +175,11 @@ impl PackManifest {
         }
         let mut files = Vec::new();
         for entry in OutputIndex::decode(from.string()?)?.outputs {
-            files.push(PackedFile {
-                entry,
-                offset: from.varint()?,
-            });
+            let place = match (from.varint()?, from.varint()?) {
+                (0, offset) => PackedPlace::Copied { offset },
+                (_, number) => PackedPlace::Linked { number },
+            };
+            files.push(PackedFile { entry, place });
         }
         from.end()?;
         Ok(Self {
@@ -185,9 +197,16 @@ impl PackManifest {
     fn check(&self, contents_length: u64, size_max: u64) -> Result<(), ManifestError> {
         let mut total = self.error_length;
         let mut copied = self.error_length;
-        for PackedFile { entry, offset } in &self.files {
+        for PackedFile { entry, place } in &self.files {
             total = total.saturating_add(entry.stored_length());
-            let length = entry.earlier.map_or(entry.stored_length(), |_| 0);
+            let (offset, length) = match *place {
+                PackedPlace::Copied { offset } if entry.earlier.is_none() => {
+                    (offset, entry.stored_length())
+                }
+                PackedPlace::Copied { offset } => (offset, 0),
+                // The worker checks the linked files.
+                PackedPlace::Linked { .. } => (0, 0),
+            };
             let is_inside = offset
                 .checked_add(length)
                 .is_some_and(|end| end <= contents_length);
@@ -232,7 +251,8 @@ mod tests {
             length,
             ..OutputEntry::empty()
         };
-        PackedFile { entry, offset }
+        let place = PackedPlace::Copied { offset };
+        PackedFile { entry, place }
     }
 
     /// Writes a pack with ten bytes of contents, and reads its manifest.

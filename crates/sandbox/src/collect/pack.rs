@@ -1,4 +1,5 @@
-//! Copies the outputs of a run into its pack, and hashes them while copying.
+//! Copies the outputs of a run into its pack, and hashes them while copying. A large file that
+//! nothing can write to any more is linked instead, so it needs no further disk space.
 //!
 //! Small files are copied first, so that one huge file cannot use up the size limit or the time
 //! before them. Files that cannot be copied are listed in the manifest, and the chunk then does not
@@ -10,12 +11,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::io::{self, ErrorKind, Seek, SeekFrom};
+use std::io::{self, ErrorKind};
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 
 use content::Hasher;
-use rustix::fs::{FallocateFlags, Mode, OFlags, fallocate, fstatvfs, openat};
+use rustix::fs::{AtFlags, CWD, Mode, OFlags, fchmod, fstatvfs, linkat, openat};
 use rustix::io::Errno;
 use wire::limit::MIB;
 use wire::result::OutputEntry;
@@ -26,12 +28,15 @@ use super::area::{Area, allow, joined};
 use super::deletion_marks::add_deleted;
 use super::host_writes::refuse_changes;
 use super::leftover::{Leftovers, PYTHON_CACHE};
-use super::manifest::{MANIFEST_SIZE_MAX, PackManifest, PackedFile, components, shown};
+use super::manifest::{
+    MANIFEST_SIZE_MAX, PackManifest, PackedFile, PackedPlace, components, shown,
+};
 use super::select_outputs::{Finder, FoundOutput};
 use super::workspace::note_hidden;
 use super::written::{WrittenAreas, existing, note_image_directory, slot_area};
 use super::{PackFiles, check_time};
 use crate::copy_mode::stamp::{Stamps, has_no_writer};
+use crate::linux::path::descriptor_path;
 use crate::protocol::pack::{PackOrder, PackScope, SharedInputs};
 use crate::protocol::paths::{SLOT_DIRECTORIES, WORKSPACE};
 
@@ -41,41 +46,61 @@ const HOLES_SIZE_MIN: u64 = MIB as u64;
 const HOLES_MAX: usize = 1000;
 /// Bytes per read.
 const STEP: u64 = MIB as u64;
-/// A disposable file is unlinked before it is copied, and its disk space is freed in steps of this
-/// size. Outputs therefore do not need twice their size on disk.
-const RELEASE_SIZE: u64 = 8 * STEP;
-/// Minimum size of a file that is unlinked before it is copied, in bytes. Smaller files are not
-/// worth the extra system calls.
-const TAKEN_SIZE_MIN: u64 = 64 * 1024;
+/// The free disk space is checked each time the pack has grown by this many bytes.
+const SPACE_CHECK_SIZE: u64 = 8 * STEP;
+/// Minimum size of a file that is linked, in bytes. Copying a smaller file is cheaper.
+const LINKED_SIZE_MIN: u64 = 64 * 1024;
 /// Upper bound for the bytes of an entry in the manifest, without its name, target and holes.
 const ENTRY_SIZE: usize = 96;
 
-/// What happens to the large files of a finished run when they are packed.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum SourceFiles {
-    Kept,
-    /// The files are deleted while they are copied.
-    Consumed,
+/// Where a pack is written.
+pub(super) enum PackTarget<'a> {
+    Memory(&'a mut Vec<u8>),
+    File(&'a File),
+}
+
+impl PackTarget<'_> {
+    /// Writes at the end of the pack, which is at `end`. Fails if a growing file leaves fewer than
+    /// `free_bytes_min` bytes free on its disk.
+    fn append(&mut self, end: u64, bytes: &[u8], free_bytes_min: u64) -> io::Result<()> {
+        match self {
+            Self::Memory(pack) => pack.extend_from_slice(bytes),
+            Self::File(pack) => {
+                pack.write_all_at(bytes, end)?;
+                if end % SPACE_CHECK_SIZE + bytes.len() as u64 >= SPACE_CHECK_SIZE {
+                    let disk = fstatvfs(pack)?;
+                    if disk.f_bavail.saturating_mul(disk.f_frsize) < free_bytes_min {
+                        return Err(io::Error::other("the disk of the worker is full"));
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn truncate(&mut self, length: u64) -> io::Result<()> {
+        match self {
+            Self::Memory(pack) => pack.truncate(length as usize),
+            Self::File(pack) => pack.set_len(length)?,
+        }
+        Ok(())
+    }
 }
 
 /// Writes the pack with its manifest.
-pub(super) fn pack(
-    order: &PackOrder,
-    files: &PackFiles,
-    mut pack: &File,
-    sources: SourceFiles,
-) -> io::Result<()> {
+pub(super) fn pack(order: &PackOrder, files: &PackFiles, pack: PackTarget<'_>) -> io::Result<()> {
     let mut manifest = PackManifest::default();
     let mut writer = PackWriter {
         pack,
-        sources,
+        links: files.links.as_ref(),
+        link_count: 0,
         order,
         length: 0,
         listed: 0,
         buffer: Vec::new(),
         saved: files.saved_stamps.as_ref().map(Stamps::read),
         stamps: Stamps::default(),
-        unchanged_length: 0,
+        uncopied_length: 0,
     };
 
     let is_live = order.scope == PackScope::Save;
@@ -144,9 +169,10 @@ pub(super) fn pack(
             .note("these files are not a complete checkpoint, so no attempt starts in them".into());
     }
 
-    pack.set_len(writer.length)?;
-    pack.seek(SeekFrom::End(0))?;
-    manifest.append_to(pack)
+    let mut bytes = Vec::new();
+    manifest.append_to(&mut bytes)?;
+    writer.pack.truncate(writer.length)?;
+    writer.pack.append(writer.length, &bytes, 0)
 }
 
 /// Removes the stamps that a later change might not alter.
@@ -254,9 +280,11 @@ fn find<'a, 'm>(
     finder
 }
 
-struct PackWriter<'a> {
-    pack: &'a File,
-    sources: SourceFiles,
+struct PackWriter<'a, 'p> {
+    pack: PackTarget<'p>,
+    /// See `PackOrder::links`.
+    links: Option<&'a OwnedFd>,
+    link_count: u64,
     order: &'a PackOrder,
     /// Bytes of the files that were copied completely.
     length: u64,
@@ -267,11 +295,11 @@ struct PackWriter<'a> {
     saved: Option<Stamps>,
     /// For a save, the stamps of its own files.
     stamps: Stamps,
-    /// Bytes of the files that were not copied because they are stored already.
-    unchanged_length: u64,
+    /// Bytes of the files that were not copied, because they are linked or stored already.
+    uncopied_length: u64,
 }
 
-impl PackWriter<'_> {
+impl PackWriter<'_, '_> {
     fn copy_error_file(&mut self, slot: &Area, manifest: &mut PackManifest) {
         let Some(metadata) = slot
             .metadata(b"error")
@@ -289,7 +317,7 @@ impl PackWriter<'_> {
         }
         match slot
             .open_file(b"error")
-            .and_then(|file| self.append(&file, length, &[], false))
+            .and_then(|file| self.append(&file, length, &[]))
         {
             Ok(_) => manifest.error_length = length,
             Err(error) => manifest.leave_out(b"$ZG_ERROR_FILE", error),
@@ -305,15 +333,14 @@ impl PackWriter<'_> {
     ) {
         found.sort_by_key(|output| output.entry.length);
         for mut output in found {
-            let offset = self.length;
             let name = joined(prefix, &output.entry.name);
             match self.copy(&mut output, &name) {
-                Ok(()) => manifest.files.push(PackedFile {
+                Ok(place) => manifest.files.push(PackedFile {
                     entry: OutputEntry {
                         name,
                         ..output.entry
                     },
-                    offset,
+                    place,
                 }),
                 Err(error) => manifest.leave_out(&output.entry.name, error),
             }
@@ -321,9 +348,12 @@ impl PackWriter<'_> {
         manifest.sort();
     }
 
-    /// Copies the content of an output, if it has any, and completes its entry. `name` is its name
-    /// in the pack.
-    fn copy(&mut self, output: &mut FoundOutput<'_>, name: &[u8]) -> io::Result<()> {
+    /// Copies or links the content of an output, if it has any, and completes its entry. `name` is
+    /// its name in the pack.
+    fn copy(&mut self, output: &mut FoundOutput<'_>, name: &[u8]) -> io::Result<PackedPlace> {
+        let copied = PackedPlace::Copied {
+            offset: self.length,
+        };
         let FoundOutput {
             entry,
             area,
@@ -331,7 +361,7 @@ impl PackWriter<'_> {
         } = output;
         self.list(ENTRY_SIZE + name.len() + entry.target.len())?;
         if entry.kind != EntryKind::File {
-            return Ok(());
+            return Ok(copied);
         }
 
         let file = match linked {
@@ -351,7 +381,7 @@ impl PackWriter<'_> {
         }
 
         let length = entry.stored_length();
-        let space = self.order.size_max - self.length - self.unchanged_length;
+        let space = self.order.size_max - self.length - self.uncopied_length;
         if length > space {
             let why = format!(
                 "it has {length} bytes, but only {space} are left of the limit for outputs"
@@ -366,22 +396,54 @@ impl PackWriter<'_> {
                 self.stamps.insert(name, &metadata);
             }
             if is_unchanged {
-                self.unchanged_length += length;
+                self.uncopied_length += length;
                 entry.earlier = Some((FileId::NIL, 0));
-                return Ok(());
+                return Ok(copied);
             }
         }
 
-        let may_take = self.sources == SourceFiles::Consumed
-            && area.is_disposable
+        let may_link = area.is_disposable
             && linked.is_none()
             && metadata.nlink() == 1
-            && length >= TAKEN_SIZE_MIN;
-        entry.hash = match may_take.then(|| area.take_file(&entry.name).ok()).flatten() {
-            Some(taken) => self.append(&taken, entry.length, &entry.holes, true)?,
-            None => self.append(&file, entry.length, &entry.holes, false)?,
+            && length >= LINKED_SIZE_MIN;
+        let Some(number) = may_link.then(|| self.link(&file)).flatten() else {
+            entry.hash = self.append(&file, entry.length, &entry.holes)?;
+            return Ok(copied);
         };
-        Ok(())
+
+        // The copies of inputs stay in the slot, where the next run could change the file.
+        if self.order.has_copies {
+            area.remove_file(&entry.name)?;
+        }
+        entry.hash = read(&mut self.buffer, &file, entry.length, &entry.holes, |_| {
+            Ok(())
+        })?;
+        self.uncopied_length += length;
+        Ok(PackedPlace::Linked { number })
+    }
+
+    /// Makes a file read-only, links it, and returns the number of the link. Returns `None` if the
+    /// file must be copied: a process outside the run has it open for writing, it belongs to
+    /// another user, or it is on another file system.
+    fn link(&mut self, file: &File) -> Option<u64> {
+        let links = self.links?;
+        fchmod(file, Mode::RUSR).ok()?;
+        if !has_no_writer(file) {
+            return None;
+        }
+
+        let number = self.link_count;
+        let source = descriptor_path(file);
+        linkat(
+            CWD,
+            source,
+            links,
+            number.to_string(),
+            AtFlags::SYMLINK_FOLLOW,
+        )
+        .ok()?;
+        self.link_count += 1;
+        Some(number)
     }
 
     /// Reserves bytes in the manifest.
@@ -394,95 +456,20 @@ impl PackWriter<'_> {
         Ok(())
     }
 
-    /// Appends a file without its holes, and returns the hash of all its `length` bytes. If
-    /// `is_taken` is set, the file has been unlinked, and its disk space is freed while it is read.
-    fn append(
-        &mut self,
-        file: &File,
-        length: u64,
-        holes: &[(u64, u64)],
-        is_taken: bool,
-    ) -> io::Result<Hash> {
-        let pack = self.pack;
-        let free_bytes_min = self.order.free_bytes_min;
+    /// Appends a file without its holes, and returns the hash of all its `length` bytes.
+    fn append(&mut self, file: &File, length: u64, holes: &[(u64, u64)]) -> io::Result<Hash> {
         let mut end = self.length;
-        let mut released = 0;
-        let hashed = self.read(file, length, holes, |at, bytes| {
-            pack.write_all_at(bytes, end)?;
-            let has_passed_step = (end + bytes.len() as u64) / RELEASE_SIZE > end / RELEASE_SIZE;
+        let hashed = read(&mut self.buffer, file, length, holes, |bytes| {
+            self.pack.append(end, bytes, self.order.free_bytes_min)?;
             end += bytes.len() as u64;
-            if !has_passed_step {
-                return Ok(());
-            }
-
-            let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-            // A small file's disk space is freed in one step at the end.
-            if is_taken && length <= 2 * RELEASE_SIZE {
-                return Ok(());
-            }
-            if is_taken
-                && (at == released || fallocate(file, punch, released, at - released).is_ok())
-            {
-                released = at;
-                return Ok(());
-            }
-
-            let disk = fstatvfs(pack)?;
-            let is_full = disk.f_bavail.saturating_mul(disk.f_frsize) < free_bytes_min;
-            if is_full {
-                Err(io::Error::other("the disk of the worker is full"))
-            } else {
-                Ok(())
-            }
+            Ok(())
         });
 
         match hashed {
             Ok(_) => self.length = end,
-            Err(_) => pack.set_len(self.length)?,
-        }
-        // Closing the file would not free its disk space, because an overlay still refers to it.
-        if is_taken {
-            let _ = file.set_len(0);
+            Err(_) => self.pack.truncate(self.length)?,
         }
         hashed
-    }
-
-    /// Hashes a file, and passes the bytes outside its holes to `take`, with their position.
-    fn read(
-        &mut self,
-        file: &File,
-        length: u64,
-        holes: &[(u64, u64)],
-        mut take: impl FnMut(u64, &[u8]) -> io::Result<()>,
-    ) -> io::Result<Hash> {
-        self.buffer
-            .resize(self.buffer.len().max(length.min(STEP) as usize), 0);
-
-        let mut hasher = Hasher::default();
-        let mut at = 0;
-        for (hole, hole_length) in holes.iter().copied().chain([(length, 0)]) {
-            while at < hole {
-                check_time()?;
-                let bytes = &mut self.buffer[..(hole - at).min(STEP) as usize];
-                file.read_exact_at(bytes, at)
-                    .map_err(|error| match error.kind() {
-                        ErrorKind::UnexpectedEof => io::Error::other("it is still being written"),
-                        _ => error,
-                    })?;
-                hasher.update(bytes);
-                take(at, bytes)?;
-                at += bytes.len() as u64;
-            }
-
-            self.buffer[..hole_length.min(STEP) as usize].fill(0);
-            while at < hole + hole_length {
-                check_time()?;
-                let zeros = &self.buffer[..(hole + hole_length - at).min(STEP) as usize];
-                hasher.update(zeros);
-                at += zeros.len() as u64;
-            }
-        }
-        Ok(hasher.finish())
     }
 
     /// Reports the files in the working directory that are lost because the output directory has
@@ -517,11 +504,48 @@ impl PackWriter<'_> {
             EntryKind::File => {
                 let hash = area
                     .open_file(&entry.name)
-                    .and_then(|file| self.read(&file, entry.length, &[], |_, _| Ok(())));
+                    .and_then(|file| read(&mut self.buffer, &file, entry.length, &[], |_| Ok(())));
                 hash.is_ok_and(|hash| hash == kept.hash)
             }
         }
     }
+}
+
+/// Hashes a file, and passes the bytes outside its holes to `take`.
+fn read(
+    buffer: &mut Vec<u8>,
+    file: &File,
+    length: u64,
+    holes: &[(u64, u64)],
+    mut take: impl FnMut(&[u8]) -> io::Result<()>,
+) -> io::Result<Hash> {
+    buffer.resize(buffer.len().max(length.min(STEP) as usize), 0);
+
+    let mut hasher = Hasher::default();
+    let mut at = 0;
+    for (hole, hole_length) in holes.iter().copied().chain([(length, 0)]) {
+        while at < hole {
+            check_time()?;
+            let bytes = &mut buffer[..(hole - at).min(STEP) as usize];
+            file.read_exact_at(bytes, at)
+                .map_err(|error| match error.kind() {
+                    ErrorKind::UnexpectedEof => io::Error::other("it is still being written"),
+                    _ => error,
+                })?;
+            hasher.update(bytes);
+            take(bytes)?;
+            at += bytes.len() as u64;
+        }
+
+        buffer[..hole_length.min(STEP) as usize].fill(0);
+        while at < hole + hole_length {
+            check_time()?;
+            let zeros = &buffer[..(hole + hole_length - at).min(STEP) as usize];
+            hasher.update(zeros);
+            at += zeros.len() as u64;
+        }
+    }
+    Ok(hasher.finish())
 }
 
 /// The first `HOLES_MAX` holes of a file.

@@ -21,7 +21,7 @@ use wire::result::OutputEntry;
 use wire::workspace::{DELETED_RESULTS, OUTSIDE_RESULTS, SHADOWED_FILES};
 
 use super::area::{allow, open_directory};
-use super::manifest::{PackManifest, PackedFile, shown};
+use super::manifest::{PackManifest, PackedFile, PackedPlace, shown};
 use crate::linux::path::{descriptor_path, open_path};
 use crate::protocol::pack::{OuterArea, WorkspaceAreas};
 use crate::protocol::paths::SLOT;
@@ -178,8 +178,12 @@ impl<'a> Restore<'a> {
 
     /// Writes a file with its original holes.
     fn copy(&self, file: &PackedFile, mut to: File) -> io::Result<()> {
+        let PackedPlace::Copied { offset } = file.place else {
+            return Err(io::Error::other("it is not in the pack"));
+        };
+
         let mut pack = &self.pack;
-        pack.seek(SeekFrom::Start(file.offset))?;
+        pack.seek(SeekFrom::Start(offset))?;
         for (offset, length) in file.entry.stored_parts() {
             to.seek(SeekFrom::Start(offset))?;
             io::copy(&mut pack.take(length), &mut to)?;

@@ -20,7 +20,7 @@ use crate::protocol::pack::{OuterArea, WorkspaceAreas};
 const DROPPED_SIZE_MIN: u64 = 64 * MIB as u64;
 
 impl OuterArea {
-    pub(super) fn place(&self) -> &Path {
+    pub(crate) fn place(&self) -> &Path {
         as_path(self.place.to_bytes())
     }
 

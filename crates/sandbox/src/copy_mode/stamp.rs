@@ -124,11 +124,9 @@ pub(crate) fn open_stamps(sandbox: &Sandbox) -> io::Result<File> {
 }
 
 /// False if a process may have the file open for writing. Such a process can write through a
-/// mapping without changing the stamp. The kernel refuses a read lease exactly in that case.
+/// mapping without changing the stamp.
 pub(crate) fn has_no_writer(file: &File) -> bool {
-    // SAFETY: these calls access no memory.
-    let set_lease = |kind: i32| unsafe { libc::fcntl(file.as_raw_fd(), libc::F_SETLEASE, kind) };
-    set_lease(libc::F_RDLCK) == 0 && set_lease(libc::F_UNLCK) == 0
+    node::disk::has_writer(file).is_ok_and(|has_writer| !has_writer)
 }
 
 /// The current time of the file system that `probe` is on. A file server's clock can differ from

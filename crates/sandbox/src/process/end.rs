@@ -10,11 +10,14 @@ use rustix::process::{Pid, WaitOptions, waitpid};
 use super::grace_period::Grace;
 use super::spawn::launch_plain;
 use super::stdio::spool::Overflow;
-use super::{RunningProgram, SlotProcess};
+use super::{MEMORY_CHECK_INTERVAL, RunningProgram, SlotProcess};
+use crate::cgroup::Memory;
+use crate::collect::additions::Additions;
 use crate::linux::clock::now;
 use crate::linux::process_tree as tree;
 use crate::protocol::SlotReport;
-use crate::protocol::outcome::RunEnd;
+use crate::protocol::outcome::{RunEnd, SlotContents};
+use crate::protocol::pack::PackScope;
 
 /// How long to wait for killed processes. Any that remain are stuck in the kernel, most likely on a
 /// dead mount: the run is reported as ended, and they are reaped whenever they end.
@@ -40,7 +43,8 @@ pub(super) enum SweepError {
 
 impl SlotProcess {
     pub(super) fn finish(&mut self) {
-        let is_out_of_memory = self.has_run_out_of_memory();
+        let is_out_of_memory = self.running.as_ref().is_some_and(|it| it.is_out_of_memory)
+            | self.memory.as_mut().is_some_and(Memory::has_killed);
         let mut memory_peak_bytes = 0;
         if is_out_of_memory && let Some(memory) = &mut self.memory {
             memory_peak_bytes = memory.peak();
@@ -61,28 +65,26 @@ impl SlotProcess {
         // Discard a late alarm: the run has already ended.
         self.streams.take_alarm();
 
-        let Some(RunningProgram {
-            run,
-            usage,
-            memory_max,
-            end: Some(end),
-            ..
-        }) = self.running.take()
-        else {
-            unreachable!("kill_all sets the end of the current run");
-        };
+        let ended = self.running.take().expect("the slot has a run");
+        let end = ended.end.expect("kill_all sets the end of the current run");
         let end = match overflow {
             _ if is_out_of_memory => RunEnd::OutOfMemory,
             Some(Overflow::Limit | Overflow::Disk) => RunEnd::OutputTooLarge,
             None => end,
         };
         let memory_peak_bytes =
-            Some(memory_peak_bytes).filter(|peak| memory_max.is_some() && *peak > 0);
+            Some(memory_peak_bytes).filter(|peak| ended.memory_max.is_some() && *peak > 0);
+
+        self.additions = self.find_additions(&ended);
+        let additions = self.additions.as_ref().filter(|_| !ended.has_copies);
+        let contents = additions.map_or(SlotContents::Outputs, Additions::contents);
+
         self.report(&SlotReport::Exited {
-            run,
+            run: ended.run,
             end,
-            usage,
+            usage: ended.usage,
             memory_peak_bytes,
+            contents,
         });
 
         // The worker collects the outputs meanwhile. If it has closed the link, the next read
@@ -93,12 +95,16 @@ impl SlotProcess {
         }
     }
 
-    /// Returns true if the kernel has killed a process of the run for lack of memory, or, without a
-    /// cgroup, if the run exceeds its limit.
-    pub(super) fn has_run_out_of_memory(&mut self) -> bool {
-        let Some(running) = &mut self.running else {
+    /// Returns true if a check is due, and the kernel has killed a process of the run for lack of
+    /// memory. Without a cgroup, returns true if the run exceeds its limit.
+    pub(super) fn check_memory(&mut self) -> bool {
+        let running = self.running.as_mut();
+        let Some(running) = running.filter(|it| it.time_to_memory_check() == Some(Duration::ZERO))
+        else {
             return false;
         };
+
+        running.memory_check_at = now() + MEMORY_CHECK_INTERVAL;
         running.is_out_of_memory |= match &mut self.memory {
             Some(memory) => memory.has_killed(),
             None => running.measure_memory(),
@@ -206,13 +212,14 @@ impl SlotProcess {
         if let Some(packer) = self.packer.take_if(|packer| packer.pid == pid) {
             // The packer is not part of the run. If it exits with an error, its pack records the
             // error, but a save is dropped.
-            if packer.is_live {
-                return self.on_save_packed(packer, status == 0);
+            if packer.order.scope == PackScope::Save {
+                self.on_save_packed(packer, status == 0);
+            } else if libc::WIFSIGNALED(status) {
+                self.report(&SlotReport::not_packed(packer.order.number));
+            } else {
+                self.finish_packing(&packer.order, None);
             }
-            return self.report(&SlotReport::Packed {
-                number: packer.number,
-                is_interrupted: libc::WIFSIGNALED(status),
-            });
+            return;
         }
 
         if let Some((run, session)) = self.joined.remove(&pid) {
@@ -257,13 +264,15 @@ fn timeval_us(time: libc::timeval) -> u64 {
 }
 
 impl RunningProgram {
+    /// Returns `None` if the run's memory is neither limited nor shown to its programs.
+    pub(super) fn time_to_memory_check(&self) -> Option<Duration> {
+        let is_checked = self.memory_max.is_some() || self.shown_usage.is_some();
+        is_checked.then(|| self.memory_check_at.saturating_duration_since(now()))
+    }
+
     /// Publishes the run's memory usage to its programs, and returns true if the usage exceeds the
     /// limit.
     fn measure_memory(&self) -> bool {
-        if self.memory_max.is_none() && self.shown_usage.is_none() {
-            return false;
-        }
-
         // Ray kills its tasks at 95 % of the limit, so the value must be exact before usage gets
         // that high.
         let limit = self.memory_max.unwrap_or(self.shown_memory);

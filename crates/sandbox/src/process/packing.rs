@@ -1,50 +1,111 @@
-//! Packs the files of a run: in this process if they are few and small, and otherwise in a packer
-//! process.
+//! Packs the files of a run, and then deletes them. Small, plain files are packed in this process.
+//! For any others, the same code runs in a packer process, which can be killed.
 
 use std::io;
+use std::path::Path;
 
 use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::process::Signal;
+use wire::path::as_path;
 
 use super::freezer::Reason;
-use super::{RunningPacker, SlotProcess, signal_child};
-use crate::collect::fast_path::Additions;
+use super::{RunningPacker, RunningProgram, SlotProcess, signal_child};
+use crate::collect::additions::{Additions, SlotLayers};
 use crate::collect::{self, PackFiles};
+use crate::linux::path::open_path;
 use crate::linux::process_tree as tree;
 use crate::protocol::SlotReport;
-use crate::protocol::pack::{PackOrder, PackScope};
+use crate::protocol::pack::{OuterArea, PackOrder, PackScope, WorkspaceAreas};
+use crate::protocol::paths::SLOT;
 use crate::security::user::AsUser;
 
 impl SlotProcess {
-    pub(super) fn pack(&mut self, order: &PackOrder) {
-        if let Some(report) = self.pack_additions(order) {
-            self.report(&report);
-        } else if let Err(error) = self.start_packer(order) {
+    /// Scans the slot after a run. Returns `None` unless the run has only added files, and nothing
+    /// can add more.
+    pub(super) fn find_additions(&mut self, ended: &RunningProgram) -> Option<Additions> {
+        if !self.strays.is_empty() || !self.unswept.is_empty() {
+            return None;
+        }
+
+        let mut layers = SlotLayers {
+            upper: open_path(&self.sandbox.slot_path("zg")).ok()?,
+            inputs: None,
+            has_copies: ended.has_copies,
+        };
+        if let Some(inputs) = &ended.inputs {
+            let path = self.sandbox.host_path(inputs);
+            layers.inputs = Some(open_path(as_path(path.to_bytes())).ok()?);
+        }
+        Additions::find(&layers, &mut self.clean_directories)
+    }
+
+    /// Packs the files of the run that has ended last.
+    pub(super) fn pack(&mut self, mut order: PackOrder) {
+        // The ancestors of the working directory need not be searched again.
+        if let Some(additions) = self.additions.as_ref().filter(|_| !order.has_copies)
+            && let Some(WorkspaceAreas { work, outer, .. }) = &mut order.workspace
+        {
+            let work = work.as_ref().map(OuterArea::place);
+            outer.retain(|outer| additions.has_below(outer.place(), work));
+        }
+
+        // Leaving a cgroup takes milliseconds, so its limit is lifted instead.
+        let lifted = self.memory.as_mut().map_or(Ok(()), |it| it.limit(None));
+        if let Some(pack) = self.pack_in_memory(&order) {
+            return self.finish_packing(&order, Some(pack));
+        }
+
+        if let Err(error) = lifted.and_then(|()| self.start_packer(&order)) {
             eprintln!("zg-worker slot: cannot start the packer: {error}");
-            self.report(&SlotReport::Packed {
-                number: order.number,
-                is_interrupted: true,
-            });
+            self.report(&SlotReport::not_packed(order.number));
         }
     }
 
-    /// Packs a few small files in this process. Returns `None` if the files need a packer process.
-    fn pack_additions(&self, order: &PackOrder) -> Option<SlotReport> {
-        let is_alone = self.running.is_none() && self.packer.is_none() && self.strays.is_empty();
-        if !order.may_send || !is_alone {
+    /// Returns `None` if the files need a packer process.
+    fn pack_in_memory(&self, order: &PackOrder) -> Option<Vec<u8>> {
+        if !order.may_send || !self.additions.as_ref()?.are_small_and_plain() {
             return None;
         }
 
         let files = PackFiles::open(&self.sandbox, order).ok()?;
-        if files.inputs.is_some() != order.inputs.is_some() {
-            return None;
-        }
-        let additions = Additions::find(&files.slot, files.inputs.as_ref())?;
-
         let _acting = AsUser::of(order.user.as_ref()).ok()?;
-        let pack = collect::to_bytes(order, &files, &additions).ok()?;
-        let is_reset = additions.remove().is_ok();
-        Some(SlotReport::PackSent { pack, is_reset })
+        collect::to_bytes(order, &files).ok()
+    }
+
+    /// Deletes the files of a run, and reports its pack. `pack` is `None` if a packer process has
+    /// written it to a file.
+    pub(super) fn finish_packing(&mut self, order: &PackOrder, pack: Option<Vec<u8>>) {
+        // The worker checks whether a member of a gang has written to `$ZG_OUTPUT_DIR`.
+        let additions = self.additions.take().filter(|_| !order.has_agent);
+        let is_reset = additions.is_some_and(|it| self.remove_additions(&it, order).is_ok());
+
+        self.report(&SlotReport::Packed {
+            number: order.number,
+            is_interrupted: false,
+            pack,
+            is_reset,
+        });
+
+        if !is_reset {
+            // If the worker has closed the link, the next read notices.
+            let _ = self.flush();
+            // The overlay would keep the disk space of the files that the worker deletes below it.
+            if let Err(error) = self.sandbox.unmount_all() {
+                eprintln!("zg-worker slot: {error}");
+            }
+        }
+    }
+
+    fn remove_additions(&self, additions: &Additions, order: &PackOrder) -> io::Result<()> {
+        // Without a sandbox, each run gets a new overlay.
+        let top = if self.sandbox.confines() {
+            open_path(Path::new(SLOT))?
+        } else {
+            open_path(&self.sandbox.slot_path("zg"))?
+        };
+
+        let _acting = AsUser::of(order.user.as_ref())?;
+        additions.remove(&top)
     }
 
     pub(super) fn start_packer(&mut self, order: &PackOrder) -> io::Result<()> {
@@ -52,23 +113,24 @@ impl SlotProcess {
         if self.packer.is_some() || is_live != self.running.is_some() {
             return Err(io::Error::other("the slot is busy"));
         }
-        // Leaving a cgroup takes milliseconds, so after a run the cgroup's limit is lifted instead.
-        if let Some(memory) = self.memory.as_mut().filter(|_| !is_live) {
-            memory.limit(None)?;
-        }
 
         let (failure, writer) = pipe_with(PipeFlags::CLOEXEC | PipeFlags::NONBLOCK)?;
+        let mut files = PackFiles::open(&self.sandbox, order)?;
+        if !is_live {
+            // Without this directory, the packer copies all files.
+            files.links = collect::create_links_directory(&self.sandbox, order).ok();
+        }
+
         let pid = collect::start(
             order,
-            PackFiles::open(&self.sandbox, order)?,
+            files,
             &collect::create_pack(&self.sandbox, order)?,
             self.exit.as_ref().filter(|_| is_live),
             &writer.into(),
         )?;
         self.packer = Some(RunningPacker {
-            number: order.number,
+            order: order.clone(),
             pid,
-            is_live,
             kill_at: None,
             failure: failure.into(),
         });
@@ -80,12 +142,15 @@ impl SlotProcess {
         let Some(packer) = self.packer.take() else {
             return;
         };
+
         signal_child(packer.pid, Signal::KILL);
         self.strays.insert(packer.pid, tree::own_pid());
         self.lease.freezer.thaw(Reason::Save);
         self.report(&SlotReport::Packed {
-            number: packer.number,
-            is_interrupted: packer.is_live,
+            number: packer.order.number,
+            is_interrupted: packer.order.scope == PackScope::Save,
+            pack: None,
+            is_reset: false,
         });
     }
 }

@@ -64,7 +64,7 @@ impl SlotProcess {
             let _ = packer.failure.read_to_end(&mut why);
             String::from_utf8_lossy(&why).into_owned()
         });
-        self.end_save(packer.number, failure);
+        self.end_save(packer.order.number, failure);
     }
 
     /// Thaws the run, and reports the save. Of consecutive failures, only the first gets a note. A
@@ -84,6 +84,8 @@ impl SlotProcess {
         self.report(&SlotReport::Packed {
             number,
             is_interrupted: failure.is_some(),
+            pack: None,
+            is_reset: false,
         });
     }
 

@@ -45,6 +45,8 @@ impl SlotProcess {
                     memory_max: start.memory,
                     shown_memory: start.shown_memory,
                     shown_usage: usage,
+                    inputs: start.inputs.clone(),
+                    has_copies: start.copy.is_some(),
                     sweeper: start.sweeper.clone(),
                     has_terminal: start.has_terminal(),
                     is_in_engine: start.is_runtime && start.container.is_none(),

@@ -40,6 +40,18 @@ impl RunEnd {
     };
 }
 
+/// What a run has left in `/zg`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Enumeration)]
+pub enum SlotContents {
+    /// Files that may be outputs.
+    #[default]
+    Outputs = 0,
+    /// Only files that are outputs if `--output` names them, such as those in `/tmp`.
+    Scratch = 1,
+    /// Nothing, so the slot needs no cleaning.
+    Nothing = 2,
+}
+
 /// Resources that a run used.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct Usage {

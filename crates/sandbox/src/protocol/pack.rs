@@ -54,7 +54,10 @@ pub struct PackOrder {
     /// Set if the job has a workspace.
     #[bilrost(19)]
     pub workspace: Option<WorkspaceAreas>,
-    /// True if a small pack may be sent in the report, instead of being written to `pack`.
+    /// The directory to create for hard links to large files, as a path on the machine.
+    #[bilrost(tag(23), encoding(CText))]
+    pub links: CString,
+    /// True if the slot process may pack small files itself, and send the pack in its report.
     #[bilrost(20)]
     pub may_send: bool,
     /// True for a member of a gang. Its agent has files in the slot.

@@ -6,6 +6,11 @@ pub const SLOT: &str = "/zg";
 /// The directories that programs find in `SLOT`. The last two are mount points.
 pub const SLOT_DIRECTORIES: &[&str] = &["work", "out", "tmp", "in", "bin"];
 
+/// The permission bits of one of `SLOT_DIRECTORIES`, or of `SLOT` itself if `name` is empty.
+pub fn slot_directory_mode(name: &str) -> u32 {
+    if name == "tmp" { 0o1777 } else { 0o755 }
+}
+
 /// The directory below `/zg` that holds a job's workspace, with the user's absolute paths below it.
 pub const WORKSPACE: &str = "view";
 

@@ -2,7 +2,6 @@
 
 use std::io;
 use std::os::fd::OwnedFd;
-use std::path::Path;
 
 use nix::sched::CloneFlags;
 use rustix::fs::fstat;
@@ -13,7 +12,7 @@ use rustix::mount::{
 
 use super::Sandbox;
 use super::pivot_root::mount_in_memory;
-use crate::linux::directory_state::{DirState, Snapshot, directory_state};
+use crate::linux::directory_state::{Snapshot, has_entries};
 use crate::linux::namespace::unshare;
 
 /// From linux/shm.h.
@@ -44,10 +43,6 @@ impl Sandbox {
         }
         Ok(())
     }
-}
-
-fn has_entries(directory: &Path) -> bool {
-    matches!(directory_state(directory), Ok(DirState::Filled))
 }
 
 /// The POSIX message queue directory of this IPC namespace, as a detached mount.

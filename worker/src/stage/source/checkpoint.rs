@@ -11,7 +11,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::sync::Arc;
 
 use content::Wanted;
-use sandbox::{PackManifest, PackedFile};
+use sandbox::{PackManifest, PackedFile, PackedPlace};
 use wire::result::Bundle;
 use wire::{ChunkState, FileAddress, FileId};
 
@@ -104,7 +104,11 @@ impl Checkpoints {
         for (_, mut entry, place) in outputs {
             entry.earlier = None;
             let offset = pack.stream_position()?;
-            manifest.files.push(PackedFile { entry, offset });
+            let packed = PackedPlace::Copied { offset };
+            manifest.files.push(PackedFile {
+                entry,
+                place: packed,
+            });
             self.copy(place, &mut pack)?;
         }
         Ok(manifest.append_to(&pack)?)
