@@ -2,7 +2,10 @@
 
 import os
 import random
+import re
+import subprocess
 import time
+from collections import Counter
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
@@ -40,18 +43,46 @@ def new_worker(cluster):
     machine.close()
 
 
-def fuse_reads(machine):
-    """Calls of `read` by the threads that serve a worker's mounts. Each request takes one."""
+def threads_of(machine, prefix):
+    """The directories in `/proc` of a machine's threads whose names begin with `prefix`."""
     network = os.readlink(f"/proc/{machine.pid}/ns/net")
 
-    counts = []
+    threads = []
     for thread in Path("/proc").glob("[0-9]*/task/*"):
         with suppress(OSError):
             is_of_machine = os.readlink(thread / "ns/net") == network
-            if is_of_machine and (thread / "comm").read_text().startswith("fuser-"):
-                counts.append(int((thread / "io").read_text().split("syscr:")[1].split()[0]))
-    assert counts
-    return sum(counts)
+            if is_of_machine and (thread / "comm").read_text().startswith(prefix):
+                threads.append(thread)
+    assert threads
+    return threads
+
+
+def fuse_reads(machine):
+    """Calls of `read` by the threads that serve a worker's mounts. Each request takes one."""
+    texts = [(thread / "io").read_text() for thread in threads_of(machine, "fuser-")]
+    return sum(int(text.split("syscr:")[1].split()[0]) for text in texts)
+
+
+@contextmanager
+def system_calls(machine, file):
+    """Yields a counter, which finally has the calls of a worker's slot processes, by name."""
+    slots = threads_of(machine, "zg-slot")
+    # A debug build checks each descriptor with `fcntl` before it closes it.
+    command = ["strace", "--summary-only", "--trace=!fcntl", "-U", "name,calls", "-o", file]
+    command += [f"--attach={thread.name}" for thread in slots]
+
+    calls = Counter()
+    with subprocess.Popen(command, stderr=subprocess.PIPE) as strace:
+        for _ in slots:
+            assert b"attached" in strace.stderr.readline()
+        try:
+            yield calls
+        finally:
+            strace.terminate()
+
+    for name, count in re.findall(r"^(\w+) +(\d+)$", file.read_text(), re.MULTILINE):
+        calls[name] = int(count)
+    del calls["total"]
 
 
 @pytest.fixture
@@ -197,6 +228,58 @@ def test_chunks_that_add_a_file_share_their_overlay(ann):
     # The overlay makes its own copy of a directory when something is first written there.
     births = ann.ok("zg run --array 1-100 --shell 'echo $ZG_CHUNK > out; stat -c %w .'")
     assert 1 <= len(set(births.splitlines())) <= 2
+
+
+@pytest.mark.ci
+@pytest.mark.needs("strace")
+def test_a_chunk_that_writes_a_file_takes_few_system_calls_and_requests(cluster, ann, tmp_path):
+    ann.write({"data": "hello\n"})
+    array = "zg run --array 1-200 --shell 'head -c 100000 /dev/zero > out-$ZG_CHUNK'"
+    ann.ok(array)
+
+    worker = cluster.workers[0]
+    requests_before = fuse_reads(worker)
+    with system_calls(worker, tmp_path / "calls") as calls:
+        ann.ok(array)
+
+    assert calls["clone"] == 200 and calls["mount"] < 20
+    assert calls.total() < 200 * 180
+    assert fuse_reads(worker) - requests_before < 200 * 2
+
+
+@pytest.mark.ci
+def test_cached_project_files_take_no_requests_without_root(cluster, ann):
+    ann.write({f"texts/{number}": f"{number}\n" for number in range(300)})
+
+    before = fuse_reads(cluster.workers[0])
+    ann.ok("zg run --shell 'for n in $(seq 10); do cat texts/*; done | wc -l'", "3000\n")
+    # The first read of each file takes one.
+    assert fuse_reads(cluster.workers[0]) - before < 300 + 60
+
+
+@pytest.mark.ci
+def test_files_larger_than_the_cache_stay_between_reads_without_root(start_cluster):
+    cluster = start_cluster(workers=0, delay=0, rootless=True)
+    worker = cluster.add_machine("small")
+    first = cluster.join(worker, "--cpus 2")
+    first.terminate()
+    first.wait()
+    worker.owner.ok("sed -i '1i cache_size_max = 16_000_000' $(find ~ -name settings.toml)")
+    cluster.start_worker(worker)
+
+    ann = cluster.login("ann")
+    write = "head -c 30000000 /dev/urandom > file; truncate -s 70M file; cksum < file"
+    written = ann.ok(f"zg run --name sparse --no-input --shell '{write}'")
+    ann.ok("head -c 120000000 /dev/urandom > large")
+
+    with worker.link.measure() as of_large:
+        ann.ok("zg run --input large --shell 'cksum < large'", ann.ok("cksum < large"))
+    with worker.link.measure() as of_sparse:
+        ann.ok("zg run --no-input --input job:sparse:in --shell 'cksum < in/file'", written)
+
+    assert of_large.bytes_down < 130 * MB
+    # Its stored blocks are evicted while the file is rebuilt, so some are fetched twice.
+    assert of_sparse.bytes_down < 120 * MB
 
 
 @pytest.mark.slow
