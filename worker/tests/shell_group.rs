@@ -1,6 +1,7 @@
 //! Cgroups limit memory and processes, and leave no process behind.
 
 use std::fs;
+use std::process::Command;
 
 use crate::site::mounted::signal;
 use crate::site::slot_dir::{EXECUTABLE, SlotDir, no_sandbox, report, run, started, string};
@@ -125,6 +126,28 @@ fn leftover_in_memory_files_do_not_kill_the_slot_process() {
     let after = run(&mut slot, dir.program("/bin/sh", &arguments)).end;
     let _ = (fs::remove_file(&path), fs::remove_file(format!("{path}2")));
     assert_eq!((ended, after), (RunEnd::OutOfMemory, RunEnd::Code(3)));
+}
+
+#[test]
+fn an_out_of_memory_kill_between_two_runs_does_not_count_for_the_second() {
+    xtask::needs!(Root, Cgroups);
+    let node = NodeId::random();
+    let groups = some_groups(node);
+    let (mut dir, mut slot) = (SlotDir::new(), slot_in(&groups, 0));
+    let mut start = dir.script("exit 0");
+    start.memory = Some(ABOVE_SLOT_PROCESS);
+    assert_eq!(run(&mut slot, start).end, RunEnd::Code(0));
+
+    // This process stands for one that has outlived the main process of the first run.
+    let script = r#"for group; do echo $$ > "$group/0/cgroup.procs"; done
+        echo 1000 > /proc/self/oom_score_adj
+        head -c 200000000 /dev/zero | tail > /dev/null"#;
+    let mut leftover = Command::new("sh");
+    leftover.args(["-c", script, "sh"]).args(groups_of(node));
+    let status = leftover.status().expect("sh exists");
+    assert!(!status.success(), "the kernel kills it");
+
+    assert_eq!(run(&mut slot, dir.script("exit 3")).end, RunEnd::Code(3));
 }
 
 #[test]

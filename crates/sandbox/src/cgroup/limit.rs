@@ -156,6 +156,11 @@ impl Memory {
         known < self.kills
     }
 
+    /// Makes `has_killed` ignore all kills so far.
+    pub(crate) fn forget_kills(&mut self) {
+        self.has_killed();
+    }
+
     /// Returns the peak memory usage since a limit was last set, in bytes.
     pub(crate) fn peak(&self) -> u64 {
         self.peak

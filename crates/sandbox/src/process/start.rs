@@ -99,6 +99,11 @@ impl SlotProcess {
             ));
         }
 
+        // The kernel may have killed a process of the previous run after its main process.
+        if let Some(memory) = &mut self.memory {
+            memory.forget_kills();
+        }
+
         let usage = self.sandbox.reset_usage(start);
         usage.map_err(|error| StartError::of_slot(&error))
     }
