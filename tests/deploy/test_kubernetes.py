@@ -168,8 +168,9 @@ def allocations(root):
             "kubectl get pods --selector app.kubernetes.io/managed-by=zg-alloc --output name"
         ).split()
 
+    # The pods cannot mount files, which `zg submit` cannot know before there is an allocator.
     root.ok(
-        "cd job; zg submit --name work --array 1-2000 --cpus 0.25 --input data "
+        "cd job; zg submit --copy --name work --array 1-2000 --cpus 0.25 --input data "
         "--shell 'sleep 0.2; test -s data && echo $ZG_CHUNK'"
     )
     wrong = root.start("wrong", f"{ALLOC} --program /nowhere/zg")

@@ -92,10 +92,11 @@ def test_ten_machines_join_move_and_lose_a_server(site):
     desk, mover = machines["worker0"], machines["worker1"]
     copy("operator.invitation", first, desk)
     copy("storage.invitation", first, mover)
-    desk.ok("zg login operator.invitation; echo kept >data")
+    # The machines share their homes, in which a job without a project would run in place.
+    desk.ok("zg login operator.invitation; mkdir job; echo kept >job/data")
     storage = mover.start("storage", "zg join storage.invitation")
     until("it is up", lambda: len(desk.nodes("storage")) == 4)
-    desk.ok("zg run --name before --array 1-200 --input data -- cp data result")
+    desk.ok("cd job; zg run --name before --array 1-200 --input data -- cp data result")
 
     for process in [storage, *(running[name] for name in NAMES[:3])]:
         stop(process)
@@ -112,7 +113,7 @@ def test_ten_machines_join_move_and_lose_a_server(site):
         lambda: moved in [node["endpoint"] for node in desk.nodes("storage")],
         seconds=20,
     )
-    assert desk.ok("zg run --input job:before -- sh -c 'cat before/*/result'") == "kept\n" * 200
+    desk.ok("cd job; zg run --input job:before -- sh -c 'cat before/*/result'", "kept\n" * 200)
 
     # The first server is lost, and so is its name. The other two restart while its lookups hang.
     running["server0"].kill()
@@ -127,7 +128,7 @@ def test_ten_machines_join_move_and_lose_a_server(site):
         seconds=30,
         ignoring=CommandFailed,
     )
-    assert desk.ok("echo new >data; zg run --array 1-50 --input data -- cat data") == "new\n" * 50
+    desk.ok("cd job; echo new >data; zg run --array 1-50 --input data -- cat data", "new\n" * 50)
     machines["worker2"].fails(
         "zg join worker.invitation --dir again",
         "tcp://server0+10.77.1.1:7001",

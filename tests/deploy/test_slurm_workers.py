@@ -92,9 +92,10 @@ def workers_by_hand(user):
 
 
 def allocations(user):
+    # If this user cannot mount files, `zg submit` cannot know it before there is an allocator.
     user.ok(
-        "zg submit --name work --array 1-2000 --input input --shell 'sleep 0.4; test -s input && "
-        "echo $ZG_CHUNK'"
+        "mkdir job; cp input job; cd job; zg submit --copy --name work --array 1-2000 "
+        "--shell 'sleep 0.4; test -s input && echo $ZG_CHUNK'"
     )
     wrong = user.start("wrong", f"{ALLOC} nowhere")
     until("it has failed twice", lambda: user.log("wrong").count("invalid partition") == 2)
