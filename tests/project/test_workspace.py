@@ -374,6 +374,7 @@ def test_a_pattern_and_a_get_reveal_no_hidden_file(ann):
     ann.ok("zg run --input a.sec -- cat a.sec", "S")
 
     ann.notes("zg run --get . --shell ': > .zgignore'", "left out .zgignore")
+    ann.fails("zg -q run --get . -- ln -sf /etc/passwd b", "left out b: a symlink")
     ann.ok("zg run -- ls", "b\n")
 
 

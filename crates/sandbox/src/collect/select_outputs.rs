@@ -339,7 +339,7 @@ impl<'a> Finder<'a, '_> {
                     let name = shown(&name);
                     let target = shown(&target);
                     self.manifest.note(format!(
-                        "'{name}' is kept as a symlink to '{target}', which is not kept"
+                        "the symlink '{name}' points to '{target}', which is not among the results"
                     ));
                 }
             }

@@ -51,6 +51,7 @@ pub(super) struct LocalResults {
     left_out: BTreeSet<PathBuf>,
     /// See the same fields of `Plan`.
     pub is_incomplete: bool,
+    leaving_symlinks: BTreeSet<PathBuf>,
     has_root_files: bool,
     /// The paths that merged chunks have deleted.
     not_deleted: BTreeSet<PathBuf>,
@@ -87,6 +88,7 @@ impl LocalResults {
             fetched: Fetched::default(),
             left_out: BTreeSet::new(),
             is_incomplete: false,
+            leaving_symlinks: BTreeSet::new(),
             has_root_files: false,
             not_deleted: BTreeSet::new(),
             replaced: BTreeSet::new(),
@@ -260,6 +262,7 @@ impl LocalResults {
         plan.made = made;
         self.left_out.append(&mut plan.left_out);
         self.is_incomplete |= plan.is_incomplete;
+        self.leaving_symlinks.append(&mut plan.leaving_symlinks);
         self.has_root_files |= plan.has_root_files;
         self.not_deleted.append(&mut plan.not_deleted);
         Ok(plan)
@@ -359,21 +362,39 @@ impl LocalResults {
         }
     }
 
-    /// Reports what was not done, and where replaced files are.
-    pub(super) fn note_omissions(&self, notes: &dyn Notes) {
+    fn note_left_out(&self, notes: &dyn Notes) {
         let number = self.number;
-        let left_out = listed(self.left_out.iter().map(|path| shown(path)));
-        if self.is_untrusted && !left_out.is_empty() {
-            notes.note(&format!(
-                "zg: left out {left_out}: untrusted results must not contain .git, .zgignore, or a \
-                 symlink that leaves the directory"
-            ));
-        } else if !left_out.is_empty() {
-            notes.note(&format!(
-                "zg: left out {left_out}. For all results: zg get {number} job-{number}"
+        if self.is_untrusted {
+            let left_out = listed(self.left_out.iter().map(|path| shown(path)));
+            if !left_out.is_empty() {
+                notes.note(&format!(
+                    "zg: left out {left_out}: untrusted results must not contain .git, .zgignore, \
+                     or a symlink that leaves the directory"
+                ));
+            }
+            return;
+        }
+
+        let hint = format!("For all results: zg get {number} job-{number}");
+        let symlinks = listed(self.leaving_symlinks.iter().map(|path| shown(path)));
+        if !symlinks.is_empty() {
+            notes.warn(&format!(
+                "zg: left out {symlinks}: a symlink must not point outside the project. {hint}"
             ));
         }
 
+        let others = self.left_out.difference(&self.leaving_symlinks);
+        let others = listed(others.map(|path| shown(path)));
+        if !others.is_empty() {
+            notes.note(&format!("zg: left out {others}. {hint}"));
+        }
+    }
+
+    /// Reports what was not done, and where replaced files are.
+    pub(super) fn note_omissions(&self, notes: &dyn Notes) {
+        self.note_left_out(notes);
+
+        let number = self.number;
         if self.has_root_files {
             notes.note(&format!(
                 "zg: files from outside the working directory are below .zg/root. To write them \

@@ -33,7 +33,10 @@ pub(super) struct Plan {
     pub made: BTreeSet<PathBuf>,
     /// The protected paths that are neither written nor deleted.
     pub left_out: BTreeSet<PathBuf>,
-    /// True if `left_out` has a file outside the project that is more than a program's setting.
+    /// The paths of `left_out` that are symlinks to something outside their project or place.
+    pub leaving_symlinks: BTreeSet<PathBuf>,
+    /// True if `left_out` has a file outside the project that is more than a program's setting, or
+    /// a symlink that should have replaced a local file.
     pub is_incomplete: bool,
     /// True if such a file is written below a `.zg/root`.
     pub has_root_files: bool,
@@ -108,7 +111,10 @@ impl<'a> Planner<'a> {
         let is_symlink = result.entry.kind == EntryKind::Symlink;
         let target = as_path(&result.entry.target);
         let leaves = is_symlink && !symlink_stays_in(&path, target, self.place_of(&path, false));
-        if leaves || !self.admit(&path, is_directory) {
+        if leaves && !self.protected.contains(&path) {
+            return self.leave_out_symlink(path, target);
+        }
+        if !self.admit(&path, is_directory) {
             let is_outside = !path.starts_with(&self.plan.project);
             self.plan.is_incomplete |=
                 is_outside && !is_directory && !self.protected.is_setting(&path);
@@ -129,6 +135,19 @@ impl<'a> Planner<'a> {
 
     pub(super) fn finish(self) -> Plan {
         self.plan
+    }
+
+    /// Handles a symlink that points outside its place. A later `--input` would upload its target.
+    fn leave_out_symlink(&mut self, path: PathBuf, target: &Path) {
+        if path.read_link().is_ok_and(|existing| existing == target) {
+            return;
+        }
+
+        // Programs would silently read an old file that stays in its place.
+        let is_stale = path.symlink_metadata().is_ok();
+        self.plan.is_incomplete |= is_stale || !path.starts_with(&self.plan.project);
+        self.plan.leaving_symlinks.insert(path.clone());
+        self.plan.left_out.insert(path);
     }
 
     /// Returns the project, or else the directory or file that stands for a path in the prompt.
@@ -295,7 +314,8 @@ mod tests {
 
     use super::*;
 
-    /// Plans results with these names for the project `p`. `@` stands for the directory above it.
+    /// Plans results with these names for the project `p`. `@` stands for the directory above it,
+    /// and `NAME -> TARGET` is a symlink.
     fn plan(top: &Path, names: &[&str], is_one_chunk: bool) -> Plan {
         let project = top.join("p");
         let root = top.as_os_str().as_bytes().to_vec();
@@ -312,11 +332,17 @@ mod tests {
 
         let mut planner = Planner::new(&destination, Some(&workspace), is_one_chunk);
         for name in names {
+            let (name, target, kind) = match name.split_once(" -> ") {
+                Some((name, target)) => (name, target, EntryKind::Symlink),
+                None => (*name, "", EntryKind::File),
+            };
             let name = name.replace('@', &top.to_string_lossy()).into_bytes();
             let result = ResultEntry {
                 path: name.clone(),
                 entry: OutputEntry {
                     name,
+                    kind,
+                    target: target.into(),
                     ..OutputEntry::empty()
                 },
                 place: None,
@@ -350,6 +376,24 @@ mod tests {
         assert!(one.places.is_empty());
 
         assert!(plan(&top, &names, false).deleted.is_empty());
+    }
+
+    #[test]
+    fn a_symlink_out_of_the_project_is_left_out_and_fails_if_an_old_file_stays() {
+        let (_temporary, top) = a_directory(&["p/file"]);
+        std::os::unix::fs::symlink("/data/old", top.join("p/link")).expect("created");
+
+        for (result, left_out, is_incomplete) in [
+            ("new -> /data/new", 1, false),
+            ("file -> /data/new", 1, true),
+            ("link -> /data/new", 1, true),
+            ("link -> /data/old", 0, false),
+        ] {
+            let plan = plan(&top, &[result], true);
+            assert!(plan.own.is_empty(), "{result}");
+            assert_eq!(plan.left_out.len(), left_out, "{result}");
+            assert_eq!(plan.is_incomplete, is_incomplete, "{result}");
+        }
     }
 
     #[test]
