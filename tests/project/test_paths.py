@@ -70,6 +70,7 @@ def test_no_content_or_name_reaches_the_cluster_without_consent(cluster, ann):
 
     ann.ok("zg run --shell 'cat /data/open/*'", f"text{allowed}\n")
     ann.notes("zg submit --wait -- true", "this computer must stay on")
+    assert "must stay on" not in ann.ok("zg run --cache -- true 2>&1")
     for directory in [*private, "link"]:
         for use in [f"ls {directory}/", f"cat {directory}/known"]:
             ann.write({"use.sh": f"{use}; true\n"})
@@ -112,5 +113,6 @@ def test_the_home_stays_in_the_workspace_on_a_cluster_of_one_computer(programs):
 
         ann.ok("zg run --shell 'echo 2 > ~/new'; test ! -e ~/new")
         assert "new" in ann.ok("zg job ls last")
+        ann.notes("zg allow", "your home is not shared")
 
         ann.ok("zg run --copy -- sh read.sh", "1\n")

@@ -259,6 +259,7 @@ impl<'a> DraftBuilder<'a> {
             let note = "zg: a paid job gets only its inputs, not your live files";
             self.notes.warn(note);
         }
+        let is_attended = is_live || self.defaults == Defaults::AttendedWorkspace;
         let mut options = LocalOptions {
             inputs: Vec::new(),
             chunk_inputs: Vec::new(),
@@ -268,9 +269,9 @@ impl<'a> DraftBuilder<'a> {
             imported,
             built: self.take_built_software(&mut request)?,
             has_defaults,
+            is_attended,
             // A file that is not stored cannot be compared with what an earlier run has read.
-            is_attended: (is_live || self.defaults == Defaults::AttendedWorkspace)
-                && !request.is_cached(),
+            stores_little: is_attended && !request.is_cached(),
             is_live,
             rules: UserRules::of_cluster(&cluster.dir)?,
             sharing: self.sharing.clone().unwrap_or_default(),

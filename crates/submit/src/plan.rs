@@ -80,8 +80,10 @@ pub struct LocalOptions {
     pub built: Vec<JobMount>,
     /// False for jobs that get only what their options name.
     pub has_defaults: bool,
-    /// True if the user waits for the job, so that little has to be stored with it.
+    /// True if the user waits for the job, and so can respond to its file requests.
     pub is_attended: bool,
+    /// True if most files can be left to file requests, instead of being stored with the job.
+    pub stores_little: bool,
     /// True if programs should use the current files of this computer.
     pub is_live: bool,
     pub rules: UserRules,

@@ -76,7 +76,7 @@ pub(crate) fn plan(
     let hints_name = Hints::name(files.options.computer, &project_dir, &words);
     let mut hints = Hints::load(&hints_name);
     let mut other_hints = Hints::of_others(&hints_name);
-    if !files.options.is_attended {
+    if !files.options.stores_little {
         hints.extend(std::mem::take(&mut other_hints));
     }
     if request.image.is_none() {
@@ -96,7 +96,7 @@ pub(crate) fn plan(
         kinds,
         project_dir: &project_dir,
         layers: Vec::new(),
-        budget: if files.options.is_attended {
+        budget: if files.options.stores_little {
             ATTENDED_BUDGET
         } else {
             BUDGET

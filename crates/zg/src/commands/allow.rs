@@ -128,7 +128,16 @@ fn new_entry(typed: &Path) -> Option<PathBuf> {
 fn detected_directories(connection: &mut Connection, output: &Output) -> Vec<PathBuf> {
     connection.timeout = DETECTION_TIMEOUT;
     match Sharing::detect(connection) {
-        Ok(sharing) => sharing.shared,
+        Ok(mut sharing) => {
+            if sharing.is_only_this_computer && !sharing.cannot_mount {
+                output.note(
+                    "zg: all workers are on this computer, so your home is not shared by default",
+                );
+                let home = std::env::home_dir().and_then(|home| home.canonicalize().ok());
+                sharing.shared.retain(|path| Some(path) != home.as_ref());
+            }
+            sharing.shared
+        }
         Err(failure) => {
             let why = failure.message;
             output.note(&format!("zg: cannot detect shared directories: {why}"));

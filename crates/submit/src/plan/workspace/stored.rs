@@ -51,7 +51,7 @@ impl WorkspacePlanner<'_> {
 
         // Members that wait for files could miss the deadline by which their programs must connect
         // to each other.
-        if !self.files.options.is_attended || self.request.nodes.is_some() {
+        if !self.files.options.stores_little || self.request.nodes.is_some() {
             for path in &self.wanted.active {
                 self.store_environment(path);
             }
@@ -151,7 +151,7 @@ impl WorkspacePlanner<'_> {
     /// Returns the parts that it has not stored.
     fn store_project(&mut self) -> Vec<Part> {
         let directory = &self.files.here.path;
-        let is_attended = self.files.options.is_attended;
+        let stores_little = self.files.options.stores_little;
         let layer = self.add_project_layer();
         self.store_named(layer);
 
@@ -161,7 +161,7 @@ impl WorkspacePlanner<'_> {
             return Vec::new();
         };
         let repository = wanted.repository.as_ref().and_then(|it| self.follow(it));
-        let bytes_max = if is_attended { BUDGET } else { u64::MAX };
+        let bytes_max = if stores_little { BUDGET } else { u64::MAX };
         let parts = divide(&mut self.scan, project, repository, directory, bytes_max);
 
         // git's state does not count, so that the other files get the whole budget.
@@ -187,7 +187,7 @@ impl WorkspacePlanner<'_> {
             ..Part::default()
         }));
 
-        for id in parts.environments.into_iter().filter(|_| !is_attended) {
+        for id in parts.environments.into_iter().filter(|_| !stores_little) {
             let path = self.scan[id].path.clone();
             self.store_environment(&path);
         }
@@ -237,7 +237,7 @@ impl WorkspacePlanner<'_> {
             let is_own = real.starts_with(self.project_dir) && !is_around;
             if self.scan[id].metadata.is_file() {
                 self.scan.store(id, layer);
-            } else if is_own && !self.files.options.is_attended {
+            } else if is_own && !self.files.options.stores_little {
                 self.scan.store_all(id, layer);
             } else {
                 self.scan.list(id);
@@ -249,7 +249,7 @@ impl WorkspacePlanner<'_> {
     fn store_part(&mut self, part: &Part, layer: usize) -> bool {
         let is_large_file =
             part.directories.is_empty() && part.files.len() == 1 && part.bytes > SMALL_SIZE_MAX;
-        let is_deferred = self.files.options.is_attended && is_large_file;
+        let is_deferred = self.files.options.stores_little && is_large_file;
         if part.is_cut || part.bytes > self.budget || is_deferred {
             self.list_part(part);
             return false;
@@ -269,7 +269,7 @@ impl WorkspacePlanner<'_> {
     /// waits.
     fn list_part(&mut self, part: &Part) {
         let is_short = part.files.len() + part.directories.len() <= ATTENDED_LISTED_MAX;
-        if part.is_cut || self.files.options.is_attended && !is_short {
+        if part.is_cut || self.files.options.stores_little && !is_short {
             return;
         }
 
@@ -323,7 +323,7 @@ impl WorkspacePlanner<'_> {
                 continue;
             }
 
-            if !self.files.options.is_attended && !self.scan.store(id, layer) {
+            if !self.files.options.stores_little && !self.scan.store(id, layer) {
                 let real = self.scan[id].path.clone();
                 self.budget = BUDGET;
                 for part in divide(&mut self.scan, id, None, &real, BUDGET).sources {
