@@ -79,21 +79,18 @@ impl SlotProcess {
         let additions = self.additions.take().filter(|_| !order.has_agent);
         let is_reset = additions.is_some_and(|it| self.remove_additions(&it, order).is_ok());
 
+        // After the report, the worker deletes the files in the background. An overlay would keep
+        // their disk space, and this process would then have to free it before the next run.
+        if !is_reset && let Err(error) = self.sandbox.unmount_all() {
+            eprintln!("zg-worker slot: {error}");
+        }
+
         self.report(&SlotReport::Packed {
             number: order.number,
             is_interrupted: false,
             pack,
             is_reset,
         });
-
-        if !is_reset {
-            // If the worker has closed the link, the next read notices.
-            let _ = self.flush();
-            // The overlay would keep the disk space of the files that the worker deletes below it.
-            if let Err(error) = self.sandbox.unmount_all() {
-                eprintln!("zg-worker slot: {error}");
-            }
-        }
     }
 
     fn remove_additions(&self, additions: &Additions, order: &PackOrder) -> io::Result<()> {
