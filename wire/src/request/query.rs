@@ -583,7 +583,9 @@ pub struct ShareReads {
     pub read: LayerReads,
 }
 
-/// Finds the sender's unfinished jobs whose workspaces come from one computer.
+/// Finds the sender's unfinished jobs whose workspaces come from one computer. If there are such
+/// jobs, but none has a file request, the leader delays its answer for up to a second, or until one
+/// has. A computer that is uploading is answered at once.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct ListAsking {
     /// See `WorkspaceOrigin::computer`.
