@@ -1,4 +1,4 @@
-"""The commands of doc/designs.md print what the page shows, for a user without root."""
+"""The commands of doc/concepts/designs.md print what the page shows, for a user without root."""
 
 import re
 import shlex
@@ -26,7 +26,7 @@ def follow(step, reader):
 @pytest.mark.ci
 @pytest.mark.needs("curl", "jq")
 def test_the_five_designs_as_written(programs):
-    page = (REPOSITORY / "doc/designs.md").read_text()
+    page = (REPOSITORY / "doc/concepts/designs.md").read_text()
     assert page.count("```") == 2 * page.count("```console"), "a block would not be run"
 
     with Machine("laptop", programs) as laptop:
@@ -34,7 +34,7 @@ def test_the_five_designs_as_written(programs):
         shutil.copytree(REPOSITORY / "examples/designs", reader.directory / "examples/designs")
         reader.give(reader.directory)
 
-        dev, *steps = tutorial.steps("designs")
+        dev, *steps = tutorial.steps("concepts/designs")
         reader.start("dev", dev.command, "users/bob")
         dev.expect(reader.log("dev"))
         for step in steps:

@@ -1,4 +1,4 @@
-"""The commands of doc/selling.md work from top to bottom, on a new cluster."""
+"""The commands of doc/operations/selling.md work from top to bottom, on a new cluster."""
 
 import re
 
@@ -24,7 +24,7 @@ def test_the_dashboard_as_written(start_cluster):
     # A worker for sale needs cgroups.
     require_root()
 
-    page = (REPOSITORY / "doc/selling.md").read_text()
+    page = (REPOSITORY / "doc/operations/selling.md").read_text()
     assert page.count("```") == 2 * page.count("```console"), "a block would not be run"
 
     # Without workers of the cluster, all work is bob's.
@@ -36,7 +36,7 @@ def test_the_dashboard_as_written(start_cluster):
     people = {"operator": cluster.operator, "ann": ann, "bob": bob}
 
     address = ""
-    for step in tutorial.steps("selling"):
+    for step in tutorial.steps("operations/selling"):
         person = people[step.person]
         if step.command.startswith("zg join"):
             person.start("worker", step.command, "ready:")

@@ -1,4 +1,4 @@
-"""The commands of doc/tutorial.md, doc/everyday.md and the README print what the pages show."""
+"""The commands of the tutorial, the everyday commands and the README print what the pages show."""
 
 import csv
 import re
@@ -39,7 +39,7 @@ def test_the_everyday_commands_in_a_terminal(programs):
     with Machine("laptop", programs) as laptop:
         reader = laptop.shell("ann", "ann", Person)
         tutorial.copy_project(reader)
-        for step in tutorial.steps("everyday"):
+        for step in tutorial.steps("getting-started/everyday-commands"):
             step.run_in_terminal(reader)
 
 

@@ -1,4 +1,4 @@
-# Step 2: three servers, and workers. It needs the two invitations of the first server. See doc/kubernetes.md.
+# Step 2: three servers, and workers. It needs the two invitations of the first server. See doc/operations/kubernetes.md.
 resources:
   - first
   - workers.yaml

@@ -1,6 +1,6 @@
-# Tests of doc/alerts.yml, for `promtool test rules`.
+# Tests of doc/operations/alerts.yml, for `promtool test rules`.
 rule_files:
-  - ../../doc/alerts.yml
+  - ../../doc/operations/alerts.yml
 evaluation_interval: 1m
 tests:
   - interval: 1m

@@ -62,7 +62,10 @@ fn every_role_serves_metrics_at_its_listed_address() {
 }
 
 /// The alert rules that are shipped to operators.
-pub const RULES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../doc/alerts.yml");
+pub const RULES: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/../../doc/operations/alerts.yml"
+);
 
 #[test]
 #[ignore = "ci"]

@@ -42,7 +42,7 @@ fn metrics() {
     let mut text = String::from(
         "A process with the setting `metrics` serves these at `/metrics`. The gateway serves those of the whole cluster \
          on its own\nport, with an access token. The samples of a counter end in `_total`. See also \
-         [Monitoring](../operations.md#monitoring).\n",
+         [Monitoring](../operations/maintenance.md#monitoring).\n",
     );
     for (heading, families) in groups {
         let _ = writeln!(

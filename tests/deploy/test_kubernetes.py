@@ -129,7 +129,7 @@ def test_kubernetes_runs_a_cluster_and_allocates_workers(site):
 def deployment(root):
     shutil.copytree(REPOSITORY / "examples", root.home / "examples")
     manual = re.findall(
-        r"^```\n(.*?)^```", (REPOSITORY / "doc/kubernetes.md").read_text(), re.M | re.S
+        r"^```\n(.*?)^```", (REPOSITORY / "doc/operations/kubernetes.md").read_text(), re.M | re.S
     )
     for block in (block for block in manual if "kubectl" in block and "port-forward" not in block):
         root.ok(block)

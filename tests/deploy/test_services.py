@@ -120,7 +120,10 @@ def check_units(root, inside):
 
 
 def check_upgrade(root):
-    """Follows doc/upgrades.md while a chunk runs. The next build is this one with a suffix."""
+    """Follows doc/operations/upgrades.md while a chunk runs.
+
+    The next build is this one with a suffix.
+    """
     root.ok("zg submit --require site=north -- sleep 1h")
     until("the chunk runs", lambda: root.run("pidof sleep").code == 0)
     chunk = root.ok("pidof sleep")

@@ -13,7 +13,7 @@ from collections.abc import Container
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 
-# The ports of a server, from doc/operations.md.
+# The ports of a server, from doc/operations/networks.md.
 PORTS = (7001, 7002, 7101, 7201, 7202, 7700)
 CONTENT_PORT = 7202
 # Lengths of ZeroMQ's encrypted ping, its pong, and both. They do not count as round trips.

@@ -1,4 +1,4 @@
-"""Runs the commands of a page such as doc/tutorial.md, and compares their output with the page.
+"""Runs the commands of a page of the manual, and compares their output with the page.
 
 In a `console` block, a line that begins with `$ ` is a command, and those after it are its standard
 output and error. `…` stands for any text, and a run of spaces for any other. On a page with several
@@ -84,7 +84,7 @@ def without_varying(lines):
     return [plain(VARYING.sub("…", line)) for line in lines if line]
 
 
-def steps(name="tutorial"):
+def steps(name="getting-started/tutorial"):
     return steps_of((REPOSITORY / f"doc/{name}.md").read_text())
 
 

@@ -1,6 +1,6 @@
 """Users run real jobs without pause, while one fault after the other hits their cluster.
 
-doc/nemesis.md describes the workloads, the faults and the verdicts.
+doc/internals/nemesis.md describes the workloads, the faults and the verdicts.
 """
 
 import itertools

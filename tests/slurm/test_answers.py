@@ -12,7 +12,7 @@ renews them. The files `*.cases` consist of:
 If Ziggurat may differ, one of these follows:
 
     --- refused: WORD
-    --- differs: a part of a line of doc/slurm.md
+    --- differs: a part of a line of doc/reference/slurm.md
     what it prints with Ziggurat
 
 A refused case must fail with an error that contains WORD.
@@ -35,7 +35,7 @@ import clusters
 from lab import REPOSITORY, require_programs
 
 HERE = Path(__file__).parent
-MANUAL = " ".join((REPOSITORY / "doc/slurm.md").read_text().split())
+MANUAL = " ".join((REPOSITORY / "doc/reference/slurm.md").read_text().split())
 WORDS = (HERE / "words.sh").read_text()
 CASES_AT_ONCE = 6
 TIER_MARKS = {"test": [], "ci": [pytest.mark.ci], None: [pytest.mark.slow]}

@@ -89,7 +89,7 @@ fn commands_and_job_options() {
         assert!(entries.any(is_listed), "the page lacks --{name}");
     }
 
-    options += "## Fields\n\nGraph files and the [REST API](../api.md) have the same options as fields.\n\n";
+    options += "## Fields\n\nGraph files and the [REST API](rest-api.md) have the same options as fields.\n\n";
     options += &table_of::<client::JobRequest>(false);
     hold_equal("job-options", "Job options", &options);
 }
@@ -181,7 +181,7 @@ fn settings() {
 fn error_codes() {
     let mut text = String::from(
         "With `--json`, `zg` prints an error as an object with a `code`, and the REST API answers with the same codes. \
-         The\nledger has [codes of its own](../ledger-rules.md). `zg run` exits with the exit code of its program.\n\n\
+         The\nledger has [codes of its own](../internals/ledger-rules.md). `zg run` exits with the exit code of its program.\n\n\
          | code | exit code of `zg` | HTTP status | meaning |\n|---|---|---|---|\n",
     );
     for code in ErrorCode::ALL {

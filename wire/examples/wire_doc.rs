@@ -1,5 +1,5 @@
-//! Prints doc/wire.md, generated from the tables of this crate: `cargo xtask reference` writes it
-//! to its place.
+//! Prints doc/internals/wire.md, generated from the tables of this crate: `cargo xtask reference`
+//! writes it to its place.
 
 fn main() {
     print!("{}", wire::doc::markdown());

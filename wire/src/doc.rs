@@ -1,5 +1,5 @@
-//! Generates doc/wire.md from the tables that the code itself uses, so that the document cannot be
-//! out of date.
+//! Generates doc/internals/wire.md from the tables that the code itself uses, so that the document
+//! cannot be out of date.
 
 use std::fmt::Write;
 

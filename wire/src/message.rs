@@ -1,9 +1,9 @@
 //! The table of all messages.
 //!
 //! The table is the only definition of the messages: number, senders, fields with their defaults,
-//! and body. `messages!` generates their types, and `doc/wire.md` is generated from it. Numbers are
-//! never reused. Kinds 1 to 4 come from the original protocol (called "the seed" in names): their
-//! original fields come first, and newer fields are appended.
+//! and body. `messages!` generates their types, and `doc/internals/wire.md` is generated from it.
+//! Numbers are never reused. Kinds 1 to 4 come from the original protocol (called "the seed" in
+//! names): their original fields come first, and newer fields are appended.
 //!
 //! A *boot* is one run of a node's process. An *epoch* is the period in which one load balancer is
 //! the primary. A *seal* is a MAC which proves that chunks were assigned to a worker, and a

@@ -1,6 +1,6 @@
 //! Streams between a client and a running chunk: what they are for, and the records on them.
 //!
-//! See `doc/decisions/0035-streams.md`.
+//! See `doc/internals/decisions/0035-streams.md`.
 
 use crate::{ClientKey, Duration, NodeId, OutputStream, choice_record};
 

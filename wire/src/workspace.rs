@@ -3,7 +3,7 @@
 //! The workspace is a list of layers (`content::tree`), whose root is `/`. The first layers are
 //! inputs of the job. If a program uses an entry that no layer has stored, its worker sends a file
 //! request to the masters, and the user's computer uploads another layer. See
-//! `doc/decisions/0032-workspaces.md`.
+//! `doc/internals/decisions/0032-workspaces.md`.
 
 use std::path::{Path, PathBuf};
 

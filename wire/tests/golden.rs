@@ -75,7 +75,7 @@ fn worker_request_begins_with_the_seeds_fields() {
 
 /// Returns the bytes that the manual gives after `words`, for the uuid of its example.
 fn documented_uuid(words: &str) -> &'static str {
-    let manual = include_str!("../../doc/wire.md");
+    let manual = include_str!("../../doc/internals/wire.md");
     let (_, rule) = manual.split_once(words).expect("the manual has the rule");
     let (_, rest) = rule.split_once("sent there as `").expect("an example");
     &rest[..32]

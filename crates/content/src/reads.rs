@@ -1,5 +1,5 @@
 //! The reads of a cached run. A later chunk with the same key reuses the run's result if everything
-//! that it read is unchanged. See `doc/decisions/0023-reusing-results.md`.
+//! that it read is unchanged. See `doc/internals/decisions/0023-reusing-results.md`.
 //!
 //! ```text
 //! in the stored file of a result:  the bundle | length of the record u32 | a `ReadRecord`

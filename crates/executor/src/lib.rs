@@ -3,7 +3,7 @@
 //! Python decides which process runs which call, and how many processes it wants. This crate
 //! submits their chunks (`jobs.rs`), passes frames between Python and the stream of each
 //! (`process.rs`), and serves them the files of this computer. It never reads a pickle.
-//! See `doc/decisions/0019-python-executor.md`.
+//! See `doc/internals/decisions/0019-python-executor.md`.
 
 #![forbid(unsafe_code)]
 

@@ -2,7 +2,7 @@
 //! connections to the file server of member 0.
 //!
 //! They have only the job's permissions. They connect to the other members, and never to the
-//! cluster. See `doc/decisions/0036-gangs.md`.
+//! cluster. See `doc/internals/decisions/0036-gangs.md`.
 
 pub mod agent;
 mod channel;

@@ -64,7 +64,7 @@ pub fn forbids_overlap(spec: &JobSpec) -> bool {
 }
 
 /// Returns true if a worker needs a lease from the masters to run a chunk. See
-/// `doc/decisions/0030-leases.md`.
+/// `doc/internals/decisions/0030-leases.md`.
 pub fn is_leased(spec: &JobSpec, additions: &JobAdditions) -> bool {
     let is_exempt = spec.command.is_noop
         || spec.redundancy.is_some()

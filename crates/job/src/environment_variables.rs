@@ -25,14 +25,14 @@ pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
         ("PYTHONUNBUFFERED", "1. The job can override it."),
     ]),
     ("Set for some chunks", &[
-        ("ZG_PARAM_name", "The value of the column `name`, if the job has a [table](../tables.md)."),
+        ("ZG_PARAM_name", "The value of the column `name`, if the job has a [table](sweeps.md)."),
         ("ZG_ENTRY", "The chunk's line, with `--each-line`."),
         ("ZG_GPUS", "The chunk's number of GPUs, on a worker that has GPUs."),
-        ("CUDA_VISIBLE_DEVICES", "The chunk's GPUs, on a worker that has GPUs: [indexes from 0, or UUIDs](../gpus.md#in-jobs)."),
+        ("CUDA_VISIBLE_DEVICES", "The chunk's GPUs, on a worker that has GPUs: [indexes from 0, or UUIDs](gpus.md#in-jobs)."),
         ("PORT", "The port of a reserved container."),
     ]),
     ("Set for the members of a chunk with --nodes", &[
-        ("ZG_NODES", "The number of [members](../nodes.md)."),
+        ("ZG_NODES", "The number of [members](multi-node.md)."),
         ("ZG_NODE_RANK", "The number of this member, from 0."),
         ("ZG_NODE_ADDRESS", "The IP address at which the others reach this member."),
         ("ZG_HEAD_ADDRESS", "The IP address of member 0."),
@@ -55,8 +55,8 @@ pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
         ("NO_COLOR", "Turns colors off."),
     ]),
     ("Read by transfers", &[
-        ("ZG_STORES", "The settings of the job's [stores](../urls.md#stores). The worker sets it."),
-        ("ZG_TRANSFER_TIMEOUT", "Seconds for which a [transfer](../urls.md) waits for a store that does not answer; 300 by default."),
+        ("ZG_STORES", "The settings of the job's [stores](urls.md#stores). The worker sets it."),
+        ("ZG_TRANSFER_TIMEOUT", "Seconds for which a [transfer](urls.md) waits for a store that does not answer; 300 by default."),
     ]),
     ("Read by nodes", &[
         ("ZG_JOIN", "The text of an invitation, instead of its file."),

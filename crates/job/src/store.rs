@@ -1,7 +1,7 @@
 //! Stores: the endpoint and the keys that belong to a prefix of URLs, such as `s3://lab`.
 //!
 //! Each is a secret of its account, which only transfers get. See
-//! `doc/decisions/0024-urls-and-secrets.md`.
+//! `doc/internals/decisions/0024-urls-and-secrets.md`.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Jobs that reach data outside the cluster. See `doc/decisions/0024-urls-and-secrets.md`.
+//! Jobs that reach data outside the cluster. See
+//! `doc/internals/decisions/0024-urls-and-secrets.md`.
 
 use std::collections::BTreeMap;
 

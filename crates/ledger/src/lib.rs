@@ -3,7 +3,7 @@
 //! `Ledger::apply` takes a signed command and makes all of its changes or none. There are no
 //! clocks, no randomness and no floating-point arithmetic, so everybody who applies the same inputs
 //! has the same balances. Amounts that would overflow are rejected. Comments cite the rules as
-//! "ledger spec"; they are in doc/ledger-rules.md.
+//! "ledger spec"; they are in doc/internals/ledger-rules.md.
 //!
 //! Terms used throughout:
 //!

@@ -1,5 +1,5 @@
-//! Checks that doc/contracts.md lists every item of the specification, and that the tests it names
-//! exist.
+//! Checks that doc/internals/contracts.md lists every item of the specification, and that the tests
+//! it names exist.
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 
@@ -29,7 +29,7 @@ fn row(line: &str) -> Option<(Vec<&str>, Vec<&str>)> {
 
 #[test]
 fn every_id_has_a_row_and_every_row_a_test() {
-    let page = read("doc/contracts.md");
+    let page = read("doc/internals/contracts.md");
     let rows: Vec<_> = page.lines().filter_map(row).collect();
     for (ids, tests) in &rows {
         assert!(!tests.is_empty(), "{ids:?} name no test");
@@ -66,7 +66,7 @@ fn every_id_has_a_row_and_every_row_a_test() {
 /// look them up.
 #[test]
 fn tests_cite_the_examples_that_they_show() {
-    let page = read("doc/contracts.md");
+    let page = read("doc/internals/contracts.md");
     for (ids, tests) in page
         .lines()
         .filter_map(row)

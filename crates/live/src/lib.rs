@@ -5,7 +5,7 @@
 //! system calls, so one kernel decides appends, exclusive creation, renames and locks.
 //!
 //! This crate neither creates the mount nor opens or encrypts the stream. See
-//! `doc/decisions/0039-live-directories.md`.
+//! `doc/internals/decisions/0039-live-directories.md`.
 
 mod connection;
 pub mod message;

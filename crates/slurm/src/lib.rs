@@ -2,7 +2,8 @@
 //! unmodified.
 //!
 //! A real Slurm is the reference for correct behavior: see `tests/slurm`. An option that affects
-//! results either works or is refused by name, and `doc/slurm.md` lists the remaining differences.
+//! results either works or is refused by name, and `doc/reference/slurm.md` lists the remaining
+//! differences.
 
 mod allocation;
 mod choice;

@@ -1,6 +1,6 @@
 //! The options of `sbatch` and `srun`, each of which is supported, a hint, or refused.
 //!
-//! `doc/slurm.md` documents them; a test checks that it lists them all.
+//! `doc/reference/slurm.md` documents them; a test checks that it lists them all.
 
 use std::ffi::OsString;
 
@@ -341,7 +341,7 @@ mod tests {
 
     #[test]
     fn the_manual_lists_each_option_in_its_row() {
-        let document = include_str!("../../../doc/slurm.md");
+        let document = include_str!("../../../doc/reference/slurm.md");
         for option in OPTIONS {
             let start = match option.support {
                 Met => "| works ",

@@ -2,7 +2,7 @@
 //!
 //! `end.rs` is the protocol, without I/O. A `Pump` runs it over the connections to relays, and
 //! exposes each stream to its process as a Unix socket. `records.rs` sends records over such a
-//! socket. See `doc/decisions/0035-streams.md`.
+//! socket. See `doc/internals/decisions/0035-streams.md`.
 
 #![forbid(unsafe_code)]
 

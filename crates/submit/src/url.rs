@@ -1,7 +1,8 @@
 //! URLs in the options of a job. Each becomes a *transfer*: a job whose program lists, fetches or
 //! writes objects.
 //!
-//! This machine never connects to the store. See `doc/decisions/0024-urls-and-secrets.md`.
+//! This machine never connects to the store. See
+//! `doc/internals/decisions/0024-urls-and-secrets.md`.
 
 use std::collections::BTreeSet;
 use std::io::{self, Write};

@@ -3,7 +3,7 @@
 //! the file server of a live workspace (`live.rs`).
 //! `crate::plan` decides which files are stored with the job.
 //!
-//! See `doc/decisions/0032-workspaces.md`.
+//! See `doc/internals/decisions/0032-workspaces.md`.
 
 pub mod agent;
 pub(crate) mod bytecode;

@@ -1,5 +1,5 @@
-//! `cargo xtask reference`: writes doc/reference and doc/wire.md. Tests check that they are
-//! current.
+//! `cargo xtask reference`: writes doc/reference and doc/internals/wire.md. Tests check that they
+//! are current.
 
 use std::process::Command;
 
@@ -14,7 +14,7 @@ pub(crate) fn reference() -> Result {
 
     let generator = programs()?.join("examples/wire_doc");
     write(
-        root().join("doc/wire.md"),
+        root().join("doc/internals/wire.md"),
         output_of(&mut Command::new(generator))?,
     )
 }

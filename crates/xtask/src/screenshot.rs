@@ -30,7 +30,7 @@ pub(crate) fn screenshot() -> Result {
     let _ = BufReader::new(ui.stdout.take().expect("it is piped")).read_line(&mut page);
 
     let page = format!("{}?sort=loss", page.trim());
-    let picture = root().join("doc/dashboard.png");
+    let picture = root().join("doc/guides/dashboard.png");
     let profile = cluster.directory.join("browser");
     let arguments = [
         "crates/xtask/src/screenshot.py",

@@ -1,3 +1,3 @@
-# Step 1: one server, which creates the cluster. See doc/kubernetes.md.
+# Step 1: one server, which creates the cluster. See doc/operations/kubernetes.md.
 resources:
   - servers.yaml

@@ -1,4 +1,4 @@
-//! Chunks that need several workers at once. See `doc/decisions/0036-gangs.md`.
+//! Chunks that need several workers at once. See `doc/internals/decisions/0036-gangs.md`.
 //!
 //! Such a chunk is assigned, and reserves, either all its workers or none. Therefore two gangs
 //! never wait for each other. Other chunks may backfill the reserved workers until the last one is

@@ -1,5 +1,5 @@
 //! Backups: the replicated state, with everything that one master needs to run it. See
-//! `doc/decisions/0027-backups.md`.
+//! `doc/internals/decisions/0027-backups.md`.
 
 use std::io::{self, Read};
 

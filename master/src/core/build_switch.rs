@@ -1,4 +1,5 @@
-//! Switches all masters to another build, at one snapshot. See `doc/decisions/0028-builds.md`.
+//! Switches all masters to another build, at one snapshot. See
+//! `doc/internals/decisions/0028-builds.md`.
 //!
 //! The leader stops proposing, applies its whole log, and computes the snapshot that the switch
 //! would leave. Only if the next build can load that snapshot does it propose the switch, as the

@@ -2,7 +2,7 @@
 //!
 //! The worker counts a lease from the time at which it sent the request. The leader counts its
 //! timeout from the arrival of the request, or later. So a run is always frozen before it is
-//! abandoned. See `doc/decisions/0030-leases.md`.
+//! abandoned. See `doc/internals/decisions/0030-leases.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -307,7 +307,7 @@ class Job:
         return f"<job {self.number}>"
 
     def info(self) -> dict[str, Any]:
-        """Returns the state of the job; see doc/jobs.md."""
+        """Returns the state of the job; see doc/reference/execution.md."""
         return self.client.request("GET", f"/jobs/{self.id}")
 
     def wait(self, timeout: Optional[float] = None) -> dict[str, Any]:

@@ -24,7 +24,8 @@ fn a_proxy_serves_the_gateway_below_a_path() {
     std::fs::write(dev.cluster.join("behind.toml"), settings).expect("written");
     let _gateway = Process::start("zg-gateway", &dev.cluster, "behind.toml", &[]);
 
-    let location = include_str!("../../../doc/nginx.conf").replace("7700", &inner.to_string());
+    let location =
+        include_str!("../../../doc/operations/nginx.conf").replace("7700", &inner.to_string());
     let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
         .map(|kind| format!("{kind}_temp_path nginx;"))
         .concat();

@@ -2,7 +2,7 @@
 //!
 //! The user depends only on the account, never on its permissions. The masters specify the user,
 //! and a worker that cannot switch to it refuses the job. See
-//! `doc/decisions/0029-stated-rights.md`.
+//! `doc/internals/decisions/0029-stated-rights.md`.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,7 +1,7 @@
 //! Secrets: named values of an account that jobs get as environment variables, and that no listing
 //! shows.
 //!
-//! See `doc/decisions/0024-urls-and-secrets.md`.
+//! See `doc/internals/decisions/0024-urls-and-secrets.md`.
 
 use std::collections::BTreeMap;
 use std::fmt;

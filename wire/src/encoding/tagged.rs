@@ -4,7 +4,7 @@
 //! A record is a type that derives `bilrost::Message`. A field with its empty value takes no bytes,
 //! so a new field changes only the records that use it. Numbers are never reused. The fields of an
 //! enum's variant are numbered by their position, so new ones are appended. See
-//! `doc/decisions/0017-records.md`.
+//! `doc/internals/decisions/0017-records.md`.
 
 use bilrost::BorrowedMessage;
 

@@ -2,7 +2,7 @@
 //!
 //! There is no global index. A job names some earlier jobs, and each result of a cached job has a
 //! key and a list of the files that it read (`content::reads`). See
-//! `doc/decisions/0023-reusing-results.md`.
+//! `doc/internals/decisions/0023-reusing-results.md`.
 
 use crate::{Hash, JobId};
 

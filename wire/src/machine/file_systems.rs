@@ -1,6 +1,6 @@
 //! Descriptions of the mounts of machines, and of the directories that they have in common.
 //!
-//! See `doc/decisions/0037-shared-file-systems.md`.
+//! See `doc/internals/decisions/0037-shared-file-systems.md`.
 
 use std::path::PathBuf;
 

@@ -53,7 +53,7 @@ macro_rules! messages {
                 match number { $($number => Some(Kind::$kind),)* _ => None }
             }
 
-            /// Returns the name as in doc/wire.md: `worker_request`.
+            /// Returns the name as in doc/internals/wire.md: `worker_request`.
             pub fn name(self) -> &'static str {
                 match self { $(Kind::$kind => $name),* }
             }

@@ -666,7 +666,7 @@ macro_rules! queries {
             }
         }
 
-        /// The number, name and answer of each query, for doc/wire.md.
+        /// The number, name and answer of each query, for doc/internals/wire.md.
         pub(crate) const QUERIES: &[(u32, &str, &str)] = &[$(($number, stringify!($name), stringify!($answer))),*];
 
         $(

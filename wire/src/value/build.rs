@@ -1,5 +1,5 @@
 //! The names of builds. Only the build that wrote a log entry applies it: see
-//! `doc/decisions/0028-builds.md`.
+//! `doc/internals/decisions/0028-builds.md`.
 
 use std::fmt;
 use std::str::FromStr;

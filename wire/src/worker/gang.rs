@@ -1,7 +1,7 @@
 //! A gang: the members that run one attempt of a chunk on several workers.
 //!
 //! Its records follow the chunk items of `lease_request` and `lease_reply`. See
-//! `doc/decisions/0036-gangs.md`.
+//! `doc/internals/decisions/0036-gangs.md`.
 
 use crate::limit::NAME_SIZE_MAX;
 use crate::result::ChunkResult;

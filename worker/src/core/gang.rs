@@ -1,4 +1,4 @@
-//! The members of gangs on this worker. See `doc/decisions/0036-gangs.md`.
+//! The members of gangs on this worker. See `doc/internals/decisions/0036-gangs.md`.
 //!
 //! A member stays queued until the log has started its gang. Member 0 keeps its result until all
 //! others have ended, because its program may have failed only because another member was lost.

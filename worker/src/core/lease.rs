@@ -2,7 +2,8 @@
 //!
 //! A leased chunk stays queued until the log names this worker as its holder. Its run may then
 //! continue until the lease expires; each reply from the leader extends the lease. The slot freezes
-//! the run when the lease expires, even if this process hangs. See `doc/decisions/0030-leases.md`.
+//! the run when the lease expires, even if this process hangs. See
+//! `doc/internals/decisions/0030-leases.md`.
 
 use std::collections::BTreeMap;
 

@@ -121,7 +121,7 @@ pub(crate) fn stored_input(job: &JobDetails, position: usize) -> InputFile {
             listing: None,
             content: None,
         },
-        // A request in the original protocol (see doc/by-hand.md) has no file names.
+        // A request in the original protocol (see doc/internals/by-hand.md) has no file names.
         None => InputFile::new(
             FileAddress {
                 file: *file,

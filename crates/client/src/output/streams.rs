@@ -2,7 +2,7 @@
 //!
 //! One thread with its own connection serves all streams of a `Streams`. If the worker of a stream
 //! stops responding, the thread asks the leader for another relay. The leader's response also
-//! reports whether the worker has been lost. See `doc/decisions/0035-streams.md`.
+//! reports whether the worker has been lost. See `doc/internals/decisions/0035-streams.md`.
 
 use std::collections::BTreeMap;
 use std::os::fd::AsFd;

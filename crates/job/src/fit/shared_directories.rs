@@ -3,7 +3,7 @@
 //! Equal names prove nothing, so each machine is described by its mounts. A path is shared if it
 //! leads to the same place in the same file system on both. Mounts also cover directories that are
 //! created later, and can be compared without touching any file. See
-//! `doc/decisions/0037-shared-file-systems.md`.
+//! `doc/internals/decisions/0037-shared-file-systems.md`.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
 //! A back end of `zg alloc`: the shell commands that submit, list and cancel allocations.
-//! doc/alloc.md describes the file.
+//! doc/operations/slurm.md describes the file.
 
 use std::io::{self, Read, Seek, Write};
 use std::os::unix::process::CommandExt;

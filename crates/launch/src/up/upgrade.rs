@@ -1,7 +1,7 @@
 //! Makes the servers and workers run the installed program, without interrupting a chunk.
 //!
-//! The steps are those of doc/upgrades.md. Each is derived from what the machines and the masters
-//! report, so the next run completes an upgrade that was interrupted.
+//! The steps are those of doc/operations/upgrades.md. Each is derived from what the machines and
+//! the masters report, so the next run completes an upgrade that was interrupted.
 
 use client::Connection;
 use client::cluster::up_command;

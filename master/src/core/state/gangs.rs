@@ -1,4 +1,4 @@
-//! Starts and ends gangs, as their workers report. See `doc/decisions/0036-gangs.md`.
+//! Starts and ends gangs, as their workers report. See `doc/internals/decisions/0036-gangs.md`.
 
 use wire::gang::{GangPhase, MemberReport};
 use wire::{ChunkRange, JobId, StatusState};

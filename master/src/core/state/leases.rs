@@ -1,4 +1,4 @@
-//! Grants and releases the holders of chunks. See `doc/decisions/0030-leases.md`.
+//! Grants and releases the holders of chunks. See `doc/internals/decisions/0030-leases.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

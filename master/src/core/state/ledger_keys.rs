@@ -1,7 +1,7 @@
 //! Keeps the ledger's keys and accounts in sync with the logins and accounts of the cluster.
 //!
 //! A login authorizes a signing key by sending that key's self-registration. See
-//! `doc/decisions/0025-one-identity.md`.
+//! `doc/internals/decisions/0025-one-identity.md`.
 
 use ledger::{Login, Name, PublicKey};
 use wire::{AccountId, ClientKey, Scope};

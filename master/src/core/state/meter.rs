@@ -3,7 +3,7 @@
 //! A run is counted when its result arrives, regardless of its outcome. A long run is also counted
 //! while it runs, from the heartbeats of its worker. Both report totals since the start of the run,
 //! so a repeated report adds nothing. The same figures are displayed, counted against budgets, and
-//! paid for. See `doc/decisions/0026-one-meter.md`.
+//! paid for. See `doc/internals/decisions/0026-one-meter.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

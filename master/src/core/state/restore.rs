@@ -1,5 +1,5 @@
 //! Turns the state of a backup into the state of a new generation. See
-//! `doc/decisions/0027-backups.md`.
+//! `doc/internals/decisions/0027-backups.md`.
 
 use wire::record::{AdmittedKey, NodeRecord, RestoreRecord};
 use wire::{AccountId, BootNonce, NodeId, WallTime};
