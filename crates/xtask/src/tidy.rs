@@ -6,6 +6,7 @@ mod cores;
 mod crates;
 mod documents;
 mod imports;
+mod links;
 mod modules;
 mod source;
 
@@ -37,6 +38,7 @@ pub(crate) fn tidy() -> Result {
     check_manifests(&members, &mut violations)?;
     check_sources(&members, &mut violations)?;
     check_documents(&members, &mut violations)?;
+    check_links(&mut violations)?;
 
     if violations.is_empty() {
         Ok(())
@@ -116,6 +118,20 @@ fn check_documents(members: &[Member], violations: &mut Violations) -> Result {
         "\"",
         violations,
     );
+    Ok(())
+}
+
+fn check_links(violations: &mut Violations) -> Result {
+    let mut paths = Vec::new();
+    list(root(), "", &mut paths)?;
+
+    let mut pages = BTreeMap::new();
+    for path in paths.into_iter().filter(|path| path.ends_with(".md")) {
+        let text = read(&path)?;
+        pages.insert(path, text);
+    }
+
+    links::check(&pages, &|it| root().join(it).exists(), violations);
     Ok(())
 }
 

@@ -2,7 +2,7 @@
 
 use super::Violations;
 
-/// Reports paths in backticks and link targets that do not exist.
+/// Reports paths in backticks that do not exist.
 ///
 /// `exists` takes a path relative to the repository's root. Text in backticks counts as a path if
 /// it contains a slash or ends in `.md`, `.toml` or `.svg`.
@@ -23,12 +23,7 @@ pub(super) fn check_paths(
             .skip(1)
             .step_by(2)
             .filter(|quoted| is_path(quoted));
-        let linked = line
-            .split("](")
-            .skip(1)
-            .filter_map(|rest| rest.split([')', '#']).next());
-        let linked = linked.filter(|target| !target.is_empty() && !target.contains("://"));
-        for named in quoted.chain(linked).filter(|named| !exists(named)) {
+        for named in quoted.filter(|named| !exists(named)) {
             violations.push(format!("{path}:{}: `{named}` does not exist", index + 1));
         }
     }
@@ -72,14 +67,11 @@ mod tests {
 
     #[test]
     fn a_path_that_does_not_exist_is_reported() {
-        let text = "`wire/` and `gateway`, `crates/ledger/src/lib.rs`\n[a](doc/x.svg) [b](https://example.org) [c](#here)\n\
+        let text = "`wire/` and `gateway`, `crates/ledger/src/lib.rs`\n\
             ```\n`gone/`\n```\n`cargo xtask test` `1/2 x`\n";
         let mut violations = Vec::new();
         check_paths("README.md", text, &|path| path == "wire/", &mut violations);
-        let expected = [
-            "README.md:1: `crates/ledger/src/lib.rs` does not exist",
-            "README.md:2: `doc/x.svg` does not exist",
-        ];
+        let expected = ["README.md:1: `crates/ledger/src/lib.rs` does not exist"];
         assert_eq!(violations, expected);
     }
 
