@@ -355,7 +355,7 @@ fn chunks_that_a_draining_worker_has_not_started_go_to_others() {
     // Chunk 0 has started and stays.
     one.seen = 2;
     one.credit = 9;
-    let answer = one.retract_answer(2, j(1), r(0, 3), &[running(j(1), r(0, 1), 1)]);
+    let answer = one.retract_answer(2, &[running(j(1), r(0, 1), 1)]);
     assert_eq!(balancer.receives(one.peer, &answer), [""; 0]);
     assert_eq!(
         balancer.join(&mut two),
@@ -509,7 +509,7 @@ fn a_late_answer_to_a_retract_does_not_start_the_next_attempt() {
     };
     assert_eq!(balancer.log(&[hold(true)]), ["w1: retract #2 j1 0+1"]);
     one.seen = 2;
-    let late = one.retract_answer(2, j(1), r(0, 1), &[running(j(1), r(0, 1), 1)]);
+    let late = one.retract_answer(2, &[running(j(1), r(0, 1), 1)]);
 
     let freed = LogEvent::HolderFreed {
         job: j(1),

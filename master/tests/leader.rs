@@ -375,7 +375,7 @@ fn a_heartbeat_of_an_unregistered_boot_is_refused() {
     master.registers(W1_PEER, &a_node(W1, Role::Worker, 1));
     assert_eq!(
         master.receives(W1_PEER, heartbeat(W1, boot(1))),
-        ["3: heartbeat epoch 0"]
+        ["3: heartbeat"]
     );
     assert!(master.receives(W1_PEER, heartbeat(W1, boot(2)))[0].contains("unknown_node"));
 }

@@ -182,6 +182,6 @@ fn a_new_key_is_not_announced_to_workers() {
     };
     let before = version(heartbeat(&mut master));
     let sent = master.receives(CLIENT_PEER, invite(ANN, "ann", Role::Client));
-    assert_eq!(sent, ["2: heartbeat epoch 1", "1: committed #1 changed 1"]);
+    assert_eq!(sent, ["2: heartbeat", "1: committed #1 changed 1"]);
     assert_eq!(version(heartbeat(&mut master)), before);
 }

@@ -86,7 +86,7 @@ fn an_epoch_survives_a_restart_of_the_master() {
     master.makes_primary(1);
     let mut master = master.crash_and_restart();
     let heard = master.receives(BALANCER_PEER, balancer_heartbeat(boot(1), 1, &[]));
-    assert_eq!(heard, ["2: heartbeat epoch 1"]);
+    assert_eq!(heard, ["2: heartbeat"]);
     master.wait(10 * SECOND);
     assert_eq!(master.core.state().epoch.number, 1);
 }

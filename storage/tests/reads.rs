@@ -153,7 +153,7 @@ fn a_have_request_is_answered_with_one_bit_per_file() {
             damaged: Vec::new(),
         },
     );
-    assert_eq!(answered, ["to 1: had 2 request 3 [1]"]);
+    assert_eq!(answered, ["to 1: had request 3 [1]"]);
     let malformed = node.receives(C, &have(3, 3, &[file()]));
     assert_eq!(malformed, ["to 1: error malformed request 3 regarding 36"]);
 }

@@ -263,7 +263,7 @@ fn missing_and_damaged_files_are_reported_at_once() {
     );
     assert_eq!(
         reported,
-        ["to 1: had 1 request 0 [0]", "to 101: drop 1 request 2 lost"]
+        ["to 1: had request 0 [0]", "to 101: drop 1 request 2 lost"]
     );
 }
 

@@ -237,12 +237,11 @@ messages! {
 
     /// Answers `node_hello` once the boot is in the log. A worker starts with `index` as its
     /// `confirmed_index`.
-    7 NodeWelcome "node_welcome" from [Master] min 65 {
+    7 NodeWelcome "node_welcome" from [Master] min 57 {
         request: u64;
         /// The leader's commit index.
         index: u64;
         term: u64;
-        epoch: u64;
         /// Version of the list of nodes; rises with each change.
         nodes_version: u64;
         /// Number of replicas that each file should have, if the cluster has that many storage
@@ -271,10 +270,8 @@ messages! {
     } body "The credit (see below), then `num_items` chunk items: chunks that are queued, running, or ended but not yet confirmed."
 
     /// Announces the epoch of a primary load balancer and requests the worker's `inventory`.
-    9 InventoryRequest "inventory_request" from [LoadBalancer] min 41 {
+    9 InventoryRequest "inventory_request" from [LoadBalancer] min 33 {
         epoch: u64;
-        /// Boot of the load balancer.
-        boot: BootNonce;
     } body "None."
 
     /// Takes back those chunks of a range that the worker has not started yet.
@@ -288,10 +285,7 @@ messages! {
     } body "None."
 
     /// Answers `retract` with the chunks of the range that the worker still holds.
-    11 RetractAnswer "retract_answer" from [Worker] min 93 {
-        job_uuid: JobId;
-        first: u32;
-        count: u32;
+    11 RetractAnswer "retract_answer" from [Worker] min 69 {
         boot: BootNonce;
         epoch: u64;
         /// Sequence number of the `retract` that this answers.
@@ -320,9 +314,8 @@ messages! {
     } body "None."
 
     /// Confirms that a batch of results is committed, so that the worker can discard it.
-    14 ResultConfirmed "result_confirmed" from [Master] min 57 {
+    14 ResultConfirmed "result_confirmed" from [Master] min 41 {
         batch: u64;
-        job_uuid: JobId;
         /// The leader's commit index.
         index: u64;
     } body "None."
@@ -354,12 +347,8 @@ messages! {
     } body "`num_suspects` uuids of workers on which the chunks of an account keep failing, unlike on others. Then, from the primary, `num_unready` uuids of the workers that are registered at `index` but do not answer its commands. Then the record `Suspicions`: the sold workers on which the jobs of one buyer keep failing."
 
     /// Answers heartbeats.
-    17 LeaderHeartbeat "leader_heartbeat" from [Master] min 58 {
+    17 LeaderHeartbeat "leader_heartbeat" from [Master] min 42 {
         term: u64;
-        /// The commit index.
-        index: u64;
-        /// The current epoch.
-        epoch: u64;
         nodes_version: u64;
         /// The sender is the leader.
         is_leader: bool;
@@ -387,9 +376,8 @@ messages! {
     } body "The job body (see below): program, input uuids, spec."
 
     /// Answers `submit_job` once a majority of the masters has logged the job.
-    21 JobAccepted "job_accepted" from [Master] min 73 {
+    21 JobAccepted "job_accepted" from [Master] min 57 {
         request: u64;
-        job_uuid: JobId;
         /// Number of the job: masters number jobs 1, 2, 3 in log order.
         number: u64;
         /// Term of the log entry that accepted the job; 0 = this answers a repeated submit, and the
@@ -466,7 +454,7 @@ messages! {
     } body "`num_events` events (see below)."
 
     /// Starts an upload, or resumes the one with the same upload number.
-    30 PutBegin "put_begin" from [Master Worker Storage Gateway Client] min 89 {
+    30 PutBegin "put_begin" from [Master Worker Storage Gateway Client] min 85 {
         request: u64;
         /// Upload number, chosen by the sender.
         upload: u64;
@@ -477,7 +465,6 @@ messages! {
         class: u16;
         /// If the file already exists, read and verify it again before relying on it.
         is_checked: Bit16;
-        reserved: u32;
     } body "None."
 
     /// Answers `put_begin` and permits the sender to send blocks.
@@ -524,10 +511,9 @@ messages! {
     } body "None."
 
     /// Answers `put_commit` once the file is durable.
-    35 PutDone "put_done" from [Storage] min 97 {
+    35 PutDone "put_done" from [Storage] min 81 {
         request: u64;
         upload: u64;
-        file_uuid: FileId;
         file_length: u64;
         hash: Hash;
     } body "Receipts, to the end of the body."
@@ -541,12 +527,9 @@ messages! {
     } body "`num_files` uuids of 16 bytes."
 
     /// Answers `have_request` with one bit per file, lowest bit first: 1 = stored.
-    37 HaveResponse "have_response" from [Storage Worker] min 45 {
+    37 HaveResponse "have_response" from [Storage Worker] min 33 {
         request: u64;
-        num_files: u32;
-        /// Seconds for which the answer is valid.
-        grace_period_s: u64;
-    } body "ceil(num_files / 8) bytes."
+    } body "ceil(num_files / 8) bytes, for the `num_files` of the request."
 
     /// Carries a Raft message from one master to another, over the sockets reserved for masters.
     /// The fields have the meaning that Raft gives them.

@@ -79,7 +79,7 @@ fn a_hundred_thousand_chunks_are_queued_as_one_range() {
     );
     assert_eq!(
         worker.retract(2, job(J1), 2, 99_998),
-        ["lb1: gave 2+99998 seen 2 confirmed 5"]
+        ["lb1: retracted seen 2 confirmed 5"]
     );
     assert_eq!(worker.worker.queued_count(), 0);
 }

@@ -185,15 +185,11 @@ fn request_of(message: Message<'_>) -> u64 {
 }
 
 fn accepted(request: u64) -> Vec<u8> {
-    let fixed = JobAccepted {
+    JobAccepted {
         request,
         number: 7,
-        ..JobAccepted::DEFAULT
-    };
-    JobAccepted {
-        job_uuid: JOB,
         index: 5,
-        ..fixed
+        ..JobAccepted::DEFAULT
     }
     .frame(MASTER, &[])
 }

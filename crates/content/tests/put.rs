@@ -4,8 +4,8 @@ use content::{Put, PutAction, PutContent, PutError, hash_bytes};
 use wire::limit::BLOCK_SIZE;
 use wire::record::Receipt;
 use wire::{
-    Duration, ErrorCode, FileClass, FileId, FixedPart, Instant, JobId, Kind, Message, NodeId,
-    PutAck, PutDone, PutGrant, ToClient, Writer,
+    Duration, ErrorCode, FileClass, FixedPart, Instant, JobId, Kind, Message, NodeId, PutAck,
+    PutDone, PutGrant, ToClient, Writer,
 };
 
 const BLOCK: u64 = BLOCK_SIZE as u64;
@@ -75,7 +75,6 @@ fn done(put: &mut Put, length: u64) -> Result<(), PutError> {
     let fixed = PutDone {
         request: UPLOAD,
         upload: UPLOAD,
-        file_uuid: FileId::of(hash),
         file_length: length,
         hash,
         ..PutDone::DEFAULT

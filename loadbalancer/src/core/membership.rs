@@ -188,7 +188,6 @@ impl LoadBalancer {
         worker.next_inventory_request_at = self.now + REPEAT_INTERVAL;
         let request = InventoryRequest {
             epoch,
-            boot: self.config.boot,
             ..InventoryRequest::DEFAULT
         };
         self.actions.push(Action::Send {

@@ -183,18 +183,9 @@ impl Worker {
         inventory.frame(self.node, &body)
     }
 
-    pub fn retract_answer(
-        &self,
-        sequence: u64,
-        job: JobId,
-        range: ChunkRange,
-        items: &[ChunkItem],
-    ) -> Vec<u8> {
+    pub fn retract_answer(&self, sequence: u64, items: &[ChunkItem]) -> Vec<u8> {
         let (body, credit_length) = self.with_credit(items);
         let answer = RetractAnswer {
-            job_uuid: job,
-            first: range.first,
-            count: range.count,
             boot: self.boot,
             epoch: self.epoch,
             sequence,

@@ -260,8 +260,6 @@ impl Core {
         };
         let fixed = LeaderHeartbeat {
             term: self.raft.term(),
-            index: self.state.index,
-            epoch: self.state.epoch.number,
             nodes_version: self.state.welcome_version(node),
             is_leader: true,
             generation: self.state.generation(),

@@ -97,13 +97,11 @@ impl Core {
         let Some(to) = reply.to else { return };
         let request = reply.request;
         let error = match outcome {
-            RequestOutcome::Accepted { job, number, index } => {
-                let job_uuid = *job;
+            RequestOutcome::Accepted { number, index, .. } => {
                 let number = *number;
                 let term = self.term_of(*index);
                 let fixed = JobAccepted {
                     request,
-                    job_uuid,
                     number,
                     term,
                     index: *index,
@@ -162,7 +160,6 @@ impl Core {
         Ok(match reply.reply {
             ReplyKind::ResultConfirmed => ResultConfirmed {
                 batch: reply.request,
-                job_uuid: reply.job,
                 index: self.state.index,
                 ..ResultConfirmed::DEFAULT
             }
@@ -228,7 +225,6 @@ impl Core {
             request,
             index: self.state.index,
             term: self.raft.term(),
-            epoch: self.state.epoch.number,
             nodes_version: self.state.welcome_version(node),
             replicas: self.config.replicas,
             num_keys,

@@ -378,7 +378,7 @@ pub fn describe(to: PeerId, frame: &[u8]) -> String {
             fixed.request, fixed.changed
         ),
         Message::ResultConfirmed(fixed, _) => format!("{to}: confirmed {}", fixed.batch),
-        Message::LeaderHeartbeat(fixed, _) => format!("{to}: heartbeat epoch {}", fixed.epoch),
+        Message::LeaderHeartbeat(..) => format!("{to}: heartbeat"),
         Message::NodeWelcome(fixed, body) => {
             let (nodes, _) = NodeRecord::decode_all(body, fixed.num_keys).expect("nodes");
             let names: Vec<String> = nodes.into_iter().map(|node| node.name).collect();

@@ -137,11 +137,8 @@ impl Storage {
             unreachable!("a have returned {result:?}")
         };
         assert_eq!(bits.len(), (num_files as usize).div_ceil(8));
-        let grace_period_s = self.config.limits.grace_period.as_secs();
         let fixed = HaveResponse {
             request,
-            num_files,
-            grace_period_s,
             ..HaveResponse::DEFAULT
         };
         self.send(to, &fixed, &bits);

@@ -144,7 +144,6 @@ impl Storage {
         let fixed = PutDone {
             request: *request,
             upload: key.1,
-            file_uuid: sealed.file,
             file_length: sealed.length,
             hash: sealed.hash,
             ..PutDone::DEFAULT

@@ -407,7 +407,7 @@ fn message_text(to: PeerId, frame: &[u8]) -> String {
                 content::verify_receipt(
                     &KEY,
                     receipt.node,
-                    m.file_uuid,
+                    FileId::of(m.hash),
                     m.hash,
                     m.file_length,
                     &receipt.mac,
@@ -435,7 +435,7 @@ fn message_text(to: PeerId, frame: &[u8]) -> String {
             )
         }
         Message::HaveResponse(m, bits) => {
-            format!("had {} request {} {bits:?}", m.num_files, m.request)
+            format!("had request {} {bits:?}", m.request)
         }
         Message::Error(m, _) => {
             let code = ErrorCode::from_number(m.code).expect("a known code");

@@ -392,9 +392,6 @@ impl Worker {
         }
 
         let answer = RetractAnswer {
-            job_uuid: job,
-            first: retract.first,
-            count: retract.count,
             boot: self.settings.boot,
             epoch: self.assignment.epoch,
             sequence,

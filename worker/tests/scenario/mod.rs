@@ -693,9 +693,7 @@ fn message_text(frame: &[u8]) -> String {
             holds(&body[inventory.credit_length as usize..])
         ),
         Message::RetractAnswer(answer, body) => format!(
-            "gave {}+{} seen {} confirmed {}{}",
-            answer.first,
-            answer.count,
+            "retracted seen {} confirmed {}{}",
             answer.seen_sequence,
             answer.confirmed_index,
             holds(&body[answer.credit_length as usize..])

@@ -248,7 +248,6 @@ impl Site {
             Message::WorkerStatus(status, _) if status.epoch == 0 => {
                 let request = InventoryRequest {
                     epoch: 1,
-                    boot: BootNonce(1),
                     ..InventoryRequest::DEFAULT
                 };
                 let frame = request.frame(self.load_balancer.node, &[]);
@@ -295,7 +294,6 @@ impl Site {
 
                 let confirmed = ResultConfirmed {
                     batch: status.batch,
-                    job_uuid: status.job_uuid,
                     index: 2,
                     ..ResultConfirmed::DEFAULT
                 };
@@ -383,7 +381,6 @@ impl Site {
                 let fixed = PutDone {
                     request: commit.request,
                     upload: commit.upload,
-                    file_uuid: done.file,
                     file_length: done.length,
                     hash: done.hash,
                     ..PutDone::DEFAULT

@@ -157,8 +157,6 @@ pub(super) fn worker_inventories() -> Vec<Vec<u8>> {
             };
             frames.push(inventory.frame(worker, &body));
             let answer = RetractAnswer {
-                job_uuid: job,
-                count: CHUNKS,
                 boot: BOOT,
                 epoch: EPOCH,
                 sequence: 1,
@@ -287,7 +285,6 @@ pub(super) fn balancer_messages() -> Vec<Vec<u8>> {
     let mut frames = vec![
         InventoryRequest {
             epoch: EPOCH,
-            boot: BOOT,
             ..InventoryRequest::DEFAULT
         }
         .frame(BALANCER, b""),

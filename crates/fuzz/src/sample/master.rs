@@ -114,15 +114,12 @@ pub(super) fn master_messages() -> Vec<Vec<u8>> {
             request: BOOT.0.rotate_left(32) + 1,
             index: 5,
             term: 1,
-            epoch: 1,
             nodes_version: 1,
             ..NodeWelcome::DEFAULT
         }
         .frame(MASTER, &list),
         LeaderHeartbeat {
             term: 1,
-            index: 5,
-            epoch: 1,
             is_leader: true,
             ..LeaderHeartbeat::DEFAULT
         }
@@ -216,7 +213,6 @@ pub(super) fn master_messages() -> Vec<Vec<u8>> {
         .frame(MASTER, b""),
         JobAccepted {
             request: 1,
-            job_uuid: JOBS[0],
             number: 1,
             index: 5,
             ..JobAccepted::DEFAULT
@@ -248,15 +244,12 @@ pub(super) fn master_messages() -> Vec<Vec<u8>> {
     ];
 
     frames.extend(errors());
-    for job in JOBS {
-        let confirmed = ResultConfirmed {
-            batch: 1,
-            job_uuid: job,
-            index: 5,
-            ..ResultConfirmed::DEFAULT
-        };
-        frames.push(confirmed.frame(MASTER, b""));
-    }
+    let confirmed = ResultConfirmed {
+        batch: 1,
+        index: 5,
+        ..ResultConfirmed::DEFAULT
+    };
+    frames.push(confirmed.frame(MASTER, b""));
     frames.extend(watch_batches());
     frames
 }

@@ -91,7 +91,6 @@ pub(super) fn transfers() -> Vec<Vec<u8>> {
         PutDone {
             request: 1,
             upload: 6,
-            file_uuid,
             file_length,
             hash,
             ..PutDone::DEFAULT
@@ -105,7 +104,6 @@ pub(super) fn transfers() -> Vec<Vec<u8>> {
         .frame(CLIENT, &file.file.0),
         HaveResponse {
             request: 1,
-            num_files: 1,
             ..HaveResponse::DEFAULT
         }
         .frame(STORAGE, &[1]),
