@@ -142,7 +142,6 @@ impl Cluster {
         let owner = JobOwner::default();
         self.log(LogEvent::JobAccepted {
             number,
-            submitted_at: WallTime(0),
             owner,
             frame,
         })

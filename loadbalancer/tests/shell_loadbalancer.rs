@@ -208,7 +208,6 @@ fn a_job_in_the_log_is_assigned_to_a_worker_and_a_restart_registers_a_new_boot()
         false,
         &[LogEvent::JobAccepted {
             number: 1,
-            submitted_at: WallTime(0),
             owner: JobOwner::default(),
             frame: (&frame[..]).into(),
         }],

@@ -137,7 +137,6 @@ fn after_a_snapshot_in_our_epoch_unfinished_chunks_stay_held_until_the_next_inve
     let set = |range| ChunkSet::from_iter([range]);
     let job = LogEvent::JobSnapshot {
         number: 1,
-        submitted_at: WallTime(0),
         owner: JobOwner::default(),
         frame: (&frame[..]).into(),
         ended: vec![

@@ -44,13 +44,11 @@ impl LoadBalancer {
         match event {
             LogEvent::JobAccepted {
                 number,
-                submitted_at: _,
                 ref owner,
                 ref frame,
             } => self.on_job_accepted(number, owner, frame),
             LogEvent::GraphAccepted {
                 number,
-                submitted_at: _,
                 ref owner,
                 frame,
             } => self.on_graph_accepted(number, owner, &frame),

@@ -106,7 +106,6 @@ impl LoadBalancer {
         for event in events {
             let LogEvent::JobSnapshot {
                 number,
-                submitted_at: _,
                 owner,
                 frame,
                 ended,

@@ -58,7 +58,6 @@ pub fn submit(job: JobId, chunk_count: u32, spec: &JobSpec) -> Vec<u8> {
 pub fn job_snapshot(frame: &[u8]) -> LogEvent<'_> {
     LogEvent::JobSnapshot {
         number: 1,
-        submitted_at: WallTime(0),
         owner: JobOwner::default(),
         frame: frame.into(),
         ended: vec![],
@@ -549,7 +548,6 @@ impl Scenario {
         let frame = submit(job, chunk_count, spec);
         self.log(&[LogEvent::JobAccepted {
             number,
-            submitted_at: WallTime(0),
             owner,
             frame: (&frame[..]).into(),
         }])
@@ -568,7 +566,6 @@ impl Scenario {
         let owner = JobOwner::default();
         self.log(&[LogEvent::JobAccepted {
             number,
-            submitted_at: WallTime(0),
             owner,
             frame,
         }])

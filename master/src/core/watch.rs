@@ -475,7 +475,6 @@ fn job_snapshot<'a>(state: &State, job: &AcceptedJob, frame: &'a [u8]) -> Vec<Lo
     let owner = state.owner_of(job);
     let id = job.job;
     let number = state.number_for_programs(job);
-    let submitted_at = job.submitted_at;
     let ended: Vec<_> = job
         .ended_sets()
         .map(|(state, set)| (state, set.clone()))
@@ -490,7 +489,6 @@ fn job_snapshot<'a>(state: &State, job: &AcceptedJob, frame: &'a [u8]) -> Vec<Lo
 
     let snapshot = |ended, attempts, blocked: &ChunkSet| LogEvent::JobSnapshot {
         number,
-        submitted_at,
         owner: owner.clone(),
         frame: frame.into(),
         ended,

@@ -22,7 +22,6 @@ pub enum LogEvent<'a> {
     #[bilrost(tag(1), message)]
     JobAccepted {
         number: u64,
-        submitted_at: WallTime,
         owner: JobOwner,
         #[bilrost(encoding(plainbytes))]
         frame: Cow<'a, [u8]>,
@@ -32,7 +31,6 @@ pub enum LogEvent<'a> {
     #[bilrost(tag(11), message)]
     GraphAccepted {
         number: u64,
-        submitted_at: WallTime,
         owner: JobOwner,
         #[bilrost(encoding(plainbytes))]
         frame: Cow<'a, [u8]>,
@@ -118,7 +116,6 @@ pub enum LogEvent<'a> {
     #[bilrost(tag(8), message)]
     JobSnapshot {
         number: u64,
-        submitted_at: WallTime,
         owner: JobOwner,
         #[bilrost(encoding(plainbytes))]
         frame: Cow<'a, [u8]>,
@@ -183,7 +180,6 @@ mod tests {
         let events = [
             LogEvent::JobAccepted {
                 number: 1,
-                submitted_at: WallTime(5),
                 owner: JobOwner::default(),
                 frame: b"frame".into(),
             },
@@ -195,7 +191,6 @@ mod tests {
             },
             LogEvent::GraphAccepted {
                 number: 2,
-                submitted_at: WallTime(5),
                 owner: JobOwner::default(),
                 frame: b"graph".into(),
             },
@@ -245,7 +240,6 @@ mod tests {
             },
             LogEvent::JobSnapshot {
                 number: 1,
-                submitted_at: WallTime(5),
                 owner: JobOwner {
                     account: "ann".parse().unwrap(),
                     user_id: Some(200_001),

@@ -66,15 +66,12 @@ pub struct KeyRecord {
     /// When an invitation or a token expires; `None` means never.
     #[bilrost(6)]
     pub ends_at: Option<WallTime>,
-    /// Number of keys that can still be registered with an invitation.
-    #[bilrost(7)]
-    pub uses_left: u32,
     /// The owner's description of a token, or the name of the allocation that an invitation is for.
-    #[bilrost(8)]
+    #[bilrost(7)]
     pub note: String,
     /// The keys through which this key was created, nearest first: its invitation, the key that
     /// created the invitation, and so on.
-    #[bilrost(tag(9), encoding(packed))]
+    #[bilrost(tag(8), encoding(packed))]
     pub origins: Vec<ClientKey>,
 }
 

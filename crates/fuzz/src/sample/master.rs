@@ -35,7 +35,6 @@ pub fn events(submits: &[Vec<u8>; 2]) -> Vec<LogEvent<'_>> {
         },
         LogEvent::JobAccepted {
             number: 1,
-            submitted_at: WallTime(WALL),
             owner: JobOwner::default(),
             frame: (&submits[0][..]).into(),
         },
@@ -72,7 +71,6 @@ pub fn events(submits: &[Vec<u8>; 2]) -> Vec<LogEvent<'_>> {
         },
         LogEvent::JobSnapshot {
             number: 2,
-            submitted_at: WallTime(WALL),
             owner: JobOwner::default(),
             frame: (&submits[1][..]).into(),
             ended: vec![(ChunkState::Failed, ChunkSet::full(3))],

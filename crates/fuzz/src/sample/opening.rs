@@ -9,8 +9,7 @@ use super::dispatch::{balancer_messages, with_credit, worker_statuses};
 use super::master::master_messages;
 use super::request::{commands, requests};
 use super::subject::{
-    BALANCER, BOOT, EPOCH, JOBS, MASTER, OTHER_WORKER, RESERVED, WALL, WORKER, nodes, plain_spec,
-    submit,
+    BALANCER, BOOT, EPOCH, JOBS, MASTER, OTHER_WORKER, RESERVED, WORKER, nodes, plain_spec, submit,
 };
 use super::transfer::transfers;
 use crate::messages::{a_spec, balancer_heartbeat, submit_with_additions};
@@ -122,7 +121,6 @@ fn submit_reserved() -> Vec<u8> {
 fn accepted(number: u64, submit: &[u8]) -> LogEvent<'_> {
     LogEvent::JobAccepted {
         number,
-        submitted_at: WallTime(WALL),
         owner: JobOwner::default(),
         frame: submit.into(),
     }

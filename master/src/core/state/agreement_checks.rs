@@ -133,7 +133,6 @@ impl State {
         let frame = Cow::Owned(frame.clone());
         applied.events.push(LogEvent::JobAccepted {
             number,
-            submitted_at: self.stamp,
             owner,
             frame,
         });

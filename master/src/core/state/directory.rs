@@ -742,7 +742,6 @@ impl ListedKey {
             scope: Scope::Admin,
             added_at: self.added_at,
             ends_at: None,
-            uses_left: 0,
             note: self.allocation.clone().unwrap_or_default(),
             origins,
         };
@@ -751,11 +750,10 @@ impl ListedKey {
             KeyUse::Holder { .. } => Some(common),
             KeyUse::Invitation {
                 ends_at,
-                uses_left: uses_left @ 1..,
+                uses_left: 1..,
             } => Some(KeyRecord {
                 kind: KeyKind::Invitation,
                 ends_at: Some(*ends_at),
-                uses_left: *uses_left,
                 ..common
             }),
             KeyUse::Token {

@@ -103,7 +103,6 @@ impl State {
         let owner_of = self.directory.owner(owner);
         applied.events.push(LogEvent::GraphAccepted {
             number,
-            submitted_at,
             owner: owner_of,
             frame: graph.frame.into(),
         });

@@ -216,7 +216,6 @@ impl State {
         let accepted = Cow::Owned(frame.clone());
         applied.events.push(LogEvent::JobAccepted {
             number,
-            submitted_at: self.stamp,
             owner,
             frame: accepted,
         });

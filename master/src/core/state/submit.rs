@@ -74,7 +74,6 @@ impl State {
         let owner = self.owner_of(&self.jobs[&submit.job]);
         applied.events.push(LogEvent::JobAccepted {
             number,
-            submitted_at: self.stamp,
             owner,
             frame: Cow::Borrowed(submit.frame),
         });
