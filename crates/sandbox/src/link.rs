@@ -230,7 +230,7 @@ impl SlotLink {
 
     /// Kills a session command.
     pub fn leave(&mut self, run: u64, session: u64) {
-        self.send_if_unfinished(run, &SlotCommand::Leave { run, session });
+        self.send_if_unfinished(run, &SlotCommand::Leave { session });
     }
 
     /// Sends SIGTERM to all processes of a run. The run's report shows how it ended.

@@ -565,7 +565,7 @@ impl SlotProcess {
                 }
             }
             SlotCommand::Join { session, start } => self.join(session, &start),
-            SlotCommand::Leave { session, .. } => {
+            SlotCommand::Leave { session } => {
                 let leaders = self
                     .joined
                     .iter()

@@ -61,7 +61,7 @@ pub enum SlotCommand {
     Join { session: u64, start: StartProgram },
     /// Kill a session command and its process group.
     #[bilrost(tag(6), message)]
-    Leave { run: u64, session: u64 },
+    Leave { session: u64 },
     /// Send a signal to the program of a run, or to the processes that it has started.
     #[bilrost(tag(7), message)]
     Signal {
@@ -383,7 +383,7 @@ mod tests {
                 session: 9,
                 start: a_start(),
             },
-            SlotCommand::Leave { run: 8, session: 9 },
+            SlotCommand::Leave { session: 9 },
             SlotCommand::Pack(PackOrder {
                 inputs: Some(string(b"/w/files")),
                 project_dirs: vec![string(b"/home/ann")],
