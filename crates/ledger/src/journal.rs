@@ -15,8 +15,6 @@ use crate::ledger::{Applied, Ledger};
 /// The reason why a journal failed its audit.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum JournalError {
-    #[error("malformed bytes after record {after}")]
-    Malformed { after: u64 },
     #[error("found record {found} where {expected} was expected")]
     OutOfPlace { expected: u64, found: u64 },
     #[error("record {number} was changed: replaying it gives a different hash")]

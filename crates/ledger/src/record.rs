@@ -104,11 +104,6 @@ impl JournalRecord<'_> {
         pack(self)
     }
 
-    /// Returns the number of the record at the start of `bytes`.
-    pub fn number_of(bytes: &[u8]) -> Option<u64> {
-        bytes.first_chunk().copied().map(u64::from_le_bytes)
-    }
-
     /// Takes the first record off the bytes, or returns `None` if it is incomplete or malformed.
     pub fn decode(from: &mut &[u8]) -> Option<JournalRecord<'static>> {
         let mut rest = *from;

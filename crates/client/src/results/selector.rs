@@ -60,13 +60,6 @@ impl ResultSelector {
         self.single().is_some()
     }
 
-    /// True if the pattern can match several files.
-    pub fn has_wildcard(&self) -> bool {
-        self.pattern
-            .as_ref()
-            .is_some_and(|pattern| PathPattern::has_wildcard(pattern.as_str()))
-    }
-
     /// Returns whether the pattern matches `path` itself or one of its parent directories, and
     /// `None` if neither. `directory` is the chunk's directory.
     pub(super) fn select(&self, path: &[u8], directory: &[u8]) -> Option<Match> {
