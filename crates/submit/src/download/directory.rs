@@ -4,7 +4,7 @@
 //! them, and the deletions of a single chunk are applied. In any other directory, files from outside
 //! the working directory stay below `.zg/root`.
 //!
-//! Trusted results may have any name in a directory that `zg job get` created. All other results
+//! Trusted results may have any name in a destination that `zg job get` created. All other results
 //! are subject to `protected.rs`. Results are untrusted if the job or a worker is another account's.
 
 use std::collections::BTreeSet;
@@ -25,7 +25,7 @@ use wire::path::as_path;
 use wire::record::JobRecord;
 
 use super::merged::{CACHE_TAG, MergedResults};
-use super::plan::{Plan, Planner, own_directory};
+use super::plan::{Creator, Plan, Planner, own_directory};
 use super::{DownloadOptions, Summary};
 use crate::local::umask;
 
@@ -254,8 +254,14 @@ impl LocalResults {
         let mut planner = Planner::new(destination, workspace.as_ref(), self.is_one_chunk);
         for result in page {
             let top = own_directory(&result).map(|top| real.join(top));
-            let is_refreshed = is_root_made || top.is_some_and(|top| made.contains(&top));
-            planner.add(result, is_refreshed, self.is_untrusted);
+            let creator = if is_root_made {
+                Creator::Zg
+            } else if top.is_some_and(|top| made.contains(&top)) {
+                Creator::ZgInUserDirectory
+            } else {
+                Creator::User
+            };
+            planner.add(result, creator, self.is_untrusted);
         }
 
         let mut plan = planner.finish();

@@ -12,7 +12,7 @@ use wire::path::{as_path, check_path};
 use wire::workspace::{DELETED_RESULTS, JobWorkspace, OUTSIDE_RESULTS, SHADOWED_FILES};
 use wire::{EntryKind, bytes_text};
 
-use crate::workspace::protected::{ProtectedPaths, symlink_stays_in};
+use crate::workspace::protected::{ProtectedPaths, is_control_file, symlink_stays_in};
 
 /// The changes for one page. The paths to change are relative to the destination if they are inside
 /// it, and absolute otherwise.
@@ -42,6 +42,16 @@ pub(super) struct Plan {
     pub has_root_files: bool,
     /// The paths that were deleted by one of several chunks.
     pub not_deleted: BTreeSet<PathBuf>,
+}
+
+/// Who has created the directory to which a result is written.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Creator {
+    User,
+    /// `zg job get` has created the chunk's directory, in a destination of the user.
+    ZgInUserDirectory,
+    /// `zg job get` has created the whole destination.
+    Zg,
 }
 
 pub(super) struct Planner<'a> {
@@ -76,8 +86,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Adds a result. `is_refreshed` is true if `zg job get` creates or has created its directory.
-    pub(super) fn add(&mut self, mut result: ResultEntry, is_refreshed: bool, is_untrusted: bool) {
+    pub(super) fn add(&mut self, mut result: ResultEntry, creator: Creator, is_untrusted: bool) {
         let name = as_path(&result.entry.name);
         let is_directory = result.entry.kind == EntryKind::Directory;
         let is_in_place = self.workspace.is_some() && own_directory(&result).is_none();
@@ -98,7 +107,13 @@ impl<'a> Planner<'a> {
         let outside = absolute(name, OUTSIDE_RESULTS).filter(|_| !is_directory);
         self.plan.has_root_files |=
             !is_in_place && outside.is_some_and(|it| !self.protected.is_setting(&it));
-        if is_refreshed && !is_untrusted {
+
+        let is_harmless = match creator {
+            Creator::User => false,
+            Creator::ZgInUserDirectory => !self.can_affect_project(&result),
+            Creator::Zg => true,
+        };
+        if is_harmless && !is_untrusted {
             return self.plan.refreshed.push(result);
         }
 
@@ -126,15 +141,24 @@ impl<'a> Planner<'a> {
             self.delete_tree(&path);
         }
         result.path = self.short(&path).as_os_str().as_bytes().to_vec();
-        if is_refreshed {
-            self.plan.refreshed.push(result);
-        } else {
-            self.plan.own.push(result);
+        match creator {
+            Creator::User => self.plan.own.push(result),
+            Creator::ZgInUserDirectory | Creator::Zg => self.plan.refreshed.push(result),
         }
     }
 
     pub(super) fn finish(self) -> Plan {
         self.plan
+    }
+
+    /// True if a result could make git run code, or `zg` upload other files, from anywhere in the
+    /// project.
+    fn can_affect_project(&self, result: &ResultEntry) -> bool {
+        let inner = as_path(&result.path);
+        let target = as_path(&result.entry.target);
+        let leaves = result.entry.kind == EntryKind::Symlink
+            && !symlink_stays_in(&self.directory.join(inner), target, &self.plan.project);
+        leaves || inner.iter().any(is_control_file)
     }
 
     /// Handles a symlink that points outside its place. A later `--input` would upload its target.
@@ -317,6 +341,12 @@ mod tests {
     /// Plans results with these names for the project `p`. `@` stands for the directory above it,
     /// and `NAME -> TARGET` is a symlink.
     fn plan(top: &Path, names: &[&str], is_one_chunk: bool) -> Plan {
+        plan_in(Creator::User, top, names, is_one_chunk)
+    }
+
+    /// Like `plan`. Unless the user is the creator, the results go to the chunk directory `1`.
+    fn plan_in(creator: Creator, top: &Path, names: &[&str], is_one_chunk: bool) -> Plan {
+        let prefix = if creator == Creator::User { "" } else { "1/" };
         let project = top.join("p");
         let root = top.as_os_str().as_bytes().to_vec();
         let workspace = JobWorkspace {
@@ -338,7 +368,7 @@ mod tests {
             };
             let name = name.replace('@', &top.to_string_lossy()).into_bytes();
             let result = ResultEntry {
-                path: name.clone(),
+                path: [prefix.as_bytes(), &name].concat(),
                 entry: OutputEntry {
                     name,
                     kind,
@@ -350,7 +380,7 @@ mod tests {
                 chunk: 0,
                 is_partial: false,
             };
-            planner.add(result, false, false);
+            planner.add(result, creator, false);
         }
         planner.finish()
     }
@@ -394,6 +424,26 @@ mod tests {
             assert_eq!(plan.left_out.len(), left_out, "{result}");
             assert_eq!(plan.is_incomplete, is_incomplete, "{result}");
         }
+    }
+
+    #[test]
+    fn a_chunk_directory_in_the_project_gets_no_git_and_no_symlink_that_leaves() {
+        let (_temporary, top) = a_directory(&["p/a"]);
+        let names = [
+            ".settings",
+            "near -> ../a",
+            "out/.git/config",
+            ".zgignore",
+            "key -> /home/ann/.ssh/id",
+        ];
+
+        let in_project = plan_in(Creator::ZgInUserDirectory, &top, &names, false);
+        let left_out = ["p/1/out/.git/config", "p/1/.zgignore", "p/1/key"];
+        assert_eq!(in_project.left_out, left_out.map(|it| top.join(it)).into());
+        assert_eq!((in_project.refreshed.len(), in_project.own.len()), (2, 0));
+
+        let in_new_directory = plan_in(Creator::Zg, &top, &names, false);
+        assert_eq!(in_new_directory.refreshed.len(), names.len());
     }
 
     #[test]
