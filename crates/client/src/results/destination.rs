@@ -143,11 +143,9 @@ impl Destination {
             return Ok(Replacement::Safe);
         }
 
-        let is_of_workspace = seen.is_some() || result.path.starts_with(b"/");
         match seen.and_then(|seen| replacement_of(seen, &found, local)) {
             Some(replacement) => Ok(replacement),
-            None if self.is_forced && is_of_workspace => Ok(Replacement::AfterMovingAside),
-            None if self.is_forced => Ok(Replacement::Safe),
+            None if self.is_forced => Ok(Replacement::AfterMovingAside),
             None => conflict("a different file already exists; to replace it, add --force"),
         }
     }
@@ -382,27 +380,25 @@ mod tests {
     }
 
     #[test]
-    fn a_forced_result_moves_a_file_outside_the_project_aside() {
-        let (directory, mut destination) = a_destination(EntryState::Present, false);
-        let path = directory
-            .path()
-            .canonicalize()
-            .expect("it exists")
-            .join("new");
-        fs::write(&path, "never uploaded").expect("written");
+    fn a_forced_result_moves_a_file_that_the_job_has_not_seen_aside() {
+        let (_directory, mut destination) = a_destination(EntryState::Present, false);
+        let absolute = destination.directory().join("new");
+        fs::write(&absolute, "never uploaded").expect("written");
         destination.is_forced = true;
 
-        let result = ResultEntry {
-            path: path.as_os_str().as_bytes().to_vec(),
-            entry: OutputEntry::empty(),
-            place: None,
-            is_match: false,
-            chunk: 0,
-            is_partial: false,
-        };
-        let to = destination.entry(&result.path).expect("it exists");
-        let replacement = destination.check(&result, &to).expect("it is forced");
-        assert_eq!(replacement, Replacement::AfterMovingAside);
+        for path in [Path::new("new"), &absolute] {
+            let result = ResultEntry {
+                path: path.as_os_str().as_bytes().to_vec(),
+                entry: OutputEntry::empty(),
+                place: None,
+                is_match: false,
+                chunk: 0,
+                is_partial: false,
+            };
+            let to = destination.entry(&result.path).expect("it exists");
+            let replacement = destination.check(&result, &to).expect("it is forced");
+            assert_eq!(replacement, Replacement::AfterMovingAside, "{path:?}");
+        }
     }
 
     #[test]
