@@ -155,9 +155,11 @@ impl Cache {
         self.state.try_lock().ok().map(|state| state.quota.used())
     }
 
-    /// The complete and partial files.
+    /// The complete, partial and borrowed files.
     pub(crate) fn files(&self) -> Vec<FileId> {
-        self.state().quota.files().collect()
+        let mut files = std::collections::BTreeSet::from_iter(self.store.borrowed_files());
+        files.extend(self.state().quota.files());
+        files.into_iter().collect()
     }
 
     /// Removes the given files unless they are pinned. Returns the number removed.

@@ -107,6 +107,13 @@ impl Store {
         known.filter(|cached| cached.is_borrowed() && cached.is_sealed())
     }
 
+    /// Lists the borrowed files, whether or not they are verified.
+    pub fn borrowed_files(&self) -> Vec<FileId> {
+        let known: Vec<Arc<Cached>> = lock(&self.cached).values().cloned().collect();
+        let borrowed = known.iter().filter(|cached| cached.is_borrowed());
+        borrowed.map(|cached| cached.file).collect()
+    }
+
     /// Lists all complete and partial files with their size on disk, least recently read first.
     /// Also deletes the leftovers of a crash in `partial/`, so call it before the cache is used.
     pub fn usage(&self) -> Result<Vec<(FileId, u64)>, StoreError> {

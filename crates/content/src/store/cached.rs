@@ -348,6 +348,11 @@ impl Cached {
             .read(true)
             .write(is_written)
             .open(self.path(state.location))?;
+
+        // An open file would keep its disk space after the lender has deleted it.
+        if state.location == Location::Borrowed {
+            return Ok(Arc::new(file));
+        }
         Ok(self.keep_open(file))
     }
 

@@ -775,6 +775,22 @@ fn a_damaged_borrowed_file_is_replaced_by_a_copy_and_never_written() {
 }
 
 #[test]
+fn a_borrowed_file_is_listed_and_not_kept_open() {
+    let remote = Remote::new(9 * MIB);
+    let (lender, _) = lender(&remote);
+    let dir = tempfile::tempdir().expect("a directory");
+    let store = open(dir.path());
+    store.borrow_from(&[lender.path().to_owned()]);
+    assert!(remote.in_cache(&store).borrow().expect("found"));
+
+    let cached = remote.complete(&store).expect("valid");
+    let descriptor = std::sync::Arc::downgrade(&cached.file().expect("opened"));
+
+    assert!(descriptor.upgrade().is_none(), "it is still open");
+    assert_eq!(store.borrowed_files(), [remote.file]);
+}
+
+#[test]
 fn a_changed_or_deleted_borrowed_file_is_detected() {
     let remote = Remote::new(9 * MIB);
     let ((lender, path), dir) = (lender(&remote), tempfile::tempdir().expect("a directory"));
