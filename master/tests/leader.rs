@@ -369,7 +369,7 @@ fn a_heartbeat_of_an_unregistered_boot_is_refused() {
     assert_eq!(
         stranger,
         [format!(
-            "3: error unknown_node #0: node {W1} is not registered in this boot"
+            "3: error not_registered #0: node {W1} is not registered in this boot"
         )]
     );
     master.registers(W1_PEER, &a_node(W1, Role::Worker, 1));
@@ -377,7 +377,7 @@ fn a_heartbeat_of_an_unregistered_boot_is_refused() {
         master.receives(W1_PEER, heartbeat(W1, boot(1))),
         ["3: heartbeat"]
     );
-    assert!(master.receives(W1_PEER, heartbeat(W1, boot(2)))[0].contains("unknown_node"));
+    assert!(master.receives(W1_PEER, heartbeat(W1, boot(2)))[0].contains("not_registered"));
 }
 
 #[test]

@@ -17,6 +17,6 @@ pub use error::DecodeError;
 pub(crate) use numbered::numbered;
 pub use tagged::Record;
 pub(crate) use tagged::field_as;
-pub use text::{bytes_text, hex, parse_hex};
+pub use text::{bytes_text, detail_text, hex, parse_hex};
 pub use writer::{Reader, Writer};
 pub use z85::{parse_z85, z85};

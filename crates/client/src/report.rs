@@ -319,7 +319,9 @@ fn hint_of_refusal(code: ErrorCode) -> &'static str {
     match code {
         ErrorCode::UnknownJob | ErrorCode::JobIsGraph => "See: zg job list --all",
         ErrorCode::FileUnknown => "See: zg file list",
-        ErrorCode::UnknownNode | ErrorCode::Excluded | ErrorCode::Impossible => "See: zg node list",
+        ErrorCode::NotRegistered | ErrorCode::Excluded | ErrorCode::Impossible => {
+            "See: zg node list"
+        }
         ErrorCode::Busy | ErrorCode::NotReady | ErrorCode::NotLeader => {
             "Try again later. See: zg status"
         }

@@ -190,18 +190,18 @@ fn a_leader_that_does_not_know_the_node_gets_a_hello_at_once() {
     let mut node = a_node();
     node.waits(700 * MS);
     assert_eq!(
-        node.is_refused(2, ErrorCode::UnknownNode, "unknown"),
+        node.is_refused(2, ErrorCode::NotRegistered, "unknown"),
         [""; 0]
     );
     assert_eq!(node.waits(Duration::ZERO), ["hello to 2"]);
-    node.is_refused(2, ErrorCode::UnknownNode, "unknown");
+    node.is_refused(2, ErrorCode::NotRegistered, "unknown");
     assert_eq!(
         node.waits(Duration::ZERO),
         [""; 0],
         "the hello is under way"
     );
     node.is_welcomed(2, 1, 1, &[]);
-    node.is_refused(2, ErrorCode::UnknownNode, "unknown");
+    node.is_refused(2, ErrorCode::NotRegistered, "unknown");
     assert_eq!(node.waits(Duration::ZERO), ["hello to 2"]);
 }
 

@@ -210,7 +210,7 @@ impl Core {
             .is_none_or(|record| record.boot < boot)
         {
             let reply = ErrorReply::new(
-                ErrorCode::UnknownNode,
+                ErrorCode::NotRegistered,
                 format!("node {node} is not registered in this boot"),
             );
             return turn.refuse(to, kind, 0, JobId::NIL, &reply);

@@ -222,7 +222,7 @@ impl Storage {
                 | ErrorCode::NotReady
                 | ErrorCode::NotLeader
                 | ErrorCode::DiskFull
-                | ErrorCode::UnknownNode
+                | ErrorCode::NotRegistered
         );
         if is_final {
             self.reconciler

@@ -25,10 +25,19 @@ pub fn parse_hex(text: &str) -> Option<Vec<u8>> {
 
 /// Converts bytes that may not be UTF-8 to readable text, cut off after 120 characters.
 pub fn bytes_text(bytes: &[u8]) -> String {
-    const SHOWN_MAX: usize = 120;
+    shortened(bytes, 120)
+}
+
+/// Converts the detail of an `error` message to text. Its end often has the next step, so the limit
+/// is far above the length of any sentence.
+pub fn detail_text(detail: &[u8]) -> String {
+    shortened(detail, 2_000)
+}
+
+fn shortened(bytes: &[u8], characters_max: usize) -> String {
     let text = String::from_utf8_lossy(bytes);
-    if text.chars().count() <= SHOWN_MAX {
+    if text.chars().count() <= characters_max {
         return text.into_owned();
     }
-    text.chars().take(SHOWN_MAX).chain("…".chars()).collect()
+    text.chars().take(characters_max).chain(['…']).collect()
 }

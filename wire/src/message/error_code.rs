@@ -49,7 +49,7 @@ error_codes! {
     StaleEpoch = 15 "stale_epoch" http 400 exit 1: "a newer epoch has been granted to a load balancer",
     NotReady = 16 "not_ready" http 503 exit 1: "the receiver is still starting; retry",
     ReceiptInvalid = 17 "receipt_invalid" http 400 exit 1: "the storage receipt does not prove that the file is stored",
-    UnknownNode = 18 "unknown_node" http 404 exit 3: "no such node",
+    NotRegistered = 18 "not_registered" http 404 exit 3: "the node is not registered with the leader; register again",
     Excluded = 20 "excluded" http 400 exit 3: "this node was removed, or another process uses the identity of this master",
 
     // Clients and gateways detect these errors themselves, so they never appear in an `error`

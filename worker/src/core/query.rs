@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use wire::query::AnyQuery;
-use wire::{Answer, Error, ErrorCode, Query, Record, bytes_text};
+use wire::{Answer, Error, ErrorCode, Query, Record, detail_text};
 
 use super::Worker;
 use super::event::{Action, Refusal};
@@ -61,7 +61,7 @@ impl Worker {
                 ErrorCode::NotLeader
                     | ErrorCode::NotReady
                     | ErrorCode::Busy
-                    | ErrorCode::UnknownNode
+                    | ErrorCode::NotRegistered
             )
         );
         if !is_early && self.queries.0.remove(&error.request).is_some() {
@@ -69,7 +69,7 @@ impl Worker {
                 request: error.request,
                 answer: Err(Refusal {
                     code,
-                    detail: bytes_text(detail),
+                    detail: detail_text(detail),
                 }),
             });
         }

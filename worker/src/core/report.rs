@@ -199,7 +199,7 @@ impl Worker {
         if error.regarding == Kind::Query as u8 {
             return self.on_query_refused(error, detail, actions);
         }
-        if matches!(code, Some(ErrorCode::NotLeader | ErrorCode::UnknownNode))
+        if matches!(code, Some(ErrorCode::NotLeader | ErrorCode::NotRegistered))
             || error.regarding != Kind::WorkerStatus as u8
         {
             return;

@@ -307,7 +307,7 @@ impl MasterLink {
         }
     }
 
-    /// Handles `not_leader` and `unknown_node` errors.
+    /// Handles `not_leader` and `not_registered` errors.
     pub fn on_error<A: From<MasterAction>>(
         &mut self,
         from: PeerId,
@@ -324,7 +324,7 @@ impl MasterLink {
             self.heartbeat_at = now;
         }
 
-        if code == Some(ErrorCode::UnknownNode) {
+        if code == Some(ErrorCode::NotRegistered) {
             // Only leaders send this error.
             let is_new_leader = self.leader() != Some(from);
             self.masters.turn_to(from);
