@@ -341,7 +341,7 @@ impl Connection {
                     self.on_probe_answer(from, &answer, &mut resend);
                 } else if let ToClient::Error(error, detail) = answer {
                     let code = ErrorCode::from_number(error.code);
-                    refused = Some(self.on_refusal(code, wire::bytes_text(detail))?);
+                    refused = Some(self.on_refusal(code, wire::detail_text(detail))?);
                     resend.on_refusal(code, self.masters.peers().count(), self.clock.now());
                 } else {
                     self.note_position(&answer);

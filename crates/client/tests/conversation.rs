@@ -482,21 +482,18 @@ fn check_reported_wait(script: Script, reason: &str) {
 
 #[test]
 fn a_refusal_is_returned_at_once_with_the_masters_message() {
+    const DETAIL: &str = "no job '9'. This explanation is longer than a name that a message \
+                          would quote, and has the next step at its very end: zg list --all";
     let (directory, own) = certificates();
-    let script = |message: Message<'_>, _| {
-        vec![refused(
-            request_of(message),
-            ErrorCode::UnknownJob,
-            "no job '9'",
-        )]
-    };
+    let script =
+        |message: Message<'_>, _| vec![refused(request_of(message), ErrorCode::UnknownJob, DETAIL)];
     let master = ScriptedMaster::start(directory.path(), Box::new(script));
     let error = connect(own, &[&master])
         .job("9")
         .expect_err("there is none");
     assert_eq!(
         (error.word(), error.to_string().as_str()),
-        ("unknown_job", "no job '9'")
+        ("unknown_job", DETAIL)
     );
     assert_eq!(master.received().len(), 1);
 }

@@ -156,7 +156,7 @@ impl Connection {
                             Some(code) => {
                                 return Err(ClientError::Refused {
                                     code,
-                                    detail: wire::bytes_text(detail),
+                                    detail: wire::detail_text(detail),
                                 });
                             }
                             None => return Err(ClientError::Protocol("unknown error code".into())),

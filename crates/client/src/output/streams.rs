@@ -478,7 +478,7 @@ impl Router {
 
     fn on_refusal(&mut self, error: &wire::Error, detail: &[u8], now: Instant) {
         let code = ErrorCode::from_number(error.code);
-        let verdict = self.connection.on_refusal(code, wire::bytes_text(detail));
+        let verdict = self.connection.on_refusal(code, wire::detail_text(detail));
 
         let Some(route) = self.routes.get_mut(&error.request) else {
             return;
@@ -487,7 +487,7 @@ impl Router {
 
         let refused = ClientError::Refused {
             code: code.unwrap_or(ErrorCode::Malformed),
-            detail: wire::bytes_text(detail),
+            detail: wire::detail_text(detail),
         };
         match (&mut route.opening, verdict.is_ok()) {
             (Some(opening), true) => opening.refusal = Some(refused),

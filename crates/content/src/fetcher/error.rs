@@ -55,7 +55,7 @@ impl FetchError {
             Some(ErrorCode::FileUnknown) => Some(Self::FileUnknown(address)),
             Some(code) => Some(Self::Refused {
                 code,
-                detail: wire::bytes_text(detail),
+                detail: wire::detail_text(detail),
             }),
             None => Some(Self::Protocol {
                 address,

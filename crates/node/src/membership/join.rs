@@ -5,7 +5,7 @@ use wire::change::{AccessChange, MasterStep, NewMaster};
 use wire::query::{GetGatewayKey, GetReceiptKey, ListNodes, TypedQuery};
 use wire::{
     BootNonce, ChangeAccess, ChangeMaster, Duration, ErrorCode, FixedPart, Instant, MasterAddress,
-    NodeId, PeerId, Record, Role, ToClient, bytes_text,
+    NodeId, PeerId, Record, Role, ToClient, detail_text,
 };
 
 use crate::membership::directory::{ProcessDir, SETTINGS, host_name};
@@ -276,7 +276,7 @@ impl Conversation {
                 Ok(())
             }
             Some(ErrorCode::NotReady | ErrorCode::Busy | ErrorCode::DiskFull) => Ok(()),
-            Some(_) | None => Err(JoinError::Refused(bytes_text(detail))),
+            Some(_) | None => Err(JoinError::Refused(detail_text(detail))),
         }
     }
 

@@ -72,13 +72,12 @@ impl Core {
                         && (input.hash.is_nil() || file.hash == input.hash)
                 });
             if !is_known {
-                let path = bytes_text(&input.path);
                 let detail = if input.is_layer() {
-                    format!(
-                        "the files of '{path}' are no longer stored: repeat the original command. \
-                         To restore the code of a job: zg get JOB --inputs"
-                    )
+                    "some files of the workspace are no longer stored: repeat the original \
+                     command. To restore the code of a job: zg get JOB --inputs"
+                        .to_owned()
                 } else {
+                    let path = bytes_text(&input.path);
                     format!(
                         "input '{path}': no file {id} of {} bytes is stored",
                         input.file_length
