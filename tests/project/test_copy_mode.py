@@ -60,6 +60,15 @@ def test_a_program_in_the_home_and_outside_the_copy_is_refused_at_once(ann, copy
     assert ann.json("job info last", "job")["number"] == int(before)
     ann.ok(f"zg run {copy} --input ~/.local/bin -- tool", "mine\n")
 
+    # As pipx installs a program. The hint must be enough to run it.
+    ann.ok("python3 -m venv --without-pip ~/venv && mv ~/.local/bin/tool ~/venv/bin")
+    ann.ok("ln -s ~/venv/bin/tool ~/.local/bin")
+    hint = ann.run(f"zg run {copy} -- tool").error.partition("To copy it too, add")[2]
+    ann.ok(f"zg run {copy} {hint.splitlines()[0]} -- tool", "mine\n")
+
+    # Nothing knows which programs a script calls.
+    ann.notes(f". ~/venv/bin/activate; zg run {copy} -- true", "lacks your active environment")
+
 
 @pytest.mark.ci
 @pytest.mark.kinds("bare", slow=["rootless"])

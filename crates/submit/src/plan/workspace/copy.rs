@@ -14,6 +14,7 @@ use crate::local::LocalInput;
 use crate::workspace::kinds::PathKind;
 use crate::workspace::parts::divide;
 use crate::workspace::rules::Rule;
+use crate::workspace::software::active_environments;
 
 /// Beyond this number of roots, the root of the home stands for the directories in it.
 const ROOTS_IN_HOME_MAX: usize = 64;
@@ -37,6 +38,7 @@ impl WorkspacePlanner<'_> {
                 self.store_environment(&environment);
             }
         }
+        self.note_missing_environments(&copied);
         self.store_inputs(inputs)?;
         self.store_rows()?;
         self.store_whole_project()?;
@@ -73,30 +75,17 @@ impl WorkspacePlanner<'_> {
 
     /// Refuses a program that no worker can have, because it is in a home that will be empty.
     fn refuse_missing_programs(&self, copied: &[PathBuf]) -> Result<(), Failure> {
-        let Some(home) = self.private_home() else {
-            return Ok(());
-        };
         let programs = self.files.command.started.iter();
-        let mut paths = programs.flat_map(|it| [it.clone(), it.canonicalize().unwrap_or_default()]);
-        let is_missing = |path: &PathBuf| {
-            let directory = path.parent().and_then(|it| it.canonicalize().ok());
-            let path = directory
-                .unwrap_or_default()
-                .join(path.file_name().unwrap_or_default());
-            path.starts_with(home)
-                && self.kinds.of(&path) == Some(PathKind::Workspace)
-                && copied.iter().all(|it| !path.starts_with(it))
-        };
-        let Some(program) = paths.find(is_missing) else {
+        let paths = programs.flat_map(|it| [it.clone(), it.canonicalize().unwrap_or_default()]);
+        let missing: Vec<PathBuf> = paths.filter(|it| self.is_missing(it, copied)).collect();
+        let Some(program) = missing.first() else {
             return Ok(());
         };
 
-        let mut installations = self.wanted.used.iter();
-        let installation = installations.find(|it| program.starts_with(it));
-        let mut hint = format!(
-            "To copy it too, add --input {}",
-            quoted(installation.unwrap_or(&program))
-        );
+        let mut hint = "To copy it too, add".to_owned();
+        for input in BTreeSet::from_iter(missing.iter().map(|it| self.input_for(it))) {
+            hint += &format!(" --input {}", quoted(input));
+        }
         if let Some(fix) = &self.files.options.sharing.mount_fix {
             hint += &format!("\n  To let workers mount your files, on their machines: {fix}");
         }
@@ -105,6 +94,42 @@ impl WorkspacePlanner<'_> {
             program.display()
         ))
         .hint(hint))
+    }
+
+    /// Says which active environments chunks lack. A script would silently run the worker's
+    /// programs of the same names.
+    fn note_missing_environments(&mut self, copied: &[PathBuf]) {
+        for environment in active_environments() {
+            if self.is_missing(&environment, copied) {
+                self.plan.notes.push(format!(
+                    "the copy lacks your active environment. To copy it too, add --input {}",
+                    quoted(&environment)
+                ));
+            }
+        }
+    }
+
+    /// True if a path is in a home that will be empty. A symlink at its end is not followed.
+    fn is_missing(&self, path: &Path, copied: &[PathBuf]) -> bool {
+        let directory = path.parent().and_then(|it| it.canonicalize().ok());
+        let path = directory
+            .unwrap_or_default()
+            .join(path.file_name().unwrap_or_default());
+        self.private_home()
+            .is_some_and(|home| path.starts_with(home))
+            && self.kinds.of(&path) == Some(PathKind::Workspace)
+            && copied.iter().all(|it| !path.starts_with(it))
+    }
+
+    /// The path that `--input` must name to copy a program. For a symlink, that is its directory,
+    /// because an input stands for its target.
+    fn input_for<'p>(&'p self, program: &'p Path) -> &'p Path {
+        let mut installations = self.wanted.used.iter();
+        match installations.find(|it| program.starts_with(it)) {
+            Some(installation) => installation,
+            None if program.is_symlink() => program.parent().unwrap_or(program),
+            None => program,
+        }
     }
 
     fn store_whole_project(&mut self) -> Result<(), Failure> {
