@@ -6,6 +6,7 @@ use client::HINTS_LAYER_PATH;
 use client::escape::quoted;
 use client::report::{Failure, listed};
 use client::request::Text;
+use content::reads::BYTECODE_DIRECTORY;
 use wire::workspace::{LAYERS_PATH, ROWS_LAYER_PATH, SOFTWARE_LAYER_PATH};
 
 use super::{BUDGET, WorkspacePlanner};
@@ -179,7 +180,9 @@ impl WorkspacePlanner<'_> {
         }
         for part in parts.ignored {
             self.list_part(&part);
-            left.push(part);
+            if !self.store_bytecode(&part, layer) {
+                left.push(part);
+            }
         }
         left.extend(parts.network_mounts.into_iter().map(|id| Part {
             top: Some(id),
@@ -193,6 +196,29 @@ impl WorkspacePlanner<'_> {
         }
         self.store_modules(layer);
         left
+    }
+
+    /// If a part is a `__pycache__`, stores the bytecode of the stored modules, and returns true.
+    ///
+    /// git ignores it, but an import reads it. The bytecode of other modules stays on this
+    /// computer, like their source.
+    fn store_bytecode(&mut self, part: &Part, layer: usize) -> bool {
+        let is_cache = |id: &EntryId| self.scan[*id].path.ends_with(BYTECODE_DIRECTORY);
+        let Some(cache) = part.top.filter(is_cache) else {
+            return false;
+        };
+
+        let mut bytecode = Part::default();
+        for file in &part.files {
+            let module = self.scan[*file].path.file_prefix().unwrap_or_default();
+            let name = Path::new(module).with_extension("py");
+            let source = self.scan.child(self.scan[cache].parent, name.as_os_str());
+            if source.is_some_and(|id| self.scan[id].is_present) {
+                bytecode.files.push(*file);
+                bytecode.bytes += size_of_file(&self.scan, *file);
+            }
+        }
+        !part.is_cut && self.store_part(&bytecode, layer)
     }
 
     /// Stores the small files with the settings of known software, such as `~/.gitconfig`. Programs
