@@ -61,10 +61,7 @@ fn a_chunk_beyond_its_memory_limit_fails_and_reports_its_usage() {
         last.starts_with("zg: killed: out of memory: 6"),
         "{output:?}"
     );
-    assert!(
-        last.ends_with(" bytes used (limit: 67108864 bytes)"),
-        "{output:?}"
-    );
+    assert!(last.ends_with(" MiB used (limit: 64 MiB)"), "{output:?}");
 
     let (result, streams) = site.shell(TAKE_200_MB, with_memory(512 * MIB));
     assert_eq!(

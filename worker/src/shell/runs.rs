@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use sandbox::outcome::SlotContents;
 use sandbox::overlay::remove_overlay;
 use sandbox::{ENGINE_AWAY, SlotEvent, SlotReport, StartError};
+use wire::resources::exact_size_text;
 use wire::stream::SessionCommand;
 use wire::{Duration, JobId, SignalTarget};
 
@@ -582,8 +583,15 @@ impl Shell {
             self.runs.slots.current(index).note = Some(note.to_owned());
         }
 
-        if end != RunEnd::Code(0) {
+        // A missing file does not explain why a run was stopped, as the members of a gang are.
+        let is_stopped = [libc::SIGTERM, libc::SIGKILL]
+            .iter()
+            .any(|signal| end == RunEnd::Signal(*signal as u8));
+        if end != RunEnd::Code(0) && !is_stopped {
             self.runs.slots.current(index).note_hidden_paths();
+        }
+
+        if end != RunEnd::Code(0) {
             // The run may have failed because it filled the disk.
             self.check_disk()?;
             if let Some(usage) = self.disk.usage_when_full(run) {
@@ -652,10 +660,14 @@ impl Shell {
                 "killed: the memory for chunks without a limit has run out. Reserve some with --mem"
                     .to_owned()
             }
-            (Some(limit), None) => format!("killed: out of memory (limit: {limit} bytes)"),
-            (Some(limit), Some(peak)) => {
-                format!("killed: out of memory: {peak} bytes used (limit: {limit} bytes)")
+            (Some(limit), None) => {
+                format!("killed: out of memory (limit: {})", exact_size_text(limit))
             }
+            (Some(limit), Some(peak)) => format!(
+                "killed: out of memory: {} MiB used (limit: {})",
+                peak.div_ceil(1024 * 1024),
+                exact_size_text(limit)
+            ),
         };
         tracing::info!(slot, run = current.run.id, note, "out of memory");
         current.note = Some(note);

@@ -44,7 +44,9 @@ pub fn report(
             format!("zg: this chunk has not finished, and has no files. See: zg explain {number}")
         }
         true => format!("zg: job {number} has no files. {}", see_results(job, pages)),
-        false => format!("zg: job {number} has no files"),
+        false => format!(
+            "zg: job {number} has no files. Files in /tmp and in the worker's directories are not kept"
+        ),
     });
     Ok(u8::from(pages.unfinished > 0 && pages.is_single()))
 }

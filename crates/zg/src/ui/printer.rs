@@ -68,6 +68,8 @@ pub struct Printer<'a> {
     held: ChunkSet,
     bar: Option<JobBar>,
     has_shown_failure: bool,
+    /// True once a canceled or aborted chunk has been named.
+    has_shown_stop: bool,
     hold: wait::HoldNotice,
     pub summary: JobSummary,
     /// The message to print if a chunk's program is not found. It is printed only once.
@@ -127,6 +129,7 @@ impl<'a> Printer<'a> {
             held: ChunkSet::new(),
             bar: has_bar.then(JobBar::default),
             has_shown_failure: false,
+            has_shown_stop: false,
             hold: wait::HoldNotice::default(),
             summary: JobSummary::default(),
             reason: None,
@@ -333,7 +336,14 @@ impl<'a> Printer<'a> {
             is_not_found(chunk) || self.has_unsent_program && could_not_start(chunk, 126);
         let reason = reason.or_else(|| self.not_found.take_if(|_| is_missing));
 
-        if let Some(reason) = reason.as_ref().filter(|_| !self.output.is_json()) {
+        // Chunks are canceled and aborted by the thousand, and the summary counts them.
+        let is_stopped = matches!(chunk.state, ChunkState::Canceled | ChunkState::Aborted);
+        let is_repeated = is_stopped && std::mem::replace(&mut self.has_shown_stop, true);
+
+        if let Some(reason) = &reason
+            && !is_repeated
+            && !self.output.is_json()
+        {
             // In a graph, the number of a job's only chunk does not tell which job is meant.
             let subject = if self.chunk_count == 1 && chunk.state == ChunkState::Aborted {
                 format!("job {}", self.submitted.number)
@@ -518,7 +528,10 @@ mod tests {
         let late = ended(ChunkState::Failed, None, Some(15), Cause::Timeout);
         assert_eq!(
             (exit_code(&late), failure_reason(&late)),
-            (143, Some("failed: timeout".into()))
+            (
+                143,
+                Some("reached its time limit (see --time-limit)".into())
+            )
         );
         let missing = ended(ChunkState::Failed, Some(0), None, Cause::Policy);
         assert_eq!(

@@ -131,6 +131,8 @@ pub const WORKER_ENDED: &str = "it was interrupted three times because its worke
 pub fn failure_text(chunk: &ChunkRecord) -> String {
     match chunk.result.map(|result| (result.cause, result.exit_code)) {
         Some((Cause::Exit, Some(code))) => format!("failed with exit code {code}"),
+        Some((Cause::Oom, _)) => "ran out of memory (see --mem)".to_owned(),
+        Some((Cause::Timeout, _)) => "reached its time limit (see --time-limit)".to_owned(),
         Some((Cause::WorkerEnded, _)) => format!("failed: {WORKER_ENDED}"),
         Some((Cause::Policy, _)) => "failed: an output is missing, or could not be kept".to_owned(),
         _ => format!("failed: {}", client::explain::failures::cause_text(chunk)),

@@ -14,6 +14,7 @@ use job::looks_private;
 use serde_json::{Map, Value, json};
 use terminal::context::{CommandResult, Context};
 use terminal::output::{Output, fields, local_time, shortened};
+use wire::ArraySpec;
 use wire::record::{ChunkCounts, JobRecord};
 use wire::{EntryKind, FileId};
 
@@ -274,7 +275,13 @@ fn record_lines<'a>(output: &Output, job: &JobRecord) -> Vec<(&'a str, String)> 
         ("command", Some(printable(&job.command))),
         (
             "array",
-            (!is_graph && job.counts.total() > 1).then(|| array_text(&job.array)),
+            (!is_graph && job.counts.total() > 1).then(|| {
+                // `zg job set` may have changed the limit.
+                array_text(&ArraySpec {
+                    running_max: job.control.running_max,
+                    ..job.array.clone()
+                })
+            }),
         ),
         ("cpus", (!is_graph).then(|| cpus_text(job.cpus_milli))),
         ("memory", job.control.memory.map(size_text)),
