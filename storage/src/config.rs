@@ -40,8 +40,8 @@ pub struct Config {
     pub address: Option<String>,
     /// Address of the socket for file contents, `tcp://` or `ipc://`. Default: `bind` is used.
     pub bulk_bind: Option<String>,
-    /// `off` sends file contents unencrypted, about ten times as fast. Access and content are still
-    /// checked, but anyone on the network can eavesdrop. Default: `on`.
+    /// `off` sends file contents unencrypted, which takes less CPU time. Access and content are
+    /// still checked, but anyone on the network can eavesdrop. Default: `on`.
     #[serde(default)]
     #[schemars(with = "String")]
     pub bulk_encryption: BulkEncryption,

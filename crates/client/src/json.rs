@@ -37,7 +37,7 @@ pub fn job_exit(job: &JobRecord) -> Option<u8> {
     }
 }
 
-/// Returns the name of the account that submitted a job, or `None` for an operator.
+/// Returns the name of the account that submitted a job, or `None` for the account `operator`.
 pub fn owner(job: &JobRecord) -> Option<String> {
     job.owner.name().map(str::to_owned)
 }

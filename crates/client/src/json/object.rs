@@ -52,7 +52,7 @@ pub struct JobJson {
     pub expires_at: Option<String>,
     /// Number of chunks that reused the result of an earlier job; null if the job is not cached
     pub reused: Option<u64>,
-    /// The account that submitted the job. Null for an operator
+    /// The account that submitted the job. Null for the account `operator`
     pub owner: Option<String>,
     /// Why the job waits or was aborted, such as held or dependency
     pub reason: Option<&'static str>,
@@ -623,7 +623,7 @@ pub struct BudgetJson {
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 #[schemars(rename = "Caller")]
 pub struct CallerJson {
-    /// The name of the account, as in the owner of a job. Null for an operator
+    /// The name of the account, as in the owner of a job. Null for the account `operator`
     pub account: Option<String>,
     /// The account's id in the ledger, as in the owner of a task
     pub ledger_id: String,
@@ -636,7 +636,7 @@ pub struct CallerJson {
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 #[schemars(rename = "AccountShare")]
 pub struct AccountShareJson {
-    /// The name of the account. Null for the operators
+    /// The name of the account. Null for the account `operator`
     pub account: Option<String>,
     /// Resources that the account's running chunks have requested
     pub held: HeldJson,
