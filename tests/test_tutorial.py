@@ -40,7 +40,7 @@ def test_the_everyday_commands_in_a_terminal(programs):
         reader = laptop.shell("ann", "ann", Person)
         tutorial.copy_project(reader)
         for step in tutorial.steps("getting-started/everyday-commands"):
-            step.run_in_terminal(reader)
+            step.run_without_wrapping(reader)
 
 
 @pytest.mark.needs("script")
@@ -51,7 +51,7 @@ def test_the_transcript_of_the_readme_in_a_terminal(programs):
 
         reader.ok("zg up")
         for step in tutorial.readme_steps():
-            step.run_in_terminal(reader)
+            step.run_without_wrapping(reader)
 
         # Neither the progress bar nor the summary continues an incomplete line.
         *printed, summary = tutorial.screen(reader, "zg run --array 1-3 -k -- printf x")

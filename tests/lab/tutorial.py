@@ -2,7 +2,11 @@
 
 In a `console` block, a line that begins with `$ ` is a command, and those after it are its standard
 output and error. `…` stands for any text, and a run of spaces for any other. On a page with several
-people, the prompt has a name, as in `ann$ `.
+people, the prompt has a name, as in `ann$ `. Any other block that begins with a comment such as
+`# train.py` is the content of that file.
+
+Pages that show a terminal are compared more strictly: times and sizes may differ, and a line with
+only `…` stands for lines that the page leaves out.
 """
 
 import re
@@ -23,7 +27,7 @@ VARYING = re.compile(
     | ([\d.]+\ +)? [\d.]+\ [KMG]iB      # memory, after the seconds or the CPUs of a table's row
     | (?<=GiB) \ +\d+\ +\d+ (?=\ +operator)    # the use of a machine
     | \d+\ CPUs? | \d+\ inherited | TZ=\S+ | :\d{4,5}\b | /home/.*
-    | (?<=^zg:\ chunk\ ) \d+\ \(.*?\)   # the chunk that fails first
+    | (?<=^zg:\ chunk\ ) [\d.]+\ \(.*?\)   # the chunk that fails first
     """,
     re.VERBOSE,
 )
@@ -39,18 +43,28 @@ class Step(NamedTuple):
         self.expect(reader.run(f"exec 2>&1; {self.command}").output)
 
     def run_in_terminal(self, reader):
-        """Compares what stays on the screen with the page. Chunks may end in any order."""
+        """Compares what stays on the screen with the page. Chunks may end in any order.
+
+        Returns the lines of the screen.
+        """
         lines = screen(reader, self.command)
-        assert all(len(line) <= COLUMNS for line in lines), "\n".join(lines)
 
         shown = without_varying(lines)
         expected = without_varying(self.output.splitlines())
-        if self.command.startswith("zg run"):
+        if self.command.startswith("zg run") and "…" not in expected:
             shown.sort()
             expected.sort()
-        assert shown == expected, "\n".join(
+
+        pattern = "".join(r"(.*\n)*" if it == "…" else re.escape(it) + "\n" for it in expected)
+        assert re.fullmatch(pattern, "".join(line + "\n" for line in shown)), "\n".join(
             [f"$ {self.command}", *lines, "but the page shows:", self.output]
         )
+        return lines
+
+    def run_without_wrapping(self, reader):
+        """Like `run_in_terminal`, and expects that every line fits the terminal."""
+        lines = self.run_in_terminal(reader)
+        assert all(len(line) <= COLUMNS for line in lines), "\n".join(lines)
 
     def expect(self, printed):
         # On a busy machine, zg says why a job waits, and how far an upload is.
@@ -68,7 +82,8 @@ def plain(text):
 def screen(reader, command):
     """Runs a command in a terminal, and returns the lines that stay on the screen."""
     line = shlex.quote(f"stty cols {COLUMNS} rows 40; {command}")
-    printed = reader.run(f"TERM=xterm script --quiet --command {line} /dev/null").output
+    # The input is a pipe that never ends, because `script` would type its end as a character.
+    printed = reader.run(f"TERM=xterm script --quiet --command {line} /dev/null <> <(:)").output
 
     uncolored = re.sub(r"\x1b\[\d*m", "", printed)
     # A status of several lines is drawn without wrapping, and erased line by line.
@@ -77,11 +92,12 @@ def screen(reader, command):
     # A busy machine adds the first kind of line, and a machine without cgroups the next two. The
     # directories that are used in place depend on what the machine has besides the home.
     situational = re.compile(r"job \d+ is waiting:|advice:|  next:|in place  ")
-    return [line for line in lines if line and not situational.match(line)]
+    is_asked_for = command.startswith("zg explain")
+    return [line for line in lines if line and (is_asked_for or not situational.match(line))]
 
 
 def without_varying(lines):
-    return [plain(VARYING.sub("…", line)) for line in lines if line]
+    return [plain(VARYING.sub("<varies>", line)) for line in lines if line]
 
 
 def steps(name="getting-started/tutorial"):
@@ -93,10 +109,17 @@ def readme_steps():
 
 
 def steps_of(page):
-    for block in re.findall(r"^```console\n(.*?)^```", page, re.M | re.S):
-        for step in re.split(r"^(?=\w*\$ )", block, flags=re.M)[1:]:
-            parts = re.match(r"(\w*)\$ (.*<<'END'\n(?:.*\n)*?END|(?:.*\\\n)*.*)\n((?s:.*))", step)
-            yield Step(*parts.groups())
+    for language, block in re.findall(r"^```(\w*)\n(.*?)^```", page, re.M | re.S):
+        if language == "console":
+            yield from steps_of_transcript(block)
+        elif file := re.match(r"(?:#!.*\n)?(?:#|//) (\w+\.\w+|Snakefile)\n", block):
+            yield Step("", f"cat > {file[1]} <<'END'\n{block}END", "")
+
+
+def steps_of_transcript(block):
+    for step in re.split(r"^(?=\w*\$ )", block, flags=re.M)[1:]:
+        parts = re.match(r"(\w*)\$ (.*<<'END'\n(?:.*\n)*?END|(?:.*\\\n)*.*)\n((?s:.*))", step)
+        yield Step(*parts.groups())
 
 
 def readme_block(word):

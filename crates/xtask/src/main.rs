@@ -31,7 +31,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
 
   tidy        check the layout: dependencies between crates, pure cores, files, documents
   setup       install what `test --ci` and the benchmarks need
-  reference   update doc/reference and doc/internals/wire.md
+  reference   update the generated pages of the manual
   manual      build the manual in target/manual
   screenshot  update doc/guides/dashboard.png
   dist        build packages in target/dist: tarball, deb, wheel, image (as root) [default: all]

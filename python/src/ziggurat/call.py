@@ -69,6 +69,7 @@ class CallFuture(concurrent.futures.Future[T]):
             self._stop(self)
 
     def result(self, timeout: Optional[float] = None) -> T:
+        """Returns the value of the call, or raises its exception. Ctrl-C stops the call."""
         try:
             error = self.exception(timeout)
         except KeyboardInterrupt:

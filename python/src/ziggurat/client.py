@@ -83,7 +83,7 @@ class Client:
         self._connections = threading.local()
 
     def zg(self) -> Optional[program.Zg]:
-        """Returns `zg`, if it is installed and uses this cluster."""
+        """Internal: returns `zg`, if it is installed and uses this cluster."""
         if self._zg and self._is_same_cluster is None:
             own = {node["id"] for node in self.request("GET", "/nodes", query={"limit": 1000})}
             try:
@@ -94,7 +94,7 @@ class Client:
         return self._zg if self._zg and self._is_same_cluster else None
 
     def why_no_zg(self) -> str:
-        """The reason why `zg` returns `None`, as a phrase that follows the word "zg"."""
+        """Internal: why `zg` returns `None`, as a phrase that follows the word "zg"."""
         return "does not use this cluster; see zg login" if self._zg else "is not in PATH"
 
     def request(
@@ -196,7 +196,7 @@ class Client:
         return self.submit_definition({**definition, "idempotency_key": key})
 
     def define(self, request: dict[str, Any], **options: Any) -> dict[str, Any]:
-        """Stores the local files that a job needs, and returns its definition.
+        """Internal: stores the local files that a job needs, and returns its definition.
 
         Without `zg`, those are only its inputs.
         """
@@ -225,7 +225,7 @@ class Client:
         return f"{self.put(path, name='')}:{name}" if os.path.isfile(path) else word
 
     def submit_definition(self, definition: dict[str, Any]) -> Job:
-        """Submits a job whose files are stored."""
+        """Internal: submits a job whose files are stored."""
         zg = self.zg() if "workspace" in (definition.get("places") or {}) else None
         submitted = self.request("POST", "/jobs", definition)
         job = Job(self, submitted["id"], submitted["number"])
@@ -243,8 +243,8 @@ class Client:
         return job
 
     def count_slots(self, cpus: float = 1, gpus: float = 0) -> int:
-        """The number of processes with this many CPUs and GPUs that the workers can run at a time,
-        and at least 1.
+        """Internal: the number of processes with this many CPUs and GPUs that the workers can run
+        at a time, and at least 1.
         """
 
         def slots(node: dict[str, Any]) -> int:
@@ -263,7 +263,7 @@ class Client:
         return max(1, sum(slots(node) for node in workers if node["state"] in ("up", "unready")))
 
     def job(self, job: Union[int, str]) -> Job:
-        """Finds a job by its number, its UUID, or as `last`."""
+        """Finds a job by its number, its name, its UUID, or as `last`."""
         found = self.request("GET", f"/jobs/{quote(str(job))}")
         return Job(self, found["id"], found["number"])
 
@@ -298,7 +298,7 @@ class Client:
 
 
 class Job:
-    """A job that was submitted."""
+    """A job that was submitted. It has a `number` and an `id`, which is its UUID."""
 
     def __init__(self, client: Client, id: str, number: int) -> None:
         self.client, self.id, self.number = client, id, number
@@ -307,7 +307,7 @@ class Job:
         return f"<job {self.number}>"
 
     def info(self) -> dict[str, Any]:
-        """Returns the state of the job; see doc/reference/execution.md."""
+        """Returns the details of the job, such as its `state` and its counts of `chunks`."""
         return self.client.request("GET", f"/jobs/{self.id}")
 
     def wait(self, timeout: Optional[float] = None) -> dict[str, Any]:

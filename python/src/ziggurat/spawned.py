@@ -20,7 +20,7 @@ T = TypeVar("T")
 
 
 class SpawnedJob(Job, Generic[T]):
-    """A job of `spawn`."""
+    """A job of `spawn`. It also has the other methods of `Job`."""
 
     def results(self, timeout: Optional[float] = None) -> list[T]:  # type: ignore[override]
         """Waits until the job has ended, and returns the values of its calls in order.
