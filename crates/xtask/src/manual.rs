@@ -17,7 +17,15 @@ use-default-preprocessors = false
 
 [output.html]
 no-section-label = true
+additional-css = ["manual.css"]
 "#;
+
+/// Makes room for the 100 columns of a transcript, and wraps longer lines as a terminal would.
+const STYLE: &str = "\
+:root { --content-max-width: 880px; }
+pre > code.language-console { white-space: pre-wrap; }
+p code { white-space: nowrap; }
+";
 
 pub(crate) fn manual() -> Result {
     if output("mdbook", &["--version"]).is_err() {
@@ -27,6 +35,7 @@ pub(crate) fn manual() -> Result {
     let copy = r#"rm -rf "$1"; mkdir -p "$1/source"; git ls-files -z -- ':!*.rs' | xargs -0 cp --parents -t "$1/source""#;
     shell(copy, &[&work.to_string_lossy()])?;
     write(work.join("book.toml"), BOOK)?;
+    write(work.join("manual.css"), STYLE)?;
     // An empty link is a heading without a page.
     let summary = read("doc/SUMMARY.md")?
         .replace("](", "](doc/")
