@@ -110,16 +110,13 @@ impl Stamps {
         }
     }
 
-    /// A path and, unless it is a directory, the files beside it with the same stem. Programs find
-    /// an index such as `ref.fa.fai`, `ref.dict` or `ref.1.bt2` in that way.
+    /// A path and the files beside it with the same stem. Programs find an index such as
+    /// `ref.fa.fai`, `ref.dict` or `ref.1.bt2` in that way.
     fn siblings_of(&self, path: &Path, visible: &VisibleFiles) -> Vec<PathBuf> {
         let mut paths = vec![path.to_owned()];
         let Some((directory, stem)) = path.parent().zip(path.file_stem()) else {
             return paths;
         };
-        if is_directory(path, visible) {
-            return paths;
-        }
         let Some((real, found)) = visible.find(directory) else {
             return paths;
         };
@@ -362,6 +359,9 @@ mod tests {
         let siblings = |name| Stamps::default().siblings_of(&top.join(name), &visible);
         assert_eq!(siblings("a"), [top.join("a"), top.join("a.txt")]);
         assert_eq!(siblings("link/a"), [top.join("link/a")]);
+
+        fs::create_dir(top.join("a")).expect("created");
+        assert_eq!(siblings("a"), [top.join("a"), top.join("a.txt")]);
 
         write(&["a.txt"], "22");
         assert_ne!(stamps()[0], before[0]);
