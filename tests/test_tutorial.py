@@ -58,6 +58,9 @@ def test_the_transcript_of_the_readme_in_a_terminal(programs):
         assert "".join(printed) == "xxx" and summary.startswith("zg: job 4 finished")
         assert tutorial.screen(reader, "zg run --array 1-3 -- printf x | cat") == ["xxx"]
 
+        # Our own mount points explain no failure.
+        assert "hidden" not in reader.run("zg run --shell 'df; false'").error
+
         # A user of this machine can create no cgroups, and was told so by the first `zg up`.
         assert "advice:" not in reader.succeeds("zg up").error
         assert "advice:" in reader.ok("zg doctor")

@@ -96,9 +96,13 @@ impl CurrentRun {
     /// explain its failure.
     pub(crate) fn note_hidden_paths(&mut self) {
         let workspace = self.run.staged.mounted_workspace();
-        let hidden = workspace
+        let mut hidden = workspace
             .map(|workspace| workspace.hidden_paths())
             .unwrap_or_default();
+
+        // The sandbox covers this directory with a mount, and programs such as `df` and Open MPI
+        // look up every mount point.
+        hidden.retain(|path| !path.ends_with(".local/state/ziggurat"));
         if hidden.is_empty() || self.note.is_some() {
             return;
         }
