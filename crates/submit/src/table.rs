@@ -373,6 +373,11 @@ fn separated(text: &[u8]) -> Result<Cells, RowsError> {
     let mut cells = Vec::new();
     for record in reader.byte_records() {
         let record = record?;
+        // Spreadsheets write their empty lines as `,,`.
+        if record.len() > 1 && record.iter().all(<[u8]>::is_empty) {
+            continue;
+        }
+
         if record.len() != columns.len() {
             let line = record.position().map_or(0, csv::Position::line);
             return Err(RowsError::ValueCount {
@@ -471,6 +476,7 @@ mod tests {
             read("{\"b\": 1.10, \"a\": \"x\\n\"}\n\n{\"a\": [1], \"b\": 1e-3}"),
             "b|a: 1.10|x\n|1e-3|[1]"
         );
+        assert_eq!(read("a,b\n1,\n,\n"), "a|b: 1|");
         assert!(read("a,b\n1,2\n3\n").ends_with("line 3 has 1 values, but the header has 2"));
         assert!(read("{\"a\": 1}\n{\"b\": 1}").contains("line 2 does not have the keys"));
         assert!(read("a,b\n").contains("no rows") && read("").contains("no rows"));
