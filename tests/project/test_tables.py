@@ -207,6 +207,17 @@ def test_a_resumed_job_reruns_the_rows_whose_files_have_changed(ann):
 
 
 @pytest.mark.slow
+def test_a_resumed_job_warns_if_an_input_is_a_symlink_that_was_switched(ann):
+    ann.write({"v1/ref": "1", "v2/ref": "2"})
+    line = "--cache --input current/ref -- cat current/ref"
+    ann.ok(f"ln -s v1 current; zg run {line}", "1")
+
+    unchanged = ann.succeeds(f"zg run --resume {line}").error
+    assert "changed" not in unchanged and "--cache does not check" in unchanged
+    ann.notes(f"ln -sfn v2 current; zg run --resume {line}", "current/ref changed")
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("before", "now", "changed"),
     [
@@ -259,11 +270,12 @@ def test_a_resumed_job_compares_the_selected_results_of_another_job(ann, form):
 
 
 @pytest.mark.slow
-def test_a_resumed_array_warns_if_its_size_has_changed(ann):
+def test_a_resumed_array_warns_if_its_size_or_command_has_changed(ann):
     ann.ok("zg run --array 1-2 -- true")
 
     assert "warning" not in ann.succeeds("zg run --resume --array 1-2 -- true").error
     ann.notes("zg run --resume --array 1-3 -- true", "2 of 3", "before $ZG_CHUNK_COUNT changed")
+    ann.notes("zg run --resume=last --array 1-3 -- echo", "3 of 3", "before the command changed")
 
 
 @pytest.mark.ci

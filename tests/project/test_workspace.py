@@ -147,13 +147,16 @@ def test_a_file_that_has_changed_since_its_listing_fails_the_chunk(ann):
 @pytest.mark.needs("git")
 def test_a_job_ends_with_the_submitted_code_after_its_computer_has_gone(ann):
     program = "import os, lib, mine\nprint(lib.WORD, mine.WORD, open('data/a').read())\n"
-    ann.write({"job.py": program, "lib.py": "WORD = 'old'\n", "data/a": "1", ".gitignore": "data"})
+    ann.write({"job.py": program, "lib.py": "WORD = 'old'\n", "data/a": "1"})
+    ann.write({".gitignore": "data\n__pycache__\n"})
     site = ann.ok("python3 -m site --user-site || true").strip()
     ann.write({f"{site}/mine/__init__.py": "WORD = 'mine'\n"})
     ann.ok(f"git init -q && {COMMIT}")
     line = "--shell 'python3 job.py; git log --oneline | wc -l'"
     ann.ok(f"zg run {line}", "old mine 1\n1\n")
 
+    # A local run leaves bytecode, which no job has read yet.
+    ann.ok("python3 -c 'import lib'")
     ann.ok(f"zg submit --hold --array 1-3 {line}")
     ann.stop_serving_files()
     ann.ok(f"echo \"WORD = 'new'\" > lib.py; echo 2 > data/a; {COMMIT}; zg job release last")

@@ -11,6 +11,7 @@ use ledger::Rejection;
 use node::Clock;
 use serde_json::json;
 use wire::ErrorCode;
+use wire::record::JobRecord;
 
 use crate::cluster::start_command;
 use crate::error::OUTAGES;
@@ -18,7 +19,7 @@ use crate::escape::printable;
 use crate::{ClientError, OnProgress, ReadError};
 
 /// Maximum number of names that a note lists.
-const LISTED_MAX: usize = 5;
+pub const LISTED_MAX: usize = 5;
 
 /// Why a command failed.
 #[derive(Debug)]
@@ -312,6 +313,14 @@ fn of_rejection(code: &str) -> (u8, &'static str) {
         ),
         _ => (1, ""),
     }
+}
+
+/// The number of a job, and its name if it is part of a graph.
+pub fn title_of(job: &JobRecord) -> String {
+    if job.graph.is_none() || job.name.is_empty() {
+        return job.number.to_string();
+    }
+    format!("{} ({})", job.number, printable(&job.name))
 }
 
 /// Returns the hint to show after a master or a storage node has refused a request.

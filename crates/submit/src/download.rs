@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use client::Connection;
 use client::jobs::selection::parts_of;
-use client::report::{Failure, Notes};
+use client::report::{Failure, Notes, title_of};
 use client::results::{Selection, missing};
 use wire::path::as_path;
 use wire::record::JobRecord;
@@ -138,7 +138,7 @@ pub fn download(
         } else if pages.unfinished > 0 {
             notes.note(&format!(
                 "zg: skipped job {}, which has not finished",
-                job.number
+                title_of(job)
             ));
         }
     }

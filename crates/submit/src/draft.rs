@@ -11,6 +11,7 @@ mod upload;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use client::report::{Failure, Notes};
@@ -20,7 +21,7 @@ use client::{
     Staged, Submitted, stage_reader,
 };
 use content::Source;
-use job::{ObjectList, TemplateNames, is_url, split_template};
+use job::{ObjectList, TemplateNames, is_url, split_template, without_dots};
 use wire::path::as_path;
 use wire::workspace::LAYERS_PATH;
 use wire::{FileAddress, limit};
@@ -289,12 +290,21 @@ impl<'a> DraftBuilder<'a> {
         self.replace_single_files(&mut request)?;
 
         let plan = plan::plan(&mut request, &rows, &options, &here, self.notes)?;
-        let named = options.inputs.iter().map(|input| {
-            let own = input.path.canonicalize().ok().filter(|_| input.is_unplaced);
-            own.unwrap_or_else(|| here.path.join(&input.to))
-        });
-        self.named.push(named.collect());
         let mut compared = resume::files_in_cells(&rows, &here.path)?;
+        let mut named = Vec::new();
+        for input in &options.inputs {
+            let typed = here.path.join(&input.path);
+            match input.path.canonicalize().ok().filter(|_| input.is_unplaced) {
+                Some(real) if real == without_dots(&typed) => named.push(real),
+                // A symlink may lead elsewhere next time, so its path gets a fingerprint.
+                Some(real) => {
+                    compared.insert(typed.as_os_str().as_bytes().to_vec());
+                    named.extend([typed, real]);
+                }
+                None => named.push(here.path.join(&input.to)),
+            }
+        }
+        self.named.push(named);
         compared.extend(plan.in_place.iter().map(|path| path.0.clone()));
         self.add_objects(&mut request, &plan.urls)?;
         let has_live_files = plan.has_live_files;

@@ -15,7 +15,7 @@ use std::fmt::Display;
 use std::path::PathBuf;
 
 use client::escape::printable;
-use client::report::{Failure, Notes};
+use client::report::{Failure, Notes, title_of};
 use client::{Connection, GraphDraft, JobDraft, LoadedTable, NotResumable, Resumption};
 use job::{ChunkValues, PlaceholderValues, RowIdentities, RowIdentity, TableRow, TemplateNames};
 use wire::job::JobSpec;
@@ -142,14 +142,6 @@ fn refused(number: u64, why: impl Display) -> Failure {
     Failure::usage(format!("cannot resume job {number}: {why}"))
 }
 
-/// The number of a job, and its name if it is part of a graph.
-fn title_of(job: &JobRecord) -> String {
-    if job.graph.is_none() || job.name.is_empty() {
-        return job.number.to_string();
-    }
-    format!("{} ({})", job.number, printable(&job.name))
-}
-
 /// Decides which results the prepared jobs take over. Their files must be stored. For each job,
 /// `named` has the workspace paths of the local files that `--input` names for all chunks.
 pub fn decide(
@@ -163,6 +155,7 @@ pub fn decide(
 ) -> Result<Vec<Resumption>, Failure> {
     let mut parents = Parents::new(imports);
     let mut resumed = Vec::new();
+    let mut keeps_despite_cache = false;
     for (position, earlier) in earlier.into_iter().enumerate() {
         let new = &mut jobs[position];
         let table = &tables[position];
@@ -196,7 +189,15 @@ pub fn decide(
                 moved: Some(moved.collect()),
             });
         }
+        keeps_despite_cache |= new.spec.cache.is_some() && !kept.is_empty();
         parents.add_new(new, table, kept)?;
+    }
+
+    if keeps_despite_cache {
+        notes.warn(
+            "warning: --cache does not check the results that --resume keeps. To rerun what a \
+             change affects, leave out --resume",
+        );
     }
     Ok(resumed)
 }

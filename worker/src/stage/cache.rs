@@ -157,7 +157,7 @@ impl Cache {
 
     /// The complete, partial and borrowed files.
     pub(crate) fn files(&self) -> Vec<FileId> {
-        let mut files = std::collections::BTreeSet::from_iter(self.store.borrowed_files());
+        let mut files = BTreeSet::from_iter(self.store.borrowed_files());
         files.extend(self.state().quota.files());
         files.into_iter().collect()
     }

@@ -367,6 +367,10 @@ impl JobComparison {
                     RunReason::Changed,
                     Some(format!("{name} or {}", printable(&input.to))),
                 ),
+                Some(input) if input.to.is_empty() => (
+                    RunReason::Changed,
+                    Some(format!("the results {}", printable(&input.path))),
+                ),
                 Some(input) => (
                     RunReason::Changed,
                     Some(format!("the results in {}", printable(&input.to))),

@@ -373,7 +373,8 @@ fn abort_reason(job: &JobRecord) -> Option<WaitReason> {
     }
 
     let failed = job.counts.failed;
-    if job.state == JobState::Aborted && failed > 0 {
+    // The counts of a graph include the chunks that its dependencies have aborted.
+    if job.state == JobState::Aborted && failed > 0 && job.num_jobs.is_none() {
         let text =
             format!("{aborted} chunks were aborted, because {failed} failed: see --max-fails");
         return Some(WaitReason::new("max_fails", text));

@@ -25,6 +25,9 @@ pub(super) fn warn_of_changes(
     let now = &new.spec;
 
     let mut changed = changed_variables(earlier, new);
+    if before.command.arguments != now.command.arguments {
+        changed.insert(0, "the command".into());
+    }
     if now.table.is_empty() && before.array.count() != now.array.count() {
         changed.push("$ZG_CHUNK_COUNT".into());
     }

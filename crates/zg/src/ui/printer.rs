@@ -6,6 +6,7 @@
 use std::io::{self, Write};
 
 use clap::Args;
+use client::escape::printable;
 use client::explain::waiting::logged_reason;
 use client::report::Failure;
 use client::request::COMMON;
@@ -52,6 +53,9 @@ pub struct PrintOptions {
 pub struct Printer<'a> {
     pub connection: &'a mut Connection,
     pub submitted: Submitted,
+    /// The name of the job, which messages show if it is one of several.
+    name: String,
+    pub is_one_of_several: bool,
     array: ArraySpec,
     pub chunk_count: u32,
     unprinted: ChunkSet,
@@ -117,6 +121,8 @@ impl<'a> Printer<'a> {
             has_unsent_program: program::is_unsent(&draft.spec.project),
             connection,
             submitted,
+            name: printable(&draft.spec.name),
+            is_one_of_several: false,
             array: draft.spec.array,
             chunk_count,
             unprinted: ChunkSet::full(chunk_count),
@@ -304,6 +310,15 @@ impl<'a> Printer<'a> {
         Ok(())
     }
 
+    /// The text before a message about a chunk, which says to which job of a graph it belongs.
+    fn stage_prefix(&self) -> String {
+        if self.is_one_of_several && !self.name.is_empty() {
+            format!("{}: ", self.name)
+        } else {
+            String::new()
+        }
+    }
+
     fn print_chunk(&mut self, list: &mut ReadList, chunk: &ChunkRecord) -> Result<(), ReadError> {
         let number = self.array.number(chunk.chunk);
         if let Some(live) = &self.live {
@@ -350,13 +365,14 @@ impl<'a> Printer<'a> {
             } else {
                 format!("chunk {}", progress::chunk_name(&self.table, number))
             };
-            eprint(&format!("zg: {subject} {reason}\n"));
+            eprint(&format!("zg: {}{subject} {reason}\n", self.stage_prefix()));
         } else if chunk.state == ChunkState::Failed
             && self.chunk_count > 1
             && !self.has_shown_failure
         {
             self.output.note(&format!(
-                "zg: chunk {} {}",
+                "zg: {}chunk {} {}",
+                self.stage_prefix(),
                 progress::chunk_name(&self.table, number),
                 progress::failure_text(chunk)
             ));

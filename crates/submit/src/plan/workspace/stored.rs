@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use client::HINTS_LAYER_PATH;
 use client::escape::quoted;
-use client::report::{Failure, listed};
+use client::report::{Failure, LISTED_MAX, listed};
 use client::request::Text;
 use content::reads::BYTECODE_DIRECTORY;
 use wire::workspace::{LAYERS_PATH, ROWS_LAYER_PATH, SOFTWARE_LAYER_PATH};
@@ -324,7 +324,17 @@ impl WorkspacePlanner<'_> {
             return;
         }
 
-        let names = listed(names.into_iter().map(|path| self.files.here.shown(path)));
+        let mut names = Vec::from_iter(names.into_iter().map(|path| self.files.here.shown(path)));
+        // Many names below one directory, such as downloaded results, would hide the other names.
+        if names.len() > LISTED_MAX {
+            for name in names.iter_mut().filter(|it| !it.starts_with('/')) {
+                name.truncate(name.find('/').unwrap_or(name.len()));
+            }
+            names.sort();
+            names.dedup();
+        }
+
+        let names = listed(names);
         self.plan.notes.push(format!(
             "this computer must stay on if chunks read {names}; to upload that now, add --input"
         ));

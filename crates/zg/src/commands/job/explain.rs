@@ -6,7 +6,7 @@ use client::explain::failures::Failures;
 use client::explain::redundancy;
 use client::explain::reuse::Reuse;
 use client::explain::waiting::WaitReason;
-use client::report::Failure;
+use client::report::{Failure, title_of};
 use client::{Connection, JobSelector, json, resubmit_command};
 use serde_json::Value;
 use terminal::context::{CommandResult, Context};
@@ -64,7 +64,7 @@ fn explain(connection: &mut Connection, job: &JobRecord) -> Result<(Value, Strin
         format!(": {}", printable(reason.text.as_bytes()))
     });
     let verb = if job.state.is_terminal() { "" } else { "is " };
-    let mut text = format!("job {} {verb}{}{why}\n", job.number, job.state);
+    let mut text = format!("job {} {verb}{}{why}\n", title_of(job), job.state);
     for line in reason.iter().flat_map(WaitReason::details) {
         text += &format!("  {}\n", printable(line.as_bytes()));
     }

@@ -349,7 +349,8 @@ impl JobPrinting<'_> {
         connection: &mut Connection,
         jobs: Vec<(Submitted, JobDraft, LoadedTable)>,
     ) -> Result<Result<Printed, Failure>, ReadError> {
-        let exit_max = if jobs.len() > 1 { 1 } else { u8::MAX };
+        let is_graph = jobs.len() > 1;
+        let exit_max = if is_graph { 1 } else { u8::MAX };
 
         let mut printed = Printed::default();
         for (job, draft, table) in jobs {
@@ -362,6 +363,7 @@ impl JobPrinting<'_> {
                 self.output,
                 self.options,
             )?;
+            printer.is_one_of_several = is_graph;
             let mut served = Ok(());
             let outcome = printer.print_while(|connection| {
                 served = self
