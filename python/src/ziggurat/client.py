@@ -185,7 +185,7 @@ class Client:
 
     def submit(self, command: Optional[list[str]] = None, **flags: Any) -> Job:
         """Submits a job. `flags` have the names of the options of `zg submit`: `array="1-100"`,
-        `time_limit="1h"`.
+        `time_limit="1h"`. A repeated option is a list: `param=["lr=0.1,0.01", "seed=1-3"]`.
 
         The project directory and the environment are uploaded as by `zg submit`. `input` also
         accepts local paths. The job keeps running after this program has ended.
