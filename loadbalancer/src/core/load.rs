@@ -164,7 +164,15 @@ pub fn freeings<'a>(
     unanswered: impl Iterator<Item = &'a SentRange>,
     load: &WorkerLoad,
 ) -> Vec<Freeing> {
-    let is_preemptible = |job: JobId| load.jobs.get(&job).is_some_and(|it| it.is_preemptible);
+    // The load lacks a job that had ended before a take-over. If its preemptible chunks counted as
+    // ordinary ones, their resources would count both as free now and as freed later.
+    let is_preemptible = |job: JobId| match load.jobs.get(&job) {
+        Some(known) => known.is_preemptible,
+        None => {
+            let mut reported = credit.jobs.iter();
+            reported.any(|it| it.job == job && !it.preemptible.is_empty())
+        }
+    };
 
     let mut all = Vec::new();
     let mut fractions_end = Some(Instant(0));
@@ -234,4 +242,40 @@ pub fn freeings<'a>(
 
     all.sort_by_key(|freeing| freeing.at);
     all
+}
+
+#[cfg(test)]
+mod tests {
+    use wire::credit::{JobCredit, PreemptibleRun};
+
+    use super::*;
+
+    #[test]
+    fn the_chunks_of_an_unknown_job_stay_preemptible() {
+        let job = JobCredit {
+            job: JobId([1; 16]),
+            holding: 1,
+            ends_at: vec![Instant(5)],
+            preemptible: vec![PreemptibleRun {
+                chunk: 0,
+                attempt: 1,
+                started_at: Instant(1),
+                is_ending: false,
+            }],
+            ..JobCredit::default()
+        };
+        let credit = Credit {
+            jobs: vec![job],
+            ..Credit::default()
+        };
+
+        let found = freeings(&credit, std::iter::empty(), &WorkerLoad::default());
+
+        let expected = Freeing {
+            at: Instant(5),
+            resources: Resources::default(),
+            is_preemptible: true,
+        };
+        assert_eq!(found, [expected]);
+    }
 }
