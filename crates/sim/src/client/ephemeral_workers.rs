@@ -6,6 +6,9 @@ use wire::{ChangeAccess, ClientKey, FixedPart, NodeId, Record, Role};
 
 use crate::network::Host;
 
+/// An invitation must outlast the faults that move the leader's clock, by up to a day each.
+const INVITATION_LIFETIME_S: u64 = 30 * 86_400;
+
 /// The steps of the test for one invited user, in order. Each step is one request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum EphemeralWorkerStep {
@@ -73,7 +76,7 @@ impl EphemeralWorkers {
                 account,
                 self.key(self.step),
                 role,
-                3_600,
+                INVITATION_LIFETIME_S,
             ))
         };
 
