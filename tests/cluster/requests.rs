@@ -24,8 +24,8 @@ fn a_printed_request_gives_the_same_job_by_zg_and_by_rest() {
     let printed = dev.job(&first)["spec"].clone();
     assert_eq!(
         printed["input"].as_array().map(Vec::len),
-        Some(5),
-        "the results, and the layers of the view: {printed}"
+        Some(5 + usize::from(std::path::Path::new("/bin").is_symlink())),
+        "the results, the layers, and the fingerprint of an input behind a symlink: {printed}"
     );
 
     // The meaning of a printed request does not change when the jobs that it names end.

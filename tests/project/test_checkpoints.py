@@ -49,6 +49,7 @@ while True:
         row = random.randint(1, 2000)
         bank.execute("update accounts set money = money + ? where rowid = ?", [amount, row])
     bank.commit()
+    open("committed", "a").close()
 """
 
 # Prints each step before it notes it in a file. Its second attempt prints the number of steps.
@@ -169,9 +170,9 @@ def test_resubmit_continues_with_a_new_limit_and_a_plain_job_starts_clean(ann):
     ann.write(
         {"count.sh": "echo x >> count; [ $(wc -l < count) = 3 ] || sleep 1000; wc -l < count"}
     )
-    ann.fails("zg run --time-limit 1s --retries 2 --retry-wait 0s -- sh count.sh", "timeout")
+    ann.fails("zg run --time-limit 1s --retries 2 --retry-wait 0s -- sh count.sh", "time limit")
 
-    ann.fails(f"{RUN} --time-limit 1s -- sh count.sh", "timeout")
+    ann.fails(f"{RUN} --time-limit 1s -- sh count.sh", "time limit")
     ann.fails("zg job resubmit last --wait")
     ann.ok("zg job resubmit last --time-limit 1m --wait")
     ann.ok("zg logs last", "3\n")
@@ -232,7 +233,7 @@ def test_a_busy_database_survives_the_loss_of_its_worker(lone_worker):
     ann.write({"bank.py": BANK})
     job = ann.ok("zg --quiet submit --checkpoint=200ms -- python3 bank.py")
     job = job.strip()
-    until("it is saved", lambda: "bank" in saved_files(ann, job))
+    until("it is saved", lambda: "committed" in saved_files(ann, job))
 
     lone_worker.lose()
     ann.ok(f"zg wait {job} > /dev/null && zg logs {job}", "ok 0 1\n")
