@@ -314,6 +314,28 @@ fn only_chunks_that_could_start_on_a_new_worker_count() {
 }
 
 #[test]
+fn an_allocator_whose_workers_cannot_mount_learns_of_a_job_that_needs_it() {
+    let mut master = with_ann();
+    let mut spec = a_spec(1);
+    spec.project.project_dir = Some(b"/home/ann/project".to_vec());
+    master.receives_from(ANN, submit(1, J1, &spec));
+    assert_eq!(demand(&mut master).workers, 1);
+
+    let mut plan = a_plan();
+    plan.offer.copies_workspaces = true;
+    master.receives_from(ANN, change_access(AccessChange::SetAllocator(plan)));
+    let allocator = "a".into();
+
+    assert_eq!(
+        master.asks_as(ANN, Role::Client, GetDemand { allocator }),
+        Ok(WorkerDemand {
+            needs_mount: Some(1),
+            ..WorkerDemand::default()
+        })
+    );
+}
+
+#[test]
 fn work_that_connected_workers_will_soon_do_needs_no_allocation() {
     let mut master = with_ann();
     master.receives_from(ANN, submit(1, J1, &a_spec(1_000)));

@@ -15,7 +15,7 @@ use client::report::Failure;
 use client::{ClientError, Connection};
 use node::invitation::{InvitationFile, JOIN_VARIABLE};
 use terminal::output::{local_time, print};
-use wire::allocator::{AllocatorPlan, PLAN_LIFETIME};
+use wire::allocator::{AllocatorPlan, PLAN_LIFETIME, WorkerDemand};
 use wire::query::GetOwnAccount;
 use wire::{AccountId, ErrorCode, Instant, KeyKind, NodeId};
 
@@ -68,8 +68,8 @@ pub struct Allocator {
     renew_at: Instant,
     /// When to look for invitations without allocations.
     tidy_at: Instant,
-    /// The job that was last reported as too long.
-    too_long: Option<u64>,
+    /// The demand at the last poll, whose unfit jobs have been reported.
+    reported: WorkerDemand,
     worker_command: String,
     log_dir: PathBuf,
 }
@@ -91,7 +91,7 @@ impl Allocator {
             plan,
             renew_at: Instant(0),
             tidy_at: Instant(0),
-            too_long: None,
+            reported: WorkerDemand::default(),
             worker_command,
             log_dir,
         }
@@ -139,14 +139,7 @@ impl Allocator {
         // The other system is not polled while there is nothing to do.
         let listed = if was_idle { Vec::new() } else { self.list()? };
         let demand = self.connection.worker_demand(&self.plan.name)?;
-
-        if let Some(job) = demand.too_long.filter(|_| demand.too_long != self.too_long) {
-            let limit = self.plan.time_left_ms / 1_000;
-            self.report(&format!(
-                "job {job} does not fit: lower its --time-limit below {limit} s, or raise the --time-limit of zg alloc"
-            ));
-        }
-        self.too_long = demand.too_long;
+        self.report_unfit_jobs(&demand);
 
         let mut ended = Vec::new();
         let mut may_submit = true;
@@ -179,6 +172,28 @@ impl Allocator {
         self.renew()?;
         self.revoke_invitations(&ended)?;
         Ok(was_idle && demand.workers > 0)
+    }
+
+    /// Explains why nothing is submitted for a waiting job, once for each job.
+    fn report_unfit_jobs(&mut self, demand: &WorkerDemand) {
+        if let Some(job) = demand.too_long
+            && demand.too_long != self.reported.too_long
+        {
+            let limit = self.plan.time_left_ms / 1_000;
+            self.report(&format!(
+                "job {job} does not fit: lower its --time-limit below {limit} s, or raise the --time-limit of zg alloc"
+            ));
+        }
+
+        if let Some(job) = demand.needs_mount
+            && demand.needs_mount != self.reported.needs_mount
+        {
+            self.report(&format!(
+                "job {job} does not fit: these workers cannot mount your files. To run in a copy of the project, submit it with --copy"
+            ));
+        }
+
+        self.reported = demand.clone();
     }
 
     fn list(&self) -> Result<Vec<Allocation>, AllocError> {

@@ -75,6 +75,9 @@ pub struct WorkerDemand {
     /// The number of a waiting job that would fit, but whose time limit is too long.
     #[bilrost(3)]
     pub too_long: Option<u64>,
+    /// The number of a waiting job that would fit, but needs a worker that can mount files.
+    #[bilrost(4)]
+    pub needs_mount: Option<u64>,
 }
 
 impl AllocatorPlan {

@@ -77,6 +77,7 @@ impl Core {
         let mut held = self.held_by_accounts();
         let mut needed = 0_u64;
         let mut too_long = None;
+        let mut needs_mount = None;
         let jobs = self.state.jobs_live.iter().map(|job| &self.state.jobs[job]);
         for job in jobs.filter(|job| allocator.serves(job.owner)) {
             let chunks = self.chunks_to_start(job, asker);
@@ -95,6 +96,9 @@ impl Core {
                 .collect();
             if misfits == [Misfit::End] {
                 too_long.get_or_insert(job.number);
+            }
+            if misfits == [Misfit::Mount] {
+                needs_mount.get_or_insert(job.number);
             }
             if !misfits.is_empty() {
                 continue;
@@ -137,6 +141,7 @@ impl Core {
             workers: needed.div_ceil(WORKER),
             registered: registered.collect(),
             too_long,
+            needs_mount,
         })
     }
 
