@@ -282,7 +282,7 @@ def test_an_executor_warns_while_it_cannot_ask_for_a_process(start_cluster):
     cluster = start_cluster(workers=1)
     ann = cluster.login("ann")
     ann.activate(make_venv(cluster.laptop.directory / "venv"))
-    ann.write({"late.py": LATECOMER})
+    ann.write({"late.py": f"import logging; logging.disable()\n{LATECOMER}"})
     program = ann.start("late", "python late.py", "idle")
 
     cluster.operator.ok("kill -STOP $(pgrep ^zg)")

@@ -12,6 +12,7 @@ import os
 import pickle
 import select
 import socket
+import sys
 import threading
 import time
 from collections import Counter, defaultdict
@@ -350,7 +351,8 @@ class Dispatcher:
             elif kind == frames.NOTE:
                 print_note(body.decode())
             elif kind == frames.WARNING:
-                log.warning("ziggurat: %s", body.decode())
+                # A call may be waiting for the user, whose log could be a file or disabled.
+                print(f"ziggurat: {body.decode()}", file=sys.stderr)
             elif kind == frames.STARTED:
                 self._has_started = True
 

@@ -31,7 +31,7 @@ ATTACHED = 11  # JSON: the process has a stream
 FRAMES = 12  # frames of the process
 GONE = 13  # JSON: why the process has ended
 NOTE = 14  # a line about the uploaded files
-WARNING = 15  # a line for the log; also from processes
+WARNING = 15  # a warning for the user; also from processes
 
 # To a process.
 SETUP = 21  # SETUP_HEADER and a pickled dictionary
