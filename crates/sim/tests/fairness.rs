@@ -273,9 +273,10 @@ mod soak {
     #[test]
     #[ignore = "soak"]
     fn shares_hold_for_many_seeds() {
-        for seed in 100..160 {
-            super::check_shares(seed);
-        }
+        // A seed that fails must not hide the later ones.
+        let fails = |seed: &u64| std::panic::catch_unwind(|| super::check_shares(*seed)).is_err();
+        let failed: Vec<u64> = (100..160).filter(fails).collect();
+        assert!(failed.is_empty(), "these seeds have failed: {failed:?}");
     }
 
     #[test]
