@@ -273,6 +273,7 @@ def test_a_result_can_neither_run_here_nor_loosen_the_policy(ann):
 
     ann.ok("zg run --get fetched -- sh attack.sh")
     ann.ok("zg submit -- true; test ! -e ~/attacked")
+    ann.ok("zg submit -- ls fetched/bin fetched/bin/*; test ! -e ~/attacked")
 
     ann.ok("zg run --get . --shell 'mkdir conf/conda-meta; touch conf/conda-meta/x'")
     ann.fails(f"zg run -- {read('conf/.env')}", ".env was not sent")

@@ -54,7 +54,7 @@ pub(super) struct WantedPaths {
     /// The active environments, with their Python installations.
     pub active: BTreeSet<PathBuf>,
     /// The real paths of the environments whose Python may be started on this computer: those that
-    /// the user has activated, and those of which the command names a program.
+    /// the user has activated, and those that contain one of `programs`.
     pub trusted: BTreeSet<PathBuf>,
     pub interpreters: Vec<SystemPython>,
     /// The directories of `SEARCH_VARIABLES`.
@@ -96,17 +96,17 @@ impl WantedPaths {
             // A pipx tool is a symlink into its venv.
             let real = path.canonicalize().unwrap_or_default();
             let environment = wanted.environment_of(path).or(wanted.environment_of(&real));
-            let python =
-                prefix_of(&real).filter(|it| command.programs.contains(path) && is_python(it));
+            let is_program = command.programs.contains(path);
+            let python = prefix_of(&real).filter(|it| is_program && is_python(it));
             if let Some(environment) = environment
                 .or(python)
                 .filter(|it| !is_of_system(it) || wanted.is_in_project(it))
             {
                 wanted.add_environment(environment, true);
-                if [path, &real]
-                    .iter()
-                    .any(|it| it.starts_with(environment.join("bin")))
-                {
+
+                // An argument may name a downloaded result, whose Python anybody could have written.
+                let bin = environment.join("bin");
+                if is_program && (path.starts_with(&bin) || real.starts_with(&bin)) {
                     wanted.trusted.extend(environment.canonicalize());
                 }
             }
