@@ -16,7 +16,8 @@ const PRIVATE_NAMES: &[&str] = &[
     "*.pfx", "*.jks", "*.keystore", "*.keytab", "*.kdbx", "*.tfstate", "token", ".token", "*.token",
     "credentials", "credentials.json", "credentials.toml", "kaggle.json", "client_secret*",
     "secrets.json", "secrets.toml", "secrets.yaml", "secrets.yml", "service-account.json",
-    "service_account.json",
+    "service_account.json", "credentials.yaml", "credentials.yml", "token.json", "*.tfvars",
+    "config.local",
 ];
 /// Suffixes that mark a file with such a name as not secret.
 const PUBLIC_ENDINGS: [&str; 4] = [".pub", ".example", ".sample", ".template"];
