@@ -134,6 +134,23 @@ def test_a_cached_program_may_write_its_own_caches_in_a_shared_home(ann):
     assert runs.compare(1, line) == "2\n"
 
 
+@pytest.mark.slow
+@pytest.mark.kinds("bare")
+def test_a_cached_copy_names_the_shared_environment_that_it_does_not_compare(ann):
+    ann.ok("python3 -m venv --without-pip ~/venv")
+    ann.profile = ". ~/venv/bin/activate; "
+    command = "python -c 'import tool; print(tool.A)'"
+    install = "cd ~/venv/lib/*/site-packages; echo 'A = {}' > tool.py"
+
+    ann.ok(install.format(1))
+    ann.notes(f"zg run --cache -- {command}", f"add --input {ann.home}/venv")
+
+    for version in [2, 33]:
+        ann.ok(install.format(version))
+        ended = ann.succeeds(f"zg run --cache --input ~/venv -- {command}")
+        assert ended.output == f"{version}\n" and "does not notice" not in ended.error, ended
+
+
 def test_cwd_runs_in_place_with_the_users_variables_and_home(ann, kind):
     ann.profile = "export LR=0.5; "
     command = "sh -c 'pwd; echo $HOME $LR; echo 1 >> log'"

@@ -401,13 +401,15 @@ fn copy_note(request: &JobRequest, is_project_shared: bool, left_out: &[String])
         return Some(note.into());
     }
 
-    let mut note =
-        "no worker can mount your files, so chunks run in a copy, at another path".to_owned();
+    let mut note = "no worker can mount your files, so chunks run in a copy of the project and of \
+                    --input, at another path"
+        .to_owned();
     if !left_out.is_empty() {
         note += &format!(" and without {names}");
     }
-    if is_project_shared {
-        note += ". If a program depends on its path, add --cwd .";
+    // `--cache` refuses `--cwd`.
+    if is_project_shared && !request.is_cached() {
+        note += ". To run them all in this directory instead, add --cwd .";
     }
     Some(note)
 }

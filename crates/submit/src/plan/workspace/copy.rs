@@ -14,7 +14,7 @@ use crate::local::LocalInput;
 use crate::workspace::kinds::PathKind;
 use crate::workspace::parts::divide;
 use crate::workspace::rules::Rule;
-use crate::workspace::software::active_environments;
+use crate::workspace::software::{active_environments, is_environment};
 
 /// Beyond this number of roots, the root of the home stands for the directories in it.
 const ROOTS_IN_HOME_MAX: usize = 64;
@@ -39,6 +39,9 @@ impl WorkspacePlanner<'_> {
             }
         }
         self.note_missing_environments(&copied);
+        if self.request.is_cached() {
+            self.note_uncompared_environments(inputs);
+        }
         self.store_inputs(inputs)?;
         self.store_rows()?;
         self.store_whole_project()?;
@@ -103,6 +106,26 @@ impl WorkspacePlanner<'_> {
             if self.is_missing(&environment, copied) {
                 self.plan.notes.push(format!(
                     "the copy lacks your active environment. To copy it too, add --input {}",
+                    quoted(&environment)
+                ));
+            }
+        }
+    }
+
+    /// Says which environments `--cache` cannot compare, because chunks use them in place and their
+    /// reads are not recorded. Comparing a shared environment unasked could take minutes.
+    fn note_uncompared_environments(&mut self, inputs: &[&LocalInput]) {
+        let compared = Vec::from_iter(inputs.iter().flat_map(|it| it.path.canonicalize()));
+        let environments = self.wanted.used.iter().chain(&self.wanted.active);
+        let real: BTreeSet<PathBuf> = environments.flat_map(|it| it.canonicalize()).collect();
+
+        for environment in real {
+            let is_compared = compared.iter().any(|it| environment.starts_with(it));
+            if is_environment(&environment) && self.kinds.is_in_place(&environment) && !is_compared
+            {
+                self.plan.notes.push(format!(
+                    "in copy mode, --cache does not notice changes to your environment. To \
+                     compare it too, add --input {}",
                     quoted(&environment)
                 ));
             }
