@@ -323,7 +323,11 @@ impl Connection {
             job.number,
             first.attempt - 1
         );
-        let text = format!("{count} chunks have failed and are waiting to be retried. See: {logs}");
+        let chunks = match count {
+            1 => "1 chunk has failed and is".to_owned(),
+            _ => format!("{count} chunks have failed and are"),
+        };
+        let text = format!("{chunks} waiting to be retried. See: {logs}");
         Ok(Some(WaitReason::new("retry", text)))
     }
 }

@@ -73,6 +73,7 @@ fn explain(connection: &mut Connection, job: &JobRecord) -> Result<(Value, Strin
     text += &failures_text(connection, job, &failures);
     text.extend(difference.map(|difference| difference + "\n"));
     if job.state.is_terminal() && job.counts.failed > 0 {
+        text += &format!("for their whole output: zg logs {}.failed\n", job.number);
         text += &rerun_text(job, &failures);
     }
     Ok((value, text))
