@@ -11,7 +11,10 @@ use wire::job::{Invocation, JobSpec, RetryPolicy};
 use wire::query::{ListChunks, ListQuery, ListSegments, Paging};
 use wire::record::{ChunkRecord, StoredFile};
 use wire::result::Bundle;
-use wire::{ChunkRange, ChunkState, Duration, FileClass, FileId, PeerId, Role, WallTime};
+use wire::{
+    ChunkRange, ChunkState, Duration, FileClass, FileId, FixedPart, LeaseRequest, PeerId, Role,
+    WallTime,
+};
 
 use crate::scenario::frames::*;
 use crate::scenario::*;
@@ -585,6 +588,29 @@ fn with_little_memory_small_jobs_and_then_parts_of_segments_are_archived() {
         "then memory is free: {}",
         master.core.state().record_bytes
     );
+}
+
+#[test]
+fn a_small_job_that_ends_after_its_last_chunk_is_archived() {
+    let mut master = a_master_with_little_space(4, 100);
+    master.receives(CLIENT_PEER, submit(1, J1, &a_spec(2)));
+    master.runs(J1, 0, 2, W1);
+
+    // A canceled job ends only when its worker reports that the programs have stopped.
+    master.receives(CLIENT_PEER, cancel(2, J1, 0, 2));
+    assert!(master.core.state().jobs[&J1].is_live());
+    let holds_nothing = LeaseRequest {
+        request: 1,
+        boot: boot(1),
+        ..LeaseRequest::DEFAULT
+    };
+    master.receives_frames(&[(W1_PEER, holds_nothing.frame(W1, &[]))]);
+    assert!(!master.core.state().jobs[&J1].is_live());
+    assert!(master.segments.is_empty());
+
+    a_tick(&mut master);
+    assert_eq!(stores(&mut master).range(), ChunkRange::new(0, 2));
+    assert_eq!(master.core.state().record_bytes, 0);
 }
 
 #[test]

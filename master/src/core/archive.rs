@@ -100,9 +100,9 @@ impl Archiver {
                 }
             }
 
-            // The outputs of a redundant run may have just been unhidden, so it can now be
-            // archived.
-            if let LogEvent::JobChanged { job, .. } = event
+            // A job can become ready after its last chunk has ended: a canceled job ends when its
+            // programs have stopped, and the outputs of a redundant run are unhidden later.
+            if let LogEvent::JobEnded { job, .. } | LogEvent::JobChanged { job, .. } = event
                 && let Some(job) = state.jobs.get(job).filter(|job| !job.is_live())
             {
                 self.examine(job, job.range(), segment_chunks);
