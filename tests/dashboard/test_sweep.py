@@ -139,6 +139,8 @@ def submit_again(person, ann, **changes):
     """Submits the newest job again. Returns the old and the new one, after that has ended."""
     old = newest_job(ann)
     person.browser.execute_script(f"location.hash = '#/jobs/{old['number']}'")
+    # The previous page stays until this one has loaded, and has the same link.
+    person.sees(f"Job {old['number']}")
     person.press("link", "Submit again")
     person.until("command", lambda: person.find("field", "Command").get_attribute("value"))
     person.fill(**changes)

@@ -32,6 +32,9 @@ VARYING = re.compile(
     re.VERBOSE,
 )
 
+# On a busy machine, Open MPI warns if its child has called `exec` first. It does so with ssh too.
+OPEN_MPI_RACE = "plm:rsh: Warning: setpgid"
+
 
 class Step(NamedTuple):
     # The name in the prompt; may be empty.
@@ -47,7 +50,7 @@ class Step(NamedTuple):
 
         Returns the lines of the screen.
         """
-        lines = screen(reader, self.command)
+        lines = [it for it in screen(reader, self.command) if OPEN_MPI_RACE not in it]
 
         shown = without_varying(lines)
         expected = without_varying(self.output.splitlines())

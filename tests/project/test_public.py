@@ -14,6 +14,8 @@ from lab.software import REPOSITORY, copy_tree
 pytestmark = [pytest.mark.public, pytest.mark.kinds("root", "rootless")]
 
 COMMIT = "git add -A && git -c user.name=ann -c user.email=ann@example.org commit -qm import"
+# Later versions need a newer git than Debian 12 has.
+GITPYTHON = "gitpython==3.1.45"
 SACRED_EXAMPLE = """from sacred import Experiment
 experiment = Experiment()
 @experiment.automain
@@ -154,7 +156,7 @@ def test_sacred_records_the_commit_and_keeps_all_runs(ann):
     # The source distribution lacks the examples.
     ann.write({"examples/01_hello_world.py": SACRED_EXAMPLE})
     clone(ann, "sacred", "0.8.7")
-    make_venv(ann, "sacred==0.8.7", "numpy<2", "setuptools<80")
+    make_venv(ann, "sacred==0.8.7", "numpy<2", "setuptools<80", GITPYTHON)
     ann.ok("rm -r sacred")
 
     compare(ann, "python examples/01_hello_world.py -F runs", r"Hello world!")
@@ -251,7 +253,7 @@ def test_r_loads_a_package_of_the_users_library(ann):
 def test_mlflow_records_the_commit_and_keeps_all_runs(ann):
     ann.write({"train.py": MLFLOW_EXAMPLE, ".gitignore": ".venv\nmlruns\n"})
     ann.ok(f"git init -q && {COMMIT}")
-    make_venv(ann, "mlflow-skinny==2.22.0", "setuptools<80")
+    make_venv(ann, "mlflow-skinny==2.22.0", "setuptools<80", GITPYTHON)
 
     compare(ann, "python train.py", r"commit \w{40}")
     ann.ok("ls mlruns/0/*/metrics/rmse | wc -l", "3\n")

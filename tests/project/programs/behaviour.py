@@ -258,14 +258,14 @@ def test_the_program_and_a_running_call_see_each_others_files():
 
 
 @pytest.mark.slow
-def test_a_call_writes_only_what_may_be_written(caplog):
+def test_a_call_writes_only_what_may_be_written(capsys):
     for directory in (".git", "data", Path.home() / "other"):
         os.mkdir(directory)
     with Executor(1, input=["data"]) as executor:
         for path in (".git/config", "data/new", Path.home() / "other/new"):
             assert isinstance(executor.submit(Path(path).touch).exception(), OSError)
             assert not os.path.exists(path)
-        until(lambda: "zg allow" in caplog.text)
+        until(lambda: "zg allow" in capsys.readouterr().err)
 
         zg("allow", Path.home() / "other")
         until(lambda: not executor.submit(Path(path).touch).exception())
