@@ -68,9 +68,9 @@ def test_a_sheet_of_pairs_runs_in_an_image_and_each_is_counted_once(ann, store, 
     manifest = [json.loads(line) for line in objects.pop("_zg_manifest").splitlines()]
     assert {it["path"]: it["size"] for it in manifest} == {k: len(v) for k, v in objects.items()}
 
-    found = store.query("select sample, r1, sum from read_csv('**/*.csv', hive_partitioning=true)")
+    found = store.query("select sample, sum from read_csv('**/*.csv', hive_partitioning=true)")
     sums = {name: hashlib.md5(f"r1 {name}\nr2 {name}\n".encode()).hexdigest() for name in samples}
-    expected = [f"{name},s3://lab/r1/{name}.fq,{sums[name]}  -" for name in samples]
+    expected = [f"{name},{sums[name]}  -" for name in samples]
     assert sorted(found.splitlines()) == sorted(expected)
 
 
@@ -123,6 +123,8 @@ def test_five_times_the_capacity_of_storage_streams_through(ann, store):
 
     ann.fails("zg get large out", "written to s3://lab/copies")
     ann.fails("zg run --input job:large:all -- true", "written to s3://lab/copies")
+    ann.ok("zg get large s3://lab/copies")
+    ann.fails("zg get large s3://lab/elsewhere", "No such file")
     ann.fails("zg run --input job:large.merged:all -- true", "cannot merge")
     ann.ok(line.replace("*", "?"))
     assert "had dropped" in ann.ok("zg explain large")

@@ -6,6 +6,7 @@
 //! lists the output files. Records and indexes are read one page of neighbouring chunks at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -13,12 +14,11 @@ use content::segment::Segment;
 use content::{Expected, Hasher, PlacedResult, compose_tree};
 use wire::limit::BLOCK_SIZE;
 use wire::record::{ChunkRecord, SegmentRecord};
-use wire::result::{Bundle, OutputEntry, OutputIndex};
+use wire::result::{Bundle, ContentsFile, OutputEntry, OutputIndex};
 use wire::workspace::{OUTSIDE_RESULTS, is_outside_result};
 use wire::{ArraySpec, ChunkRange, EntryKind, FileAddress, FileId, Hash, JobId};
 
 use super::fetcher::{InputError, PARALLEL_READS_MAX, StoredReader};
-use crate::core::Disturbance;
 use crate::lock;
 
 /// Number of chunks per page of a listing.
@@ -26,6 +26,15 @@ pub const PAGE_CHUNKS: u32 = 512;
 
 /// Maximum size of a sparse result file that can be used as an input, in bytes.
 const RESTORED_SIZE_MAX: u64 = 4 << 30;
+
+/// The stored files as the masters know them, for the job that reads results.
+///
+/// Storage cannot tell a worker that a file was dropped: it refuses all files that no live job needs
+/// in the same way, and that refusal is usually temporary.
+pub trait FileTable: Debug + Send + Sync {
+    /// Returns the given files that the job's owner no longer has.
+    fn missing(&self, files: &[FileId]) -> Result<BTreeSet<FileId>, InputError>;
+}
 
 /// The results of an array whose chunks have all finished.
 ///
@@ -44,6 +53,7 @@ pub struct Listing {
     /// The entries of the directories above those of the chunks, sorted by name. Empty if `names`
     /// is.
     children: BTreeMap<u64, Vec<(Vec<u8>, u64)>>,
+    table: Box<dyn FileTable>,
     /// The segment that was read last, with its position.
     segment: Mutex<Option<(usize, Arc<Segment>)>>,
     /// Listed sparse results, with the address of their stored data. Holes are not stored.
@@ -70,6 +80,7 @@ impl Listing {
         array: ArraySpec,
         segments: Vec<SegmentRecord>,
         names: Vec<Vec<u8>>,
+        table: Box<dyn FileTable>,
     ) -> Self {
         let mut numbers = BTreeMap::<&[u8], u64>::new();
         let mut children = BTreeMap::<u64, Vec<_>>::new();
@@ -99,6 +110,7 @@ impl Listing {
             segments,
             names,
             children,
+            table,
             segment: Mutex::default(),
             sparse: Mutex::default(),
             restoring: Mutex::default(),
@@ -187,7 +199,7 @@ impl Listing {
             }
         }
 
-        check_contents(found.iter().map(|(_, entry, _)| entry), from)?;
+        check_contents(found.iter().map(|(_, entry, _)| entry), &*self.table)?;
         let bytes = compose(&found, from)?;
         let sparse = found
             .into_iter()
@@ -292,19 +304,28 @@ pub fn outputs_of_each(
     Ok(all)
 }
 
+/// Returns the contents of the given results that storage has dropped.
+pub fn dropped_contents<'a>(
+    entries: impl Iterator<Item = &'a OutputEntry>,
+    table: &dyn FileTable,
+) -> Result<BTreeMap<FileId, &'a ContentsFile>, InputError> {
+    let contents = entries.filter_map(|entry| entry.contents.as_deref());
+    let mut contents = BTreeMap::from_iter(contents.map(|it| (it.file(), it)));
+
+    let missing = table.missing(&Vec::from_iter(contents.keys().copied()))?;
+    contents.retain(|file, _| missing.contains(file));
+    Ok(contents)
+}
+
 /// Fails if storage has dropped the contents of any of the given results.
 pub fn check_contents<'a>(
     entries: impl Iterator<Item = &'a OutputEntry>,
-    from: &StoredReader<'_>,
+    table: &dyn FileTable,
 ) -> Result<(), InputError> {
-    let contents = entries.filter_map(|entry| entry.contents.as_ref());
-    for (file, contents) in BTreeMap::from_iter(contents.map(|it| (it.file(), it))) {
-        from.describe(file).map_err(|error| match error.kind {
-            Disturbance::InputMissing => contents.dropped_text().into(),
-            Disturbance::Temporary | Disturbance::NotUploaded => error,
-        })?;
+    match dropped_contents(entries, table)?.pop_first() {
+        Some((_, contents)) => Err(contents.dropped_text().into()),
+        None => Ok(()),
     }
-    Ok(())
 }
 
 /// A number for writing a file to the cache that no other writer has.

@@ -1,7 +1,8 @@
 //! Lets helper threads query the masters about jobs and their results. The main loop forwards the
 //! queries.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -17,6 +18,7 @@ use wire::{DecodeError, ErrorCode, FileId, JobId};
 
 use crate::core::{JobDetails, Refusal};
 use crate::mount::fetcher::InputError;
+use crate::mount::listing::FileTable;
 
 /// Number of attempts to request in one query. It is small, because attempts of later chunks fill
 /// the rest of the page.
@@ -69,6 +71,36 @@ pub(crate) struct MasterQueries {
     /// `None` if the settings name no masters.
     queries: Option<Outbox<MasterQuery>>,
     last_request: Arc<AtomicU64>,
+}
+
+/// The files that the owner of a job may read.
+pub(crate) struct OwnerFiles {
+    masters: MasterQueries,
+    job: JobId,
+}
+
+impl fmt::Debug for OwnerFiles {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "OwnerFiles({})", self.job)
+    }
+}
+
+impl FileTable for OwnerFiles {
+    fn missing(&self, files: &[FileId]) -> Result<BTreeSet<FileId>, InputError> {
+        let mut missing = BTreeSet::new();
+        for files in files.chunks(FILES_PER_QUERY) {
+            let FileVerdicts { are_allowed } = self.masters.ask(CheckShown {
+                job: self.job,
+                files: files.to_vec(),
+            })?;
+            for (position, file) in files.iter().enumerate() {
+                if are_allowed.get(position) != Some(&true) {
+                    missing.insert(*file);
+                }
+            }
+        }
+        Ok(missing)
+    }
 }
 
 impl MasterQueries {
@@ -170,22 +202,19 @@ impl MasterQueries {
             return Ok(());
         }
 
-        for files in files.chunks(FILES_PER_QUERY) {
-            let FileVerdicts { are_allowed } = self.ask(CheckShown {
-                job: job.id,
-                files: files.to_vec(),
-            })?;
-            if let Some(hidden) =
-                (0..files.len()).find(|position| are_allowed.get(*position) != Some(&true))
-            {
-                return Err(format!(
-                    "it lists file {}, which the job's owner has not stored",
-                    files[hidden]
-                )
-                .into());
+        match self.files_of(job.id).missing(files)?.first() {
+            Some(hidden) => {
+                Err(format!("it lists file {hidden}, which the job's owner has not stored").into())
             }
+            None => Ok(()),
         }
-        Ok(())
+    }
+
+    pub(crate) fn files_of(&self, job: JobId) -> OwnerFiles {
+        OwnerFiles {
+            masters: self.clone(),
+            job,
+        }
     }
 
     /// See `ExistingFiles::removals`.

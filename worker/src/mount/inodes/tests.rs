@@ -1,11 +1,14 @@
 //! Names, inodes and listings of inputs.
 
+use std::collections::BTreeSet;
+
 use content::tree::{PACKED_SIZE_MAX, TreeWriter};
 use wire::workspace::{JobWorkspace, WorkspaceRoot};
 use wire::{Hash, bytes_text};
 
 use super::*;
 use crate::mount::fetcher::InputError;
+use crate::mount::listing::FileTable;
 use crate::mount::{
     FetchedNews, InputKind, LayerRole, MountedWorkspace, PublishedInput, WorkspaceSource,
 };
@@ -354,11 +357,26 @@ fn a_tree_is_shown_with_its_names_times_and_contents() {
     );
 }
 
+#[derive(Debug)]
+struct AllFiles;
+
+impl FileTable for AllFiles {
+    fn missing(&self, _: &[FileId]) -> Result<BTreeSet<FileId>, InputError> {
+        Ok(BTreeSet::new())
+    }
+}
+
 #[test]
 fn directories_above_the_chunks_of_an_array_need_no_page() {
     let array = wire::ArraySpec::parse("1-3").expect("an array");
     let paths = ["lr=2/seed=1", "lr=1/seed=2", "lr=1/seed=1"].map(Vec::from);
-    let listing = Listing::new(JobId([3; 16]), array, Vec::new(), paths.to_vec());
+    let listing = Listing::new(
+        JobId([3; 16]),
+        array,
+        Vec::new(),
+        paths.to_vec(),
+        Box::new(AllFiles),
+    );
     let input = PublishedInput {
         path: b"r".to_vec(),
         kind: InputKind::Listing(Arc::new(listing)),
@@ -389,7 +407,13 @@ fn results_of_an_array_are_listed_a_page_at_a_time() {
         length: 1,
     }];
     let array = wire::ArraySpec::parse(&format!("1-{count}")).expect("an array");
-    let listing = Listing::new(JobId([3; 16]), array, segments, Vec::new());
+    let listing = Listing::new(
+        JobId([3; 16]),
+        array,
+        segments,
+        Vec::new(),
+        Box::new(AllFiles),
+    );
     let input = PublishedInput {
         path: b"r".to_vec(),
         kind: InputKind::Listing(Arc::new(listing)),

@@ -5,13 +5,16 @@ use wire::{FileAddress, FileId, JobId};
 
 use crate::host::directory::place_of;
 use crate::mount::fetcher::InputError;
-use crate::mount::listing::{Placed, check_contents, compose, join, restore};
+use crate::mount::listing::{
+    FileTable, Placed, check_contents, compose, dropped_contents, join, restore,
+};
 use crate::stage::input_file::InputFile;
 use crate::stage::stored_files::StoredFiles;
 
 /// Makes inputs from outputs, and keeps the files that it builds in the cache.
 pub(super) struct OutputFiles<'a> {
     pub(super) files: &'a StoredFiles,
+    pub(super) table: &'a dyn FileTable,
     /// The id under which the inputs are needed.
     pub(super) inputs: JobId,
 }
@@ -24,7 +27,7 @@ impl OutputFiles<'_> {
         place: Option<FileAddress>,
         to: &[u8],
     ) -> Result<InputFile, InputError> {
-        check_contents([entry].into_iter(), &self.files.reader())?;
+        check_contents([entry].into_iter(), self.table)?;
 
         let to = place_of(to);
         let file = match place.filter(|_| entry.holes.is_empty()) {
@@ -48,7 +51,7 @@ impl OutputFiles<'_> {
     /// Makes one input from the contents of several files.
     pub(super) fn joined_file(&self, files: &[Placed], to: &[u8]) -> Result<InputFile, InputError> {
         let entries = files.iter().map(|(_, entry, _)| entry);
-        check_contents(entries.clone(), &self.files.reader())?;
+        check_contents(entries.clone(), self.table)?;
         let total = entries.fold(0, |total: u64, entry| total.saturating_add(entry.length));
         self.files.check_space("the joined results need", total)?;
 
@@ -58,20 +61,28 @@ impl OutputFiles<'_> {
     }
 
     pub(super) fn tree_of(&self, outputs: &[Placed], to: &[u8]) -> Result<InputFile, InputError> {
-        check_contents(
-            outputs.iter().map(|(_, entry, _)| entry),
-            &self.files.reader(),
-        )?;
+        check_contents(outputs.iter().map(|(_, entry, _)| entry), self.table)?;
         self.unchecked_tree_of(outputs, to)
     }
 
-    /// Builds a tree without checking whether the contents were dropped. If they were, reading them
-    /// fails.
-    pub(super) fn unchecked_tree_of(
+    /// Builds a tree without the files whose contents were dropped. A transfer does not read a file
+    /// that its destination has already, and fails if it needs one that is not there.
+    pub(super) fn tree_without_dropped(
         &self,
         outputs: &[Placed],
         to: &[u8],
     ) -> Result<InputFile, InputError> {
+        let dropped = dropped_contents(outputs.iter().map(|(_, entry, _)| entry), self.table)?;
+        let is_kept = |(_, entry, _): &&Placed| {
+            let contents = entry.contents.as_ref();
+            contents.is_none_or(|contents| !dropped.contains_key(&contents.file()))
+        };
+
+        let kept = Vec::from_iter(outputs.iter().filter(is_kept).cloned());
+        self.unchecked_tree_of(&kept, to)
+    }
+
+    fn unchecked_tree_of(&self, outputs: &[Placed], to: &[u8]) -> Result<InputFile, InputError> {
         let reader = self.files.reader();
         for (_, entry, place) in outputs
             .iter()

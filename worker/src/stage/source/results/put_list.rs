@@ -67,9 +67,10 @@ impl JobResults {
         if !order.is_manifest {
             let results = OutputFiles {
                 files: &self.files,
+                table: &self.masters.files_of(run.job.id),
                 inputs: run.inputs,
             };
-            files.push(results.unchecked_tree_of(&outputs, RESULTS_PATH.as_bytes())?);
+            files.push(results.tree_without_dropped(&outputs, RESULTS_PATH.as_bytes())?);
         }
         Ok(files)
     }
