@@ -39,7 +39,7 @@ def client():
 def submitit():
     import submitit as tool
 
-    executor = tool.AutoExecutor(directory="submitit")
+    executor = tool.AutoExecutor(folder="submitit")
     assert executor.cluster == "slurm"
     executor.update_parameters(timeout_min=5, mem_gb=1, cpus_per_task=1)
     jobs = executor.map_array(square, range(10))
@@ -64,7 +64,7 @@ def submitit_checkpoint():
             assert self.next == 5
             return tool.helpers.DelayedSubmission(self)
 
-    executor = tool.AutoExecutor(directory="checkpoint", slurm_max_num_timeout=3)
+    executor = tool.AutoExecutor(folder="checkpoint", slurm_max_num_timeout=3)
     executor.update_parameters(timeout_min=1, slurm_signal_delay_s=56)
     return executor.submit(Squares()).result()
 
