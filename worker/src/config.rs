@@ -168,7 +168,7 @@ pub struct Config {
     /// Whether inputs are mounted. Otherwise they are copied to disk before a chunk starts.
     #[serde(default = "enabled")]
     pub fuse: bool,
-    /// Data directories of storage nodes on this machine, whose files are read in place.
+    /// Data directories of storage nodes on this machine. Mounted inputs are read there in place.
     #[serde(default)]
     pub storage_dirs: Vec<PathBuf>,
     /// Where a worker that is root mounts inputs. Default: `/run/ziggurat`.
