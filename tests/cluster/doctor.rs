@@ -328,6 +328,11 @@ mod soak {
                 &mut fs::File::create(disk.path("zeros"))?,
             )
         };
+        let are_listed_as_full = || {
+            let list = me.says("node list");
+            let states = [" master:full,storage:full ", " full "];
+            states.iter().all(|state| list.contains(state)) && !list.contains("lost")
+        };
         for _ in 0..2 {
             fs::remove_file(disk.path("zeros")).ok();
             zeros().expect_err("the disk is full");
@@ -338,18 +343,14 @@ mod soak {
                 || me.command("doctor"),
                 &[&words[0], &words[1], &words[2], "df -h"],
             );
-            let is_shown = |list: &String| {
-                let states = [" master:full,storage:full ", " full "];
-                states.iter().all(|state| list.contains(state)) && !list.contains("lost")
-            };
-            wait_until("the nodes are listed as full", || {
-                is_shown(&me.says("node list"))
-            });
+            wait_until("the nodes are listed as full", are_listed_as_full);
             assert_eq!(me.says("job logs 1"), "before\n");
             small.iter_mut().for_each(Process::stop);
         }
 
+        // Nodes that have started on a full disk recover without another restart.
         let _small = [start("c", "server"), start("w", "worker")];
+        wait_until("the nodes are listed as full", are_listed_as_full);
         fs::remove_file(disk.path("zeros")).expect("removed");
         assert_eq!(me.says("run -- echo after"), "after\n");
         wait_until("all is well", || me.zg("doctor").code == Some(0));

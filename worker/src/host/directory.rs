@@ -9,6 +9,7 @@
 //! The rest is in the scratch directory:
 //!
 //! ```text
+//! OVERLAY                     exists if an overlay has worked here
 //! cache/                      input files (a content store)
 //! jobs/<uuid>/bin/            a job's program, if it came as bytes
 //! jobs/<uuid>/files/          its inputs, if they are not mounted; laid out as in the mount (`mount/inodes.rs`)

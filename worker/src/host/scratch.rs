@@ -28,6 +28,8 @@ use crate::config::Config;
 const RECORD: &str = "SCRATCH";
 /// The file in an external scratch directory that stores the path of `RECORD`.
 const OWNER: &str = "OWNER";
+/// An empty file in a scratch directory in which an overlay has worked.
+const HAD_OVERLAY: &str = "OVERLAY";
 const PREFIX: &str = "zg-scratch-";
 /// The subdirectory in which a candidate is tested.
 const TRIAL: &str = "zg-trial";
@@ -152,7 +154,7 @@ impl Scratch {
         let trial = path.join(TRIAL);
         remove_tree(&trial)?;
         let has_reflinks = fs::create_dir(&trial).and_then(|()| try_files(&trial));
-        let overlay = subprocess::run(subprocess::command("try-overlay").arg(&trial));
+        let overlay = try_overlay(&path, has_reflinks.as_ref().is_err_and(is_full));
         remove_tree(&trial)?;
 
         Ok(Self {
@@ -241,6 +243,23 @@ fn best(config: &Config, own: &Path, parents: &[PathBuf]) -> io::Result<Scratch>
 
 fn is_full_disk(scratch: &Scratch, config: &Config) -> bool {
     scratch.medium == Medium::Disk && free_bytes(&scratch.path) < config.free_bytes_min
+}
+
+/// Tests whether an overlay can be mounted. That needs disk space, so on a full disk the earlier
+/// result stands. Otherwise the worker would lack overlays even after space has been freed.
+fn try_overlay(scratch: &Path, is_full: bool) -> io::Result<()> {
+    let record = scratch.join(HAD_OVERLAY);
+    if is_full && record.exists() {
+        return Ok(());
+    }
+
+    let outcome = subprocess::run(subprocess::command("try-overlay").arg(scratch.join(TRIAL)));
+    // A worker must start even if it cannot write the record.
+    let _ = match outcome {
+        Ok(()) => fs::write(record, ""),
+        Err(_) => fs::remove_file(record),
+    };
+    outcome
 }
 
 /// Tests, in an empty directory, the file operations that workers and programs need. Returns
