@@ -249,7 +249,8 @@ def test_zg_up_installs_units_that_survive_a_power_cut_and_leaves_nothing(debian
     ann.ok("ssh-keygen -q -t ed25519 -N '' -f ~/.ssh/id_ed25519")
     ann.ok("echo 'StrictHostKeyChecking no' > ~/.ssh/config && touch ~/.ssh/known_hosts")
     debian.root.ok(f"cat ~{ann.user}/.ssh/id_ed25519.pub >> /etc/ssh/keys")
-    list_files = "find ~ -type f -not -path '*/.ssh/*' | sort"
+    # `zg submit` creates the computer's ID, which belongs to no cluster.
+    list_files = "find ~ -type f -not -path '*/.ssh/*' -not -path '*/ziggurat/jobs/id' | sort"
     before = ann.ok(list_files)
 
     assert "server and worker up" in ann.ok("zg up localhost")
