@@ -14,7 +14,7 @@ from lab.software import REPOSITORY, copy_tree
 pytestmark = [pytest.mark.public, pytest.mark.kinds("root", "rootless")]
 
 COMMIT = "git add -A && git -c user.name=ann -c user.email=ann@example.org commit -qm import"
-# Later versions need a newer git than Debian 12 has.
+# The newest version needs a newer git than Debian 12 has.
 GITPYTHON = "gitpython==3.1.45"
 SACRED_EXAMPLE = """from sacred import Experiment
 experiment = Experiment()

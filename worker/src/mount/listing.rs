@@ -27,11 +27,11 @@ pub const PAGE_CHUNKS: u32 = 512;
 /// Maximum size of a sparse result file that can be used as an input, in bytes.
 const RESTORED_SIZE_MAX: u64 = 4 << 30;
 
-/// The stored files as the masters know them, for the job that reads results.
+/// The stored files that the owner of a job may read, according to the masters.
 ///
-/// Storage cannot tell a worker that a file was dropped: it refuses all files that no live job needs
-/// in the same way, and that refusal is usually temporary.
-pub trait FileTable: Debug + Send + Sync {
+/// A refusal from storage does not show that a file was dropped. Storage refuses all files that no
+/// live job needs in the same way, and that refusal is usually temporary.
+pub trait ReadableFiles: Debug + Send + Sync {
     /// Returns the given files that the job's owner no longer has.
     fn missing(&self, files: &[FileId]) -> Result<BTreeSet<FileId>, InputError>;
 }
@@ -53,7 +53,7 @@ pub struct Listing {
     /// The entries of the directories above those of the chunks, sorted by name. Empty if `names`
     /// is.
     children: BTreeMap<u64, Vec<(Vec<u8>, u64)>>,
-    table: Box<dyn FileTable>,
+    readable: Box<dyn ReadableFiles>,
     /// The segment that was read last, with its position.
     segment: Mutex<Option<(usize, Arc<Segment>)>>,
     /// Listed sparse results, with the address of their stored data. Holes are not stored.
@@ -80,7 +80,7 @@ impl Listing {
         array: ArraySpec,
         segments: Vec<SegmentRecord>,
         names: Vec<Vec<u8>>,
-        table: Box<dyn FileTable>,
+        readable: Box<dyn ReadableFiles>,
     ) -> Self {
         let mut numbers = BTreeMap::<&[u8], u64>::new();
         let mut children = BTreeMap::<u64, Vec<_>>::new();
@@ -110,7 +110,7 @@ impl Listing {
             segments,
             names,
             children,
-            table,
+            readable,
             segment: Mutex::default(),
             sparse: Mutex::default(),
             restoring: Mutex::default(),
@@ -199,7 +199,7 @@ impl Listing {
             }
         }
 
-        check_contents(found.iter().map(|(_, entry, _)| entry), &*self.table)?;
+        check_contents(found.iter().map(|(_, entry, _)| entry), &*self.readable)?;
         let bytes = compose(&found, from)?;
         let sparse = found
             .into_iter()
@@ -307,12 +307,12 @@ pub fn outputs_of_each(
 /// Returns the contents of the given results that storage has dropped.
 pub fn dropped_contents<'a>(
     entries: impl Iterator<Item = &'a OutputEntry>,
-    table: &dyn FileTable,
+    readable: &dyn ReadableFiles,
 ) -> Result<BTreeMap<FileId, &'a ContentsFile>, InputError> {
     let contents = entries.filter_map(|entry| entry.contents.as_deref());
     let mut contents = BTreeMap::from_iter(contents.map(|it| (it.file(), it)));
 
-    let missing = table.missing(&Vec::from_iter(contents.keys().copied()))?;
+    let missing = readable.missing(&Vec::from_iter(contents.keys().copied()))?;
     contents.retain(|file, _| missing.contains(file));
     Ok(contents)
 }
@@ -320,9 +320,9 @@ pub fn dropped_contents<'a>(
 /// Fails if storage has dropped the contents of any of the given results.
 pub fn check_contents<'a>(
     entries: impl Iterator<Item = &'a OutputEntry>,
-    table: &dyn FileTable,
+    readable: &dyn ReadableFiles,
 ) -> Result<(), InputError> {
-    match dropped_contents(entries, table)?.pop_first() {
+    match dropped_contents(entries, readable)?.pop_first() {
         Some((_, contents)) => Err(contents.dropped_text().into()),
         None => Ok(()),
     }

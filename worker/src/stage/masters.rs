@@ -18,7 +18,7 @@ use wire::{DecodeError, ErrorCode, FileId, JobId};
 
 use crate::core::{JobDetails, Refusal};
 use crate::mount::fetcher::InputError;
-use crate::mount::listing::FileTable;
+use crate::mount::listing::ReadableFiles;
 
 /// Number of attempts to request in one query. It is small, because attempts of later chunks fill
 /// the rest of the page.
@@ -73,7 +73,7 @@ pub(crate) struct MasterQueries {
     last_request: Arc<AtomicU64>,
 }
 
-/// The files that the owner of a job may read.
+/// Queries the masters for the files that the owner of a job may read.
 pub(crate) struct OwnerFiles {
     masters: MasterQueries,
     job: JobId,
@@ -85,7 +85,7 @@ impl fmt::Debug for OwnerFiles {
     }
 }
 
-impl FileTable for OwnerFiles {
+impl ReadableFiles for OwnerFiles {
     fn missing(&self, files: &[FileId]) -> Result<BTreeSet<FileId>, InputError> {
         let mut missing = BTreeSet::new();
         for files in files.chunks(FILES_PER_QUERY) {

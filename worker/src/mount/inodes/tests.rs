@@ -8,7 +8,7 @@ use wire::{Hash, bytes_text};
 
 use super::*;
 use crate::mount::fetcher::InputError;
-use crate::mount::listing::FileTable;
+use crate::mount::listing::ReadableFiles;
 use crate::mount::{
     FetchedNews, InputKind, LayerRole, MountedWorkspace, PublishedInput, WorkspaceSource,
 };
@@ -360,7 +360,7 @@ fn a_tree_is_shown_with_its_names_times_and_contents() {
 #[derive(Debug)]
 struct AllFiles;
 
-impl FileTable for AllFiles {
+impl ReadableFiles for AllFiles {
     fn missing(&self, _: &[FileId]) -> Result<BTreeSet<FileId>, InputError> {
         Ok(BTreeSet::new())
     }

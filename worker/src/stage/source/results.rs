@@ -121,7 +121,7 @@ impl JobResults {
     ) -> Result<Vec<InputFile>, InputError> {
         let outputs = OutputFiles {
             files: &self.files,
-            table: &self.masters.files_of(job.id),
+            readable: &self.masters.files_of(job.id),
             inputs: own_inputs.unwrap_or(job.id),
         };
         let names = TemplateNames::of(&job.spec);
@@ -466,8 +466,8 @@ impl JobResults {
             let archived: u64 = segments.iter().map(|it| u64::from(it.range.count)).sum();
             if archived == count {
                 let array = other.array.clone();
-                let table = Box::new(self.masters.files_of(job.id));
-                return Ok(Listing::new(other.job, array, segments, names, table));
+                let readable = Box::new(self.masters.files_of(job.id));
+                return Ok(Listing::new(other.job, array, segments, names, readable));
             }
 
             if archived > known {

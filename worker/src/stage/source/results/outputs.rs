@@ -6,7 +6,7 @@ use wire::{FileAddress, FileId, JobId};
 use crate::host::directory::place_of;
 use crate::mount::fetcher::InputError;
 use crate::mount::listing::{
-    FileTable, Placed, check_contents, compose, dropped_contents, join, restore,
+    Placed, ReadableFiles, check_contents, compose, dropped_contents, join, restore,
 };
 use crate::stage::input_file::InputFile;
 use crate::stage::stored_files::StoredFiles;
@@ -14,7 +14,7 @@ use crate::stage::stored_files::StoredFiles;
 /// Makes inputs from outputs, and keeps the files that it builds in the cache.
 pub(super) struct OutputFiles<'a> {
     pub(super) files: &'a StoredFiles,
-    pub(super) table: &'a dyn FileTable,
+    pub(super) readable: &'a dyn ReadableFiles,
     /// The id under which the inputs are needed.
     pub(super) inputs: JobId,
 }
@@ -27,7 +27,7 @@ impl OutputFiles<'_> {
         place: Option<FileAddress>,
         to: &[u8],
     ) -> Result<InputFile, InputError> {
-        check_contents([entry].into_iter(), self.table)?;
+        check_contents([entry].into_iter(), self.readable)?;
 
         let to = place_of(to);
         let file = match place.filter(|_| entry.holes.is_empty()) {
@@ -51,7 +51,7 @@ impl OutputFiles<'_> {
     /// Makes one input from the contents of several files.
     pub(super) fn joined_file(&self, files: &[Placed], to: &[u8]) -> Result<InputFile, InputError> {
         let entries = files.iter().map(|(_, entry, _)| entry);
-        check_contents(entries.clone(), self.table)?;
+        check_contents(entries.clone(), self.readable)?;
         let total = entries.fold(0, |total: u64, entry| total.saturating_add(entry.length));
         self.files.check_space("the joined results need", total)?;
 
@@ -61,7 +61,7 @@ impl OutputFiles<'_> {
     }
 
     pub(super) fn tree_of(&self, outputs: &[Placed], to: &[u8]) -> Result<InputFile, InputError> {
-        check_contents(outputs.iter().map(|(_, entry, _)| entry), self.table)?;
+        check_contents(outputs.iter().map(|(_, entry, _)| entry), self.readable)?;
         self.unchecked_tree_of(outputs, to)
     }
 
@@ -72,7 +72,7 @@ impl OutputFiles<'_> {
         outputs: &[Placed],
         to: &[u8],
     ) -> Result<InputFile, InputError> {
-        let dropped = dropped_contents(outputs.iter().map(|(_, entry, _)| entry), self.table)?;
+        let dropped = dropped_contents(outputs.iter().map(|(_, entry, _)| entry), self.readable)?;
         let is_kept = |(_, entry, _): &&Placed| {
             let contents = entry.contents.as_ref();
             contents.is_none_or(|contents| !dropped.contains_key(&contents.file()))

@@ -67,7 +67,7 @@ impl JobResults {
         if !order.is_manifest {
             let results = OutputFiles {
                 files: &self.files,
-                table: &self.masters.files_of(run.job.id),
+                readable: &self.masters.files_of(run.job.id),
                 inputs: run.inputs,
             };
             files.push(results.tree_without_dropped(&outputs, RESULTS_PATH.as_bytes())?);
