@@ -5,7 +5,8 @@ use super::Violations;
 /// Reports paths in backticks that do not exist.
 ///
 /// `exists` takes a path relative to the repository's root. Text in backticks counts as a path if
-/// it contains a slash or ends in `.md`, `.toml` or `.svg`.
+/// it contains a slash or ends in `.md`, `.toml` or `.svg`. Paths of build output are not checked,
+/// because they exist only in some checkouts.
 pub(super) fn check_paths(
     path: &str,
     text: &str,
@@ -22,7 +23,7 @@ pub(super) fn check_paths(
             .split('`')
             .skip(1)
             .step_by(2)
-            .filter(|quoted| is_path(quoted));
+            .filter(|quoted| is_path(quoted) && !quoted.starts_with("target/"));
         for named in quoted.filter(|named| !exists(named)) {
             violations.push(format!("{path}:{}: `{named}` does not exist", index + 1));
         }
@@ -73,6 +74,13 @@ mod tests {
         check_paths("README.md", text, &|path| path == "wire/", &mut violations);
         let expected = ["README.md:1: `crates/ledger/src/lib.rs` does not exist"];
         assert_eq!(violations, expected);
+    }
+
+    #[test]
+    fn build_output_need_not_exist() {
+        let mut violations = Vec::new();
+        check_paths("README.md", "`target/release`", &|_| false, &mut violations);
+        assert_eq!(violations, Violations::new());
     }
 
     #[test]
