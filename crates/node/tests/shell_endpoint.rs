@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::{Shutdown, TcpListener, TcpStream};
+use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -282,18 +283,64 @@ fn a_turn_that_hit_its_limit_does_not_sleep() {
     }
 }
 
-#[test]
-fn messages_sent_before_close_are_delivered() {
-    let mut cluster = a_cluster();
-    let mut worker = a_peer(&cluster, Some(W1), Some(Role::Worker), Some(W1));
-    worker.ask(&mut cluster, vec![watch(W1, 1)]);
-    for request in 2..=101 {
-        worker.send(vec![watch(W1, request), vec![0; 10_000]]);
+/// Tells a copy of the test program to be the sender. Its value is the server's address.
+const SENDER: &str = "ZG_TEST_SENDER";
+
+/// Sends messages, closes the endpoint, and exits while another endpoint is still open, like a
+/// worker with its helper threads. The certificates are in the working directory.
+fn send_and_exit(address: &str) -> ! {
+    let [own, server] = ["own", "server"].map(|name| Certificate::load(name).unwrap());
+    let config = EndpointConfig::new(W1, BootNonce::new(1, 1), own);
+    let _other = Endpoint::open(config.clone()).unwrap();
+    let mut endpoint = Endpoint::open(config).unwrap();
+
+    let key = Some(server.public);
+    let server = endpoint
+        .connect(address, key, Role::Master, PeerClass::Control)
+        .unwrap();
+    endpoint.send(server, watch(W1, 1)).unwrap();
+    let deadline = Clock.now() + PATIENCE;
+    while endpoint.drain(1, &mut |_, _, _| {}) == 0 {
+        assert!(Clock.now() < deadline, "the server does not answer");
+        endpoint.wait(Some(deadline));
     }
-    worker.endpoint.close(Duration::from_secs(1));
-    cluster.until("all that was sent", |cluster| {
-        (cluster.received.len() == 101).then_some(())
-    });
+
+    for request in 2..=101 {
+        let frames = vec![watch(W1, request), vec![0; 10_000]];
+        endpoint.send(server, frames).unwrap();
+    }
+    endpoint.close(PATIENCE);
+    std::process::exit(0)
+}
+
+#[test]
+fn messages_sent_before_close_outlast_the_process() {
+    if let Ok(address) = std::env::var(SENDER) {
+        send_and_exit(&address);
+    }
+
+    let mut cluster = a_cluster();
+    let dir = tempfile::tempdir().unwrap();
+    let own = cluster.admit("sender", Some(Role::Worker), Some(W1));
+    own.save_secret(dir.path().join("own")).unwrap();
+    let server = &cluster.certificate;
+    server.save_public(dir.path().join("server")).unwrap();
+
+    let mut sender = Command::new(std::env::current_exe().unwrap());
+    sender.arg("messages_sent_before_close_outlast_the_process");
+    sender.env(SENDER, cluster.address()).current_dir(&dir);
+    let mut sender = sender.spawn().unwrap();
+    cluster.until("the first message", |cluster| cluster.received.pop());
+    assert!(sender.wait().unwrap().success());
+
+    // The rest is not answered: the sender's kernel would reset the connection, and drop its data.
+    let deadline = Clock.now() + PATIENCE;
+    let mut count = 0;
+    while count < 100 {
+        assert!(Clock.now() < deadline, "only {count} messages have arrived");
+        cluster.server.wait(Some(deadline));
+        count += cluster.server.drain(100, &mut |_, _, _| {});
+    }
 }
 
 #[test]

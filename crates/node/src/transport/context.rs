@@ -1,8 +1,7 @@
 //! The ZeroMQ context that all endpoints of a process share, with the thread that authenticates
 //! CURVE connections.
 //!
-//! It is created with the first endpoint and dropped with the last one. Dropping it waits until the
-//! sockets have delivered their messages, at most for their linger time.
+//! It is created with the first endpoint and dropped with the last one.
 
 use std::fs::File;
 use std::io::Write;

@@ -38,7 +38,7 @@ use crate::transport::frame::Frame;
 use crate::transport::inbound::InboundPeers;
 use crate::transport::peer::{Identity, PeerClass};
 use crate::transport::queue::QueueLimits;
-use crate::transport::socket::{self, KeyPair, PolledSocket};
+use crate::transport::socket::{self, KeyPair, Lingering, PolledSocket};
 use crate::transport::traffic::Traffic;
 use crate::transport::unread::{self, Unread};
 use dealer::Dealer;
@@ -636,18 +636,23 @@ impl Endpoint {
         }
     }
 
-    /// Closes the endpoint, but gives libzmq up to `linger` to deliver messages that were already
-    /// sent. Dropping an endpoint does not wait.
-    pub fn close(self, linger: Duration) {
+    /// Closes the endpoint, and waits up to `linger` until libzmq has delivered the messages that
+    /// were already sent, so that the process may exit afterwards. Dropping an endpoint does not
+    /// wait.
+    pub fn close(mut self, linger: Duration) {
         let linger_ms = i32::try_from(linger.as_millis()).unwrap_or(i32::MAX);
-        let sockets = self.routers.iter().map(|router| &router.socket);
-        for socket in sockets.chain(
-            self.dealers
-                .values()
-                .filter_map(|dealer| Some(&dealer.link.as_ref()?.socket)),
-        ) {
-            socket.set_linger(linger_ms);
-        }
+        let routers = self.routers.iter_mut().map(|router| &mut router.socket);
+        let dealers = self.dealers.values_mut();
+        let dealers = dealers.filter_map(|dealer| Some(&mut dealer.link.as_mut()?.socket));
+
+        // Dropping the context would wait too, but only if no other thread has an endpoint. Without
+        // a free descriptor for its monitor, a socket is not waited for.
+        let lingering: Vec<Lingering> = routers
+            .chain(dealers)
+            .filter_map(|socket| socket.linger(&self.shared.context, linger_ms).ok())
+            .collect();
+        drop(self);
+        lingering.into_iter().for_each(Lingering::wait);
     }
 
     fn next_peer(&mut self) -> PeerId {

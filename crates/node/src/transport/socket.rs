@@ -167,12 +167,12 @@ fn monitor(
         "inproc://monitor-{}",
         NUMBER.fetch_add(1, Ordering::Relaxed)
     );
-    socket.monitor(&endpoint, events as i32)?;
     let monitor = context.socket(zmq::PAIR)?;
     monitor.set_linger(0)?;
     // If this queue were full, libzmq's thread would block, and with it all connections of the
     // process.
     monitor.set_rcvhwm(0)?;
+    socket.monitor(&endpoint, events as i32)?;
     monitor.connect(&endpoint)?;
     // Events may have arrived before the connect.
     Ok(Monitor {
@@ -392,6 +392,8 @@ pub(crate) struct PolledSocket {
     socket: zmq::Socket,
     pub(crate) fd: RawFd,
     readiness: Readiness,
+    /// True if a `Lingering` waits for the end of the socket.
+    is_lingering: bool,
 }
 
 /// State of the messages waiting in a socket.
@@ -411,6 +413,7 @@ impl PolledSocket {
             fd: socket.get_fd()?,
             socket,
             readiness: Readiness::Unknown,
+            is_lingering: false,
         })
     }
 
@@ -505,10 +508,17 @@ impl PolledSocket {
         SendStatus::Sent
     }
 
-    /// Sets how long closing the socket may wait for messages that are not delivered yet.
-    pub(crate) fn set_linger(&self, linger_ms: i32) {
-        // This fails only for a closed socket.
-        let _ = self.socket.set_linger(linger_ms);
+    /// Lets libzmq deliver the socket's messages for up to `linger_ms` after it is dropped. The
+    /// socket's monitor gets no more events.
+    pub(crate) fn linger(
+        &mut self,
+        context: &zmq::Context,
+        linger_ms: i32,
+    ) -> Result<Lingering, zmq::Error> {
+        self.socket.set_linger(linger_ms)?;
+        let monitor = monitor(context, &self.socket, zmq_sys::ZMQ_EVENT_MONITOR_STOPPED)?;
+        self.is_lingering = true;
+        Ok(Lingering(monitor))
     }
 }
 
@@ -516,8 +526,22 @@ impl Drop for PolledSocket {
     /// Stops monitoring. The `Monitor` must be dropped after this: otherwise libzmq's thread, and
     /// with it all connections, would block forever on reporting to the missing monitor.
     fn drop(&mut self) {
+        if self.is_lingering {
+            return;
+        }
         // SAFETY: a live socket of this thread; a null address makes libzmq stop any monitoring.
         unsafe { zmq_sys::zmq_socket_monitor(self.socket.as_mut_ptr(), std::ptr::null(), 0) };
+    }
+}
+
+/// Waits for the end of a socket. Like any monitor, it must outlive that socket.
+#[must_use]
+pub(crate) struct Lingering(Monitor);
+
+impl Lingering {
+    /// Blocks until the dropped socket has delivered its messages, or its linger time has passed.
+    pub(crate) fn wait(self) {
+        while matches!(self.0.socket.recv_msg(0), Err(zmq::Error::EINTR)) {}
     }
 }
 
