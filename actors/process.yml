@@ -3,7 +3,7 @@
 services:
   process:
     # `cargo xtask dist image` makes it.
-    image: ziggurat:0.3.0-dev
+    image: ziggurat:0.3.0
     # Processes bind the addresses by which others reach their machine.
     network_mode: host
     restart: unless-stopped
