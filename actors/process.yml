@@ -3,7 +3,7 @@
 services:
   process:
     # `cargo xtask dist image` makes it.
-    image: ziggurat:0.3.0
+    image: ziggurat:0.4.0-dev
     # Processes bind the addresses by which others reach their machine.
     network_mode: host
     restart: unless-stopped

@@ -17,7 +17,7 @@ spec:
       terminationGracePeriodSeconds: 60
       containers:
         - name: worker
-          image: ziggurat:0.3.0
+          image: ziggurat:0.4.0-dev
           command: [zg, join, /etc/ziggurat/worker.invitation, --ephemeral, --idle, never, --dir, /scratch]
           # For the sandbox, the mount of inputs and the memory limits of chunks. Without it, a worker runs only the jobs
           # of operators.

@@ -41,7 +41,7 @@ spec:
                     app.kubernetes.io/name: ziggurat-server
       containers:
         - name: server
-          image: ziggurat:0.3.0
+          image: ziggurat:0.4.0-dev
           # Once there is an invitation, no server creates a new cluster, not even a first one that has lost its volume.
           command:
             - sh

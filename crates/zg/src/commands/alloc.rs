@@ -27,7 +27,7 @@ const CONTAINER_MOUNT_FIX: &str = "start workers in privileged containers, witho
 
 const EXAMPLES: &str = "Examples:
   zg alloc slurm --cpus 32 --mem 120G --time-limit 4h --max 20 -- -p short
-  zg alloc kubernetes --image ziggurat:0.3.0 --cpus 8 --mem 16G --time-limit 2h -- --namespace batch";
+  zg alloc kubernetes --image ziggurat:0.4.0-dev --cpus 8 --mem 16G --time-limit 2h -- --namespace batch";
 
 /// Start workers on Slurm or Kubernetes when jobs are waiting
 ///
