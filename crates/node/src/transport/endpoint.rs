@@ -652,7 +652,10 @@ impl Endpoint {
             .filter_map(|socket| socket.linger(&self.shared.context, linger_ms).ok())
             .collect();
         drop(self);
-        lingering.into_iter().for_each(Lingering::wait);
+
+        for socket in lingering {
+            socket.wait();
+        }
     }
 
     fn next_peer(&mut self) -> PeerId {
