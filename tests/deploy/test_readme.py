@@ -1,4 +1,4 @@
-"""Runs the README's demo, its roles and its benchmark. ../test_tutorial.py runs its daily use."""
+"""Runs the demo, the roles and the benchmark of the README. ../manual has its daily use."""
 
 import os
 import re

@@ -1,6 +1,6 @@
 """URLs on a web server, which counts what it sends.
 
-`../test_buckets.py` and `../deploy/test_stores.py` try S3 and HDFS.
+`test_buckets.py` and `../deploy/test_stores.py` try S3 and HDFS.
 """
 
 import hashlib

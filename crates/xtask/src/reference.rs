@@ -13,7 +13,7 @@ pub(crate) fn reference() -> Result {
     execute(tests.env("WRITE_REFERENCE", "1"))?;
 
     let mut python = Runner::Pytest(&setup::PYTEST).command()?;
-    python.arg("tests/test_python_reference.py");
+    python.arg("tests/manual/test_python_reference.py");
     execute(python.env("WRITE_REFERENCE", "1"))?;
 
     let generator = programs()?.join("examples/wire_doc");

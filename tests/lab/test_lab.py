@@ -1,4 +1,4 @@
-"""The fixture keeps the promises of README.md."""
+"""The fixture keeps the promises of ../README.md."""
 
 import os
 import signal
