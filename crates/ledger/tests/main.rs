@@ -8,7 +8,6 @@ mod cheating;
 mod cold;
 mod commands;
 mod contracts;
-mod document;
 mod logins;
 mod mailbox;
 mod market;
