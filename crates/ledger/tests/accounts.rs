@@ -1,4 +1,4 @@
-//! Accounts, grants and tokens: ledger spec §2.
+//! Accounts, grants and tokens.
 
 use crate::support::*;
 use ledger::{Admission, Kind, OPERATOR};
@@ -14,9 +14,9 @@ fn registration(account: &str, n: u8, roles: u16) -> Body {
 }
 
 #[test]
-fn e18_anybody_can_register_an_account_once() {
+fn anybody_can_register_an_account_once() {
     let mut world = World::new();
-    // Start without alice: in the specification's example, only four accounts exist before dora.
+    // Start without alice: only four accounts must exist before dora.
     world.ledger = ledger::Ledger::new(&genesis(), NOW).0;
     let register =
         |n: u8, account: &str, body| command(n, account, 1, Kind::RegisterAccount, &body);
@@ -191,7 +191,7 @@ fn operators_issue_zig_without_creating_it_first() {
 }
 
 #[test]
-fn e19_e20_transfers_and_issues_are_checked() {
+fn transfers_and_issues_are_checked() {
     let mut world = World::with_money();
     world.accept("alice", Kind::Transfer, pay("12.3456 ZIG", "bob"));
     for (quantity, to, code) in [

@@ -14,10 +14,9 @@ fn encoded(kind: Kind, arguments: Value) -> Vec<u8> {
 }
 
 #[test]
-fn c1_to_c5_and_r6_signatures_match_the_specification() {
+fn command_signatures_match_their_test_vectors() {
     let r2 = "41e0522408e7b71ff2d1a12d18dbf2363fa52b44f96f84fc2f22c35f080feb0093d4b54a67d00a1999d98bc4a1d77ee1f1475d7a6b4a21d6c766e5eac5688905";
     for (n, sender, nonce, named, arguments, body, signature) in [
-        // C-1
         (
             1,
             "clusterjobs",
@@ -27,7 +26,6 @@ fn c1_to_c5_and_r6_signatures_match_the_specification() {
             "0000000000855c340000000000000e3dfa00000000000000",
             "569dbb0d988b83fb6adbfed72f53e3589e796390e73def1221010246df91074d2748b090cb024092e74149f108760a8d1c7b2f76c1a2ee3c8ee1a4df8a04ff03",
         ),
-        // C-2
         (
             2,
             "alice",
@@ -37,7 +35,6 @@ fn c1_to_c5_and_r6_signatures_match_the_specification() {
             "06000000506920e285940000000000855c340000000000855c340a000000686466733a2f2f2f70690000000000855c34404b4c0000000000045a494700000000000000602a4833fb0100000000000000015a4947000000000500000000000000015a494700000000",
             "b8017bfc7d8a2e97320a2152bf752a88d9b906fb090c121a03a29e56d2e5dfb0b88777a1c832539eab73673b4994f0c3f0ffcabcb91d61cdd04cdc5d4a3f8a03",
         ),
-        // C-3
         (
             4,
             "dora",
@@ -47,7 +44,6 @@ fn c1_to_c5_and_r6_signatures_match_the_specification() {
             "0000000000602e4dca93ac1705187071d67b83c7ff0efe8108e8ec4530575d7726879333dbdabe7c000010000000646f7261406578616d706c652e6f72670000000000000000",
             "dc213dc8478df6a651ddfda29f4c0fe62fe529b834e699602dc1dc315e14ab772b943f9ed42428cb72328f6fae2519087ae26877ba0c25cb877576f56264f003",
         ),
-        // C-4
         (
             2,
             "alice",
@@ -57,7 +53,6 @@ fn c1_to_c5_and_r6_signatures_match_the_specification() {
             "000000602a4833fb0000000000855c340000000000000e3d40e2010000000000045a4947000000000a0000007468616e6b7320e29c93",
             "b4004bc69c371ce118c1870e299a373de15abbc37e389dad8ded51eb5b2ecad2b21d6e5c96139489996cf26d499b793adf8a3bebca677dcfadfb64688702760d",
         ),
-        // C-5
         (
             2,
             "alice",
@@ -67,7 +62,6 @@ fn c1_to_c5_and_r6_signatures_match_the_specification() {
             "0200000028000000000000009001000000000000000000000000000000",
             "d780766109386ca08a1d7ad57f2ff08a7ae094ae9bf84697f819a7a468a4cd5dbc223e14840f8b610aef735e302d0c086d487f047de612c5f76c081cc619ed0a",
         ),
-        // R-6
         (
             2,
             "alice",
@@ -394,7 +388,7 @@ fn invalid_arguments_are_rejected_by_code_and_name() {
 }
 
 #[test]
-fn e51_a_reservation_has_one_canonical_text() {
+fn a_reservation_has_one_canonical_text() {
     let canonical = |order: &str| action::canonical_json(order).map_err(|rejection| rejection.code);
     let one = r#"{"a":1,"b":"é"}"#;
     assert_eq!(canonical(r#"{ "b": "\u00e9", "a": 1 }"#).unwrap(), one);

@@ -1,4 +1,4 @@
-//! Moving long shards to files: ledger spec §3.6.
+//! Moving long shards to files.
 
 use crate::support::*;
 use ledger::journal::{JournalError, JournalRecord, LedgerInput, Replay};
@@ -67,7 +67,7 @@ fn a_long_shard_moves_to_a_file_and_its_keys_remain() {
         world.submit("clusterjobs", Kind::NewJob, job(*last)),
         Err("job_exists")
     );
-    // H-7: the shard's hash still covers the rows.
+    // The shard's hash still covers the rows.
     let (content, empty) = (before.shard_content(SHARD), Sha256::digest([0; 4 * 64]));
     let root = Sha256::digest([empty, Sha256::digest(&content)].concat());
     assert_eq!(world.ledger.shard_root(SHARD)[..], root[..]);

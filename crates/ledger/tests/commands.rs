@@ -1,4 +1,4 @@
-//! Signed commands, their nonces and replies: ledger spec §1.
+//! Signed commands, their nonces and replies.
 
 use crate::support::*;
 use ledger::action::text;
@@ -13,7 +13,7 @@ fn c1() -> Vec<u8> {
     hex(&[C1, C1_SIGNATURE].concat())
 }
 
-/// A world in which C-1 succeeds.
+/// A world in which the `newjob` test vector succeeds.
 fn a_world() -> World {
     World::with_protocol("500.0000 ZIG", ONE_TENTH, HALF)
 }
@@ -31,7 +31,7 @@ fn refused(world: &World, command: &[u8]) -> String {
 }
 
 #[test]
-fn e10_e11_a_resent_command_has_one_effect_and_the_same_reply() {
+fn a_resent_command_has_one_effect_and_the_same_reply() {
     let mut world = a_world();
     let first = world.apply(&c1());
     assert_eq!((first.reply.outcome.is_ok(), first.events.len()), (true, 1));
@@ -64,7 +64,7 @@ fn e10_e11_a_resent_command_has_one_effect_and_the_same_reply() {
 }
 
 #[test]
-fn e12_e14_e16_a_changed_command_is_refused() {
+fn a_changed_command_is_refused() {
     let mut world = a_world();
     let last_nonce = |world: &World| {
         world
@@ -99,7 +99,7 @@ fn e12_e14_e16_a_changed_command_is_refused() {
 }
 
 #[test]
-fn e15_malformed_unsigned_and_replayed_commands_stay_out_of_the_log() {
+fn malformed_unsigned_and_replayed_commands_stay_out_of_the_log() {
     let mut world = World::new();
     let connect = |n, sender, nonce| {
         command(
@@ -156,7 +156,7 @@ fn e15_malformed_unsigned_and_replayed_commands_stay_out_of_the_log() {
 }
 
 #[test]
-fn e13_a_rejected_command_uses_up_its_nonce() {
+fn a_rejected_command_uses_up_its_nonce() {
     let mut world = a_world();
     let before = world.ledger.account(name("alice")).unwrap().last_nonce();
     assert_eq!(
@@ -173,7 +173,7 @@ fn e13_a_rejected_command_uses_up_its_nonce() {
 }
 
 #[test]
-fn e17_the_last_16_replies_are_kept() {
+fn the_last_16_replies_are_kept() {
     let mut world = World::with_money();
     let pay = || {
         Body::default()
@@ -233,21 +233,21 @@ fn rejection_messages_have_at_most_256_bytes() {
 }
 
 #[test]
-fn h1_h2_h3_block_hashes_match_the_specification() {
+fn block_hashes_match_their_test_vectors() {
     let mut world = World::new();
     let hash = |world: &World| world.ledger.block_hash().to_vec();
     assert_eq!(
         hash(&world),
         hex("cfcf40c285f947ba0066bb7f90ef628cf4c3d494e720499e0073d526324dbd67")
     );
-    // H-2 and H-3 are for a ledger without alice's registration.
+    // The next two hashes are for a ledger without alice's registration.
     world.ledger = ledger::Ledger::new(&genesis(), NOW).0;
     world.ledger.tick(NOW);
     assert_eq!(
         hash(&world),
         hex("0371823591608930f782b974f894d6c1716f9fe8a90d504f32eeca4172bcc398")
     );
-    // C-1 is rejected, but the block hash covers it.
+    // The `newjob` command is rejected, but the block hash covers it.
     assert_eq!(
         world.apply(&c1()).reply.outcome.unwrap_err().code,
         "protocol_unknown"

@@ -1,4 +1,4 @@
-//! The jobs and the registry contract: ledger spec §3.
+//! The jobs and the registry contract.
 
 use crate::support::*;
 use ledger::{ContributorRole, JobRow, Kind};
@@ -25,7 +25,7 @@ fn times(world: &World, who: &str, role: ContributorRole) -> (u64, u64) {
 }
 
 #[test]
-fn e3_work_is_recorded_once_and_paid_once() {
+fn work_is_recorded_once_and_paid_once() {
     let mut world = World::with_protocol("500.0000 ZIG", ONE, HALF);
     world.accept("clusterjobs", Kind::NewJob, job(250));
     assert_eq!(
@@ -86,7 +86,7 @@ fn with_carol(world: &mut World) {
 }
 
 #[test]
-fn s0_05_to_s0_08_and_s0_11_contributors_are_registered_once() {
+fn contributors_are_registered_once() {
     let mut world = World::with_money();
     let roles = [
         (Kind::RegisterWorker, Kind::DeleteWorker),
@@ -165,7 +165,7 @@ fn s0_05_to_s0_08_and_s0_11_contributors_are_registered_once() {
 }
 
 #[test]
-fn s0_f13_s0_f16_payout_uses_the_rate_of_the_role_and_names_the_protocol() {
+fn payout_uses_the_rate_of_the_role_and_names_the_protocol() {
     let mut world = World::with_protocol("500.0000 ZIG", ONE, HALF);
     world.accept("clusterjobs", Kind::RegisterDispatcher, bob_for_alice());
     world.accept("clusterjobs", Kind::NewJob, job(100));
@@ -185,7 +185,7 @@ fn s0_f13_s0_f16_payout_uses_the_rate_of_the_role_and_names_the_protocol() {
 }
 
 #[test]
-fn s0_21_s0_26_only_its_owner_deletes_a_protocol() {
+fn only_its_owner_deletes_a_protocol() {
     let mut world = World::with_protocol("500.0000 ZIG", ONE, HALF);
     let of = |owner: &str, researcher: &str| Body::default().name(owner).name(researcher);
     assert_eq!(
@@ -212,7 +212,7 @@ fn s0_21_s0_26_only_its_owner_deletes_a_protocol() {
 }
 
 #[test]
-fn s0_f19_payout_finds_the_protocol_by_its_owner() {
+fn payout_finds_the_protocol_by_its_owner() {
     let mut world = World::with_protocol("500.0000 ZIG", ONE, HALF);
     with_carol(&mut world);
     world.accept(
@@ -236,7 +236,7 @@ fn s0_f19_payout_finds_the_protocol_by_its_owner() {
 }
 
 #[test]
-fn e24_e25_times_are_unique_per_worker_and_limited() {
+fn times_are_unique_per_worker_and_limited() {
     let mut world = World::with_protocol("500.0000 ZIG", ONE, HALF);
     world.accept("operator", Kind::NewJob, job(300));
     with_carol(&mut world);
@@ -245,7 +245,7 @@ fn e24_e25_times_are_unique_per_worker_and_limited() {
         world.submit("operator", Kind::NewJob, for_carol()),
         Err("job_exists")
     );
-    // S0-F9: the row belongs to another researcher.
+    // The row belongs to another researcher.
     assert_eq!(
         world.submit("operator", Kind::RemoveJob, for_carol()),
         Err("researcher_mismatch")
@@ -265,7 +265,7 @@ fn e24_e25_times_are_unique_per_worker_and_limited() {
 }
 
 #[test]
-fn e26_e27_payout_needs_a_valid_type_and_all_grants() {
+fn payout_needs_a_valid_type_and_all_grants() {
     let mut world = World::with_protocol("500.0000 ZIG", ONE, ONE);
     world.accept("clusterjobs", Kind::NewJob, job(10));
     for role in ["Worker", "wörker", ""] {
@@ -301,7 +301,7 @@ fn e26_e27_payout_needs_a_valid_type_and_all_grants() {
         world.submit("carol", Kind::Payout, payout("bob", "worker")),
         Err("not_authorized")
     );
-    // S0-F20: registry.payout cannot be called directly.
+    // `registry.payout` cannot be called directly.
     assert_eq!(
         world.submit("alice", Kind::PayProtocol, Body::default()),
         Err("contract_only")
@@ -310,10 +310,10 @@ fn e26_e27_payout_needs_a_valid_type_and_all_grants() {
 }
 
 #[test]
-fn e28_a_fund_pays_what_it_covers_and_owes_the_rest() {
+fn a_fund_pays_what_it_covers_and_owes_the_rest() {
     let mut world = World::with_protocol("0.0100 ZIG", ONE, ONE);
     world.accept("clusterjobs", Kind::NewJob, job(301));
-    // S0-F17.
+    // The fund covers only 100 of the 301 microseconds.
     let paid = world.accept("alice", Kind::Payout, payout("bob", "worker"));
     assert_eq!(paid, [&asset("0.0100 ZIG").encode()[..], &[1]].concat());
     assert_eq!(times(&world, "bob", ContributorRole::Worker), (301, 201));
@@ -361,10 +361,10 @@ fn many_small_payments_are_worth_as_much_as_a_large_one() {
 }
 
 #[test]
-fn e29_work_is_paid_when_its_protocol_is_deleted() {
+fn work_is_paid_when_its_protocol_is_deleted() {
     let mut world = World::with_protocol("500.0000 ZIG", ONE, ONE);
     world.accept("clusterjobs", Kind::NewJob, job(5));
-    // S0-F7: deletion would forfeit the unpaid time.
+    // Deletion would forfeit the unpaid time.
     assert_eq!(
         world.submit("clusterjobs", Kind::DeleteWorker, bob_for_alice()),
         Err("unpaid_remaining")
@@ -414,7 +414,7 @@ fn money_can_be_promised_only_once() {
 }
 
 #[test]
-fn e30_paying_oneself_returns_money_from_the_fund() {
+fn paying_oneself_returns_money_from_the_fund() {
     let mut world = World::with_protocol("0.0050 ZIG", ONE, ONE);
     world.accept(
         "clusterjobs",
@@ -447,7 +447,7 @@ fn e30_paying_oneself_returns_money_from_the_fund() {
 }
 
 #[test]
-fn e23_e31_invalid_protocols_are_rejected() {
+fn invalid_protocols_are_rejected() {
     let mut world = World::with_money();
     for (title, code) in [
         ("é".repeat(65), "field_too_long"),
@@ -484,7 +484,7 @@ fn e23_e31_invalid_protocols_are_rejected() {
         );
     }
 
-    // S0-24: the fund account needs a balance row.
+    // The fund account needs a balance row.
     let of_bob = Body::default()
         .text("a")
         .name("alice")
@@ -533,10 +533,10 @@ fn e23_e31_invalid_protocols_are_rejected() {
 }
 
 #[test]
-fn e32_without_a_registry_nothing_is_recorded() {
+fn without_a_registry_nothing_is_recorded() {
     let mut world = World::with_protocol("500.0000 ZIG", ONE, ONE);
     let connect = |registry: &str| Body::default().name(registry);
-    // S0-F4: only the contract's account and operators may connect a registry.
+    // Only the contract's account and operators may connect a registry.
     assert_eq!(
         world.submit("alice", Kind::ConnectRegistry, connect("x")),
         Err("not_authorized")
@@ -557,7 +557,7 @@ fn e32_without_a_registry_nothing_is_recorded() {
 }
 
 #[test]
-fn h4_h5_h6_h7_archive_hashes_match_the_specification() {
+fn archive_hashes_match_their_test_vectors() {
     let mut world = World::with_protocol("500.0000 ZIG", ONE, ONE);
     let root = |world: &World| world.ledger.jobs_root().to_vec();
     let empty = hex("e4d347b3d1f774cbe546519c7c404830b1646a147cd57f3acd32dea1b5cc17fa");

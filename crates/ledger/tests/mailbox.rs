@@ -1,4 +1,4 @@
-//! Letters between clients and workers: ledger spec §4.8.
+//! Letters between clients and workers.
 
 use crate::support::*;
 use ledger::mailbox::{self, Draft, Mailbox, PAYLOAD_MAX};
@@ -53,7 +53,7 @@ fn to(n: u8) -> String {
 }
 
 #[test]
-fn h9_letter_matches_the_specification() {
+fn a_letter_matches_its_test_vector() {
     let (world, mut mailbox) = (World::new(), Mailbox::default());
     let (payload, signed, signature) = (hex(H9_PAYLOAD), hex(H9_SIGNED), hex(H9_SIGNATURE));
     let sent = letter(3, 100, &payload);
@@ -82,7 +82,7 @@ fn h9_letter_matches_the_specification() {
 }
 
 #[test]
-fn s1_35_invalid_letters_are_refused() {
+fn invalid_letters_are_refused() {
     let (world, mut mailbox) = (World::new(), Mailbox::default());
     let mut refused = |letter: &[u8]| {
         post(&mut mailbox, &world.ledger, letter).expect_err("the letter is invalid")
@@ -199,7 +199,7 @@ fn letters_are_listed_by_recipient_and_topic_in_pages() {
 }
 
 #[test]
-fn s1_35_letters_are_limited_per_recipient_and_per_sender() {
+fn letters_are_limited_per_recipient_and_per_sender() {
     let (mut world, mut mailbox) = (World::new(), Mailbox::default());
     for n in 0..64 {
         post(

@@ -1,4 +1,4 @@
-//! The market: ledger spec §4.
+//! The market.
 
 mod reputation;
 
@@ -182,20 +182,20 @@ fn state(world: &World, address: Address) -> AgreementState {
 }
 
 #[test]
-fn c5_agreement_address_matches_the_specification() {
+fn the_agreement_address_matches_its_test_vector() {
     let c5 = hex(C5);
     assert_eq!(c5, command(2, "alice", 8, Kind::BuyContract, &PLAIN.body()));
     let mut world = a_market();
     let first = world.apply(&c5).reply.outcome.unwrap();
     assert_eq!(bought(&first).address.to_vec(), hex(C5_ADDRESS));
-    // E-37: a command that is sent twice buys only one agreement.
+    // A command that is sent twice buys only one agreement.
     let before = world.units("alice");
     let again = world.apply(&c5).reply;
     assert!(again.is_replayed && again.outcome == Ok(first) && world.units("alice") == before);
 }
 
 #[test]
-fn e4_e33_the_cheapest_workers_serve_and_are_paid_for_the_blocks_in_which_they_were_up() {
+fn the_cheapest_workers_serve_and_are_paid_for_the_blocks_in_which_they_were_up() {
     let mut world = a_market();
     let before = world.units("alice");
     let wanted = Wanted {
@@ -215,7 +215,7 @@ fn e4_e33_the_cheapest_workers_serve_and_are_paid_for_the_blocks_in_which_they_w
     assert_eq!(world.units("alice"), before);
 
     let deal = a_deal(&mut world);
-    // S1-F1: the end is a height, not a length.
+    // The end is a height, not a length.
     assert_eq!(
         (deal.cost, deal.returned, deal.end, deal.reason.as_str()),
         (320, 80, 1040, "")
@@ -231,9 +231,9 @@ fn e4_e33_the_cheapest_workers_serve_and_are_paid_for_the_blocks_in_which_they_w
     world.tick_with(&ALL, 1002);
     assert_eq!(state(&world, deal.address), AgreementState::Active);
 
-    // E-44: a new price does not change the agreement.
+    // A new price does not change the agreement.
     world.accept("bob", Kind::ChangePrice, Body::default().u64(2));
-    // S1-F3: registering again does not release bob.
+    // Registering again does not release bob.
     world.accept("bob", Kind::RegisterMarketWorker, offer(3, 100, false));
     assert_eq!(
         world.ledger.view("market/workers/bob").unwrap().body["busy"],
@@ -396,10 +396,10 @@ fn a_registration_keeps_the_buyers_and_the_kind_of_work_of_an_offer() {
 }
 
 #[test]
-fn e33_e34_e35_e36_a_refused_purchase_names_its_reason_and_costs_nothing() {
+fn a_refused_purchase_names_its_reason_and_costs_nothing() {
     let mut world = a_market();
     let before = world.units("alice");
-    // S1-F4: each reason alone is enough.
+    // Each reason alone is enough.
     for (wanted, reason) in [
         (
             Wanted {
@@ -549,7 +549,7 @@ fn e33_e34_e35_e36_a_refused_purchase_names_its_reason_and_costs_nothing() {
 }
 
 #[test]
-fn s1_08_s1_17_workers_serve_only_their_own_kind_of_work() {
+fn workers_serve_only_their_own_kind_of_work() {
     let mut world = a_market();
     let painter = Body::default()
         .u64(100)
@@ -579,7 +579,7 @@ fn s1_08_s1_17_workers_serve_only_their_own_kind_of_work() {
 }
 
 #[test]
-fn s1_36_workers_acknowledge_with_endpoint_and_ports() {
+fn workers_acknowledge_with_endpoint_and_ports() {
     let mut world = a_market();
     let deal = a_deal(&mut world);
     let ports = |address: Address| Body::default().raw(&address).u16(7).u16(8);
@@ -628,7 +628,7 @@ fn only_the_client_attaches_a_job() {
 }
 
 #[test]
-fn s1_28_testers_rotate_if_configured() {
+fn testers_rotate_if_configured() {
     let rules = MarketRules {
         rotate_testers_every: 10,
         ..MarketRules::default()
@@ -667,7 +667,7 @@ fn s1_28_testers_rotate_if_configured() {
         check(&mut world, deal.address, &passed);
         assert!(height > 16 || testers(&world, deal.address) == first);
     }
-    // S1-F5: different volunteers, neither client nor worker.
+    // Different volunteers, neither client nor worker.
     let mut drawn = testers(&world, deal.address);
     assert_eq!(
         drawn[..2],
@@ -682,7 +682,7 @@ fn s1_28_testers_rotate_if_configured() {
 }
 
 #[test]
-fn e41_workers_that_do_not_acknowledge_are_dropped_and_refunded() {
+fn workers_that_do_not_acknowledge_are_dropped_and_refunded() {
     let mut world = a_market();
     let before = world.units("alice");
     let deal = bought(
@@ -737,7 +737,7 @@ fn e41_workers_that_do_not_acknowledge_are_dropped_and_refunded() {
 }
 
 #[test]
-fn e39_e40_a_majority_needs_more_than_half() {
+fn a_majority_needs_more_than_half() {
     assert_eq!(ledger::majority(&["x"], 1), Some(&"x"));
     assert_eq!(ledger::majority(&["x"], 2), None);
     assert_eq!(ledger::majority(&["x", "x"], 3), Some(&"x"));
@@ -749,7 +749,7 @@ fn e39_e40_a_majority_needs_more_than_half() {
 }
 
 #[test]
-fn e42_e43_names_are_limited_in_bytes_and_uptime_by_a_window() {
+fn names_are_limited_in_bytes_and_uptime_by_a_window() {
     let mut world = World::with_money();
     world.ledger = {
         let rules = MarketRules {

@@ -1,4 +1,4 @@
-//! Recording the CPU time of chunks in the jobs contract: ledger spec §7, K-2 and K-3.
+//! Recording the CPU time of chunks in the jobs contract.
 
 use crate::support::*;
 use ledger::journal::{JournalRecord, Replay};
@@ -58,7 +58,7 @@ fn dropped(events: &[LedgerEvent]) -> Vec<(EventValue, EventValue)> {
 }
 
 #[test]
-fn e61_e62_each_job_adds_one_row_with_the_time_of_its_chunks() {
+fn each_job_adds_one_row_with_the_time_of_its_chunks() {
     let mut world = at_work();
     for (row, total) in [(250, 250), (251, 500)] {
         world.ledger.meter(&work(100), LATER);

@@ -1,4 +1,4 @@
-//! Reservations: ledger spec §5.
+//! Reservations.
 
 mod orders;
 mod signatures;
@@ -109,7 +109,7 @@ fn reservations_and_agreements_are_deleted_90_days_after_their_end() {
 }
 
 #[test]
-fn e45_a_reservation_passes_through_all_states() {
+fn a_reservation_passes_through_all_states() {
     let mut world = a_world();
     with_six(&mut world);
     let returned = world.accept(
@@ -156,7 +156,7 @@ fn e45_a_reservation_passes_through_all_states() {
         (NextAction::Deploy, 1)
     );
 
-    // E-54, S2-F12: a result needs the signature of its node.
+    // A result needs the signature of its node.
     assert_eq!(
         world.submit("alice", Kind::SetResult, result(3, 1)),
         Err("not_authorized")
@@ -244,7 +244,7 @@ fn deploy(world: &mut World, json: &str) -> u32 {
 }
 
 #[test]
-fn e6_workload_ids_have_one_form() {
+fn workload_ids_have_one_form() {
     assert_eq!(parse_gwid("7-3"), Ok(WorkloadId::new(7, 3)));
     for text in [
         "07-3",
@@ -286,7 +286,7 @@ fn e6_workload_ids_have_one_form() {
 }
 
 #[test]
-fn e47_e48_reservations_expire_at_the_exact_second() {
+fn reservations_expire_at_the_exact_second() {
     let mut world = a_world();
     let with = |text: &str| JSON.replace("demo", text);
     let (unsigned, signed, waiting) = (with("unsigned"), with("signed"), with("waiting"));
@@ -390,7 +390,7 @@ fn a_tick_handles_reservations_in_the_order_of_their_ids() {
 }
 
 #[test]
-fn s2_a12_unprovisioned_reservations_are_deleted_if_configured() {
+fn unprovisioned_reservations_are_deleted_if_configured() {
     for cancels_unprovisioned in [false, true] {
         let mut world = World::with_a_farmer(&Genesis {
             cancels_unprovisioned,
@@ -431,7 +431,7 @@ fn s2_a12_unprovisioned_reservations_are_deleted_if_configured() {
 }
 
 #[test]
-fn s2_a8_farmers_need_a_proof_of_payment_if_configured() {
+fn farmers_need_a_proof_of_payment_if_configured() {
     let mut world = World::with_a_farmer(&Genesis {
         needs_payment_proof: true,
         ..genesis()
@@ -511,7 +511,7 @@ fn s2_a8_farmers_need_a_proof_of_payment_if_configured() {
 }
 
 #[test]
-fn s2_a11_operators_report_deletions_for_a_lost_node() {
+fn operators_report_deletions_for_a_lost_node() {
     let mut world = a_world();
     let id = deploy(&mut world, JSON);
     let gone = |node: &str| Body::default().text("1-1").text(node);
@@ -533,7 +533,7 @@ fn s2_a11_operators_report_deletions_for_a_lost_node() {
 }
 
 #[test]
-fn e49_e50_e51_invalid_reservations_are_rejected() {
+fn invalid_reservations_are_rejected() {
     let mut world = a_world();
     let volume = r#"{"farmer_tid":43,"node_id":"AzXW61LgzhJTXN1so7rBR5auU2oCSzRyNEqFxPkZct3G","size":10,"type":"SSD","workload_id":1}"#;
     let second = |id: u32| {
@@ -566,7 +566,7 @@ fn e49_e50_e51_invalid_reservations_are_rejected() {
         ),
         (with(NODE, "moon"), "node_unknown"),
         (with(r#""description""#, r#""colour""#), "field_unknown"),
-        // S2-F2: the ledger assigns ids.
+        // The ledger assigns ids.
         (
             with(r#"{"description""#, r#"{"id":7,"description""#),
             "field_unknown",

@@ -1,4 +1,4 @@
-"""A second implementation of the ledger's encodings, written from the ledger spec alone.
+"""A second implementation of the ledger's encodings, written from ledger-rules.md alone.
 
 It shows that the document is enough to sign commands without our client. `vectors` prints the
 document's test vectors with their names; `command` writes the bytes of a signed command for any
@@ -112,25 +112,26 @@ def vectors():
     protocol += ["0.1 ZIG/cpu-hour", "0.5 ZIG/cpu-hour"]
     account = ["dora", keys[4].hex(), 0, "dora@example.org", "", ""]
     transfer = ["zgtoken", "alice", "bob", "12.3456 ZIG", "thanks ✓"]
+    purchase = [2, 40, 400, None, "", []]
     messages = {
-        "C-1": (1, message_of(cluster, "clusterjobs", 1, "newjob", ["alice", "bob", 250])),
-        "C-2": (2, message_of(cluster, "alice", 7, "addprotocol", protocol)),
-        "C-3": (4, message_of(cluster, "dora", 1, "regaccount", account)),
-        "C-4": (2, message_of(cluster, "alice", 9, "toktransfer", transfer)),
-        "C-5": (2, message_of(cluster, "alice", 8, "buyContract", [2, 40, 400, None, "", []])),
+        "newjob": (1, message_of(cluster, "clusterjobs", 1, "newjob", ["alice", "bob", 250])),
+        "addprotocol": (2, message_of(cluster, "alice", 7, "addprotocol", protocol)),
+        "regaccount": (4, message_of(cluster, "dora", 1, "regaccount", account)),
+        "toktransfer": (2, message_of(cluster, "alice", 9, "toktransfer", transfer)),
+        "buyContract": (2, message_of(cluster, "alice", 8, "buyContract", purchase)),
     }
     for vector, (signer, message) in messages.items():
         yield f"{vector}.msg", message
         yield f"{vector}.sig", signature_of(message, secrets[signer])
-    yield "C-5.agreement", digest(b"ZGA1", identity(cluster), name("alice"), u64(8))[-20:]
+    yield "buyContract.agreement", digest(b"ZGA1", identity(cluster), name("alice"), u64(8))[-20:]
 
-    _, newjob = messages["C-1"]
+    _, newjob = messages["newjob"]
     genesis = digest(b"ZGB0", identity(cluster))
     first = block_hash(genesis, 1, [])
-    yield "H-1", genesis
-    yield "H-2", first
-    yield "H-3", block_hash(first, 2, [newjob])
-    yield "H-3.message", digest(newjob)
+    yield "block_hash[0]", genesis
+    yield "block_hash[1]", first
+    yield "block_hash[2]", block_hash(first, 2, [newjob])
+    yield "newjob.digest", digest(newjob)
 
 
 match sys.argv[1:]:

@@ -1,4 +1,4 @@
-//! Views: the answers of ledger spec §1.8, §2.3, §3.7, §4.9 and §5.6.
+//! Views: the JSON that the ledger returns for each path.
 
 use crate::support::*;
 use base64::Engine;
@@ -39,7 +39,7 @@ fn refusal(world: &World, path: &str) -> String {
     world.ledger.view(path).expect_err(path).code.into_owned()
 }
 
-/// A world with a protocol like the one that command C-2 adds.
+/// A world with a protocol like the one that the `addprotocol` test vector adds.
 fn at_work() -> World {
     World::with_protocol("500.0000 ZIG", ONE_TENTH, HALF)
 }
@@ -49,7 +49,7 @@ fn accounts_show_their_keys() {
     let mut world = World::new();
     let c3 = "5a4743317766554433221100ffeeddccbbaa99880000000000602e4d01000000000000000100460000000000000000602e4dca93ac1705187071d67b83c7ff0efe8108e8ec4530575d7726879333dbdabe7c000010000000646f7261406578616d706c652e6f72670000000000000000dc213dc8478df6a651ddfda29f4c0fe62fe529b834e699602dc1dc315e14ab772b943f9ed42428cb72328f6fae2519087ae26877ba0c25cb877576f56264f003";
     world.apply(&hex(c3)).reply.outcome.unwrap();
-    // The specification has tid 5, but here alice was registered before.
+    // Dora gets tid 6, because alice was registered before.
     let dora = json!({"account":"dora","tid":6,"pubkey":"ca93ac1705187071d67b83c7ff0efe8108e8ec4530575d7726879333dbdabe7c","keys":[{"pubkey":"ca93ac1705187071d67b83c7ff0efe8108e8ec4530575d7726879333dbdabe7c","login":null,"last_nonce":1}],"roles":[],"email":"dora@example.org","host":"","description":"","created":1700000000,"last_nonce":1});
     assert_eq!(shown(&world, "accounts/dora"), dora);
     assert_eq!(
@@ -66,7 +66,7 @@ fn accounts_show_their_keys() {
     assert_eq!(shown(&world, "accounts/clusterreg")["pubkey"], Value::Null);
 }
 
-/// E-9: a uuid is encoded as two halves, each little-endian.
+/// A uuid is encoded as two halves, each little-endian.
 const CLUSTER_ON_THE_WIRE: [u8; 16] = [
     0x77, 0x66, 0x55, 0x44, 0x33, 0x22, 0x11, 0, 0xff, 0xee, 0xdd, 0xcc, 0xbb, 0xaa, 0x99, 0x88,
 ];
@@ -178,7 +178,7 @@ fn contributions_and_protocols_are_listed() {
 }
 
 #[test]
-fn h6_h7_the_archive_shows_its_hashes() {
+fn the_archive_shows_its_hashes() {
     let mut world = at_work();
     world.accept("clusterjobs", Kind::NewJob, job(300));
     let hot = json!({"jobs_root":"3bdd4e9cf0808a64d87c16401edd1f85ccd0610b3bea37fa239f40ce5649ad62","shards":[{"shard":120,"shard_root":"a405c72508a07b4d0094c27cc3e8df769e809cdba162f5f1b9f140e26f069943","rows":1,"segments":[]}]});
@@ -462,7 +462,7 @@ fn an_agreement() -> World {
 }
 
 #[test]
-fn c5_agreements_show_client_workers_and_testers() {
+fn agreements_show_client_workers_and_testers() {
     let mut world = an_agreement();
     world.tick_until(1002);
     acknowledge(&mut world, "bob", ADDRESS);
@@ -522,7 +522,7 @@ fn offers_are_filtered_and_show_reputations() {
 }
 
 #[test]
-fn r1_to_r5_reservations_show_signatures_and_results() {
+fn reservations_show_signatures_and_results() {
     let mut world = World::with_a_farmer(&genesis());
     for number in 0..6 {
         world.reserve(&JSON.replace("demo", &format!("other {number}")), 41);
@@ -589,7 +589,7 @@ fn r1_to_r5_reservations_show_signatures_and_results() {
 }
 
 #[test]
-fn e53_workloads_are_shown_with_defaults() {
+fn workloads_are_shown_with_defaults() {
     let mut world = World::with_a_farmer(&genesis());
     let [second, third] = [2, 3].map(|number| {
         let worker = format!("{}/{number}", account_of(43));
@@ -654,7 +654,7 @@ fn e53_workloads_are_shown_with_defaults() {
 }
 
 #[test]
-fn k8_offers_show_reserved_resources() {
+fn offers_show_reserved_resources() {
     let mut world = World::with_a_farmer(&genesis());
     let container = format!(
         r#","containers":[{{"capacity":{{"cpu":3}},"farmer_tid":43,"flist":"redis","node_id":"{NODE}","workload_id":2}}]}}"#
@@ -728,7 +728,7 @@ fn pages_are_limited_in_bytes() {
 }
 
 #[test]
-fn g8_events_are_listed_after_a_number() {
+fn events_are_listed_after_a_number() {
     let mut world = World::with_money();
     let before = shown(&world, "ledger")["seq"].as_u64().unwrap();
     world.ledger.tick(NOW);

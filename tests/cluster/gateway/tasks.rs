@@ -44,7 +44,7 @@ fn an_image_is_registered_run_and_stopped_through_the_task_api() {
         (&json!(true), &json!("Prüfung Ω"), &Value::Null)
     );
 
-    // contracts.md E-58: run a task three times, then read the result.
+    // Run a task three times, then read the result.
     let run = http.post(
         "/task/1/",
         &json!({ "operation": "RUN", "times": 3, "parameters": { "MODE": "fast" } }),
@@ -80,7 +80,7 @@ fn an_image_is_registered_run_and_stopped_through_the_task_api() {
         (&json!(3), &json!("exit code 3"))
     );
 
-    // E-59: CANCEL has no effect on a run that has started; only KILL ends it.
+    // CANCEL has no effect on a run that has started; only KILL ends it.
     http.post("/task/1/", &json!({ "command": ["sleep", "1000"] }));
     http.wait("/result/3/", |result| result["counts"]["RUNNING"] == 1);
     assert_eq!(

@@ -99,7 +99,7 @@ fn a_seller_cannot_outvote_a_rival_with_a_job_of_her_own() {
     assert_eq!(world.ledger.reputation(name("bob")).score(), 500);
 }
 
-/// E-38: a result that comes after the end has no effect.
+/// A result that comes after the end has no effect.
 #[test]
 fn a_check_that_a_worker_fails_and_the_testers_pass_ends_its_rental() {
     let mut world = a_market();

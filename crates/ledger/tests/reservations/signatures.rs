@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn e7_r1_to_r5_signatures_match_the_specification() {
+fn reservation_signatures_match_their_test_vectors() {
     assert_eq!(JSON.len(), 338);
     assert_eq!(key(41).sign(JSON.as_bytes()).to_bytes().to_vec(), hex(R1));
     for (tid, purpose, vector) in [
@@ -24,7 +24,7 @@ fn e7_r1_to_r5_signatures_match_the_specification() {
 }
 
 #[test]
-fn e46_a_signature_is_valid_for_one_purpose_reservation_and_signer() {
+fn a_signature_is_valid_for_one_purpose_reservation_and_signer() {
     let mut world = a_world();
     with_six(&mut world);
     world.accept(
@@ -75,7 +75,7 @@ fn e46_a_signature_is_valid_for_one_purpose_reservation_and_signer() {
     // Repeating a signature is accepted in any state, and has no effect.
     world.accept("alice", Kind::SignProvision, sign(7, 42, &hex(R2)));
     world.accept("alice", Kind::SignFarmer, sign(7, 43, &hex(R3)));
-    // S2-F8.
+    // A signature for provisioning is not valid for deletion.
     assert_eq!(
         world.submit("alice", Kind::SignDelete, sign(7, 42, &hex(R2))),
         Err("signature_invalid")
@@ -83,7 +83,7 @@ fn e46_a_signature_is_valid_for_one_purpose_reservation_and_signer() {
 }
 
 #[test]
-fn e52_a_message_and_a_key_have_one_valid_signature() {
+fn a_message_and_a_key_have_one_valid_signature() {
     // S plus the group order satisfies the equation too. Strict verification requires S < L.
     let group_order = hex("edd3f55c1a631258d69cf7a2def9de1400000000000000000000000000000010");
     let mut other = hex(R1);
@@ -114,7 +114,7 @@ fn e52_a_message_and_a_key_have_one_valid_signature() {
 }
 
 #[test]
-fn e5_each_signer_counts_once() {
+fn each_signer_counts_once() {
     let mut world = a_world();
     let json = JSON.replace(
         r#""signing_request_provision":{"quorum_min":1,"signers":[42]}"#,
@@ -133,7 +133,7 @@ fn e5_each_signer_counts_once() {
         world.submit("alice", Kind::SignProvision, by(14)),
         Err("signer_not_listed")
     );
-    // S2-F5.
+    // A repeated signature does not count towards the quorum.
     world.accept("alice", Kind::SignProvision, by(11));
     world.accept("alice", Kind::SignProvision, by(11));
     assert_eq!(

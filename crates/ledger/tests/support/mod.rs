@@ -1,4 +1,4 @@
-//! A ledger with the accounts and keys of the specification, and builders for commands.
+//! A ledger with the accounts and keys of the test vectors, and builders for commands.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -22,7 +22,7 @@ pub fn asset(text: &str) -> Asset {
     text.parse().unwrap_or_else(|error| panic!("{error:?}"))
 }
 
-/// Key K(n) of the specification.
+/// Key K(n) of the test vectors: its secret is the byte `n`, repeated.
 pub fn key(n: u8) -> SigningKey {
     SigningKey::from_bytes(&[n; 32])
 }
@@ -71,11 +71,12 @@ pub fn job(time: u64) -> Body {
     Body::default().name("alice").name("bob").u64(time)
 }
 
-/// The command C-5 buys an agreement with this address.
+/// The `buyContract` test vector, and the address of the agreement that it buys.
 pub const C5: &str = "5a4743317766554433221100ffeeddccbbaa99880000000000855c34080000000000000005031d0000000200000028000000000000009001000000000000000000000000000000d780766109386ca08a1d7ad57f2ff08a7ae094ae9bf84697f819a7a468a4cd5dbc223e14840f8b610aef735e302d0c086d487f047de612c5f76c081cc619ed0a";
 pub const C5_ADDRESS: &str = "e703775d0ecd2094821d47f4859c7a92ec7b4009";
 
-/// The reservation of the specification, and its signatures R-1 to R-5.
+/// A reservation and its node. `R1` to `R5` are its signatures: customer, provision, farmer,
+/// delete, and the result of its workload.
 pub const JSON: &str = r#"{"description":"demo","expiration_provisioning":1700000600,"expiration_reservation":1700003600,"signing_request_delete":{"quorum_min":1,"signers":[42]},"signing_request_provision":{"quorum_min":1,"signers":[42]},"volumes":[{"farmer_tid":43,"node_id":"AzXW61LgzhJTXN1so7rBR5auU2oCSzRyNEqFxPkZct3G","size":10,"type":"SSD","workload_id":1}]}"#;
 pub const NODE: &str = "AzXW61LgzhJTXN1so7rBR5auU2oCSzRyNEqFxPkZct3G";
 pub const R1: &str = "c6e0f751fd65813330b781016ea5dabc3d96e814ebde49e896504fed8c545272313fd29da1d766ad6a7adad25042857b7f24cbe36d8a1d855327e410a6e4e202";
@@ -96,8 +97,7 @@ pub fn node_of(worker: &str) -> NodeUuid {
     std::array::from_fn(|at| worker.as_bytes().get(at).copied().unwrap_or(0))
 }
 
-/// Returns a worker with 8 CPUs and 16 GiB of memory. The first worker of account 43 is the node of
-/// the specification.
+/// Returns a worker with 8 CPUs and 16 GiB of memory. The first worker of account 43 is `NODE`.
 pub fn machine(worker: &str) -> OwnedWorker {
     let uuid = node_of(worker);
     let node_id = if worker == account_of(43) {
@@ -243,7 +243,7 @@ impl World {
             .asset("1000.0000 ZIG")
             .text("");
         world.accept("operator", Kind::IssueToken, issue);
-        // Sent by the operator, so that clusterjobs can send C-1 with nonce 1.
+        // Sent by the operator, so that clusterjobs can send the `newjob` vector with nonce 1.
         world.accept(
             "operator",
             Kind::ConnectRegistry,
@@ -269,8 +269,7 @@ impl World {
     }
 
     /// Creates a world with accounts up to tid 43. From tid 10 on, account n has the key K(n), as
-    /// in the specification's test vectors. Account 43 offers the node, whose key K(44) is one of
-    /// its logins.
+    /// in the test vectors. Account 43 offers the node, whose key K(44) is one of its logins.
     pub fn with_a_farmer(genesis: &Genesis) -> Self {
         let mut world = Self::of(genesis);
         for tid in 6..=43 {
