@@ -137,6 +137,12 @@ def copy_project(reader):
     reader.give(reader.directory)
 
 
+def copy_examples(reader):
+    """Puts `examples` into the reader's directory, as in a checkout."""
+    shutil.copytree(REPOSITORY / "examples", reader.directory / "examples")
+    reader.give(reader.directory)
+
+
 def follow(reader):
     """Follows the whole page in this shell."""
     try:

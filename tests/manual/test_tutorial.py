@@ -2,11 +2,10 @@
 
 import csv
 import re
-import shutil
 
 import pytest
 
-from lab import REPOSITORY, Machine, Person, SshSite, make_venv, tutorial
+from lab import Machine, Person, SshSite, make_venv, tutorial
 
 
 def test_the_tutorial_as_written(programs):
@@ -47,15 +46,20 @@ def test_the_everyday_commands_in_a_terminal(programs):
 def test_the_transcript_of_the_readme_in_a_terminal(programs):
     with Machine("laptop", programs) as laptop:
         reader = laptop.shell("ann", "ann", Person)
-        tutorial.copy_project(reader)
+        tutorial.copy_examples(reader)
 
-        reader.ok("zg up")
+        up, change_directory, run = tutorial.readme_block("--get .").splitlines()
+        reader.ok(up)
+        reader.directory /= change_directory.removeprefix("cd ")
+        reader.ok(run, '{"loss": 0.0205}\n')
+        reader.ok("test -s line.json")
+
         for step in tutorial.readme_steps():
             step.run_without_wrapping(reader)
 
         # Neither the progress bar nor the summary continues an incomplete line.
         *printed, summary = tutorial.screen(reader, "zg run --array 1-3 -k -- printf x")
-        assert "".join(printed) == "xxx" and summary.startswith("zg: job 4 finished")
+        assert "".join(printed) == "xxx" and summary.startswith("zg: job 5 finished")
         assert tutorial.screen(reader, "zg run --array 1-3 -- printf x | cat") == ["xxx"]
 
         # Our own mount points explain no failure.
@@ -85,13 +89,12 @@ def test_the_readme_from_a_laptop_that_reaches_only_ssh(programs):
     with SshSite(programs, hosts=3, only_ssh=True) as site:
         ann = site.ann
         ann.activate(make_venv(site.laptop.directory / "venv"))
-        shutil.copytree(REPOSITORY / "examples", ann.directory / "examples")
-        ann.give(ann.directory)
+        tutorial.copy_examples(ann)
         ann.ok(r"sed -i -E 's/^Host h(.)/Host host\1/' ~/.ssh/config")
 
-        ann.ok(tutorial.readme_block("zg up"))
+        ann.ok(tutorial.readme_block("zg up host1"))
 
-        change_directory, run = tutorial.readme_block("--get .").splitlines()
+        _up, change_directory, run = tutorial.readme_block("--get .").splitlines()
         ann.directory /= change_directory.removeprefix("cd ")
         local, files = ann.try_locally("python3 train.py")
         ann.ok(run, local.output)
