@@ -14,6 +14,7 @@ const PRECISION_MAX: u8 = 18;
 
 /// The number of decimals and the code of a token, such as `4,ZIG`. A code has 1 to 7 letters.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub struct Symbol(u64);
 
 impl Symbol {
@@ -63,6 +64,7 @@ impl fmt::Display for Symbol {
 
 /// Invariant: `amount` is from `-AMOUNT_MAX` to `AMOUNT_MAX`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub struct Asset {
     pub amount: i64,
     pub symbol: Symbol,

@@ -9,6 +9,7 @@ use crate::{Address, Asset, Name};
 
 /// A change that was applied. Numbers start at 1 and have no gaps.
 #[derive(Clone, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub struct LedgerEvent {
     pub seq: u64,
     pub height: u64,
@@ -20,6 +21,7 @@ pub struct LedgerEvent {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub enum EventValue {
     Name(Name),
     Number(u64),

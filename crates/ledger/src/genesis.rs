@@ -10,6 +10,7 @@ use crate::reply::ensure;
 use crate::{MarketRules, Name, PublicKey, Result};
 
 #[derive(Clone, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub struct Genesis {
     /// The cluster's uuid, in text order.
     pub cluster: [u8; 16],

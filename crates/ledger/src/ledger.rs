@@ -37,6 +37,7 @@ pub struct Applied {
 }
 
 #[derive(Clone, PartialEq, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub struct Ledger {
     /// Number of inputs so far.
     number: u64,

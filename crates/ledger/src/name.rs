@@ -26,6 +26,7 @@ const LENGTH_MAX: usize = 13;
     BorshSerialize,
     BorshDeserialize,
 )]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub struct Name(pub u64);
 
 impl Name {

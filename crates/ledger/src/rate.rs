@@ -14,6 +14,7 @@ const UNIT: &str = "/cpu-hour";
 
 /// A price per hour of CPU time. Never negative.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub struct Rate(Asset);
 
 impl Rate {
@@ -85,6 +86,7 @@ impl FromStr for Rate {
 #[derive(
     Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, BorshSerialize, BorshDeserialize,
 )]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub struct Due(u128);
 
 impl Due {

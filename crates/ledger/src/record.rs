@@ -15,6 +15,7 @@ use crate::{
 ///
 /// Journals are kept for ever, so variants are only appended, and their encodings never change.
 #[derive(Clone, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub enum LedgerInput<'a> {
     /// The parameters of the ledger. This is always the first input, and occurs only once.
     Genesis(Genesis),
@@ -66,6 +67,7 @@ pub enum LedgerInput<'a> {
 /// A command that runs a task, as recorded in the journal. The journal is public, so the run's
 /// command line and parameters are omitted, and therefore the signature is too.
 #[derive(Clone, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub struct RedactedRun {
     pub account: Name,
     pub key: PublicKey,
@@ -79,6 +81,7 @@ pub struct RedactedRun {
 ///
 /// The hash is chained over all inputs, replies and events, so any change to a journal is detected.
 #[derive(Clone, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub struct JournalRecord<'a> {
     /// Records are numbered from 1 without gaps.
     pub number: u64,

@@ -18,6 +18,7 @@ pub(crate) type Result<T, E = Rejection> = std::result::Result<T, E>;
 
 /// Why a command was rejected. Only the code is a stable interface.
 #[derive(Clone, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub struct Rejection {
     pub code: Cow<'static, str>,
     pub message: String,
@@ -65,6 +66,7 @@ pub(crate) use require;
 
 /// The reply to a command that was applied, or refused before it entered the log.
 #[derive(Clone, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub struct Reply {
     /// True if the command had already been answered, and this reply repeats the original one.
     pub is_replayed: bool,

@@ -6,6 +6,7 @@ macro_rules! worded {
     ($(#[$attribute:meta])* $name:ident { $($(#[$of_value:meta])* $value:ident = $word:literal),+ $(,)? }) => {
         $(#[$attribute])*
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, borsh::BorshSerialize, borsh::BorshDeserialize)]
+        #[cfg_attr(test, derive(borsh::BorshSchema))]
         pub enum $name { $($(#[$of_value])* $value),+ }
 
         impl $name {

@@ -16,6 +16,7 @@ pub(crate) const GATEWAY: u16 = 16;
 pub(crate) const ROLES: u16 = 31;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub struct Account {
     /// The account's number, counted from 1 in the order of creation.
     pub tid: u32,
@@ -39,6 +40,7 @@ pub struct Account {
 pub type Login = [u8; 32];
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub struct AccountKey {
     pub pubkey: PublicKey,
     /// The login that authorized this key. The key is revoked when that login ends. `None` for a
@@ -91,6 +93,7 @@ impl Account {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub(crate) struct AnsweredCommand {
     pub(crate) nonce: u64,
     pub(crate) digest: Digest,
@@ -98,6 +101,7 @@ pub(crate) struct AnsweredCommand {
 }
 
 #[derive(Clone, PartialEq, Debug, Default, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub(crate) struct Accounts {
     pub(crate) by_name: BTreeMap<Name, Account>,
     by_tid: Vec<Name>,
@@ -109,6 +113,7 @@ pub(crate) struct Accounts {
 
 /// Allows the contract `code` to spend for `account`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub(crate) struct Grant {
     pub(crate) account: Name,
     pub(crate) code: Name,

@@ -14,6 +14,7 @@ worded!(
 
 /// A worker of an agreement.
 #[derive(Clone, PartialEq, Eq, Debug, Default, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub struct AgreementWorker {
     pub account: Name,
     pub node: NodeUuid,
@@ -37,6 +38,7 @@ pub struct AgreementWorker {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub struct Tester {
     pub account: Name,
     pub node: NodeUuid,
@@ -51,6 +53,7 @@ pub struct Tester {
 
 /// A short job that the workers and the testers of an agreement all run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub struct AgreementCheck {
     /// The input of the job. Nobody knows it before the check starts.
     pub seed: Digest,
@@ -60,6 +63,7 @@ pub struct AgreementCheck {
 
 /// The result of a check on one node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub enum CheckResult {
     /// The check succeeded. Contains the digest of its output.
     Output(Digest),
@@ -69,6 +73,7 @@ pub enum CheckResult {
 }
 
 #[derive(Clone, PartialEq, Debug, Default, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub struct Agreement {
     pub client: Name,
     /// The key that signed the purchase. Letters to the client are encrypted for this key.

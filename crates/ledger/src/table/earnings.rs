@@ -23,6 +23,7 @@ pub(crate) enum Payer {
 
 /// A piece of work and its pay.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub(crate) enum Work {
     /// CPU time in microseconds. `job` is the number of the job; 0 = recorded by hand.
     Job {
@@ -42,6 +43,7 @@ pub(crate) enum Work {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub(crate) struct Earning {
     /// Number of the preceding event.
     pub(crate) seq: u64,
@@ -56,6 +58,7 @@ pub(crate) struct Earning {
 
 /// A payer, a payee and a token.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub(crate) struct Relation {
     pub(crate) customer: Name,
     pub(crate) account: Name,
@@ -64,6 +67,7 @@ pub(crate) struct Relation {
 }
 
 #[derive(Clone, PartialEq, Debug, Default, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub(crate) struct Earnings {
     /// Each account's recent incoming and outgoing payments, oldest first.
     pub(crate) recent: BTreeMap<Name, VecDeque<Earning>>,

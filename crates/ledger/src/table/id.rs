@@ -15,6 +15,7 @@ pub(crate) type RentalId = usize;
 
 /// A workload of a reservation. It is written as `7-3`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub struct WorkloadId {
     pub reservation: u32,
     /// The workload's number within the reservation.

@@ -19,12 +19,14 @@ worded!(
 
 /// Identifies a protocol.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub struct ProtocolKey {
     pub owner: Name,
     pub researcher: Name,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub(crate) struct ContributionKey {
     pub(crate) role: ContributorRole,
     pub(crate) contributor: Name,
@@ -43,6 +45,7 @@ impl ContributionKey {
 
 /// Time that a contributor worked for a researcher.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub struct Contribution {
     pub total_time: u64,
     pub unpaid_time: u64,
@@ -69,6 +72,7 @@ impl Contribution {
 }
 
 #[derive(Clone, PartialEq, Debug, Default, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub(crate) struct Jobs {
     /// True if a registry contract is connected.
     pub(crate) is_connected: bool,
@@ -80,6 +84,7 @@ pub(crate) struct Jobs {
 
 /// The key of metered time: its contributor and the protocol that pays for it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub(crate) struct Metered {
     pub(crate) role: ContributorRole,
     pub(crate) protocol: ProtocolKey,
@@ -134,6 +139,7 @@ impl Jobs {
 
 /// The time for which runs of a paid job occupied a node, regardless of their outcome.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub struct MeteredWork {
     /// Number of the job.
     pub job: u64,

@@ -16,6 +16,7 @@ pub(crate) const HOUR_BLOCKS: u64 = 3600;
 
 /// The token in which the market pays.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub struct Currency {
     pub contract: Name,
     pub symbol: Symbol,
@@ -29,6 +30,7 @@ impl Currency {
 
 /// Parameters of the market, fixed when the ledger is created.
 #[derive(Clone, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub struct MarketRules {
     pub token: Currency,
     pub tester_count: usize,
@@ -57,6 +59,7 @@ impl Default for MarketRules {
 
 /// The masters' description of a worker that the sender of a command owns.
 #[derive(Clone, PartialEq, Eq, Debug, Default, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub struct OwnedWorker {
     pub uuid: NodeUuid,
     /// The node's name in orders. See `node_id`.
@@ -70,6 +73,7 @@ pub struct OwnedWorker {
 
 /// A seller's prices for a node. All amounts are smallest units of the market's token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub enum Prices {
     /// Hourly prices per CPU, per GiB of memory, and per GiB of volumes.
     Hourly { cpu: u64, memory: u64, disk: u64 },
@@ -79,6 +83,7 @@ pub enum Prices {
 
 /// The terms on which a node works for other accounts.
 #[derive(Clone, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub struct Offer {
     /// The offer's position in the order of first registration, starting at 0.
     pub index: u32,
@@ -165,6 +170,7 @@ impl Offer {
 #[derive(
     Clone, Copy, PartialEq, Eq, Debug, Default, BorshSerialize, BorshDeserialize, Serialize,
 )]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub struct Reputation {
     pub agreements: u64,
     pub passed: u64,
@@ -183,6 +189,7 @@ impl Reputation {
 }
 
 #[derive(Clone, PartialEq, Debug, Default, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub(crate) struct Market {
     pub(crate) rules: MarketRules,
     pub(crate) offers: BTreeMap<NodeUuid, Offer>,

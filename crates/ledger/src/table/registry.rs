@@ -16,6 +16,7 @@ const STOPPING_US: u64 = 60_000_000;
 
 /// A protocol of an owner for a researcher.
 #[derive(Clone, PartialEq, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub struct Protocol {
     pub title: String,
     pub datadir: String,
@@ -43,6 +44,7 @@ worded!(
 
 /// A node that may run the jobs of a protocol.
 #[derive(Clone, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub(crate) struct AdmittedWorker {
     pub(crate) seller: Name,
     /// The name of the node.
@@ -55,6 +57,7 @@ pub(crate) struct AdmittedWorker {
 
 /// The reason for the end of an admission, and its time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub(crate) struct Dismissal {
     pub(crate) reason: AdmissionEnd,
     /// Time of the dismissal, in microseconds since 1970.
@@ -79,6 +82,7 @@ impl AdmittedWorker {
 
 /// A contributor whom a protocol has to pay.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub(crate) struct Creditor {
     pub(crate) role: ContributorRole,
     pub(crate) contributor: Name,
@@ -86,6 +90,7 @@ pub(crate) struct Creditor {
 
 /// A protocol's debt to a contributor.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub(crate) struct Debt {
     /// Unpaid time in microseconds.
     pub(crate) time: u64,
@@ -125,6 +130,7 @@ impl Protocol {
 }
 
 #[derive(Clone, PartialEq, Debug, Default, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub(crate) struct Registry {
     pub(crate) protocols: BTreeMap<ProtocolKey, Protocol>,
     /// The owners of each researcher's protocols.

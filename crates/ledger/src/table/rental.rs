@@ -11,6 +11,7 @@ use crate::{Name, Rate};
 
 /// The purpose of a rental.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub(crate) enum RentalUse {
     /// The whole node, for an agreement.
     Agreement(Address),
@@ -20,6 +21,7 @@ pub(crate) enum RentalUse {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub(crate) struct Rental {
     pub(crate) buyer: Name,
     pub(crate) seller: Name,
@@ -41,6 +43,7 @@ pub(crate) struct Rental {
 }
 
 #[derive(Clone, PartialEq, Debug, Default, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub(crate) struct RentalTable {
     /// All rentals by id. Ended rentals are kept as long as their agreement or reservation.
     pub(crate) all: BTreeMap<RentalId, Rental>,

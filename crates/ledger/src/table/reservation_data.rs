@@ -174,6 +174,7 @@ impl Category {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub struct Workload {
     /// Workloads of a reservation are numbered from 1, over all categories.
     pub id: u32,
@@ -185,6 +186,7 @@ pub struct Workload {
 
 /// The allowed signers, and the number of signatures required.
 #[derive(Clone, PartialEq, Eq, Debug, Default, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub struct SigningRequest {
     pub signers: BTreeSet<u32>,
     pub quorum_min: u32,
@@ -192,6 +194,7 @@ pub struct SigningRequest {
 
 /// The parts of a reservation's JSON that the ledger acts on.
 #[derive(Clone, PartialEq, Eq, Debug, Default, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub struct ReservationData {
     pub workloads: Vec<Workload>,
     pub provision: SigningRequest,

@@ -32,6 +32,7 @@ worded!(
 );
 
 #[derive(Clone, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub struct ReservationSignature {
     pub tid: u32,
     pub signature: SignatureBytes,
@@ -41,6 +42,7 @@ pub struct ReservationSignature {
 
 /// A workload of a reservation on one of its nodes.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub struct ResultKey {
     pub workload: u32,
     /// The `node_id`.
@@ -56,6 +58,7 @@ impl ResultKey {
 
 /// A node's report on a workload.
 #[derive(Clone, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub struct WorkloadResult {
     pub category: Category,
     pub state: ResultState,
@@ -67,6 +70,7 @@ pub struct WorkloadResult {
 }
 
 #[derive(Clone, PartialEq, Debug, Default, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub struct Reservation {
     /// The exact text that was signed.
     pub json: String,
@@ -101,6 +105,7 @@ pub struct Reservation {
 
 /// A node of a reservation.
 #[derive(Clone, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub(crate) struct ReservedNode {
     pub(crate) uuid: NodeUuid,
     pub(crate) seller: Name,
@@ -197,6 +202,7 @@ impl Reservation {
 }
 
 #[derive(Clone, PartialEq, Debug, Default, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub(crate) struct Reservations {
     /// True once the package `workloadmanager` was started.
     pub(crate) is_started: bool,
@@ -211,6 +217,7 @@ pub(crate) struct Reservations {
 
 /// A time at which a tick has to check a reservation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub(crate) struct Expiration {
     /// Seconds since 1970.
     pub(crate) at: u64,

@@ -18,6 +18,7 @@ const BUCKETS: u8 = 64;
 
 /// Completed work.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub struct JobRow {
     pub worker: Name,
     /// Duration in microseconds, unique per worker.
@@ -27,6 +28,7 @@ pub struct JobRow {
 
 /// Identifies a `JobRow`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub(crate) struct RowKey {
     pub(crate) worker: Name,
     pub(crate) time: u64,
@@ -34,6 +36,7 @@ pub(crate) struct RowKey {
 
 /// The position of an in-memory row within its shard.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub(crate) struct HotRow {
     pub(crate) bucket: u8,
     pub(crate) key: RowKey,
@@ -41,6 +44,7 @@ pub(crate) struct HotRow {
 
 /// A file with all rows that a shard had when the file was written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub struct StoredShard {
     pub shard: u16,
     /// The file's uuid, in text order.
@@ -61,6 +65,7 @@ impl StoredShard {
 
 /// A file with rows of a shard.
 #[derive(Clone, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub(crate) struct ColdSegment {
     /// The file's uuid, in text order.
     pub(crate) file: [u8; 16],
@@ -68,6 +73,7 @@ pub(crate) struct ColdSegment {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub(crate) struct Shards {
     /// The researcher of each row, keyed by worker and time. `None` means that the row is in a cold
     /// segment.

@@ -46,6 +46,7 @@ impl TaskStatus {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub struct Task {
     pub repository: String,
     /// The account that registered the task.
@@ -75,6 +76,7 @@ pub struct Task {
 
 /// A run of a task.
 #[derive(Clone, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub struct TaskRun {
     pub task: u64,
     /// The command line. If it is empty, the image's own command is used.
@@ -94,6 +96,7 @@ pub struct TaskRun {
 
 /// The key by which a repeated request to run a task is recognized.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub(crate) struct RequestKey {
     pub(crate) signer: Name,
     /// The idempotency key that the signer has chosen; empty = none.
@@ -104,6 +107,7 @@ pub(crate) struct RequestKey {
 #[derive(
     Clone, Copy, PartialEq, Eq, Debug, Default, BorshSerialize, BorshDeserialize, Serialize,
 )]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub struct TaskRunEnd {
     pub finished: u64,
     pub failed: u64,
@@ -115,6 +119,7 @@ pub struct TaskRunEnd {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub(crate) struct Tasks {
     pub(crate) tasks: BTreeMap<u64, Task>,
     /// Id of the newest task, which may have been removed since.

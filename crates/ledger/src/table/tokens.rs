@@ -11,6 +11,7 @@ use crate::{Asset, Name, Result, Symbol};
 
 /// A token of a contract.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub struct Token {
     pub symbol: Symbol,
     pub issuer: Name,
@@ -20,6 +21,7 @@ pub struct Token {
 
 /// Identifies a token, whatever its precision.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub(crate) struct TokenKey {
     pub(crate) contract: Name,
     /// See `Symbol::code`.
@@ -41,12 +43,14 @@ impl TokenKey {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub(crate) struct BalanceKey {
     pub(crate) token: TokenKey,
     pub(crate) holder: Name,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, BorshSerialize, BorshDeserialize)]
+#[cfg_attr(test, derive(borsh::BorshSchema))]
 pub(crate) struct Tokens {
     pub(crate) by_key: BTreeMap<TokenKey, Token>,
     /// The balances. A row is kept even when its balance falls to zero.
