@@ -108,6 +108,33 @@ fn the_output_of_python_is_not_held_back() {
     });
 }
 
+#[test]
+#[ignore = "ci"]
+fn a_million_rows_add_a_constant_number_of_bytes_to_the_log() {
+    as_root!();
+    let dev = Dev::start_with(1, &["--no-borrow", "--metrics", "--no-gateway"]);
+    let logged = |table: &str| {
+        let script = format!(
+            "seq 1000000 | zg submit --hold --no-input {table} -- echo {{line}}; zg job cancel last.[1-999998]"
+        );
+        let received = "ziggurat_received_bytes_total{kind=\"submit_job\"}";
+        let bytes = growth(&dev, "master1", received, 1.0, || {
+            drop(in_project_dir(&dev, "rows", &script))
+        });
+        let last = in_project_dir(
+            &dev,
+            "rows",
+            "zg -q job release last >&2; zg -q job wait last --ignore-failures >&2; zg job logs last.[999999-1000000]",
+        );
+        assert_eq!(last, "999999\n1000000\n");
+        bytes
+    };
+    assert!(
+        logged("--each-line -") < 4096.0
+            && logged("--param other=x --param line=1-1000000") < 4096.0
+    );
+}
+
 mod soak {
     use super::*;
 
@@ -135,33 +162,6 @@ mod soak {
         workers.sort();
         workers.dedup();
         assert!(workers.len() > 1, "{workers:?}");
-    }
-
-    #[test]
-    #[ignore = "soak"]
-    fn a_million_rows_add_a_constant_number_of_bytes_to_the_log() {
-        as_root!();
-        let dev = Dev::start_with(1, &["--no-borrow", "--metrics", "--no-gateway"]);
-        let logged = |table: &str| {
-            let script = format!(
-                "seq 1000000 | zg submit --hold --no-input {table} -- echo {{line}}; zg job cancel last.[1-999998]"
-            );
-            let received = "ziggurat_received_bytes_total{kind=\"submit_job\"}";
-            let bytes = growth(&dev, "master1", received, 1.0, || {
-                drop(in_project_dir(&dev, "rows", &script))
-            });
-            let last = in_project_dir(
-                &dev,
-                "rows",
-                "zg -q job release last >&2; zg -q job wait last --ignore-failures >&2; zg job logs last.[999999-1000000]",
-            );
-            assert_eq!(last, "999999\n1000000\n");
-            bytes
-        };
-        assert!(
-            logged("--each-line -") < 4096.0
-                && logged("--param other=x --param line=1-1000000") < 4096.0
-        );
     }
 
     #[test]

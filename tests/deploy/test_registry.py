@@ -1,19 +1,20 @@
-"""An image from a real registry that asks for a password."""
+"""An image from a registry that asks for a password: a real one, and an imitation."""
 
 import base64
 import hashlib
+import http.server
 import json
+import threading
 import urllib.request
 
 import pytest
 
-from lab import DevCluster, until
+from lab import DevCluster, Machine, Person, require_root, until
 from site_of_test import run
-
-pytestmark = pytest.mark.packages
 
 HOST = "127.0.0.1:5000"
 LOGIN = "ann:sesame"
+AUTHORIZATION = f"Basic {base64.b64encode(LOGIN.encode()).decode()}"
 HTPASSWD = "ann:$2y$05$abcdefghijklmnopqrstuuKcS.CYWVYVaLiiCKrrc0A5s3mGesJ9O\n"
 OCI = "application/vnd.oci.image"
 
@@ -29,10 +30,7 @@ def prepare(site):
 
 
 def send(method, url, body=b"", kind="application/octet-stream"):
-    headers = {
-        "Authorization": f"Basic {base64.b64encode(LOGIN.encode()).decode()}",
-        "Content-Type": kind,
-    }
+    headers = {"Authorization": AUTHORIZATION, "Content-Type": kind}
     return urllib.request.urlopen(urllib.request.Request(url, body, headers, method=method))
 
 
@@ -84,16 +82,79 @@ def push_image(root):
     )
 
 
+class Registry(http.server.ThreadingHTTPServer):
+    """Returns what was pushed to it, to those who have the password."""
+
+    def __init__(self):
+        address, port = HOST.split(":")
+        super().__init__((address, int(port)), Handler)
+        # The media type and the content for each path.
+        self.files = {"/v2/": ("application/json", b"{}")}
+        threading.Thread(target=self.serve_forever, daemon=True).start()
+
+
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        if self.headers["Authorization"] != AUTHORIZATION:
+            self.answer(401, {"WWW-Authenticate": 'Basic realm="test"'})
+        elif self.path in self.server.files:
+            kind, content = self.server.files[self.path]
+            self.answer(200, {"Content-Type": kind}, content)
+        else:
+            self.send_error(404)
+
+    def do_POST(self):
+        self.answer(202, {"Location": f"http://{HOST}{self.path}?upload"})
+
+    def do_PUT(self):
+        content = self.rfile.read(int(self.headers["Content-Length"]))
+        path = self.path.replace("uploads/?upload&digest=", "")
+        self.server.files[path] = (self.headers["Content-Type"], content)
+        self.answer(201, {})
+
+    def answer(self, status, headers, content=b""):
+        self.send_response(status)
+        for name, value in headers.items():
+            self.send_header(name, value)
+        self.send_header("Content-Length", str(len(content)))
+        self.end_headers()
+        self.wfile.write(content)
+
+    def log_message(self, *_):
+        pass
+
+
+@pytest.mark.packages
 def test_a_private_image_needs_its_owners_password(site):
     prepare(site)
     start_registry(site)
-    with site.network():
-        push_image(site.root)
 
-    dev = DevCluster(site, "--workers 1")
+    expect_a_private_image(site)
+
+
+@pytest.mark.ci
+@pytest.mark.needs("/bin/busybox", "crun")
+def test_an_image_that_needed_a_password_is_run_by_no_other_account(programs):
+    require_root()
+    with Machine("site", programs) as machine:
+        with machine.network():
+            registry = Registry()
+        with registry:
+            try:
+                expect_a_private_image(machine, kind=Person, XDG_RUNTIME_DIR=str(machine.directory))
+            finally:
+                registry.shutdown()
+
+
+def expect_a_private_image(machine, **shell_options):
+    """Pushes an image to the machine's registry. It needs `zg dev` for its shared gateway."""
+    with machine.network():
+        push_image(machine.root)
+
+    dev = DevCluster(machine, "--workers 1")
     dev.configure("gateway1", f'registries = ["{HOST}"]')
-    ann = dev.login("ann", site.shell("ann"))
-    bob = dev.login("bob", site.shell("bob"))
+    ann = dev.login("ann", machine.shell("ann", **shell_options))
+    bob = dev.login("bob", machine.shell("bob", **shell_options))
 
     def imported():
         return until(

@@ -83,7 +83,7 @@ if __name__ == "__main__":
 """
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_calls_and_their_files_survive_the_loss_of_servers_and_of_a_worker(cluster, ann):
     ann.activate(make_venv(cluster.laptop.directory / "venv"))
     ann.write({"sweep.py": SWEEP})
@@ -148,7 +148,7 @@ def test_no_write_of_a_shell_is_lost_or_repeated_while_its_relay_is_killed(start
     assert numbers == [str(it) for it in range(len(numbers))]
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_a_program_waits_for_its_client_and_is_killed_before_it_gets_a_wrong_answer(start_cluster):
     cluster = start_cluster(workers=1)
     settings = "/var/lib/ziggurat/worker/settings.toml"

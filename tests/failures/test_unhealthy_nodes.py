@@ -6,7 +6,7 @@ import pytest
 
 from lab import until
 
-pytestmark = [pytest.mark.slow, pytest.mark.needs("nft")]
+pytestmark = pytest.mark.needs("nft")
 
 CACHE = "~/.local/state/ziggurat/*/cache"
 BLOCK = """nft 'table inet wall {{
@@ -34,7 +34,10 @@ def expect_sweep(ann, options=""):
     ann.ok(f"zg run {options} --array 1-12 -- sh -c 'sleep 1; cat data'", 12 * "text\n")
 
 
-@pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.ci
+@pytest.mark.parametrize(
+    "fault", [it if it == "storage" else pytest.param(it, marks=pytest.mark.slow) for it in FAULTS]
+)
 def test_an_unhealthy_worker_returns_its_chunks_and_recovers(cluster, ann, fault):
     cause, repair, error = FAULTS[fault]
     worker = cluster.workers[0]
@@ -55,6 +58,7 @@ def test_an_unhealthy_worker_returns_its_chunks_and_recovers(cluster, ann, fault
     until("it is healthy", lambda: "unhealthy" not in ann.ok("zg node list"))
 
 
+@pytest.mark.slow
 def test_a_pipe_follows_its_chunk_away_from_a_worker_without_storage(cluster, ann):
     client = ann.start("run", "zg run -- cat > ../out", stdin=PIPE)
     client.stdin.write(b"first\n")
@@ -71,6 +75,7 @@ def test_a_pipe_follows_its_chunk_away_from_a_worker_without_storage(cluster, an
     ann.ok("cat ../out", "first\nsecond\n")
 
 
+@pytest.mark.slow
 def test_a_deleted_cache_is_created_again(cluster, ann):
     ann.write({"data": "text\n"})
     expect_sweep(ann, "--node worker1")
@@ -81,6 +86,7 @@ def test_a_deleted_cache_is_created_again(cluster, ann):
 
 
 # The first pass of the scrub begins a minute after the start, and the next one a week later.
+@pytest.mark.slow
 @pytest.mark.own_cluster
 def test_the_doctor_reports_a_disk_that_damages_files(cluster, ann):
     store = "/var/lib/ziggurat/server/storage"

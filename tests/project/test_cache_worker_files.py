@@ -117,7 +117,7 @@ def test_programs_and_files_outside_the_project_count(ann, worker):
         runs.explains(f"{name} changed")
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_a_script_finds_what_is_new_on_the_worker(ann, worker):
     worker.ok("cd /scratch; mkdir bin v1; touch v1/genome.fa; ln -s v1/genome.fa ref")
     ann.profile = "PATH=/scratch/bin:$PATH; "
@@ -146,8 +146,10 @@ def test_a_symlink_on_the_worker_counts_by_its_target(ann, worker):
             ann.ok(f"zg run --cache {options}", f"{version}\n")
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("options", ["", "--param f=/scratch/changing"])
+@pytest.mark.ci
+@pytest.mark.parametrize(
+    "options", ["", pytest.param("--param f=/scratch/changing", marks=pytest.mark.slow)]
+)
 def test_a_file_that_changes_during_a_run_is_read_again(ann, worker, options):
     worker.ok("echo old > /scratch/changing")
 
@@ -307,8 +309,8 @@ def test_of_the_operating_system_only_the_commands_program_is_compared(ann, work
     assert runs.expect(1, "zg run --cache=refresh -- ./call.sh") == "2\n"
 
 
-@pytest.mark.slow
-@pytest.mark.kinds("rootless", "bare")
+@pytest.mark.ci
+@pytest.mark.kinds("rootless", slow=["bare"])
 def test_copy_mode_compares_the_whole_copy_and_only_the_named_paths(ann, worker):
     worker.ok("echo 1 | tee /data/named /data/unnamed")
     ann.write({"read.sh": f"cat /data/named /data/unnamed; {RANDOM}", "unread": ""})

@@ -74,8 +74,8 @@ COUNTER = """
     for n in $(seq 1000000); do echo $n >> a; echo $n >> b; [ $n != 100 ] || echo ready; done"""
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("lost", [0, 1])
+@pytest.mark.ci
+@pytest.mark.parametrize("lost", [pytest.param(0, marks=pytest.mark.slow), 1])
 def test_a_checkpoint_shows_one_moment_although_a_member_is_killed_during_writes(
     start_cluster, lost
 ):

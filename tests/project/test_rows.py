@@ -63,8 +63,8 @@ def test_a_stage_can_follow_some_chunks_of_a_job_that_has_not_ended(ann):
     assert ann.ok("zg job release one >/dev/null; zg wait two >/dev/null; zg logs two") == "b\n"
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("count", [3, 400])
+@pytest.mark.ci
+@pytest.mark.parametrize("count", [3, pytest.param(400, marks=pytest.mark.slow)])
 def test_a_resumed_row_runs_again_if_a_file_in_one_of_its_cells_was_replaced(ann, count):
     samples = [f"sample-with-a-long-name-{number}" for number in range(count)]
     rows = "".join(f"{it},in/{it},{it}.out\n" for it in samples)
@@ -77,7 +77,7 @@ def test_a_resumed_row_runs_again_if_a_file_in_one_of_its_cells_was_replaced(ann
     assert ann.ok(f"cat {samples[1]}.out") == "new"
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_a_resumed_row_runs_again_if_a_directory_in_one_of_its_cells_has_changed(ann):
     ann.write({"s.csv": "s,dir,here,tmp\na,d/a,.,/tmp\nb,d/b,..,/usr\n"})
     ann.write({"d/a/x": "1\n", "d/b/x": "2\n"})

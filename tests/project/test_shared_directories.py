@@ -46,8 +46,9 @@ def test_inputs_and_rows_in_a_shared_directory_are_found_by_relative_paths(ann):
     ann.ok("zg run --get . --force --shell 'echo 4 > ../d.csv'; cat ../d.csv", "4\n")
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("options", ["", "--cwd ."])
+@pytest.mark.ci
+@pytest.mark.kinds("rootless", slow=["bare"])
+@pytest.mark.parametrize("options", ["", pytest.param("--cwd .", marks=pytest.mark.slow)])
 def test_a_resumed_job_notices_a_replaced_file_that_is_used_in_place(ann, options):
     ann.ok("mkdir /data/rows; echo 1 > /data/rows/a; echo 2 > /data/rows/b")
     line = f"zg run -k {options} --each-file '/data/rows/*' --shell 'cat {{file}}'"

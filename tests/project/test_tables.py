@@ -244,8 +244,16 @@ def test_a_resumed_job_warns_of_changes_that_concern_all_chunks(ann, before, now
     assert ("warning" in ended.error) == bool(changed), ended
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("options", ["", "--no-input", "--copy", "--cache"])
+@pytest.mark.ci
+@pytest.mark.parametrize(
+    "options",
+    [
+        "",
+        pytest.param("--no-input", marks=pytest.mark.slow),
+        pytest.param("--copy", marks=pytest.mark.slow),
+        pytest.param("--cache", marks=pytest.mark.slow),
+    ],
+)
 def test_a_resumed_job_compares_the_contents_of_a_rows_directory(ann, options):
     ann.write({"in/a/deep/x": "1\n", "in/b/deep/x": "2\n", "in/c/deep/x": "3\n"})
     line = f"zg run -k {options} --param s=a,b,c --input 'in/{{s}}' --shell 'cat in/{{s}}/deep/*'"
@@ -257,8 +265,15 @@ def test_a_resumed_job_compares_the_contents_of_a_rows_directory(ann, options):
     ann.ok(line, "9\n2\n3\n4\n")
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("form", ["job:maker/o", "job:maker.{#}/o", "job:maker.merged/o"])
+@pytest.mark.ci
+@pytest.mark.parametrize(
+    "form",
+    [
+        "job:maker/o",
+        pytest.param("job:maker.{#}/o", marks=pytest.mark.slow),
+        pytest.param("job:maker.merged/o", marks=pytest.mark.slow),
+    ],
+)
 def test_a_resumed_job_compares_the_selected_results_of_another_job(ann, form):
     maker = "zg run --name maker --param a=x --shell 'date +%N > log; cat value > o'"
     reader = f"zg run --param a=x --input '{form}:in' --shell 'find -L in -type f | xargs cat'"

@@ -1,15 +1,21 @@
-"""URLs on a web server, which counts what it sends.
+"""URLs on a web server, which counts what it sends, and in an imitation of S3.
 
-`test_buckets.py` and `../deploy/test_stores.py` try S3 and HDFS.
+`test_buckets.py` and `../deploy/test_stores.py` try real servers of S3 and HDFS.
 """
 
 import hashlib
 import http.server
+import json
 import os
+import re
 import threading
 from collections import Counter
+from urllib.parse import parse_qs, urlsplit
 
 import pytest
+
+from lab import until
+from lab.store import KEY, SECRET
 
 pytestmark = pytest.mark.kinds("rootless", slow=["root"])
 
@@ -334,3 +340,123 @@ def test_a_url_is_never_taken_for_a_local_path(ann):
     ann.fails("zg run --get https://b/k -- true", "must begin with s3://")
     ann.fails("AWS_ENDPOINT_URL=http://ours zg run --input s3://b/k -- true", "zg store add s3://b")
     assert ann.files() == before
+
+
+class Bucket(http.server.ThreadingHTTPServer):
+    """The bucket `lab`, for small objects whose keys need no escaping."""
+
+    def __init__(self, address):
+        super().__init__((address, 0), BucketHandler)
+        self.url = f"http://{address}:{self.server_port}"
+        self.objects = {}
+        # The verb and the key of each write and deletion, in order.
+        self.changes = []
+        threading.Thread(target=self.serve_forever, daemon=True).start()
+
+
+class BucketHandler(http.server.BaseHTTPRequestHandler):
+    def parse_request(self):
+        """Refuses a request without the id of the key. The signature is not checked."""
+        if not super().parse_request():
+            return False
+
+        self.key = self.path.removeprefix("/lab/")
+        self.body = self.rfile.read(int(self.headers["Content-Length"] or 0))
+        is_allowed = f"Credential={KEY}/" in self.headers.get("Authorization", "")
+        if not is_allowed:
+            self.send_error(403)
+        return is_allowed
+
+    def do_GET(self):
+        query = parse_qs(urlsplit(self.path).query, keep_blank_values=True)
+        if "list-type" in query:
+            self.answer(self.listing(query["prefix"][0]))
+        elif (content := self.server.objects.get(self.key)) is not None:
+            self.answer(content)
+        else:
+            self.send_error(404)
+
+    do_HEAD = do_GET
+
+    def do_PUT(self):
+        self.server.changes.append(("put", self.key))
+        self.server.objects[self.key] = self.body
+        self.answer(b"")
+
+    def do_POST(self):
+        """Deletes an object."""
+        (key,) = re.findall("<Key>(.*?)</Key>", self.body.decode())
+        self.server.changes.append(("delete", key))
+        self.server.objects.pop(key, None)
+        self.answer(f"<DeleteResult><Deleted><Key>{key}</Key></Deleted></DeleteResult>".encode())
+
+    def listing(self, prefix):
+        page = "<IsTruncated>false</IsTruncated>"
+        for key, content in sorted(self.server.objects.copy().items()):
+            if key.startswith(prefix):
+                facts = f"<Size>{len(content)}</Size><ETag>{etag_of(content)}</ETag>"
+                page += f"<Contents><Key>{key}</Key>{facts}</Contents>"
+        return f"<ListBucketResult>{page}</ListBucketResult>".encode()
+
+    def answer(self, content):
+        self.send_response(200)
+        self.send_header("Content-Length", str(len(content)))
+        self.send_header("ETag", etag_of(content))
+        self.send_header("Last-Modified", self.date_time_string(1_000_000_000))
+        self.end_headers()
+        if self.command != "HEAD":
+            self.wfile.write(content)
+
+    def log_message(self, *_):
+        pass
+
+
+def etag_of(content):
+    return f'"{hashlib.md5(content).hexdigest()}"'
+
+
+@pytest.fixture
+def bucket(cluster, ann):
+    with cluster.server.network():
+        bucket = Bucket(cluster.server.address)
+    with bucket:
+        keys = f"AWS_ACCESS_KEY_ID={KEY} AWS_SECRET_ACCESS_KEY={SECRET}"
+        ann.ok(f"AWS_ENDPOINT_URL={bucket.url} {keys} zg store add s3://lab")
+        yield bucket
+        bucket.shutdown()
+    ann.ok("zg store remove s3://lab")
+
+
+@pytest.mark.ci
+def test_the_manifest_marks_a_complete_prefix_and_a_failed_attempt_writes_nothing(ann, bucket):
+    manifest = "by/_zg_manifest"
+    bucket.objects[manifest] = b"of an earlier job\n"
+    run = "zg run --param n=1-2 --get s3://lab/by/{n}"
+
+    ann.ok(f"{run} --retries 1 --shell 'echo {{n}} > attempt$ZG_ATTEMPT; test $ZG_ATTEMPT = 2'")
+
+    changes = [(verb, key) for verb, key in bucket.changes if "_zg_probe" not in key]
+    assert (changes[0], changes[-1]) == (("delete", manifest), ("put", manifest)), changes
+    written = [key for verb, key in changes[:-1] if verb == "put"]
+    assert sorted(written) == ["by/1/attempt2", "by/2/attempt2"]
+    listed = [json.loads(line)["path"] for line in bucket.objects[manifest].splitlines()]
+    assert sorted(listed) == ["1/attempt2", "2/attempt2"]
+
+    ann.fails(f"{run} --shell 'echo {{n}} > new; test {{n}} = 1'")
+
+    assert "by/2/new" not in bucket.objects
+    # The transfer of the finished chunk may still be under way.
+    until("the finished chunk is written", lambda: "by/1/new" in bucket.objects)
+    assert manifest not in bucket.objects
+
+
+@pytest.mark.ci
+@pytest.mark.kinds("rootless", "root")
+def test_the_keys_of_a_store_reach_no_program_and_no_listing(ann, bucket):
+    bucket.objects |= {"in/a": b"1\n", "sheet.csv": b"x\ns3://lab/in\n"}
+    line = "zg run --each-row s3://lab/sheet.csv --input {x} --stdin s3://lab/in/a"
+
+    printed = ann.ok(f"{line} --shell 'cat - {{x}}/a; env; cat /proc/*/environ; true'")
+
+    assert printed.startswith("1\n1\n") and SECRET not in printed
+    assert SECRET not in ann.ok("zg --json job info last; zg secret list; zg store list")

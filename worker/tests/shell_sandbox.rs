@@ -242,8 +242,19 @@ fn standard_input_is_a_file_that_cannot_be_changed(mut sandboxed: Sandboxed) {
     assert!(message.contains("Is a directory"), "{message}");
 }
 
-test_at_both_levels!(a_stream_cannot_be_a_file_that_the_sandbox_hides);
-fn a_stream_cannot_be_a_file_that_the_sandbox_hides(mut sandboxed: Sandboxed) {
+#[test]
+fn a_stream_cannot_be_a_file_that_the_sandbox_hides() {
+    xtask::needs!(Root);
+    expect_hidden_streams_refused(Sandboxed::new(SandboxLevel::Full));
+}
+
+#[test]
+fn a_stream_cannot_be_a_file_that_the_sandbox_of_an_ordinary_user_hides() {
+    xtask::needs!(UserNamespaces);
+    expect_hidden_streams_refused(Sandboxed::new(SandboxLevel::User));
+}
+
+fn expect_hidden_streams_refused(mut sandboxed: Sandboxed) {
     let shared = tempfile::NamedTempFile::new_in("/dev/shm").expect("made");
     fs::set_permissions(&shared, fs::Permissions::from_mode(0o666)).expect("it is ours");
     symlink("/proc/1/cmdline", sandboxed.dir.path("link")).expect("linked");

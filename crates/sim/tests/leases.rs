@@ -6,8 +6,9 @@ use sim::network::Host;
 use sim::process::{Behaviour, Ending};
 use sim::scenario::Scenario;
 use sim::world::{LOAD_BALANCER, MASTER};
-use wire::job::Dependency;
+use wire::job::{Dependency, JobAdditions};
 use wire::quota::QuotaChange;
+use wire::workspace::JobWorkspace;
 use wire::{ChunkState, DependencyKind, Duration, JobId};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -41,6 +42,26 @@ fn start(cluster: &mut Scenario, plan: JobPlan) -> Started {
         job,
         holder,
         idle: idle.expect("there are two workers"),
+    }
+}
+
+#[test]
+fn output_files_and_a_declared_shared_directory_need_a_lease_like_cwd() {
+    let is_leased = |plan: &JobPlan| job::is_leased(&plan.spec, &JobAdditions::default());
+    assert!(!is_leased(&lasting(1)));
+
+    let mut with_stdout = lasting(1);
+    with_stdout.spec.host.stdout = Some(b"/shared/out".to_vec());
+    let mut with_stderr = lasting(1);
+    with_stderr.spec.host.stderr = Some(b"/shared/err".to_vec());
+    let mut with_directory = lasting(1);
+    with_directory.spec.project.workspace = Some(JobWorkspace {
+        shared: vec![b"/shared".to_vec()],
+        ..JobWorkspace::default()
+    });
+
+    for plan in [on_shared_paths(1), with_stdout, with_stderr, with_directory] {
+        assert!(is_leased(&plan) && job::shares_paths(&plan.spec));
     }
 }
 
