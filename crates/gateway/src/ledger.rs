@@ -1,4 +1,4 @@
-//! The ledger over HTTP (ledger spec §1.8).
+//! The ledger over HTTP (ledger-rules.md, "REST").
 //!
 //! Reads return the masters' views unchanged. Commands are signed by the client: the gateway has no
 //! user's key, it only assembles the signed bytes from the parts of the request, and the masters

@@ -1,5 +1,4 @@
-//! The cluster in the format of the Mesos API, for existing programs that list contributors (ledger
-//! spec §3.8, S0-40).
+//! The cluster in the format of the Mesos API, for existing programs that list contributors.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
 //! Error responses: a code for programs, a message for people, and the HTTP status that belongs to
-//! the code (ledger spec §8).
+//! the code.
 
 use std::borrow::Cow;
 
@@ -83,7 +83,7 @@ impl Problem {
         Self::with_status(code.http_status(), code.word(), message)
     }
 
-    /// Returns an error with a code from the specification of the ledger and its tasks.
+    /// Returns an error with a code of the ledger or its tasks.
     pub fn of_ledger(code: impl Into<Cow<'static, str>>, message: impl Into<String>) -> Self {
         let code = code.into();
         Self::with_status(status_of(&code), code, message)
@@ -259,7 +259,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_code_has_the_status_of_the_specification() {
+    fn each_error_code_has_its_http_status() {
         let cases = [
             ("field_unknown", 400),
             ("kind_unknown", 400),

@@ -1,5 +1,5 @@
 //! Conversion between JSON and the packed encoding, using the names and types in the table of
-//! actions (ledger spec §1.2).
+//! actions (ledger-rules.md, "Encoding").
 
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -225,8 +225,8 @@ pub(crate) fn role_names(roles: u16) -> Vec<&'static str> {
         .collect()
 }
 
-/// The canonical JSON of a reservation, which its customer signs: keys sorted, no spaces (ledger
-/// spec §5.1).
+/// The canonical JSON of a reservation, which its customer signs: keys sorted, no spaces
+/// (ledger-rules.md, "Reservation fields").
 pub fn canonical_json(text: &str) -> Result<String> {
     crate::json::parse(text).map(|value| value.to_string())
 }

@@ -1,4 +1,4 @@
-//! Amounts of a token in its smallest unit (ledger spec §1.3).
+//! Amounts of a token in its smallest unit (ledger-rules.md, "Names, assets and identifiers").
 
 use std::fmt;
 use std::str::FromStr;
@@ -200,7 +200,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn s0_f2_asset_matches_the_specification() {
+    fn an_asset_matches_its_test_vector() {
         let asset: Asset = "12.3456 ZIG".parse().unwrap();
         assert_eq!((asset.amount, asset.symbol.raw()), (123456, 0x47495a04));
         assert_eq!(

@@ -1,4 +1,5 @@
-//! Signed commands: the envelope with sender, nonce and signature (ledger spec §1.4).
+//! Signed commands: the envelope with sender, nonce and signature (ledger-rules.md,
+//! "Signed commands").
 
 use crate::crypto::{SignatureBytes, is_signed_by, sha256, signature};
 use crate::packed::{halves_of, pack};

@@ -59,7 +59,7 @@ pub fn public_key_of(text: &str) -> Result<PublicKey> {
     ))
 }
 
-/// The digest by which the outputs of two runs of a chunk are compared (ledger spec K-5).
+/// The digest by which the outputs of two runs of a chunk are compared.
 ///
 /// It covers the exit code and the BLAKE3 hashes of standard output and of each output file, by
 /// path.
@@ -72,7 +72,7 @@ pub fn output_digest(
 }
 
 /// The uuid of a redundant run of a job. `holder` is an account, or the number of the run starting
-/// at 1 (ledger spec K-4 and K-11).
+/// at 1.
 pub fn redundant_run_id(job: [u8; 16], holder: u64) -> [u8; 16] {
     let digest = sha256(&[b"ZGJ1", &halves_of(job), &holder.to_le_bytes()]);
     *digest.first_chunk().expect("a hash has 32 bytes")
@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn h10_redundant_runs_have_the_uuid_of_the_specification() {
+    fn the_uuid_of_a_redundant_run_matches_its_test_vector() {
         let uuid = |text| crate::text::from_uuid(text).unwrap();
         let bob: crate::Name = "bob".parse().unwrap();
         let copy = redundant_run_id(uuid("01234567-89ab-cdef-0123-456789abcdef"), bob.0);
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn h11_output_digest_matches_the_specification() {
+    fn the_output_digest_matches_its_test_vector() {
         let hash = |text| from_hex::<32>(text).unwrap();
         // BLAKE3 of "hi\n" and of "42\n".
         let stdout = hash("0b8b60248fad7ac6dfac221b7e01a8b91c772421a15b387dd1fb2d6a94aee438");

@@ -1,4 +1,5 @@
-//! The parameters of a ledger, fixed when the cluster is created (ledger spec §1.9).
+//! The parameters of a ledger, fixed when the cluster is created (ledger-rules.md,
+//! "Cluster parameters").
 
 use std::collections::BTreeSet;
 

@@ -1,8 +1,7 @@
 //! The table of actions: number, name, arguments and results of each.
 //!
-//! Numbers and names are taken from the ledger spec. The contracts read packed arguments by
-//! position and do not use the names. Clients, gateways and the documentation are derived from this
-//! table.
+//! The contracts read packed arguments by position and do not use the names. Clients, gateways and
+//! the documentation are derived from this table.
 
 use serde_json::{Map, Value};
 
@@ -177,8 +176,7 @@ kinds! {
 }
 
 impl Kind {
-    /// Number of arguments in the original specification. A body may omit the arguments that were
-    /// appended later.
+    /// Number of leading arguments of the action. A body may omit those that follow.
     pub(crate) fn first_arguments(self) -> usize {
         let with_one = [
             Self::DeleteWorker,

@@ -1,5 +1,5 @@
 //! Letters between clients and workers that know each other's key, but not each other's address
-//! (ledger spec §4.8).
+//! (ledger-rules.md, "Mailbox").
 //!
 //! Letters are not part of the ledger. Only the leader keeps them, in memory, so they are lost if
 //! it fails. A sender that gets no answer sends its letter again.

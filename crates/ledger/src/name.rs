@@ -1,4 +1,5 @@
-//! Account names: up to 13 characters packed into 64 bits, as in EOSIO (ledger spec §1.3).
+//! Account names: up to 13 characters packed into 64 bits, as in EOSIO (ledger-rules.md,
+//! "Names, assets and identifiers").
 
 use std::fmt;
 use std::str::FromStr;
@@ -107,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn s0_f1_names_match_the_specification() {
+    fn names_match_their_test_vectors() {
         for (text, value) in [
             ("x", 16717361816799281152),
             ("alice", 3773036822876127232),

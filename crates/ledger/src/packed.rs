@@ -1,9 +1,9 @@
 //! The packed encoding of commands and replies: little-endian, no padding, lengths before texts and
-//! lists (ledger spec §1.2).
+//! lists (ledger-rules.md, "Encoding").
 
 use borsh::BorshSerialize;
 
-/// Packs a value, or several as a tuple. Borsh writes exactly the encoding of the specification.
+/// Packs a value, or several as a tuple. Borsh writes exactly the ledger's encoding.
 pub(crate) fn pack(value: &impl BorshSerialize) -> Vec<u8> {
     borsh::to_vec(value).expect("writing to memory does not fail")
 }

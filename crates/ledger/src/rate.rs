@@ -1,4 +1,4 @@
-//! Pay for CPU time, without rounding (ledger spec §3.5).
+//! Pay for CPU time, without rounding (ledger-rules.md, "Debts and payouts").
 
 use std::fmt;
 use std::str::FromStr;
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn e1_e2_e21_e22_amounts_are_exact() {
+    fn amounts_are_exact() {
         let hour = HOUR_US as u64;
         for (text, time, units) in [
             ("1.0000 ZIG/cpu-hour", hour, 10_000),
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn e23_rates_have_a_unit_and_the_decimals_of_the_token() {
+    fn rates_have_a_unit_and_the_decimals_of_the_token() {
         let zig = "0.0000 ZIG".parse::<Asset>().unwrap().symbol;
         assert_eq!(
             rate("1 ZIG/cpu-hour").of(zig).unwrap().to_string(),

@@ -1,4 +1,4 @@
-//! Reads the ledger by path, as JSON: single rows, and lists in pages (ledger spec §1.8).
+//! Reads the ledger by path, as JSON: single rows, and lists in pages (ledger-rules.md, "REST").
 //!
 //! A page starts after a key, not at a position, so no row is skipped or repeated when others are
 //! added or deleted between two requests. A key of two parts is written with a `-`, such as

@@ -1,4 +1,5 @@
-//! Results of tasks and their details, in the JSON format of the Stevedore API (ledger spec §6).
+//! Results of tasks and their details, in the JSON format of the Stevedore API (ledger-rules.md,
+//! "Tasks and results").
 //!
 //! A result is a job, and a detail is one of its chunks. The ledger maps results to jobs; their
 //! state comes from the masters.
@@ -560,7 +561,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn e8_and_e55_the_status_of_a_result_follows_from_its_details() {
+    fn the_status_of_a_result_follows_from_its_details() {
         let status = |counts| {
             Progress {
                 counts,

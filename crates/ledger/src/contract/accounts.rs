@@ -1,4 +1,4 @@
-//! Accounts: registration, roles, and grants to contracts (ledger spec §2.2).
+//! Accounts: registration, roles, and grants to contracts (ledger-rules.md, "Account actions").
 
 use crate::arguments::unpack;
 use crate::crypto::is_usable;

@@ -385,7 +385,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn h8_testers_are_drawn_by_the_block() {
+    fn testers_are_drawn_by_the_block() {
         let bytes = |text| crate::text::from_hex(text).unwrap();
         let names = |texts: &[&str]| {
             texts

@@ -1,4 +1,5 @@
-//! The jobs contract: time contributed to each researcher, and payouts (ledger spec §3.2).
+//! The jobs contract: time contributed to each researcher, and payouts (ledger-rules.md,
+//! "Actions of the jobs contract").
 
 use crate::arguments::unpack;
 use crate::event::emit;
@@ -48,7 +49,7 @@ impl Ledger {
     }
 
     /// Fails unless `sender` may act for the jobs contract and a registry is connected
-    /// (precondition J of ledger spec §3.2).
+    /// (precondition J in ledger-rules.md).
     pub(crate) fn expect_jobs_authority(&self, sender: Name) -> Result<()> {
         self.expect_authority(sender, self.jobs_contract)?;
         self.expect_connected()
@@ -64,7 +65,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// Fails unless the researcher has a protocol (precondition K of ledger spec §3.2).
+    /// Fails unless the researcher has a protocol (precondition K in ledger-rules.md).
     fn expect_researcher(&self, researcher: Name) -> Result<()> {
         self.registry.main_of(researcher).map(drop)
     }

@@ -1,6 +1,6 @@
 //! The contracts: every action, with its permissions, preconditions and effects.
 //!
-//! An action unpacks its arguments, checks the preconditions in the order of the ledger spec, and
+//! An action unpacks its arguments, checks the preconditions in the order of ledger-rules.md, and
 //! only then changes the tables and emits events. So it never has to undo anything.
 
 mod accounts;

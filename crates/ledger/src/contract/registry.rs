@@ -1,4 +1,5 @@
-//! The registry contract: research protocols, and the payments from their funds (ledger spec §3.3).
+//! The registry contract: research protocols, and the payments from their funds (ledger-rules.md,
+//! "Actions of the registry contract").
 
 use crate::arguments::unpack;
 use crate::event::emit;

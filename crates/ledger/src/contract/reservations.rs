@@ -374,7 +374,7 @@ impl Ledger {
     }
 
     /// Resources reserved on the selected nodes. A workload counts from the last signature until
-    /// its node reports it deleted (K-8).
+    /// its node reports it deleted.
     pub(crate) fn reserved(
         &self,
         is_wanted: impl Fn(&str) -> bool,

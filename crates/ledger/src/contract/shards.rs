@@ -1,4 +1,5 @@
-//! Moving the archive of completed work to files and back (ledger spec §3.6).
+//! Moving the archive of completed work to files and back (ledger-rules.md,
+//! "Shards and cold segments").
 
 use crate::arguments::unpack;
 use crate::event::emit;

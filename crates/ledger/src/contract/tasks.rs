@@ -1,5 +1,5 @@
-//! Tasks and their runs: registration, import status, refresh, removal, requests to run (ledger
-//! spec §6).
+//! Tasks and their runs: registration, import status, refresh, removal, requests to run
+//! (ledger-rules.md, "Tasks and results").
 //!
 //! A gateway signs the commands of its callers, and names the caller in the argument
 //! `on_behalf_of`.

@@ -1,4 +1,4 @@
-//! Tokens: creation, issue, transfer and retirement (ledger spec §2.2).
+//! Tokens: creation, issue, transfer and retirement (ledger-rules.md, "Account actions").
 
 use crate::arguments::unpack;
 use crate::asset::AMOUNT_MAX;

@@ -1,4 +1,4 @@
-//! Accounts with their keys and grants (ledger spec §2.1).
+//! Accounts with their keys and grants.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -1,5 +1,4 @@
-//! Time contributed to each researcher, by account (ledger spec §3.1). All times are durations in
-//! microseconds.
+//! Time contributed to each researcher, by account. All times are durations in microseconds.
 
 use std::collections::BTreeMap;
 

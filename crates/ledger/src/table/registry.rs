@@ -1,4 +1,4 @@
-//! Research protocols: the funds and rates from which contributors are paid (ledger spec §3.1).
+//! Research protocols: the funds and rates from which contributors are paid.
 
 use std::collections::{BTreeMap, BTreeSet};
 

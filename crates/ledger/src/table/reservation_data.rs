@@ -1,5 +1,5 @@
 //! The signed JSON of a reservation: its fields, and the workloads that nodes have to provide
-//! (ledger spec §5.1).
+//! (ledger-rules.md, "Reservation fields").
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

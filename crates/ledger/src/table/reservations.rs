@@ -1,4 +1,4 @@
-//! Reservations with their signatures and results (ledger spec §5.2).
+//! Reservations with their signatures and results.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -329,7 +329,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reservation_digest_matches_the_specification() {
+    fn the_reservation_digest_matches_its_test_vector() {
         let json = r#"{"description":"demo","expiration_provisioning":1700000600,"expiration_reservation":1700003600,"signing_request_delete":{"quorum_min":1,"signers":[42]},"signing_request_provision":{"quorum_min":1,"signers":[42]},"volumes":[{"farmer_tid":43,"node_id":"AzXW61LgzhJTXN1so7rBR5auU2oCSzRyNEqFxPkZct3G","size":10,"type":"SSD","workload_id":1}]}"#;
         let digest = crate::text::hex(&digest_of(41, json));
         assert_eq!(

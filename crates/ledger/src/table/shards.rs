@@ -1,5 +1,5 @@
 //! The archive of completed work: rows in 1,024 shards, each with a hash that anybody can check
-//! (ledger spec §3.6).
+//! (ledger-rules.md, "Shards and cold segments").
 //!
 //! The rows of a long shard are moved to a file on the storage nodes, a cold segment. Their keys
 //! stay here, so that no work is recorded twice. Rows are loaded back only from a file that matches

@@ -1,4 +1,4 @@
-//! Tasks, which are registered container images, and their runs (ledger spec §6.1).
+//! Tasks, which are registered container images, and their runs.
 //!
 //! A run is a job of the engine. The ledger keeps the request, and the result even after the engine
 //! has deleted the job.

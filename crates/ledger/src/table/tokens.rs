@@ -1,4 +1,4 @@
-//! Tokens, balances and escrow (ledger spec §2.1).
+//! Tokens, balances and escrow.
 //!
 //! Invariant: for each token, all balances and its escrow add up to the supply.
 

@@ -1,5 +1,5 @@
-//! The workloads of reservations with all their fields, and the resources they need (ledger spec
-//! §5.1).
+//! The workloads of reservations with all their fields, and the resources they need
+//! (ledger-rules.md, "Reservation fields").
 
 use std::collections::BTreeMap;
 

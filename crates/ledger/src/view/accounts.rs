@@ -1,4 +1,4 @@
-//! Views of accounts, tokens, balances and grants (ledger spec §2.3).
+//! Views of accounts, tokens, balances and grants.
 
 use std::ops::Bound;
 

@@ -1,5 +1,4 @@
-//! Views of contributions, of the archive of completed work, and of research protocols (ledger spec
-//! §3.7).
+//! Views of contributions, of the archive of completed work, and of research protocols.
 
 use schemars::JsonSchema;
 use serde::Serialize;

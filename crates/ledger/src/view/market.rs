@@ -1,4 +1,4 @@
-//! Views of offers, agreements and letters (ledger spec §4.9).
+//! Views of offers, agreements and letters.
 
 use std::collections::BTreeMap;
 

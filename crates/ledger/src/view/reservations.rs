@@ -1,4 +1,4 @@
-//! Views of reservations (ledger spec §5.6).
+//! Views of reservations.
 
 use schemars::JsonSchema;
 use serde::Serialize;

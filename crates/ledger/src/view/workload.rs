@@ -1,4 +1,5 @@
-//! Views of workloads, in the form in which nodes read them (ledger spec §5.1).
+//! Views of workloads, in the form in which nodes read them (ledger-rules.md,
+//! "Reservation fields").
 
 use schemars::JsonSchema;
 use serde::Serialize;

@@ -1,4 +1,5 @@
-//! Encrypted letters between the client and the workers of an agreement (ledger spec §4.8).
+//! Encrypted letters between the client and the workers of an agreement (ledger-rules.md,
+//! "Mailbox").
 //!
 //! The text is encrypted as a libsodium sealed box, with the recipient's public key converted to
 //! X25519.
@@ -151,7 +152,7 @@ mod tests {
     impl CryptoRng for Nines {}
 
     #[test]
-    fn sealing_matches_vector_h9_of_the_specification() {
+    fn a_sealed_letter_matches_its_test_vector() {
         let text =
             r#"{"agreement":"0xe703775d0ecd2094821d47f4859c7a92ec7b4009","kind":"ip_request"}"#;
         assert_eq!(

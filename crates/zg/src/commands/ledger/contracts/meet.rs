@@ -1,5 +1,5 @@
 //! `zg ledger market meet`: the client and the workers of an agreement exchange their endpoints
-//! (ledger spec §4.8).
+//! (ledger-rules.md, "Mailbox").
 //!
 //! At first they have only each other's public keys, so they exchange encrypted letters through the
 //! masters. Letters can be lost. The client repeats its requests until every worker has answered. A

@@ -85,7 +85,7 @@ impl CommandSpec {
         let action = Kind::ALL
             .iter()
             .find(|(kind, _)| matches!(self.operation, Operation::Act(own) if own == *kind));
-        // The action's name in the specification is an alias.
+        // The action's name is an alias.
         let command = match action.filter(|(_, name)| *name != self.name) {
             Some((_, name)) => command.visible_alias(*name),
             None => command,
@@ -487,7 +487,7 @@ mod tests {
     }
 
     #[test]
-    fn arguments_are_encoded_as_vectors_c2_and_c5_of_the_specification() {
+    fn encoded_arguments_match_their_test_vectors() {
         let line = "protocol add 'Pi ⅔' '500.0000 ZIG' --datadir hdfs:///pi --dispatcher-pay '0.1 ZIG/cpu-hour' --pay '0.5 ZIG/cpu-hour'";
         let packed = |kind, line| {
             hex(&action::encode(kind, arguments_of(line).as_object().unwrap()).unwrap())

@@ -162,7 +162,7 @@ fn add_decimals(connection: &mut Connection, kind: Kind, arguments: &mut Map<Str
     }
 }
 
-/// The text that the signature argument covers (ledger spec §1.5).
+/// The text that the signature argument covers (ledger-rules.md, "Signed bytes").
 fn signed_text(kind: Kind, arguments: &Map<String, Value>, reservation: &Value) -> String {
     let argument = |name: &str| arguments.get(name).map(plain).unwrap_or_default();
     let id = plain(&reservation["id"]);
@@ -302,7 +302,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn signatures_match_vectors_r1_to_r5_of_the_specification() {
+    fn reservation_signatures_match_their_test_vectors() {
         let json = r#"{"description":"demo","expiration_provisioning":1700000600,"expiration_reservation":1700003600,"signing_request_delete":{"quorum_min":1,"signers":[42]},"signing_request_provision":{"quorum_min":1,"signers":[42]},"volumes":[{"farmer_tid":43,"node_id":"AzXW61LgzhJTXN1so7rBR5auU2oCSzRyNEqFxPkZct3G","size":10,"type":"SSD","workload_id":1}]}"#;
         let reservation = json!({ "id": 7, "json": json });
         let result =
