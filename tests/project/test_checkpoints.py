@@ -5,7 +5,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from lab import until
+from lab import Machine, Person, until
 
 pytestmark = pytest.mark.kinds("rootless", slow=["root", "bare"])
 
@@ -225,6 +225,22 @@ def test_the_log_goes_back_to_the_checkpoint_with_the_files(lone_worker):
     assert stored == [f"1 {step}" for step in range(len(stored))]
     assert printed[: len(stored)] == stored and printed[-1] == last
     assert len({*printed}) == len(printed)
+
+
+@pytest.mark.ci
+def test_a_chunk_continues_after_a_power_cut_of_the_only_machine(programs):
+    """No node knows afterwards that the chunk was running, so its attempt keeps its number."""
+    with Machine("laptop", programs) as laptop:
+        ann = laptop.shell("ann", "ann", Person)
+        ann.ok("zg up")
+        script = "if [ -e step ]; then cat step; else echo saved > step; sleep 60; fi"
+        job = ann.ok(f"zg --quiet submit --checkpoint=200ms --shell '{script}'").strip()
+        until("it is saved", lambda: "step" in saved_files(ann, job))
+
+        ann.ok("kill -KILL -1")
+        ann.ok("zg up")
+
+        ann.ok(f"zg wait {job} > /dev/null && zg logs {job}", "saved\n")
 
 
 @pytest.mark.ci

@@ -81,13 +81,6 @@ impl Chunk {
         }
     }
 
-    /// True if an earlier attempt, or the job that was resubmitted, may have left a checkpoint.
-    pub(crate) fn may_resume(&self) -> bool {
-        let outputs = &self.job.spec.outputs;
-        let has_past = self.attempt > 1 || !outputs.continues.is_empty();
-        self.has_checkpoints() && has_past
-    }
-
     /// In a gang, only member 0 has files.
     pub(crate) fn has_checkpoints(&self) -> bool {
         self.job.spec.outputs.checkpoint_ms.is_some() && self.rank() == 0

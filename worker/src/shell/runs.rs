@@ -89,7 +89,7 @@ impl Shell {
             || run.inputs != run.job.id
             || run.job.additions.service.is_some()
             || run.job.spec.cache.is_some()
-            || run.may_resume()
+            || run.has_checkpoints()
             || has_secrets;
         let order = needs_files.then(|| StageOrder::Run(Box::new(run.clone())));
         let is_staging = order.is_some();

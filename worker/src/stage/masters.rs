@@ -240,12 +240,11 @@ impl MasterQueries {
         Ok(deleted)
     }
 
-    /// The newest checkpoint among the partial outputs of a chunk's attempts before `attempt`.
+    /// The newest checkpoint among the partial outputs of a chunk.
     pub(crate) fn last_checkpoint(
         &self,
         job: JobId,
         chunk: u32,
-        attempt: u32,
     ) -> Result<Option<Bundle>, QueryError> {
         let mut last = None;
         let mut start = None;
@@ -260,7 +259,7 @@ impl MasterQueries {
             })?;
 
             for record in page.items {
-                if record.chunk != chunk || attempt <= record.attempt {
+                if record.chunk != chunk {
                     return Ok(last);
                 }
                 last = record.result.and_then(|it| it.checkpoint()).or(last);

@@ -47,12 +47,12 @@ impl Checkpoints {
     }
 
     fn find(&self, run: &Chunk) -> Result<Option<Bundle>, InputError> {
-        if !run.may_resume() || !self.masters.are_configured() {
+        if !run.has_checkpoints() || !self.masters.are_configured() {
             return Ok(None);
         }
-        let own = self
-            .masters
-            .last_checkpoint(run.job.id, run.chunk, run.attempt)?;
+        // Even attempt 1 may have one. An attempt is repeated under its own number if its worker
+        // and the load balancers were lost together, as in a power cut or a restore.
+        let own = self.masters.last_checkpoint(run.job.id, run.chunk)?;
         if own.is_some() {
             return Ok(own);
         }
@@ -69,7 +69,7 @@ impl Checkpoints {
             }
             let found = match record.result.and_then(|result| result.checkpoint()) {
                 Some(of_failure) => Some(of_failure),
-                None => self.masters.last_checkpoint(*id, chunk, u32::MAX)?,
+                None => self.masters.last_checkpoint(*id, chunk)?,
             };
             if found.is_some() {
                 return Ok(found);
