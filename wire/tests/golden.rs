@@ -20,7 +20,7 @@ const NODE: &str = "7766554433221100ffeeddccbbaa9988";
 const JOB: &str = "efcdab8967452301efcdab8967452301";
 
 #[test]
-fn worker_status_is_the_worked_example_of_the_specification() {
+fn worker_status_has_the_bytes_of_the_original_protocol() {
     let status = WorkerStatus {
         job_uuid: job(),
         state: 3,

@@ -2,7 +2,7 @@
 //! a request.
 //!
 //! Responses are Rust types, which derive their schemas. Some requests are described by `objects!`
-//! instead, because the specification prescribes an error code for each invalid field.
+//! instead, because the ledger's rules prescribe an error code for each invalid field.
 
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde_json::{Map, Value};

@@ -1,5 +1,5 @@
-//! Tasks, their results and the details of results, with the paths and fields of Stevedore (ledger
-//! spec §6).
+//! Tasks, their results and the details of results, with the paths and fields of Stevedore. See
+//! "Tasks and results" in doc/internals/ledger-rules.md.
 //!
 //! A task is a container image, a result is a job that runs it, and a detail is a chunk of that
 //! job. The ledger stores how they belong together; their states come from the masters, as for any

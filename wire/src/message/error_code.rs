@@ -1,5 +1,5 @@
-//! The codes of all errors that nodes, `zg` and the REST API report, except those that the ledger's
-//! specification lists.
+//! The codes of all errors that nodes, `zg` and the REST API report, except the codes of the
+//! ledger, which doc/internals/ledger-rules.md lists.
 
 use crate::DecodeError;
 use crate::encoding::numbered;
