@@ -4,6 +4,7 @@ mod account_id;
 mod array;
 mod build;
 mod chunk;
+mod data_format;
 mod id;
 pub mod path;
 pub mod resources;
@@ -12,8 +13,9 @@ mod time;
 
 pub use account_id::{AccountId, Audience, ProjectNameError, UserName, UserNameError};
 pub use array::{ArraySpec, ArraySpecError, Repetition};
-pub use build::{BACKUP_MAGIC, BuildName, BuildNameError, DATA_FORMAT};
+pub use build::{BuildName, BuildNameError};
 pub use chunk::{ChunkRange, ChunkSet};
+pub use data_format::{BACKUP_MAGIC, DATA_FORMAT, DataFormatError, check_data_format};
 pub use id::{
     BootNonce, ClientKey, FileAddress, FileId, Hash, JobId, NodeId, ParseIdError, PeerId, StreamId,
 };

@@ -49,16 +49,10 @@ impl Backup {
         .concat()
     }
 
-    /// Reads the first line. Fails with `InvalidData` unless it begins a backup in `DATA_FORMAT`.
+    /// Reads the first line. Fails with `InvalidData` unless it begins a backup in a known format.
     pub fn check_format(from: impl Read) -> io::Result<()> {
-        match read_format(from) {
-            Some(DATA_FORMAT) => Ok(()),
-            Some(found) => Err(invalid(&format!(
-                "this backup has format {found}, but this zg reads only format {DATA_FORMAT}. \
-                 Restore it with the zg that wrote it"
-            ))),
-            None => Err(invalid("this is not a backup")),
-        }
+        let found = read_format(from).ok_or_else(|| invalid("this is not a backup"))?;
+        wire::check_data_format(found).map_err(|why| invalid(&format!("this backup {why}")))
     }
 
     /// Reads a backup, and nothing after it. Fails with `InvalidData` if the data is not a backup,

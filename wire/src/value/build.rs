@@ -6,12 +6,6 @@ use std::str::FromStr;
 
 use crate::encoding::field_as;
 
-/// The format of data directories and backups. All other formats are refused, so raise it with a
-/// change after which existing data would be misread.
-pub const DATA_FORMAT: u32 = 8;
-/// The first bytes of a backup. The number of its format ends that line.
-pub const BACKUP_MAGIC: &str = "ziggurat backup ";
-
 /// Identifies a build of the master's logic, such as `0.1.0+3fa2c1d9e8b7a6f5`: a version, and a
 /// hash of the sources.
 ///

@@ -41,7 +41,7 @@ pub fn open_kept(dir: &Path) -> Result<PathBuf, Failure> {
     dir.canonicalize().map_err(|error| Failure::io(dir, &error))
 }
 
-/// Fails if a subdirectory of `dir` is a data directory in another format.
+/// Fails if a subdirectory of `dir` is a data directory in an unknown format.
 pub fn check_formats(dir: &Path) -> Result<(), Failure> {
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         node::identity::format::check(&entry.path()).map_err(node::JoinError::from)?;

@@ -13,7 +13,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::{Path, PathBuf};
 
-use wire::{BootNonce, DATA_FORMAT, NodeId};
+use wire::{BootNonce, DataFormatError, NodeId};
 
 use crate::system::disk::{parent, replace_file};
 
@@ -30,12 +30,8 @@ pub struct NodeIdentity {
 pub enum IdentityError {
     #[error("data directory {} is in use by another process", dir.display())]
     InUse { dir: PathBuf },
-    #[error(
-        "data directory {} has format {found}, but this zg reads only format {DATA_FORMAT}. \
-         Use the zg that wrote it, or start again with a new directory",
-        dir.display()
-    )]
-    OtherFormat { dir: PathBuf, found: String },
+    #[error("data directory {} {why}", dir.display())]
+    OtherFormat { dir: PathBuf, why: DataFormatError },
     #[error("data directory {}: {what}: {source}", dir.display())]
     Io {
         dir: PathBuf,
@@ -172,7 +168,7 @@ fn create(dir: &Path) -> io::Result<()> {
 }
 
 /// Locks a data directory until the file is closed. Fails if a process runs there, or if the
-/// directory has another format.
+/// directory has an unknown format.
 pub fn lock(dir: &Path) -> Result<File, IdentityError> {
     format::check_or_record(dir)?;
 

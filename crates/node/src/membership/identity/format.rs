@@ -1,7 +1,8 @@
 //! The format version of a data directory, which is recorded in its `FORMAT` file.
 //!
-//! A directory in another format is refused before anything in it changes. Format 1 had no such
-//! file, so `FORMAT` is written before any other file that marks the directory as used.
+//! A directory in an unknown format is refused before anything in it changes. A used directory
+//! without the file has format 1, so `FORMAT` is written first. Opening a directory never raises its
+//! format: until the masters have switched, the previous build still runs in it.
 
 use std::path::Path;
 
@@ -12,7 +13,7 @@ use crate::system::disk::replace_file;
 
 const FORMAT: &str = "FORMAT";
 
-/// Fails if `dir` has data in another format. It only reads, and `dir` need not exist.
+/// Fails if `dir` has data in an unknown format. It only reads, and `dir` need not exist.
 pub fn check(dir: &Path) -> Result<(), IdentityError> {
     let is_used = ["LOCK", "NODE"].iter().any(|name| dir.join(name).exists());
     if !is_used {
@@ -24,12 +25,16 @@ pub fn check(dir: &Path) -> Result<(), IdentityError> {
         what: "cannot read FORMAT",
         source,
     })?;
-    let found = stated.unwrap_or_else(|| "1".to_owned());
-    if found.parse() != Ok(DATA_FORMAT) {
-        let dir = dir.to_owned();
-        return Err(IdentityError::OtherFormat { dir, found });
-    }
-    Ok(())
+    let stated = stated.unwrap_or_else(|| "1".to_owned());
+    let found = stated.parse().map_err(|_| IdentityError::Damaged {
+        path: dir.join(FORMAT),
+        value: stated,
+        expected: "a number",
+    })?;
+    wire::check_data_format(found).map_err(|why| IdentityError::OtherFormat {
+        dir: dir.to_owned(),
+        why,
+    })
 }
 
 /// Checks the format of `dir`, and records it if the directory is new.
@@ -58,12 +63,29 @@ mod tests {
     const BOOT: (&str, &str) = ("BOOT", "3\n");
 
     #[test]
-    fn a_directory_in_another_format_is_refused_and_left_untouched() {
+    fn a_directory_of_any_release_opens_and_keeps_its_format() {
+        for format in 8..=wire::DATA_FORMAT {
+            let dir = tempfile::tempdir().unwrap();
+            let stated = format!("{format}\n");
+            for (name, text) in [NODE, BOOT, ("FORMAT", &stated)] {
+                fs::write(dir.path().join(name), text).unwrap();
+            }
+
+            NodeIdentity::open(dir.path(), None).unwrap();
+
+            let after = fs::read_to_string(dir.path().join("FORMAT")).unwrap();
+            assert_eq!(after, stated);
+        }
+    }
+
+    #[test]
+    fn a_directory_in_an_unknown_format_is_refused_and_left_untouched() {
         for (files, words) in [
             (&[NODE, BOOT][..], "has format 1,"),
             // A master that was restored, but has not started since.
             (&[("LOCK", "")], "has format 1,"),
             (&[NODE, BOOT, ("FORMAT", "99\n")], "has format 99,"),
+            (&[NODE, BOOT, ("FORMAT", "x\n")], "expected a number"),
         ] {
             let dir = tempfile::tempdir().unwrap();
             for (name, text) in files {
