@@ -611,8 +611,15 @@ impl Connection {
                 let Some(frame) = frames.into_iter().next() else {
                     return;
                 };
-                let answered = ToClient::decode(&frame).ok().map(|answer| answer.request());
-                if answered.is_some_and(|answered| answered == request || answered == probe) {
+                let is_answer = match ToClient::decode(&frame) {
+                    // A master of 0.3.0 omits the number of a request that it does not know.
+                    Ok(ToClient::Error(error, _)) if error.request == 0 => {
+                        error.code == ErrorCode::UnknownType as u16
+                    }
+                    Ok(answer) => [request, probe].contains(&answer.request()),
+                    Err(_) => false,
+                };
+                if is_answer {
                     answers.push((from, frame));
                 }
             });

@@ -334,6 +334,9 @@ fn hint_of_refusal(code: ErrorCode) -> &'static str {
         ErrorCode::Busy | ErrorCode::NotReady | ErrorCode::NotLeader => {
             "Try again later. See: zg status"
         }
+        ErrorCode::UnknownType => {
+            "Upgrade this zg or the cluster, whichever is older. See: zg status"
+        }
         ErrorCode::DiskFull => "Free disk space on that node and try again. See: zg node list",
         _ => "",
     }
@@ -393,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn exit_codes_match_the_specification() {
+    fn exit_codes_are_those_of_the_manual() {
         let exit_of = |error: ClientError| Failure::from(error).exit;
         let refused = |code| ClientError::Refused {
             code,

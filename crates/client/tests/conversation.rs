@@ -481,6 +481,22 @@ fn check_reported_wait(script: Script, reason: &str) {
 }
 
 #[test]
+fn a_request_that_the_master_does_not_know_fails_at_once() {
+    let (directory, own) = certificates();
+    let script = |_: Message<'_>, _| vec![refused(0, ErrorCode::UnknownType, "unknown type")];
+    let master = ScriptedMaster::start(directory.path(), Box::new(script));
+
+    let error = connect(own, &[&master]).job("9").expect_err("refused");
+
+    let report = client::report::Failure::from(error).to_string();
+    assert!(
+        report.contains("Upgrade this zg or the cluster"),
+        "{report}"
+    );
+    assert_eq!(master.received().len(), 1);
+}
+
+#[test]
 fn a_refusal_is_returned_at_once_with_the_masters_message() {
     const DETAIL: &str = "no job '9'. This explanation is longer than a name that a message \
                           would quote, and has the next step at its very end: zg list --all";

@@ -321,7 +321,7 @@ fn malformed_and_unknown_messages_are_answered() {
     unknown[0] = 250;
     assert_eq!(
         ask(vec![unknown]),
-        Answered::Error(ErrorCode::UnknownType, 0)
+        Answered::Error(ErrorCode::UnknownType, 1)
     );
     let many = |count| {
         [watch(W1, 5)]

@@ -293,7 +293,7 @@ impl LoadBalancer {
                     format!("no worker can run as its Unix user: {name} {why}")
                 }
                 None => {
-                    "the workers that fit cannot decode the job: they run another release".into()
+                    "the workers that fit cannot decode the job: upgrade them to the masters' release".into()
                 }
             };
             return Obstacle::NoWorker { why };

@@ -1,11 +1,15 @@
 //! The error of all decoding.
 
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+
 /// An error in a received frame. Its text is sent back to the peer in an `error`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     #[error("a frame of {length} bytes is shorter than the 25-byte header")]
     Short { length: usize },
-    #[error("unknown message type {number}")]
+    #[error(
+        "zg {VERSION} does not know message type {number}: upgrade the older of the two programs"
+    )]
     UnknownType { number: u8 },
     #[error("the role {role} does not accept {kind}")]
     NotTaken {
@@ -24,7 +28,9 @@ pub enum DecodeError {
         header_length: u64,
         length: usize,
     },
-    #[error("it has a field that this version ({}) does not know: upgrade this program", env!("CARGO_PKG_VERSION"))]
+    #[error(
+        "it has a field that zg {VERSION} does not know: upgrade the older of the two programs"
+    )]
     UnknownField,
     #[error("malformed body: {what}")]
     Body { what: &'static str },

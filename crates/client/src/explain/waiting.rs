@@ -490,6 +490,24 @@ fn cap_reason(job: &JobRecord) -> Option<WaitReason> {
     Some(WaitReason::new("cap", text))
 }
 
+/// Returns the problem and the next step if no load balancer runs the masters' release. None can
+/// then become primary, and the present primary may be unable to read the log.
+pub fn balancer_mismatch(nodes: &[NodeRecord], status: &StatusRecord) -> Option<(String, String)> {
+    let release = status.build.as_ref()?.release();
+    let is_balancer =
+        |node: &&NodeRecord| node.role == Role::LoadBalancer && node.state != NodeState::Lost;
+    let mut balancers = nodes.iter().filter(is_balancer);
+
+    let name = balancers.clone().next()?.full_name();
+    if balancers.any(|node| node.version == release) {
+        return None;
+    }
+    Some((
+        format!("the masters run {release}, and no load balancer does"),
+        format!("finish the upgrade, or install {release} on {name} and restart it"),
+    ))
+}
+
 /// Returns why no chunk can start, if the state of the nodes explains it.
 fn reason_of_nodes(
     job: &JobRecord,
@@ -505,6 +523,10 @@ fn reason_of_nodes(
             .collect::<Vec<_>>()
             .join(", ")
     };
+
+    if let Some((problem, next)) = balancer_mismatch(nodes, status) {
+        return Some(WaitReason::new("unknown", format!("{problem}: {next}")));
+    }
 
     let is_lost = |node: &NodeRecord| node.state == NodeState::Lost;
     if status.primary.is_none()
@@ -817,6 +839,27 @@ mod tests {
             primary: Some(NodeId([9; 16])),
             ..StatusRecord::default()
         }
+    }
+
+    #[test]
+    fn a_job_that_waits_for_an_old_load_balancer_asks_for_its_upgrade() {
+        let status = StatusRecord {
+            build: "0.4.0+ab".parse().ok(),
+            ..with_primary()
+        };
+        let a_balancer = |version: &str| NodeRecord {
+            name: "lb1".into(),
+            version: version.into(),
+            ..NodeRecord::new(NodeId([9; 16]), Role::LoadBalancer)
+        };
+        let job = a_job(7, ChunkCounts::default());
+        let mut nodes = vec![a_worker("w1", NodeState::Up, 4_000), a_balancer("0.3.0")];
+
+        let reason = reason_of_nodes(&job, &nodes, &status).expect("a reason");
+        assert!(reason.text.contains("install 0.4.0 on lb1"), "{reason:?}");
+
+        nodes.push(a_balancer("0.4.0"));
+        assert_eq!(reason_of_nodes(&job, &nodes, &status), None);
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use client::explain::waiting::balancer_mismatch;
 use client::quantity::{age_text, size_text};
 use node::reachability::Dialed;
 use wire::health::{Upkeep, VERSION};
@@ -473,24 +474,8 @@ fn of_leader(probe: &ClusterProbe, status: &StatusRecord, nodes: &[NodeRecord]) 
         )
     }));
 
-    let balancers = || {
-        nodes
-            .iter()
-            .filter(|node| node.role == Role::LoadBalancer && node.state != NodeState::Lost)
-    };
-    if let Some(release) = status.build.as_ref().map(wire::BuildName::release)
-        && balancers().next().is_some()
-        && balancers().all(|node| node.version != release)
-    {
-        all.push(Finding::problem(
-            format!(
-                "the masters run {release}, and no load balancer does, so none can become primary"
-            ),
-            format!(
-                "finish the upgrade, or install {release} on {} and restart it",
-                names(balancers())
-            ),
-        ));
+    if let Some((problem, next)) = balancer_mismatch(nodes, status) {
+        all.push(Finding::problem(problem, next));
     }
 
     let suspects = names(nodes.iter().filter(|node| node.health.is_suspect));

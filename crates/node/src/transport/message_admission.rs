@@ -6,7 +6,10 @@
 //! that uuid belongs to another key. Such a key may send only client messages and the messages of
 //! the original protocol (kinds 1 to 4).
 
-use wire::{ErrorCode, FixedPart, GenericMessage, HEADER_SIZE, JobId, KINDS, Kind, NodeId, Role};
+use wire::{
+    DecodeError, ErrorCode, FixedPart, GenericMessage, HEADER_SIZE, JobId, KINDS, Kind, NodeId,
+    Role,
+};
 
 use crate::transport::peer::PeerClass;
 
@@ -57,7 +60,8 @@ pub fn admit(
         Err(error) => return refuse(ErrorCode::Malformed, None, error.to_string()),
     };
     let Some(kind) = Kind::from_number(header.message_type) else {
-        let detail = format!("unknown message type {}", header.message_type);
+        let number = header.message_type;
+        let detail = DecodeError::UnknownType { number }.to_string();
         return refuse(ErrorCode::UnknownType, None, detail);
     };
     let header_length = header.header_length.get();
@@ -167,7 +171,7 @@ pub fn answer(refusal: &Refusal, frame: &[u8], sender: NodeId) -> Option<Vec<u8>
     if frame.first() == Some(&(wire::Error::KIND as u8)) {
         return None;
     }
-    let request = refusal.kind.map_or(0, |kind| request_of(kind, frame));
+    let request = request_of(refusal, frame).unwrap_or(0);
     Some(wire::error_frame(
         sender,
         refusal.code,
@@ -178,16 +182,21 @@ pub fn answer(refusal: &Refusal, frame: &[u8], sender: NodeId) -> Option<Vec<u8>
     ))
 }
 
-/// Returns the request number in a refused message; 0 if there is none.
-fn request_of(kind: Kind, frame: &[u8]) -> u64 {
-    let row = KINDS.iter().find(|row| row.kind == kind);
-    let field = row.and_then(|row| row.fields.iter().find(|field| field.name == "request"));
-    let header_length = GenericMessage::peek(frame).map_or(0, |header| header.header_length.get());
-    let bytes = field
-        .filter(|field| (field.offset + field.size) as u64 <= header_length)
-        .and_then(|field| frame.get(field.offset..field.offset + field.size))
-        .and_then(|bytes| bytes.try_into().ok());
-    bytes.map_or(0, u64::from_le_bytes)
+/// Returns the request number in a refused message, if it has one.
+fn request_of(refusal: &Refusal, frame: &[u8]) -> Option<u64> {
+    // Requests begin with their number, so that the sender gets an answer from any release.
+    let offset = if refusal.code == ErrorCode::UnknownType {
+        HEADER_SIZE
+    } else {
+        let row = KINDS.iter().find(|row| Some(row.kind) == refusal.kind)?;
+        let field = row.fields.iter().find(|field| field.name == "request")?;
+        field.offset
+    };
+
+    let header_length = GenericMessage::peek(frame).ok()?.header_length.get();
+    let fixed_part = frame.get(..header_length as usize).unwrap_or(frame);
+    let bytes = fixed_part.get(offset..)?.first_chunk()?;
+    Some(u64::from_le_bytes(*bytes))
 }
 
 #[cfg(test)]
@@ -403,6 +412,7 @@ mod tests {
             ..wire::Watch::DEFAULT
         }
         .frame(N1, &[]);
-        assert_eq!(request_of(Kind::Watch, &short[..30]), 0);
+        let kind = Some(Kind::Watch);
+        assert_eq!(request_of(&Refusal { kind, ..refusal }, &short[..30]), None);
     }
 }
