@@ -36,7 +36,7 @@ impl Replay {
     }
 
     /// Applies the next record.
-    pub fn take(&mut self, record: JournalRecord<'_>) -> Result<(), JournalError> {
+    pub fn take(&mut self, record: JournalRecord) -> Result<(), JournalError> {
         let JournalRecord {
             number,
             epoch_us,
@@ -75,7 +75,7 @@ impl Replay {
 }
 
 /// Replays an input other than the genesis.
-fn repeat(ledger: &mut Ledger, input: LedgerInput<'_>, epoch_us: u64) -> Applied {
+fn repeat(ledger: &mut Ledger, input: LedgerInput, epoch_us: u64) -> Applied {
     match input {
         LedgerInput::Genesis(_) => unreachable!("the genesis creates the ledger"),
         LedgerInput::Command(command) => ledger.apply(&command, epoch_us),
@@ -128,7 +128,7 @@ impl Audit {
     }
 
     /// Checks the next record. Errors of the replay are reported by `ledger`.
-    pub fn take(&mut self, record: JournalRecord<'_>) -> Result<(), JournalError> {
+    pub fn take(&mut self, record: JournalRecord) -> Result<(), JournalError> {
         let number = record.number;
         let expected = self.number + 1;
         if number != expected {

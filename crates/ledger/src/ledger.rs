@@ -178,7 +178,7 @@ impl Ledger {
             run.command.clear();
             run.parameters.clear();
         }
-        self.finish(LedgerInput::RulesChanged(public.encode().into()))
+        self.finish(LedgerInput::RulesChanged(public.encode()))
     }
 
     /// Number of inputs that changed this ledger; also the number of its last record.
@@ -331,7 +331,7 @@ impl Ledger {
     }
 
     /// Adds an input, its reply and its events to the hash, and returns its record.
-    fn record(&mut self, input: LedgerInput<'_>, reply: &[u8]) -> Vec<u8> {
+    fn record(&mut self, input: LedgerInput, reply: &[u8]) -> Vec<u8> {
         self.number += 1;
         let effects = sha256(&[&pack(&(reply, &self.events))]);
         let record = JournalRecord {
@@ -350,13 +350,13 @@ impl Ledger {
     }
 
     /// Completes an input other than a command.
-    pub(crate) fn finish(&mut self, input: LedgerInput<'_>) -> Applied {
+    pub(crate) fn finish(&mut self, input: LedgerInput) -> Applied {
         let reply = self.reply(Ok(Vec::new()));
         self.applied(input, reply)
     }
 
     /// Completes an input that changed the ledger.
-    pub(crate) fn applied(&mut self, input: LedgerInput<'_>, reply: Reply) -> Applied {
+    pub(crate) fn applied(&mut self, input: LedgerInput, reply: Reply) -> Applied {
         let record = self.record(input, &reply.encode_without_message());
         Applied {
             reply,

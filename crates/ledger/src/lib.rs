@@ -2,8 +2,8 @@
 //!
 //! `Ledger::apply` takes a signed command and makes all of its changes or none. There are no
 //! clocks, no randomness and no floating-point arithmetic, so everybody who applies the same inputs
-//! has the same balances. Amounts that would overflow are rejected. Comments cite the rules as
-//! "ledger spec"; they are in doc/internals/ledger-rules.md.
+//! has the same balances. Amounts that would overflow are rejected. doc/internals/ledger-rules.md
+//! has the rules and the test vectors.
 //!
 //! Terms used throughout:
 //!
@@ -55,6 +55,8 @@ mod name;
 mod packed;
 mod rate;
 mod record;
+#[cfg(test)]
+mod releases;
 mod reply;
 mod repository;
 mod table;

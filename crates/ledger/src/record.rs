@@ -1,7 +1,5 @@
 //! The inputs of a ledger, and their records in the journal.
 
-use std::borrow::Cow;
-
 use borsh::{BorshDeserialize, BorshSerialize};
 
 use crate::crypto::sha256;
@@ -16,11 +14,11 @@ use crate::{
 /// Journals are kept for ever, so variants are only appended, and their encodings never change.
 #[derive(Clone, Debug, BorshSerialize, BorshDeserialize)]
 #[cfg_attr(test, derive(borsh::BorshSchema))]
-pub enum LedgerInput<'a> {
+pub enum LedgerInput {
     /// The parameters of the ledger. This is always the first input, and occurs only once.
     Genesis(Genesis),
     /// The bytes of a signed command, unless it runs a task.
-    Command(Cow<'a, [u8]>),
+    Command(Vec<u8>),
     Tick,
     /// Time for which runs of a paid job occupied a node.
     Work(MeteredWork),
@@ -33,13 +31,13 @@ pub enum LedgerInput<'a> {
     /// The listed nodes are up in the current block.
     NodesUp(Vec<NodeUuid>),
     /// The bytes of a signed command that offers this node.
-    Offer(Cow<'a, [u8]>, OwnedWorker),
+    Offer(Vec<u8>, OwnedWorker),
     /// The check of an agreement has ended, with the given result for each node.
     Checked(Address, Vec<(NodeUuid, CheckResult)>),
     /// The job of an agreement has ended.
     AgreementEnded(Address),
     /// The result of a reserved workload: its state, a message, and data in JSON.
-    WorkloadReported(WorkloadId, ResultState, Cow<'a, str>, Cow<'a, str>),
+    WorkloadReported(WorkloadId, ResultState, String, String),
     /// A login of the account has authorized this key.
     KeyAdded(Name, PublicKey, Login),
     /// The listed logins have ended, which revokes their keys.
@@ -52,7 +50,7 @@ pub enum LedgerInput<'a> {
     TaskRun(RedactedRun),
     /// The masters switch to new rules. Contains the encoded ledger before this input, without its
     /// private parts.
-    RulesChanged(Cow<'a, [u8]>),
+    RulesChanged(Vec<u8>),
     /// In a job of `owner` under an agreement, the other redundant runs outvoted the run of
     /// `seller`.
     WrongOutput {
@@ -82,19 +80,19 @@ pub struct RedactedRun {
 /// The hash is chained over all inputs, replies and events, so any change to a journal is detected.
 #[derive(Clone, Debug, BorshSerialize, BorshDeserialize)]
 #[cfg_attr(test, derive(borsh::BorshSchema))]
-pub struct JournalRecord<'a> {
+pub struct JournalRecord {
     /// Records are numbered from 1 without gaps.
     pub number: u64,
     /// Time at which the input was applied, in microseconds since 1970.
     pub epoch_us: u64,
-    pub input: LedgerInput<'a>,
+    pub input: LedgerInput,
     /// Hash of the reply and the events. It allows the chain to be checked without the rules that
     /// produced them.
     pub effects: Digest,
     pub hash: Digest,
 }
 
-impl JournalRecord<'_> {
+impl JournalRecord {
     /// The value that `hash` must have, given the hash of the previous record.
     pub(crate) fn chained(&self, before: &Digest) -> Digest {
         sha256(&[
@@ -108,7 +106,7 @@ impl JournalRecord<'_> {
     }
 
     /// Takes the first record off the bytes, or returns `None` if it is incomplete or malformed.
-    pub fn decode(from: &mut &[u8]) -> Option<JournalRecord<'static>> {
+    pub fn decode(from: &mut &[u8]) -> Option<JournalRecord> {
         let mut rest = *from;
         let record = JournalRecord::deserialize(&mut rest).ok()?;
         *from = rest;
