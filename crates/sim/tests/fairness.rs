@@ -41,6 +41,16 @@ fn assert_within_a_fifth(amounts: &[f64], what: &str) {
     assert!(is_fair, "{what}: {amounts:.0?}");
 }
 
+/// The most by which the shares of two accounts may differ after `time`, given the cost of the
+/// largest chunk.
+///
+/// A chunk cannot be preempted, so it may put its account ahead by its whole cost, as a packet does
+/// in fair queueing. The scheduler compares usage that decays, so it also forgets such a lead, at
+/// the rate of ln 2 in each half-life.
+fn lead_max(chunk_cost: f64, time: Duration) -> f64 {
+    chunk_cost * (1.0 + std::f64::consts::LN_2 * time.div_duration_f64(HALF_LIFE))
+}
+
 #[track_caller]
 fn assert_busy(fraction: f64, least: f64, what: &str) {
     assert!(least <= fraction, "{what}: only {fraction:.2} busy");
@@ -57,6 +67,7 @@ fn check_shares(seed: u64) {
     // get the resources that the others leave idle.
     let has_gpus = random.happens(500);
     let mut streams = Vec::new();
+    let mut chunk_cost_max: f64 = 0.0;
     for name in NAMES {
         let account = cluster.add_account(name);
         let weight = *random.pick(&[1, 1, 2]);
@@ -72,6 +83,9 @@ fn check_shares(seed: u64) {
         } else if random.happens(500) {
             plan.spec.limits.cpus_milli = quarters as u32 * 2_000;
         }
+
+        let seconds_max = plan.behaviour.duration_max_us as f64 / 1e6;
+        chunk_cost_max = chunk_cost_max.max(seconds_max * quarters as f64 / weight as f64);
         streams.push((cluster.submit(plan), quarters as f64, weight as f64));
     }
 
@@ -91,8 +105,15 @@ fn check_shares(seed: u64) {
         shares.push(amount / weight);
         used += amount;
     }
-    let offered = 4.0 * workers as f64 * cluster.world.now.since(since).as_secs_f64();
-    assert_within_a_fifth(&shares, &format!("seed {seed}"));
+    shares.sort_by(f64::total_cmp);
+
+    let time = cluster.world.now.since(since);
+    let lead_max = lead_max(chunk_cost_max, time);
+    assert!(
+        shares[shares.len() - 1] - shares[0] <= lead_max,
+        "seed {seed}: the shares {shares:.0?} differ by more than {lead_max:.0}"
+    );
+    let offered = 4.0 * workers as f64 * time.as_secs_f64();
     assert_busy(used / offered, BUSY_MIN, &format!("seed {seed}"));
 }
 

@@ -482,4 +482,14 @@ pub(super) const MUTANTS: &[Mutant] = &[
             replacement: "(BUG || CODE)",
         }],
     },
+    Mutant {
+        bug: "accounts are ordered by what they hold now, regardless of their recent usage",
+        scenario: "fairness::accounts_get_their_shares_through_take_overs_and_restarts",
+        symptom: "differ by more than",
+        edits: &[Edit {
+            directory: BALANCER,
+            code: "self.weighted(account, self.recent.of(account))",
+            replacement: "if BUG { 0 } else { CODE }",
+        }],
+    },
 ];
