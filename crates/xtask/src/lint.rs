@@ -1,5 +1,7 @@
 //! `cargo xtask lint`: the checks that run none of our code. A failed one does not stop the others.
 
+mod new_files;
+
 use crate::steps::Steps;
 use crate::{Result, cargo, execute, output, run, setup, tidy};
 
@@ -9,6 +11,9 @@ pub(crate) fn lint() -> Result {
         steps.run("format", || execute(&mut cargo("fmt --all --check")));
         steps.run("tidy", tidy::tidy);
         steps.run("ruff", ruff);
+        steps.run("mypy", new_files::mypy);
+        steps.run("eslint", new_files::eslint);
+        steps.run("tsc", new_files::tsc);
         steps.run("licences", licences);
         steps.run("clippy", clippy);
         steps.run("rustdoc", rustdoc);

@@ -8,7 +8,9 @@ mod tool;
 
 use crate::Result;
 pub(crate) use system::{Software, install_if_possible, program, require, shown_by};
-pub(crate) use tool::{CARGO_DENY, NEXTEST, PYTEST, PYTEST_FOR_CI, PYTHON, Venv};
+pub(crate) use tool::{
+    CARGO_DENY, JAVASCRIPT_TOOLS, MYPY, NEXTEST, PYTEST, PYTEST_FOR_CI, PYTHON, Venv,
+};
 
 pub(crate) const FOR_BUILD: &[Software] = &[
     // The libzmq that the package zmq-sys would build lacks CURVE.

@@ -1,7 +1,7 @@
 //! Pinned tools, which are installed below the target directory at their first use.
 
-use super::system::{Software, require, shown_by};
-use crate::{Result, command, execute, output, read, target, write};
+use super::system::{Software, program, require, shown_by};
+use crate::{Result, command, execute, output, read, shell, target, write};
 
 /// The simulated machines of the tests hide all home directories, so a Python that is installed in
 /// one would not run.
@@ -27,6 +27,15 @@ pub(crate) const PYTEST: Venv = Venv {
 pub(crate) const PYTEST_FOR_CI: Venv = Venv {
     name: "pytest-ci",
     requirements: &["tests/requirements.txt", "tests/requirements-ci.txt"],
+};
+pub(crate) const MYPY: Venv = Venv {
+    name: "mypy",
+    requirements: &["crates/xtask/src/lint/requirements.txt"],
+};
+
+pub(crate) const JAVASCRIPT_TOOLS: NpmProject = NpmProject {
+    name: "javascript",
+    source: "crates/xtask/src/lint/javascript",
 };
 
 /// A program that `cargo install` can build.
@@ -94,5 +103,29 @@ impl Venv {
 
         write(installed, wanted)?;
         Ok(python)
+    }
+}
+
+/// A directory with a `package-lock.json`, and the settings of its packages.
+pub(crate) struct NpmProject {
+    /// Its directory in the target directory.
+    name: &'static str,
+    /// Its directory in the repository.
+    source: &'static str,
+}
+
+impl NpmProject {
+    /// Returns the path of a copy that has its `node_modules`. They are installed unless they are
+    /// current.
+    pub(crate) fn directory(&self) -> Result<String> {
+        require(&[program("npm", "npm")])?;
+
+        let directory = format!("{}/{}", target()?.display(), self.name);
+        let install = r#"mkdir -p "$2"; cp "$1"/* "$2"; cd "$2"
+            cmp -s package-lock.json node_modules/installed.json && exit
+            npm ci --ignore-scripts --no-audit --no-fund
+            cp package-lock.json node_modules/installed.json"#;
+        shell(install, &[self.source, &directory])?;
+        Ok(directory)
     }
 }
