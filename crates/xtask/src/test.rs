@@ -4,6 +4,7 @@
 //! after the other: a compiler running next to a real cluster would make its timeouts expire.
 //! Nondeterministic checks belong in `soak`.
 
+mod guarantees;
 mod junit;
 mod report;
 mod runner;
@@ -41,7 +42,7 @@ const CI: Tier = Tier {
     run_ignored: "only",
     pytest_arguments: &["-m", "ci"],
     python: &setup::PYTEST_FOR_CI,
-    end_to_end_cases_max: 450,
+    end_to_end_cases_max: 520,
 };
 
 #[derive(Default)]
@@ -196,6 +197,9 @@ fn check_completeness(report: &Report, options: &Options<'_>) -> Result {
             "no test matches '{filter}'. CONTRIBUTING.md shows how to run the later tiers"
         )),
         Filter::All if !report.has_passed(REAL_JOB) => Err(format!("{REAL_JOB} has not passed")),
+        Filter::All if options.includes_ci && options.forbids_skips => {
+            guarantees::check(|name| report.has_passed_function(name))
+        }
         Filter::All | Filter::Crate(_) | Filter::Name(_) => Ok(()),
     }
 }
@@ -223,8 +227,8 @@ mod tests {
     fn a_case_beyond_the_limit_fails_its_tier() {
         assert_eq!(check_limit(&TEST, 200), Ok(()));
         assert!(check_limit(&TEST, 201).is_err());
-        assert_eq!(check_limit(&CI, 450), Ok(()));
-        assert!(check_limit(&CI, 451).is_err());
+        assert_eq!(check_limit(&CI, 520), Ok(()));
+        assert!(check_limit(&CI, 521).is_err());
     }
 
     fn completeness(report: &Report, words: &[&str]) -> Result {

@@ -78,6 +78,14 @@ impl Report {
             .any(|case| case.name == name && case.has_passed())
     }
 
+    /// True if a test with this function name has passed, in any module and with any parameters.
+    pub(super) fn has_passed_function(&self, function: &str) -> bool {
+        self.cases.iter().any(|case| {
+            let path = case.name.split(['[', '@']).next().unwrap_or_default();
+            path.rsplit("::").next() == Some(function) && case.has_passed()
+        })
+    }
+
     pub(super) fn end_to_end_count(&self) -> usize {
         self.count(|case| case.is_end_to_end)
     }
