@@ -16,6 +16,18 @@ def pytest_addoption(parser):
         help="directory with the zg* programs (default: target/debug)",
     )
     parser.addoption(
+        "--release",
+        metavar="DIR",
+        type=Path,
+        help="with -m upgrade: directory with the zg of an earlier release",
+    )
+    parser.addoption(
+        "--future",
+        metavar="DIR",
+        type=Path,
+        help="with -m upgrade: directory with a zg that imitates a later release",
+    )
+    parser.addoption(
         "--jobs",
         metavar="N",
         type=int,

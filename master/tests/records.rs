@@ -1,8 +1,11 @@
-//! Snapshots and jobs with fields of a later version are refused, and so are backups in another
-//! format.
+//! Snapshots and jobs with fields of a later version are refused, and so are backups in an unknown
+//! format. The backups of releases open.
 
-use master::core::Backup;
+use std::fs::{self, File};
+use std::path::Path;
+
 use master::core::state::{RequestOutcome, State};
+use master::core::{Backup, decode_snapshot};
 use wire::job::JobBody;
 use wire::{FixedPart, Kind, Reader, Record, SubmitJob, Writer};
 
@@ -67,7 +70,7 @@ fn a_job_with_an_unknown_field_is_refused() {
 }
 
 #[test]
-fn a_backup_in_another_format_is_refused() {
+fn a_backup_in_an_unknown_format_is_refused() {
     for (start, words) in [
         ("ziggurat backup 1\n", "has format 1,"),
         ("ziggurat backup 99\n", "has format 99,"),
@@ -75,5 +78,33 @@ fn a_backup_in_another_format_is_refused() {
     ] {
         let refused = Backup::read(start.as_bytes()).unwrap_err();
         assert!(refused.to_string().contains(words), "{refused}");
+    }
+}
+
+/// The tests that restore a release cover a table only if it has rows.
+#[test]
+fn the_record_of_each_release_has_rows_in_every_table_of_its_ledger() {
+    let releases = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/releases");
+    for entry in fs::read_dir(releases).expect("listed") {
+        let directory = entry.expect("listed").path();
+        if !directory.is_dir() {
+            continue;
+        }
+
+        let backup = File::open(directory.join("used/cluster.backup")).expect("opened");
+        let backup = Backup::read(backup).expect("a backup");
+        let (state, _) = decode_snapshot(&backup.snapshot).expect("a snapshot");
+        let ledger = format!("{:#?}", state.ledger.expect("it has a ledger"));
+
+        // Tables are the collections on the second and third level. Later releases may add some.
+        let layout = fs::read_to_string(directory.join("ledger.txt")).expect("read");
+        let empty: Vec<&str> = ledger
+            .lines()
+            .filter(|line| matches!(line.len() - line.trim_start().len(), 8 | 12))
+            .filter_map(|line| line.strip_suffix(": {},").or(line.strip_suffix(": [],")))
+            .map(str::trim_start)
+            .filter(|name| layout.contains(&format!("{name} ")))
+            .collect();
+        assert_eq!(empty, [""; 0], "{}", directory.display());
     }
 }

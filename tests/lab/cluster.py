@@ -124,8 +124,11 @@ class Cluster(AbstractContextManager):
             "ip link add switch address 02:00:00:00:00:01 up type bridge && "
             f"ip address add {self.server.address}/24 dev switch"
         )
+        self.servers = {self.server: self._create_server()}
+
+    def _create_server(self):
         init = f"zg server init --address {self.server.address}"
-        self.servers = {self.server: self.operator.start("server", init, "ready:")}
+        return self.operator.start("server", init, "ready:")
 
     def _limit_storage(self, space):
         """Moves the storage node's directory to a small disk, and starts the server again."""

@@ -1,4 +1,4 @@
-"""Other versions of `zg`, made by editing a copy of the program."""
+"""Other versions of `zg`: other builds, and edited copies of the program."""
 
 import os
 import subprocess
@@ -10,6 +10,10 @@ def _install(machine, program):
     new.write_bytes(program)
     new.chmod(0o755)
     os.replace(new, machine.bin / "zg")
+
+
+def install(programs, machine):
+    _install(machine, (programs / "zg").read_bytes())
 
 
 def install_newer(programs, machine, name="new"):

@@ -7,11 +7,13 @@ mod lint;
 mod manual;
 mod mutants;
 mod nemesis;
+mod other_builds;
 mod reference;
 mod release;
 mod screenshot;
 mod setup;
 mod soak;
+mod sources;
 mod steps;
 mod test;
 mod tidy;
@@ -26,7 +28,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
               run the tests, or only those of a crate, or those whose name contains FILTER
                 --ci        also run the second tier: root, other workers, the browser, Slurm
                 --no-skips  fail if this machine lacks something that a test needs
-  lint        run rustfmt, tidy, ruff, cargo-deny, clippy and rustdoc
+  lint        run rustfmt, tidy, ruff, mypy, ESLint, tsc, cargo-deny, clippy and rustdoc
   soak [PART] run the checks that take long, depend on chance, or need other systems (as root)
 
   tidy        check the layout: dependencies between crates, pure cores, files, documents

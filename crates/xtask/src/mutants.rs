@@ -7,13 +7,11 @@
 mod patch;
 mod table;
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::{Result, command, output_of, root, target, tidy};
-use patch::Sources;
+use crate::sources::{read_sources, write_sources};
+use crate::{Result, command, output_of, target};
 use table::{MUTANTS, Mutant};
 
 /// Checks all bugs. With a bug's number, checks only that one, and prints the trace of its failure.
@@ -50,7 +48,7 @@ pub(crate) fn mutants(arguments: &[&str]) -> Result {
 fn check(tests: &Path, number: usize, mutant: &Mutant, is_traced: bool) -> Result {
     let mut scenario = Command::new(tests);
     scenario
-        .args(["--exact", mutant.scenario])
+        .args(["--include-ignored", "--exact", mutant.scenario])
         .env_remove("RUST_TEST_NOCAPTURE")
         .env_remove("BUG");
     match run_scenario(&mut scenario)? {
@@ -94,7 +92,7 @@ fn run_scenario(scenario: &mut Command) -> Result<Verdict> {
     } else if output.contains(" 1 passed;") {
         Ok(Verdict::Passed)
     } else {
-        Err("no such test, or it is ignored".to_owned())
+        Err("no such test".to_owned())
     }
 }
 
@@ -130,45 +128,6 @@ fn build() -> Result<PathBuf> {
     Err("cargo did not build the simulator's tests".to_owned())
 }
 
-fn read_sources() -> Result<Sources> {
-    let mut paths = Vec::new();
-    tidy::list(root(), "", &mut paths)?;
-
-    let mut sources = Sources::new();
-    for path in paths {
-        let bytes =
-            fs::read(root().join(&path)).map_err(|error| format!("cannot read {path}: {error}"))?;
-        sources.insert(path, bytes);
-    }
-    Ok(sources)
-}
-
-/// Makes the directory `copy` contain exactly these files.
-fn write_sources(sources: &Sources, copy: &Path) -> Result {
-    for (path, bytes) in sources {
-        write_changed(&copy.join(path), bytes)
-            .map_err(|error| format!("cannot copy {path}: {error}"))?;
-    }
-
-    let mut paths = Vec::new();
-    tidy::list(copy, "", &mut paths)?;
-    if paths.iter().any(|path| !sources.contains_key(path)) {
-        fs::remove_dir_all(copy)
-            .map_err(|error| format!("cannot delete {}: {error}", copy.display()))?;
-        return write_sources(sources, copy);
-    }
-    Ok(())
-}
-
-/// Writes a file only if its content differs, because cargo recompiles every rewritten file.
-fn write_changed(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    if fs::read(path).is_ok_and(|old| old == bytes) {
-        return Ok(());
-    }
-    fs::create_dir_all(path.parent().expect("a file has a parent directory"))?;
-    fs::write(path, bytes)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -184,7 +143,7 @@ mod tests {
             let (module, name) = mutant.scenario.split_once("::").unwrap();
             let text = crate::read(format!("crates/sim/tests/{module}.rs")).unwrap();
             assert!(
-                text.contains(&format!("#[test]\nfn {name}()")),
+                text.contains(&format!("]\nfn {name}()")),
                 "there is no test {}",
                 mutant.scenario
             );

@@ -37,7 +37,8 @@ pub(crate) const USAGE: &str = "Options of the nemesis:
   --from COMMIT   begin with that commit, upgrade and downgrade under load, and restore a backup;
                   `current` switches between two builds of the current source
 
-`soak nemesis jobs [--seed=N] [--faults=LIST]` runs only the half with real jobs.";
+`soak nemesis jobs [--seed=N] [--faults=LIST]` runs only the half with real jobs.
+`soak upgrade used [WORDS]` runs only the upgrades without the nemesis.";
 
 /// The value of `--from` that stands for the current source.
 pub(crate) const CURRENT: &str = "current";

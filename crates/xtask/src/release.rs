@@ -1,13 +1,15 @@
 //! `cargo xtask release`: records the current commit as a release, in `tests/releases/VERSION`.
 
 use crate::test::Runner;
-use crate::{Result, cluster, execute, output, output_of, read, root, target, write};
+use crate::{Result, cluster, execute, output, output_of, read, root, setup, target, test, write};
 use serde_json::json;
 use std::process::Command;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The tests that record their part of a release, and then check all releases.
-const TESTS: &str = "test(/^compatibility::/) or test(/^releases::/)";
+const TESTS: &str = "test(/^releases::/) or test(/^records::/)";
+/// The test that records a used cluster, and restores it.
+const RECORDS: &str = "tests/upgrade/test_records.py::test_a_fresh_record_is_restored";
 
 pub(crate) fn release() -> Result {
     if VERSION.ends_with("-dev") {
@@ -32,6 +34,12 @@ pub(crate) fn release() -> Result {
     std::fs::create_dir(&directory)
         .map_err(|error| format!("cannot create {}: {error}", directory.display()))?;
     let record = || {
+        setup::for_ci()?;
+        test::build()?;
+        let mut records = Runner::Pytest(&setup::PYTEST_FOR_CI).command()?;
+        records.args(["-m", "ci", RECORDS]);
+        execute(records.env("RECORD_RELEASE", &directory))?;
+
         let mut tests = Runner::nextest(TESTS)?;
         execute(tests.env("RECORD_RELEASE", &directory))?;
         let build =

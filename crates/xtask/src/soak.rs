@@ -7,7 +7,7 @@ use std::process::Command;
 use crate::setup::{PYTEST_FOR_CI, Software, Venv, program, require, shown_by};
 use crate::steps::Steps;
 use crate::test::{self, Report, Runner, SOAK};
-use crate::{Result, dist, is_root, mutants, nemesis, output, release, setup};
+use crate::{Result, dist, is_root, mutants, nemesis, other_builds, output, release, setup};
 
 struct Part {
     name: &'static str,
@@ -29,7 +29,7 @@ const PARTS: &[Part] = &[
     },
     Part {
         name: "upgrade",
-        summary: "the nemesis, with upgrades from this source and from each release",
+        summary: "upgrades from each release: of used clusters, and under the nemesis",
         run: upgrade,
     },
     Part {
@@ -199,10 +199,33 @@ fn nemesis_with_jobs(options: &[&str]) -> Result {
     python_tests(&PYTEST_FOR_CI, "nemesis", &arguments)
 }
 
+/// Runs both halves, unless there are arguments for one of them.
 fn upgrade(arguments: &[&str]) -> Result {
-    nemesis(&[&["--from", nemesis::CURRENT], arguments].concat())?;
+    match arguments {
+        [] => upgrade_used_clusters(&[]).and(upgrade_under_faults(&[])),
+        ["used", options @ ..] => upgrade_used_clusters(options),
+        options => upgrade_under_faults(options),
+    }
+}
+
+fn upgrade_used_clusters(options: &[&str]) -> Result {
+    test::build()?;
+    let future = format!("--future={}", other_builds::of_future()?.display());
     for commit in release::commits()? {
-        nemesis(&[&["--from", &commit], arguments].concat())?;
+        let release = format!("--release={}", other_builds::of_commit(&commit)?.display());
+        python_tests(
+            &PYTEST_FOR_CI,
+            "upgrade",
+            &[&[&*release, &*future], options].concat(),
+        )?;
+    }
+    Ok(())
+}
+
+fn upgrade_under_faults(options: &[&str]) -> Result {
+    nemesis(&[&["--from", nemesis::CURRENT], options].concat())?;
+    for commit in release::commits()? {
+        nemesis(&[&["--from", &commit], options].concat())?;
     }
     Ok(())
 }

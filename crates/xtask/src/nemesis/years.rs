@@ -3,7 +3,7 @@
 
 use super::CURRENT;
 use super::machines::{self, LOAD_BALANCERS, MASTERS, Machines, STORAGES, WORKERS};
-use crate::{Result, cargo, execute, output, output_of, shell, target};
+use crate::{Result, other_builds, output_of, shell};
 use fastrand::Rng;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -19,7 +19,7 @@ pub(super) struct Builds(pub(super) [PathBuf; 2]);
 impl Builds {
     /// The cluster begins with the `zg` of `from`, which is a commit or `CURRENT`.
     pub(super) fn prepare(from: &str, programs: &Path) -> Result<Builds> {
-        let directory = target()?.join("earlier");
+        let directory = other_builds::parent()?;
         let copy = |name: &str| {
             let script = r#"mkdir -p "$2"; cp --remove-destination "$1/zg" "$2/$3""#;
             shell(
@@ -37,7 +37,7 @@ impl Builds {
         let old = if from == CURRENT {
             copy("old")?
         } else {
-            build_commit(from, &directory)?
+            other_builds::of_commit(from)?.join("zg")
         };
 
         // A suffix makes another build of the same source, without compiling it again.
@@ -82,24 +82,6 @@ impl Builds {
             .json(&["node", "restart", "--all", "--wait"])
             .map(drop)
     }
-}
-
-/// Builds the `zg` of a commit below `parent`, and returns its path.
-fn build_commit(commit: &str, parent: &Path) -> Result<PathBuf> {
-    let commit = output(
-        "git",
-        &["rev-parse", "--verify", &format!("{commit}^{{commit}}")],
-    )?;
-    let directory = parent.join(commit.trim());
-
-    let extract = r#"mkdir -p "$1"; cd "$1"
-        [ ! -d source ] || exit 0
-        mkdir -p partial; git -C "$OLDPWD" archive "$2" | tar -x -C partial; mv partial source"#;
-    shell(extract, &[&directory.to_string_lossy(), commit.trim()])?;
-
-    let mut build = cargo("build --locked --package zg --target-dir ../target");
-    execute(build.current_dir(directory.join("source")))?;
-    Ok(directory.join("target/debug/zg"))
 }
 
 fn build_of(program: &Path) -> Result<String> {
