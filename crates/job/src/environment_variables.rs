@@ -10,7 +10,7 @@ pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
         ("ZG_CHUNK", "The number of the chunk in the job's array. With a table, it is instead an id that follows from the \
             chunk's row, such as `827145301958420617_row`."),
         ("ZG_CHUNK_COUNT", "The number of chunks that the job has. Unset if the job has a table."),
-        ("ZG_ATTEMPT", "The number of this attempt, from 1. It rises after a failure, and after the loss of a worker."),
+        ("ZG_ATTEMPT", "The number of this attempt, from 1. It rises after a failure, and after the loss of a worker. It may repeat after a restore, or a power cut of the whole cluster."),
         ("ZG_CPUS", "The CPUs of the chunk; may be a fraction."),
         ("ZG_MEM", "The chunk's memory limit in bytes; 0 = no limit."),
         ("ZG_SCRATCH_DIR", "Its working directory, with the inputs."),
