@@ -151,19 +151,10 @@ impl Site {
         }
     }
 
-    fn check_formats(&self) -> Result<(), Failure> {
-        let hint = format!(
-            "To delete that cluster, run zg down --purge with its zg, such as {}",
-            self.base.join("zg").display()
-        );
-        check_formats(&self.server().0)
-            .and_then(|()| check_formats(&self.base))
-            .map_err(|failure| failure.hint(hint))
-    }
-
     /// Executes an order, and returns the result of its step.
     fn carry_out(&self, order: &Order) -> Result<String, Failure> {
-        self.check_formats()?;
+        check_formats(&self.server().0)?;
+        check_formats(&self.base)?;
         // A server runs the programs that it keeps in its directory.
         if matches!(order.step, Step::Start(Part::Server) | Step::RestartServer) {
             self.check_data()?;

@@ -77,9 +77,6 @@ impl UpRecord {
                 ErrorCode::ClusterInvalid,
                 format!("{}: {error}", path.display()),
             )
-            .hint(
-                "If an older zg has created this cluster, delete it with that zg: zg down --purge",
-            )
         })
     }
 
