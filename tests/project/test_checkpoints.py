@@ -244,6 +244,22 @@ def test_a_chunk_continues_after_a_power_cut_of_the_only_machine(programs):
 
 
 @pytest.mark.ci
+def test_a_chunk_starts_from_the_beginning_if_its_checkpoint_is_lost(lone_worker):
+    """A restored backup lists checkpoints that have since been replaced and deleted."""
+    ann = lone_worker.ann
+    script = "cat step || echo clean; echo step-$((6 * 7)) > step; [ $ZG_ATTEMPT = 2 ] || sleep 60"
+    job = ann.ok(f"zg --quiet submit --checkpoint=200ms --shell '{script}'").strip()
+    until("it is saved", lambda: ann.run(f"zg job cat {job}.0/step").output == "step-42\n")
+
+    lone_worker.process.kill()
+    lone_worker.cluster.operator.ok("rm $(grep -rl step-42 /var/lib/ziggurat/server/storage)")
+    lone_worker.start()
+
+    ann.ok(f"zg wait {job} > /dev/null && zg logs {job} --stdout", "clean\n")
+    assert "zg: the checkpoint is lost" in ann.ok(f"zg logs {job} --stderr 2>&1")
+
+
+@pytest.mark.ci
 def test_a_busy_database_survives_the_loss_of_its_worker(lone_worker):
     ann = lone_worker.ann
     ann.write({"bank.py": BANK})

@@ -33,6 +33,11 @@ impl InputError {
         why.to_string().into()
     }
 
+    /// Every storage node has answered that it does not have a file.
+    pub fn file_lost() -> Self {
+        "no storage node has the file".into()
+    }
+
     /// Puts the name of the input in front of the reason.
     pub fn about(self, what: impl Display) -> Self {
         Self {
@@ -96,7 +101,7 @@ impl From<&FetchError> for InputError {
             FetchError::Deadline { .. } | FetchError::Local { .. } => Self::temporary(error),
             // Storage was asked on behalf of an earlier job, which had ended.
             FetchError::Refused { code: wire::ErrorCode::NotAllowed, .. } => Self::temporary(error),
-            FetchError::FileUnknown(_) => "no storage node has the file".into(),
+            FetchError::FileUnknown(_) => Self::file_lost(),
             FetchError::OutOfRange { .. }
             | FetchError::Refused { .. }
             | FetchError::Protocol { .. }

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::{DirBuilder, File};
-use std::io::Seek;
+use std::io::{self, Seek, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::sync::Arc;
 
@@ -22,6 +22,8 @@ use crate::plan::chunk::Chunk;
 use crate::stage::masters::MasterQueries;
 use crate::stage::records::ChunkRecords;
 use crate::stage::stored_files::StoredFiles;
+
+const LOST_NOTE: &str = "zg: the checkpoint is lost, so the chunk starts from the beginning\n";
 
 /// The source of checkpoints.
 pub(crate) struct Checkpoints {
@@ -42,6 +44,13 @@ impl Checkpoints {
             Ok(()) => Ok(true),
             // A worker that was counted as lost may still replace its checkpoint.
             Err(error) if self.find(run)? != Some(bundle) => Err(InputError::temporary(error.why)),
+            // A restored backup lists checkpoints that have since been replaced and deleted.
+            Err(error) if error == InputError::file_lost() => {
+                let [_, mut stderr, pack] = self.create_files(run)?;
+                stderr.write_all(LOST_NOTE.as_bytes())?;
+                PackManifest::default().append_to(&pack)?;
+                Ok(true)
+            }
             Err(error) => Err(error),
         }
     }
@@ -93,13 +102,10 @@ impl Checkpoints {
         self.files
             .check_space("it needs", length.saturating_mul(2))?;
 
-        let directory = self.directory.checkpoint(run.id);
-        DirBuilder::new().mode(0o700).create(&directory)?;
-        let create = |name| File::create_new(directory.join(name));
-        self.copy(bundle.stdout(), &mut create("stdout")?)?;
-        self.copy(bundle.stderr(), &mut create("stderr")?)?;
+        let [mut stdout, mut stderr, mut pack] = self.create_files(run)?;
+        self.copy(bundle.stdout(), &mut stdout)?;
+        self.copy(bundle.stderr(), &mut stderr)?;
 
-        let mut pack = create("pack")?;
         let mut manifest = PackManifest::default();
         for (_, mut entry, place) in outputs {
             entry.earlier = None;
@@ -112,6 +118,18 @@ impl Checkpoints {
             self.copy(place, &mut pack)?;
         }
         Ok(manifest.append_to(&pack)?)
+    }
+
+    /// Creates or empties the files of the checkpoint's standard output, standard error and pack.
+    fn create_files(&self, run: &Chunk) -> io::Result<[File; 3]> {
+        let directory = self.directory.checkpoint(run.id);
+        DirBuilder::new()
+            .mode(0o700)
+            .recursive(true)
+            .create(&directory)?;
+
+        let create = |name| File::create(directory.join(name));
+        Ok([create("stdout")?, create("stderr")?, create("pack")?])
     }
 
     fn copy(&self, place: Option<FileAddress>, to: &mut File) -> Result<(), InputError> {
