@@ -165,6 +165,9 @@ class SshSite(AbstractContextManager):
 
     def restore_power(self, host):
         host.root.ok("ip link set eth0 up")
+        # A machine that has sent its last ARP probe fails all connections for another second.
+        for machine in [self.laptop, *self.hosts.values()]:
+            machine.root.ok(f"ip neighbour flush to {host.address}")
         self.start_sshd(host)
 
     def traces(self):
