@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use client::explain::waiting::balancer_mismatch;
+use client::explain::waiting::nodes::balancer_mismatch;
 use client::quantity::{age_text, size_text};
 use node::reachability::Dialed;
 use wire::health::{Upkeep, VERSION};
@@ -474,8 +474,8 @@ fn of_leader(probe: &ClusterProbe, status: &StatusRecord, nodes: &[NodeRecord]) 
         )
     }));
 
-    if let Some((problem, next)) = balancer_mismatch(nodes, status) {
-        all.push(Finding::problem(problem, next));
+    if let Some(mismatch) = balancer_mismatch(nodes, status) {
+        all.push(Finding::problem(mismatch.problem, mismatch.next));
     }
 
     let suspects = names(nodes.iter().filter(|node| node.health.is_suspect));
