@@ -1,11 +1,12 @@
 """A person with a real browser, who finds elements as a screen reader announces them."""
 
-import re
-
 from lab import require_packages, require_programs, until
 
 # Seconds to wait for something to appear.
 PATIENCE = 60
+# Below the ephemeral ports, in the machine's own network. With port 0, the driver takes a port that
+# is free for IPv6, and exits if the cluster uses it for IPv4.
+DRIVER_PORT = 9515
 TAGS = {
     "button": "button",
     "link": "a",
@@ -46,9 +47,8 @@ class Visitor:
         options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
 
         shell = machine.shell("browser", TMPDIR=str(machine.directory))
-        shell.start("driver", "chromedriver --port=0", "started successfully")
-        port = re.search(r"successfully on port (\d+)", shell.log("driver"))[1]
-        self.browser = Remote(f"http://127.0.0.1:{port}", options=options)
+        shell.start("driver", f"chromedriver --port={DRIVER_PORT}", "started successfully")
+        self.browser = Remote(f"http://127.0.0.1:{DRIVER_PORT}", options=options)
         # The driver reads uploads from this machine's disk.
         self.browser.file_detector = UselessFileDetector()
 
