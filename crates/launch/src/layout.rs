@@ -9,7 +9,7 @@ pub(crate) mod directory;
 mod plan;
 mod share;
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use client::cluster::key;
@@ -292,7 +292,7 @@ impl Layout {
         let mut ports = FreePorts::default();
         let mut targets = Vec::new();
         let read = |node: &NodePlan| {
-            fs::read_to_string(node.dir.settings())
+            node::text::read(node.dir.settings())
                 .map_err(|error| Failure::io(&node.dir.settings(), &error))
         };
 
@@ -393,7 +393,7 @@ mod tests {
         ];
         let layout = Layout::init(&dir.path().join("c"), places.clone(), None).unwrap();
         let read = |path: &str| {
-            fs::read_to_string(layout.dir.join(path))
+            std::fs::read_to_string(layout.dir.join(path))
                 .unwrap_or_else(|error| panic!("{path}: {error}"))
         };
         assert_eq!(read("m1/INITIAL_MASTERS").lines().count(), 2);

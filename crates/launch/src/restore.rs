@@ -285,7 +285,7 @@ fn as_new_server(
     ServerDir(dir.clone()).lay_out(machine, address, old_port, Some(backup.receipt_key))?;
 
     let new =
-        fs::read_to_string(own.settings()).map_err(|error| Failure::io(&own.settings(), &error))?;
+        node::text::read(own.settings()).map_err(|error| Failure::io(&own.settings(), &error))?;
     own.write(
         SETTINGS,
         &carry_over(&new, &backup.settings, &CARRIED_OVER).map_err(invalid)?,

@@ -22,6 +22,7 @@ pub mod quantity;
 mod security;
 pub mod settings;
 mod system;
+pub mod text;
 mod transport;
 
 // Only libzmq calls libsodium, so it would not be linked without this import.

@@ -47,7 +47,7 @@ pub const KEPT_FOR_VARIABLE: &str = "ZG_KEPT_FOR";
 /// reported.
 pub fn load<T: DeserializeOwned>(path: impl AsRef<Path>) -> Result<T, SettingsError> {
     let path = path.as_ref();
-    let text = std::fs::read_to_string(path).map_err(|source| SettingsError::Read {
+    let text = crate::text::read(path).map_err(|source| SettingsError::Read {
         path: path.to_owned(),
         source,
     })?;

@@ -49,7 +49,7 @@ impl Templates {
     pub fn load(word: &str) -> Result<Self, Failure> {
         let text = match BUILT_IN.iter().find(|(name, _)| *name == word) {
             Some((_, text)) => (*text).to_owned(),
-            None => std::fs::read_to_string(word).map_err(|error| {
+            None => node::text::read(word).map_err(|error| {
                 Failure::usage(format!("cannot read the back end '{word}': {error}"))
                     .hint("Use slurm, kubernetes or a file")
             })?,

@@ -128,8 +128,7 @@ impl ServerDir {
         };
 
         let settings = self.of(Role::Master).settings();
-        let text =
-            std::fs::read_to_string(&settings).map_err(|error| Failure::io(&settings, &error))?;
+        let text = node::text::read(&settings).map_err(|error| Failure::io(&settings, &error))?;
         let is_known =
             |master: &Server| master.key == local.key || text.contains(&wire::z85(&master.key.0));
         if invitation.masters.iter().any(is_known) {

@@ -150,7 +150,7 @@ impl ProcessDir {
     /// Changes or removes a top-level setting, and keeps all other lines. `value` is in TOML.
     pub fn set_setting(&self, name: &str, value: Option<impl Display>) -> Result<(), JoinError> {
         let path = self.settings();
-        let old = fs::read_to_string(&path).map_err(|source| JoinError::Io { path, source })?;
+        let old = crate::text::read(&path).map_err(|source| JoinError::Io { path, source })?;
 
         let mut lines: Vec<&str> = old.lines().collect();
         let present = lines

@@ -5,10 +5,10 @@
 //! the new secret key never leaves its machine. The file for a server contains one invitation for
 //! each of its processes.
 
+use std::env;
 use std::fmt::Write;
-use std::io::{self, Read};
+use std::io;
 use std::path::{Path, PathBuf};
-use std::{env, fs};
 
 use serde::Deserialize;
 use wire::{ClientKey, Role, parse_z85, z85};
@@ -161,13 +161,10 @@ impl InvitationFile {
             );
         };
         let (text, name) = if path == Path::new("-") {
-            let mut text = String::new();
-            (
-                io::stdin().read_to_string(&mut text).map(|_| text),
-                PathBuf::from("on standard input"),
-            )
+            let name = PathBuf::from("on standard input");
+            (crate::text::read_from(io::stdin()), name)
         } else {
-            (fs::read_to_string(path), path.to_owned())
+            (crate::text::read(path), path.to_owned())
         };
         let text = text.map_err(|source| JoinError::Io {
             path: name.clone(),
