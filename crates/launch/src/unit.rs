@@ -75,6 +75,11 @@ pub struct SystemdUnit {
 impl SystemdUnit {
     /// Checks that systemd runs and that the unit is free, before an invitation is used up.
     pub fn prepare(kind: &'static str, dir: &Path) -> Result<Self, Failure> {
+        if dir.to_string_lossy().contains(char::is_control) {
+            let message = format!("a systemd unit cannot name the directory {dir:?}");
+            return Err(Failure::usage(message).hint("Use a path without control characters"));
+        }
+
         let is_user = !rustix::process::geteuid().is_root();
         let variable = |name| {
             std::env::var_os(name)
