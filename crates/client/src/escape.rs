@@ -25,17 +25,6 @@ pub fn printable(bytes: &[u8]) -> String {
         .collect()
 }
 
-/// Removes the sequences with which a program sets colors and moves the cursor, and backspaces.
-pub(crate) fn without_control_sequences(text: &str) -> String {
-    let mut parts = text.split("\x1b[");
-    let mut plain = parts.next().unwrap_or_default().to_owned();
-    for part in parts {
-        let end = part.split_once(|it| ('@'..='~').contains(&it));
-        plain += end.map_or("", |(_, rest)| rest);
-    }
-    plain.replace('\x08', "")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -3,7 +3,6 @@
 use wire::record::ChunkRecord;
 use wire::{ChunkState, FileAddress, FixedPart, JobId, OutputStream, ReadOutput, ToClient};
 
-use crate::escape::without_control_sequences;
 use crate::{ClientError, Connection, ReadList};
 
 /// Number of bytes at the end of a stream that are searched for each of its last lines.
@@ -141,8 +140,9 @@ fn end_of(chunk: &ChunkRecord, stream: OutputStream, size: u64) -> Option<FileAd
     chunk.result?.bundle?.stream(stream)?.last(size)
 }
 
+/// The last lines as a terminal shows them, without colors.
 fn last_lines_in(bytes: &[u8], count: usize) -> Vec<String> {
-    let text = String::from_utf8_lossy(bytes);
+    let text = anstream::adapter::strip_str(&String::from_utf8_lossy(bytes)).to_string();
     // A progress bar overwrites its line.
     let shown = |line: &str| {
         line.rsplit('\r')
@@ -155,8 +155,7 @@ fn last_lines_in(bytes: &[u8], count: usize) -> Vec<String> {
 }
 
 fn latest_line_in(bytes: &[u8]) -> Option<String> {
-    let text = without_control_sequences(&String::from_utf8_lossy(bytes));
-    last_lines_in(text.replace('\t', " ").as_bytes(), 1).pop()
+    Some(last_lines_in(bytes, 1).pop()?.replace('\t', " "))
 }
 
 #[cfg(test)]
@@ -172,5 +171,11 @@ mod tests {
         assert_eq!(latest("\router\n\rinner\x1b[A\n").unwrap(), "inner");
         assert_eq!(latest("\x1b[1;32mok\x1b[0m\t3\r\n").unwrap(), "ok 3");
         assert_eq!(latest("\r  \r"), None);
+    }
+
+    #[test]
+    fn a_json_line_in_color_is_json() {
+        let printed = b"\x1b[1;39m{\x1b[0m\"loss\":\x1b[0;39m1\x1b[1;39m}\x1b[0m\n\x1b[0m";
+        assert_eq!(last_lines_in(printed, 1), [r#"{"loss":1}"#]);
     }
 }

@@ -300,6 +300,18 @@ impl ResultRow {
 impl ColumnKind {
     pub const LAST_LINE: Self = Self::Outcome(OUTCOME.len() - 1);
 
+    /// Puts `'` before a name or value from a program's output, if a spreadsheet would take it for
+    /// a formula. Numbers stay numbers.
+    pub fn without_formula(self, mut cell: Vec<u8>) -> Vec<u8> {
+        let text = String::from_utf8_lossy(&cell);
+        let is_output = matches!(self, Self::Field(_) | Self::LAST_LINE);
+        let is_formula = text.trim_start().starts_with(['=', '+', '-', '@']);
+        if is_output && is_formula && text.trim().parse::<f64>().is_err() {
+            cell.insert(0, b'\'');
+        }
+        cell
+    }
+
     /// `job`, `chunk`, `parameter`, `field`, or the default name of an outcome column.
     pub fn word(self) -> &'static str {
         match self {
@@ -369,6 +381,22 @@ mod tests {
             names.join(" "),
             "job chunk lr state out.out.lr out.lr out.state out.seconds loss out.job zg_state exit_code seconds memory_bytes last_line"
         );
+    }
+
+    #[test]
+    fn only_text_from_a_program_is_kept_from_becoming_a_formula() {
+        let cell = |kind: ColumnKind, text: &str| kind.without_formula(text.into());
+
+        for text in ["=2+3", "@SUM(A1)", "-2+3", "\t+A1"] {
+            assert_eq!(
+                cell(ColumnKind::LAST_LINE, text),
+                format!("'{text}").as_bytes()
+            );
+            assert_eq!(cell(ColumnKind::Parameter(0), text), text.as_bytes());
+        }
+        for text in ["-1.5e-3", "+7", "a=b"] {
+            assert_eq!(cell(ColumnKind::Field(0), text), text.as_bytes());
+        }
     }
 
     #[test]

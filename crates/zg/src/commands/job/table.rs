@@ -111,9 +111,14 @@ fn select(
 
 fn write_csv(table: &ResultTable) -> Result<(), csv::Error> {
     let mut text = csv::Writer::from_writer(io::stdout());
-    text.write_record(table.columns.iter().map(|column| &column.name))?;
+    let columns = || table.columns.iter();
+    text.write_record(
+        columns().map(|column| column.kind.without_formula(column.name.clone().into())),
+    )?;
     for row in &table.rows {
-        text.write_record(table.columns.iter().map(|column| row.text(column.kind)))?;
+        text.write_record(
+            columns().map(|column| column.kind.without_formula(row.text(column.kind))),
+        )?;
     }
     Ok(text.flush()?)
 }
