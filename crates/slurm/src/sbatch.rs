@@ -168,7 +168,7 @@ fn read_script(matches: &ArgMatches) -> Result<Script, Failure> {
         );
         return Err(Failure::usage(message).hint("E.g. #!/bin/sh"));
     }
-    script::check_line_ends(&path, &content)?;
+    script::check_startable(&path, &content)?;
     Ok(Script {
         path,
         content,

@@ -150,7 +150,7 @@ pub fn with_script_options(request: JobRequest, notes: &dyn Notes) -> Result<Job
             path.display()
         )));
     }
-    script::check_line_ends(&path, &head)?;
+    script::check_startable(&path, &head)?;
     script::warn_of_unread(script::PREFIX, &path, &head, notes);
     Ok(request.over(&script::flags(&path, &head)?)?)
 }

@@ -5,6 +5,7 @@ pub mod program;
 pub mod script;
 
 use std::ffi::OsStr;
+use std::fmt::Display;
 use std::io;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Component, Path, PathBuf};
@@ -49,11 +50,31 @@ pub fn inner_path(path: &Path) -> Option<PathBuf> {
 pub fn text(path: &Path) -> Result<String, Failure> {
     refuse_url(path, TO_READ)?;
     let text = if is_stdin(path) {
-        io::read_to_string(io::stdin().lock())
+        node::text::read_from(io::stdin().lock())
     } else {
-        std::fs::read_to_string(path)
+        node::text::read(path)
     };
-    text.map_err(|error| Failure::unreadable(path, &error))
+    text.map_err(|error| match error.kind() {
+        io::ErrorKind::InvalidData => malformed(path, error),
+        _ => Failure::unreadable(path, &error),
+    })
+}
+
+/// Returns true if a file has the extension of JSON, or begins like an object or an array of them.
+/// Neither TOML nor a sheet can begin like that.
+pub(crate) fn is_json(path: &Path, text: &str) -> bool {
+    let extension = path.extension().unwrap_or_default();
+    let text = text.trim_start();
+    let first = text.strip_prefix('[').unwrap_or(text);
+    ["json", "jsonl", "ndjson"]
+        .iter()
+        .any(|known| extension == *known)
+        || first.trim_start().starts_with('{')
+}
+
+/// The error for a file whose content is wrong.
+pub(crate) fn malformed(path: &Path, why: impl Display) -> Failure {
+    Failure::usage(format!("{}: {why}", path.display()))
 }
 
 /// Parses the path of a local file or directory, or the address of a stored file.

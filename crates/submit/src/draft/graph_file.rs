@@ -70,7 +70,7 @@ pub fn prepare(
 
 fn read(path: &Path) -> Result<Map<String, Value>, Failure> {
     let text = local::text(path)?;
-    let value = if text.trim_start().starts_with('{') {
+    let value = if local::is_json(path, &text) {
         serde_json::from_str(&text).map_err(|error| syntax_error(path, error))?
     } else {
         node::settings::parse(&text).map_err(|error| syntax_error(path, error))?

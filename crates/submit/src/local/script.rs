@@ -3,13 +3,15 @@
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::Read;
-use std::os::unix::ffi::OsStringExt;
 use std::path::Path;
 
 use clap::Parser;
 use client::JobRequest;
 use client::escape::quoted;
 use client::report::{Failure, Notes};
+use node::text::TextError;
+
+use super::malformed;
 
 pub const PREFIX: &str = "#ZG";
 /// The prefixes of option lines: ours, Slurm's and HyperQueue's.
@@ -42,35 +44,47 @@ fn lines(text: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
 
 /// The rest of an option line with this prefix.
 fn option_text<'a>(line: &'a [u8], prefix: &str) -> Option<&'a [u8]> {
-    line.strip_prefix(prefix.as_bytes())
-        .filter(|text| matches!(text, [b' ' | b'\t', ..]))
+    let rest = line.strip_prefix(prefix.as_bytes())?;
+    let space = rest.utf8_chunks().next()?.valid().chars().next()?;
+    space.is_whitespace().then(|| &rest[space.len_utf8()..])
 }
 
 /// The prefix of a line that looks like an option line, even if it is indented or lacks a space.
 fn apparent_prefix(line: &[u8]) -> Option<&'static str> {
+    let line = String::from_utf8_lossy(line);
     let is_its = |prefix: &&str| {
-        let rest = line.trim_ascii_start().strip_prefix(prefix.as_bytes());
-        rest.is_some_and(|rest| {
-            matches!(rest, [b' ' | b'\t' | b'-', ..]) && !rest.trim_ascii().is_empty()
+        line.trim().strip_prefix(prefix).is_some_and(|rest| {
+            rest.starts_with(|first: char| first.is_whitespace() || first == '-')
         })
     };
     PREFIXES.into_iter().find(is_its)
 }
 
-/// Refuses a script with Windows line endings: the carriage return would become part of its
-/// interpreter's name.
-pub fn check_line_ends(path: &Path, program: &[u8]) -> Result<(), Failure> {
-    if !comment(program)
-        .next()
-        .is_some_and(|(_, line)| line.ends_with(b"\r"))
-    {
+/// Refuses a script that Linux could not start because of the way it was saved. A script is never
+/// converted, since its bytes may matter.
+pub fn check_startable(path: &Path, program: &[u8]) -> Result<(), Failure> {
+    let first_line = comment(program).next().map_or(&[][..], |(_, line)| line);
+    let (fault, fix) = if node::text::has_byte_order_mark(program) {
+        (
+            "begins with a byte order mark",
+            "Save it as UTF-8 without one, or run: dos2unix",
+        )
+    } else if first_line.ends_with(b"\r") && program.contains(&b'\n') {
+        (
+            "has Windows line endings (CRLF)",
+            r"Convert it: sed -i 's/\r$//'",
+        )
+    } else if first_line.contains(&b'\r') {
+        (
+            "has old Mac line endings (CR)",
+            r"Convert it: sed -i 's/\r/\n/g'",
+        )
+    } else {
         return Ok(());
-    }
-    let message = format!(
-        "{} has Windows line endings (CRLF), so no worker can start it",
-        path.display()
-    );
-    Err(Failure::usage(message).hint(format!(r"Convert it: sed -i 's/\r$//' {}", quoted(path))))
+    };
+
+    let message = format!("{} {fault}, so no worker can start it", path.display());
+    Err(Failure::usage(message).hint(format!("{fix} {}", quoted(path))))
 }
 
 /// Warns about a script's option lines that have no effect. Only lines that begin with `prefix` are
@@ -145,32 +159,44 @@ pub fn warn_of_unsent(command: &[OsString], notes: &dyn Notes) {
 /// Returns the options in those lines of the leading comment that begin with `prefix`. Trailing
 /// comments are ignored.
 pub fn options(prefix: &str, path: &Path, program: &[u8]) -> Result<Vec<OsString>, Failure> {
-    let mut options = Vec::new();
-    for (number, line) in comment(program) {
-        let Some(text) = option_text(line, prefix) else {
-            continue;
-        };
-        let place = format!("{}:{number}", path.display());
-        let words =
-            words(text).ok_or_else(|| Failure::usage(format!("{place}: unclosed quote")))?;
-        options.extend(words);
-    }
-    Ok(options)
+    let lines = option_lines(prefix, path, program)?.into_iter();
+    Ok(lines.flat_map(|line| line.words).collect())
 }
 
 /// The flags in the leading comment of `program`, which was read from `path`.
 pub fn flags(path: &Path, program: &[u8]) -> Result<JobRequest, Failure> {
     let mut flags = JobRequest::default();
-    for (number, line) in comment(program) {
-        let Some(text) = option_text(line, PREFIX) else {
-            continue;
-        };
-        let place = format!("{}:{number}", path.display());
-        let words =
-            words(text).ok_or_else(|| Failure::usage(format!("{place}: unclosed quote")))?;
-        flags = parse(&place, words)?.over(&flags)?;
+    for line in option_lines(PREFIX, path, program)? {
+        flags = parse(&line.place, line.words)?.over(&flags)?;
     }
     Ok(flags)
+}
+
+struct OptionLine {
+    /// The path and the number of the line, for error messages.
+    place: String,
+    words: Vec<OsString>,
+}
+
+/// Splits each option line like a shell, with quotes, backslashes and comments.
+fn option_lines(prefix: &str, path: &Path, program: &[u8]) -> Result<Vec<OptionLine>, Failure> {
+    let mut lines = Vec::new();
+    for (number, line) in comment(program) {
+        let Some(bytes) = option_text(line, prefix) else {
+            continue;
+        };
+
+        let text = node::text::decode(bytes);
+        let text = text.map_err(|_| malformed(path, TextError::Encoding { line: number }))?;
+        let place = format!("{}:{number}", path.display());
+        let Some(words) = shlex::split(&text) else {
+            return Err(Failure::usage(format!("{place}: unclosed quote")));
+        };
+
+        let words = words.into_iter().map(OsString::from).collect();
+        lines.push(OptionLine { place, words });
+    }
+    Ok(lines)
 }
 
 /// Parses the flags of a job. `place` is their location in a file, for error messages.
@@ -185,31 +211,6 @@ fn parse(place: &str, words: Vec<OsString>) -> Result<JobRequest, Failure> {
         ))
     })?;
     Ok(read.flags)
-}
-
-/// Splits a line into arguments like a shell, with quotes, backslashes and comments. Returns `None`
-/// if a quote is not closed.
-fn words(line: &[u8]) -> Option<Vec<OsString>> {
-    let mut words = Vec::new();
-    let mut word: Option<Vec<u8>> = None;
-    let mut quote = None;
-    let mut bytes = line.iter().copied();
-    while let Some(byte) = bytes.next() {
-        match (quote, byte) {
-            (Some(open), _) if byte == open => quote = None,
-            (Some(b'\''), _) => word.get_or_insert_default().push(byte),
-            (_, b'\\') => word.get_or_insert_default().push(bytes.next()?),
-            (None, b'\'' | b'"') => {
-                quote = Some(byte);
-                word.get_or_insert_default();
-            }
-            (None, b'#') if word.is_none() => break,
-            (None, b' ' | b'\t' | b'\r') => words.extend(word.take().map(OsString::from_vec)),
-            (None | Some(_), _) => word.get_or_insert_default().push(byte),
-        }
-    }
-    words.extend(word.map(OsString::from_vec));
-    quote.is_none().then_some(words)
 }
 
 #[cfg(test)]
@@ -237,7 +238,7 @@ mod tests {
 
     #[test]
     fn windows_line_endings_are_refused() {
-        let check = |text: &str| check_line_ends(Path::new("my job.sh"), text.as_bytes());
+        let check = |text: &str| check_startable(Path::new("my job.sh"), text.as_bytes());
         let error = format!("{:?}", check("#!/bin/sh\r\necho\r\n").unwrap_err());
         assert!(
             error.contains("my job.sh has Windows line endings"),
@@ -247,6 +248,24 @@ mod tests {
         for text in ["#!/bin/sh\necho 'a\r'\r\n", "\x7fELF\r\n", ""] {
             assert!(check(text).is_ok(), "{text:?}");
         }
+    }
+
+    #[test]
+    fn a_byte_order_mark_is_refused() {
+        for program in [&b"\xef\xbb\xbf#!/bin/sh\n"[..], b"\xff\xfe#\0!\0"] {
+            let error = check_startable(Path::new("job.sh"), program).unwrap_err();
+            assert!(error.message.contains("begins with a byte order mark"));
+        }
+    }
+
+    #[test]
+    fn only_option_lines_are_decoded() {
+        let read = |program: &[u8]| flags(Path::new("job.sh"), program);
+
+        let request = read(b"#!/bin/sh\n# M\xfcller\n#ZG\xc2\xa0--cpus 2\r\n").unwrap();
+        assert_eq!(request.cpus, "2".parse().ok());
+        let error = read(b"#!/bin/sh\n#ZG --name M\xfcller\n").unwrap_err();
+        assert!(error.message.starts_with("job.sh: line 2 is not UTF-8"));
     }
 
     #[test]
