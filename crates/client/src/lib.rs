@@ -26,9 +26,7 @@ pub use files::batch::{Staged, Trust};
 pub use files::hash_index::{HashIndex, ResultDirectories, cache_directory, replace_cached};
 pub use files::read::ReadList;
 pub use files::retention::{Checked, FileCheck};
-pub use files::tree::{
-    FileSet, GIT_IGNORE, IgnoreFiles, LocalTree, SymlinkRule, WalkRules, ZG_IGNORE,
-};
+pub use files::tree::{FileSet, IgnoreFiles, LocalTree, SymlinkRule, WalkRules, ZG_IGNORE};
 pub use files::upload::{InputSource, stage_reader};
 pub use jobs::directory::{directory_name, directory_of};
 pub use jobs::draft::{HINTS_LAYER_PATH, JobDraft};

@@ -25,7 +25,7 @@ use wire::{FileAddress, FileId, Hash};
 use super::batch::{BatchFile, Found, Staged, Trust};
 use super::upload::whole;
 use crate::{ClientError, Connection, HashIndex, ReadError, ReadList};
-pub use ignore_files::{GIT_IGNORE, IgnoreFiles, ZG_IGNORE};
+pub use ignore_files::{IgnoreFiles, ZG_IGNORE};
 use pack::Contents;
 pub use walk::{FileSet, SymlinkRule, WalkRules};
 

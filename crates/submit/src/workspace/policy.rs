@@ -24,7 +24,7 @@ use std::sync::OnceLock;
 
 use client::cluster::known::KnownClusters;
 use client::request::Text;
-use client::{ClientError, GIT_IGNORE, IgnoreFiles, ZG_IGNORE};
+use client::{ClientError, IgnoreFiles};
 use content::workspace::{ENVIRONMENT_MARKS, is_part_of_venv};
 use job::looks_private;
 use node::file_systems::{MountTable, read_mounts};
@@ -420,13 +420,13 @@ impl UploadPolicy {
             return Ok(scope);
         }
 
-        scope.hidden = scope.hidden.with(&path.join(ZG_IGNORE))?;
+        scope.hidden = scope.hidden.with_zg_ignore(path)?;
         if is_project {
             scope.ignored = IgnoreFiles::of_repository(path);
         }
         let is_in_project = self.project.iter().any(|project| path.starts_with(project));
         if is_in_project && (is_project || !verdict.is_software) {
-            scope.ignored = scope.ignored.with(&path.join(GIT_IGNORE))?;
+            scope.ignored = scope.ignored.with_git_ignore(path);
         }
         Ok(scope)
     }

@@ -13,7 +13,7 @@ use job::is_of_system;
 use tempfile::TempPath;
 use wire::EntryTime;
 
-use super::ignore_files::{IgnoreFiles, ZG_IGNORE};
+use super::ignore_files::IgnoreFiles;
 use crate::ClientError;
 use crate::files::hash_index::FileStamp;
 
@@ -264,7 +264,7 @@ impl Walk<'_> {
         let entries: Vec<fs::DirEntry> = fs::read_dir(at.real)
             .and_then(Iterator::collect)
             .map_err(failed)?;
-        let ignored = &at.ignored.with(&at.path.join(ZG_IGNORE))?;
+        let ignored = &at.ignored.with_zg_ignore(at.path)?;
         self.open.push(at.real.to_owned());
 
         let mut directory = SetDirectory::of(metadata);
