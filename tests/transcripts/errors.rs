@@ -69,10 +69,12 @@ fn options_that_do_not_fit_together_are_refused() {
 }
 
 #[test]
-fn a_dry_run_warns_of_likely_mistakes() {
+fn a_dry_run_reports_mistakes() {
     let text = transcript(&[
         "run --dry-run --param x=1,2 -- echo {}",
-        "-q run --dry-run --param x=1 -- sh -c {x}",
+        "-q run --dry-run --param x=R&D -- sh -c {x}|wc",
+        "run --dry-run --param seed=1 -- echo {sed}",
+        "run --dry-run --name all -- true",
     ]);
     assert_snapshot!(text);
 }

@@ -4,12 +4,8 @@ use std::ffi::OsStr;
 
 /// Quotes an argument for a shell, if necessary.
 pub fn quoted(word: impl AsRef<OsStr>) -> String {
-    let text = word.as_ref().to_string_lossy();
-    let is_plain = |c: char| c.is_alphanumeric() || "-_./:=@%+,".contains(c);
-    if !text.is_empty() && text.chars().all(is_plain) {
-        return text.into_owned();
-    }
-    format!("'{}'", text.replace('\'', r"'\''"))
+    let word = job::shell_word(word.as_ref().as_encoded_bytes());
+    String::from_utf8_lossy(&word).into_owned()
 }
 
 /// Replaces control characters in untrusted text, such as a file name: they could move the cursor

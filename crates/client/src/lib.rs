@@ -11,6 +11,7 @@ mod error;
 pub mod escape;
 pub mod explain;
 mod files;
+mod job_names;
 pub mod jobs;
 pub mod json;
 pub mod ledger;

@@ -16,6 +16,7 @@ mod inherit;
 mod input;
 mod json;
 mod lookup;
+mod placeholders;
 mod project;
 mod referents;
 mod shell;
@@ -35,6 +36,7 @@ pub use cache::CacheChoice;
 pub use graph::{GraphJob, GraphRequest};
 pub use input::{FutureResults, StoredSource};
 pub use lookup::DATADIR_PATH;
+pub use placeholders::UsedColumns;
 pub use project::ProjectRequest;
 pub use referents::{ParentJob, ParentRows, ParentTable, Referents};
 pub use table::{TABLE, TableSource, TableSources, split_column};
@@ -179,6 +181,8 @@ pub struct JobRequest {
     #[arg(short, long, value_name = "TIME", help_heading = COMMON)]
     pub time_limit: Option<Interval>,
     /// Job name, which other commands accept as JOB
+    ///
+    /// It cannot be a word that selects other jobs, such as all, last, 2024 or 10-12.
     #[arg(short = 'J', long, help_heading = COMMON)]
     pub name: Option<Text>,
     /// Run at most N chunks at once; 0 = no limit

@@ -120,7 +120,7 @@ fn apply_patch(target: &mut Map<String, Value>, patch: Map<String, Value>) {
 
 fn submit_fields(connection: &mut Connection, fields: Map<String, Value>) -> ApiResult {
     let request = JobRequest::from_json(fields)?;
-    let draft = connection.draft(&request, &mut Referents::default())?;
+    let draft = connection.draft_typed(request, &mut Referents::default())?;
     connection.check_machine_names(std::slice::from_ref(&draft))?;
     connection.check_fit(std::slice::from_ref(&draft))?;
     submitted(&connection.submit(&draft).map_err(Problem::of_change)?)
@@ -135,7 +135,7 @@ pub fn submit_graph(connection: &mut Connection, call: &Call) -> ApiResult {
     for GraphJob { place, request } in request.ordered(graph)? {
         jobs.push(
             connection
-                .draft(&request, &mut referents)
+                .draft_typed(request, &mut referents)
                 .map_err(|error| error.at(&place))?,
         );
     }

@@ -77,7 +77,7 @@ fn can_be_offered(workspace: &JobWorkspace, directory: &Path) -> bool {
 /// Returns the command that allows a file or a listing, if the owners are unknown.
 pub fn allow_command(workspace: &JobWorkspace, path: &Path, is_directory: bool) -> String {
     let subject = subject_of(workspace, path, is_directory, |_| false);
-    let word = shell_word(subject.as_os_str().as_encoded_bytes(), false);
+    let word = shell_word(subject.as_os_str().as_encoded_bytes());
     format!("zg allow {}", bytes_text(&word))
 }
 

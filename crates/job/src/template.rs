@@ -6,19 +6,20 @@ mod naming;
 mod placeholder;
 mod table;
 mod url;
+mod word;
 
 pub use identity::{IdentityCell, RowIdentities, RowIdentity};
 pub use naming::{ResultLayout, split_template};
 pub use placeholder::{
     ChunkHost, ChunkValues, PlaceholderError, PlaceholderValues, RunValue, Substitute,
-    Substitution, TemplateNames, chunk_id, escape_placeholders, has_chunk_ids, replace, shell_word,
-    templates,
+    Substitution, TemplateNames, chunk_id, escape_placeholders, has_chunk_ids, replace, templates,
 };
 pub use table::{
     FILE_COLUMN, LINE_COLUMN, ROW_SIZE_MAX, RowError, TableRow, column_variable, encode_rows,
     object_columns, piece_of,
 };
 pub use url::{NAMELESS_OBJECT, RowUrl, above_wildcards, is_url, literal_part, name_of_url};
+pub use word::{is_plain, is_word_character, shell_word};
 
 #[cfg(test)]
 mod tests {

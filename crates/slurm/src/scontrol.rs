@@ -307,9 +307,8 @@ fn requeue_jobs(context: &Context, lists: &[&str]) -> CommandResult {
     let mut exit = 0;
     for id in ids(&mut connection, lists)? {
         let selector = ChunkSelector {
-            job: id.job.to_string(),
             chunks: id.elements,
-            state: None,
+            ..ChunkSelector::whole(id.job.to_string())
         };
         if let Err(failure) = check_requeue(&mut connection, id.job)
             .and_then(|()| requeue(&mut connection, &selector))

@@ -1,23 +1,26 @@
 //! Tables: reads the local files that a job's rows come from.
 
+mod json_rows;
 mod placeholders;
+mod records;
+mod sheet;
 
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use client::report::Failure;
-use client::request::{TableSource, Text, split_column};
+use client::escape::printable;
+use client::report::{Failure, Notes, listed};
+use client::request::{TableSource, Text, UsedColumns, split_column};
 use client::{JobRequest, LoadedTable};
 use job::{
     ChunkValues, FILE_COLUMN, LINE_COLUMN, PlaceholderValues, ROW_SIZE_MAX, TemplateNames,
     encode_rows, is_url,
 };
-use serde_json::{Map, Value};
 use wire::ArraySpec;
 use wire::job::{FactorRows, TableFactor};
 
-use crate::local::{is_stdin, pattern};
+use crate::local::{is_json, is_stdin, malformed, pattern};
 
 /// Maximum size in bytes of a factor that is kept in the log. A larger factor is stored as a file.
 const LISTED_SIZE_MAX: usize = 16 * 1024;
@@ -52,9 +55,15 @@ pub trait RemoteRows {
 }
 
 impl LocalRows {
-    /// Reads the sources of a request's table, and replaces them by their rows.
-    pub fn read(request: &mut JobRequest, remote: &mut dyn RemoteRows) -> Result<Self, Failure> {
+    /// Reads the sources of a request's table, and replaces them by their rows. Then checks its
+    /// placeholders.
+    pub fn read(
+        request: &mut JobRequest,
+        remote: &mut dyn RemoteRows,
+        notes: &dyn Notes,
+    ) -> Result<Self, Failure> {
         check_stdin(request)?;
+        let used = request.used_columns();
 
         let mut table = LoadedTable::default();
         let mut file_columns = Vec::new();
@@ -80,7 +89,7 @@ impl LocalRows {
                 }
                 TableSource::EachRow(word) => {
                     let text = read_any(word, remote, &mut read_files)?;
-                    rows(word.as_path(), &text)?
+                    rows(word.as_path(), &text, &used, notes)?
                 }
                 TableSource::Param(_) | TableSource::Listed { .. } | TableSource::Stored { .. } => {
                     let is_stored = matches!(source, TableSource::Stored { .. });
@@ -101,14 +110,16 @@ impl LocalRows {
         let array = request.chunks(&table.table);
         job::check_array(&table.table, &array).map_err(client::ClientError::from)?;
 
-        Ok(Self {
+        let rows = Self {
             table,
             array,
             file_columns,
             url_columns,
             files: read_files,
             replace: request.replace.clone(),
-        })
+        };
+        rows.check_placeholders(request, notes)?;
+        Ok(rows)
     }
 
     pub fn names(&self) -> TemplateNames<'_> {
@@ -229,17 +240,20 @@ fn named(word: &Text, default: &str) -> (String, Text) {
     }
 }
 
-/// Reads an object or a local file. The latter is added to `read_files`.
+/// Reads the text of an object or a local file. The latter is added to `read_files`.
 fn read_any(
     word: &Text,
     remote: &mut dyn RemoteRows,
     read_files: &mut Vec<PathBuf>,
-) -> Result<Vec<u8>, Failure> {
-    if is_url(&word.0) {
-        return remote.download(word);
-    }
-    read_files.push(word.as_path().to_owned());
-    read(word.as_path())
+) -> Result<String, Failure> {
+    let bytes = if is_url(&word.0) {
+        remote.download(word)?
+    } else {
+        read_files.push(word.as_path().to_owned());
+        read(word.as_path())?
+    };
+    let text = node::text::decode(&bytes).map_err(|why| malformed(word.as_path(), why))?;
+    Ok(text.into_owned())
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, Failure> {
@@ -289,16 +303,13 @@ fn no_rows(path: &Path, what: &str) -> Failure {
     ))
 }
 
-/// Lines end only at newlines, as in `xargs` and GNU parallel.
-fn lines(column: String, path: &Path, text: &[u8]) -> Result<Cells, Failure> {
-    if text.is_empty() {
+fn lines(column: String, path: &Path, text: &str) -> Result<Cells, Failure> {
+    let filled = text.lines().filter(|line| !line.trim().is_empty());
+    let cells = Vec::from_iter(filled.map(Vec::from));
+    if cells.is_empty() {
         return Err(no_rows(path, "lines"));
     }
-    let lines = text
-        .strip_suffix(b"\n")
-        .unwrap_or(text)
-        .split(|byte| *byte == b'\n');
-    Ok((vec![column], lines.map(<[u8]>::to_vec).collect()))
+    Ok((vec![column], cells))
 }
 
 fn files(word: &Text) -> Result<Cells, Failure> {
@@ -313,125 +324,22 @@ fn files(word: &Text) -> Result<Cells, Failure> {
     Ok((vec![column], found.into_iter().map(cell).collect()))
 }
 
-/// Why the file of `--each-row` cannot be read as a table.
-#[derive(Debug, thiserror::Error)]
-enum RowsError {
-    #[error(transparent)]
-    Csv(#[from] csv::Error),
-    #[error("line {line} has {values} values, but the header has {columns}")]
-    ValueCount {
-        line: u64,
-        values: usize,
-        columns: usize,
-    },
-    #[error("line {line} is not a JSON object: {error}")]
-    NotObject { line: u64, error: serde_json::Error },
-    #[error("line {line} does not have the keys of the first line: {}", .columns.join(", "))]
-    OtherKeys { line: u64, columns: Vec<String> },
-}
-
-fn rows(path: &Path, text: &[u8]) -> Result<Cells, Failure> {
-    let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
-    let read = if text.trim_ascii_start().starts_with(b"{") {
-        json_lines(text)
+fn rows(path: &Path, text: &str, used: &UsedColumns, notes: &dyn Notes) -> Result<Cells, Failure> {
+    let (columns, cells) = if is_json(path, text) {
+        json_rows::read(text).map_err(|why| malformed(path, why))?
     } else {
-        separated(text)
+        let sheet = sheet::read(path, text, &|column| used.contains(column));
+        let sheet = sheet.map_err(|why| malformed(path, why))?;
+        if !sheet.title.is_empty() {
+            let title = listed(sheet.title.iter().map(|line| format!("'{line}'")));
+            let note = format!("zg: skipping the title of {}: {title}", path.display());
+            notes.warn(&printable(note.as_bytes()));
+        }
+        sheet.cells
     };
-    let (columns, cells) =
-        read.map_err(|why| Failure::usage(format!("{}: {why}", path.display())))?;
+
     if cells.is_empty() {
-        Err(no_rows(path, "rows below its header"))
-    } else {
-        Ok((columns, cells))
-    }
-}
-
-/// Reads comma-separated values. Tabs or semicolons are used as the separator if the header has
-/// them instead.
-fn separated(text: &[u8]) -> Result<Cells, RowsError> {
-    let header = text.split(|byte| *byte == b'\n').next().unwrap_or_default();
-    let delimiter = [b'\t', b',', b';']
-        .into_iter()
-        .find(|delimiter| header.contains(delimiter))
-        .unwrap_or(b',');
-    let mut reader = csv::ReaderBuilder::new()
-        .delimiter(delimiter)
-        .flexible(true)
-        .from_reader(text);
-
-    let names = reader.headers()?.iter();
-    // pandas and R write their row numbers under an empty name.
-    let name = |(at, name): (usize, &str)| {
-        if name.trim().is_empty() {
-            format!("column{}", at + 1)
-        } else {
-            name.trim().into()
-        }
-    };
-    let columns: Vec<String> = names.enumerate().map(name).collect();
-
-    let mut cells = Vec::new();
-    for record in reader.byte_records() {
-        let record = record?;
-        // Spreadsheets write their empty lines as `,,`.
-        if record.len() > 1 && record.iter().all(<[u8]>::is_empty) {
-            continue;
-        }
-
-        if record.len() != columns.len() {
-            let line = record.position().map_or(0, csv::Position::line);
-            return Err(RowsError::ValueCount {
-                line,
-                values: record.len(),
-                columns: columns.len(),
-            });
-        }
-        cells.extend(record.iter().map(<[u8]>::to_vec));
-    }
-    Ok((columns, cells))
-}
-
-/// Reads one object for each line. A value other than a string keeps the text that it has in the
-/// file.
-fn json_lines(text: &[u8]) -> Result<Cells, RowsError> {
-    let mut columns = Vec::new();
-    let mut cells = Vec::new();
-    for (number, line) in (1..)
-        .zip(text.split(|byte| *byte == b'\n'))
-        .filter(|(_, line)| !line.trim_ascii().is_empty())
-    {
-        let wrong = |error| RowsError::NotObject {
-            line: number,
-            error,
-        };
-        let values: std::collections::BTreeMap<String, &serde_json::value::RawValue> =
-            serde_json::from_slice(line).map_err(wrong)?;
-        if columns.is_empty() {
-            columns = serde_json::from_slice::<Map<String, Value>>(line)
-                .map_err(wrong)?
-                .keys()
-                .cloned()
-                .collect();
-        }
-
-        if values.is_empty()
-            || values.len() != columns.len()
-            || columns.iter().any(|name| !values.contains_key(name))
-        {
-            return Err(RowsError::OtherKeys {
-                line: number,
-                columns,
-            });
-        }
-
-        for column in &columns {
-            let text = values[column].get();
-            cells.push(
-                serde_json::from_str::<String>(text)
-                    .unwrap_or_else(|_| text.to_owned())
-                    .into_bytes(),
-            );
-        }
+        return Err(no_rows(path, "rows below its header"));
     }
     Ok((columns, cells))
 }
@@ -440,45 +348,12 @@ fn json_lines(text: &[u8]) -> Result<Cells, RowsError> {
 mod tests {
     use super::*;
 
-    fn read_with(read: impl Fn(&Path, &[u8]) -> Result<Cells, Failure>, text: &str) -> String {
-        match read(Path::new("table"), text.as_bytes()) {
-            Ok((columns, cells)) => format!(
-                "{}: {}",
-                columns.join("|"),
-                String::from_utf8_lossy(&cells.join(&b'|'))
-            ),
-            Err(failure) => failure.message,
-        }
-    }
-
     #[test]
-    fn lines_end_only_at_newlines() {
-        let read = |text| read_with(|path, text| lines("line".into(), path, text), text);
-        assert_eq!(
-            [read("a b\n\nc\r\nd"), read("one\n"), read("\n")],
-            ["line: a b||c\r|d", "line: one", "line: "]
-        );
-        assert!(read("").contains("has no lines"));
-    }
+    fn blank_lines_are_skipped_and_others_stay_as_they_are() {
+        let read = |text| lines("line".into(), Path::new("list"), text);
 
-    #[test]
-    fn rows_are_read_as_spreadsheets_and_programs_write_them() {
-        let read = |text| read_with(rows, text);
-        assert_eq!(
-            read("\u{feff}a, b\r\n\"x,\"\"y\"\"\n\",2\r\n"),
-            "a|b: x,\"y\"\n|2"
-        );
-        assert_eq!(
-            [read("a\tb\n1,5\t2\n"), read(";b\n1;2")],
-            ["a|b: 1,5|2", "column1|b: 1|2"]
-        );
-        assert_eq!(
-            read("{\"b\": 1.10, \"a\": \"x\\n\"}\n\n{\"a\": [1], \"b\": 1e-3}"),
-            "b|a: 1.10|x\n|1e-3|[1]"
-        );
-        assert_eq!(read("a,b\n1,\n,\n"), "a|b: 1|");
-        assert!(read("a,b\n1,2\n3\n").ends_with("line 3 has 1 values, but the header has 2"));
-        assert!(read("{\"a\": 1}\n{\"b\": 1}").contains("line 2 does not have the keys"));
-        assert!(read("a,b\n").contains("no rows") && read("").contains("no rows"));
+        let (_, cells) = read(" a b \n\n \t\n\"c\n\n").unwrap();
+        assert_eq!(cells, [&b" a b "[..], b"\"c"]);
+        assert!(read("\n").unwrap_err().message.contains("has no lines"));
     }
 }

@@ -4,5 +4,6 @@
 pub mod context;
 pub mod job;
 pub mod output;
+pub mod prompt;
 pub mod status_line;
 mod table;

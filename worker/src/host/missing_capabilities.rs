@@ -121,11 +121,12 @@ fn apparmor_command(program: &Path) -> String {
         "zg-{}",
         wire::hex(&content::hash_bytes(path.as_bytes()).0[..4])
     );
-    let path = path.replace('\'', r"'\''");
+    let profile =
+        format!("abi <abi/4.0>, profile {name} \"{path}\" flags=(unconfined) {{ userns, }}");
 
     format!(
-        "echo 'abi <abi/4.0>, profile {name} \"{path}\" flags=(unconfined) {{ userns, }}' \
-         | sudo tee /etc/apparmor.d/{name} | sudo apparmor_parser -r"
+        "echo {} | sudo tee /etc/apparmor.d/{name} | sudo apparmor_parser -r",
+        String::from_utf8_lossy(&job::shell_word(profile.as_bytes()))
     )
 }
 

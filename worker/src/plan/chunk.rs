@@ -215,7 +215,7 @@ impl Chunk {
 
     /// The patterns of `--output`. Values substituted into them match literally.
     pub(crate) fn output_patterns(&self) -> Vec<Vec<u8>> {
-        let escape = |value: &[u8], _: &[u8]| {
+        let escape = |value: &[u8]| {
             let parts = value
                 .utf8_chunks()
                 .map(|part| PathPattern::escape(part.valid()) + &"?".repeat(part.invalid().len()));

@@ -5,8 +5,8 @@ use std::os::unix::ffi::OsStrExt;
 
 use gang::Roster;
 use image::PATH_DEFAULT;
+use job::LINE_COLUMN;
 use job::environment_variables::POOL_VARIABLES;
-use job::{LINE_COLUMN, column_variable};
 use sandbox::{CLUSTER_USER_HOME, NulByte, c_string};
 use wire::job::MountKind;
 use wire::resources::thousandths_text;
@@ -68,8 +68,7 @@ pub(super) fn variables(planner: &Planner<'_>, limits: &Limits) -> Result<Vec<CS
     if let Some(gpus) = &planner.slot.gpus {
         set_gpus(planner, gpus, &mut variables);
     }
-    for (column, cell) in &chunk.row.0 {
-        let name = column_variable(column);
+    for (name, cell) in chunk.row.variables() {
         variables.set(name.as_bytes(), &planner.adjust_word(cell));
     }
     if let Some(line) = chunk.row.cell(LINE_COLUMN) {

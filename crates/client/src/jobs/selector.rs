@@ -28,6 +28,8 @@ pub struct ChunkSelector {
     pub chunks: Option<ArraySpec>,
     /// If set, selects only the chunks in this state.
     pub state: Option<ChunkState>,
+    /// The whole argument, if it could also be the name of a job, as `v1.2` can.
+    pub name: Option<String>,
 }
 
 /// Jobs, or chunks of one job.
@@ -50,10 +52,10 @@ impl FromStr for Selector {
 }
 
 /// Returns true if an argument consists only of digits and list punctuation. Such an argument is
-/// not a name, unless it is a single number.
+/// not a name, unless it is a single number. A date is a name, because a range has one dash.
 fn is_numeric(word: &str) -> bool {
-    word.bytes()
-        .all(|byte| byte.is_ascii_digit() || b",-:%[]".contains(&byte))
+    let is_of_list = |byte: u8| byte.is_ascii_digit() || b",-:%[]".contains(&byte);
+    word.bytes().all(is_of_list) && word.split(',').all(|range| range.matches('-').count() < 2)
 }
 
 /// Splits `JOB.CHUNKS` at its last dot, unless the dot is part of a name such as `train.py`. After
@@ -63,11 +65,19 @@ pub fn split_job(text: &str) -> (&str, Option<&str>) {
         return (text, None);
     };
     let is_chunks = is_numeric(chunks) || ChunkState::from_word(chunks).is_some();
-    if is_chunks || is_numeric(job) || job == "last" {
+    if !job.trim_matches('.').is_empty() && (is_chunks || is_numeric(job) || job == "last") {
         (job, Some(chunks))
     } else {
         (text, None)
     }
+}
+
+/// Returns true if a job with this name is selected by it, and the name means nothing else.
+pub fn can_be_name(name: &str) -> bool {
+    let (job, chunks) = split_job(name);
+    let has_other_meaning = is_numeric(job) || job == "last" || job.parse::<JobId>().is_ok();
+    let is_malformed = chunks.is_some() && name.parse::<ChunkSelector>().is_err();
+    !has_other_meaning && !is_malformed && name != "all" && !name.starts_with("name:")
 }
 
 impl FromStr for JobSelector {
@@ -133,18 +143,16 @@ impl FromStr for ChunkSelector {
         let Ok(JobSelector::One(job)) = job.parse() else {
             return Err(wrong());
         };
+        let whole = Self::whole(job);
         let Some(chunks) = chunks else {
-            return Ok(Self {
-                job,
-                chunks: None,
-                state: None,
-            });
+            return Ok(whole);
         };
+        let name = can_be_name(&whole.job).then(|| text.to_owned());
         if let Some(state) = ChunkState::from_word(chunks) {
             return Ok(Self {
-                job,
-                chunks: None,
                 state: Some(state),
+                name,
+                ..whole
             });
         }
 
@@ -156,14 +164,24 @@ impl FromStr for ChunkSelector {
             return Err(wrong());
         }
         Ok(Self {
-            job,
             chunks: Some(ArraySpec::parse(list).map_err(|_| wrong())?),
-            state: None,
+            name,
+            ..whole
         })
     }
 }
 
 impl ChunkSelector {
+    /// Selects all chunks of a job.
+    pub fn whole(job: String) -> Self {
+        Self {
+            job,
+            chunks: None,
+            state: None,
+            name: None,
+        }
+    }
+
     /// True if the chunk with this number and state is selected.
     pub fn includes(&self, number: u64, state: ChunkState) -> bool {
         self.chunks
@@ -269,6 +287,28 @@ mod tests {
     }
 
     #[test]
+    fn a_name_must_select_its_job() {
+        for name in [
+            "train",
+            "v1.2",
+            "run.failed",
+            "exp/1",
+            "a.b.3",
+            "10x",
+            "2027-01-06",
+            ".hidden",
+            "all.2x",
+        ] {
+            assert!(can_be_name(name), "{name}");
+        }
+        for name in [
+            "all", "last", "10-12", "2024", "007", "1.2", "last.1", "name:a", "v.3-1",
+        ] {
+            assert!(!can_be_name(name), "{name}");
+        }
+    }
+
+    #[test]
     fn chunks_are_selected_within_a_job() {
         let one: ChunkSelector = "36.1".parse().unwrap();
         assert!(
@@ -294,7 +334,7 @@ mod tests {
             failed.includes(1, ChunkState::Failed) && !failed.includes(1, ChunkState::Finished)
         );
         for text in [
-            "36.", "36.[", "36.[1", "36.x", ".1", "36.[1%2]", "all", "1,2", "last.x",
+            "36.", "36.[", "36.[1", "36.x", "36.[1%2]", "all", "1,2", "last.x",
         ] {
             assert!(text.parse::<ChunkSelector>().is_err(), "{text}");
         }

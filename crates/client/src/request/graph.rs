@@ -106,6 +106,8 @@ impl GraphRequest {
             ))
         };
 
+        self.shared.check_name()?;
+
         let mut names = GraphNames::new();
         for (position, job) in self.job.iter().enumerate().filter(|_| self.has_list) {
             if let Some(name) = &job.name {
@@ -219,9 +221,18 @@ fn replace_names(
     };
 
     for condition in &mut job.after {
-        if let After::Job { job: word, .. } = condition
-            && let Some(id) = select(word)?
-        {
+        let After::Job {
+            job: word, chunk, ..
+        } = condition
+        else {
+            continue;
+        };
+        let whole = chunk.map(|chunk| format!("{word}.{chunk}"));
+        if let Some(name) = whole.filter(|name| names.contains_key(name)) {
+            *word = name;
+            *chunk = None;
+        }
+        if let Some(id) = select(word)? {
             *word = id;
         }
     }

@@ -123,7 +123,7 @@ impl Connection {
     }
 
     /// Reads the stored factors of a table, which are among `inputs`.
-    fn load_rows(
+    pub(super) fn load_rows(
         &mut self,
         table: JobTable,
         inputs: &[Text],

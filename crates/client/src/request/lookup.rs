@@ -18,6 +18,21 @@ use crate::{ClientError, Connection, InputSource, JobDraft, directory_name};
 pub const DATADIR_PATH: &str = "datadir";
 
 impl Connection {
+    /// Like `draft`, for a request that a user may have typed, and that `zg` has not checked.
+    pub fn draft_typed(
+        &mut self,
+        request: JobRequest,
+        referents: &mut Referents,
+    ) -> Result<JobDraft, ClientError> {
+        let mut request = self.completed(request, referents)?;
+        if request.is_typed() {
+            let table = self.load_rows(request.table.to_table()?, &request.input, referents)?;
+            request.check_name()?;
+            request.settle_placeholders(&table)?;
+        }
+        self.draft(&request, referents)
+    }
+
     /// Builds and checks the job of a request. It is added to `referents`, so that later jobs of a
     /// graph can use it.
     pub fn draft(
@@ -59,6 +74,7 @@ impl Connection {
         mut request: JobRequest,
         referents: &mut Referents,
     ) -> Result<JobRequest, ClientError> {
+        self.settle_names(&mut request)?;
         self.inherit_rows(&mut request, referents)?;
 
         if let Some(project) = &mut request.project {

@@ -4,22 +4,17 @@
 
 use std::ops::Range;
 
-use job::{Substitute, TemplateNames, column_variable};
+use job::{Substitute, TemplateNames};
 use wire::bytes_text;
 
 /// A placeholder, `word`, stands where its value would not be a literal word.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ScriptError {
     #[error(
-        "{word} is {place}, where a value could become code. zg quotes values itself: write {word} outside{}",
-        .variable.as_ref().map_or(String::new(), |name| format!(", or use ${name}"))
+        "{word} is {place}, where a value could become code. zg quotes values itself: write \
+         {word} outside, as in \"before \"{word}\" after\", or set a variable first: v={word}; ... \"$v\""
     )]
-    Unprotected {
-        word: String,
-        place: &'static str,
-        /// The environment variable that has the same value.
-        variable: Option<String>,
-    },
+    Unprotected { word: String, place: &'static str },
     #[error("{word} would become part of the name ${name}: write ${{{name}}}{word}")]
     JoinsName { word: String, name: String },
     #[error("{word} would be read as a file descriptor: write a space before {sign}")]
@@ -56,25 +51,28 @@ impl Construct {
 pub(super) fn check(script: &[u8], names: &TemplateNames<'_>) -> Result<(), ScriptError> {
     let places = places(script);
     for found in names.find(script) {
-        let variable = match found.by {
+        match found.by {
             by if by.is_numeric() => {
                 check_number(script, found.range.clone(), places[found.range.start])?;
                 continue;
             }
             Substitute::Literal(_) | Substitute::Unknown => continue,
-            Substitute::Cell(column, _) => Some(column_variable(column)),
-            Substitute::Replaced | Substitute::Number { .. } | Substitute::Run { .. } => None,
-        };
+            Substitute::Cell(..)
+            | Substitute::Replaced
+            | Substitute::Number { .. }
+            | Substitute::Run { .. } => {}
+        }
         if let Some(place) = places[found.range.start] {
             let word = bytes_text(&script[found.range]);
-            return Err(ScriptError::Unprotected {
-                word,
-                place,
-                variable,
-            });
+            return Err(ScriptError::Unprotected { word, place });
         }
     }
     Ok(())
+}
+
+/// Returns whether the shell parses words at each byte, which is then outside all quotes.
+pub(super) fn is_unquoted(script: &[u8]) -> Vec<bool> {
+    places(script).iter().map(Option::is_none).collect()
 }
 
 /// Returns an error if the digits of the number at `range` would become part of a variable's name
@@ -280,8 +278,7 @@ mod tests {
             ("cat <<E; echo\n E\n{f}\nE", "here-document"),
         ] {
             assert!(
-                refusal(script)
-                    .is_some_and(|why| why.contains(place) && why.contains("$ZG_PARAM_f")),
+                refusal(script).is_some_and(|why| why.contains(place) && why.contains("v={f")),
                 "{script}"
             );
         }

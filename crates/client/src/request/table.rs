@@ -52,7 +52,7 @@ struct TableFlags {
     ///
     /// {lr} is replaced in the arguments, in --env and in the paths of other options. The value is
     /// also available as $ZG_PARAM_lr. Write {{lr}} for the literal text {lr}, and \, for a comma
-    /// in a value. A value is a range only if it consists of two unsigned integers in ascending
+    /// in a value. Spaces after a comma are skipped. A value is a range only if it consists of two unsigned integers in ascending
     /// order.
     #[arg(long, value_name = "NAME=VALUES", help_heading = TABLE)]
     param: Vec<Text>,
@@ -67,7 +67,7 @@ struct TableFlags {
     each_file: Vec<Text>,
     /// Run one chunk for each {line} of a file
     ///
-    /// Use - as FILE to read standard input. Use NAME=FILE to give the column another name.
+    /// Blank lines are skipped. Use - as FILE to read standard input. Use NAME=FILE to give the column another name.
     #[arg(long, value_name = "FILE", help_heading = TABLE)]
     each_line: Vec<Text>,
     /// Run one chunk for each row of a CSV, TSV or JSON Lines file
@@ -236,7 +236,9 @@ impl TableSource {
             }
             FactorRows::Values { values } => {
                 let escape = |value: &Vec<u8>| {
-                    replace(&replace(value, br"\", br"\\"), b",", br"\,").into_owned()
+                    let value = replace(value, br"\", br"\\");
+                    let before_space: &[u8] = if value.starts_with(b" ") { br"\" } else { b"" };
+                    [before_space, &replace(&value, b",", br"\,")].concat()
                 };
                 let values: Vec<Vec<u8>> = values.iter().map(escape).collect();
                 Self::Param(Text(
@@ -249,6 +251,22 @@ impl TableSource {
 }
 
 impl TableSources {
+    /// Refuses a list of values that ends with a comma, which may or may not mean an empty value.
+    pub(super) fn check_lists(&self) -> Result<(), ClientError> {
+        for source in &self.0 {
+            if let TableSource::Param(text) = source
+                && let FactorRows::Values { values } = param(text)?.rows
+                && values.last().is_some_and(Vec::is_empty)
+            {
+                let why = format!(
+                    "'{text}' ends with a comma. For an empty value, write it first: NAME=,a,b"
+                );
+                return Err(ClientError::field("param", why));
+            }
+        }
+        Ok(())
+    }
+
     pub fn to_table(&self) -> Result<JobTable, ClientError> {
         let table = JobTable {
             factors: self
@@ -296,10 +314,13 @@ fn param(text: &Text) -> Result<TableFactor, ClientError> {
     let mut bytes = text.0[equals + 1..].iter().copied().peekable();
     while let Some(byte) = bytes.next() {
         let escaped = (byte == b'\\')
-            .then(|| bytes.next_if(|next| br"\,".contains(next)))
+            .then(|| bytes.next_if(|next| br"\, ".contains(next)))
             .flatten();
         match (byte, values.last_mut()) {
-            (b',', _) | (_, None) => values.push(Vec::new()),
+            (b',', _) | (_, None) => {
+                values.push(Vec::new());
+                while bytes.next_if_eq(&b' ').is_some() {}
+            }
             (_, Some(value)) => value.push(escaped.unwrap_or(byte)),
         }
     }

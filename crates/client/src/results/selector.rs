@@ -16,6 +16,8 @@ pub struct ResultSelector {
     /// Selects files by their path, relative to the chunk's directory or the job's directory.
     /// `None` selects all files.
     pub pattern: Option<PathPattern>,
+    /// The whole argument if it has a path, since `exp/1` could also be the name of a job.
+    pub name: Option<String>,
 }
 
 impl FromStr for ResultSelector {
@@ -35,6 +37,7 @@ impl FromStr for ResultSelector {
             examples: "12.3/log.txt or '12/*.bam'",
         };
         Ok(Self {
+            name: pattern.map(|_| text.to_owned()),
             chunks: chunks.parse()?,
             pattern: pattern.map(PathPattern::new).transpose().map_err(wrong)?,
         })

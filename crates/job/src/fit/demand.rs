@@ -283,7 +283,7 @@ impl<'a> JobDemand<'a> {
             Misfit::Containers => return " (install crun, or set docker_socket)".into(),
             Misfit::Mount => return " (to run in a copy of the project, add --copy)".into(),
             Misfit::Unshared(path) => {
-                let path = bytes_text(&shell_word(path, false));
+                let path = bytes_text(&shell_word(path));
                 return format!(
                     " (mount it there and restart the worker, or submit again after: zg allow {path})"
                 );

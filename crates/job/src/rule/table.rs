@@ -6,11 +6,10 @@ use wire::job::{FactorRows, JobTable};
 use wire::{ArraySpec, bytes_text, limit};
 
 use super::error::{SpecError, TableError};
-use crate::template::column_variable;
 
 /// Returns the rule that the table breaks, if any.
 pub fn check_table(table: &JobTable) -> Result<(), TableError> {
-    let mut variables = BTreeSet::new();
+    let mut names = BTreeSet::new();
     for column in table.columns() {
         if column.is_empty()
             || column.contains(['{', '}', '\0'])
@@ -18,7 +17,7 @@ pub fn check_table(table: &JobTable) -> Result<(), TableError> {
         {
             return Err(TableError::ColumnName(bytes_text(column.as_bytes())));
         }
-        if !variables.insert(column_variable(column)) {
+        if !names.insert(column) {
             return Err(TableError::ColumnTwice(column.into()));
         }
     }
@@ -131,7 +130,7 @@ mod tests {
     #[test]
     fn invalid_tables_are_refused() {
         let refused = |factors| check_table(&JobTable { factors }).unwrap_err().to_string();
-        assert!(refused(vec![values("a b", "1"), values("a_b", "2")]).contains("two columns"));
+        assert!(refused(vec![values("a", "1"), values("a", "2")]).contains("two columns"));
         assert!(refused(vec![values("", "1")]).contains("name of a column"));
         assert!(refused(vec![values("a", "0-18446744073709551615")]).contains("more than"));
         assert!(refused(vec![values("a", "x\0")]).contains("NUL"));

@@ -11,7 +11,8 @@ use wire::bytes_text;
 use wire::job::{Invocation, JobSpec};
 use wire::path::as_path;
 
-use super::table::{FILE_COLUMN, LINE_COLUMN, TableRow};
+use super::table::{FILE_COLUMN, LINE_COLUMN, TableRow, VARIABLE_PREFIX};
+use super::word::script_word;
 use crate::gang::counts_text;
 
 /// A placeholder that cannot be replaced.
@@ -93,6 +94,16 @@ pub enum Substitute<'a> {
 }
 
 impl Substitute<'_> {
+    /// Returns true if the value comes from the chunk's row.
+    pub fn is_of_row(self) -> bool {
+        matches!(self, Self::Cell(..) | Self::Replaced)
+    }
+
+    /// Returns true if the value is known only when the chunk runs.
+    pub fn needs_worker(self) -> bool {
+        matches!(self, Self::Run { value, .. } if !matches!(value, RunValue::Dollar | RunValue::Brace))
+    }
+
     /// Returns true if the value consists of digits.
     pub fn is_numeric(self) -> bool {
         match self {
@@ -103,7 +114,7 @@ impl Substitute<'_> {
     }
 }
 
-/// The placeholders that begin with `zg.`. Only the worker replaces them.
+/// The placeholders that begin with `zg.`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RunValue {
     Job,
@@ -225,6 +236,14 @@ impl<'a> TemplateNames<'a> {
             .any(|found| !matches!(found.by, Substitute::Literal(_)))
     }
 
+    /// Returns true if `text` has a value of the row, as a placeholder or as a variable.
+    pub fn uses_row(&self, text: &[u8]) -> bool {
+        let lossy = String::from_utf8_lossy(text);
+        self.find(text).iter().any(|found| found.by.is_of_row())
+            || lossy.contains(VARIABLE_PREFIX)
+            || lossy.contains("ZG_ENTRY")
+    }
+
     /// Returns true if `text` has `{#}`, `{zg.chunk_id}`, or the text of `-I` where that stands for
     /// the chunk's number.
     pub fn has_number(&self, text: &'a [u8]) -> bool {
@@ -290,7 +309,7 @@ impl<'a> TemplateNames<'a> {
         self.check(text)?;
 
         let mut found = self.find(text).into_iter();
-        match found.find(|it| matches!(it.by, Substitute::Run { .. })) {
+        match found.find(|it| it.by.needs_worker()) {
             Some(it) => Err(PlaceholderError::OnlyOnWorker(bytes_text(&text[it.range]))),
             None => Ok(()),
         }
@@ -410,18 +429,13 @@ impl ChunkValues<'_> {
 
     /// Expands an argument or an input path.
     pub fn argument(&self, text: &[u8]) -> Vec<u8> {
-        self.escaped(text, |value, _| value.to_vec())
+        self.escaped(text, <[u8]>::to_vec)
     }
 
     /// Expands the script of `--shell`. Each value becomes one shell word, or a part of one.
     /// Numbers such as `{#}` are not quoted, so they may also stand inside quotes.
     pub fn script(&self, text: &[u8]) -> Vec<u8> {
-        // Without quotes, a value could become part of a shell variable's name or a user name.
-        // Digits before a redirection would be read as a file descriptor.
-        let has_names = text.contains(&b'$') || text.contains(&b'~');
-        self.escaped(text, |value, rest| {
-            shell_word(value, has_names || matches!(rest, [b'<' | b'>' | b'=', ..]))
-        })
+        self.fill(text, script_word)
     }
 
     /// Expands a path on the worker's machine, or the value of an environment variable. The text of
@@ -434,8 +448,13 @@ impl ChunkValues<'_> {
         values.argument(text)
     }
 
-    /// Like `argument`. `escape` gets each value that is not numeric, and the text that follows it.
-    pub fn escaped(&self, text: &[u8], escape: impl Fn(&[u8], &[u8]) -> Vec<u8>) -> Vec<u8> {
+    /// Like `argument`. `escape` gets each value that is not numeric.
+    pub fn escaped(&self, text: &[u8], escape: impl Fn(&[u8]) -> Vec<u8>) -> Vec<u8> {
+        self.fill(text, |value, _, _| escape(value))
+    }
+
+    /// Like `escaped`. `escape` also gets the texts before and after the value.
+    fn fill(&self, text: &[u8], escape: impl Fn(&[u8], &[u8], &[u8]) -> Vec<u8>) -> Vec<u8> {
         let columns = self
             .row
             .0
@@ -453,24 +472,23 @@ impl ChunkValues<'_> {
             filled.extend(&text[end..range.start]);
             end = range.end;
 
-            let rest = &text[end..];
-            filled.extend(match by {
+            let escape = |value: &[u8]| escape(value, &filled, &text[end..]);
+            let value = match by {
                 Substitute::Literal(literal) => literal.to_vec(),
                 Substitute::Cell(column, part) => {
-                    escape(part.of(self.row.cell(column).unwrap_or_default()), rest)
+                    escape(part.of(self.row.cell(column).unwrap_or_default()))
                 }
-                Substitute::Replaced => escape(&self.replaced(), rest),
+                Substitute::Replaced => escape(&self.replaced()),
                 Substitute::Number { width } => {
                     format!("{:0width$}", self.placeholders.chunk).into()
                 }
                 Substitute::Run { value, width } if value.is_numeric() => {
                     format!("{:0>width$}", self.placeholders.text(value)).into()
                 }
-                Substitute::Run { value, .. } => {
-                    escape(self.placeholders.text(value).as_bytes(), rest)
-                }
+                Substitute::Run { value, .. } => escape(self.placeholders.text(value).as_bytes()),
                 Substitute::Unknown => text[range].to_vec(),
-            });
+            };
+            filled.extend(value);
         }
         filled.extend(&text[end..]);
         filled
@@ -483,16 +501,6 @@ impl ChunkValues<'_> {
             || self.placeholders.chunk.to_string().into_bytes().into(),
             Cow::Borrowed,
         )
-    }
-}
-
-/// Quotes a value for a POSIX shell if it has special characters, or if `is_forced`.
-pub fn shell_word(value: &[u8], is_forced: bool) -> Vec<u8> {
-    let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_./+@%:".contains(byte);
-    if !is_forced && !value.is_empty() && value.iter().all(is_plain) {
-        value.to_vec()
-    } else {
-        [b"'", &*replace(value, b"'", br"'\''"), b"'"].concat()
     }
 }
 

@@ -6,7 +6,7 @@
 //! a row:            its cells, each followed by a NUL byte
 //! ```
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use wire::job::{FactorRows, JobTable, TableFactor, count_of, range_of};
 use wire::limit::ARGUMENTS_SIZE_MAX;
@@ -21,6 +21,8 @@ pub const ROW_SIZE_MAX: u64 = ARGUMENTS_SIZE_MAX as u64;
 pub const LINE_COLUMN: &str = "line";
 /// The column of `--each-file`.
 pub const FILE_COLUMN: &str = "file";
+/// The beginning of the environment variable of a column.
+pub(super) const VARIABLE_PREFIX: &str = "ZG_PARAM_";
 /// The suffixes of the columns that describe an object, appended to the name of its path column:
 /// its URL, its version, and its size in bytes.
 const OBJECT_SUFFIXES: [&str; 3] = ["_url", "_version", "_size"];
@@ -77,6 +79,29 @@ impl TableRow {
             .map(|(_, cell)| &cell[..])
     }
 
+    /// Returns the environment variables that pass the cells to programs. A column has one under
+    /// its own name, and one under the name that a shell can read, unless columns share that name.
+    pub fn variables(&self) -> Vec<(String, &[u8])> {
+        let mut for_shells = BTreeMap::new();
+        for (column, cell) in &self.0 {
+            let unique = for_shells.entry(column_variable(column));
+            unique.and_modify(|cell| *cell = None).or_insert(Some(cell));
+        }
+
+        let mut variables = Vec::new();
+        for (column, cell) in &self.0 {
+            let own = format!("{VARIABLE_PREFIX}{column}");
+            let for_shell = column_variable(column);
+            if for_shell != own && for_shells[&for_shell].is_some() {
+                variables.push((for_shell, &cell[..]));
+            }
+            if !own.contains('=') {
+                variables.push((own, &cell[..]));
+            }
+        }
+        variables
+    }
+
     /// Returns the name of the chunk for people: its only cell, or else `lr=0.1 seed=3`.
     pub fn name(&self) -> Vec<u8> {
         let cells: Vec<_> = self
@@ -117,12 +142,10 @@ pub fn object_columns(column: &str) -> Vec<String> {
         .collect()
 }
 
-/// Returns the environment variable that passes a column to programs, such as `ZG_PARAM_lr`.
+/// Returns the environment variable from which a shell reads a column, such as `ZG_PARAM_lr`.
 pub fn column_variable(column: &str) -> String {
-    format!(
-        "ZG_PARAM_{}",
-        column.replace(|character: char| !character.is_ascii_alphanumeric(), "_")
-    )
+    let name = column.replace(|character: char| !character.is_ascii_alphanumeric(), "_");
+    format!("{VARIABLE_PREFIX}{name}")
 }
 
 /// Returns the piece `(offset, length)` of a stored factor.
@@ -260,4 +283,27 @@ fn stored_row<E: From<RowError>>(
         .split(|byte| *byte == 0)
         .map(<[u8]>::to_vec)
         .collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_variable_has_the_cell_of_another_column() {
+        let columns = ["lr", "dose (mg)", "größe", "grüße", "a b", "a_b", "x=y"];
+        let row = TableRow(columns.map(|name| (name.into(), name.into())).into());
+
+        let shown = row.variables().into_iter().map(|(name, cell)| {
+            format!(
+                "{}:{}",
+                &name[VARIABLE_PREFIX.len()..],
+                wire::bytes_text(cell)
+            )
+        });
+        assert_eq!(
+            Vec::from_iter(shown).join("|"),
+            "lr:lr|dose__mg_:dose (mg)|dose (mg):dose (mg)|größe:größe|grüße:grüße|a b:a b|a_b:a_b|x_y:x=y"
+        );
+    }
 }

@@ -27,14 +27,6 @@ pub fn check_target(
         }
         names.check(*is_merged)?;
 
-        if !job.spec.table.is_empty() && !names.has_template() && to.0.contains(&b'{') {
-            let columns = job.spec.table.columns().join(", ");
-            return Err(Failure::usage(format!(
-                "--get {to} uses a column that the job does not have"
-            ))
-            .hint(format!("Its columns are: {columns}")));
-        }
-
         if job.spec.outputs.naming == ResultNaming::File && !is_merged && jobs.len() == 1 {
             let first = prefix.join(as_path(&names.directory(0)?.unwrap_or_default()));
             if !is_url(&to.0) && first.is_file() {

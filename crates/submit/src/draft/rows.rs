@@ -28,6 +28,7 @@ impl DraftBuilder<'_> {
             table: Default::default(),
             ..request.clone()
         };
+        let notes = self.notes;
         let rows = LocalRows::read(
             request,
             &mut ClusterRows {
@@ -35,6 +36,7 @@ impl DraftBuilder<'_> {
                 inputs: &inputs,
                 options,
             },
+            notes,
         )?;
         let columns = rows.table.table.columns();
         if columns.len() == 1 && !(rows.file_columns.is_empty() && rows.url_columns.is_empty()) {
@@ -54,9 +56,7 @@ impl DraftBuilder<'_> {
             }
         }
 
-        rows.check_paths(request)?;
-        if request.submit_dir.is_none() {
-            rows.warn(request, self.notes);
+        if request.is_typed() {
             let count = rows.array.count();
             let all = rows.table.table.count();
             if count < all {

@@ -289,9 +289,7 @@ impl RowInput {
 
     fn new(input: &ResultInput, values: &ChunkValues<'_>) -> Self {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        let pattern = values.escaped(&input.path, |cell, _| {
-            PathPattern::escape(&text(cell)).into()
-        });
+        let pattern = values.escaped(&input.path, |cell| PathPattern::escape(&text(cell)).into());
         let numbers = match &input.chunks {
             ResultChunks::All | ResultChunks::Merged | ResultChunks::Finished => None,
             ResultChunks::Same => Some(values.placeholders.chunk.to_string()),

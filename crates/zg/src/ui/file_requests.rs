@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, IsTerminal, Read, Write};
+use std::io::{self, Read, Write};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -24,6 +24,7 @@ use submit::workspace::{
     Decisions, Rule, UPLOADED_SIZE_MAX, UserRules, Wait, WaitCause, agent, computer_id,
 };
 use terminal::output::{Output, eprint};
+use terminal::prompt::open_terminal;
 use terminal::status_line;
 use wire::JobId;
 
@@ -204,41 +205,6 @@ enum Consent {
     Always,
     ThisJob,
     No,
-}
-
-/// Opens the terminal. Returns `None` unless a user can see this process's messages and reply to
-/// them.
-pub fn open_terminal() -> Option<File> {
-    let terminal = File::options()
-        .read(true)
-        .write(true)
-        .open("/dev/tty")
-        .ok()?;
-    let is_foreground = rustix::termios::tcgetpgrp(&terminal) == Ok(rustix::process::getpgrp());
-    (is_foreground && io::stderr().is_terminal()).then_some(terminal)
-}
-
-/// Asks a question whose default is no. Returns false if there is no terminal.
-pub fn confirm(question: &str) -> bool {
-    let Some(mut terminal) = open_terminal() else {
-        return false;
-    };
-
-    let prompt = format!("{question} [yes, no]");
-    let read = || {
-        rustix::termios::tcflush(&terminal, rustix::termios::QueueSelector::IFlush)?;
-        loop {
-            writeln!(terminal, "{prompt}")?;
-            let mut reply = String::new();
-            BufReader::new(&terminal).read_line(&mut reply)?;
-            match reply.trim().to_lowercase().as_str() {
-                "y" | "yes" => return io::Result::Ok(true),
-                "" | "n" | "no" => return Ok(false),
-                _ => {}
-            }
-        }
-    };
-    status_line::with_prompt(&prompt, read).unwrap_or(false)
 }
 
 /// Prompts the user, temporarily taking the terminal back from a remote program if necessary.

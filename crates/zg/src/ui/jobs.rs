@@ -17,7 +17,7 @@ use wire::resources::thousandths_text;
 pub struct Jobs {
     /// Jobs, e.g. 5, 1 3 5-8, last, all, a name, or a UUID prefix
     #[arg(required = true)]
-    job: Vec<JobSelector>,
+    pub job: Vec<JobSelector>,
 }
 
 impl Jobs {

@@ -218,9 +218,7 @@ impl JobResults {
         values: &ChunkValues<'_>,
         known: &KnownChunks,
     ) -> Result<Selection, InputError> {
-        let escape = |cell: &[u8], _: &[u8]| {
-            PathPattern::escape(&String::from_utf8_lossy(cell)).into_bytes()
-        };
+        let escape = |cell: &[u8]| PathPattern::escape(&String::from_utf8_lossy(cell)).into_bytes();
         let pattern = String::from_utf8_lossy(&values.escaped(&wanted.path, escape)).into_owned();
         if pattern.is_empty() != wanted.path.is_empty() {
             return Err(format!("'{}' is empty in this row", bytes_text(&wanted.path)).into());

@@ -23,8 +23,9 @@ pub struct InfoCommand {
 }
 
 impl InfoCommand {
-    pub fn execute(self, context: &Context) -> CommandResult {
+    pub fn execute(mut self, context: &Context) -> CommandResult {
         let connection = &mut context.connect()?;
+        connection.settle_chunks(&mut self.chunks)?;
         let output = &context.output;
 
         let job = connection.job(&self.chunks.job)?;

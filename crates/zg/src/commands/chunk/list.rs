@@ -25,7 +25,7 @@ pub struct ListCommand {
 }
 
 impl ListCommand {
-    pub fn execute(self, context: &Context) -> CommandResult {
+    pub fn execute(mut self, context: &Context) -> CommandResult {
         if context.output.is_json() {
             return InfoCommand {
                 chunks: self.chunks,
@@ -34,6 +34,7 @@ impl ListCommand {
         }
 
         let connection = &mut context.connect()?;
+        connection.settle_chunks(&mut self.chunks)?;
         let output = &context.output;
         let job = connection.job(&self.chunks.job)?;
         let chunks = select_chunks(connection, &job, &self.chunks)?;

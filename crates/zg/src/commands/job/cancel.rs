@@ -23,10 +23,16 @@ pub struct CancelCommand {
 }
 
 impl CancelCommand {
-    pub fn execute(self, context: &Context) -> CommandResult {
+    pub fn execute(mut self, context: &Context) -> CommandResult {
         let connection = &mut context.connect()?;
         let output = &context.output;
 
+        for word in &mut self.job {
+            if let Selector::Chunks(chunks) = word {
+                connection.settle_to_change(chunks)?;
+            }
+            connection.settle(word)?;
+        }
         let words: Vec<JobSelector> = self.job.iter().map(jobs_of).collect();
         let named = JobSelector::union(&words);
         let ranges = select_ranges(connection, self.job)?;
@@ -94,7 +100,7 @@ fn select_ranges(
     }
 
     if !whole_jobs.is_empty() {
-        let selector = to_change(connection, JobSelector::union(&whole_jobs))?;
+        let selector = to_change(connection, &whole_jobs)?;
         for job in connection.select_parts(&selector, false)? {
             ranges.push((job, ChunkRange::new(0, u32::MAX)));
         }

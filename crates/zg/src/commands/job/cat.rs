@@ -18,8 +18,9 @@ pub struct CatCommand {
 }
 
 impl CatCommand {
-    pub fn execute(self, context: &Context) -> CommandResult {
+    pub fn execute(mut self, context: &Context) -> CommandResult {
         let connection = &mut context.connect()?;
+        connection.settle_results(&mut self.selection.results)?;
         let output = &context.output;
         let Self { selection } = self;
 

@@ -10,12 +10,17 @@ use wire::change::JobStep;
 
 use crate::ui::jobs::one_or_all;
 
-/// Resolves each selector of a single job to its UUID, using the stricter rules for commands that
-/// change a job.
+/// Combines the selectors from a command line, and resolves each selector of a single job to its
+/// UUID, using the stricter rules for commands that change a job.
 pub fn to_change(
     connection: &mut Connection,
-    mut selector: JobSelector,
+    words: &[JobSelector],
 ) -> Result<JobSelector, Failure> {
+    for word in words {
+        connection.check_one_meaning(word)?;
+    }
+
+    let mut selector = JobSelector::union(words);
     let selectors = match &mut selector {
         JobSelector::Several(selectors) => selectors.as_mut_slice(),
         single => std::slice::from_mut(single),

@@ -18,12 +18,12 @@ use submit::local::refuse_url;
 use submit::url::check_destination;
 use terminal::context::{CommandResult, Context};
 use terminal::output::Output;
+use terminal::prompt::confirm;
 use wire::ErrorCode;
 use wire::record::JobRecord;
 use wire::workspace::LARGE_FILES_LAYER_PATH;
 
 use crate::ui::directory::write_directory;
-use crate::ui::file_requests::confirm;
 use crate::ui::wait::wait_for_transfers;
 
 /// Copy the result files of a job to this machine, or to a URL
@@ -56,8 +56,9 @@ pub struct GetCommand {
 }
 
 impl GetCommand {
-    pub fn execute(self, context: &Context) -> CommandResult {
+    pub fn execute(mut self, context: &Context) -> CommandResult {
         let connection = &mut context.connect()?;
+        connection.settle_results(&mut self.selection.results)?;
         let output = &context.output;
 
         if self.inputs {

@@ -28,8 +28,9 @@ pub struct LogsCommand {
 }
 
 impl LogsCommand {
-    pub fn execute(self, context: &Context) -> CommandResult {
+    pub fn execute(mut self, context: &Context) -> CommandResult {
         let connection = &mut context.connect()?;
+        connection.settle_chunks(&mut self.chunks)?;
         let output = &context.output;
         let selector = &self.chunks;
         let options = self.options;

@@ -31,15 +31,17 @@ pub struct LsCommand {
 
 impl LsCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
-        let Some(results) = self.results else {
+        let Some(mut results) = self.results else {
             return self.jobs.execute(context);
         };
 
+        let connection = &mut context.connect()?;
+        connection.settle_results(&mut results)?;
         let selection = Selection {
             results,
             attempt: self.attempt,
         };
-        list_results(&mut context.connect()?, &context.output, &selection)
+        list_results(connection, &context.output, &selection)
     }
 }
 

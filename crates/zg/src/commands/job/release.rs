@@ -18,7 +18,7 @@ impl ReleaseCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
         let connection = &mut context.connect()?;
         let output = &context.output;
-        let selector = &to_change(connection, self.jobs.selector())?;
+        let selector = &to_change(connection, &self.jobs.job)?;
 
         change(
             connection,

@@ -2,9 +2,10 @@
 
 use clap::Args;
 use client::JobSelector;
-use client::report::Failure;
+use client::report::{Failure, listed};
 use serde_json::json;
 use terminal::context::{CommandResult, Context};
+use terminal::prompt::{confirm, open_terminal};
 use wire::ErrorCode;
 
 use super::change::to_change;
@@ -13,7 +14,7 @@ use crate::ui::jobs::{Jobs, one_or_all};
 /// Delete ended jobs and their files
 ///
 /// Inputs and results that no other job uses are deleted within about a minute, also from the caches
-/// of workers.
+/// of workers. At a terminal, `all` and ranges are confirmed first.
 #[derive(Args)]
 pub struct RemoveCommand {
     #[command(flatten)]
@@ -24,7 +25,7 @@ impl RemoveCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
         let connection = &mut context.connect()?;
         let output = &context.output;
-        let selector = &to_change(connection, self.jobs.selector())?;
+        let selector = &to_change(connection, &self.jobs.job)?;
 
         let mut jobs = connection.select_parts(selector, true)?;
         // `all` means all ended jobs. A job that was named and has not ended is an error.
@@ -46,6 +47,15 @@ impl RemoveCommand {
                 .hint(hint));
         }
 
+        if self.jobs.job.iter().any(is_range) && !jobs.is_empty() && open_terminal().is_some() {
+            let numbers = listed(jobs.iter().map(|job| job.number.to_string()));
+            if !confirm(&format!(
+                "This deletes the jobs {numbers}, with their results. Continue?"
+            )) {
+                return Err(Failure::usage("no job was removed").exit(1));
+            }
+        }
+
         for job in &jobs {
             connection.forget_job(job.job)?;
         }
@@ -61,5 +71,14 @@ impl RemoveCommand {
                 .collect()
         });
         Ok(0)
+    }
+}
+
+/// True for an argument that selects jobs without naming each.
+fn is_range(word: &JobSelector) -> bool {
+    match word {
+        JobSelector::All => true,
+        JobSelector::Numbers(numbers) => numbers.count() > numbers.parts.len() as u64,
+        JobSelector::One(_) | JobSelector::Several(_) => false,
     }
 }

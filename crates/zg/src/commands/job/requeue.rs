@@ -21,6 +21,7 @@ pub struct RequeueCommand {
 impl RequeueCommand {
     pub fn execute(mut self, context: &Context) -> CommandResult {
         let connection = &mut context.connect()?;
+        connection.settle_to_change(&mut self.chunks)?;
         let output = &context.output;
         resolve(connection, &mut self.chunks.job)?;
         let selector = &self.chunks;

@@ -40,8 +40,9 @@ pub struct ResubmitCommand {
 }
 
 impl ResubmitCommand {
-    pub fn execute(self, context: &Context) -> CommandResult {
+    pub fn execute(mut self, context: &Context) -> CommandResult {
         let connection = &mut context.connect()?;
+        connection.settle_to_change(&mut self.chunks)?;
         let output = &context.output;
         let Self {
             chunks,

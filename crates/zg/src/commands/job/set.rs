@@ -47,7 +47,7 @@ impl SetCommand {
             mem,
         } = self;
         let connection = &mut context.connect()?;
-        let job = to_change(connection, jobs.selector())?;
+        let job = to_change(connection, &jobs.job)?;
 
         let now = connection.clock().wall();
         let mut changes = Vec::new();

@@ -26,7 +26,7 @@ impl ShareCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
         let connection = &mut context.connect()?;
         let output = &context.output;
-        let selector = &to_change(connection, self.job)?;
+        let selector = &to_change(connection, &[self.job])?;
         let accounts = &self.accounts;
         let is_shared = !self.stop;
 

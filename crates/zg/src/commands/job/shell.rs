@@ -52,8 +52,9 @@ pub struct ShellCommand {
 }
 
 impl ShellCommand {
-    pub fn execute(self, context: &Context) -> CommandResult {
+    pub fn execute(mut self, context: &Context) -> CommandResult {
         let mut connection = context.connect()?;
+        connection.settle_chunks(&mut self.chunk)?;
         let job = connection.job(&self.chunk.job)?;
         let chunks = select_chunks(&mut connection, &job, &self.chunk)?;
         let [chunk] = &chunks[..] else {

@@ -35,10 +35,13 @@ pub struct TableCommand {
 }
 
 impl TableCommand {
-    pub fn execute(self, context: &Context) -> CommandResult {
+    pub fn execute(mut self, context: &Context) -> CommandResult {
         let connection = &mut context.connect()?;
         let output = &context.output;
 
+        for word in &mut self.job {
+            connection.settle(word)?;
+        }
         let selected = select(connection, &self.job)?;
         let mut table = connection.result_table(selected)?;
         connection.add_latest_lines(&mut table.rows);

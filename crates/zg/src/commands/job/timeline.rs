@@ -20,8 +20,9 @@ pub struct TimelineCommand {
 }
 
 impl TimelineCommand {
-    pub fn execute(self, context: &Context) -> CommandResult {
+    pub fn execute(mut self, context: &Context) -> CommandResult {
         let connection = &mut context.connect()?;
+        connection.settle_chunks(&mut self.chunks)?;
         let selector = &self.chunks;
 
         let job = connection.job(&selector.job)?;

@@ -8,9 +8,9 @@ use std::time::Duration;
 use client::{ClientError, Connection, ReadError};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use terminal::output::eprint;
+use terminal::prompt::open_terminal;
 use terminal::status_line;
 
-use crate::ui::file_requests::open_terminal;
 use crate::ui::screen::TerminalMode;
 
 /// The exit code after detaching. As after any Ctrl-C, a script must not continue.

@@ -8,7 +8,7 @@ use clap::Args;
 use client::report::Failure;
 use client::request::{COMMON, CacheChoice, Referents, StoredSource, Text};
 use client::{Connection, JobRequest, ReadError};
-use job::{ChunkValues, Substitute, TemplateNames, replace as replace_all, shell_word};
+use job::{ChunkValues, TemplateNames, shell_word};
 use submit::draft::{self, Defaults, DraftBuilder, PreparedJobs, graph_file};
 use submit::table::{Cells, LocalRows, RemoteRows};
 use terminal::context::{CommandResult, Context};
@@ -113,9 +113,7 @@ impl JobCommandLine {
         )?;
         let mut request = draft::with_followed_chunks(request);
         let mut remote = DryRun::inherit_rows(&mut request, context)?;
-        let rows = LocalRows::read(&mut request, &mut remote)?;
-        rows.check_paths(&request)?;
-        rows.warn(&request, output);
+        let rows = LocalRows::read(&mut request, &mut remote, output)?;
         if request.is_cached() && request.cache != Some(CacheChoice::Refresh) {
             output
                 .note("zg: --dry-run cannot know which chunks --cache will reuse, so it lists all");
@@ -165,7 +163,7 @@ impl JobCommandLine {
             } else {
                 words
                     .iter()
-                    .map(|word| quote(word))
+                    .map(|word| shell_word(word))
                     .collect::<Vec<_>>()
                     .join(&b' ')
             };
@@ -185,22 +183,12 @@ impl JobCommandLine {
 fn without_run_values(template: &[u8], names: &TemplateNames<'_>) -> Vec<u8> {
     let mut escaped = template.to_vec();
     for found in names.find(template).iter().rev() {
-        if matches!(found.by, Substitute::Run { .. }) {
+        if found.by.needs_worker() {
             escaped.insert(found.range.end, b'}');
             escaped.insert(found.range.start, b'{');
         }
     }
     escaped
-}
-
-/// Quotes an argument for a shell, unless its only special character is `=`.
-fn quote(word: &[u8]) -> Vec<u8> {
-    let is_plain = shell_word(&replace_all(word, b"=", b""), false).first() != Some(&b'\'');
-    if is_plain {
-        word.to_vec()
-    } else {
-        shell_word(word, false)
-    }
 }
 
 /// A dry run uses the cluster only for the table that the job inherits.
