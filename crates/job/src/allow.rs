@@ -1,6 +1,7 @@
 //! Decides which path a user should allow so that a job can read a file, and which files look
 //! private.
 
+use std::ffi::OsStr;
 use std::path::Path;
 
 use wire::bytes_text;
@@ -47,6 +48,9 @@ pub fn subject_of<'a>(
     if !is_directory && looks_private(path) {
         return path;
     }
+    if let Some(objects) = git_objects_of(path) {
+        return objects;
+    }
 
     let ancestors = path.ancestors().skip(usize::from(!is_directory));
     let mut directories: Vec<&Path> = ancestors
@@ -86,6 +90,20 @@ pub fn looks_private(file: &Path) -> bool {
     let name = file.file_name().unwrap_or_default().to_string_lossy();
     PRIVATE_NAMES.iter().any(|it| matches_name(it, &name))
         && !PUBLIC_ENDINGS.iter().any(|end| name.ends_with(end))
+}
+
+/// Returns the directory of git's objects that a path is in, or that it is. Its files have the
+/// repository's history, and never change once they exist.
+pub fn git_objects_of(path: &Path) -> Option<&Path> {
+    let is_objects = |above: &&Path| {
+        (above.ends_with("objects") || above.ends_with("lfs")) && above.iter().any(is_repository)
+    };
+    path.ancestors().filter(is_objects).last()
+}
+
+/// Returns true for `.git`, and for the usual names of bare repositories.
+pub fn is_repository(name: &OsStr) -> bool {
+    name.as_encoded_bytes().ends_with(b".git") || name == ".bare"
 }
 
 /// Returns true if a name matches a pattern, in which `*` stands for any text, at one end.

@@ -261,6 +261,11 @@ impl<'a> DraftBuilder<'a> {
             self.notes.warn(note);
         }
         let is_attended = is_live || self.defaults == Defaults::AttendedWorkspace;
+        let earlier_projects = if is_attended && request.is_cached() && !here.is_in_repository() {
+            self.connection.earlier_projects(&request)?
+        } else {
+            Vec::new()
+        };
         let mut options = LocalOptions {
             inputs: Vec::new(),
             chunk_inputs: Vec::new(),
@@ -273,6 +278,7 @@ impl<'a> DraftBuilder<'a> {
             is_attended,
             // A file that is not stored cannot be compared with what an earlier run has read.
             stores_little: is_attended && !request.is_cached(),
+            earlier_projects,
             is_live,
             rules: UserRules::of_cluster(&cluster.dir)?,
             sharing: self.sharing.clone().unwrap_or_default(),

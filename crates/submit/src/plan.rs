@@ -17,6 +17,7 @@ use client::report::{Failure, Notes, listed};
 use client::request::Text;
 use client::{FileSet, JobRequest};
 use content::PathPattern;
+use content::tree::Tree;
 use job::{can_be_covered, without_dots};
 use node::file_systems::{MountTable, top_directories};
 use wire::Hash;
@@ -84,6 +85,8 @@ pub struct LocalOptions {
     pub is_attended: bool,
     /// True if most files can be left to file requests, instead of being stored with the job.
     pub stores_little: bool,
+    /// For a cached job that is attended and has no repository: the projects of the earlier jobs.
+    pub earlier_projects: Vec<Tree<Vec<u8>>>,
     /// True if programs should use the current files of this computer.
     pub is_live: bool,
     pub rules: UserRules,
@@ -186,6 +189,13 @@ impl Here {
         let typed = std::env::var_os("PWD").map(PathBuf::from);
         let typed = typed.filter(|typed| is_alias(typed, &path));
         Ok(Self { path, typed })
+    }
+
+    /// True if this directory is in a repository. Only then is it surely a project; any other
+    /// directory could be `~/Downloads`.
+    pub(crate) fn is_in_repository(&self) -> bool {
+        let project = places::project_of(&self.path, places::home().as_deref());
+        project.is_some_and(|project| project.join(".git").exists())
     }
 
     /// The symlinked path of `project_dir`, which is this directory or one of its ancestors.

@@ -81,6 +81,11 @@ def literal(text: str, columns: str = "") -> str:
     return re.sub(rf"(?<!\$)(?<!\$\{{)\{{(?:{names})\}}", r"{\g<0>}", text, flags=re.ASCII)
 
 
+def job_name(identifier: str) -> str:
+    """The name of a job for a function or a rule. `zg` refuses those that select other jobs."""
+    return f"{identifier}_" if identifier in ("all", "last") else identifier[:60]
+
+
 def listed(value: Any) -> list[str]:
     """The values of an option that takes one or several."""
     values = [] if value is None else [value] if isinstance(value, (str, os.PathLike)) else value

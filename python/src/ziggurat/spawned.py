@@ -12,7 +12,7 @@ from .call import kind_of, pickled_arguments, pickled_callable, unpickled
 from .client import Client, Job
 from .error import CallError
 from .executor import check_options
-from .project import Project, literal
+from .project import Project, job_name, literal
 from .worker.frames import DIRECTORY
 from .worker.single import PLACE, RESULT
 
@@ -89,7 +89,8 @@ def spawn(
     for pickles in [callable_pickles, *calls]:
         files.update((blob.name, blob.content) for blob in pickles.blobs())
 
-    project = Project(client, python, {"name": kind_of(function).name.strip("<>")[:60], **flags})
+    name = job_name(kind_of(function).name.strip("<>"))
+    project = Project(client, python, {"name": name, **flags})
     definition = project.define(array=f"1-{len(calls)}")
     inputs = [f"{client.put(content)}:{DIRECTORY}/{name}" for name, content in files.items()]
     definition["input"] = [*definition.get("input", []), *inputs]

@@ -2,6 +2,7 @@
 
 use std::collections::btree_map::Entry;
 
+use content::tree::Tree;
 use job::is_url;
 use ledger::Name;
 use wire::job::JobSpec;
@@ -10,7 +11,7 @@ use wire::{FileAddress, JobId};
 
 use super::input::address_of;
 use super::referents::{LAST, ParentJob, ParentRows, ParentTable, Referents};
-use super::spec::payment;
+use super::spec::{payment, shell_command};
 use super::{After, CacheChoice, FutureResults, JobRequest, StoredSource, Text};
 use crate::{ClientError, Connection, InputSource, JobDraft, directory_name};
 
@@ -184,6 +185,42 @@ impl Connection {
             cache.earlier = found.items.iter().map(|job| job.job).collect();
         }
         Ok(())
+    }
+
+    /// Returns the stored projects of the jobs that a cached request names, or else of the newest
+    /// job whose results it may reuse.
+    pub fn earlier_projects(
+        &mut self,
+        request: &JobRequest,
+    ) -> Result<Vec<Tree<Vec<u8>>>, ClientError> {
+        let mut jobs = Vec::new();
+        if let Some(CacheChoice::Jobs(words)) = &request.cache {
+            for word in words {
+                let found = self.job_or_graph(word)?;
+                jobs.extend(self.jobs_in(&found)?);
+            }
+        } else {
+            let arguments = match &request.shell {
+                Some(script) => shell_command(script),
+                None => request.command.iter().map(|word| word.0.clone()).collect(),
+            };
+            let found = self.ask(&ListCachedJobs {
+                name: request.name.clone().unwrap_or_default().0,
+                arguments,
+                page: Paging::default(),
+                rerun_of: None,
+            })?;
+            jobs.extend(found.items.into_iter().max_by_key(|job| job.number));
+        }
+
+        let mut trees = Vec::new();
+        for job in &jobs {
+            match self.stored_project(job) {
+                Err(error) if error.affects_all() => return Err(error),
+                project => trees.extend(project.ok().flatten().map(|project| project.tree)),
+            }
+        }
+        Ok(trees)
     }
 
     /// Looks up the files and jobs that a request refers to, unless they are already in

@@ -571,7 +571,12 @@ fn shell_arguments(
         ));
     }
     shell::check(&script.0, names).map_err(|why| ClientError::field("shell", why))?;
-    Ok(vec![b"sh".to_vec(), b"-c".to_vec(), script.0.clone()])
+    Ok(shell_command(script))
+}
+
+/// The arguments of a job with `--shell`. A worker replaces `sh` by bash if it has one.
+pub(super) fn shell_command(script: &Text) -> Vec<Vec<u8>> {
+    vec![b"sh".to_vec(), b"-c".to_vec(), script.0.clone()]
 }
 
 fn arguments(

@@ -240,13 +240,13 @@ pub(crate) fn refusal(name: &str, entry: &LocalEntry) -> Failure {
         .hint("To send another file from there, copy it to another directory");
     }
 
-    let why = match entry.verdict.rule {
-        Rule::Hide => "is hidden",
-        Rule::Send | Rule::Shared => "is not a regular file",
-        Rule::Ask => "needs your consent",
+    let (why, to_leave_out) = match entry.verdict.rule {
+        Rule::Hide => ("is hidden", "choose inputs and patterns without it"),
+        Rule::Send | Rule::Shared => ("is not a regular file", "list it in .zgignore"),
+        Rule::Ask => ("needs your consent", "list it in .zgignore"),
     };
     Failure::usage(format!("{name} cannot be sent: {path} {why}")).hint(format!(
-        "To allow it: zg allow {}. To leave it out, list it in .zgignore",
+        "To allow it: zg allow {}. To leave it out, {to_leave_out}",
         quoted(path_to_allow(entry))
     ))
 }

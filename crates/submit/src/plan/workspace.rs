@@ -10,9 +10,9 @@ use std::collections::BTreeSet;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use client::JobRequest;
 use client::report::Failure;
 use client::request::Text;
+use client::{JobRequest, ZG_IGNORE};
 use job::{TMP_DIRECTORIES, can_be_covered, is_in_tmp};
 use wire::job::MountKind;
 use wire::workspace::{
@@ -25,6 +25,7 @@ use super::{JobFiles, PlannedTree, ProjectPlan, mount};
 use crate::local::LocalInput;
 use crate::workspace::git;
 use crate::workspace::kinds::{PathKind, PathKinds};
+use crate::workspace::places::{home, project_of};
 use crate::workspace::policy::{Grants, UploadPolicy};
 use crate::workspace::records::{Hints, WorkspaceRecord, texts};
 use crate::workspace::rules::shipped_rules;
@@ -65,6 +66,17 @@ pub(crate) fn plan(
     request: &JobRequest,
     files: &JobFiles<'_>,
 ) -> Result<Option<ProjectPlan>, Failure> {
+    let project = project_of(&files.here.path, home().as_deref());
+    let has_zg_ignore = project.is_some_and(|project| project.join(ZG_IGNORE).exists());
+    plan_with(request, files, has_zg_ignore)
+}
+
+/// Like `plan`. See `Grants::has_zg_ignore`.
+fn plan_with(
+    request: &JobRequest,
+    files: &JobFiles<'_>,
+    has_zg_ignore: bool,
+) -> Result<Option<ProjectPlan>, Failure> {
     let listed_at = node::Clock::new().wall();
     let directory = &files.here.path;
     let mut wanted = WantedPaths::find(request, &files.command, directory);
@@ -85,7 +97,10 @@ pub(crate) fn plan(
 
     let (own, placed) = sort_inputs(request, files, &project_dir);
     let kinds = kinds_of(request, files, &wanted, &own);
-    let grants = grants_of(&wanted, files, &kinds);
+    let grants = Grants {
+        has_zg_ignore,
+        ..grants_of(&wanted, files, &kinds)
+    };
     let policy = UploadPolicy::new(&files.options.rules, &grants);
 
     let mut planner = WorkspacePlanner {
@@ -118,6 +133,10 @@ pub(crate) fn plan(
     };
     if let Some(error) = planner.scan.error.take() {
         return Err(error.into());
+    }
+    // Only the scan finds a `.zgignore` in a subdirectory.
+    if !has_zg_ignore && planner.scan.exposes_history() {
+        return plan_with(request, files, true);
     }
 
     // A copy needs no file requests, so its record allows none.

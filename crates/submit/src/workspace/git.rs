@@ -1,11 +1,11 @@
 //! Git support for workspaces: finds the tracked files, and removes credentials from git's
 //! configuration.
 
-use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use job::is_repository;
 use wire::path::as_path;
 
 /// Settings without which git would read every file, because inodes and owners differ on a worker.
@@ -96,15 +96,8 @@ pub(crate) fn repository_of_worktree(top: &Path) -> Option<PathBuf> {
     is_named.then(|| repository.to_owned())
 }
 
-/// True for the large parts of a repository, whose files never change once they exist.
 pub(crate) fn is_in_objects(path: &Path) -> bool {
-    let mut below = path.iter().skip_while(|name| !is_repository(name));
-    below.any(|name| name == "objects" || name == "lfs")
-}
-
-/// True for `.git`, and for the usual names of bare repositories.
-fn is_repository(name: &OsStr) -> bool {
-    name.as_encoded_bytes().ends_with(b".git") || name == ".bare"
+    job::git_objects_of(path).is_some()
 }
 
 pub(crate) fn is_configuration(path: &Path) -> bool {

@@ -6,7 +6,7 @@
 //! 2. a user's rule or an `--input` for exactly this path
 //! 3. a hidden ancestor directory
 //! 4. `.zgignore` and the built-in list of credentials
-//! 5. a name that looks private
+//! 5. a name that looks private, and git's objects if they may have what a `.zgignore` hides
 //! 6. a shared directory, unless a root of the workspace lies in between
 //! 7. a user's rule for an ancestor directory
 //! 8. the defaults
@@ -26,7 +26,7 @@ use client::cluster::known::KnownClusters;
 use client::request::Text;
 use client::{ClientError, IgnoreFiles};
 use content::workspace::{ENVIRONMENT_MARKS, is_part_of_venv};
-use job::looks_private;
+use job::{git_objects_of, looks_private};
 use node::file_systems::{MountTable, read_mounts};
 use rustix::fs::FileType;
 use serde::{Deserialize, Serialize};
@@ -80,6 +80,9 @@ pub(crate) struct Grants {
     /// hidden or private file.
     #[serde(default)]
     pub linked: Vec<Text>,
+    /// True if the project has a `.zgignore`, whose paths may be in git's objects.
+    #[serde(default)]
+    pub has_zg_ignore: bool,
     /// The paths that the command, the table and the patterns of `--input` name. These files are
     /// stored with the job.
     #[serde(skip)]
@@ -136,9 +139,16 @@ pub(crate) struct UploadPolicy {
     /// mark, to reveal the private files below it.
     pub(crate) environments_before: Option<WallTime>,
     tracked: OnceLock<TrackedFiles>,
+    /// See `Grants::has_zg_ignore`.
+    has_zg_ignore: bool,
 }
 
 impl Scope {
+    /// True if this directory, or one above it, has a `.zgignore`.
+    pub(crate) fn has_zg_ignore(&self) -> bool {
+        !self.hidden.is_empty()
+    }
+
     /// The scope above the root directory.
     pub(crate) fn outermost() -> Self {
         let verdict = Verdict {
@@ -175,6 +185,7 @@ impl UploadPolicy {
             mounts,
             environments_before: None,
             tracked: OnceLock::new(),
+            has_zg_ignore: grants.has_zg_ignore,
         };
 
         let directories = grants.project.iter().chain(&grants.searched);
@@ -356,6 +367,11 @@ impl UploadPolicy {
             && (!verdict.is_software || is_dot_file)
             && looks_private(path)
             && !self.tracked().contains(path);
+        // Searching the history would be slow, and would miss a file that was only ever staged.
+        let is_private_history = is_directory
+            && !verdict.is_software
+            && (self.has_zg_ignore || above.has_zg_ignore())
+            && git_objects_of(path) == Some(path);
 
         let (rule, is_chosen) = match (own.chosen, inherited.rule) {
             (Some(Rule::Ask), _) if own.is_input => (Rule::Send, true),
@@ -364,6 +380,7 @@ impl UploadPolicy {
             _ if own.is_input => (Rule::Send, true),
             _ if is_hidden => (Rule::Hide, false),
             _ if is_private => (Rule::Ask, false),
+            (None, Rule::Send) if is_private_history => (Rule::Ask, false),
             _ if own.is_in_place => (Rule::Shared, false),
             // A row's file is stored if it gets another path.
             (None, Rule::Shared) if own.default == Some(Rule::Send) => (Rule::Send, false),

@@ -199,6 +199,16 @@ impl<'a> Scan<'a> {
         })
     }
 
+    /// True if the scan has found a `.zgignore`, and also git's objects that it may send unasked.
+    pub(crate) fn exposes_history(&self) -> bool {
+        let mut scopes = self.entries.iter().filter_map(|entry| entry.scope.get());
+        let is_exposed = |entry: &LocalEntry| {
+            let verdict = entry.verdict;
+            verdict.rule == Rule::Send && !verdict.is_software && git::is_in_objects(&entry.path)
+        };
+        scopes.any(|scope| scope.has_zg_ignore()) && self.entries.iter().any(is_exposed)
+    }
+
     /// Reads the metadata of a network mount that is about to be entered.
     fn visit(&mut self, directory: EntryId) {
         let entry = &mut self.entries[directory.0];

@@ -1,11 +1,14 @@
 //! Chooses the workspace files that are stored before the job is acknowledged.
 
+use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use client::HINTS_LAYER_PATH;
-use client::escape::quoted;
+use client::escape::{printable, quoted};
 use client::report::{Failure, LISTED_MAX, listed};
 use client::request::Text;
+use content::hash_bytes;
 use content::reads::BYTECODE_DIRECTORY;
 use wire::workspace::{LAYERS_PATH, ROWS_LAYER_PATH, SOFTWARE_LAYER_PATH};
 
@@ -16,7 +19,7 @@ use crate::workspace::bytecode;
 use crate::workspace::parts::{Part, divide, size_of_file};
 use crate::workspace::records::Hints;
 use crate::workspace::rules::{Rule, shipped_rules};
-use crate::workspace::scan::{EntryId, SMALL_SIZE_MAX};
+use crate::workspace::scan::{EntryId, LocalEntry, SMALL_SIZE_MAX};
 
 /// If the user waits for the job, a part that is not stored is listed only if it has at most this
 /// many entries.
@@ -33,7 +36,7 @@ impl WorkspacePlanner<'_> {
         self.store_environments(hints);
         self.store_inputs(inputs)?;
         self.store_rows()?;
-        let left = self.store_project();
+        let left = self.store_project([hints, other_hints]);
         self.store_settings();
         self.store_hints(hints, other_hints);
 
@@ -150,7 +153,7 @@ impl WorkspacePlanner<'_> {
 
     /// Stores as much of the project as the budget allows, apart from the files that git ignores.
     /// Returns the parts that it has not stored.
-    fn store_project(&mut self) -> Vec<Part> {
+    fn store_project(&mut self, hints: [&Hints; 2]) -> Vec<Part> {
         let directory = &self.files.here.path;
         let stores_little = self.files.options.stores_little;
         let layer = self.add_project_layer();
@@ -169,13 +172,27 @@ impl WorkspacePlanner<'_> {
         for part in &parts.state {
             self.budget += part.bytes.min(BUDGET / 4);
         }
+
+        let is_repository = self.files.here.is_in_repository();
+        let is_on_demand = !is_repository && self.files.options.is_attended;
+        if !is_repository && !is_on_demand {
+            let directory = printable(self.project_dir.as_os_str().as_encoded_bytes());
+            self.plan
+                .notes
+                .push(format!("storing the directory {directory} with the job"));
+        }
+
         let mut left = Vec::new();
-        for part in parts.state.into_iter().chain(parts.sources) {
+        for mut part in parts.state.into_iter().chain(parts.sources) {
+            if is_on_demand {
+                self.list_part(&part);
+                part = self.known_files(&part, hints);
+            }
             if !self.store_part(&part, layer) {
                 left.push(part);
             }
         }
-        for part in &parts.objects {
+        for part in parts.objects.iter().filter(|_| !is_on_demand) {
             self.store_part(part, layer);
         }
         for part in parts.ignored {
@@ -196,6 +213,56 @@ impl WorkspacePlanner<'_> {
         }
         self.store_modules(layer);
         left
+    }
+
+    /// The files of a part that the job is known to need.
+    fn known_files(&self, part: &Part, hints: [&Hints; 2]) -> Part {
+        let mut known = Part::default();
+        for file in &part.files {
+            let entry = &self.scan[*file];
+            let path = Text::from(&entry.path);
+            let is_small = entry.metadata.len() <= SMALL_SIZE_MAX;
+            let was_read = is_small && hints.iter().any(|hints| hints.files.contains(&path));
+
+            if was_read || self.is_module_of_executor(entry) || self.was_stored(entry) {
+                known.files.push(*file);
+                known.bytes += size_of_file(&self.scan, *file);
+            }
+        }
+        known
+    }
+
+    /// All processes of an executor must import the code from its start, so that is stored.
+    fn is_module_of_executor(&self, file: &LocalEntry) -> bool {
+        let mut searched = self.wanted.modules.iter();
+        self.files.options.is_live
+            && file
+                .path
+                .extension()
+                .is_some_and(|it| it == "py" || it == "so")
+            && searched.any(|directory| file.path.starts_with(directory))
+    }
+
+    /// True if the cluster has this file from an earlier cached job. Only a stored file can be
+    /// compared with what that job has read.
+    fn was_stored(&self, file: &LocalEntry) -> bool {
+        let inner = file
+            .path
+            .strip_prefix(self.project_dir)
+            .unwrap_or(&file.path);
+        self.files.options.earlier_projects.iter().any(|tree| {
+            let found = tree.find_path(inner.as_os_str().as_encoded_bytes());
+            let Some(earlier) = found.map(|position| &tree.entries()[position]) else {
+                return false;
+            };
+
+            let time = earlier.modified();
+            let has_time =
+                (time.s, time.ns.into()) == (file.metadata.mtime(), file.metadata.mtime_nsec());
+            let has_content =
+                || fs::read(&file.path).is_ok_and(|it| hash_bytes(&it) == earlier.hash());
+            earlier.length() == file.metadata.len() && (has_time || has_content())
+        })
     }
 
     /// If a part is a `__pycache__`, stores the bytecode of the stored modules, and returns true.
