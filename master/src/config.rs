@@ -111,7 +111,7 @@ impl Config {
                 .chain(certificates_dir)
                 .chain(backup_dir),
         );
-        config.text = std::fs::read_to_string(path).unwrap_or_default();
+        config.text = node::text::read(path).unwrap_or_default();
         Ok(config)
     }
 }

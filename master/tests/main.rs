@@ -28,6 +28,7 @@ mod shell_master;
 mod streams;
 mod succession;
 mod usage;
+mod variables;
 mod watch;
 mod written;
 mod years;

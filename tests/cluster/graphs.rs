@@ -326,7 +326,9 @@ fn the_definition_of_a_job_is_shown_and_can_be_submitted_again() {
     dev.write("job.json", dev.job(&job)["spec"].to_string());
     let again = submit_file(&dev, &["job.json"]);
     dev.expect_finished(&again);
-    assert_eq!(dev.job(&again)["spec"], dev.job(&job)["spec"]);
+    let mut expected = dev.job(&job)["spec"].clone();
+    expected["inherited"]["values_of"] = dev.job(&again)["id"].clone();
+    assert_eq!(dev.job(&again)["spec"], expected);
     assert_eq!(dev.zg(&["job", "logs", &again]).text(), "b c\nb c\n");
 }
 

@@ -250,7 +250,7 @@ fn lines_and_standard_input_reach_the_chunks() {
     let outcome = dev.zg(&["job", "logs", "last"]).expect_success();
     assert_eq!(
         outcome.text(),
-        format!("1:one:{input}2:two words:{input}3::{input}4:four:{input}")
+        format!("1:one:{input}2:two words:{input}3:four:{input}")
     );
 }
 

@@ -119,7 +119,9 @@ fn go_through(dev: &Dev, door: Door, caller: Person, owner: Person, job: &str) -
         Door::ResubmitWithDependents => format!("job resubmit {job}.failed --with-dependents"),
         Door::JobFile => {
             let info = owner.types(dev, &format!("zg --json job info {job}"));
-            let info: Value = serde_json::from_str(&info.text()).expect("it is JSON");
+            let mut info: Value = serde_json::from_str(&info.text()).expect("it is JSON");
+            // Only the owner can fetch the inherited values.
+            info["job"]["spec"]["inherited"] = Value::Null;
             let file = dev.write("copy.json", info["job"]["spec"].to_string());
             format!("submit --file {}", file.display())
         }

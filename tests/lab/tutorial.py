@@ -26,7 +26,7 @@ VARYING = re.compile(
     | [A-Z][a-z]{2}\ \d\d\ \d\d:\d\d
     | ([\d.]+\ +)? [\d.]+\ [KMG]iB      # memory, after the seconds or the CPUs of a table's row
     | (?<=GiB) \ +\d+\ +\d+ (?=\ +operator)    # the use of a machine
-    | \d+\ CPUs? | \d+\ inherited | TZ=\S+ | :\d{4,5}\b | /home/.*
+    | \d+\ CPUs? | \d+\ variables | :\d{4,5}\b | /home/.*
     | (?<=^zg:\ chunk\ ) [\d.]+\ \(.*?\)   # the chunk that fails first
     """,
     re.VERBOSE,

@@ -62,6 +62,7 @@ def test_a_page_as_written(programs, page):
 @pytest.mark.ci
 def test_the_first_week_as_written(start_site):
     ann = ann_with_three_hosts(start_site)
+    ann.directory = ann.directory.rename(ann.home / "digits")
     activate_own_venv(ann, *SCIKIT_LEARN, "pandas", "python-dateutil")
 
     follow("getting-started/first-week", ann)

@@ -65,7 +65,7 @@ TUTORIAL = [
 @pytest.mark.needs("parallel", "perl")
 @pytest.mark.parametrize("theirs, ours", TUTORIAL, ids=[theirs for theirs, _ in TUTORIAL])
 def test_the_tutorial_of_gnu_parallel(ann, theirs, ours):
-    odd = 'a  b\nit\'s; "x" $(false) `false` *\n\n\\n {line} {#}\n'
+    odd = 'a  b\nit\'s; "x" $(false) `false` *\n\\n {line} {#}\n'
     ann.write(
         {
             "abc-file": "A\nB\nC\n",
@@ -143,13 +143,13 @@ def test_each_chunk_gets_the_files_of_its_row(ann, kind):
 
 def test_mistakes_with_columns_are_named(ann):
     ann.notes("zg run --param x=1 -- echo {}", "{} is not replaced", "{x}")
-    ann.notes("zg run --param x=1 -- bash -ec 'echo {x}'", "--shell")
+    ann.fails("zg run --param 'x=1,R&D' -- bash -ec 'echo {x}'", "row 2", "--shell")
     ann.fails("zg run --param x=1 --shell 'echo \"{x}\"'", "inside quotes")
     ann.fails("zg run --param x=1 --param x=2 -- true", "two columns")
     ann.fails("zg run --param x=1,2 --array 0-1 -- true", "rows 1 to 2")
     ann.ok(
         "zg run --param x=5 --env 'E={x}%' "
-        "-- sh -c 'echo $0 $1 $2 $E $ZG_PARAM_x' {{x}} '${x}' {y}",
+        "-- sh -c 'echo $0 $1 $2 $E $ZG_PARAM_x' {{x}} '${x}' {zg.brace}y}",
         "{x} ${x} {y} 5% 5\n",
     )
 
@@ -321,7 +321,8 @@ def test_a_resumed_job_finds_its_rows_by_their_values(ann):
     expected = "a0 again\na1\na2 again\na3\nb0 again\nb1\nb2 again\nb3\n"
     line = f"zg run -k --resume --param k=a,b --param s=0-3 {script}"
     assert ann.notes(line, "4 of 8 chunks have finished") == expected
-    ann.fails(f"zg run --resume --param other=1 {script}", "its columns are [k, s]")
+    line = f"zg run --resume --param other=1 --param k=a --param s=1 {script}"
+    ann.fails(line, "its columns are [k, s]")
 
     # `$ZG_CHUNK` stays the same when a row moves.
     ann.ok("zg run --param s=2-3 --shell 'echo $ZG_CHUNK'")
@@ -401,7 +402,7 @@ def test_a_resumed_graph_reruns_the_jobs_that_wait_for_a_changed_chunk(ann):
 
 
 def test_results_are_named_by_their_row(ann):
-    ann.fails("zg run --param s=1 --get 'out/{typo}' -- true", "Its columns are: s")
+    ann.fails("zg run --param s=1 --get 'out/{typo}' -- true", "the columns are: s")
 
     def files(directory):
         return ann.ok(f"cd {directory}; find . -type f -printf '%P\\n' | LC_ALL=C sort").split()
@@ -439,7 +440,6 @@ def test_placeholders_work_wherever_a_value_can_stand(ann):
     for option in ["--input", "--stdin", "--get"]:
         ann.fails(f"zg run {option} 'a{{zg.job}}' -- true", "{zg.job} is not known before")
     ann.fails("zg run -- echo {zg.jbo}", "{zg.jbo}", "{zg.job}")
-    ann.notes("zg run --param seed=1-2 -- echo {sed}", "{sed}", "did you mean {seed}?")
     assert ann.ok("zg run --dry-run --array 3 -- echo {#} {zg.job}") == "echo 3 '{zg.job}'\n"
 
 
@@ -449,3 +449,29 @@ def test_inherited_variables_are_never_expanded(ann, option):
     odd = "{#} {{#}} {x} {zg.job} {zg.none} ${x}"
     line = f"ODD='{odd}' zg run --param x=1 {option} -- printenv ODD"
     assert ann.ok(line) == odd + "\n"
+
+
+@pytest.mark.ci
+def test_a_sheet_from_excel_gives_its_rows_and_its_script_runs_in_bash(ann):
+    sheet = "Study 5;;\r\nSample;größe;grüße\r\nR&D;2;x\r\n;;\r\n"
+    (ann.directory / "sheet.csv").write_bytes(sheet.encode("utf-16"))
+    script = "for i in {1..{größe}}; do cat <(echo =$i{sample}{grüße}); done"
+
+    output = ann.notes(f"zg run --each-row sheet.csv --shell '{script}'", "title", "'Study 5'")
+    assert output == "=1R&Dx\n=2R&Dx\n"
+    assert ann.ok("zg table last").endswith(",'=2R&Dx\n")
+
+
+@pytest.mark.ci
+def test_a_name_selects_its_job_and_a_word_with_two_meanings_changes_nothing(ann):
+    ann.ok("zg run --name v1 --array 1-2 -- echo chunk && zg run --name v1.2 -- tee named")
+    ann.ok("zg logs v1.1 && zg logs v1.2 && zg table v1.2 | wc -l", "chunk\n2\n")
+    ann.ok("zg run --after v1.2 --input job:v1.2:in -- ls in", "named\n")
+    ann.fails("zg cancel v1.2", "is the name of job", "name:v1.2")
+
+    code, screen = ann.reply("zg job remove all", "[yes, no]", "no")
+    assert code == 1 and "no job was removed" in screen, screen
+
+    ann.ok("zg slurm ~/slurm && ~/slurm/sbatch --hold -J all --wrap true")
+    ann.fails("zg job remove all", "also means all your jobs")
+    ann.ok("zg cancel name:all && zg job remove name:all")

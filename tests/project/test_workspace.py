@@ -33,23 +33,6 @@ def sent(ann):
     return {place["path"]: place["length"] for place in ann.json("job info last", "job")["sent"]}
 
 
-def test_variables_go_unless_they_are_secret_or_of_this_machine(ann):
-    show = "sh -c 'echo $LR,$MAX_TOKENS,$HF_TOKEN,$DB,$SSH_TTY,$https_proxy'"
-    ann.profile = (
-        "export LR=0.5 MAX_TOKENS=100 HF_TOKEN=t DB=postgres://ann:pw@db SSH_TTY=1 https_proxy=p; "
-    )
-    assert ann.notes(f"zg run -- {show}", "look secret: DB, HF_TOKEN") == "0.5,100,,,,\n"
-    ann.ok(f"zg run --env HF_TOKEN --env 'SSH_*' --env LR=1 -- {show}", "1,100,t,,1,\n")
-    ann.ok(f"zg run --env-all -- {show}", "0.5,100,t,postgres://ann:pw@db,1,p\n")
-    ann.compare("sh -c 'echo $HOME; cd; pwd'")
-
-
-def test_a_parameter_is_sent_even_if_a_terminal_has_a_similar_variable(ann):
-    names = "WINDOW TEMP HIST_BINS WT_DECAY LINES HOST KDE_BANDWIDTH USE_PROXY term".split()
-    ann.profile = "".join(f"export {name}=0.5; " for name in names)
-    ann.ok(f"TMP=/mine zg run -- sh -c 'echo $TMP ${' $'.join(names)}'", "0.5 " * 8 + "0.5\n")
-
-
 @pytest.mark.kinds("rootless", ci=["root"])
 @pytest.mark.needs("git")
 def test_a_repository_is_seen_whole_from_any_of_its_directories(ann):
@@ -488,3 +471,37 @@ def test_many_environments_that_are_asked_for_are_read_in_one_attempt(ann):
         "for n in $(seq 80); do cp -a e0 e$n; echo $n > e$n/id; done"
     )
     ann.compare("sh -c 'for n in $(seq 80); do find e$n -type f | xargs cat; done | wc -l'")
+
+
+@pytest.mark.ci
+@pytest.mark.needs("git")
+@pytest.mark.parametrize("ignore_file", [".zgignore", "data/.zgignore"])
+def test_the_history_of_a_hidden_file_needs_consent(ann, ignore_file):
+    ann.write({"data/patients.csv": "Ann,flu\n"})
+    ann.ok(f"git init -q && {COMMIT} && git rm -q --cached data/patients.csv")
+    ann.write({ignore_file: "patients.csv\n"})
+
+    for number, command in enumerate(["run", "run --copy", "run --input .", "submit --wait"]):
+        ann.ok(f"zg {command} -- true && zg get last --inputs ~/stored{number}")
+        ann.ok(f"find ~/stored{number} -type f -path '*/objects/*'", "")
+
+    show = "zg run -- git show HEAD:data/patients.csv"
+    ann.fails(show, ".git/objects'")
+    ann.ok(f"zg allow .git/objects > /dev/null && {show}", "Ann,flu\n")
+
+
+@pytest.mark.ci
+def test_outside_a_repository_an_attached_job_uploads_only_what_it_uses(ann):
+    ann.write({"passwords.txt": "sesame\n", "run.sh": "cat read\n", "read": "1\n"})
+
+    ann.ok("zg run -- sh run.sh", "1\n")
+    ann.ok("zg -q get last --inputs ~/stored > /dev/null; ls ~/stored", "read\nrun.sh\n")
+    ann.notes("zg submit -- true", f"storing the directory {ann.directory} with")
+
+
+@pytest.mark.ci
+def test_outside_a_repository_an_attached_job_reuses_the_result_of_a_submitted_one(ann):
+    ann.write({"run.sh": "cat read; date +%s%N\n", "read": "1\n"})
+
+    ann.ok("zg submit --wait --cache -- sh run.sh && touch read")
+    ann.ok("zg run --cache -- sh run.sh", ann.ok("zg logs last"))

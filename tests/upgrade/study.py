@@ -96,11 +96,8 @@ def resume(ann):
     ann.ok("diff -r --exclude=.zg ~/downloaded ~/again")
 
     ann.ok(CACHED_SCRIPT, ann.ok("zg logs script"))
-    cached = ann.ok("zg logs shell")
-    if ann.ok(CACHED_SHELL) != cached:
-        # The cache compares the command's program, and a record may be from another system.
-        explanation = ann.ok("zg explain last")
-        assert "/bin/sh changed" in explanation, explanation
+    # The first run may miss the cache: 0.3.0 has run the script in sh, and not in bash.
+    ann.ok(CACHED_SHELL, ann.ok(CACHED_SHELL))
 
     # The held job sees the files of its submission.
     ann.write({"data/north": "changed\n"})

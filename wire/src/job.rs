@@ -2,11 +2,12 @@
 //!
 //! It consists of the program's bytes (none if the spec names the program), the uuids of the input
 //! files, the spec, which describes everything else, and the masters' additions. The same bytes
-//! travel from the client through the log to the load balancer and the worker. Each of them refuses
-//! a job with a field that it does not know.
+//! travel from the client through the log, which has its environment variables encrypted, to the
+//! load balancer and the worker. Each of them refuses a job with a field that it does not know.
 
 mod addition;
 mod cache;
+mod environment;
 mod project;
 mod result_input;
 mod spec;
@@ -14,6 +15,7 @@ mod table;
 
 pub use addition::{JobAdditions, RedundantRun, Service, Volume};
 pub use cache::{CacheMark, EARLIER_JOBS_MAX, JobCache};
+pub use environment::{EncryptedVariables, Inherited, PlainVariables, Variables};
 pub use project::*;
 pub use result_input::{ResultChunks, ResultInput, ResultTable};
 pub use spec::*;

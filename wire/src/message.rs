@@ -78,6 +78,9 @@ messages! {
         /// The chunks use resources that are reserved for another job, so their time limit cannot
         /// be extended.
         is_backfill: bool;
+        /// The job has the account to which the worker belongs. A worker for all accounts belongs
+        /// to the first.
+        is_of_owner: bool;
     } body "The job body (see below): program, input uuids, spec. Omitted if `is_known` is set, or if `count` is 0."
 
     /// Reports the state of a node (`job_uuid` zero) or of chunks of a job. With `num_runs` > 0 it

@@ -153,6 +153,10 @@ pub struct Config {
     /// `--trust-all-accounts`.
     #[serde(default)]
     pub trust_all_accounts: bool,
+    /// Whether the jobs of all accounts get the worker's proxies and device variables. Otherwise only
+    /// the jobs of its own account do.
+    #[serde(default)]
+    pub share_variables: bool,
     /// Whether to run the programs of accounts that are mapped to root. Otherwise their jobs are
     /// not scheduled on this worker.
     #[serde(default)]

@@ -32,7 +32,7 @@ use wire::stream::SessionCommand;
 use wire::{Executor, Instant, JobId, SandboxLevel};
 
 use crate::core::{CoreConfig, JobDetails, SlotIndex};
-use crate::host::environment::{inherited_variables, user_name};
+use crate::host::environment::{WorkerVariables, inherited_variables, user_name};
 use crate::host::gpus::Gpus;
 use crate::host::startup::Startup;
 use crate::host::sweep::Sweeper;
@@ -107,6 +107,7 @@ impl RunState {
             memory: settings.memory,
             output_size_max: startup.config.output_size_max,
             inherited: inherited_variables(),
+            variables: WorkerVariables::find(startup.config.share_variables),
             user_name: user_name(),
             listed_home: None,
         };

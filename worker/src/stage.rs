@@ -36,6 +36,7 @@ use wire::{Duration, Instant, JobId, NodeId};
 use crate::core::Refusal;
 use crate::host::container_runtime::{ContainerRuntime, NoRuntime};
 use crate::host::directory::Directory;
+use crate::host::environment::WorkerVariables;
 use crate::host::order_queue::{OrderQueue, REPORTS_MAX};
 use crate::host::startup::{Startup, cannot_start_threads};
 use crate::host::storage::StorageList;
@@ -150,6 +151,7 @@ impl InputState {
             secrets: secrets.clone(),
             hidden,
             user_rules: UserRules::new(config, startup.user_id_first, config.sandbox),
+            variables: WorkerVariables::find(config.share_variables),
             has_reflinks: startup.scratch.has_reflinks,
             gate: gate.clone(),
         };

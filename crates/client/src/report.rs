@@ -355,6 +355,11 @@ pub trait Notes {
     /// Receives the step that is in progress. A terminal shows it until the next line replaces it.
     fn status(&self, line: &str);
 
+    /// Asks the user a question, and returns the reply. `None` if nobody can reply.
+    fn ask(&self, _question: &str) -> Option<String> {
+        None
+    }
+
     /// True if a person reads the notes as they arrive.
     fn is_watched(&self) -> bool;
 

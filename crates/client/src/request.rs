@@ -13,6 +13,7 @@ mod cache;
 mod definition;
 mod graph;
 mod inherit;
+mod inherited;
 mod input;
 mod json;
 mod lookup;
@@ -34,6 +35,7 @@ use serde::{Deserialize, Serialize};
 
 pub use cache::CacheChoice;
 pub use graph::{GraphJob, GraphRequest};
+pub use inherited::{InheritedRequest, OnlyOn};
 pub use input::{FutureResults, StoredSource};
 pub use lookup::DATADIR_PATH;
 pub use placeholders::UsedColumns;
@@ -122,6 +124,9 @@ pub struct JobRequest {
     /// set this
     #[arg(skip)]
     pub stack_limit: Option<u64>,
+    /// What the job has taken from the shell that submitted it; zg sets this
+    #[arg(skip)]
+    pub inherited: Option<InheritedRequest>,
 
     /// Run one chunk for each number, e.g. 1-1000, 1-1000:2 or 1,3,5-8
     ///
@@ -194,10 +199,10 @@ pub struct JobRequest {
     #[command(flatten)]
     pub table: TableSources,
 
-    /// Command line for sh, instead of COMMAND, e.g. 'gzip < {file} > {file.name}.gz'
+    /// Command line for bash, instead of COMMAND, e.g. 'gzip < {file} > {file.name}.gz'
     ///
     /// Column values are quoted automatically, so a file name is never interpreted as code. Do not
-    /// put quotes around them.
+    /// put quotes around them. A worker or image without bash uses sh.
     #[arg(long, value_name = "SCRIPT", help_heading = COMMON)]
     pub shell: Option<Text>,
     /// Use a software environment that another job has built; can be repeated
@@ -231,7 +236,8 @@ pub struct JobRequest {
     ///
     /// 'PREFIX*' copies all environment variables whose names begin with PREFIX. By default, the
     /// job gets all of your environment variables, except for those that are specific to this
-    /// session or machine, such as SSH_* and TMPDIR, and those that look like secrets.
+    /// session or machine, such as SSH_* and TMPDIR. You are asked once about those that look
+    /// secret; see `zg allow --env`.
     #[arg(long, value_name = "NAME[=VALUE]", help_heading = COMMON)]
     #[serde(with = "value::variables")]
     #[schemars(with = "BTreeMap<String, Text>")]
@@ -432,7 +438,7 @@ pub struct JobRequest {
     /// Read standard input from a file on the worker's machine; see --stdout for the path
     #[arg(long, value_name = "PATH", help_heading = MACHINE)]
     pub host_stdin: Option<Text>,
-    /// File mode creation mask for the program, e.g. 077 [default: the worker's umask]
+    /// File mode creation mask for the program, e.g. 077 [default: your umask]
     #[arg(long, value_name = "MASK", help_heading = MACHINE)]
     pub umask: Option<Umask>,
     /// Use the machine's /tmp in the sandbox instead of a private one

@@ -44,6 +44,8 @@ pub struct Container<'a> {
     pub denied_calls: &'a [&'a str],
     /// Whether an OCI runtime gives the program a terminal. A Docker Engine never does.
     pub has_terminal: bool,
+    /// The umask that an OCI runtime sets instead of its default. A Docker Engine cannot set one.
+    pub umask: Option<u32>,
 }
 
 /// The capabilities of root in a container: Docker's defaults without those for devices, raw
@@ -144,7 +146,7 @@ impl Container<'_> {
             "ociVersion": "1.0.0",
             "process": {
                 "terminal": self.has_terminal,
-                "user": { "uid": uid, "gid": gid, "additionalGids": groups },
+                "user": { "uid": uid, "gid": gid, "additionalGids": groups, "umask": self.umask },
                 "args": self.arguments,
                 "env": self.variables(),
                 "cwd": self.directory,

@@ -25,7 +25,8 @@ pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
         ("PYTHONUNBUFFERED", "1. The job can override it."),
     ]),
     ("Set for some chunks", &[
-        ("ZG_PARAM_name", "The value of the column `name`, if the job has a [table](sweeps.md)."),
+        ("ZG_PARAM_name", "The value of the column `name`, if the job has a [table](sweeps.md). For shells, the same variable \
+            is also set with `_` for each character that is not an ASCII letter or digit, unless two columns would share it."),
         ("ZG_ENTRY", "The chunk's line, with `--each-line`."),
         ("ZG_GPUS", "The chunk's number of GPUs, on a worker that has GPUs."),
         ("CUDA_VISIBLE_DEVICES", "The chunk's GPUs, on a worker that has GPUs: [indexes from 0, or UUIDs](gpus.md#in-jobs)."),
@@ -51,6 +52,7 @@ pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
         ("ZG_AS_TOKEN", "An access token. `zg` acts as the token's account instead of its own."),
         ("ZG_URL", "For Python: the address of a shared gateway, instead of the cluster that `zg` uses. It needs `ZG_TOKEN`."),
         ("ZG_TOKEN", "For Python: the access token that identifies the account."),
+        ("ZG_SECRET_ENV", "`send` or `hide`: the answer for the [variables that look secret](workspaces.md#environment-variables) and have no rule."),
         ("BROWSER", "The program with which `zg ui` opens the dashboard."),
         ("NO_COLOR", "Turns colors off."),
     ]),
@@ -82,6 +84,34 @@ pub const POOL_VARIABLES: [&str; 5] = [
     "MC_CORES",
     "R_PARALLELLY_AVAILABLECORES_FALLBACK",
 ];
+
+/// The environment variables that name proxies. Programs read them in upper or in lower case.
+const PROXY_VARIABLES: [&str; 6] = [
+    "HTTP_PROXY",
+    "HTTPS_PROXY",
+    "FTP_PROXY",
+    "SOCKS_PROXY",
+    "ALL_PROXY",
+    "NO_PROXY",
+];
+
+/// The environment variables that select among the devices of one machine.
+const DEVICE_VARIABLES: [&str; 7] = [
+    "CUDA_VISIBLE_DEVICES",
+    "NVIDIA_VISIBLE_DEVICES",
+    "ROCR_VISIBLE_DEVICES",
+    "HIP_VISIBLE_DEVICES",
+    "GPU_DEVICE_ORDINAL",
+    "ZE_AFFINITY_MASK",
+    "HABANA_VISIBLE_DEVICES",
+];
+
+/// Returns true for a proxy or a choice of devices. A job gets these from its worker, and not from
+/// the user's shell.
+pub fn is_of_worker(name: &str) -> bool {
+    let is_proxy = |proxy: &&str| proxy.eq_ignore_ascii_case(name);
+    PROXY_VARIABLES.iter().any(is_proxy) || DEVICE_VARIABLES.contains(&name)
+}
 
 /// Returns true for the environment variables above that begin with `ZG_`. They do not count as
 /// part of a job's work, even if the job sets them.

@@ -16,8 +16,7 @@ use client::request::{
 use client::{Connection, FitCheck, FitRefusal, JobRequest};
 use job::escape_placeholders;
 use job::gang::counts_text;
-use rustix::process::{Resource, getrlimit};
-use submit::local::umask;
+use submit::local::{stack_limit, umask};
 use wire::job::EarlySignal;
 use wire::resources::WHOLE;
 use wire::{ArraySpec, DependencyKind, ErrorCode, SignalTarget};
@@ -105,13 +104,23 @@ pub fn request(
         stdout: files.stdout.map(Text::from),
         stderr: files.stderr.map(Text::from),
         umask: Some(Umask(umask())),
-        stack_limit: Some(getrlimit(Resource::Stack).current.unwrap_or(u64::MAX)),
+        stack_limit: Some(stack_limit()),
         tag: TAGS.iter().filter_map(|key| tag(matches, key)).collect(),
         array: array.map(Array),
         ..needs
     };
     set_variables(&mut request, matches, layout, name, &here)?;
+    mark_inherited(&mut request);
     Ok(request)
+}
+
+/// Keeps the values that a job takes from this shell out of listings. `squeue` and `scontrol` read
+/// Slurm's own variables there.
+fn mark_inherited(request: &mut JobRequest) {
+    let names = request.env.iter().map(|variable| variable.name.clone());
+    let is_inherited =
+        |name: &Text| !name.0.starts_with(b"SLURM") && std::env::var_os(name.as_os_str()).is_some();
+    request.inherited.get_or_insert_default().env = names.filter(is_inherited).collect();
 }
 
 /// Returns the layout with the fewest nodes that the options allow and the workers can run. Busy

@@ -247,6 +247,9 @@ impl<'a> DraftBuilder<'a> {
             && !is_final
             && !request.noop;
         environment::settle_variables(&mut request, &rows.names())?;
+        if !is_final && !request.slurm {
+            environment::add_limits(&mut request);
+        }
         replace_local_values(&mut request, &here.path, &rows.names())?;
 
         let has_local_files = !request.input.is_empty() || !rows.file_columns.is_empty();
@@ -295,7 +298,18 @@ impl<'a> DraftBuilder<'a> {
         }
         self.replace_single_files(&mut request)?;
 
-        let plan = plan::plan(&mut request, &rows, &options, &here, self.notes)?;
+        let mut plan = plan::plan(&mut request, &rows, &options, &here, self.notes)?;
+        if let Some(inheritance) = plan.inheritance {
+            let names = rows.names();
+            let note = environment::add_defaults(
+                self.connection,
+                self.notes,
+                &mut request,
+                &names,
+                inheritance,
+            )?;
+            plan.notes.extend(note);
+        }
         let mut compared = resume::files_in_cells(&rows, &here.path)?;
         let mut named = Vec::new();
         for input in &options.inputs {

@@ -1,19 +1,25 @@
 //! The environment variables that a job inherits from this shell: all of them, except for those
-//! that are specific to this session or machine, and those that look like secrets.
+//! that are specific to this session or machine, and those that look secret and that the user
+//! withholds.
+
+pub mod consent;
+mod secret;
 
 use std::env;
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
-use client::JobRequest;
-use client::report::Failure;
-use client::request::{Text, Variable};
+use client::report::{Failure, Notes};
+use client::request::{Text, Umask, Variable};
+use client::{Connection, JobRequest};
 use job::TemplateNames;
+use job::environment_variables::{POOL_VARIABLES, is_of_worker};
 
+use crate::local::{stack_limit, umask};
 use crate::workspace::git;
 
-/// Names that describe this session or machine. `*` at either end matches any text. These are
-/// omitted without a note, so none of them may be a name that people give to a parameter.
+/// Names that describe this session or machine. `*` at the end matches any text. These are
+/// omitted without a note, so each is an exact name, or a prefix that belongs to one program.
 #[rustfmt::skip]
 const OF_MACHINE: &[&str] = &[
     // The login and its terminal.
@@ -22,44 +28,34 @@ const OF_MACHINE: &[&str] = &[
     "DISPLAY", "WAYLAND_DISPLAY", "XAUTHORITY", "WINDOWID", "TERM", "TERM_PROGRAM*",
     "TERM_SESSION_ID", "TERMCAP", "COLORTERM", "LS_COLORS", "TMUX*", "STY", "KITTY_*", "ITERM_*",
     "KONSOLE_*", "VTE_VERSION", "VSCODE_*", "WSL_*", "WSLENV", "WT_SESSION", "WT_PROFILE_ID",
-    "JPY_PARENT_PID", "JPY_SESSION_NAME", "GPG_*", "*_ASKPASS", "KRB5CCNAME", "MOTD_SHOWN", "PS1",
+    "JPY_PARENT_PID", "JPY_SESSION_NAME", "GPG_*", "GIT_ASKPASS", "KRB5CCNAME", "MOTD_SHOWN", "PS1",
     "PROMPT_COMMAND", "HISTFILE*", "HISTSIZE", "HISTCONTROL", "HISTIGNORE", "HISTTIMEFORMAT",
     "HOSTNAME", "INVOCATION_ID", "JOURNAL_STREAM", "SYSTEMD_EXEC_PID", "MEMORY_PRESSURE_*",
     "NOTIFY_SOCKET", "LISTEN_PID", "LISTEN_FD*", "MAKEFLAGS", "MFLAGS", "MAKELEVEL", "STARSHIP_*",
     "ATUIN_*", "DIRENV_*", "DOCKER_HOST",
-    // Schedulers, and this cluster.
-    "SLURM*", "PBS_*", "LSB_*", "LSF_*", "SGE_*", "OMPI_COMM_*", "PMI_*", "PMIX_*", "KUBERNETES_*",
-    "ZG_*",
-    // Devices, and thread counts.
-    "*_VISIBLE_DEVICES", "GPU_DEVICE_ORDINAL", "*_NUM_THREADS", "*_MAX_THREADS",
-    "OMP_THREAD_LIMIT", "VECLIB_MAXIMUM_THREADS", "GOMAXPROCS", "*_CPU_COUNT", "MC_CORES",
-    "R_PARALLELLY_*",
+    // This cluster, and the ranks of MPI.
+    "ZG_*", "OMPI_COMM_*",
+    // Thread counts, besides `POOL_VARIABLES`.
+    "OMP_THREAD_LIMIT", "MKL_NUM_THREADS", "OPENBLAS_NUM_THREADS", "GOTO_NUM_THREADS",
+    "BLIS_NUM_THREADS", "VECLIB_MAXIMUM_THREADS", "NUMEXPR_NUM_THREADS", "NUMEXPR_MAX_THREADS",
+    "NUMBA_NUM_THREADS", "RAYON_NUM_THREADS", "POLARS_MAX_THREADS", "JULIA_NUM_THREADS",
+    "JULIA_CPU_THREADS", "GOMAXPROCS", "R_PARALLELLY_*",
 ];
-/// Names that describe the machine, whether they are in upper or lower case.
-#[rustfmt::skip]
-const PROXIES: [&str; 6] = [
-    "*HTTP_PROXY", "*HTTPS_PROXY", "FTP_PROXY", "SOCKS_PROXY", "ALL_PROXY", "*NO_PROXY",
+/// The variable that marks a job of a batch system, and the names that then describe that job.
+const OF_BATCH_JOB: [(&str, &[&str]); 7] = [
+    ("SLURM_JOB_ID", &["SLURM*"]),
+    ("PBS_JOBID", &["PBS_*"]),
+    ("LSB_JOBID", &["LSB_*", "LSF_*"]),
+    ("SGE_TASK_ID", &["SGE_*"]),
+    ("KUBERNETES_SERVICE_HOST", &["KUBERNETES_*"]),
+    ("PMI_RANK", &["PMI_*"]),
+    ("PMIX_RANK", &["PMIX_*"]),
 ];
 /// Names that describe the machine only if their values are absolute paths. `TEMP` may also be a
 /// temperature.
 const PLACES: [&str; 4] = ["TMP", "TEMP", "TEMPDIR", "MAIL"];
 /// Names whose values are valid for a job only if it sees the user's home.
 const OF_USER: [&str; 4] = ["HOME", "USER", "LOGNAME", "XDG_*"];
-/// Suffixes that suggest a secret. A name looks secret if one of its components ends in such a
-/// suffix, or is one of `SECRET_WORDS`.
-#[rustfmt::skip]
-const SECRET_ENDINGS: [&str; 9] = [
-    "TOKEN", "SECRET", "PASSWORD", "PASSWD", "PASSPHRASE", "APIKEY", "CREDENTIAL", "CREDENTIALS",
-    "WEBHOOK",
-];
-const SECRET_WORDS: [&str; 8] = ["KEY", "PASS", "PW", "PWD", "AUTH", "PAT", "COOKIE", "DSN"];
-/// The prefixes of well-known kinds of tokens and keys.
-#[rustfmt::skip]
-const SECRET_VALUES: [&str; 10] = [
-    "ghp_", "gho_", "github_pat_", "glpat-", "hf_", "sk-", "xoxb-", "AKIA", "eyJ", "-----BEGIN",
-];
-/// Minimum length of a value that can be one of the tokens in `SECRET_VALUES`.
-const TOKEN_LENGTH_MIN: usize = 20;
 
 /// True for an environment variable that describes this shell or the job that this process runs in.
 /// No job inherits it.
@@ -84,7 +80,8 @@ pub fn settle_variables(
     for variable in std::mem::take(&mut request.env) {
         match (&variable.value, variable.name.0.strip_suffix(b"*")) {
             (None, Some(prefix)) => prefixes.push(prefix.to_vec()),
-            _ => request.env.push(filled(variable, names)?),
+            (None, None) if !variable.name.0.is_empty() => copy(request, variable.name, names)?,
+            _ => request.env.push(variable),
         }
     }
 
@@ -108,45 +105,59 @@ pub fn settle_variables(
     Ok(())
 }
 
-/// Fills in an environment variable that has no value from the environment of this process.
-fn filled(variable: Variable, names: &TemplateNames<'_>) -> Result<Variable, Failure> {
-    if variable.value.is_some() || variable.name.0.is_empty() {
-        return Ok(variable);
-    }
-
-    let value = env::var_os(variable.name.as_os_str()).ok_or_else(|| {
-        Failure::usage(format!(
-            "--env {}: the environment variable is not set",
-            variable.name
-        ))
-        .hint("Set it, or use --env NAME=VALUE")
-    })?;
-    Ok(Variable::literal(variable.name, value, names))
+/// Gives a request the value that an environment variable has in this process.
+fn copy(request: &mut JobRequest, name: Text, names: &TemplateNames<'_>) -> Result<(), Failure> {
+    let Some(value) = env::var_os(name.as_os_str()) else {
+        let message = format!("--env {name}: the environment variable is not set");
+        return Err(Failure::usage(message).hint("Set it, or use --env NAME=VALUE"));
+    };
+    request.inherit(Variable::literal(name, value, names));
+    Ok(())
 }
 
-/// Adds the environment variables that are sent by default, and returns a note about those that
-/// look like secrets. If the program is not found locally, the worker's own `PATH` has to find it.
+/// Gives a request the umask and the stack limit of this process, as its defaults.
+pub(crate) fn add_limits(request: &mut JobRequest) {
+    let inherited = request.inherited.get_or_insert_default();
+    inherited.umask = Some(Umask(umask()));
+    inherited.stack_limit = Some(stack_limit());
+}
+
+/// What a job can use of this shell.
+#[derive(Clone, Copy)]
+pub struct Inheritance {
+    pub has_workspace: bool,
+    pub has_home: bool,
+    /// True if the program was not found locally, so that the worker's own `PATH` has to find it.
+    pub is_program_unknown: bool,
+}
+
+/// The variables of this shell that do not describe this machine.
+fn portable_variables() -> Vec<(OsString, OsString)> {
+    env::vars_os()
+        .filter(|(name, value)| !is_of_machine(&name.to_string_lossy(), value))
+        .collect()
+}
+
+/// Adds the environment variables that are sent by default. Returns a note about withheld ones.
 pub(crate) fn add_defaults(
+    connection: &mut Connection,
+    notes: &dyn Notes,
     request: &mut JobRequest,
     names: &TemplateNames<'_>,
-    has_workspace: bool,
-    has_home: bool,
-    is_program_unknown: bool,
-) -> Option<String> {
-    let mut secret = Vec::new();
-    for (name, value) in env::vars_os() {
-        let text = name.to_string_lossy();
-        let is_true_only_here = is_own_variable(&text)
-            || is_of_machine(&text, &value)
-            || !has_home && matches_any(&OF_USER, &text)
-            || is_program_unknown && text == "PATH";
-        if is_true_only_here || has(request, &Text::from(&name)) {
-            continue;
-        }
+    inheritance: Inheritance,
+) -> Result<Option<String>, Failure> {
+    let mut variables = portable_variables();
+    variables.retain(|(name, _)| {
+        let is_true_only_here = !inheritance.has_home
+            && matches_any(&OF_USER, &name.to_string_lossy())
+            || inheritance.is_program_unknown && name == "PATH";
+        !is_true_only_here && !has(request, &name.into())
+    });
 
-        if looks_secret(&text, &value.to_string_lossy()) {
-            secret.push(text.into_owned());
-        } else {
+    let consent = consent::decide(connection, notes, &variables)?;
+    request.inherited.get_or_insert_default().only_on = consent.only_on;
+    for (name, value) in variables {
+        if !consent.withheld.contains(&*name.to_string_lossy()) {
             add(request, names, name, value);
         }
     }
@@ -158,57 +169,27 @@ pub(crate) fn add_defaults(
     if let Some((_, zone)) = zone.to_string_lossy().split_once("zoneinfo/") {
         add(request, names, "TZ", zone);
     }
-    if has_workspace {
+    if inheritance.has_workspace {
         add_git_settings(request, names);
     }
-
-    secret.sort();
-    let subject = if secret.len() == 1 {
-        "it looks"
-    } else {
-        "they look"
-    };
-    (!secret.is_empty()).then(|| {
-        let names = secret.join(", ");
-        format!("not sent, because {subject} secret: {names}. Use --secret NAME or --env NAME")
-    })
+    Ok(consent.note)
 }
 
 fn is_of_machine(name: &str, value: &OsStr) -> bool {
-    matches_any(OF_MACHINE, name)
-        || matches_any(&PROXIES, &name.to_uppercase())
+    let is_of_batch_job = OF_BATCH_JOB
+        .iter()
+        .any(|(mark, patterns)| matches_any(patterns, name) && env::var_os(mark).is_some());
+
+    is_own_variable(name)
+        || is_of_batch_job
+        || is_of_worker(name)
+        || matches_any(OF_MACHINE, name)
+        || POOL_VARIABLES.contains(&name)
         || PLACES.contains(&name) && Path::new(value).is_absolute()
 }
 
 fn matches_any(patterns: &[&str], name: &str) -> bool {
     patterns.iter().any(|it| job::matches_name(it, name))
-}
-
-fn looks_secret(name: &str, value: &str) -> bool {
-    let name = name.to_uppercase();
-    let is_secret_word = |word: &str| {
-        SECRET_WORDS.contains(&word) || SECRET_ENDINGS.iter().any(|end| word.ends_with(end))
-    };
-    // A password may be a number, but a flag or a small count is not a secret.
-    let is_number = value.len() < 8 && value.parse::<f64>().is_ok() && !name.contains("PASS");
-    let is_switch = ["", "true", "false", "yes", "no"].contains(&&*value.to_lowercase());
-    let is_setting = is_number || is_switch || name.starts_with("GIT_CONFIG_KEY_");
-    let is_named = name.split('_').any(is_secret_word) && !is_setting;
-
-    let is_token = value.len() >= TOKEN_LENGTH_MIN
-        && SECRET_VALUES.iter().any(|start| value.starts_with(start));
-    is_named || is_token || has_password(value)
-}
-
-/// True if a text has a URL with a password, or a connection string with one.
-fn has_password(value: &str) -> bool {
-    let has_in_url = value.split("://").skip(1).any(|rest| {
-        let host = rest.split(['/', ' ']).next().unwrap_or_default();
-        host.rsplit_once('@')
-            .is_some_and(|(user, _)| user.contains(':') || user.len() >= TOKEN_LENGTH_MIN)
-    });
-    let value = value.to_lowercase();
-    has_in_url || value.contains("password=") || value.contains("authorization:")
 }
 
 /// Makes git trust its index, and keeps it from rewriting the index.
@@ -227,9 +208,7 @@ fn add_git_settings(request: &mut JobRequest, names: &TemplateNames<'_>) {
     let mut count = (0..own.unwrap_or(0)).take_while(is_sent).count();
     for (key, value) in git::SETTINGS {
         for (part, text) in [("KEY", key), ("VALUE", value)] {
-            request
-                .env
-                .push(format!("GIT_CONFIG_{part}_{count}={text}").into());
+            request.inherit(format!("GIT_CONFIG_{part}_{count}={text}").into());
         }
         count += 1;
     }
@@ -244,7 +223,7 @@ fn has(request: &JobRequest, name: &Text) -> bool {
         || request.secret.iter().any(|it| it.as_bytes() == name.0)
 }
 
-/// Sets an environment variable, unless the request already sets it.
+/// Lets a request inherit an environment variable, unless the request already sets it.
 fn add(
     request: &mut JobRequest,
     names: &TemplateNames<'_>,
@@ -253,41 +232,6 @@ fn add(
 ) {
     let name = name.into();
     if !has(request, &name) {
-        request.env.push(Variable::literal(name, value, names));
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn credentials_look_secret_and_settings_do_not() {
-        let looks = |line: &str| {
-            let (name, value) = line.split_once('=').unwrap();
-            looks_secret(name, value)
-        };
-
-        for line in [
-            "HF_TOKEN=abc",
-            "AWS_SECRET_ACCESS_KEY=abc",
-            "PGPASSWORD=1234",
-            "wandb_api_key=abc",
-            "DATABASE_URL=postgres://ann:abc@host/db",
-            "MINE=ghp_0123456789012345678901234567890",
-        ] {
-            assert!(looks(line), "{line}");
-        }
-        for line in [
-            "MAX_TOKENS=100",
-            "LR=0.5",
-            "TOKENIZERS_PARALLELISM=false",
-            "PAD_TOKEN=0",
-            "KEYBOARD=us",
-            "ORIGIN=ssh://git@host/a",
-            "MODEL=sk-learn",
-        ] {
-            assert!(!looks(line), "{line}");
-        }
+        request.inherit(Variable::literal(name, value, names));
     }
 }

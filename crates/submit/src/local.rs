@@ -171,6 +171,12 @@ pub fn umask() -> u32 {
     mask.bits()
 }
 
+/// The soft stack limit of this process in bytes; `u64::MAX` if there is none.
+pub fn stack_limit() -> u64 {
+    let limit = rustix::process::getrlimit(rustix::process::Resource::Stack);
+    limit.current.unwrap_or(u64::MAX)
+}
+
 /// Refuses a URL where only a local path works.
 pub fn refuse_url(path: impl AsRef<Path>, hint: &str) -> Result<(), Failure> {
     let path = path.as_ref();

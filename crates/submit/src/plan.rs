@@ -23,7 +23,7 @@ use node::file_systems::{MountTable, top_directories};
 use wire::Hash;
 use wire::job::{JobMount, MountKind, Project};
 
-use crate::environment;
+use crate::environment::Inheritance;
 use crate::local::{LocalInput, absolute_pattern};
 use crate::table::LocalRows;
 use crate::url::ImportedUrl;
@@ -62,6 +62,8 @@ pub struct ProjectPlan {
     pub in_place: Vec<Text>,
     /// See `JobInputs::has_live_files`.
     pub has_live_files: bool,
+    /// `None` if the job gets only the environment variables that its options name.
+    pub inheritance: Option<Inheritance>,
 }
 
 /// The options of a job that refer to this machine.
@@ -258,8 +260,7 @@ pub(crate) fn mount(path: &Path, kind: MountKind) -> JobMount {
     }
 }
 
-/// Plans the files of a request whose explicit environment variables are resolved, and adds the
-/// default environment variables.
+/// Plans the files of a request whose explicit environment variables are resolved.
 pub fn plan(
     request: &mut JobRequest,
     rows: &LocalRows,
@@ -322,16 +323,11 @@ pub fn plan(
     }
 
     if options.has_defaults && request.image.is_none() {
-        let is_program_unknown = files.command.is_program_unknown;
-        let has_home = has_workspace || request.cwd.is_some() && has_shared_home;
-        let withheld = environment::add_defaults(
-            request,
-            &rows.names(),
+        plan.inheritance = Some(Inheritance {
             has_workspace,
-            has_home,
-            is_program_unknown,
-        );
-        plan.notes.extend(withheld);
+            has_home: has_workspace || request.cwd.is_some() && has_shared_home,
+            is_program_unknown: files.command.is_program_unknown,
+        });
     }
 
     let in_place = files.in_place_inputs(has_workspace).into_iter();

@@ -5,6 +5,7 @@
 //! `doc/internals/decisions/0024-urls-and-secrets.md`.
 
 use std::collections::BTreeSet;
+use std::ffi::OsString;
 use std::io::{self, Write};
 
 use client::escape::printable;
@@ -14,7 +15,9 @@ use client::{
     Connection, FollowedOutput, OutputCursor, ReadOutcome, Streams, Submitted, stage_reader,
 };
 use job::store::{SECRET_PREFIX, add_command, prefix_for};
-use job::{RemoteObject, TemplateNames, UNVERSIONED, escape_placeholders, is_for_transfers};
+use job::{
+    RemoteObject, TemplateNames, UNVERSIONED, escape_placeholders, is_for_transfers, is_of_system,
+};
 use serde::Deserialize;
 use wire::job::TRANSFER_NAME;
 use wire::limit::NAME_SIZE_MAX;
@@ -37,7 +40,12 @@ pub use write::ResultUrl;
 
 /// Environment variables of this shell that transfers get even if their job does not. None of them
 /// is a secret.
-const STORE_VARIABLES: [&str; 2] = ["HADOOP_USER_NAME", "ZG_TRANSFER_TIMEOUT"];
+const STORE_VARIABLES: [&str; 4] = [
+    "HADOOP_USER_NAME",
+    "SSL_CERT_FILE",
+    "SSL_CERT_DIR",
+    "ZG_TRANSFER_TIMEOUT",
+];
 
 /// An object in a listing.
 #[derive(Deserialize)]
@@ -62,8 +70,11 @@ pub fn add_store_variables(request: &mut JobRequest) {
             .env
             .iter()
             .any(|variable| variable.name.0 == name.as_bytes());
-        if let Some(value) = std::env::var_os(name).filter(|_| !is_set) {
-            request.env.push(Variable::literal(name, value, &names));
+        // Transfers have no workspace, so they cannot read certificates such as conda's.
+        let is_usable =
+            |value: &OsString| !name.starts_with("SSL_") || is_of_system(value.as_ref());
+        if let Some(value) = std::env::var_os(name).filter(|value| !is_set && is_usable(value)) {
+            request.inherit(Variable::literal(name, value, &names));
         }
     }
 }
@@ -125,6 +136,7 @@ impl Transfers {
         let JobRequest {
             env,
             env_all,
+            inherited,
             secret,
             require,
             node,
@@ -136,6 +148,7 @@ impl Transfers {
         let mut base = JobRequest {
             env,
             env_all,
+            inherited,
             secret,
             require,
             node,

@@ -247,6 +247,10 @@ impl Notes for Output {
         }
     }
 
+    fn ask(&self, question: &str) -> Option<String> {
+        crate::prompt::ask(question)
+    }
+
     fn is_watched(&self) -> bool {
         self.shows_progress() && std::io::stderr().is_terminal()
     }

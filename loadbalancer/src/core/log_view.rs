@@ -330,10 +330,10 @@ impl JobView {
     }
 
     pub fn set_control(&mut self, control: JobControl) {
-        self.control = control;
-        if self.shape.memory != control.memory {
-            Rc::make_mut(&mut self.shape).memory = control.memory;
+        if self.shape.memory != control.memory || self.control.is_local != control.is_local {
+            Rc::make_mut(&mut self.shape).set_control(&control);
         }
+        self.control = control;
     }
 
     pub fn place(&mut self, nodes: &[NodeId], is_exclusive: bool, admitted: &[(NodeId, u64)]) {

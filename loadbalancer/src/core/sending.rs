@@ -406,6 +406,7 @@ fn request_frame(
         time_limit_ms: view.time_limit_ms(),
         account: view.owner.account.padded(),
         is_foreign,
+        is_of_owner: worker.kind.account.unwrap_or_default() == view.owner.account,
         is_backfill: sent.is_backfill,
         user_id: owner.user_id.unwrap_or(0),
         user_name: padded_name(owner.user_name.as_deref()),

@@ -135,11 +135,11 @@ impl Core {
         match request {
             LogRequest::Submit(submit) => {
                 reply.job = submit.job;
-                self.check_submit(submit, owner, turn)
+                self.check_submission(request, received.frame, owner, replacement, turn)
             }
             LogRequest::SubmitGraph(graph) => {
                 reply.job = graph.graph;
-                self.check_graph(graph, owner, turn)
+                self.check_submission(request, received.frame, owner, replacement, turn)
             }
             LogRequest::Cancel(cancel) => {
                 reply.job = cancel.job;

@@ -55,6 +55,7 @@ pub mod state;
 mod state_hash;
 mod streams;
 mod task;
+mod variables;
 mod watch;
 
 use std::collections::BTreeSet;
@@ -514,6 +515,7 @@ impl Core {
                 Timer::Watch => {
                     let source = WatchSource {
                         state: &self.state,
+                        receipt_key: &self.config.receipt_key,
                         term: self.raft.term(),
                     };
                     self.watchers.answer_expired(source, turn);
@@ -574,6 +576,7 @@ impl Core {
         self.answer_reads(turn);
         let source = WatchSource {
             state: &self.state,
+            receipt_key: &self.config.receipt_key,
             term: self.raft.term(),
         };
         self.watchers.answer_topics(&topics, source, turn);
@@ -616,7 +619,7 @@ impl Core {
             (entry.entry_type != EntryType::EntryNormal).then(|| self.state.members.clone());
         let nodes_version = self.state.nodes_version;
         let keys_version = self.state.keys_version;
-        let applied = self.state.apply(index, data);
+        let mut applied = self.state.apply(index, data);
         if let Some(before) = members {
             self.on_members_changed(&before, turn);
         }
@@ -638,6 +641,9 @@ impl Core {
             {
                 self.presence.forget(*node, &self.state);
             }
+        }
+        for event in &mut applied.events {
+            variables::decrypt_event(&self.config.receipt_key, event);
         }
         self.watchers.push(index, &applied.events, topics, turn.now);
 

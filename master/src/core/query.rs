@@ -141,9 +141,8 @@ impl Core {
             AnyQuery::ListJobInputs(list) => {
                 encoded(list, jobs::inputs(by, self.job(by, list.job)?, list.page))
             }
-            AnyQuery::GetDefinition(get) => {
-                encoded(get, jobs::definition(by, self.job(by, get.job)?)?)
-            }
+            AnyQuery::GetDefinition(get) => encoded(get, self.definition(by, get.job)?),
+            AnyQuery::DecryptVariables(query) => encoded(query, self.decrypt_variables(by, query)?),
             AnyQuery::ListRunning(list) => encoded(list, self.running_on(by, list)),
             AnyQuery::ListFiles(list) => encoded(list, self.files(by.account(), list)),
             AnyQuery::GetFile(get) => encoded(get, self.file(by.account(), get.file)?),

@@ -266,6 +266,7 @@ impl Core {
     fn on_watch(&mut self, from: PeerId, by: Caller, fixed: &wire::Watch, turn: &mut Turn<'_>) {
         let source = WatchSource {
             state: &self.state,
+            receipt_key: &self.config.receipt_key,
             term: self.raft.term(),
         };
         let hold = self.config.timings.watch_hold_ms;

@@ -18,6 +18,7 @@ use super::event::{ErrorReply, Turn};
 use super::fair_shares::{Owner, Shares};
 use super::state::access::may_see;
 use super::state::{AcceptedJob, Caller, Epoch, State, event_ranges, placed_event};
+use super::variables::decrypt_event;
 
 /// The events that a watcher receives.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -65,6 +66,7 @@ struct OpenWatch {
 #[derive(Clone, Copy)]
 pub(super) struct WatchSource<'a> {
     pub state: &'a State,
+    pub receipt_key: &'a [u8; 32],
     pub term: u64,
 }
 
@@ -359,7 +361,7 @@ impl WatchSource<'_> {
     fn send_snapshot(&self, watch: &OpenWatch, turn: &mut Turn<'_>) {
         // Accounts with which a job is shared do not see its environment.
         let shown;
-        let events = match watch.topic {
+        let mut events = match watch.topic {
             Topic::Dispatch => dispatch_snapshot(self.state),
             Topic::Job(id) => match self.state.jobs.get(&id) {
                 Some(job) => {
@@ -376,6 +378,9 @@ impl WatchSource<'_> {
             },
         };
 
+        for event in &mut events {
+            decrypt_event(self.receipt_key, event);
+        }
         let events: Vec<EncodedEvent> = events.iter().map(EncodedEvent::new).collect();
         let events: Vec<&[u8]> = events.iter().map(|event| &*event.bytes).collect();
         let request = watch.request;

@@ -22,6 +22,7 @@ from snakemake_interface_executor_plugins.settings import (
     SharedFSUsage,
 )
 from ziggurat import Client, Job, ZigguratError
+from ziggurat.project import job_name
 
 from .transfer import Step, Transfer, is_sent
 
@@ -123,7 +124,7 @@ class Executor(RemoteExecutor):
             self.submit(array)
 
     def submit(self, jobs: list[JobExecutorInterface]) -> None:
-        flags = {"name": jobs[0].name[:60], "cpus": str(max(1, jobs[0].threads))}
+        flags = {"name": job_name(jobs[0].name), "cpus": str(max(1, jobs[0].threads))}
         flags = {name: value for name, value in flags.items() if name not in self.options} | {
             "env": self.envvars()
         }

@@ -3,9 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::cache::JobCache;
+use super::environment::{EncryptedVariables, Inherited, PlainVariables, Variables};
 use super::project::{Project, STDIN_PATH};
 use super::result_input::ResultInput;
 use super::table::JobTable;
+use crate::file_systems::ComputerName;
 use crate::resources::NamedAmounts;
 use crate::stream::ClientStdin;
 use crate::{
@@ -112,6 +114,7 @@ impl JobSpec {
             time_limit_ms: self.limits.time_limit_ms,
             memory: self.limits.memory,
             is_urgent: self.start.is_urgent,
+            is_local: self.requirements.computer.is_some(),
         }
     }
 
@@ -125,6 +128,7 @@ impl JobSpec {
             time_limit_ms,
             memory,
             is_urgent,
+            is_local,
         } = control;
         self.start.is_held = is_held;
         self.start.priority = priority;
@@ -133,6 +137,7 @@ impl JobSpec {
         self.limits.time_limit_ms = time_limit_ms;
         self.limits.memory = memory;
         self.start.is_urgent = is_urgent;
+        self.requirements.computer.take_if(|_| !is_local);
     }
 
     /// Returns the position in `inputs.files` of the input with this path.
@@ -200,9 +205,6 @@ pub type Tags = BTreeMap<String, String>;
 /// The key of the tag that is visible only to accounts that may read the job.
 pub const PRIVATE_TAG: &str = "comment";
 
-/// Environment variables, by name.
-pub type Variables = BTreeMap<Vec<u8>, Vec<u8>>;
-
 /// The program of a job, with its arguments and environment.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct Invocation {
@@ -243,6 +245,19 @@ pub struct Invocation {
     /// True for a job of `sbatch` or `srun`, whose programs expect the environment of Slurm.
     #[bilrost(11)]
     pub is_of_slurm: bool,
+    #[bilrost(12)]
+    pub inherited: Inherited,
+    /// Replaces `environment` and `chunk_environment` in the masters' log and state.
+    #[bilrost(13)]
+    pub encrypted: Option<EncryptedVariables>,
+}
+
+impl Invocation {
+    /// Adds the decrypted content of `encrypted`.
+    pub fn add_variables(&mut self, plain: PlainVariables) {
+        self.environment.extend(plain.environment);
+        self.chunk_environment.extend(plain.chunk_environment);
+    }
 }
 
 /// The files that the programs of a job read.
@@ -432,6 +447,9 @@ pub struct Requirements {
     /// means that a chunk is a plain run.
     #[bilrost(9)]
     pub members: Option<u32>,
+    /// The only computer whose workers may run the job, as long as `JobControl::is_local` is set.
+    #[bilrost(10)]
+    pub computer: Option<ComputerName>,
 }
 
 impl Requirements {
@@ -601,4 +619,7 @@ pub struct JobControl {
     /// See `StartRules::is_urgent`.
     #[bilrost(7)]
     pub is_urgent: bool,
+    /// True while `Requirements::computer` applies.
+    #[bilrost(8)]
+    pub is_local: bool,
 }

@@ -50,6 +50,15 @@ pub struct Machine {
     pub mounts: Vec<MachineMount>,
 }
 
+/// The fields of a `Machine` that identify it across boots.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, bilrost::Message)]
+pub struct ComputerName {
+    #[bilrost(1)]
+    pub host_name: String,
+    #[bilrost(2)]
+    pub machine_id: Option<String>,
+}
+
 /// A mount of a machine. A mount with neither `device` nor `source` matches no other.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, bilrost::Message)]
 pub struct MachineMount {
@@ -115,6 +124,13 @@ pub struct SharedDirectories {
 }
 
 impl Machine {
+    pub fn name(&self) -> ComputerName {
+        ComputerName {
+            host_name: self.host_name.clone(),
+            machine_id: self.machine_id.clone(),
+        }
+    }
+
     /// Returns the rule that the description breaks, if any.
     pub fn check(&self) -> Result<(), MachineError> {
         let size = bilrost::Message::encoded_len(self);

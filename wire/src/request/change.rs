@@ -33,15 +33,19 @@ pub enum JobStep {
     SetMemory(u64),
     #[bilrost(8)]
     SetUrgent(bool),
+    /// Ends `JobControl::is_local`.
+    #[bilrost(tag(9), message)]
+    AllowOtherMachines,
 }
 
-choice_record!(JobStep, 1 - 8);
+choice_record!(JobStep, 1 - 9);
 
 impl JobStep {
     pub fn apply(self, control: &mut JobControl) {
         match self {
             Self::Hold => control.is_held = true,
             Self::Release => control.is_held = false,
+            Self::AllowOtherMachines => control.is_local = false,
             Self::SetPriority(priority) => control.priority = priority,
             Self::SetRunningMax(running_max) => control.running_max = running_max,
             Self::BeginAt(at) => control.begin_at = at,

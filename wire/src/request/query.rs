@@ -10,7 +10,7 @@ use crate::capability_report::NodeCapabilityReport;
 use crate::dashboard_session::EndedSessions;
 use crate::file_systems::{Machine, MachineError, SharedDirectories, check_paths};
 use crate::health::MasterHealth;
-use crate::job::Input;
+use crate::job::{EncryptedVariables, Input, PlainVariables};
 use crate::limit::MOUNTS_MAX;
 use crate::record::SegmentRecord;
 use crate::record::{
@@ -194,6 +194,15 @@ pub struct StoredInput {
 pub struct GetDefinition {
     #[bilrost(1)]
     pub job: JobId,
+}
+
+/// Decrypts the environment variables of a job whose definition is a stored file.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct DecryptVariables {
+    #[bilrost(1)]
+    pub job: JobId,
+    #[bilrost(2)]
+    pub encrypted: EncryptedVariables,
 }
 
 /// Where the `submit_job` message of a job is.
@@ -727,4 +736,5 @@ queries! {
     42 ShareReads "reads" -> LayerReads;
     43 FindWanted "wanted workers" -> WantedWorkers;
     44 FindShared "shared directories" -> SharedDirectories;
+    45 DecryptVariables "variables" -> PlainVariables;
 }

@@ -244,7 +244,8 @@ impl Worker {
             if !self.jobs.has_capacity() {
                 return Err(AssignError::TooManyJobs);
             }
-            let details = JobDetails::decode(request, body).map_err(AssignError::Malformed)?;
+            let details = JobDetails::decode(request, body, self.settings.has_bash)
+                .map_err(AssignError::Malformed)?;
             self.add_job(details, None, now, actions);
         }
 

@@ -127,6 +127,8 @@ pub struct JobDetails {
     pub user: JobUser,
     /// True if this worker belongs to another account than the job.
     pub is_foreign: bool,
+    /// See `WorkerRequest::is_of_owner`.
+    pub is_of_owner: bool,
 }
 
 /// The Unix user that the masters have specified for a job.
@@ -179,6 +181,7 @@ impl JobDetails {
             account: AccountId::First,
             user: JobUser::Root,
             is_foreign: false,
+            is_of_owner: false,
         }
     }
 
@@ -225,13 +228,21 @@ impl JobDetails {
 
     /// Decodes and checks the body of a request. The masters have already checked it, but the check
     /// is repeated because the names in it become paths on this machine.
-    pub(super) fn decode(request: &WorkerRequest, body: &[u8]) -> Result<Self, MalformedJob> {
+    pub(super) fn decode(
+        request: &WorkerRequest,
+        body: &[u8],
+        has_bash: bool,
+    ) -> Result<Self, MalformedJob> {
         let parts = JobBody::decode(body, request.program_length, request.num_input_files)?;
-        let (spec, additions) = parts.read()?;
+        let (mut spec, additions) = parts.read()?;
         // A peer that implements only the original protocol sends no spec.
         if !parts.spec.is_empty() {
             job::check_spec(&spec, &parts, request.chunk_count)?;
         }
+        if spec.command.encrypted.is_some() {
+            return Err(MalformedJob::Encrypted);
+        }
+        choose_shell(&mut spec, has_bash);
 
         Ok(Self {
             id: request.job_uuid,
@@ -244,7 +255,30 @@ impl JobDetails {
             additions,
             account: AccountId::from_padded(&request.account).ok_or(MalformedJob::Account)?,
             is_foreign: request.is_foreign,
+            is_of_owner: request.is_of_owner,
         })
+    }
+}
+
+/// Makes bash run the script of `--shell`, if it exists where the program runs.
+fn choose_shell(spec: &mut JobSpec, has_bash: bool) {
+    // Otherwise bash reads `~/.bashrc` if its standard input is a socket.
+    const BASH: [&str; 3] = ["bash", "--norc", "-c"];
+    const IN_IMAGE: [&str; 3] = [
+        "sh",
+        "-c",
+        r#"command -v bash >/dev/null && exec bash --norc -c "$0"; exec sh -c "$0""#,
+    ];
+
+    let shell = match spec.inputs.image {
+        Some(_) => IN_IMAGE,
+        None if has_bash => BASH,
+        None => return,
+    };
+    let arguments = &mut spec.command.arguments;
+    if let Some(script) = arguments.pop_if(|_| spec.command.is_shell) {
+        *arguments = shell.map(Vec::from).into();
+        arguments.push(script);
     }
 }
 
@@ -257,6 +291,8 @@ pub(super) enum MalformedJob {
     Spec(#[from] job::SpecError),
     #[error("the name of the account is invalid")]
     Account,
+    #[error("the masters could not decrypt its environment variables")]
+    Encrypted,
 }
 
 /// An event for a worker's core.

@@ -252,9 +252,12 @@ impl Worker {
             machine: &self.settings.offer.machine,
             time_left: None,
         };
-        demand
-            .misfits(facts)
-            .all(|misfit| matches!(misfit, Misfit::Containers | Misfit::Mount | Misfit::Name))
+        demand.misfits(facts).all(|misfit| {
+            matches!(
+                misfit,
+                Misfit::Containers | Misfit::Mount | Misfit::Name | Misfit::Computer
+            )
+        })
     }
 
     /// False if this worker would stop before a run that starts now reaches its time limit.

@@ -53,7 +53,7 @@ impl Worker {
         }
         // The job may still be known, if a load balancer killed its chunk.
         if self.jobs.at(id).is_none() {
-            match JobDetails::decode(request, body) {
+            match JobDetails::decode(request, body, self.settings.has_bash) {
                 Ok(details) => self.add_job(details, Some(from), now, actions),
                 Err(error) => {
                     let why = error.to_string();

@@ -91,6 +91,8 @@ pub struct CoreConfig {
     /// True if the worker runs only the jobs of the account that invited it, even with an
     /// invitation for all accounts.
     pub serves_one_account: bool,
+    /// True if the machine has bash.
+    pub has_bash: bool,
     /// True if the worker may be unable to switch to a job's Unix user. Each job is then staged
     /// first.
     pub checks_users: bool,
@@ -151,6 +153,7 @@ impl CoreConfig {
             sandbox: SandboxLevel::None,
             capabilities: Capabilities::default(),
             serves_one_account: false,
+            has_bash: false,
             checks_users: false,
             holds_results: true,
             masters: Vec::new(),

@@ -113,8 +113,8 @@ impl Command {
             program: c_string(program_path(planner))?,
             arguments: arguments.collect::<Result<_, _>>()?,
             directory: planner.directory.clone(),
-            umask: spec.host.umask,
-            stack_limit: spec.host.stack_limit,
+            umask: spec.host.umask.or(spec.command.inherited.umask),
+            stack_limit: spec.host.stack_limit.or(spec.command.inherited.stack_limit),
         })
     }
 

@@ -97,6 +97,9 @@ fn inherited(planner: &Planner<'_>) -> Environment {
     match planner.staged.image.map(|it| &it.image) {
         None => {
             variables.0.clone_from(&host.inherited);
+            for (name, value) in host.variables.for_job(&planner.chunk.job) {
+                variables.set(name, value);
+            }
             if let Some(name) = &host.user_name {
                 variables.set_user(name);
             }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use wire::SandboxLevel;
 
 use crate::host::directory::Directory;
+use crate::host::environment::WorkerVariables;
 
 /// The settings and capabilities of this worker, which it finds at its start.
 #[derive(Debug)]
@@ -35,6 +36,7 @@ pub(crate) struct Host {
     pub(crate) output_size_max: u64,
     /// The environment variables that programs inherit from the worker, by name and value.
     pub(crate) inherited: Vec<(Vec<u8>, Vec<u8>)>,
+    pub(crate) variables: WorkerVariables,
     /// The name of the worker's own user.
     pub(crate) user_name: Option<Vec<u8>>,
     /// The home directory of the worker's own user, according to the user database.

@@ -64,6 +64,7 @@ fn a_job() -> Case {
         memory: 8_000,
         output_size_max: 9_000,
         inherited: vec![("PATH".into(), "/bin".into()), ("HOME".into(), "/".into())],
+        variables: Default::default(),
         user_name: Some("root".into()),
         listed_home: None,
     };

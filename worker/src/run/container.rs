@@ -48,6 +48,7 @@ pub(super) fn start(
         edits,
         denied_calls: &sandbox::denied_calls(),
         has_terminal: start.has_terminal(),
+        umask: start.umask,
     };
 
     for (path, content) in &plan.files {

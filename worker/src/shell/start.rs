@@ -158,6 +158,7 @@ impl Shell {
         settings.sandbox = runs.host.level;
         settings.capabilities = capabilities(&mut startup);
         settings.serves_one_account = serves_one_account(config, runs.host.level)?;
+        settings.has_bash = crate::host::environment::has_bash();
         settings.checks_users = runs.user_rules.is_root;
         settings.holds_results = crate::host::systemd_scope::may_signal_all();
         settings.offer.isolates = runs.isolates;

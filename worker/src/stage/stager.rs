@@ -37,6 +37,7 @@ use super::staged::StagedJob;
 use super::stored_files::StoredFiles;
 use crate::core::JobDetails;
 use crate::host::directory::Directory;
+use crate::host::environment::WorkerVariables;
 use crate::host::user::UserRules;
 use crate::mount::Mount;
 use crate::mount::fetcher::InputError;
@@ -57,6 +58,7 @@ pub(crate) struct StagingContext {
     /// The paths of this machine that sandboxes hide.
     pub(crate) hidden: Vec<PathBuf>,
     pub(crate) user_rules: UserRules,
+    pub(crate) variables: WorkerVariables,
     /// True if a copy of a file in the scratch directory takes no space.
     pub(crate) has_reflinks: bool,
     /// See `SlotPool`.
@@ -132,7 +134,7 @@ impl Stager {
                 masters: masters.clone(),
                 records: records.clone(),
             },
-            urls: Urls::new(files.clone(), user_rules, gate.clone()),
+            urls: Urls::new(files.clone(), user_rules, context.variables, gate.clone()),
             images: context.images,
             checkpoints: Checkpoints {
                 files: files.clone(),

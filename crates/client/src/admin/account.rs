@@ -272,6 +272,14 @@ impl Connection {
         Ok(self.ask(&GetOwnAccount)?.account)
     }
 
+    /// Returns true if the cluster has no other account than this client's and the gateway's.
+    pub fn is_only_user(&mut self) -> Result<bool, ClientError> {
+        let own = self.own_account()?;
+        let is_own =
+            |account: AccountId| account == own || account.to_string() == ledger::GATEWAY_ACCOUNT;
+        Ok(self.accounts()?.iter().all(|user| is_own(user.account)))
+    }
+
     /// The storage quota of this client's account in bytes, if it has one.
     pub fn own_stored_max(&mut self) -> Result<Option<u64>, ClientError> {
         let uses = self.ask(&GetOwnAccount)?.uses;

@@ -1,8 +1,8 @@
 //! Submits jobs, and reads their definitions back.
 
 use job::WAIT_HINT;
-use wire::job::{JobBody, JobSpec};
-use wire::query::{DefinitionPlace, GetDefinition};
+use wire::job::{Inherited, JobBody, JobSpec};
+use wire::query::{DecryptVariables, DefinitionPlace, GetDefinition};
 use wire::record::JobRecord;
 use wire::stream::ClientStdin;
 use wire::{ErrorCode, FileAddress, JobId, Message, ToClient};
@@ -36,7 +36,7 @@ impl Connection {
     }
 
     /// If a job with this draft's ID exists, copies its time-dependent settings into the draft: the
-    /// begin time, the jobs that it reuses, its workspace listings and, with `is_singleton`, the
+    /// begin time, the jobs that it reuses, its workspace listings, its umask and, with `is_singleton`, the
     /// dependencies. A repeated request is then identical to the first.
     pub(crate) fn keep_first_times(
         &mut self,
@@ -46,8 +46,9 @@ impl Connection {
         let has_begin = draft.spec.start.begin_at.is_some();
         let has_workspace = draft.spec.project.workspace.is_some();
         let has_stdin = draft.spec.inputs.client_stdin != ClientStdin::Unused;
-        if !has_begin && !is_singleton && !has_workspace && !has_stdin && draft.spec.cache.is_none()
-        {
+        let has_shell = draft.spec.command.inherited != Inherited::default();
+        let may_differ = has_begin || is_singleton || has_workspace || has_stdin || has_shell;
+        if !may_differ && draft.spec.cache.is_none() {
             return Ok(());
         }
 
@@ -63,6 +64,8 @@ impl Connection {
         draft.keep_listings_of(&first);
         let first = first.spec;
         draft.spec.inputs.client_stdin = first.inputs.client_stdin;
+        draft.spec.command.inherited = first.command.inherited;
+        draft.spec.requirements.computer = first.requirements.computer;
 
         if let Some((cache, first)) = draft.spec.cache.as_mut().zip(first.cache)
             && !cache.is_chosen
@@ -152,7 +155,12 @@ impl Connection {
             ));
         };
         let body = JobBody::decode(body, fixed.program_length, fixed.num_input_files)?;
-        let spec = body.submitted_spec()?;
+        let mut spec = body.submitted_spec()?;
+        if let Some(encrypted) = spec.command.encrypted.take() {
+            let job = record.job;
+            let plain = self.ask(&DecryptVariables { job, encrypted })?;
+            spec.command.add_variables(plain);
+        }
         Ok(JobDraft {
             job: JobId::now(),
             spec,

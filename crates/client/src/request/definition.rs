@@ -8,8 +8,8 @@ use wire::{ErrorCode, JobId};
 use crate::{ClientError, Connection, JobDraft, JobRequest};
 
 impl Connection {
-    /// Returns the request that submits the same job. `None` for a graph, or if only the job's
-    /// owner may see it.
+    /// Returns the request that submits the same job, without the inherited values. `None` for a
+    /// graph, or if only the job's owner may see it.
     pub fn request_of(&mut self, job: &JobRecord) -> Result<Option<JobRequest>, ClientError> {
         if job.num_jobs.is_some() {
             return Ok(None);
@@ -22,7 +22,10 @@ impl Connection {
             }) => return Ok(None),
             Err(error) => return Err(error),
         };
-        Ok(Some(self.request_for(&draft)))
+
+        let mut request = self.request_for(&draft);
+        request.hide_inherited(job.job.to_string());
+        Ok(Some(request))
     }
 
     /// Returns the request that submits a job whose files are stored.

@@ -16,8 +16,8 @@ use super::value::{
     Kept, MemoryLimit, OutputPattern, PoolAmount, ProgramBytes, Signal, Tag, Text, Umask, Variable,
 };
 use super::{
-    CacheChoice, JobRequest, ProjectRequest, Referents, ResultNames, TableSource, TableSources,
-    input, shell,
+    CacheChoice, InheritedRequest, JobRequest, ProjectRequest, Referents, ResultNames, TableSource,
+    TableSources, input, shell,
 };
 use crate::{ClientError, JobDraft};
 
@@ -46,6 +46,7 @@ impl JobRequest {
             withholds_stdin,
             slurm,
             stack_limit,
+            inherited,
             array: _,
             jobs: _,
             table,
@@ -127,6 +128,7 @@ impl JobRequest {
         };
         let patterns = output_patterns(output)?;
         let (environment, chunk_environment) = split_variables(env, &names)?;
+        let (inherited, computer) = inherited.unwrap_or_default().into_spec(&environment);
 
         let standard = JobSpec::default();
         let spec = JobSpec {
@@ -154,6 +156,8 @@ impl JobRequest {
                 is_of_slurm: slurm,
                 secrets: secret.into_iter().collect(),
                 stores: stores.into_iter().collect(),
+                inherited,
+                encrypted: None,
             },
             inputs: JobInputs {
                 has_live_files: false,
@@ -217,6 +221,7 @@ impl JobRequest {
                 is_exclusive: exclusive,
                 is_preemptible: preemptible,
                 members: nodes.map(|count| count.0),
+                computer,
             },
             payment: payment(researcher, protocol, referents),
             charge: charge.map(|name| name.0),
@@ -290,6 +295,7 @@ impl JobRequest {
             is_exclusive,
             is_preemptible,
             members,
+            computer: _,
         } = requirements;
         let Invocation {
             mut arguments,
@@ -303,6 +309,8 @@ impl JobRequest {
             is_of_slurm,
             secrets,
             stores,
+            inherited: _,
+            encrypted: _,
         } = command;
 
         let JobInputs {
@@ -396,6 +404,7 @@ impl JobRequest {
             withholds_stdin: client_stdin != ClientStdin::Unused,
             slurm: is_of_slurm,
             stack_limit,
+            inherited: InheritedRequest::of(&draft.spec),
             places: unless(project, Project::default()).map(ProjectRequest::from),
             uses,
             // Set it even if it is empty. Otherwise `zg` would fill in its own directory.

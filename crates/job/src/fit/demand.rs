@@ -31,6 +31,8 @@ pub enum Misfit {
     Account,
     /// `--node` or `--exclude-node` rules out the worker.
     Name,
+    /// See `Requirements::computer`.
+    Computer,
     /// The worker does not satisfy this rule of `--require`.
     Label(String),
     Containers,
@@ -55,8 +57,12 @@ impl<'a> JobDemand<'a> {
         let Requirements {
             nodes,
             excluded_nodes,
+            computer,
             ..
         } = &self.shape.requirements;
+        let is_other_computer = computer
+            .as_ref()
+            .is_some_and(|computer| *computer != worker.machine.name());
         let is_elsewhere = self
             .shape
             .placement
@@ -80,6 +86,7 @@ impl<'a> JobDemand<'a> {
         let own = [
             (Misfit::Account, is_elsewhere),
             (Misfit::Name, is_unwanted),
+            (Misfit::Computer, is_other_computer),
             (Misfit::User, is_other_user),
             (Misfit::NotPersonal, is_not_personal),
             (Misfit::End, ends_early),
@@ -243,6 +250,7 @@ impl<'a> JobDemand<'a> {
                 format!("the name {}", list(nodes))
             }
             Misfit::Name => format!("one of the names {} that is not excluded", list(nodes)),
+            Misfit::Computer => "your consent to get the variables that look secret".into(),
             Misfit::Label(rule) => format!("the label {rule}"),
             Misfit::Containers => "a container runtime".into(),
             Misfit::Mount => "the ability to mount your files".into(),
@@ -288,6 +296,7 @@ impl<'a> JobDemand<'a> {
                     " (mount it there and restart the worker, or submit again after: zg allow {path})"
                 );
             }
+            Misfit::Computer => return " (to give it: zg allow --env NAME)".into(),
             Misfit::User => return " (start a worker as yourself, or submit again)".into(),
             Misfit::NotPersonal => {
                 return format!(

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use wire::allocator::AllocatorRecord;
 use wire::credit::{ChunkNeed, SLOTS_PER_CPU};
 use wire::file_systems::{FileSystems, Machine};
-use wire::job::{JobSpec, Requirements};
+use wire::job::{JobControl, JobSpec, Requirements};
 use wire::owner::JobOwner;
 use wire::record::{NodeRecord, WorkerOffer};
 use wire::resources::WHOLE;
@@ -102,6 +102,12 @@ impl JobShape {
             admitted: BTreeMap::new(),
             spares_gpus: false,
         }
+    }
+
+    /// Applies the settings that have changed since the job was submitted.
+    pub fn set_control(&mut self, control: &JobControl) {
+        self.memory = control.memory;
+        self.requirements.computer.take_if(|_| !control.is_local);
     }
 
     /// Restricts a job with host options to personal workers if its owner has only an allocated id.

@@ -147,7 +147,11 @@ fn check_tags(spec: &JobSpec) -> Result<(), SpecError> {
 
 fn check_host(spec: &JobSpec) -> Result<(), SpecError> {
     let host = &spec.host;
-    if let Some(umask) = host.umask.filter(|umask| *umask > 0o777) {
+    if let Some(umask) = host
+        .umask
+        .max(spec.command.inherited.umask)
+        .filter(|umask| *umask > 0o777)
+    {
         return Err(SpecError::Umask { umask });
     }
 

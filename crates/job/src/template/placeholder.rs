@@ -547,6 +547,10 @@ pub fn templates(spec: &JobSpec) -> impl Iterator<Item = &[u8]> {
 
 /// Returns true if the job uses `{zg.chunk_id}`.
 pub fn has_chunk_ids(spec: &JobSpec) -> bool {
+    if let Some(encrypted) = &spec.command.encrypted {
+        return encrypted.has_chunk_ids;
+    }
+
     let names = TemplateNames::of(spec).without_replace();
     let mut found = templates(spec).flat_map(|text| names.find(text));
     found.any(|it| matches!(it.by, Substitute::Run { value, .. } if value == RunValue::ChunkId))

@@ -68,6 +68,9 @@ fn parse(text: &[u8]) -> Result<Vec<(Rule, &Path)>, usize> {
 pub struct UserRules {
     /// The rules, keyed by real path.
     pub paths: BTreeMap<PathBuf, Rule>,
+    /// The rules for environment variables that look secret, keyed by name. A name may have `*` at
+    /// one end. The file has it after a `$`, in place of a path.
+    pub variables: BTreeMap<String, Rule>,
     /// The file that stores the rules, or `None` if the user has no home directory.
     file: Option<PathBuf>,
 }
@@ -93,11 +96,32 @@ impl UserRules {
                 .hint("Write send, ask, hide or shared, and an absolute path")
         })?;
 
-        let paths = rules.iter().map(|(rule, path)| (path.into(), *rule));
-        Ok(Self {
-            paths: paths.collect(),
-            file: Some(file),
-        })
+        let mut loaded = Self::default();
+        for (rule, path) in rules {
+            match path.to_str().and_then(|text| text.strip_prefix('$')) {
+                Some(name) => loaded.variables.insert(name.into(), rule),
+                None => loaded.paths.insert(path.into(), rule),
+            };
+        }
+        loaded.file = Some(file);
+        Ok(loaded)
+    }
+
+    /// The rule for an environment variable: that of its name, or else of the longest pattern.
+    pub fn of_variable(&self, name: &str) -> Option<Rule> {
+        let matching = self
+            .variables
+            .iter()
+            .filter(|(pattern, _)| job::matches_name(pattern, name));
+        let best = matching.max_by_key(|(pattern, _)| (*pattern == name, pattern.len()));
+        best.map(|(_, rule)| *rule)
+    }
+
+    /// Each rule with its path, or with `$NAME`.
+    pub fn listed(&self) -> impl Iterator<Item = (Rule, PathBuf)> {
+        let paths = self.paths.iter().map(|(path, rule)| (*rule, path.clone()));
+        let variables = self.variables.iter();
+        paths.chain(variables.map(|(name, rule)| (*rule, format!("${name}").into())))
     }
 
     pub fn save(&self) -> Result<(), Failure> {
@@ -107,7 +131,7 @@ impl UserRules {
         let mut text =
             b"# Upload policy: which files may leave this computer. See: zg allow --help\n"
                 .to_vec();
-        for (path, rule) in &self.paths {
+        for (rule, path) in self.listed() {
             let path = path.as_os_str().as_bytes();
             if path.contains(&b'\n') {
                 return Err(Failure::usage(
@@ -137,6 +161,23 @@ mod tests {
             assert!(matches!(rule, Rule::Send | Rule::Hide), "{path:?}");
             assert!(crate::local::inner_path(path).is_some(), "{path:?}");
         }
+    }
+
+    #[test]
+    fn the_most_specific_rule_applies_to_a_variable() {
+        let rules = [
+            ("*", Rule::Hide),
+            ("HF_*", Rule::Send),
+            ("HF_KEY", Rule::Ask),
+            ("HF_KEY*", Rule::Hide),
+        ];
+        let rules = UserRules {
+            variables: rules.map(|(name, rule)| (name.into(), rule)).into(),
+            ..UserRules::default()
+        };
+
+        let found = ["API_KEY", "HF_TOKEN", "HF_KEY"].map(|name| rules.of_variable(name));
+        assert_eq!(found, [Rule::Hide, Rule::Send, Rule::Ask].map(Some));
     }
 
     #[test]

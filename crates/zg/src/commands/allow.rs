@@ -1,5 +1,6 @@
 //! `zg allow`: the upload policy, which controls which files leave this computer.
 
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use client::escape::{printable, quoted};
 use client::report::Failure;
 use job::{can_be_covered, without_dots};
 use serde_json::json;
+use submit::environment::consent;
 use submit::workspace::sharing::Sharing;
 use submit::workspace::{Rule, UserRules, shipped_rules};
 use terminal::context::{CommandResult, Context};
@@ -23,9 +25,11 @@ Examples:
   zg allow ~/data
   zg allow --hide ~/Documents
   zg allow --shared /scratch
-  zg allow --remove ~/data";
+  zg allow --remove ~/data
+  zg allow --env HF_TOKEN
+  zg allow --env '*' --hide";
 
-/// Allow jobs to read a local path, or list the upload rules
+/// Allow jobs to read a local path or a variable, or list the upload rules
 ///
 /// A chunk uses the worker's system directories, such as /usr and /etc. It reads and writes in place
 /// the directories that all workers share with this computer, which are detected. Every other path
@@ -41,6 +45,12 @@ Examples:
 pub struct AllowCommand {
     /// Files or directories; omit them to list the rules
     paths: Vec<PathBuf>,
+    /// Treat the arguments as names of environment variables; '*' stands for all that look secret
+    ///
+    /// Jobs get a variable that looks secret only if you allow it. A rule for a name takes precedence over a
+    /// pattern such as 'AWS_*'.
+    #[arg(long, requires = "paths", conflicts_with = "shared")]
+    env: bool,
     /// Ask before uploading any file in these paths
     #[arg(long, group = "rule", requires = "paths")]
     ask: bool,
@@ -71,15 +81,40 @@ impl AllowCommand {
             return Ok(0);
         }
 
-        for path in &self.paths {
-            self.apply(&mut rules, path, &context.output)?;
-        }
-        rules.save()?;
+        if self.env {
+            for name in &self.paths {
+                self.apply_to_variable(&mut rules, &name.to_string_lossy())?;
+            }
+            consent::save(&mut connection, &rules)?;
+        } else {
+            for path in &self.paths {
+                self.apply(&mut rules, path, &context.output)?;
+            }
+            rules.save()?;
 
-        // Jobs may be waiting for files that the new rules allow.
-        file_requests::start_serving_files(connection.cluster(), &context.output);
+            // Jobs may be waiting for files that the new rules allow.
+            file_requests::start_serving_files(connection.cluster(), &context.output);
+        }
         print_rules(&context.output, &rules, &[], false);
         Ok(0)
+    }
+
+    fn apply_to_variable(&self, rules: &mut UserRules, name: &str) -> Result<(), Failure> {
+        if self.remove {
+            let removed = rules.variables.remove(name).map(drop);
+            return removed.ok_or_else(|| no_rule(name));
+        }
+
+        let plain = name
+            .strip_prefix('*')
+            .or(name.strip_suffix('*'))
+            .unwrap_or(name);
+        if name.is_empty() || !plain.chars().all(job::is_word_character) {
+            let message = format!("{} is not the name of a variable", quoted(name));
+            return Err(Failure::usage(message).hint("Put quotes around a pattern: --env '*'"));
+        }
+        rules.variables.insert(name.into(), self.rule());
+        Ok(())
     }
 
     fn apply(&self, rules: &mut UserRules, typed: &Path, output: &Output) -> Result<(), Failure> {
@@ -87,12 +122,11 @@ impl AllowCommand {
         if self.remove {
             let absolute = std::path::absolute(typed).unwrap_or_default();
             let path = real.unwrap_or_else(|_| without_dots(&absolute));
-            let missing = || Failure::usage(format!("{} has no rule", quoted(&path)));
             let removed = rules.paths.remove(&path).map(drop);
-            return removed.ok_or_else(|| missing().hint("See: zg allow"));
+            return removed.ok_or_else(|| no_rule(&path));
         }
 
-        let is_send = !(self.ask || self.hide || self.shared);
+        let is_send = self.rule() == Rule::Send;
         let real = match (real, new_entry(typed).filter(|_| is_send)) {
             (Ok(real), _) => real,
             (Err(_), Some(new)) => {
@@ -106,15 +140,22 @@ impl AllowCommand {
             return Err(Failure::usage(message).hint("Name a directory outside the system"));
         }
 
-        let rule = match self {
+        rules.paths.insert(real, self.rule());
+        Ok(())
+    }
+
+    fn rule(&self) -> Rule {
+        match self {
             Self { ask: true, .. } => Rule::Ask,
             Self { hide: true, .. } => Rule::Hide,
             Self { shared: true, .. } => Rule::Shared,
             _ => Rule::Send,
-        };
-        rules.paths.insert(real, rule);
-        Ok(())
+        }
     }
+}
+
+fn no_rule(subject: impl AsRef<OsStr>) -> Failure {
+    Failure::usage(format!("{} has no rule", quoted(subject))).hint("See: zg allow")
 }
 
 /// The real path of a missing entry that a program could create.
@@ -147,13 +188,12 @@ fn detected_directories(connection: &mut Connection, output: &Output) -> Vec<Pat
 }
 
 fn print_rules(output: &Output, rules: &UserRules, detected: &[PathBuf], with_defaults: bool) {
-    let own = rules.paths.iter().map(|(path, rule)| (*rule, path.clone()));
     let defaults = shipped_rules().into_iter().filter(|_| with_defaults);
     let defaults = defaults.map(|(rule, inner)| (rule, Path::new("~").join(inner)));
 
     let mut values = Vec::new();
     let mut rows = Vec::new();
-    for (rule, path) in own.chain(defaults) {
+    for (rule, path) in rules.listed().chain(defaults) {
         values.push(json!({ "rule": rule.word(), "path": path.to_string_lossy() }));
         let path = printable(path.as_os_str().as_encoded_bytes());
         rows.push(vec![rule.to_string(), path]);

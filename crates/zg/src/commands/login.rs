@@ -10,6 +10,7 @@ use client::escape::quoted;
 use client::report::Failure;
 use node::invitation::InvitationFile;
 use node::{HostAddress, Invitation, Via};
+use submit::environment::consent;
 use terminal::context::{CommandResult, Context};
 use wire::Role;
 
@@ -92,6 +93,7 @@ pub fn log_in(
         logged_in(&own.to_string(), &dir, context)
     });
     sharing::announce(&mut connection, &context.output);
+    consent::ask_early(&mut connection, &context.output);
     Ok(0)
 }
 

@@ -19,6 +19,7 @@ use launch::up::share::{Amount, ShareChange};
 use launch::up::{UpOptions, UpRun, agent, supervise_worker};
 use node::directory::ProcessDir;
 use serde_json::json;
+use submit::environment::consent;
 use terminal::context::{CommandResult, Context};
 use terminal::output::{Output, eprint};
 use wire::NodeState;
@@ -131,6 +132,7 @@ fn bring_up(
     examined.retain(|node| !node.is_restarting);
     let findings = WorkerFindings::examine(&mut connection, &examined, None)?;
     sharing::announce(&mut connection, &context.output);
+    consent::ask_early(&mut connection, &context.output);
     Ok((nodes, findings))
 }
 

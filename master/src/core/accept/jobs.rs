@@ -7,40 +7,63 @@ use wire::record::NodeRecord;
 use wire::{AccountId, Duration, ErrorCode, NodeId, bytes_text};
 
 use super::super::Core;
-use super::super::entry::{JobChange, Submit, SubmittedGraph};
+use super::super::entry::{JobChange, LogRequest, Submit};
 use super::super::event::{ErrorReply, Turn};
 use super::super::state::RequestOutcome;
+use super::super::variables::VariablesKey;
 use super::{Check, PROPOSE, refuse};
 
-impl Core {
-    pub(super) fn check_submit(
-        &self,
-        submit: &Submit<'_>,
-        owner: AccountId,
-        turn: &Turn<'_>,
-    ) -> Check {
-        match self.state.known_job(submit.job, submit.frame) {
-            Some(outcome) => Ok(Some(outcome)),
-            None => self.check_job(submit, owner, turn),
-        }
-    }
+/// Maximum number of bytes by which encryption may make a request exceed the limit for jobs.
+const ENCRYPTION_SIZE_MAX: usize = wire::limit::KIB;
 
-    pub(super) fn check_graph(
+impl Core {
+    /// Checks a job or a graph. It enters the log as `replacement`, with encrypted variables.
+    pub(super) fn check_submission(
         &self,
-        graph: &SubmittedGraph<'_>,
+        request: &LogRequest<'_>,
+        frame: &[u8],
         owner: AccountId,
+        replacement: &mut Option<Vec<u8>>,
         turn: &Turn<'_>,
     ) -> Check {
-        if let Some(outcome) = self.state.known_graph(graph) {
+        let key = VariablesKey::new(&self.config.receipt_key, owner);
+        let encrypted = key.encrypt_message(frame);
+        let size = encrypted.len();
+        let max = wire::limit::SUBMIT_SIZE_MAX + ENCRYPTION_SIZE_MAX;
+        if size > max {
+            let detail =
+                format!("with encrypted variables it takes {size} bytes, the limit is {max}");
+            return refuse(ErrorCode::TooLarge, detail);
+        }
+
+        // The state may have the jobs in either form, since data format 8 has no encryption.
+        let known = [&LogRequest::decode(&encrypted)?, request].map(|form| self.known(form));
+        let is_accepted =
+            |outcome: &RequestOutcome| matches!(outcome, RequestOutcome::Accepted { .. });
+        if let Some(outcome) = known.into_iter().flatten().max_by_key(is_accepted) {
             return Ok(Some(outcome));
         }
-        for submit in graph.submits() {
-            self.check_job(&submit, owner, turn).map_err(|error| {
-                let detail = format!("job '{}': {}", bytes_text(&submit.spec.name), error.detail);
-                ErrorReply { detail, ..error }
+
+        for submit in request.submits().iter() {
+            self.check_job(submit, owner, turn).map_err(|mut error| {
+                if let LogRequest::SubmitGraph(_) = request {
+                    error.detail =
+                        format!("job '{}': {}", bytes_text(&submit.spec.name), error.detail);
+                }
+                error
             })?;
         }
+        *replacement = Some(encrypted.into_owned());
         PROPOSE
+    }
+
+    /// The outcome of a job or graph whose uuid is not new.
+    fn known(&self, request: &LogRequest<'_>) -> Option<RequestOutcome> {
+        if let LogRequest::SubmitGraph(graph) = request {
+            return self.state.known_graph(graph);
+        }
+        let submits = request.submits();
+        self.state.known_job(submits[0].job, submits[0].frame)
     }
 
     /// Checks a new job.
@@ -52,6 +75,10 @@ impl Core {
                 ErrorCode::TooLarge,
                 format!("the job takes {size} bytes, the limit is {max}"),
             );
+        }
+
+        if submit.spec.command.encrypted.is_some() {
+            return refuse(ErrorCode::InvalidRequest, "only masters encrypt variables");
         }
 
         if submit.spec.redundancy.is_some() && job::shares_paths(&submit.spec) {
@@ -307,6 +334,7 @@ impl Core {
             | JobStep::SetRunningMax(_)
             | JobStep::BeginAt(_)
             | JobStep::SetUrgent(_)
+            | JobStep::AllowOtherMachines
             | JobStep::SetTimeLimit(_) => PROPOSE,
         }
     }

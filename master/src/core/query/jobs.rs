@@ -2,16 +2,19 @@
 
 use std::collections::BTreeSet;
 
-use wire::job::Dependency;
+use wire::job::{Dependency, PlainVariables};
 use wire::limit::BLOCK_SIZE;
-use wire::query::{DefinitionPlace, ListFileUsers, ListJobs, Page, Paging, StoredInput};
+use wire::query::{
+    DecryptVariables, DefinitionPlace, ListFileUsers, ListJobs, Page, Paging, StoredInput,
+};
 use wire::record::{Awaited, ChunkCounts, JobRecord};
-use wire::{ErrorCode, FileClass, WallTime};
+use wire::{ErrorCode, FileClass, JobId, WallTime};
 
 use super::super::Core;
 use super::super::event::ErrorReply;
 use super::super::state::access::{may_see, owns};
 use super::super::state::{AcceptedJob, Caller, JobGraph, TrackedFile};
+use super::super::variables::VariablesKey;
 use super::page::{after_previous, by_position, numbered, page_of};
 use super::select::JobOrGraph;
 use super::usage::load_of;
@@ -249,24 +252,46 @@ pub(super) fn inputs(by: Caller, job: &AcceptedJob, paging: Paging) -> Page<Stor
     )
 }
 
-pub(super) fn definition(by: Caller, job: &AcceptedJob) -> Result<DefinitionPlace, ErrorReply> {
-    let refuse = |detail| Err(ErrorReply::new(ErrorCode::NotAllowed, detail));
-    if !owns(by, job) {
-        return refuse(format!(
-            "only {} may see the whole definition of job {}",
-            job.owner, job.number
-        ));
+impl Core {
+    pub(super) fn definition(&self, by: Caller, id: JobId) -> Result<DefinitionPlace, ErrorReply> {
+        let job = self.job(by, id)?;
+        let key = self.key_for_owner(by, job)?;
+
+        let frame = job.definition().filter(|frame| frame.len() < BLOCK_SIZE);
+        match (frame, job.definition_file) {
+            (Some(frame), _) => Ok(DefinitionPlace::Here(key.decrypt_message(frame).into())),
+            (None, Some(file)) => Ok(DefinitionPlace::Stored(file)),
+            (None, None) => {
+                let detail = format!(
+                    "the definition of job {} is too large to be read before the job has ended",
+                    job.number
+                );
+                Err(ErrorReply::new(ErrorCode::NotAllowed, detail))
+            }
+        }
     }
-    match (
-        job.definition()
-            .filter(|definition| definition.len() < BLOCK_SIZE),
-        job.definition_file,
-    ) {
-        (Some(definition), _) => Ok(DefinitionPlace::Here(definition.to_vec())),
-        (None, Some(file)) => Ok(DefinitionPlace::Stored(file)),
-        (None, None) => refuse(format!(
-            "the definition of job {} is too large to be read before the job has ended",
-            job.number
-        )),
+
+    pub(super) fn decrypt_variables(
+        &self,
+        by: Caller,
+        query: &DecryptVariables,
+    ) -> Result<PlainVariables, ErrorReply> {
+        let key = self.key_for_owner(by, self.job(by, query.job)?)?;
+        key.decrypt(&query.encrypted).ok_or_else(|| {
+            let detail = "the job's variables were encrypted with another receipt key";
+            ErrorReply::new(ErrorCode::NotAllowed, detail)
+        })
+    }
+
+    /// The key of a job's variables, if the caller may see its whole definition.
+    fn key_for_owner(&self, by: Caller, job: &AcceptedJob) -> Result<VariablesKey, ErrorReply> {
+        if !owns(by, job) {
+            let detail = format!(
+                "only {} may see the whole definition of job {}",
+                job.owner, job.number
+            );
+            return Err(ErrorReply::new(ErrorCode::NotAllowed, detail));
+        }
+        Ok(VariablesKey::new(&self.config.receipt_key, job.owner))
     }
 }

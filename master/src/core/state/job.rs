@@ -395,12 +395,13 @@ impl AcceptedJob {
             .as_ref()
             .map(|placement| placement.admitted.clone())
             .unwrap_or_default();
-        JobShape {
-            memory: self.control.memory,
+        let mut shape = JobShape {
             placement,
             admitted,
             ..self.settings.shape.clone()
-        }
+        };
+        shape.set_control(&self.control);
+        shape
     }
 
     /// True if the job may be assigned to this worker.

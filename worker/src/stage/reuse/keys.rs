@@ -312,4 +312,18 @@ mod tests {
             assert!(keys.insert(key.finish().0), "change {number} repeats a key");
         }
     }
+
+    #[test]
+    fn the_umask_and_stack_limit_of_the_shell_are_not_part_of_the_key() {
+        let key_of = |spec: &JobSpec| {
+            let mut key = KeyHasher::default();
+            key.add_options(spec);
+            key.finish()
+        };
+
+        let mut spec = JobSpec::default();
+        spec.command.inherited.umask = Some(0o077);
+        spec.command.inherited.stack_limit = Some(1 << 20);
+        assert_eq!(key_of(&spec), key_of(&JobSpec::default()));
+    }
 }

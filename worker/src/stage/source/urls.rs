@@ -22,6 +22,7 @@ use wire::{AccountId, FileId, Hash, JobId, Record, bytes_text};
 
 use crate::core::JobDetails;
 use crate::host::directory::place_of;
+use crate::host::environment::WorkerVariables;
 use crate::host::subprocess;
 use crate::host::user::UserRules;
 use crate::lock;
@@ -108,6 +109,7 @@ pub(crate) fn take_stores(job: &JobDetails, secrets: &mut SecretValues) -> Secre
 pub(crate) struct Urls {
     files: Arc<StoredFiles>,
     user_rules: UserRules,
+    variables: WorkerVariables,
     /// Locked while a process is started.
     gate: Arc<Mutex<()>>,
     /// The objects that this worker has fetched, by account, URL and version. Each is locked while
@@ -119,11 +121,13 @@ impl Urls {
     pub(crate) fn new(
         files: Arc<StoredFiles>,
         user_rules: UserRules,
+        variables: WorkerVariables,
         gate: Arc<Mutex<()>>,
     ) -> Self {
         Self {
             files,
             user_rules,
+            variables,
             gate,
             fetched: Mutex::default(),
         }
@@ -216,6 +220,9 @@ impl Urls {
         command.current_dir("/").env_clear();
 
         let mut variables = BTreeMap::new();
+        for (name, value) in self.variables.for_job(&run.job) {
+            variables.insert(bytes_text(name), OsStr::from_bytes(value));
+        }
         for (name, value) in &run.job.spec.command.environment {
             variables.insert(bytes_text(name), OsStr::from_bytes(value));
         }

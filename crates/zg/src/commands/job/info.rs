@@ -174,6 +174,7 @@ fn option_line<'a>((name, value): (&'a String, &Value)) -> Option<(&'a str, Stri
             return None;
         }
         ("env", Value::Object(variables)) => environment_text(variables),
+        ("inherited", _) => inherited_text(value),
         ("input", Value::Array(inputs)) => {
             let paths = inputs.iter().filter_map(|it| input_path(it.as_str()?));
             printable(Vec::from_iter(paths).join(", ").as_bytes())
@@ -183,23 +184,26 @@ fn option_line<'a>((name, value): (&'a String, &Value)) -> Option<(&'a str, Stri
     (!text.is_empty()).then(|| (name.as_str(), shortened(&text, VALUE_WIDTH_MAX)))
 }
 
-/// Lists the environment variables that differ from this shell's, and counts the others, which the
-/// job has usually inherited. The settings that `zg` adds for git are only counted too.
 fn environment_text(variables: &Map<String, Value>) -> String {
     let mut listed = Vec::new();
     for (name, value) in variables {
-        let is_inherited = std::env::var(name).is_ok_and(|own| *value == own);
-        if !is_inherited && !name.starts_with("GIT_") {
-            let name = printable(name.as_bytes());
-            listed.push(format!("{name}={}", json_text::line(value)));
-        }
-    }
-
-    let others = variables.len() - listed.len();
-    if others > 0 {
-        listed.push(format!("({others} inherited)"));
+        let name = printable(name.as_bytes());
+        listed.push(format!("{name}={}", json_text::line(value)));
     }
     listed.join(" ")
+}
+
+/// Counts the inherited variables, and names those that keep the job on one computer.
+fn inherited_text(inherited: &Value) -> String {
+    let mut text = match inherited["env"].as_array().map_or(0, Vec::len) {
+        0 => return String::new(),
+        count => format!("{count} variables"),
+    };
+    if let Some(only_on) = inherited.get("only_on") {
+        let [host, names] = ["host_name", "because_of"].map(|it| json_text::line(&only_on[it]));
+        text += &format!("; runs only on {host} until you allow {names}");
+    }
+    text
 }
 
 /// The path at which a stored input appears. `None` for the inputs that `zg` has added itself.

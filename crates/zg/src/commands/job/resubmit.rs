@@ -6,6 +6,8 @@ use client::quantity::parse_duration_ms;
 use client::report::Failure;
 use client::request::MemoryLimit;
 use client::{ChunkSelector, Connection, GraphDraft, Rerun};
+use submit::environment::consent;
+use submit::workspace::UserRules;
 use terminal::context::{CommandResult, Context};
 use terminal::output::Output;
 use wire::ChunkState;
@@ -54,6 +56,13 @@ impl ResubmitCommand {
 
         attendance.check(false)?;
         let mut graph = again(connection, output, &chunks, with_dependents)?;
+
+        let rules = UserRules::of_cluster(&connection.cluster().dir)?;
+        for spec in graph.jobs.iter_mut().map(|job| &mut job.spec) {
+            if consent::is_allowed(&rules, spec)? {
+                spec.requirements.computer = None;
+            }
+        }
 
         let limits = &mut graph.jobs[0].spec.limits;
         if let Some(milliseconds) = time_limit {
