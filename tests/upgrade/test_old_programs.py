@@ -29,8 +29,10 @@ def test_an_old_worker_is_named_and_its_job_runs_after_the_upgrade(old, future):
         worker = cluster.add_machine("old")
         install(old, worker)
         cluster.join(worker)
+        install(old, cluster.laptop)
         ann.ok("zg run -- echo known", "known\n")
 
+        install(future, cluster.laptop)
         run = ann.start("run", "zg run --tag new=1 -- echo unknown")
         until("it asks for the upgrade", lambda: "upgrade" in ann.log("run"), seconds=30)
         assert "zg node restart old" in ann.ok("zg explain last")
@@ -52,11 +54,17 @@ def test_an_old_client_is_asked_to_upgrade(old, future):
         asks_for_upgrade(ann, "zg job remove 1")
 
 
-def test_a_new_client_asks_for_the_upgrade_of_old_masters(old, future):
+def test_a_new_client_asks_for_the_upgrade_of_old_masters(old, future, programs):
     with Cluster(old, workers=1) as cluster:
-        install(future, cluster.laptop)
         ann = cluster.login("ann")
-
         ann.ok("zg run -- echo known", "known\n")
+
+        install(future, cluster.laptop)
+        ann.ok("zg logs 1", "known\n")
+        if old == programs:
+            ann.ok("zg run -- echo known", "known\n")
+        else:
+            # Those masters would store the job's variables in clear text.
+            asks_for_upgrade(ann, "zg run -- true")
         asks_for_upgrade(ann, "zg run --tag new=1 -- true")
         asks_for_upgrade(ann, "zg job remove 1")
