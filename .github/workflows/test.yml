@@ -15,6 +15,9 @@ jobs:
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v5
+      - uses: actions/setup-node@v5
+        with:
+          node-version-file: crates/xtask/src/lint/javascript/package.json
       # It installs a prebuilt cargo-deny.
       - uses: mamba-org/setup-micromamba@v2
       - run: .github/in-debian bash .ci/run

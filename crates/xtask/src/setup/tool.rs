@@ -1,6 +1,6 @@
 //! Pinned tools, which are installed below the target directory at their first use.
 
-use super::system::{Software, program, require, shown_by};
+use super::system::{Software, require, shown_by};
 use crate::{Result, command, execute, output, read, shell, target, write};
 
 /// The simulated machines of the tests hide all home directories, so a Python that is installed in
@@ -118,12 +118,13 @@ impl NpmProject {
     /// Returns the path of a copy that has its `node_modules`. They are installed unless they are
     /// current.
     pub(crate) fn directory(&self) -> Result<String> {
-        require(&[program("npm", "npm")])?;
+        // Debian's Node.js is too old, so it is not installed from there.
+        output("npm", &["--version"]).map_err(|_| "install Node.js 26 or later, with npm")?;
 
         let directory = format!("{}/{}", target()?.display(), self.name);
         let install = r#"mkdir -p "$2"; cp "$1"/* "$2"; cd "$2"
             cmp -s package-lock.json node_modules/installed.json && exit
-            npm ci --ignore-scripts --no-audit --no-fund
+            npm ci --engine-strict --ignore-scripts --no-audit --no-fund
             cp package-lock.json node_modules/installed.json"#;
         shell(install, &[self.source, &directory])?;
         Ok(directory)
