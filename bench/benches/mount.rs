@@ -94,8 +94,12 @@ impl Way {
 fn sum_of_map(file: &File) -> u64 {
     // SAFETY: the file does not change while it is mapped.
     let map = unsafe { Mmap::map(file) }.expect("it can be mapped");
-    let first = |line: &[u8]| u64::from_ne_bytes(line[..8].try_into().expect("eight bytes"));
-    map.chunks_exact(64).map(first).fold(0, u64::wrapping_add)
+    let first = |line: &[u8; 64]| u64::from_ne_bytes(line[..8].try_into().expect("eight bytes"));
+    map.as_chunks()
+        .0
+        .iter()
+        .map(first)
+        .fold(0, u64::wrapping_add)
 }
 
 fn open(path: &Path) -> File {
@@ -118,8 +122,8 @@ impl Numbers {
     }
 
     fn fill(&mut self, bytes: &mut [u8]) {
-        for word in bytes.chunks_exact_mut(8) {
-            word.copy_from_slice(&self.next().to_ne_bytes());
+        for word in bytes.as_chunks_mut().0 {
+            *word = self.next().to_ne_bytes();
         }
     }
 }

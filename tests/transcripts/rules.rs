@@ -44,7 +44,7 @@ fn the_full_help_lists_all_commands_except_those_for_programs() {
     let script = stdout("completions bash");
     let mut all: Vec<&str> = script
         .lines()
-        .filter_map(|line| line.trim().strip_prefix("zg,")?.strip_suffix(')'))
+        .filter_map(|line| line.trim().strip_circumfix("zg,", ')'))
         .collect();
     all.sort_unstable();
     assert_eq!(all, expected);

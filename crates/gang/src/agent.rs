@@ -4,7 +4,6 @@
 //! other members, then runs the job's command, and exits with the command's status.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::ffi::OsString;
 use std::fs::File;
 use std::io;
@@ -47,7 +46,7 @@ pub fn listen(ip: IpAddr, port: u16) -> io::Result<TcpListener> {
     }
 }
 
-fn run(words: &[OsString]) -> io::Result<Infallible> {
+fn run(words: &[OsString]) -> io::Result<!> {
     let given = env::var(ROSTER_VARIABLE).ok().zip(own_directory());
     let Some((roster, directory)) = given.filter(|_| 2 <= words.len()) else {
         return Err(io::Error::other("only a worker can start a member"));

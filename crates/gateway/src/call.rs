@@ -182,7 +182,7 @@ impl Route {
     pub fn path_parameters(&self) -> impl Iterator<Item = &'static str> {
         self.path
             .split('/')
-            .filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'))
+            .filter_map(|part| part.strip_circumfix('{', '}'))
     }
 
     /// Marks the handler as one that also reads from storage.

@@ -682,7 +682,7 @@ mod tests {
             assert_eq!(
                 received
                     .err()
-                    .map_or(String::new(), |refused| refused.code().to_owned()),
+                    .map_or_default(|refused| refused.code().to_owned()),
                 code
             );
         }

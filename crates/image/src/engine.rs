@@ -20,8 +20,9 @@ use bollard::errors::Error;
 use bollard::models::ContainerCreateBody;
 use bollard::query_parameters::{
     AttachContainerOptionsBuilder, CreateContainerOptionsBuilder, CreateImageOptionsBuilder,
-    KillContainerOptionsBuilder, ListContainersOptionsBuilder, ListImagesOptionsBuilder,
-    RemoveContainerOptionsBuilder, RemoveImageOptionsBuilder, StatsOptionsBuilder,
+    ExportImageOptions, InspectImageOptions, KillContainerOptionsBuilder,
+    ListContainersOptionsBuilder, ListImagesOptionsBuilder, RemoveContainerOptionsBuilder,
+    RemoveImageOptionsBuilder, StatsOptionsBuilder,
 };
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
@@ -270,7 +271,10 @@ pub async fn export(
     image: &str,
 ) -> Result<Option<impl Stream<Item = Result<impl AsRef<[u8]>, ApiError>> + Unpin>, ApiError> {
     let docker = connect(socket, TRANSFER_TIMEOUT).await?;
-    match docker.inspect_image(image).await {
+    match docker
+        .inspect_image(image, None::<InspectImageOptions>)
+        .await
+    {
         Err(Error::DockerResponseServerError {
             status_code: NOT_FOUND,
             ..
@@ -280,7 +284,7 @@ pub async fn export(
     }
     Ok(Some(Box::pin(
         docker
-            .export_image(image)
+            .export_image(image, None::<ExportImageOptions>)
             .map(|piece| piece.map_err(ApiError::from)),
     )))
 }

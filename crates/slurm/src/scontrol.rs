@@ -313,7 +313,8 @@ fn requeue_jobs(context: &Context, lists: &[&str]) -> CommandResult {
         if let Err(failure) = check_requeue(&mut connection, id.job)
             .and_then(|()| requeue(&mut connection, &selector))
         {
-            print_failure(&failure.at("scontrol"), false);
+            // Slurm exits with 1, whatever the failure.
+            let _ = print_failure(&failure.at("scontrol"), false);
             exit = 1;
         }
     }

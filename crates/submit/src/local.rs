@@ -43,7 +43,7 @@ pub fn inner_path(path: &Path) -> Option<PathBuf> {
     let inner: Option<PathBuf> = names
         .map(|name| matches!(name, Component::Normal(_)).then_some(name))
         .collect();
-    inner.filter(|path| !path.as_os_str().is_empty())
+    inner.filter(|path| !path.is_empty())
 }
 
 /// The text of a small file, or of standard input if `path` is `-`.

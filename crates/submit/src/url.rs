@@ -281,7 +281,7 @@ impl Transfers {
             }
         };
 
-        let size = object.size.map_or(String::new(), |size| size.to_string());
+        let size = object.size.map_or_default(|size| size.to_string());
         let mut request = self.request(connection, "read", &[url], &["get", "-"])?;
         let arguments = [&object.url, &object.version, &size].map(escape_placeholders);
         request.command.extend(arguments.map(Text));

@@ -476,7 +476,7 @@ impl JobView {
         self.unheld.ranges().flat_map(move |mut rest| {
             std::iter::from_fn(move || {
                 let (failed_on, end) =
-                    Some(self.failed_on.run_at(rest.first)).filter(|_| rest.count > 0)?;
+                    (rest.count > 0).then_some(self.failed_on.run_at(rest.first))?;
                 let range = ChunkRange::new(
                     rest.first,
                     (end.min(rest.end()) - u64::from(rest.first)) as u32,

@@ -77,7 +77,7 @@ impl LoadBalancer {
         worker.last_received = self.now;
         worker.proposed_loss = 0;
         // A worker that has stopped sends nothing more, so this message was delayed.
-        let peer = Some(peer).filter(|_| !worker.has_stopped());
+        let peer = (!worker.has_stopped()).then_some(peer);
         if std::mem::take(&mut worker.silence) != Silence::No || worker.peer != peer {
             self.set_peer(node, peer);
         }

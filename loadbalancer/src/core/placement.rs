@@ -132,7 +132,7 @@ impl LoadBalancer {
             .data
             .cursors
             .insert(node, cursor);
-        Some(chosen).filter(|_| !is_retry)
+        (!is_retry).then_some(chosen)
     }
 
     /// True if the next chunks of the job for this worker are another worker's own chunks.

@@ -557,7 +557,7 @@ impl LoadBalancer {
             later.limit_to(&worker.kind.total);
         }
 
-        let at = Some(at).filter(|_| later.covers(&need));
+        let at = later.covers(&need).then_some(at);
         total.subtract(lasting, 1);
         if at.is_none() && !total.covers(&need) {
             return None;

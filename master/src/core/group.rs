@@ -361,7 +361,7 @@ impl Core {
             .and_then(|node| self.state.nodes.get(&node));
         leader
             .and_then(MasterAddress::of)
-            .map_or(String::new(), |address| address.to_string())
+            .map_or_default(|address| address.to_string())
     }
 
     /// Handles an entry that may have changed the members.

@@ -135,7 +135,7 @@ pub fn mounts_of(cluster: &Path) -> Vec<String> {
         .collect();
     let nodes: Vec<&str> = settings
         .lines()
-        .filter_map(|line| line.strip_prefix("node = \"")?.strip_suffix('"'))
+        .filter_map(|line| line.strip_circumfix("node = \"", '"'))
         .collect();
     let mounts = fs::read_to_string("/proc/thread-self/mountinfo").expect("it is text");
     mounts

@@ -15,12 +15,8 @@ pub fn hex(bytes: &[u8]) -> String {
 pub fn parse_hex(text: &str) -> Option<Vec<u8>> {
     let digits: Option<Vec<u32>> = text.chars().map(|c| c.to_digit(16)).collect();
     let digits = digits.filter(|digits| digits.len() % 2 == 0)?;
-    Some(
-        digits
-            .chunks_exact(2)
-            .map(|pair| (pair[0] << 4 | pair[1]) as u8)
-            .collect(),
-    )
+    let pairs = digits.as_chunks().0.iter();
+    Some(pairs.map(|[high, low]| (high << 4 | low) as u8).collect())
 }
 
 /// Converts bytes that may not be UTF-8 to readable text, cut off after 120 characters.

@@ -7,8 +7,8 @@ const DIGITS: &[u8; 85] =
 /// Encodes a key as 40 characters.
 pub fn z85(key: &[u8; 32]) -> String {
     let mut text = String::with_capacity(40);
-    for group in key.chunks_exact(4) {
-        let value = u32::from_be_bytes([group[0], group[1], group[2], group[3]]);
+    for group in key.as_chunks::<4>().0 {
+        let value = u32::from_be_bytes(*group);
         for power in [85u32.pow(4), 85u32.pow(3), 85u32.pow(2), 85, 1] {
             text.push(char::from(DIGITS[(value / power % 85) as usize]));
         }
@@ -22,13 +22,14 @@ pub fn parse_z85(text: &str) -> Option<[u8; 32]> {
         return None;
     }
     let mut key = [0; 32];
-    for (group, bytes) in text.as_bytes().chunks_exact(5).zip(key.chunks_exact_mut(4)) {
+    let (groups, _) = text.as_bytes().as_chunks::<5>();
+    for (group, bytes) in groups.iter().zip(key.as_chunks_mut().0) {
         let mut value = 0u64;
         for digit in group {
             let position = DIGITS.iter().position(|d| d == digit)?;
             value = value * 85 + position as u64;
         }
-        bytes.copy_from_slice(&u32::try_from(value).ok()?.to_be_bytes());
+        *bytes = u32::try_from(value).ok()?.to_be_bytes();
     }
     Some(key)
 }

@@ -140,7 +140,7 @@ impl Project {
     /// Returns the path of a mount relative to the working directory, if it lies in there.
     pub fn inner_path<'a>(&self, mount: &'a JobMount) -> Option<&'a Path> {
         self.in_project_dir(mount.path())
-            .filter(|inner| !inner.as_os_str().is_empty())
+            .filter(|inner| !inner.is_empty())
     }
 
     /// Makes an absolute path relative to the working directory, if it is in or equal to that

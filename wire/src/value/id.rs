@@ -75,21 +75,25 @@ macro_rules! uuid_id {
 uuid_id!(
     /// Id of a node or client: a uuid v4, created at the first start and kept in the data
     /// directory.
-    NodeId, "node id"
+    NodeId,
+    "node id"
 );
 uuid_id!(
     /// Id of a job, created by the client: a uuid v7, or a uuid v8 if it is derived from an
     /// idempotency key. A retried submit has the same id, so it is the same job.
-    JobId, "job id"
+    JobId,
+    "job id"
 );
 uuid_id!(
     /// Id of a file: a uuid v8 derived from the BLAKE3 hash of its content.
-    FileId, "file id"
+    FileId,
+    "file id"
 );
 uuid_id!(
     /// Id of a stream: a uuid v4, created by the client. It is secret, because a relay connects the
     /// peers that use it.
-    StreamId, "stream id"
+    StreamId,
+    "stream id"
 );
 
 impl StreamId {

@@ -16,6 +16,7 @@ use fuser::{
     OpenFlags, ReplyAttr, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry,
     ReplyOpen, ReplyStatfs, Request, Session, SessionACL,
 };
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{getegid, geteuid};
 use wire::limit::MIB;
 use wire::{EntryKind, EntryTime, JobId};
@@ -271,7 +272,7 @@ impl Filesystem for FuseHandler {
         }
     }
 
-    fn open(&self, request: &Request, inode: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+    fn open(&self, request: &Request, inode: INodeNo, _: OpenFlags, _: bool, reply: ReplyOpen) {
         if !self.has_opens {
             reply.error(Errno::ENOSYS);
         } else if is_of_machine(inode.0) {
@@ -389,7 +390,7 @@ impl Filesystem for FuseHandler {
             let answer = move |listed: Result<&MachineListing, i32>| match listed {
                 Ok(listing) => {
                     machine_entries(listing, offset).any(|(next, name, attr)| {
-                        reply.add(attr.ino, next, name, &Duration::ZERO, &attr, Generation(0))
+                        reply.add(next, name, &Duration::ZERO, &attr, Generation(0))
                     });
                     reply.ok();
                 }
@@ -402,9 +403,9 @@ impl Filesystem for FuseHandler {
         let server = self.server.clone();
         let answer = move |listed: Result<(), i32>| {
             let mut add = |next, name: &[u8], attr: &Attr, validity| {
-                let (inode, name) = (INodeNo(attr.inode), OsStr::from_bytes(name));
+                let name = OsStr::from_bytes(name);
                 let attr = file_attr(attr);
-                reply.add(inode, next, name, &ttl(validity), &attr, Generation(0))
+                reply.add(next, name, &ttl(validity), &attr, Generation(0))
             };
             match listed.map(|()| server.entries(inode.0, offset, &mut add)) {
                 Ok(true) => reply.ok(),
@@ -488,7 +489,8 @@ impl FuseConnection {
 
     /// Returns true if the connection was closed by another process.
     pub(super) fn has_ended(&self) -> bool {
-        self.session.guard.is_finished()
+        let mut device = [PollFd::new(&self.device, PollFlags::empty())];
+        poll(&mut device, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
     }
 
     /// Returns a descriptor on which `poll` reports an error once the kernel has closed the

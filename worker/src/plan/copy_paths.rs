@@ -187,11 +187,7 @@ fn relative_path(from: &Path, to: &Path) -> PathBuf {
     let up = from.iter().skip(common).map(|_| "..".as_ref());
 
     let path: PathBuf = up.chain(to.iter().skip(common)).collect();
-    if path.as_os_str().is_empty() {
-        ".".into()
-    } else {
-        path
-    }
+    if path.is_empty() { ".".into() } else { path }
 }
 
 #[cfg(test)]

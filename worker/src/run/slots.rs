@@ -522,7 +522,7 @@ impl SlotPool {
         if link.wants_write() {
             self.update_epoll(index)?;
         }
-        is_started.then_some(()).ok_or(CommandError::TooLong)
+        is_started.ok_or(CommandError::TooLong)
     }
 
     /// Starts a session command alongside the slot's program.
@@ -538,7 +538,7 @@ impl SlotPool {
             .as_mut()
             .is_some_and(|link| link.join(session, start).is_ok());
         self.update_epoll(index)?;
-        is_started.then_some(()).ok_or(CommandError::TooLong)
+        is_started.ok_or(CommandError::TooLong)
     }
 
     /// Updates the epoll entry of a link, so that it reports writability only while commands are

@@ -200,13 +200,11 @@ fn read(file: &Path) -> HashMap<FileStamp, Hash> {
     let entries = bytes
         .split_last_chunk()
         .filter(|(entries, sum)| hash_bytes(entries).0 == **sum);
-    let entry = |bytes: &[u8]| Some((FileStamp(*bytes.first_chunk()?), Hash(*bytes.last_chunk()?)));
-    entries
-        .unwrap_or((&[], &[0; 32]))
-        .0
-        .chunks_exact(ENTRY_SIZE)
-        .filter_map(entry)
-        .collect()
+    let entry = |bytes: &[u8; ENTRY_SIZE]| {
+        Some((FileStamp(*bytes.first_chunk()?), Hash(*bytes.last_chunk()?)))
+    };
+    let (entries, _) = entries.unwrap_or((&[], &[0; 32]));
+    entries.as_chunks().0.iter().filter_map(entry).collect()
 }
 
 /// Writes a file in the `cache_directory`, and deletes the files there that are too old.

@@ -145,7 +145,7 @@ impl<'a> ResultPages<'a> {
                 PartialOutputChoice::Attempt(attempt) if is_single => {
                     connection.attempt_of(self.job.job, &chunk, attempt)?
                 }
-                _ => Some(chunk).filter(|_| is_finished),
+                _ => is_finished.then_some(chunk),
             });
         }
 

@@ -191,7 +191,7 @@ impl Site {
             Step::ResumeWorker { masters } => self.resume_worker(masters)?,
             Step::SetVia(via) => {
                 // An array of plain strings is the same in JSON and in TOML.
-                let value = Some(to_json(via)?).filter(|_| !via.is_empty());
+                let value = (!via.is_empty()).then_some(to_json(via)?);
                 self.worker().set_setting("via", value)?
             }
             Step::CheckShare(change) => change.check()?,

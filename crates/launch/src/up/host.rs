@@ -150,7 +150,7 @@ impl Host {
         let log = self.ask::<LogSummary>(self.runner(part), Step::ReadLog(part));
         // The log of a new machine is deleted with the rest.
         let detail = log.ok().and_then(|log| {
-            let hint = Some(log.hint).filter(|_| !self.listed.is_untried);
+            let hint = (!self.listed.is_untried).then_some(log.hint);
             log.last_error.or(hint)
         });
         HostError::NotWorking {

@@ -172,7 +172,7 @@ impl UpRun<'_> {
     /// The end of a sentence, with what the connectivity test has found.
     fn obstacles(&self) -> String {
         let obstacles = self.connectivity.as_ref().and_then(Connectivity::obstacles);
-        obstacles.map_or(String::new(), |text| format!(": {text}"))
+        obstacles.map_or_default(|text| format!(": {text}"))
     }
 
     /// Explains a number of servers that the user may not expect.

@@ -1,7 +1,5 @@
 //! The kernel's FUSE protocol, version 7.31, as in `<linux/fuse.h>`. Requests have only the leading
 //! fields that we read.
-//!
-//! `fuser` cannot be used here: it does not say whether a lock is `flock`, and refuses interrupts.
 
 use std::ffi::OsStr;
 use std::fs::File;

@@ -6,7 +6,6 @@
 //! caller's signal mask, in which a slot process blocks all signals.
 
 use std::borrow::Cow;
-use std::convert::Infallible;
 use std::ffi::{CStr, CString};
 use std::io::{self, Read};
 use std::mem::MaybeUninit;
@@ -243,7 +242,7 @@ impl NewProcess<'_> {
     }
 
     /// Runs in the new process. Returns only if it fails.
-    fn become_program(&self) -> Result<Infallible, Errno> {
+    fn become_program(&self) -> Result<!, Errno> {
         let [input, output, error] = self.files;
         lead_group(self.has_terminal.then_some(input))?;
         dup2_stdin(input)?;

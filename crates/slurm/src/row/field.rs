@@ -404,7 +404,7 @@ impl Row {
             "minmemory" => converted(&memory, None),
             "reqmem" => self.unless_step(all_memory),
             "maxrss" | "averss" if self.is_step => {
-                result.map_or_else(String::new, |result| format!("{}K", result.max_rss_kib))
+                result.map_or_default(|result| format!("{}K", result.max_rss_kib))
             }
             "maxrss" | "averss" => String::new(),
 

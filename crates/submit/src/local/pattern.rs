@@ -67,7 +67,7 @@ fn find_below(
         };
     }
 
-    let listed = if directory.as_os_str().is_empty() {
+    let listed = if directory.is_empty() {
         Path::new(".")
     } else {
         directory

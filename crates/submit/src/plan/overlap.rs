@@ -86,7 +86,7 @@ impl SharedInputs {
         for input in &options.inputs {
             let own = here.absolute(&input.path);
             let stays = own == here.path || has_workspace && own.starts_with(&here.path);
-            let to = Some(&*input.to).filter(|_| !(input.is_unplaced && stays));
+            let to = (!(input.is_unplaced && stays)).then_some(&*input.to);
             inputs.push(PlacedSource::of_file(&input.path, to, here));
         }
 

@@ -428,7 +428,11 @@ impl WorkspacePlanner<'_> {
     }
 
     fn add_trees(&mut self, placed: &[&LocalInput]) -> Result<(), Failure> {
-        let directory = Some(self.files.here.path.as_path()).filter(|_| self.request.cwd.is_none());
+        let directory = self
+            .request
+            .cwd
+            .is_none()
+            .then_some(self.files.here.path.as_path());
         let set = placed_inputs(&mut self.scan, placed, self.files, directory)?;
         self.plan.trees.push(PlannedTree {
             path: directory.map_or(Vec::new(), |_| [LAYERS_PATH, b"placed"].concat()),

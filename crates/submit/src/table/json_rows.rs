@@ -65,7 +65,12 @@ pub(super) fn read(text: &str) -> Result<Cells, JsonError> {
     let mut columns = Vec::new();
     let mut cells = Vec::new();
     for object in objects.into_iter().map(RawValue::get) {
-        let line = || line_at(text, object.as_ptr().addr() - text.as_ptr().addr());
+        let line = || {
+            line_at(
+                text,
+                text.substr_range(object).expect("it is borrowed").start,
+            )
+        };
         let Ok(Members(members)) = serde_json::from_str(object) else {
             return Err(JsonError::NotObject { line: line() });
         };

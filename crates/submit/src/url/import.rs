@@ -123,7 +123,7 @@ impl Transfers {
                 "-" => "./-".to_owned(),
                 _ => path,
             };
-            let size = size.map_or(String::new(), |size| size.to_string());
+            let size = size.map_or_default(|size| size.to_string());
             cells.extend([path, url, version, size].map(String::into_bytes));
         }
 

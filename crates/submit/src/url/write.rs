@@ -31,7 +31,7 @@ impl ResultUrl {
 
         Ok(Self {
             prefix: text(prefix).trim_end_matches('/').to_owned(),
-            template: template.map_or(String::new(), text),
+            template: template.map_or_default(text),
             is_merged,
         })
     }

@@ -108,9 +108,9 @@ pub fn attend(cluster: &Cluster, jobs: Vec<JobId>, otherwise: WithoutTerminal) {
 
     thread::spawn(move || {
         let mut handled = BTreeSet::new();
-        for count in 1_u32.. {
+        for count in (1..=POLLS_PER_CHECK).cycle() {
             thread::sleep(POLL_INTERVAL);
-            if count % POLLS_PER_CHECK == 0 && !agent::wake(&cluster, false) {
+            if count == POLLS_PER_CHECK && !agent::wake(&cluster, false) {
                 let _ = spawn_agent(&cluster);
             }
 

@@ -214,7 +214,7 @@ impl Urls {
             return Err("the job of another account does not get this worker's network".into());
         }
 
-        let size = object.size.map_or(String::new(), |size| size.to_string());
+        let size = object.size.map_or_default(|size| size.to_string());
         let mut command = subprocess::command("transfer");
         command.args(["get", "-", &object.url, &object.version, &size]);
         command.current_dir("/").env_clear();

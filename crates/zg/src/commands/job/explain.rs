@@ -60,9 +60,9 @@ fn explain(connection: &mut Connection, job: &JobRecord) -> Result<(Value, Strin
         value["difference"] = difference.as_str().into();
     }
 
-    let why = reason.as_ref().map_or_else(String::new, |reason| {
-        format!(": {}", printable(reason.text.as_bytes()))
-    });
+    let why = reason
+        .as_ref()
+        .map_or_default(|reason| format!(": {}", printable(reason.text.as_bytes())));
     let verb = if job.state.is_terminal() { "" } else { "is " };
     let mut text = format!("job {} {verb}{}{why}\n", title_of(job), job.state);
     for line in reason.iter().flat_map(WaitReason::details) {

@@ -161,7 +161,7 @@ fn aligned(output: &Output, table: &ResultTable) -> String {
 fn cell(row: &ResultRow, column: ColumnKind) -> String {
     match column.word() {
         "last_line" if row.has_fields() => String::new(),
-        "memory_bytes" => row.value(column).as_u64().map_or(String::new(), size_text),
+        "memory_bytes" => row.value(column).as_u64().map_or_default(size_text),
         _ => printable(&row.text(column)),
     }
 }

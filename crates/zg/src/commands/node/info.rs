@@ -108,7 +108,7 @@ fn resource_rows(node: &NodeRecord) -> Vec<(&'static str, String)> {
     let offer = &node.offer;
     let NodeHealth { held, load, .. } = &node.health;
     let amounts = |text: fn(u64) -> String, total, held, used: Option<u64>| {
-        let used = used.map_or(String::new(), |used| format!(", {} used", text(used)));
+        let used = used.map_or_default(|used| format!(", {} used", text(used)));
         format!("{}, {} held{used}", text(total), text(held))
     };
     let pool = |(name, size): (&String, &u64)| {
