@@ -564,6 +564,8 @@ fn files_of_a_run_on_a_killed_worker_can_be_read() {
     dev.wait_until("the chunk writes", || {
         dev.zg(&["job", "logs", &job]).text() == "log\n"
     });
+    let of_attempt = |attempt| dev.zg(&["job", "logs", &job, "--attempt", attempt]).text();
+    assert_eq!([of_attempt("1"), of_attempt("2")], ["log\n", ""]);
 
     // Once a second, a worker records each run in the slot's file `run`. A first byte of 1 marks a
     // valid record.

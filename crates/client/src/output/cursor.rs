@@ -35,6 +35,8 @@ pub struct OutputCursor {
     job: JobId,
     chunk: u32,
     pub stream: OutputStream,
+    /// The only attempt whose output is delivered. `None` follows the chunk through its attempts.
+    attempt: Option<u32>,
     /// Offset of the first byte to deliver.
     begin: u64,
     /// If set, `begin` moves to this many bytes before the end as soon as the stream's length is
@@ -73,7 +75,7 @@ pub enum ReadOutcome {
     Partial,
     /// All output so far was delivered.
     UpToDate,
-    /// The chunk has ended, and all its output was delivered.
+    /// The chunk, or the cursor's attempt, is not running, and all its output was delivered.
     Ended(Box<ChunkRecord>),
     /// The chunk is running, but its worker did not answer, or is just reporting the result.
     NoAnswer,
@@ -108,6 +110,7 @@ impl OutputCursor {
             job,
             chunk,
             stream,
+            attempt: None,
             begin: offset,
             tail: None,
             written: 0,
@@ -125,9 +128,14 @@ impl OutputCursor {
         }
     }
 
+    /// Makes `Connection::read_output` deliver only the output of this attempt.
+    pub fn of_attempt(self, attempt: Option<u32>) -> Self {
+        Self { attempt, ..self }
+    }
+
     /// Returns to the first byte, to deliver the output again.
     pub fn restart(&mut self) {
-        *self = Self::new(self.job, self.chunk, self.stream, 0);
+        *self = Self::new(self.job, self.chunk, self.stream, 0).of_attempt(self.attempt);
     }
 
     pub(crate) fn chunk(&self) -> (JobId, u32) {
@@ -218,6 +226,11 @@ impl Connection {
             };
 
             let attempt = read.attempt;
+            if cursor.attempt.is_some_and(|wanted| wanted != attempt) {
+                let chunk = self.chunk_at(cursor.job, cursor.chunk)?;
+                return self.read_stored_output(cursor, chunk, to);
+            }
+
             let run = RunIdentity {
                 worker: read.worker_uuid,
                 attempt,
@@ -304,7 +317,13 @@ impl Connection {
         to: &mut dyn Write,
     ) -> Result<ReadOutcome, ReadError> {
         let chunk = self.chunk_at(cursor.job, cursor.chunk)?;
+        // A restarted worker stores the output of an attempt before the masters learn of its end.
+        let is_stored = cursor.attempt.is_some()
+            && self
+                .attempt_of(cursor.job, &chunk, cursor.attempt)?
+                .is_some();
         match chunk.state {
+            _ if is_stored => {}
             ChunkState::Waiting => return Ok(ReadOutcome::UpToDate),
             ChunkState::Running => return Ok(ReadOutcome::NoAnswer),
             ChunkState::Stopping => return Ok(ReadOutcome::UpToDate),
@@ -324,7 +343,7 @@ impl Connection {
         to: &mut dyn Write,
     ) -> Result<ReadOutcome, ReadError> {
         // A canceled chunk has no result, but its last run may have left output.
-        let run = self.attempt_of(cursor.job, &chunk, None)?;
+        let run = self.attempt_of(cursor.job, &chunk, cursor.attempt)?;
         let Some(ChunkRecord {
             result: Some(result),
             node: Some(worker),

@@ -118,6 +118,7 @@ impl LogOptions {
             to,
             label: LineLabel::new(table, number),
             tail: self.tail,
+            attempt: self.attempt.filter(|_| !self.follow),
         };
         let first = printed(
             if self.stderr {
@@ -140,9 +141,15 @@ struct PrintedStream {
     label: LineLabel,
     /// The value of `--tail`.
     tail: Option<usize>,
+    /// The only attempt to print. `--follow` continues with later ones.
+    attempt: Option<u32>,
 }
 
 impl PrintedStream {
+    fn cursor(&self, job: &JobRecord, chunk: u32) -> OutputCursor {
+        OutputCursor::new(job.job, chunk, self.stream, 0).of_attempt(self.attempt)
+    }
+
     /// Prints the last `count` lines that a running chunk has written. Returns the position after
     /// them, and the outcome of the read.
     fn print_tail(
@@ -155,7 +162,7 @@ impl PrintedStream {
         let mut last_read = None;
         let lines = tail::last_lines(count, |size| {
             loop {
-                let mut cursor = OutputCursor::new(job.job, chunk, self.stream, 0).tail(size);
+                let mut cursor = self.cursor(job, chunk).tail(size);
                 let mut bytes = Vec::new();
                 let outcome = connection.read_output(&mut cursor, &mut bytes)?;
                 if !matches!(outcome, ReadOutcome::Changed { .. }) {
@@ -204,6 +211,7 @@ fn print_stored(
             to,
             label,
             tail,
+            ..
         } in &mut options.streams(table, number)
         {
             if let Some(address) = run.as_ref().and_then(|run| address(run, *stream)) {
@@ -246,7 +254,7 @@ fn print_running(
 ) -> CommandResult {
     let number = job.array.number(chunk);
     for printed in streams {
-        let mut cursor = OutputCursor::new(job.job, chunk, printed.stream, 0);
+        let mut cursor = printed.cursor(job, chunk);
         loop {
             let outcome = match printed.tail {
                 Some(count) => printed.print_tail(connection, job, chunk, count)?.1,
@@ -287,7 +295,7 @@ fn follow(
     for stream in printed.iter_mut() {
         cursors.push(match stream.tail {
             Some(count) => stream.print_tail(connection, job, chunk, count)?.0,
-            None => OutputCursor::new(job.job, chunk, stream.stream, 0),
+            None => stream.cursor(job, chunk),
         });
     }
 
