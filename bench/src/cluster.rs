@@ -18,12 +18,6 @@ impl BenchCluster {
     /// Starts `zg dev` with these options, and returns when the cluster is ready.
     pub fn start(options: &[&str]) -> Self {
         let zg = binaries().join("zg");
-        assert!(
-            zg.exists(),
-            "{} is missing; run: cargo build --release",
-            zg.display()
-        );
-
         let private = TempDir::new().expect("a directory");
         let mut command = isolated_command(&zg, private.path());
         command.env("TMPDIR", private.path());
@@ -56,12 +50,11 @@ impl BenchCluster {
     }
 }
 
-/// The directory of this build's binaries. The benchmarks themselves are in its subdirectory
-/// `deps/`.
+/// The directory of this build's binaries. Cargo puts the benchmarks somewhere below it.
 pub fn binaries() -> PathBuf {
     let own = std::env::current_exe().expect("the path of this process");
-    own.parent()
-        .and_then(Path::parent)
-        .expect("benchmarks are in deps/")
+    own.ancestors()
+        .find(|directory| directory.join("zg").is_file())
+        .expect("the programs are missing: run `cargo build --release`")
         .to_owned()
 }
