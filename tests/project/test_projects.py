@@ -137,7 +137,6 @@ def test_a_conda_environment(ann):
     ann.ok(f"mkdir {prefix}/pkgs; echo cached > {prefix}/pkgs/a")
     ann.ok(f"PATH={prefix}/bin:$PATH zg run -- python job.py")
     job = ann.json("job info last", "job")
-    del job["spec"]["env"]
     assert "pkgs" not in str(job)
 
 
