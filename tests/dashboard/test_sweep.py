@@ -151,6 +151,12 @@ def submit_again(person, ann, **changes):
     return old, newest_job(ann)
 
 
+def definition(job):
+    """A job's spec names that job as the one with its inherited values."""
+    spec = job["spec"]
+    return spec | {"inherited": spec["inherited"] | {"values_of": None}}
+
+
 @pytest.mark.slow
 def test_each_job_of_the_readme_is_submitted_again_unchanged(site, person):
     ann = site.ann
@@ -169,11 +175,11 @@ def test_each_job_of_the_readme_is_submitted_again_unchanged(site, person):
     for line in lines:
         ann.ok(line)
         old, new = submit_again(person, ann)
-        assert new["spec"] == old["spec"], line
+        assert definition(new) == definition(old), line
         ann.ok(f"zg logs {new['number']}", ann.ok(f"zg logs {old['number']}"))
 
     old, new = submit_again(person, ann, Name="other")
-    assert new["spec"] == old["spec"] | {"name": "other"}
+    assert definition(new) == definition(old) | {"name": "other"}
 
 
 @pytest.mark.ci
