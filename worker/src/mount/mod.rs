@@ -18,7 +18,6 @@ use std::thread;
 use content::workspace::Workspace;
 use fetcher::{FetcherHandle, FileCache, InputError};
 use node::channel::{self, Orders};
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use sandbox::NamespaceFiles;
 use wire::record::InputCounts;
 use wire::workspace::LayerReads;
@@ -113,11 +112,7 @@ impl Mount {
     pub fn current(&self) -> Option<u64> {
         let current = lock(&self.current);
         let mount = current.as_ref()?;
-        // A descriptor has an error once the kernel has closed its connection.
-        let devices = mount.devices.iter();
-        let mut devices = Vec::from_iter(devices.map(|it| PollFd::new(it, PollFlags::empty())));
-        let events = poll(&mut devices, Some(&Timespec::default()));
-        (events == Ok(0)).then_some(mount.number)
+        (session::count_closed(&mount.devices) == Ok(0)).then_some(mount.number)
     }
 
     /// The namespaces of the current mount, unless it is mounted directly on the host.

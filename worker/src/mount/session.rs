@@ -489,8 +489,7 @@ impl FuseConnection {
 
     /// Returns true if the connection was closed by another process.
     pub(super) fn has_ended(&self) -> bool {
-        let mut device = [PollFd::new(&self.device, PollFlags::empty())];
-        poll(&mut device, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
+        count_closed(std::slice::from_ref(&self.device)) == Ok(1)
     }
 
     /// Returns a descriptor on which `poll` reports an error once the kernel has closed the
@@ -508,6 +507,13 @@ impl FuseConnection {
     pub(super) fn join(self) -> io::Result<()> {
         self.session.join()
     }
+}
+
+/// Counts the devices whose connection the kernel has closed.
+pub(super) fn count_closed(devices: &[OwnedFd]) -> rustix::io::Result<usize> {
+    let watch = |device| PollFd::new(device, PollFlags::empty());
+    let mut devices = Vec::from_iter(devices.iter().map(watch));
+    poll(&mut devices, Some(&Timespec::default()))
 }
 
 /// Invalidates names that the kernel has cached.
