@@ -154,6 +154,7 @@ def submit_again(person, ann, **changes):
 def definition(job):
     """A job's spec names that job as the one with its inherited values."""
     spec = job["spec"]
+    assert spec["inherited"]["values_of"] == job["id"]
     return spec | {"inherited": spec["inherited"] | {"values_of": None}}
 
 

@@ -62,6 +62,7 @@ fn options_that_do_not_fit_together_are_refused() {
         "run --merge -- true",
         "job ls 1 --all",
         "job ls --attempt 1",
+        "logs 1 --follow --attempt 1",
         "dev --phase 3 --masters 1",
         "--json worker settings.toml",
     ]);

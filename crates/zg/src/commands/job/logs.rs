@@ -102,7 +102,12 @@ pub struct LogOptions {
     #[arg(long)]
     label: bool,
     /// Print the output of this attempt [default: the last one]
-    #[arg(long, value_name = "N", hide_short_help = true)]
+    #[arg(
+        long,
+        value_name = "N",
+        hide_short_help = true,
+        conflicts_with = "follow"
+    )]
     attempt: Option<u32>,
 }
 
@@ -118,7 +123,7 @@ impl LogOptions {
             to,
             label: LineLabel::new(table, number),
             tail: self.tail,
-            attempt: self.attempt.filter(|_| !self.follow),
+            attempt: self.attempt,
         };
         let first = printed(
             if self.stderr {
@@ -141,7 +146,7 @@ struct PrintedStream {
     label: LineLabel,
     /// The value of `--tail`.
     tail: Option<usize>,
-    /// The only attempt to print. `--follow` continues with later ones.
+    /// The value of `--attempt`.
     attempt: Option<u32>,
 }
 
