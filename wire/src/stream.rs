@@ -147,6 +147,8 @@ pub enum ToChunk {
     Follow {
         output: Option<u64>,
         error: Option<u64>,
+        /// True if the client has printed a part of a line of standard error.
+        is_error_first: bool,
     },
 }
 

@@ -57,6 +57,14 @@ struct Follower {
     interval: Duration,
 }
 
+/// How much of a stream has been sent.
+struct Position {
+    stream: OutputStream,
+    offset: u64,
+    /// True if the last record has ended with a part of a line.
+    is_within_line: bool,
+}
+
 /// Removes a follower from the watches when it is dropped.
 struct Watch {
     inotify: Arc<OwnedFd>,
@@ -166,14 +174,22 @@ impl Drop for Followers {
 
 impl Follower {
     fn run(&self) {
-        let Some(ToChunk::Follow { output, error }) = self.socket.receive() else {
+        let Some(ToChunk::Follow {
+            output,
+            error,
+            is_error_first,
+        }) = self.socket.receive()
+        else {
             return;
         };
-        let mut offsets: Vec<(OutputStream, u64)> = Vec::new();
-        offsets.extend(output.map(|offset| (OutputStream::Output, offset)));
-        offsets.extend(error.map(|offset| (OutputStream::Error, offset)));
+        let mut positions = Vec::new();
+        positions.extend(output.map(|offset| Position::new(OutputStream::Output, offset)));
+        positions.extend(error.map(|offset| Position::new(OutputStream::Error, offset)));
+        if is_error_first {
+            positions.reverse();
+        }
 
-        while let Some(has_sent) = self.send_new_output(&mut offsets) {
+        while let Some(has_sent) = self.send_new_output(&mut positions) {
             if !has_sent && self.woken.recv_timeout(self.interval).is_err() && self.is_abandoned() {
                 return;
             }
@@ -182,28 +198,22 @@ impl Follower {
 
     /// Sends new output. Returns whether there was any, or `None` if the run or the stream has
     /// ended.
-    fn send_new_output(&self, offsets: &mut [(OutputStream, u64)]) -> Option<bool> {
-        let mut has_sent = false;
-        for (stream, offset) in offsets {
+    fn send_new_output(&self, positions: &mut [Position]) -> Option<bool> {
+        let records = read_new_output(positions, |position| {
             // The file appears with the first output.
-            let path = stream_of(&self.slot, *stream);
-            let (_, bytes) =
-                read_spool(&path, *offset, PAYLOAD_SIZE_MAX as u32).unwrap_or_default();
-            // After the end of the run, the file may have the output of the next one.
-            if self.has_ended.load(Ordering::SeqCst) {
-                return None;
-            }
-
-            if !bytes.is_empty() {
-                *offset += bytes.len() as u64;
-                let stream = *stream;
-                self.socket
-                    .send(&FromChunk::Output { stream, bytes })
-                    .ok()?;
-                has_sent = true;
-            }
+            let path = stream_of(&self.slot, position.stream);
+            let read = read_spool(&path, position.offset, PAYLOAD_SIZE_MAX as u32);
+            read.unwrap_or_default().1
+        });
+        // After the end of the run, the files may have the output of the next one.
+        if self.has_ended.load(Ordering::SeqCst) {
+            return None;
         }
-        Some(has_sent)
+
+        for record in &records {
+            self.socket.send(record).ok()?;
+        }
+        Some(!records.is_empty())
     }
 
     /// The client sends nothing after its request, so a readable socket means that it has
@@ -211,5 +221,106 @@ impl Follower {
     fn is_abandoned(&self) -> bool {
         let mut polled = [PollFd::new(self.socket.socket(), PollFlags::IN)];
         poll(&mut polled, Some(&Timespec::default())) == Ok(1)
+    }
+}
+
+impl Position {
+    fn new(stream: OutputStream, offset: u64) -> Self {
+        Self {
+            stream,
+            offset,
+            is_within_line: false,
+        }
+    }
+
+    /// Moves behind `bytes`, and returns their record.
+    fn advance(&mut self, bytes: Vec<u8>) -> FromChunk {
+        self.offset += bytes.len() as u64;
+        self.is_within_line = !bytes.ends_with(b"\n");
+        let stream = self.stream;
+        FromChunk::Output { stream, bytes }
+    }
+}
+
+/// Returns the next records of all streams. `read` returns the bytes that follow a position.
+///
+/// A terminal shows both streams, so the rest of an incomplete line goes before the output of the
+/// other stream. That rest is read last, so it is there if the program has written it first.
+fn read_new_output(
+    positions: &mut [Position],
+    mut read: impl FnMut(&Position) -> Vec<u8>,
+) -> Vec<FromChunk> {
+    let mut records = Vec::new();
+    for index in 0..positions.len() {
+        let stream = positions[index].stream;
+        let bytes = read(&positions[index]);
+        if bytes.is_empty() {
+            continue;
+        }
+
+        let mut others = positions.iter_mut().filter(|other| other.stream != stream);
+        if let Some(other) = others.find(|other| other.is_within_line) {
+            let mut rest = read(other);
+            if let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
+                rest.truncate(end + 1);
+                records.push(other.advance(rest));
+            }
+        }
+        records.push(positions[index].advance(bytes));
+    }
+    records
+}
+
+#[cfg(test)]
+mod tests {
+    use OutputStream::{Error, Output};
+
+    use super::*;
+
+    /// Returns what a terminal shows if the program performs `speed` writes before each read.
+    fn shown(writes: &[(OutputStream, &str)], speed: usize) -> String {
+        let mut positions = [Position::new(Output, 0), Position::new(Error, 0)];
+        let mut count = 0;
+        let mut read = |position: &Position| {
+            count += speed;
+            let written = writes.iter().take(count);
+            let own = written.filter(|(stream, _)| *stream == position.stream);
+            let spool = String::from_iter(own.map(|(_, text)| *text));
+            spool[position.offset as usize..].into()
+        };
+
+        let mut shown = Vec::new();
+        for _ in writes {
+            for record in read_new_output(&mut positions, &mut read) {
+                let FromChunk::Output { bytes, .. } = record else {
+                    panic!("no output: {record:?}")
+                };
+                shown.extend(bytes);
+            }
+        }
+        String::from_utf8(shown).unwrap()
+    }
+
+    #[test]
+    fn a_line_that_is_written_in_parts_is_not_split_by_the_other_stream() {
+        for (one, other) in [(Output, Error), (Error, Output)] {
+            let mut writes = Vec::new();
+            for (stream, word) in [(one, "a"), (other, "b"), (one, "c"), (other, "d")] {
+                writes.extend([word, " ", word, "\n"].map(|text| (stream, text)));
+            }
+
+            for speed in 1..writes.len() {
+                let shown = shown(&writes, speed);
+                let mut lines = Vec::from_iter(shown.lines());
+                lines.sort_unstable();
+                assert_eq!(lines, ["a a", "b b", "c c", "d d"], "{speed}: {shown:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_line_without_an_end_delays_nothing() {
+        let writes = [(Error, "Name: "), (Output, "a\n"), (Output, "b\n")];
+        assert_eq!(shown(&writes, 1).len(), "Name: a\nb\n".len());
     }
 }

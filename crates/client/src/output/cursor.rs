@@ -58,6 +58,7 @@ struct Delivered {
     hasher: Hasher,
     /// Hash of the first `HEAD_SIZE_MAX` bytes.
     head: Hasher,
+    last_byte: Option<u8>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -91,6 +92,7 @@ impl Delivered {
         self.head.update(&bytes[..bytes.len().min(rest as usize)]);
         self.hasher.update(bytes);
         self.length += bytes.len() as u64;
+        self.last_byte = bytes.last().copied().or(self.last_byte);
     }
 }
 
@@ -136,6 +138,12 @@ impl OutputCursor {
     /// Returns to the first byte, to deliver the output again.
     pub fn restart(&mut self) {
         *self = Self::new(self.job, self.chunk, self.stream, 0).of_attempt(self.attempt);
+    }
+
+    /// True if the delivered output ends with a part of a line. This stream must then continue
+    /// before the other one, or a terminal would show the other's output within that line.
+    pub fn is_within_line(&self) -> bool {
+        self.delivered.last_byte.is_some_and(|byte| byte != b'\n')
     }
 
     pub(crate) fn chunk(&self) -> (JobId, u32) {
@@ -520,6 +528,20 @@ mod tests {
         // Another run may have written less so far.
         cursor.set_run(a_run(W2, 2, 3));
         assert!(!cursor.is_truncated());
+    }
+
+    #[test]
+    fn a_line_is_incomplete_until_its_end_is_delivered_also_by_a_later_run() {
+        let mut cursor = a_cursor(0);
+        cursor.set_run(a_run(W1, 1, 7));
+        assert!(!cursor.is_within_line());
+        take(&mut cursor, "one\ntwo");
+        cursor.set_run(a_run(W2, 2, 3));
+
+        take(&mut cursor, "one\n");
+        assert!(cursor.is_within_line());
+        take(&mut cursor, "two\n");
+        assert!(!cursor.is_within_line());
     }
 
     #[test]

@@ -113,6 +113,9 @@ impl Follower {
             attempt: stream.attempt,
             number: Some(stream.run),
         };
+        let is_error_first = outputs
+            .iter()
+            .any(|it| it.cursor.stream == OutputStream::Error && it.cursor.is_within_line());
         let mut offset_of = |wanted| {
             let output = outputs.iter_mut().find(|it| it.cursor.stream == wanted)?;
             output.cursor.set_run(run);
@@ -121,6 +124,7 @@ impl Follower {
         let request = ToChunk::Follow {
             output: offset_of(OutputStream::Output),
             error: offset_of(OutputStream::Error),
+            is_error_first,
         };
 
         let socket = RecordSocket::new(stream.socket);
@@ -159,7 +163,9 @@ impl Connection {
         }
 
         let ended = self.wait_chunk(job, chunk)?;
-        for (position, FollowedOutput { cursor, to }) in outputs.iter_mut().enumerate() {
+        let mut outputs = Vec::from_iter(outputs.iter_mut().enumerate());
+        outputs.sort_by_key(|(_, output)| !output.cursor.is_within_line());
+        for (position, FollowedOutput { cursor, to }) in outputs {
             let outcome = self.read_stored_output(cursor, ended.clone(), to)?;
             to.flush().map_err(ReadError::Output)?;
             if let ReadOutcome::Changed { .. } = outcome {

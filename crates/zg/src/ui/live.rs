@@ -168,8 +168,11 @@ impl LiveState {
         connection: &mut Connection,
         chunk: &ChunkRecord,
     ) -> Result<bool, ReadError> {
+        let mut positions = [STDOUT, STDOUT + 1];
+        positions.sort_by_key(|position| !self.outputs[*position].0.is_within_line());
+
         let mut is_intact = true;
-        for position in 0..self.outputs.len() {
+        for position in positions {
             loop {
                 let (cursor, target) = &mut self.outputs[position];
                 let outcome = connection.read_stored_output(cursor, chunk.clone(), target)?;
