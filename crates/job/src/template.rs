@@ -15,8 +15,8 @@ pub use placeholder::{
     Substitution, TemplateNames, chunk_id, escape_placeholders, has_chunk_ids, replace, templates,
 };
 pub use table::{
-    FILE_COLUMN, LINE_COLUMN, ROW_SIZE_MAX, RowError, TableRow, column_variable, encode_rows,
-    object_columns, piece_of,
+    FILE_COLUMN, LINE_COLUMN, ROW_SIZE_MAX, RowError, TableRow, VARIABLE_PREFIX, column_variable,
+    encode_rows, object_columns, piece_of,
 };
 pub use url::{NAMELESS_OBJECT, RowUrl, above_wildcards, is_url, literal_part, name_of_url};
 pub use word::{is_plain, is_word_character, shell_word};

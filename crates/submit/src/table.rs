@@ -69,6 +69,7 @@ impl LocalRows {
         let mut file_columns = Vec::new();
         let mut url_columns = Vec::new();
         let mut read_files = Vec::new();
+        let mut doubts = Vec::new();
         for (position, source) in request.table.0.iter_mut().enumerate() {
             let (columns, cells) = match source {
                 TableSource::EachLine(word) => {
@@ -89,7 +90,7 @@ impl LocalRows {
                 }
                 TableSource::EachRow(word) => {
                     let text = read_any(word, remote, &mut read_files)?;
-                    rows(word.as_path(), &text, &used, notes)?
+                    rows(word.as_path(), &text, &used, notes, &mut doubts)?
                 }
                 TableSource::Param(_) | TableSource::Listed { .. } | TableSource::Stored { .. } => {
                     let is_stored = matches!(source, TableSource::Stored { .. });
@@ -118,8 +119,9 @@ impl LocalRows {
             files: read_files,
             replace: request.replace.clone(),
         };
+        // A misspelled placeholder is the likelier cause of a doubt, so it is reported first.
         rows.check_placeholders(request, notes)?;
-        Ok(rows)
+        doubts.into_iter().next().map_or(Ok(rows), Err)
     }
 
     pub fn names(&self) -> TemplateNames<'_> {
@@ -324,13 +326,22 @@ fn files(word: &Text) -> Result<Cells, Failure> {
     Ok((vec![column], found.into_iter().map(cell).collect()))
 }
 
-fn rows(path: &Path, text: &str, used: &UsedColumns, notes: &dyn Notes) -> Result<Cells, Failure> {
+/// Reads a sheet or JSON. A doubt about the sheet's header is added to `doubts`.
+fn rows(
+    path: &Path,
+    text: &str,
+    used: &UsedColumns,
+    notes: &dyn Notes,
+    doubts: &mut Vec<Failure>,
+) -> Result<Cells, Failure> {
     let (columns, cells) = if is_json(path, text) {
         json_rows::read(text).map_err(|why| malformed(path, why))?
     } else {
         let sheet = sheet::read(path, text, &|column| used.contains(column));
         let sheet = sheet.map_err(|why| malformed(path, why))?;
-        if !sheet.title.is_empty() {
+        if let Some(doubt) = sheet.doubt {
+            doubts.push(malformed(path, doubt));
+        } else if !sheet.title.is_empty() {
             let title = listed(sheet.title.iter().map(|line| format!("'{line}'")));
             let note = format!("zg: skipping the title of {}: {title}", path.display());
             notes.warn(&printable(note.as_bytes()));

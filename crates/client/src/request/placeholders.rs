@@ -7,8 +7,8 @@
 use std::ops::Range;
 
 use job::{
-    ChunkValues, FILE_COLUMN, PlaceholderValues, Substitute, TemplateNames, column_variable,
-    is_plain, is_word_character,
+    ChunkValues, FILE_COLUMN, PlaceholderValues, Substitute, TemplateNames, VARIABLE_PREFIX,
+    column_variable, is_plain, is_word_character,
 };
 use wire::job::{FactorRows, JobTable, count_of};
 use wire::{ArraySpec, bytes_text};
@@ -27,15 +27,13 @@ const PATH_SUFFIXES: [&str; 3] = [".name", ".stem", ".dir"];
 #[derive(Debug, thiserror::Error)]
 enum TypedError {
     #[error(
-        "{{{name}}} is not a column; the columns are: {columns}. {}For the text itself, write \
-         {{zg.brace}}{name}}}",
-        if *.has_sheet { "If that is not the sheet's header, delete the lines above it. " } else { "" }
+        "{{{name}}} is not a column; {columns}. For the text itself, write {{zg.brace}}{name}}}"
     )]
-    NoColumn {
-        name: String,
-        columns: String,
-        has_sheet: bool,
-    },
+    NoColumn { name: String, columns: String },
+    #[error(
+        "{VARIABLE_PREFIX}{name} would not be set, because '{name}' is not a column; {columns}"
+    )]
+    NoVariable { name: String, columns: String },
     #[error(
         "row {row} would put '{value}' into the argument '{argument}', where it could be read as code. \
          For a shell's script, use --shell instead of sh -c: it quotes each value. For other code, pass \
@@ -72,11 +70,22 @@ pub struct UsedColumns(Vec<Vec<u8>>);
 impl UsedColumns {
     /// Returns true if a text has the placeholder or the environment variable of this column.
     pub fn contains(&self, column: &str) -> bool {
-        let variable = Text::from(column_variable(column));
+        let own = format!("{VARIABLE_PREFIX}{column}");
+        let variables = [own, column_variable(column)].map(Text::from);
         self.0.iter().any(|text| {
             let mut braced = braced_texts(text);
             braced.any(|(_, inner)| names_column(inner, column).is_some())
-                || !column.is_empty() && variable.is_in(text)
+                || !column.is_empty() && variables.iter().any(|variable| variable.is_in(text))
+        })
+    }
+
+    /// Returns the first name that follows the prefix of the columns' environment variables.
+    fn first_variable(&self) -> Option<String> {
+        self.0.iter().find_map(|text| {
+            let text = String::from_utf8_lossy(text);
+            let (_, rest) = text.split_once(VARIABLE_PREFIX)?;
+            let name = rest.split(|character| !is_word_character(character)).next();
+            name.filter(|name| !name.is_empty()).map(str::to_owned)
         })
     }
 }
@@ -149,12 +158,16 @@ impl JobRequest {
             }
         });
         if let Some(name) = unknown {
-            return Err(TypedError::NoColumn {
-                name,
-                columns: names.columns.join(", "),
-                has_sheet: factors.iter().any(|factor| factor.columns.len() > 1),
-            }
-            .into());
+            let columns = list_columns(&table.table);
+            return Err(TypedError::NoColumn { name, columns }.into());
+        }
+
+        let used = self.used_columns();
+        if let Some(name) = used.first_variable()
+            && !names.columns.iter().any(|column| used.contains(column))
+        {
+            let columns = list_columns(&table.table);
+            return Err(TypedError::NoVariable { name, columns }.into());
         }
 
         self.check_values(table, &names)
@@ -249,6 +262,15 @@ impl JobRequest {
         }
         Ok(())
     }
+}
+
+/// Lists the columns for an error about a name that is none of them.
+fn list_columns(table: &JobTable) -> String {
+    let mut text = format!("the columns are: {}", table.columns().join(", "));
+    if table.factors.iter().any(|factor| factor.columns.len() > 1) {
+        text += ". If that is not the sheet's header, delete the lines above it";
+    }
+    text
 }
 
 /// Returns the numbers of rows that together have every selected value that could be special. For
@@ -457,6 +479,24 @@ mod tests {
             assert!(error.ends_with("{zg.brace}sed}"), "{error}");
         }
         assert!(command(&["{lr}", "{Sample ID}"]).is_err());
+    }
+
+    #[test]
+    fn the_variable_of_no_column_is_refused_if_the_command_uses_no_column() {
+        let error = script("echo ${ZG_PARAM_site}").unwrap_err();
+        assert!(
+            error.starts_with("ZG_PARAM_site would not be set"),
+            "{error}"
+        );
+
+        for words in [
+            ["$ZG_PARAM_Site", "${ZG_PARAM_optional:-1}"],
+            ["{lr}", "$ZG_PARAM_optional"],
+            ["printenv", "ZG_PARAM_größe"],
+            ["grep", "^ZG_PARAM_"],
+        ] {
+            assert_eq!(command(&words), Ok(words.join(" ")));
+        }
     }
 
     #[test]

@@ -22,7 +22,7 @@ pub const LINE_COLUMN: &str = "line";
 /// The column of `--each-file`.
 pub const FILE_COLUMN: &str = "file";
 /// The beginning of the environment variable of a column.
-pub(super) const VARIABLE_PREFIX: &str = "ZG_PARAM_";
+pub const VARIABLE_PREFIX: &str = "ZG_PARAM_";
 /// The suffixes of the columns that describe an object, appended to the name of its path column:
 /// its URL, its version, and its size in bytes.
 const OBJECT_SUFFIXES: [&str; 3] = ["_url", "_version", "_size"];

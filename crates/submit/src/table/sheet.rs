@@ -3,6 +3,10 @@
 //! Each separator gives one reading, and the readings are ranked by their headers alone. Only the
 //! best are read further, so a malformed row is an error, and never selects another separator. If
 //! they give different rows, the sheet is refused.
+//!
+//! A title looks like the header of a single column with notes beside its values, and a line of
+//! metadata like a header that leaves columns unnamed. Only a column that the command uses decides
+//! between them.
 
 use std::cmp::Reverse;
 use std::path::Path;
@@ -38,11 +42,29 @@ pub(super) enum SheetError {
 const MORE_VALUES: &str = ". Put quotes around a value that contains the separator, and name every \
                            column (in R: row.names = FALSE)";
 
+/// Why another line could be the header, if the command uses none of the columns.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub(super) enum HeaderDoubt {
+    #[error(
+        "line {first} could be the header, or a title above the header in line {header}. Delete the \
+         title, or use a column in the command, for example as an argument: {{NAME}}"
+    )]
+    Title { first: usize, header: usize },
+    #[error(
+        "line {header} has no name for column {column}, so it may not be the header. Name the column, \
+         delete the lines above the header, or use a column in the command, for example as an \
+         argument: {{NAME}}"
+    )]
+    Unnamed { header: usize, column: usize },
+}
+
 #[derive(PartialEq, Eq, Debug, Default)]
 pub(super) struct Sheet {
     /// The filled cells above the header.
     pub title: Vec<String>,
     pub cells: Cells,
+    /// If set, the job must be refused.
+    pub doubt: Option<HeaderDoubt>,
 }
 
 /// A sheet, split by one separator.
@@ -90,7 +112,7 @@ pub(super) fn read(
     let mut first_error = None;
     for reading in &readings {
         let separator = reading.records.separator;
-        match (reading.rows(), &found) {
+        match (reading.rows(is_used), &found) {
             (Err(error), _) => drop(first_error.get_or_insert(error)),
             (Ok(sheet), None) => found = Some((sheet, separator)),
             (Ok(sheet), Some((known, _))) if sheet == *known => {}
@@ -179,7 +201,7 @@ impl Reading<'_> {
         }
     }
 
-    fn rows(&self) -> Result<Sheet, SheetError> {
+    fn rows(&self, is_used: &dyn Fn(&str) -> bool) -> Result<Sheet, SheetError> {
         let Some(header) = self.header.clone()? else {
             return Ok(Sheet::default());
         };
@@ -187,9 +209,11 @@ impl Reading<'_> {
 
         let mut title = Vec::new();
         let mut cells = Vec::new();
+        let mut first = header.line;
         for record in self.records.clone() {
             let record = record?;
             if record.line < header.line {
+                first = first.min(record.line);
                 title.extend(record.filled().map(str::to_owned));
             } else if record.cells.len() != width {
                 return Err(SheetError::ValueCount {
@@ -208,9 +232,36 @@ impl Reading<'_> {
             }
         }
 
+        let is_confirmed = header.filled().any(is_used);
+        let doubt = doubt(first, &header, &cells).filter(|_| !is_confirmed);
         let cells = with_names(&header, cells);
-        Ok(Sheet { title, cells })
+        Ok(Sheet {
+            title,
+            cells,
+            doubt,
+        })
     }
+}
+
+/// Returns a doubt unless the header is in line `first`, and names every column that has a value.
+/// The first column needs no name, because pandas and R write their row numbers there.
+fn doubt(first: usize, header: &Record<'_>, cells: &[Vec<u8>]) -> Option<HeaderDoubt> {
+    let width = header.cells.len();
+    let is_unnamed = |position: &usize| {
+        header.cells[*position].trim().is_empty() && has_values(cells, *position, width)
+    };
+
+    let header = header.line;
+    if first < header {
+        return Some(HeaderDoubt::Title { first, header });
+    }
+    let column = (1..width).find(is_unnamed)? + 1;
+    Some(HeaderDoubt::Unnamed { header, column })
+}
+
+fn has_values(cells: &[Vec<u8>], position: usize, width: usize) -> bool {
+    let mut values = cells.iter().skip(position).step_by(width);
+    values.any(|value| !value.is_empty())
 }
 
 /// Names the columns. pandas and R write their row numbers under an empty name, and spreadsheets
@@ -221,8 +272,7 @@ fn with_names(header: &Record<'_>, mut cells: Vec<Vec<u8>>) -> Cells {
     let mut columns = Vec::new();
     let mut is_kept = Vec::new();
     for (position, name) in header.cells.iter().map(|name| name.trim()).enumerate() {
-        let mut values = cells.iter().skip(position).step_by(width);
-        is_kept.push(!name.is_empty() || values.any(|value| !value.is_empty()));
+        is_kept.push(!name.is_empty() || has_values(&cells, position, width));
         if !name.is_empty() {
             columns.push(name.to_owned());
         } else if is_kept[position] {
@@ -243,7 +293,10 @@ mod tests {
     fn read_for(used: &str, text: &str) -> String {
         let is_used = |name: &str| name.eq_ignore_ascii_case(used);
         match read(Path::new("sheet.csv"), text, &is_used) {
-            Ok(Sheet { title, cells }) => {
+            Ok(Sheet {
+                doubt: Some(doubt), ..
+            }) => doubt.to_string(),
+            Ok(Sheet { title, cells, .. }) => {
                 let title = String::from_iter(title.iter().map(|line| format!("[{line}] ")));
                 let values = String::from_utf8(cells.1.join(&b'|')).unwrap();
                 format!("{title}{}: {values}", cells.0.join("|"))
@@ -293,6 +346,29 @@ mod tests {
         assert_eq!(read_for("id", ",id\n0,s1\n1,s2\n"), "column1|id: 0|s1|1|s2");
         assert_eq!(read_for("id", "id\nDoe, J\nRoe, K\n"), "id: Doe, J|Roe, K");
         assert_eq!(read_for("", "id\ns1\ns2\n"), "id: s1|s2");
+    }
+
+    #[test]
+    fn if_the_command_uses_no_column_the_first_row_must_name_them_all() {
+        for (text, error) in [
+            (
+                "id,\ns1,\ns2,repeat\ns3,\n",
+                "line 1 could be the header, or a title above the header in line 3",
+            ),
+            (",id\n0,s1\n1,s2\n", "line 1 could be the header"),
+            ("\nid\nDoe, J\nRoe, K\n", "line 2 could be the header"),
+            (
+                "Date:,2027-01-01,\nid,dose,site\ns1,1,a\n",
+                "line 1 has no name for column 3",
+            ),
+        ] {
+            let read = read_for("", text);
+            assert!(read.starts_with(error), "{text:?}: {read}");
+        }
+
+        assert_eq!(read_for("", ",a,b,\n0,x,y,\n"), "column1|a|b: 0|x|y");
+        let noted = "id,\ns1,\ns2,repeat\n";
+        assert_eq!(read_for("id", noted), "id|column2: s1||s2|repeat");
     }
 
     #[test]
