@@ -146,7 +146,8 @@ def test_a_cached_copy_names_the_shared_environment_that_it_does_not_compare(ann
     ann.ok(install.format(1))
     ann.notes(f"zg run --cache -- {command}", f"add --input {ann.home}/venv")
 
-    for version in [2, 33]:
+    # Python would keep the bytecode of a file that has the same size within the same second.
+    for version in [22, 333]:
         ann.ok(install.format(version))
         ended = ann.succeeds(f"zg run --cache --input ~/venv -- {command}")
         assert ended.output == f"{version}\n" and "does not notice" not in ended.error, ended
