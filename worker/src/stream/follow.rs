@@ -12,13 +12,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use node::Clock;
 use node::channel::{self, Orders, Receiver};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::inotify;
 use rustix::io::Errno;
 use stream::records::{PAYLOAD_SIZE_MAX, RecordSocket};
-use wire::OutputStream;
 use wire::stream::{FromChunk, ToChunk};
+use wire::{Instant, OutputStream};
 
 use crate::host::directory::stream_of;
 use crate::lock;
@@ -26,9 +27,12 @@ use crate::output::read_spool;
 
 /// Interval at which a follower checks whether its client has disconnected.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval at which a follower polls files that cannot be watched because the kernel's inotify
-/// limit is reached.
-const UNWATCHED_INTERVAL: Duration = Duration::from_millis(20);
+/// Interval at which a follower polls files while a stream waits for the other's line, or if they
+/// cannot be watched because the kernel's inotify limit is reached.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Maximum time for which an incomplete line delays the other stream. A prompt may never end.
+const LINE_WAIT_MAX: wire::Duration = wire::Duration::from_millis(250);
 
 /// Wakes a follower.
 type Waker = Arc<Orders<()>>;
@@ -61,8 +65,8 @@ struct Follower {
 struct Position {
     stream: OutputStream,
     offset: u64,
-    /// True if the last record has ended with a part of a line.
-    is_within_line: bool,
+    /// The time at which the first part of an incomplete line was sent.
+    line_began_at: Option<Instant>,
 }
 
 /// Removes a follower from the watches when it is dropped.
@@ -152,9 +156,7 @@ impl Followers {
             slot: slot.to_owned(),
             has_ended: self.has_ended.clone(),
             woken,
-            interval: watch
-                .as_ref()
-                .map_or(UNWATCHED_INTERVAL, |_| CHECK_INTERVAL),
+            interval: watch.as_ref().map_or(POLL_INTERVAL, |_| CHECK_INTERVAL),
         };
         super::spawn("follower", move || {
             let _registered = (waker, watch);
@@ -182,15 +184,31 @@ impl Follower {
         else {
             return;
         };
+        let clock = Clock::new();
         let mut positions = Vec::new();
-        positions.extend(output.map(|offset| Position::new(OutputStream::Output, offset)));
-        positions.extend(error.map(|offset| Position::new(OutputStream::Error, offset)));
-        if is_error_first {
-            positions.reverse();
+        for (stream, offset, is_within_line) in [
+            (OutputStream::Output, output, false),
+            (OutputStream::Error, error, is_error_first),
+        ] {
+            positions.extend(offset.map(|offset| Position {
+                stream,
+                offset,
+                line_began_at: is_within_line.then(|| clock.now()),
+            }));
         }
 
-        while let Some(has_sent) = self.send_new_output(&mut positions) {
-            if !has_sent && self.woken.recv_timeout(self.interval).is_err() && self.is_abandoned() {
+        loop {
+            let now = clock.now();
+            let Some(has_sent) = self.send_new_output(&mut positions, now) else {
+                return;
+            };
+
+            let interval = if positions.iter().any(|it| it.holds_line(now)) {
+                POLL_INTERVAL
+            } else {
+                self.interval
+            };
+            if !has_sent && self.woken.recv_timeout(interval).is_err() && self.is_abandoned() {
                 return;
             }
         }
@@ -198,8 +216,8 @@ impl Follower {
 
     /// Sends new output. Returns whether there was any, or `None` if the run or the stream has
     /// ended.
-    fn send_new_output(&self, positions: &mut [Position]) -> Option<bool> {
-        let records = read_new_output(positions, |position| {
+    fn send_new_output(&self, positions: &mut [Position], now: Instant) -> Option<bool> {
+        let records = read_new_output(positions, now, |position| {
             // The file appears with the first output.
             let path = stream_of(&self.slot, position.stream);
             let read = read_spool(&path, position.offset, PAYLOAD_SIZE_MAX as u32);
@@ -225,48 +243,45 @@ impl Follower {
 }
 
 impl Position {
-    fn new(stream: OutputStream, offset: u64) -> Self {
-        Self {
-            stream,
-            offset,
-            is_within_line: false,
-        }
-    }
-
-    /// Moves behind `bytes`, and returns their record.
-    fn advance(&mut self, bytes: Vec<u8>) -> FromChunk {
-        self.offset += bytes.len() as u64;
-        self.is_within_line = !bytes.ends_with(b"\n");
-        let stream = self.stream;
-        FromChunk::Output { stream, bytes }
+    /// True if the other stream has to wait for the end of this stream's line.
+    fn holds_line(&self, now: Instant) -> bool {
+        self.line_began_at
+            .is_some_and(|began_at| now.since(began_at) < LINE_WAIT_MAX)
     }
 }
 
-/// Returns the next records of all streams. `read` returns the bytes that follow a position.
+/// Returns the next record of each stream. `read` returns the bytes that follow a position.
 ///
-/// A terminal shows both streams, so the rest of an incomplete line goes before the output of the
-/// other stream. That rest is read last, so it is there if the program has written it first.
+/// A terminal shows both streams, and their files do not tell which bytes were written first. So
+/// one stream waits while the other is within a line. The part of a line itself is never delayed.
 fn read_new_output(
     positions: &mut [Position],
+    now: Instant,
     mut read: impl FnMut(&Position) -> Vec<u8>,
 ) -> Vec<FromChunk> {
+    positions.sort_by_key(|it| (it.line_began_at.is_none(), it.stream == OutputStream::Error));
+
     let mut records = Vec::new();
     for index in 0..positions.len() {
         let stream = positions[index].stream;
-        let bytes = read(&positions[index]);
-        if bytes.is_empty() {
+        let mut others = positions.iter().filter(|other| other.stream != stream);
+        if others.any(|other| other.holds_line(now)) {
             continue;
         }
 
-        let mut others = positions.iter_mut().filter(|other| other.stream != stream);
-        if let Some(other) = others.find(|other| other.is_within_line) {
-            let mut rest = read(other);
-            if let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
-                rest.truncate(end + 1);
-                records.push(other.advance(rest));
+        let position = &mut positions[index];
+        let mut bytes = read(position);
+        match bytes.iter().rposition(|byte| *byte == b'\n') {
+            // The next line begins in the next record, so that the other stream gets its turn.
+            Some(end) => {
+                bytes.truncate(end + 1);
+                position.line_began_at = None;
             }
+            None if bytes.is_empty() => continue,
+            None => position.line_began_at = position.line_began_at.or(Some(now)),
         }
-        records.push(positions[index].advance(bytes));
+        position.offset += bytes.len() as u64;
+        records.push(FromChunk::Output { stream, bytes });
     }
     records
 }
@@ -277,50 +292,61 @@ mod tests {
 
     use super::*;
 
-    /// Returns what a terminal shows if the program performs `speed` writes before each read.
-    fn shown(writes: &[(OutputStream, &str)], speed: usize) -> String {
-        let mut positions = [Position::new(Output, 0), Position::new(Error, 0)];
-        let mut count = 0;
-        let mut read = |position: &Position| {
-            count += speed;
-            let written = writes.iter().take(count);
-            let own = written.filter(|(stream, _)| *stream == position.stream);
-            let spool = String::from_iter(own.map(|(_, text)| *text));
-            spool[position.offset as usize..].into()
-        };
+    /// Returns what a terminal shows after each step. A step has its time in milliseconds, and the
+    /// contents of both files.
+    fn shown(steps: &[(u64, &str, &str)]) -> Vec<String> {
+        let start = Clock::new().now();
+        let mut positions = [Output, Error].map(|stream| Position {
+            stream,
+            offset: 0,
+            line_began_at: None,
+        });
 
         let mut shown = Vec::new();
-        for _ in writes {
-            for record in read_new_output(&mut positions, &mut read) {
+        for (time_ms, output, error) in steps {
+            let now = start + wire::Duration::from_millis(*time_ms);
+            let read = |position: &Position| {
+                let spool = if position.stream == Output {
+                    output
+                } else {
+                    error
+                };
+                spool[position.offset as usize..].into()
+            };
+
+            let mut text = Vec::new();
+            for record in (0..3).flat_map(|_| read_new_output(&mut positions, now, read)) {
                 let FromChunk::Output { bytes, .. } = record else {
                     panic!("no output: {record:?}")
                 };
-                shown.extend(bytes);
+                text.extend(bytes);
             }
+            shown.push(String::from_utf8(text).unwrap());
         }
-        String::from_utf8(shown).unwrap()
+        shown
     }
 
     #[test]
     fn a_line_that_is_written_in_parts_is_not_split_by_the_other_stream() {
-        for (one, other) in [(Output, Error), (Error, Output)] {
-            let mut writes = Vec::new();
-            for (stream, word) in [(one, "a"), (other, "b"), (one, "c"), (other, "d")] {
-                writes.extend([word, " ", word, "\n"].map(|text| (stream, text)));
-            }
-
-            for speed in 1..writes.len() {
-                let shown = shown(&writes, speed);
-                let mut lines = Vec::from_iter(shown.lines());
-                lines.sort_unstable();
-                assert_eq!(lines, ["a a", "b b", "c c", "d d"], "{speed}: {shown:?}");
-            }
-        }
+        let steps = [
+            (0, "epoch 1\nepoch ", ""),
+            (1, "epoch 1\nepoch ", "crashed"),
+            (2, "epoch 1\nepoch 2\nepoch ", "crashed"),
+            (3, "epoch 1\nepoch 2\nepoch 3\n", "crashed"),
+            (9_000, "epoch 1\nepoch 2\nepoch 3\n", "crashed\n"),
+        ];
+        let expected = ["epoch 1\nepoch ", "", "2\ncrashed", "", "\nepoch 3\n"];
+        assert_eq!(shown(&steps), expected);
     }
 
     #[test]
-    fn a_line_without_an_end_delays_nothing() {
-        let writes = [(Error, "Name: "), (Output, "a\n"), (Output, "b\n")];
-        assert_eq!(shown(&writes, 1).len(), "Name: a\nb\n".len());
+    fn a_line_that_never_ends_delays_the_other_stream_only_once() {
+        let steps = [
+            (0, "", "1%"),
+            (200, "a\n", "1%\r2%"),
+            (300, "a\n", "1%\r2%"),
+            (301, "a\nb\n", "1%\r2%\r3%"),
+        ];
+        assert_eq!(shown(&steps), ["1%", "\r2%", "a\n", "\r3%b\n"]);
     }
 }
