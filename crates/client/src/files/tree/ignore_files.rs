@@ -107,6 +107,10 @@ enum PatternError {
     Comment,
     #[error("directories are separated by /, not by a backslash")]
     Backslash,
+    #[error("no path has an empty name, . or .. in it, so this pattern hides nothing")]
+    NotNormal,
+    #[error("quotes would be part of the name. Remove them, or write a backslash before the first")]
+    Quoted,
 }
 
 /// Checks a line of the `.zgignore` in `directory`.
@@ -118,7 +122,7 @@ fn check_pattern(pattern: &str, directory: &Path) -> Result<(), PatternError> {
         return Err(PatternError::Indented);
     }
 
-    let mut beginnings = ["./", "../", "~/"].into_iter();
+    let mut beginnings = ["./", "../", "~/", "$HOME/", "${HOME}/", "$PWD/", "${PWD}/"].into_iter();
     if let Some(beginning) = beginnings.find(|beginning| pattern.starts_with(beginning)) {
         return Err(PatternError::NotRelative(beginning.into()));
     }
@@ -130,6 +134,15 @@ fn check_pattern(pattern: &str, directory: &Path) -> Result<(), PatternError> {
         if has_name && above.canonicalize().is_ok_and(|path| path == real) {
             return Err(PatternError::NotRelative(above.display().to_string()));
         }
+    }
+
+    let path = pattern.trim_end();
+    if path.contains("//") || path.split('/').any(|name| name == "." || name == "..") {
+        return Err(PatternError::NotNormal);
+    }
+    let mut quotes = ['"', '\''].into_iter();
+    if quotes.any(|quote| path.starts_with(quote) && path.ends_with(quote)) {
+        return Err(PatternError::Quoted);
     }
 
     // `Track #1` is a name.
@@ -183,6 +196,10 @@ mod tests {
         for (line, cause) in [
             (&b"./patients/"[..], "begins with ./"),
             (b"~/study/patients", "begins with ~/"),
+            (b"$HOME/study/patients", "begins with $HOME/"),
+            (b"patients//a.csv", "an empty name"),
+            (b"patients/.", "an empty name"),
+            (b"\"my patients/\"", "quotes"),
             (b"\tpatients", "white space"),
             (b"patients/ # private", "a comment"),
             (b"data\\patients", "backslash"),
