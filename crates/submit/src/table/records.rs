@@ -30,6 +30,14 @@ impl Record<'_> {
         let cells = self.cells.iter().map(|cell| cell.trim());
         cells.filter(|cell| !cell.is_empty())
     }
+
+    /// Returns true if the cells are equal, apart from the byte order mark of a joined file.
+    pub(super) fn repeats(&self, other: &Self) -> bool {
+        let cells = self.cells.iter();
+        cells
+            .map(|cell| cell.trim_start_matches('\u{feff}'))
+            .eq(&other.cells)
+    }
 }
 
 /// The records of a text that have a filled cell. There are none after an error.

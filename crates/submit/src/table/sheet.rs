@@ -24,7 +24,7 @@ pub(super) enum SheetError {
     Quote(#[from] QuoteError),
     #[error(
         "line {line} has {values} values, but the header in line {header} has {columns}{}",
-        if *.values > *.columns { MORE_VALUES } else { "" }
+        if *.values > *.columns { MORE_VALUES } else { FEWER_VALUES }
     )]
     ValueCount {
         line: usize,
@@ -37,17 +37,20 @@ pub(super) enum SheetError {
          line: sep={other}"
     )]
     Ambiguous { line: usize, one: char, other: char },
+    #[error("line {line} repeats the header. If files were joined, keep only the first header")]
+    RepeatedHeader { line: usize },
 }
 
 const MORE_VALUES: &str = ". Put quotes around a value that contains the separator, and name every \
                            column (in R: row.names = FALSE)";
+const FEWER_VALUES: &str = ". Complete the row, or delete the lines above the real header";
 
 /// Why another line could be the header, if the command uses none of the columns.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub(super) enum HeaderDoubt {
     #[error(
-        "line {first} could be the header, or a title above the header in line {header}. Delete the \
-         title, or use a column in the command, for example as an argument: {{NAME}}"
+        "line {first} could be the header, or a title above the header in line {header}. Use a \
+         column in the command, for example as an argument: {{NAME}}. Or, if it is a title, delete it"
     )]
     Title { first: usize, header: usize },
     #[error(
@@ -223,6 +226,9 @@ impl Reading<'_> {
                     columns: width,
                 });
             } else if record.line > header.line {
+                if width > 1 && record.repeats(&header) {
+                    return Err(SheetError::RepeatedHeader { line: record.line });
+                }
                 cells.extend(
                     record
                         .cells
@@ -232,9 +238,9 @@ impl Reading<'_> {
             }
         }
 
-        let is_confirmed = header.filled().any(is_used);
-        let doubt = doubt(first, &header, &cells).filter(|_| !is_confirmed);
+        let doubt = doubt(first, &header, &cells);
         let cells = with_names(&header, cells);
+        let doubt = doubt.filter(|_| !cells.0.iter().any(|column| is_used(column)));
         Ok(Sheet {
             title,
             cells,
@@ -386,6 +392,7 @@ mod tests {
                 "a,b\n1,2\n\n3\n",
                 "line 4 has 1 values, but the header in line 1 has 2",
             ),
+            ("a,b\n1,2\n\u{feff}a,b\n3,4\n", "line 3 repeats the header"),
             ("a,b\n1,x;y\n2,x;y,z\n", "line 3 has 3 values"),
             (
                 "a,b\n\"1\n\",2\n3,\"4\n5,6\n",
