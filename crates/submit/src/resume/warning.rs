@@ -7,6 +7,7 @@ use client::escape::printable;
 use client::explain::difference::{changed_input, changed_variables, unless_gone};
 use client::report::{Failure, Notes};
 use client::{Connection, JobDraft, first_difference};
+use wire::path::as_path;
 
 use super::Fingerprints;
 use crate::url::Import;
@@ -92,7 +93,12 @@ fn changed_named_files(
     let before = Fingerprints::load(connection, earlier)?;
     let now = Fingerprints::load(connection, new)?;
     let paths = named.iter().map(|path| path.as_os_str().as_bytes());
-    let (in_place, others): (Vec<_>, Vec<_>) = paths.partition(|it| before.has_changed(&now, it));
+    let (in_place, mut others): (Vec<_>, Vec<_>) =
+        paths.partition(|it| before.has_changed(&now, it));
+    // The new target of a symlink is the same change as the symlink.
+    for target in in_place.iter().flat_map(|it| as_path(it).canonicalize()) {
+        others.retain(|other| as_path(other) != target);
+    }
     let mut changed = Vec::from_iter(in_place.into_iter().map(printable));
 
     let Some(before) = unless_gone(connection.sent_files(earlier))? else {
