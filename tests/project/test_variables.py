@@ -24,6 +24,7 @@ def test_variables_go_unless_they_are_of_this_machine(ann):
     ann.ok(f"zg run --env TMP --env 'SSH_*' --env LR=1 -- {show}", "1,/mine,,,1,\n")
     ann.ok(f"zg run --env-all -- {show}", "0.5,/mine,q,9,1,p\n")
     ann.compare("sh -c 'echo $HOME; cd; pwd'")
+    ann.fails("zg allow --env MKL_NUM_THREADS", "do not inherit", "--env MKL_NUM_THREADS")
 
 
 def test_a_variable_that_looks_secret_is_neither_sent_nor_dropped_without_an_answer(ann):

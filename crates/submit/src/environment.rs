@@ -175,6 +175,11 @@ pub(crate) fn add_defaults(
     Ok(consent.note)
 }
 
+/// Returns true if jobs inherit a variable of this name only with `--env`, whatever its value.
+pub fn is_never_inherited(name: &str) -> bool {
+    is_of_machine(name, OsStr::new(""))
+}
+
 fn is_of_machine(name: &str, value: &OsStr) -> bool {
     let is_of_batch_job = OF_BATCH_JOB
         .iter()

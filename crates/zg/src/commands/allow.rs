@@ -10,7 +10,7 @@ use client::escape::{printable, quoted};
 use client::report::Failure;
 use job::{can_be_covered, without_dots};
 use serde_json::json;
-use submit::environment::consent;
+use submit::environment::{consent, is_never_inherited};
 use submit::workspace::sharing::Sharing;
 use submit::workspace::{Rule, UserRules, shipped_rules};
 use terminal::context::{CommandResult, Context};
@@ -112,6 +112,13 @@ impl AllowCommand {
         if name.is_empty() || !plain.chars().all(job::is_word_character) {
             let message = format!("{} is not the name of a variable", quoted(name));
             return Err(Failure::usage(message).hint("Put quotes around a pattern: --env '*'"));
+        }
+        if self.rule() == Rule::Send && is_never_inherited(name) {
+            let name = quoted(name);
+            let message = format!("{name} describes this machine, so jobs do not inherit it");
+            return Err(
+                Failure::usage(message).hint(format!("Give it to a job with: --env {name}"))
+            );
         }
         rules.variables.insert(name.into(), self.rule());
         Ok(())

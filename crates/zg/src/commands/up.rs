@@ -126,13 +126,14 @@ fn bring_up(
     }
 
     let mut connection = run.add_nodes(connection)?;
+    // Ctrl-C would no longer end the question after the self-tests, which catch signals.
+    consent::ask_early(&mut connection, &context.output);
 
     let nodes = connection.nodes()?;
     let mut examined = nodes.clone();
     examined.retain(|node| !node.is_restarting);
     let findings = WorkerFindings::examine(&mut connection, &examined, None)?;
     sharing::announce(&mut connection, &context.output);
-    consent::ask_early(&mut connection, &context.output);
     Ok((nodes, findings))
 }
 
