@@ -26,7 +26,7 @@ pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
     ]),
     ("Set for some chunks", &[
         ("ZG_PARAM_name", "The value of the column `name`, if the job has a [table](sweeps.md). For shells, the same variable \
-            is also set with `_` for each character that is not an ASCII letter or digit, unless two columns would share it."),
+            is also set with `_` for each character that is not an ASCII letter or digit, and in lower case, unless two columns would share it."),
         ("ZG_ENTRY", "The chunk's line, with `--each-line`."),
         ("ZG_GPUS", "The chunk's number of GPUs, on a worker that has GPUs."),
         ("CUDA_VISIBLE_DEVICES", "The chunk's GPUs, on a worker that has GPUs: [indexes from 0, or UUIDs](gpus.md#in-jobs)."),

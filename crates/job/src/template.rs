@@ -15,7 +15,7 @@ pub use placeholder::{
     Substitution, TemplateNames, chunk_id, escape_placeholders, has_chunk_ids, replace, templates,
 };
 pub use table::{
-    FILE_COLUMN, LINE_COLUMN, ROW_SIZE_MAX, RowError, TableRow, VARIABLE_PREFIX, column_variable,
+    FILE_COLUMN, LINE_COLUMN, ROW_SIZE_MAX, RowError, TableRow, VARIABLE_PREFIX, column_variables,
     encode_rows, object_columns, piece_of,
 };
 pub use url::{NAMELESS_OBJECT, RowUrl, above_wildcards, is_url, literal_part, name_of_url};

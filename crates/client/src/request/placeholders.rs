@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use job::{
     ChunkValues, FILE_COLUMN, PlaceholderValues, Substitute, TemplateNames, VARIABLE_PREFIX,
-    column_variable, is_plain, is_word_character,
+    column_variables, is_plain, is_word_character,
 };
 use wire::job::{FactorRows, JobTable, count_of};
 use wire::{ArraySpec, bytes_text};
@@ -70,8 +70,7 @@ pub struct UsedColumns(Vec<Vec<u8>>);
 impl UsedColumns {
     /// Returns true if a text has the placeholder or the environment variable of this column.
     pub fn contains(&self, column: &str) -> bool {
-        let own = format!("{VARIABLE_PREFIX}{column}");
-        let variables = [own, column_variable(column)].map(Text::from);
+        let variables = column_variables(column).map(Text::from);
         self.0.iter().any(|text| {
             let mut braced = braced_texts(text);
             braced.any(|(_, inner)| names_column(inner, column).is_some())
@@ -79,13 +78,22 @@ impl UsedColumns {
         })
     }
 
-    /// Returns the first name that follows the prefix of the columns' environment variables.
-    fn first_variable(&self) -> Option<String> {
+    /// Returns the first name after `VARIABLE_PREFIX` that must have been meant as a column, and is
+    /// none: no column is used at all, or one differs only in case.
+    fn unknown_variable(&self, columns: &[&str]) -> Option<String> {
+        let uses_none = !columns.iter().any(|column| self.contains(column));
+        let variables = Vec::from_iter(columns.iter().flat_map(|column| column_variables(column)));
+        let is_unknown = |name: &str| {
+            let own = format!("{VARIABLE_PREFIX}{name}");
+            let is_similar = variables.iter().any(|it| it.eq_ignore_ascii_case(&own));
+            !name.is_empty() && !variables.contains(&own) && (uses_none || is_similar)
+        };
+
         self.0.iter().find_map(|text| {
             let text = String::from_utf8_lossy(text);
-            let (_, rest) = text.split_once(VARIABLE_PREFIX)?;
-            let name = rest.split(|character| !is_word_character(character)).next();
-            name.filter(|name| !name.is_empty()).map(str::to_owned)
+            let rests = text.split(VARIABLE_PREFIX).skip(1);
+            let mut names = rests.flat_map(|rest| rest.split(|it| !is_word_character(it)).next());
+            names.find(|name| is_unknown(name)).map(str::to_owned)
         })
     }
 }
@@ -162,10 +170,7 @@ impl JobRequest {
             return Err(TypedError::NoColumn { name, columns }.into());
         }
 
-        let used = self.used_columns();
-        if let Some(name) = used.first_variable()
-            && !names.columns.iter().any(|column| used.contains(column))
-        {
+        if let Some(name) = self.used_columns().unknown_variable(&names.columns) {
             let columns = list_columns(&table.table);
             return Err(TypedError::NoVariable { name, columns }.into());
         }
@@ -404,8 +409,14 @@ fn unknown_name(
     unknown.first().map(|(_, inner)| (*inner).to_owned())
 }
 
-/// Returns true for `sample`, `Sample ID` or `file.ext`, but not for `3`, `1..3` or `a,b`.
+/// Returns true for `Sample ID`, `file.ext` or `dose (mg/kg)`, but not for `3`, `1..3` or `a,b`.
 fn is_name(inner: &str) -> bool {
+    let unit = inner
+        .strip_suffix(')')
+        .and_then(|rest| rest.split_once(" ("));
+    let unit = unit.filter(|(_, unit)| is_plain(unit.as_bytes()));
+    let inner = unit.map_or(inner, |(name, _)| name);
+
     let is_of_name = |character| is_word_character(character) || character == '-';
     let is_part = |part: &str| !part.is_empty() && part.chars().all(is_of_name);
     inner.split(['.', ' ']).all(is_part) && inner.contains(char::is_alphabetic)
@@ -479,18 +490,21 @@ mod tests {
             assert!(error.ends_with("{zg.brace}sed}"), "{error}");
         }
         assert!(command(&["{lr}", "{Sample ID}"]).is_err());
+        assert!(command(&["{lr}", "{dose (mg/kg)}"]).is_err());
     }
 
     #[test]
-    fn the_variable_of_no_column_is_refused_if_the_command_uses_no_column() {
-        let error = script("echo ${ZG_PARAM_site}").unwrap_err();
+    fn the_variable_of_no_column_is_refused_where_it_must_be_a_mistake() {
+        let error = script("echo {Site} $ZG_PARAM_x ${ZG_PARAM_siTe}").unwrap_err();
         assert!(
-            error.starts_with("ZG_PARAM_site would not be set"),
+            error.starts_with("ZG_PARAM_siTe would not be set"),
             "{error}"
         );
 
+        assert!(script("echo $ZG_PARAM_x").is_err());
+
         for words in [
-            ["$ZG_PARAM_Site", "${ZG_PARAM_optional:-1}"],
+            ["$ZG_PARAM_site", "${ZG_PARAM_optional:-1}"],
             ["{lr}", "$ZG_PARAM_optional"],
             ["printenv", "ZG_PARAM_größe"],
             ["grep", "^ZG_PARAM_"],
@@ -509,6 +523,7 @@ mod tests {
             "{print}",
             "{print n}",
             "{ n }",
+            "{if (n) f (n)}",
             "{}",
             "{a,b}",
             "{a..z}",

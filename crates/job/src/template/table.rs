@@ -79,27 +79,22 @@ impl TableRow {
             .map(|(_, cell)| &cell[..])
     }
 
-    /// Returns the environment variables that pass the cells to programs. A column has one under
-    /// its own name, and one under the name that a shell can read, unless columns share that name.
+    /// Returns the environment variables that pass the cells to programs. Of `column_variables`, an
+    /// earlier spelling takes precedence, and one that columns share is not set.
     pub fn variables(&self) -> Vec<(String, &[u8])> {
-        let mut for_shells = BTreeMap::new();
+        let mut owners = BTreeMap::new();
         for (column, cell) in &self.0 {
-            let unique = for_shells.entry(column_variable(column));
-            unique.and_modify(|cell| *cell = None).or_insert(Some(cell));
+            for (rank, name) in column_variables(column).into_iter().enumerate() {
+                let (best, owner) = owners.entry(name).or_insert((usize::MAX, None));
+                if rank <= *best {
+                    *owner = (rank < *best).then_some(&cell[..]);
+                    *best = rank;
+                }
+            }
         }
 
-        let mut variables = Vec::new();
-        for (column, cell) in &self.0 {
-            let own = format!("{VARIABLE_PREFIX}{column}");
-            let for_shell = column_variable(column);
-            if for_shell != own && for_shells[&for_shell].is_some() {
-                variables.push((for_shell, &cell[..]));
-            }
-            if !own.contains('=') {
-                variables.push((own, &cell[..]));
-            }
-        }
-        variables
+        let valid = owners.into_iter().filter(|(name, _)| !name.contains('='));
+        Vec::from_iter(valid.filter_map(|(name, (_, owner))| Some((name, owner?))))
     }
 
     /// Returns the name of the chunk for people: its only cell, or else `lr=0.1 seed=3`.
@@ -142,10 +137,11 @@ pub fn object_columns(column: &str) -> Vec<String> {
         .collect()
 }
 
-/// Returns the environment variable from which a shell reads a column, such as `ZG_PARAM_lr`.
-pub fn column_variable(column: &str) -> String {
+/// Returns the spellings of a column's environment variable, such as `ZG_PARAM_lr`: with its own
+/// name, with the name that a shell can read, and with that name in lower case.
+pub fn column_variables(column: &str) -> [String; 3] {
     let name = column.replace(|character: char| !character.is_ascii_alphanumeric(), "_");
-    format!("{VARIABLE_PREFIX}{name}")
+    [column, &name, &name.to_ascii_lowercase()].map(|name| format!("{VARIABLE_PREFIX}{name}"))
 }
 
 /// Returns the piece `(offset, length)` of a stored factor.
@@ -291,7 +287,18 @@ mod tests {
 
     #[test]
     fn no_variable_has_the_cell_of_another_column() {
-        let columns = ["lr", "dose (mg)", "größe", "grüße", "a b", "a_b", "x=y"];
+        let columns = [
+            "LR",
+            "lr",
+            "Dose (mg)",
+            "Id",
+            "ID",
+            "größe",
+            "grüße",
+            "a b",
+            "a_b",
+            "x=y",
+        ];
         let row = TableRow(columns.map(|name| (name.into(), name.into())).into());
 
         let shown = row.variables().into_iter().map(|(name, cell)| {
@@ -303,7 +310,8 @@ mod tests {
         });
         assert_eq!(
             Vec::from_iter(shown).join("|"),
-            "lr:lr|dose__mg_:dose (mg)|dose (mg):dose (mg)|größe:größe|grüße:grüße|a b:a b|a_b:a_b|x_y:x=y"
+            "Dose (mg):Dose (mg)|Dose__mg_:Dose (mg)|ID:ID|Id:Id|LR:LR|a b:a b|a_b:a_b|\
+             dose__mg_:Dose (mg)|größe:größe|grüße:grüße|lr:lr|x_y:x=y"
         );
     }
 }
