@@ -93,7 +93,8 @@ def record(cluster, directory):
     pack(ann, HOME, ".", directory / "home.tar.gz")
     # Workers would wait for the server to confirm their last results.
     for machine in [*cluster.workers, *sellers]:
-        machine.root.ok("kill -KILL -1")
+        # The machine then shuts down, and sends SIGTERM to this shell too.
+        machine.root.ok("trap '' TERM; kill -KILL -1")
     stop(cluster.servers[cluster.server])
     pack(cluster.operator, SERVER, "storage", directory / "storage.tar.gz")
 
