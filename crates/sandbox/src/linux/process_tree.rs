@@ -6,8 +6,8 @@
 //! meanwhile.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
 use std::fs;
-use std::path::Path;
 
 use libc::pid_t;
 use rustix::fs::{AtFlags, CWD, FileType, StatxFlags, makedev, statx};
@@ -63,6 +63,7 @@ pub(crate) fn resident_memory(root: pid_t) -> u64 {
 /// process closes them. Files in a container's overlay count too: they are on the same disk, but
 /// have the device number of the overlay.
 pub(crate) fn deleted_open_sizes(root: pid_t, device: u64) -> Vec<u64> {
+    let mut is_on_disk = BTreeMap::from([(device, true)]);
     let mut seen = BTreeSet::new();
     let mut held = Vec::new();
     for pid in descendants(root).into_keys() {
@@ -72,7 +73,7 @@ pub(crate) fn deleted_open_sizes(root: pid_t, device: u64) -> Vec<u64> {
             .flatten()
             .flatten()
         {
-            // A live file would wait for its server. Once it is deleted, it has no blocks.
+            // A live file would wait for its server.
             let path = descriptor.path();
             let Ok(file) = statx(
                 CWD,
@@ -84,9 +85,14 @@ pub(crate) fn deleted_open_sizes(root: pid_t, device: u64) -> Vec<u64> {
             };
 
             let is_file = FileType::from_raw_mode(file.stx_mode.into()).is_file();
-            let is_nameless = is_file && file.stx_nlink == 0 && file.stx_blocks > 0;
+            if !is_file || file.stx_nlink > 0 {
+                continue;
+            }
+
             let own_device = makedev(file.stx_dev_major, file.stx_dev_minor);
-            let is_meant = is_nameless && (own_device == device || is_in_overlay(&path));
+            let is_meant = *is_on_disk
+                .entry(own_device)
+                .or_insert_with(|| is_in_overlay(pid, &descriptor.file_name()));
             if is_meant && seen.insert((own_device, file.stx_ino)) {
                 held.push(file.stx_blocks * 512);
             }
@@ -128,8 +134,18 @@ fn kib_field(pid: pid_t, file: &str, field: &str) -> Option<u64> {
         .ok()
 }
 
-fn is_in_overlay(path: &Path) -> bool {
-    rustix::fs::statfs(path).is_ok_and(|found| found.f_type == libc::OVERLAYFS_SUPER_MAGIC)
+/// True if a descriptor of a process is in an overlay. `statfs` would wait for a live file's server.
+fn is_in_overlay(pid: pid_t, descriptor: &OsStr) -> bool {
+    let read = |file: &str| {
+        let bytes = fs::read(format!("/proc/{pid}/{file}")).unwrap_or_default();
+        String::from_utf8_lossy(&bytes).into_owned()
+    };
+
+    let info = read(&format!("fdinfo/{}", descriptor.display()));
+    let mount = info.lines().find_map(|line| line.strip_prefix("mnt_id:"));
+    read("mountinfo")
+        .lines()
+        .any(|line| line.split(' ').next() == mount.map(str::trim) && line.contains(" - overlay "))
 }
 
 /// The signal with this number, which may be a real-time signal.
@@ -447,7 +463,7 @@ mod tests {
     }
 
     #[test]
-    fn deleted_open_files_count_in_an_overlay_too() {
+    fn deleted_open_files_count_in_an_overlay_too_and_even_if_they_are_empty() {
         xtask::needs!(Root);
         use std::io::{BufRead, BufReader};
         use std::process::{Command, Stdio};
@@ -455,7 +471,8 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let script = "set -e; mount -t tmpfs zg .; cd \"$PWD\"; mkdir lower upper work root
             mount -t overlay zg -o lowerdir=lower,upperdir=upper,workdir=work root
-            exec 3> root/file; head -c 1048576 /dev/zero >&3; rm root/file; echo ready; read end";
+            exec 3> root/file 4> root/empty; head -c 1048576 /dev/zero >&3; rm root/file root/empty
+            echo ready; read end";
         let mut child = Command::new("unshare")
             .args(["--mount", "sh", "-c", script])
             .current_dir(dir.path())
@@ -468,7 +485,7 @@ mod tests {
             .read_line(&mut line)
             .expect("it prints a line");
         assert_eq!(line, "ready\n");
-        assert_eq!(deleted_open_sizes(own_pid(), 0), [1 << 20]);
+        assert_eq!(deleted_open_sizes(own_pid(), 0), [1 << 20, 0]);
         drop(child.stdin.take());
         child.wait().expect("it has exited");
     }
