@@ -13,7 +13,7 @@ use wire::{
 };
 
 use crate::admin::usage::{hours, hours_text};
-use crate::jobs::fit::unavailable_text;
+use crate::jobs::fit::no_worker_text;
 use crate::quantity::{age_text, size_text};
 use crate::{ClientError, Connection};
 use nodes::{reason_of_nodes, unhealthy_text};
@@ -503,12 +503,9 @@ fn reason_of_obstacle(job: &JobRecord, obstacle: &Obstacle, nodes: &[NodeRecord]
             "a load balancer is taking over, which takes some seconds",
         ),
         Obstacle::NoWorker { why } => {
-            let unavailable = unavailable_text(nodes, job.owner);
+            let why = no_worker_text(why, &job.requirements.nodes, nodes, job.owner);
             let error = unhealthy_text(nodes, job.owner);
-            WaitReason::new(
-                "resources",
-                format!("{why}{unavailable}{error}. See: zg node list"),
-            )
+            WaitReason::new("resources", format!("{why}{error}. See: zg node list"))
         }
         Obstacle::RunningMax => {
             WaitReason::new("cap", "the job has reached its limit of running chunks")
@@ -605,6 +602,23 @@ mod tests {
             memory: 2 << 30,
             ..node
         }
+    }
+
+    #[test]
+    fn a_job_for_a_draining_worker_is_not_told_that_there_is_none() {
+        let mut job = a_job(7, ChunkCounts::default());
+        job.requirements.nodes.insert("w1".into());
+        let why = "no worker has the name w1".to_owned();
+        let nodes = [
+            a_worker("w1", NodeState::Draining, 1_000),
+            a_worker("w2", NodeState::Up, 1_000),
+        ];
+
+        let reason = reason_of_obstacle(&job, &Obstacle::NoWorker { why }, &nodes);
+        assert_eq!(
+            reason.text,
+            "it can run only on w1 (draining). See: zg node list"
+        );
     }
 
     #[test]

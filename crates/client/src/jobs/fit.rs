@@ -1,5 +1,7 @@
 //! Checks whether the workers of a cluster can run a job, before the job is submitted.
 
+use std::collections::BTreeSet;
+
 use job::{JobDemand, JobShape, WorkerFacts, WorkerKind};
 use wire::allocator::AllocatorRecord;
 use wire::job::JobSpec;
@@ -18,6 +20,36 @@ pub const UNSERVED: &str =
 /// The end of a sentence that names the workers of `owner` that accept no chunks now, and so do not
 /// count in a refusal. It is empty if there are none.
 pub(crate) fn unavailable_text(nodes: &[NodeRecord], owner: AccountId) -> String {
+    match unavailable_workers(nodes, owner) {
+        Some(names) => format!(", not counting {names}"),
+        None => String::new(),
+    }
+}
+
+/// Says why no worker fits a job, given the reason `why` among the workers that accept chunks.
+pub(crate) fn no_worker_text(
+    why: &str,
+    names: &BTreeSet<String>,
+    nodes: &[NodeRecord],
+    owner: AccountId,
+) -> String {
+    let is_named = |node: &&NodeRecord| {
+        node.role == Role::Worker
+            && names
+                .iter()
+                .any(|name| node.node_name().matches(name, owner))
+    };
+    let named = Vec::from_iter(nodes.iter().filter(is_named).cloned());
+    let is_available = |node: &NodeRecord| node.state == NodeState::Up && !node.is_restarting;
+
+    match unavailable_workers(&named, owner) {
+        Some(names) if !named.iter().any(is_available) => format!("it can run only on {names}"),
+        Some(_) | None => format!("{why}{}", unavailable_text(nodes, owner)),
+    }
+}
+
+/// Lists the workers of `owner` that accept no chunks now, each with its state.
+fn unavailable_workers(nodes: &[NodeRecord], owner: AccountId) -> Option<String> {
     let mut unavailable = Vec::new();
     for node in nodes {
         let why = match node.state {
@@ -30,11 +62,8 @@ pub(crate) fn unavailable_text(nodes: &[NodeRecord], owner: AccountId) -> String
         }
     }
 
-    if unavailable.is_empty() {
-        return String::new();
-    }
     unavailable.sort();
-    printable(format!(", not counting {}", listed(unavailable)).as_bytes())
+    (!unavailable.is_empty()).then(|| printable(listed(unavailable).as_bytes()))
 }
 
 /// Checks any number of jobs against one listing of the connected and planned workers.
