@@ -79,6 +79,7 @@ pub fn job(job: &JobRecord) -> JobJson {
         begin_at: job.control.begin_at.and_then(time),
         cpus: f64::from(job.cpus_milli) / 1000.0,
         gpus: whole(job.requirements.gpus_milli),
+        is_held: job.control.is_held,
         is_urgent: job.control.is_urgent,
         load: job.load.map(load),
         memory_bytes: job.control.memory.unwrap_or(0),

@@ -69,6 +69,8 @@ pub struct JobJson {
     pub cpus: f64,
     /// GPUs per chunk
     pub gpus: f64,
+    /// True if the job is held. A graph is held if all of its jobs that have not ended are
+    pub is_held: bool,
     /// True if the job is scheduled before the jobs of all accounts
     pub is_urgent: bool,
     /// The tags that were set with `tag`

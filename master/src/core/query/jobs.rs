@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use wire::job::{Dependency, PlainVariables};
+use wire::job::{Dependency, JobControl, PlainVariables};
 use wire::limit::BLOCK_SIZE;
 use wire::query::{
     DecryptVariables, DefinitionPlace, ListFileUsers, ListJobs, Page, Paging, StoredInput,
@@ -103,8 +103,15 @@ impl Core {
             used.add(&job.used);
         }
 
+        let mut live = parts.iter().filter(|job| !job.state.is_terminal());
+        let is_held = live.clone().next().is_some() && live.all(|job| job.control.is_held);
+
         JobRecord {
             used,
+            control: JobControl {
+                is_held,
+                ..JobControl::default()
+            },
             state: needed.job_state(),
             submitted_at: graph.submitted_at,
             started_at: started,
