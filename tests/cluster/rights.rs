@@ -41,8 +41,10 @@ enum Door {
     Resubmit,
     ResubmitFailed,
     ResubmitWithDependents,
-    /// The REST call behind the dashboard's button.
+    /// The REST call behind the dashboard's “Run failed chunks again”.
     Rest,
+    /// The REST call behind its “Submit again”.
+    RestChanged,
     /// The owner passes on the job file, and the caller submits it.
     JobFile,
 }
@@ -125,13 +127,16 @@ fn go_through(dev: &Dev, door: Door, caller: Person, owner: Person, job: &str) -
             let file = dev.write("copy.json", info["job"]["spec"].to_string());
             format!("submit --file {}", file.display())
         }
-        Door::Rest => {
+        Door::Rest | Door::RestChanged => {
             let http = Http {
                 token: word(caller.types(dev, "zg token add")),
                 ..Http::of(dev)
             };
-            let path = format!("/api/v1/jobs/{job}/resubmit?state=failed");
-            let reply = http.post(&path, &json!({}));
+            let (call, body) = match door {
+                Door::Rest => ("resubmit?state=failed", json!({})),
+                _ => ("changed", json!({ "name": "changed" })),
+            };
+            let reply = http.post(&format!("/api/v1/jobs/{job}/{call}"), &body);
             assert!([201, 403].contains(&reply.status), "{reply:?}");
             return (reply.status == 201).then(|| reply.json()["number"].to_string());
         }
@@ -223,6 +228,27 @@ fn resubmitted_dependents_keep_their_owner() {
 fn a_job_that_the_dashboard_reruns_keeps_its_owner() {
     as_root!();
     check_door(Door::Rest);
+}
+
+#[test]
+#[ignore = "ci"]
+fn a_job_that_the_dashboard_changes_keeps_its_owner() {
+    as_root!();
+    check_door(Door::RestChanged);
+}
+
+#[test]
+#[ignore = "ci"]
+fn an_operator_cannot_copy_the_variables_of_another_account() {
+    as_root!();
+    let dev = with_people();
+    let job = word(by(&dev, "mal", "COLOR=red zg --quiet submit -- true"));
+
+    let http = Http::of(&dev);
+    let inherited = json!({ "env": ["COLOR"], "values_of": job });
+    let copy = json!({ "command": ["printenv"], "inherited": inherited });
+    let reply = http.post("/api/v1/jobs", &copy);
+    assert_eq!(reply.code(), "not_allowed", "{reply:?}");
 }
 
 #[test]

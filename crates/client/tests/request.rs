@@ -249,6 +249,22 @@ fn a_cached_job_compares_its_inputs_in_place_but_not_the_workers_tmp() {
 }
 
 #[test]
+fn a_variable_without_a_value_is_refused() {
+    let request = JobRequest::from_json(object(json!({ "env": ["MODE good"] })));
+    let error = draft(request.unwrap()).unwrap_err().to_string();
+    assert_eq!(error, "env: 'MODE good' has no value; use NAME=VALUE");
+}
+
+#[test]
+fn the_definition_of_a_whole_table_has_no_array_that_would_cut_off_new_rows() {
+    let request = JobRequest::from_json(object(json!({ "param": ["n=1-6"], "jobs": 2 })));
+    let limited = draft(request.unwrap()).unwrap();
+
+    let printed = JobRequest::of(&limited, |job| job.to_string()).to_json();
+    assert_eq!((printed.get("array"), &printed["jobs"]), (None, &json!(2)));
+}
+
+#[test]
 fn local_forms_are_refused_by_name() {
     let local = [
         ("input", "a.csv"),
@@ -258,7 +274,6 @@ fn local_forms_are_refused_by_name() {
         ("each_file", "*.avi"),
         ("each_row", "rows.csv"),
         ("software", "venv"),
-        ("env", "HOME"),
         ("after", "last"),
         ("begin", "16:00"),
         ("cwd", "a"),

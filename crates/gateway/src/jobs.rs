@@ -8,7 +8,7 @@ use std::path::Path;
 use axum::http::header::CONTENT_DISPOSITION;
 use client::request::{GraphJob, GraphRequest, Referents};
 use client::{
-    ClientError, Connection, FollowedOutput, GraphDraft, JobRequest, OutputCursor,
+    ClientError, Connection, FollowedOutput, GraphDraft, JobDraft, JobRequest, OutputCursor,
     PartialOutputChoice, ReadOutcome, Rerun, ResultPages, ResultSelector, Streams, Submitted, json,
 };
 use serde_json::{Map, Value};
@@ -55,12 +55,10 @@ fn job(connection: &mut Connection, call: &Call) -> Result<JobRecord, Problem> {
 pub fn info(connection: &mut Connection, call: &Call) -> ApiResult {
     let record = connection.job_or_graph(call.part("id"))?;
     let mut value = json::job(&record);
-    value.spec = Some(
-        connection
-            .request_of(&record)?
-            .map(|request| request.to_json())
-            .into(),
-    );
+    if !call.flag("brief")? {
+        let request = connection.request_of(&record)?;
+        value.spec = Some(request.map(|request| request.to_json()).into());
+    }
     reply::json(value)
 }
 
@@ -87,40 +85,19 @@ pub fn submit(connection: &mut Connection, call: &Call) -> ApiResult {
         return Err(Problem::new(ErrorCode::FieldUnknown, "unknown field job")
             .hint("Send a graph to /api/v1/graphs"));
     }
-    submit_fields(connection, submission(call)?)
+    let request = JobRequest::from_json(submission(call)?)?;
+    let draft = connection.draft_typed(request, &mut Referents::default())?;
+    submit_draft(connection, draft)
 }
 
 /// Submits the stored request of a job with the changes in the body.
 pub fn submit_changed(connection: &mut Connection, call: &Call) -> ApiResult {
     let job = job(connection, call)?;
-    let Some(stored) = connection.request_of(&job)? else {
-        let message = format!("only its owner can read the request of job {}", job.number);
-        return Err(Problem::new(ErrorCode::NotAllowed, message));
-    };
-
-    let mut fields = JobRequest {
-        hold: false,
-        ..stored
-    }
-    .to_json();
-    apply_patch(&mut fields, submission(call)?);
-    submit_fields(connection, fields)
+    let draft = connection.draft_changed(&job, submission(call)?)?;
+    submit_draft(connection, draft)
 }
 
-/// Applies a JSON merge patch (RFC 7396): null removes a member, and objects are merged.
-fn apply_patch(target: &mut Map<String, Value>, patch: Map<String, Value>) {
-    for (name, change) in patch {
-        match (target.get_mut(&name), change) {
-            (_, Value::Null) => drop(target.shift_remove(&name)),
-            (Some(Value::Object(inner)), Value::Object(change)) => apply_patch(inner, change),
-            (_, change) => drop(target.insert(name, change)),
-        }
-    }
-}
-
-fn submit_fields(connection: &mut Connection, fields: Map<String, Value>) -> ApiResult {
-    let request = JobRequest::from_json(fields)?;
-    let draft = connection.draft_typed(request, &mut Referents::default())?;
+fn submit_draft(connection: &mut Connection, draft: JobDraft) -> ApiResult {
     connection.check_machine_names(std::slice::from_ref(&draft))?;
     connection.check_fit(std::slice::from_ref(&draft))?;
     submitted(&connection.submit(&draft).map_err(Problem::of_change)?)

@@ -63,16 +63,37 @@ const EVENT: FieldType = FieldType::AnyObject;
 const INCOMPLETE: Success = Success::Json(202, derived::<PartialUploadJson>());
 
 static CLUSTER: &[Route] = &[
-    get("get_status", "/api/v1/status", "Get the state of the cluster", cluster::status)
-        .returns(derived::<ClusterStatusJson>()),
-    get("get_caller", "/api/v1/caller", "Get the account and the scope of the request's token", cluster::caller)
-        .returns(derived::<CallerJson>()),
-    get("get_metrics", "/metrics", "Get metrics in the OpenMetrics text format", metrics::show)
-        .sends(&[metrics::PLAIN]),
-    get("list_nodes", "/api/v1/nodes", "List nodes", cluster::nodes).returns(derived::<Vec<NodeJson>>()),
-    get("get_node", "/api/v1/nodes/{id}", "Get a node", cluster::node)
-        .parameters(&[NODE_ID])
-        .returns(derived::<NodeJson>()),
+    get(
+        "get_status",
+        "/api/v1/status",
+        "Get the state of the cluster",
+        cluster::status,
+    )
+    .returns(derived::<ClusterStatusJson>()),
+    get(
+        "get_caller",
+        "/api/v1/caller",
+        "Get the account and the scope of the request's token",
+        cluster::caller,
+    )
+    .returns(derived::<CallerJson>()),
+    get(
+        "get_metrics",
+        "/metrics",
+        "Get metrics in the OpenMetrics text format",
+        metrics::show,
+    )
+    .sends(&[metrics::PLAIN]),
+    get("list_nodes", "/api/v1/nodes", "List nodes", cluster::nodes)
+        .returns(derived::<Vec<NodeJson>>()),
+    get(
+        "get_node",
+        "/api/v1/nodes/{id}",
+        "Get a node",
+        cluster::node,
+    )
+    .parameters(&[NODE_ID])
+    .returns(derived::<NodeJson>()),
     get(
         "list_node_chunks",
         "/api/v1/nodes/{id}/chunks",
@@ -81,21 +102,46 @@ static CLUSTER: &[Route] = &[
     )
     .parameters(&[NODE_ID, LIMIT])
     .returns(derived::<Vec<ChunkJson>>()),
-    get("list_shares", "/api/v1/shares", "List the share of each account with running or waiting jobs", cluster::shares)
-        .returns(derived::<Vec<AccountShareJson>>()),
-    get("list_usage", "/api/v1/usage", "Get the total resources that jobs have allocated and used", cluster::usage)
-        .parameters(USAGE)
-        .returns(derived::<Vec<client::json::UsageRowJson>>()),
-    get("list_budgets", "/api/v1/budgets", "List budgets and their usage", cluster::budgets)
-        .returns(derived::<Vec<client::json::BudgetJson>>()),
-    post("drain_node", "/api/v1/nodes/{id}/drain", "Drain a node: it accepts no new work", cluster::drain)
-        .scope(Scope::Admin)
-        .parameters(&[NODE_ID])
-        .returns(derived::<DrainedNodeJson>()),
-    post("undrain_node", "/api/v1/nodes/{id}/undrain", "Undrain a node: it accepts work again", cluster::undrain)
-        .scope(Scope::Admin)
-        .parameters(&[NODE_ID])
-        .returns(derived::<DrainedNodeJson>()),
+    get(
+        "list_shares",
+        "/api/v1/shares",
+        "List the share of each account with running or waiting jobs",
+        cluster::shares,
+    )
+    .returns(derived::<Vec<AccountShareJson>>()),
+    get(
+        "list_usage",
+        "/api/v1/usage",
+        "Get the total resources that jobs have allocated and used",
+        cluster::usage,
+    )
+    .parameters(USAGE)
+    .returns(derived::<Vec<client::json::UsageRowJson>>()),
+    get(
+        "list_budgets",
+        "/api/v1/budgets",
+        "List budgets and their usage",
+        cluster::budgets,
+    )
+    .returns(derived::<Vec<client::json::BudgetJson>>()),
+    post(
+        "drain_node",
+        "/api/v1/nodes/{id}/drain",
+        "Drain a node: it accepts no new work",
+        cluster::drain,
+    )
+    .scope(Scope::Admin)
+    .parameters(&[NODE_ID])
+    .returns(derived::<DrainedNodeJson>()),
+    post(
+        "undrain_node",
+        "/api/v1/nodes/{id}/undrain",
+        "Undrain a node: it accepts work again",
+        cluster::undrain,
+    )
+    .scope(Scope::Admin)
+    .parameters(&[NODE_ID])
+    .returns(derived::<DrainedNodeJson>()),
     get(
         "list_events",
         "/api/v1/events",
@@ -126,7 +172,9 @@ static JOBS: &[Route] = &[
         .parameters(&[JOB_KEY])
         .body(BodyKind::Json(derived::<GraphRequest>()))
         .creates(derived::<SubmittedJobJson>()),
-    get("get_job", "/api/v1/jobs/{id}", "Get a job", jobs::info).parameters(&[JOB_ID]).returns(derived::<JobJson>()),
+    get("get_job", "/api/v1/jobs/{id}", "Get a job", jobs::info)
+        .parameters(&[JOB_ID, optional("brief", Flag, "Leave out spec, which is faster")])
+        .returns(derived::<JobJson>()),
     get("explain_job", "/api/v1/jobs/{id}/explain", "Explain why a job waits and why its chunks failed", jobs::explain)
         .parameters(&[JOB_ID])
         .returns(derived::<ExplanationJson>())
@@ -143,7 +191,7 @@ static JOBS: &[Route] = &[
     post(
         "submit_changed_job",
         "/api/v1/jobs/{id}/changed",
-        "Submit the request of a job with changes. The body is a JSON merge patch: it has only the fields that differ, and null removes one",
+        "Submit the request of a job with changes, for the same owner. The body is a JSON merge patch: it has only the fields that differ, and null removes one",
         jobs::submit_changed,
     )
     .parameters(&[JOB_ID, JOB_KEY])

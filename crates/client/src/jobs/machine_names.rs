@@ -31,7 +31,8 @@ impl Connection {
 
         let nodes = self.nodes()?;
         let owner = self.own_account()?;
-        for draft in drafts {
+        // The names in the job of another account mean that account's workers.
+        for draft in drafts.iter().filter(|draft| draft.spec.rerun_of.is_none()) {
             warnings.extend(check(&draft.spec, &nodes, owner)?);
         }
         Ok(warnings)

@@ -9,6 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wire::file_systems::ComputerName;
 use wire::job::{Inherited, JobSpec, Variables};
+use wire::{ErrorCode, JobId};
 
 use super::{JobRequest, Text, Umask, Variable};
 use crate::{ClientError, Connection};
@@ -111,8 +112,12 @@ impl JobRequest {
 }
 
 impl Connection {
-    /// Reverses `JobRequest::hide_inherited`.
-    pub(super) fn fetch_inherited(&mut self, request: &mut JobRequest) -> Result<(), ClientError> {
+    /// Reverses `JobRequest::hide_inherited`. The values go only to a job of the same account.
+    pub(super) fn fetch_inherited(
+        &mut self,
+        request: &mut JobRequest,
+        rerun_of: Option<JobId>,
+    ) -> Result<(), ClientError> {
         let Some(inherited) = &mut request.inherited else {
             return Ok(());
         };
@@ -120,7 +125,16 @@ impl Connection {
             return Ok(());
         };
 
-        let draft = match self.job(&word).and_then(|job| self.definition(&job)) {
+        let source = self.job(&word).and_then(|job| {
+            if rerun_of != Some(job.job) && job.owner != self.own_account()? {
+                return Err(ClientError::Refused {
+                    code: ErrorCode::NotAllowed,
+                    detail: format!("{} owns job {}", job.owner, job.number),
+                });
+            }
+            self.definition(&job)
+        });
+        let draft = match source {
             Err(ClientError::Refused { code, detail }) => {
                 let detail = format!(
                     "{detail}, which has the inherited variables. Remove `inherited`, and set them in `env`"

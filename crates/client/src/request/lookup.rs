@@ -77,7 +77,7 @@ impl Connection {
     ) -> Result<JobRequest, ClientError> {
         self.settle_names(&mut request)?;
         self.inherit_rows(&mut request, referents)?;
-        self.fetch_inherited(&mut request)?;
+        self.fetch_inherited(&mut request, referents.rerun_of)?;
 
         if let Some(project) = &mut request.project {
             project.0 = self.full_project_name(project.0)?;

@@ -22,6 +22,8 @@ pub struct Referents {
     pub now: WallTime,
     /// The submitting account. It is looked up only when needed.
     pub sender: AccountId,
+    /// The job of another account that the request changes. The new job keeps its owner.
+    pub rerun_of: Option<JobId>,
     /// Files that are stored, or will be before the job is submitted.
     pub files: BTreeMap<FileAddress, Staged>,
     /// For each selector, the job that it matches, or the jobs of the graph that it matches.

@@ -230,7 +230,7 @@ impl JobRequest {
                 .map(|Tag { key, value }| (key, value))
                 .collect(),
             redundancy: redundancy.map(|count| count.0),
-            rerun_of: None,
+            rerun_of: referents.rerun_of,
             table,
             project,
         };
@@ -368,6 +368,14 @@ impl JobRequest {
             waits_for_workers,
         } = start;
 
+        // Otherwise the array would cut off the rows that are added to the table later.
+        let is_whole_table = !table.is_empty() && array.parts == all_rows(&table).parts;
+        let (array, jobs) = if is_whole_table {
+            (None, array.running_max)
+        } else {
+            (unless(array, all_rows(&table)), None)
+        };
+
         let standard = JobSpec::default();
         let names = TemplateNames::of(&draft.spec);
         let mut env = environment;
@@ -384,8 +392,8 @@ impl JobRequest {
             command: arguments.into_iter().map(Text).collect(),
             program: unless(draft.program.clone(), Vec::new()).map(ProgramBytes),
             program_file,
-            array: unless(array, all_rows(&table)).map(Array),
-            jobs: None,
+            array: array.map(Array),
+            jobs: jobs.map(Count),
             table: TableSources(table.factors.into_iter().map(TableSource::of).collect()),
             shell,
             software: Vec::new(),

@@ -92,10 +92,10 @@ impl Variable {
                     "an environment variable has no name; use NAME=VALUE",
                 ));
             }
-            let local = || {
-                ClientError::local_form("env", format!("the value of ${name}"), "give the value")
+            let Some(value) = value else {
+                let why = format!("'{name}' has no value; use NAME=VALUE");
+                return Err(ClientError::field("env", why));
             };
-            let value = value.ok_or_else(local)?;
             variables.insert(name.0, value.0);
         }
         Ok(variables)
