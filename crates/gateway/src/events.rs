@@ -1,5 +1,5 @@
-//! The event stream for open dashboards. All dashboards with the same token share one feed, which
-//! runs only while it has listeners.
+//! The event stream of the REST API. All listeners with the same token share one feed, which runs
+//! only while it has listeners.
 //!
 //! Each event has JSON data:
 //! - `status`, once a second: `status` and `nodes`
@@ -30,10 +30,10 @@ use crate::reply;
 /// Maximum number of events queued for a slow listener. On overflow, it gets a `jobs` event in
 /// place of the lost ones.
 const QUEUE_MAX: usize = 1024;
-/// Pause between two checks for changes.
+/// Minimum pause between two checks for changes.
 const INTERVAL: Duration = Duration::from_millis(250);
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
-/// Number of newest jobs, and of newest live jobs, that are checked for changes.
+/// Number of newest jobs that are checked for changes, besides all that have not ended.
 const JOBS_MAX: u32 = 50;
 
 /// An encoded event.
@@ -151,7 +151,7 @@ impl Feed {
     fn watch(&self, mut connection: Connection) -> Result<(), ClientError> {
         if let Some(last) = last_event(&mut connection)? {
             let mut state = self.state();
-            // A dashboard's last event number may be too high, if it came from an earlier cluster
+            // A listener's last event number may be too high, if it came from an earlier cluster
             // at the same address.
             state.last_seq = Some(state.last_seq.unwrap_or(last).min(last));
         }
@@ -170,28 +170,8 @@ impl Feed {
                 self.send(FeedMessage::new("status", None, &status));
             }
 
-            let page = Paging {
-                start: None,
-                limit: Some(JOBS_MAX),
-            };
-            let query = ListJobs {
-                with_ended: true,
-                of_all_users: true,
-                is_newest_first: true,
-                page,
-            };
-            let newest = connection.ask(&query)?.items;
-            let live = connection
-                .ask(&ListJobs {
-                    with_ended: false,
-                    ..query
-                })?
-                .items;
-            let jobs = newest
-                .into_iter()
-                .chain(live)
-                .map(|job| (job.job, job))
-                .collect();
+            let start = connection.clock().now();
+            let jobs = read_jobs(&mut connection, known.as_ref())?;
             changes(known.as_ref(), &jobs)
                 .into_iter()
                 .for_each(|message| self.send(message));
@@ -205,15 +185,47 @@ impl Feed {
                     self.send(message);
                 }
             }
-            thread::sleep(INTERVAL);
+            // Reading a long queue must not keep the masters busy.
+            thread::sleep(INTERVAL.max(3 * connection.clock().now().since(start)));
         }
         Ok(())
     }
 }
 
+/// Reads the newest jobs, all that have not ended, and some of the `known` ones that just have.
+fn read_jobs(
+    connection: &mut Connection,
+    known: Option<&KnownJobs>,
+) -> Result<KnownJobs, ClientError> {
+    let newest = connection.ask(&ListJobs {
+        with_ended: true,
+        of_all_users: true,
+        is_newest_first: true,
+        page: Paging {
+            start: None,
+            limit: Some(JOBS_MAX),
+        },
+    })?;
+    let live = connection.jobs_of(false, true)?;
+    let listed = newest.items.into_iter().chain(live);
+    let mut jobs: KnownJobs = listed.map(|job| (job.job, job)).collect();
+
+    let known = known.into_iter().flat_map(KnownJobs::values);
+    let ended = known.filter(|job| !job.state.is_terminal() && !jobs.contains_key(&job.job));
+    for job in Vec::from_iter(ended.take(JOBS_MAX as usize)) {
+        let found = connection.job_before(job.number + 1)?;
+        jobs.extend(
+            found
+                .filter(|found| found.job == job.job)
+                .map(|found| (job.job, found)),
+        );
+    }
+    Ok(jobs)
+}
+
 /// Returns the events for jobs that differ from `known`.
 fn changes(known: Option<&KnownJobs>, jobs: &KnownJobs) -> Vec<FeedMessage> {
-    // The dashboard may have read the jobs before the first check.
+    // A listener may have read the jobs before the first check.
     let Some(known) = known else {
         return vec![FeedMessage::jobs()];
     };
@@ -221,7 +233,7 @@ fn changes(known: Option<&KnownJobs>, jobs: &KnownJobs) -> Vec<FeedMessage> {
     let mut messages: Vec<_> = changed
         .map(|(_, job)| FeedMessage::new("job", None, &json::job(job).into()))
         .collect();
-    // A live job is no longer listed: it was deleted, or it has ended and is not among the newest.
+    // A live job is no longer listed: it was deleted, or too many have ended at once.
     if known
         .values()
         .any(|job| !job.state.is_terminal() && !jobs.contains_key(&job.job))

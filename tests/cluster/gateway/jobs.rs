@@ -1,5 +1,8 @@
 //! Files and jobs through the REST API.
 
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+
 use serde_json::{Value, json};
 
 use crate::support::{Dev, Http, curl};
@@ -153,13 +156,21 @@ fn a_job_is_submitted_followed_and_read_through_the_api() {
     let resubmit = || keyed(&format!("{path}/resubmit"), "once", json!({}));
     assert_eq!(resubmit(), resubmit());
 
-    let again = http.post(&format!("{path}/resubmit?state=failed"), &json!({}));
-    assert_eq!(again.status, 201, "{again:?}");
+    let repair = || {
+        keyed(
+            &format!("{path}/resubmit?state=failed"),
+            "repair",
+            json!({}),
+        )
+    };
+    let again = repair();
+    assert_eq!(repair(), again);
     assert_eq!(
-        dev.wait(&again.json()["number"].to_string())["chunks"]["finished"],
+        dev.wait(&again.to_string())["chunks"]["finished"],
         2,
         "it has the earlier results"
     );
+    assert_eq!(repair(), again);
     let why = http.get(&format!("{path}/explain")).json();
     assert_eq!(
         (&why["reason"], &why["failures"][0]["count"]),
@@ -195,6 +206,32 @@ fn a_job_is_held_released_and_canceled() {
         http.post(&format!("{path}/cancel"), &json!({})).json()["canceled"],
         1
     );
+}
+
+#[test]
+#[ignore = "ci"]
+fn the_event_stream_reports_the_end_of_the_oldest_of_60_jobs() {
+    rootless!();
+    let dev = Dev::with_gateway(1);
+    let http = Http::of(&dev);
+    for _ in 0..60 {
+        let reply = http.post("/api/v1/jobs", &json!({ "noop": true, "hold": true }));
+        assert_eq!(reply.status, 201, "{reply:?}");
+    }
+
+    let mut events = TcpStream::connect(&http.address).expect("it listens");
+    let headers = format!("host: localhost\r\nauthorization: Bearer {}", http.token);
+    let request = "GET /api/v1/events HTTP/1.0\r\naccept: text/event-stream";
+    write!(events, "{request}\r\n{headers}\r\n\r\n").expect("sent");
+    let mut lines = BufReader::new(events).lines().map_while(Result::ok);
+    assert!(lines.any(|line| line == "event: jobs"));
+
+    http.post("/api/v1/jobs/1/cancel", &json!({}));
+    // There is a status of three lines in each second.
+    let mut data = lines
+        .take(180)
+        .filter_map(|line| serde_json::from_str::<Value>(line.strip_prefix("data: ")?).ok());
+    assert!(data.any(|job| job["number"] == 1 && job["state"] == "canceled"));
 }
 
 #[test]
