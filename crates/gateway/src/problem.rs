@@ -73,6 +73,10 @@ struct ProblemDetailJson {
     code: Cow<'static, str>,
     /// Human-readable description of the error
     message: String,
+    /// The field, parameter or header whose value is invalid
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String")]
+    field: Option<String>,
     /// Suggested next step
     #[serde(skip_serializing_if = "String::is_empty")]
     hint: String,
@@ -97,6 +101,7 @@ impl Problem {
         let error = ProblemDetailJson {
             code: code.into(),
             message: message.into(),
+            field: None,
             hint: String::new(),
         };
         let body = ProblemJson {
@@ -114,7 +119,9 @@ impl Problem {
 
     /// Creates the error for a field, parameter or header with an invalid value.
     pub fn field(name: &str, why: impl std::fmt::Display) -> Self {
-        Self::new(ErrorCode::FieldInvalid, format!("{name}: {why}"))
+        let mut problem = Self::new(ErrorCode::FieldInvalid, format!("{name}: {why}"));
+        problem.0.body.error.field = Some(name.to_owned());
+        problem
     }
 
     /// Creates the error for a temporary overload: the client should retry after a second.
@@ -226,6 +233,10 @@ impl From<Rejection> for Problem {
 /// For requests that change nothing; see `of_change` for others.
 impl From<ClientError> for Problem {
     fn from(error: ClientError) -> Self {
+        if let ClientError::Field { field, why } = &error {
+            return Self::field(field, why);
+        }
+
         let message = error.to_string();
         match error.code() {
             Err(rejection) => rejection.clone().into(),

@@ -62,6 +62,8 @@ struct TaskJson {
     repository: String,
     /// Display name
     name: String,
+    /// The account that registered it
+    owner: String,
     /// State of the import
     #[schemars(extend("enum" = TaskStatus::WORDS))]
     status: String,
@@ -73,9 +75,7 @@ struct TaskJson {
 
 #[derive(Deserialize, Serialize, JsonSchema)]
 struct TaskImportJson {
-    /// The account that registered it. This field and those below are not in lists
-    owner: String,
-    /// BLAKE3 hash of the stored image, in hex
+    /// BLAKE3 hash of the stored image, in hex. This field and those below are not in lists
     digest: Option<String>,
     /// Bytes of the stored image
     size: u64,
@@ -180,6 +180,7 @@ fn task_json(row: &Value) -> TaskJson {
         task_id: id,
         repository: text("repository"),
         name: text("name"),
+        owner: text("owner"),
         status: text("status"),
         available: row["status"] == "READY",
         import: None,
