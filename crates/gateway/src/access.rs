@@ -4,13 +4,15 @@
 //! Therefore:
 //! - the `Host` header has to be a name of this gateway: another site could point its own name here
 //!   (DNS rebinding);
-//! - the `Origin` header has to be the origin of the gateway or of its proxy, and a cookie only
-//!   allows reading;
+//! - the `Origin` header has to be the origin of the gateway or of its proxy;
+//! - a cookie alone allows only reading. A change also needs the session's key, which the dashboard
+//!   stores for its own origin;
 //! - browsers send a cookie to every port of a host, so the token in it is encrypted: only this
 //!   cluster's gateways can read it.
 //!
 //! A cookie also contains its session number. The masters record which sessions have ended, so that
-//! signing out applies to all gateways and survives a restart.
+//! signing out applies to all gateways and survives a restart. The browser keeps no token, so it
+//! cannot begin another session by itself.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -18,6 +20,7 @@ use std::sync::Mutex;
 use axum::http::header::{AUTHORIZATION, COOKIE, HOST, ORIGIN};
 use axum::http::{HeaderMap, Method};
 use client::cluster::key::{self, Secret};
+use content::hash_bytes;
 use crypto_box::aead::OsRng;
 use ledger::action::text::{from_hex, hex};
 use node::{Certificate, Clock};
@@ -35,9 +38,8 @@ const CACHE_TIME: Duration = Duration::from_secs(1);
 const CACHED_TOKENS_MAX: usize = 1024;
 /// Size of an encrypted `Session`, in bytes.
 const SEALED_SIZE: usize = size_of::<Secret>() + size_of::<u64>() + crypto_box::SEALBYTES;
-/// Name of the cookie that authorizes the dashboard's downloads and event stream. Scripts cannot
-/// add a token to these requests.
-const COOKIE_NAME: &str = "zg_session";
+/// The header with the key of the request's session.
+const SESSION_KEY: &str = "zg-session";
 
 /// The content of a cookie.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -47,12 +49,36 @@ struct Session {
     number: u64,
 }
 
+impl Session {
+    /// Returns the session's key. It reveals nothing about the token, and is useless without the
+    /// cookie.
+    fn key(self) -> String {
+        let number = self.number.to_le_bytes();
+        let input = [SESSION_KEY.as_bytes(), &self.token.0, &number].concat();
+        hex(&hash_bytes(&input).0)
+    }
+
+    fn has_key(self, key: &[u8]) -> bool {
+        // Comparing hashes takes the same time for all wrong keys.
+        hash_bytes(key) == hash_bytes(self.key().as_bytes())
+    }
+}
+
+/// What a browser receives when it signs in.
+pub struct BegunSession {
+    /// A `Set-Cookie` value.
+    pub cookie: String,
+    pub key: String,
+}
+
 pub struct AccessControl {
     clock: Clock,
     /// Host names of this gateway, without a port.
     names: Vec<String>,
     /// Encrypts the tokens in cookies; the same for all gateways of the cluster.
     secret: crypto_box::SecretKey,
+    /// Differs between clusters, because all ports of a host share their cookies.
+    cookie_name: String,
     has_tls: bool,
     /// The origin of the dashboard behind a reverse proxy.
     proxy_origin: Option<String>,
@@ -76,6 +102,7 @@ impl AccessControl {
         Self {
             clock: Clock::new(),
             names,
+            cookie_name: format!("zg_session_{}", hex(&secret.public_key().as_bytes()[..4])),
             secret,
             has_tls,
             proxy_origin,
@@ -121,8 +148,7 @@ impl AccessControl {
         Ok(())
     }
 
-    /// Returns the owner of the request's token if the token allows `scope`. Only a read may use
-    /// the cookie instead.
+    /// Returns the owner of the request's token, or of its session's token, if that allows `scope`.
     pub async fn check_token(
         &self,
         pool: &Pool,
@@ -130,15 +156,20 @@ impl AccessControl {
         scope: Scope,
         is_read: bool,
     ) -> Result<TokenOwner, Problem> {
-        let caller = match bearer(headers) {
-            Some(text) => {
-                let token = key::parse(text).map(AccessToken).ok_or_else(unknown)?;
+        let caller = match (bearer(headers), headers.get(SESSION_KEY)) {
+            (Some(text), _) => {
+                let token = key::parse(text).map(AccessToken).ok_or_else(malformed)?;
                 self.caller(pool, token).await?
             }
-            None => {
+            // A page must get no answers for a session that another tab has begun since.
+            (None, Some(key)) => {
+                let session = self.session(headers);
+                let session = session.filter(|session| session.has_key(key.as_bytes()));
+                session_owner(pool, session.ok_or_else(ended)?).await?
+            }
+            (None, None) => {
                 let session = self.session(headers).filter(|_| is_read);
-                let session = session.ok_or_else(required)?;
-                session_owner(pool, session).await?.ok_or_else(required)?
+                session_owner(pool, session.ok_or_else(required)?).await?
             }
         };
 
@@ -160,24 +191,32 @@ impl AccessControl {
         Ok(caller)
     }
 
-    /// Returns a `Set-Cookie` value for a session with this token. The request's session is
-    /// continued if possible, so that signing out also ends the browser's earlier cookies.
+    /// Begins a session with the request's token. The request's session is continued if possible,
+    /// so that signing out also ends the browser's earlier cookies.
     pub async fn begin_session(
         &self,
         pool: &Pool,
         headers: &HeaderMap,
-        token: AccessToken,
-    ) -> Result<String, Problem> {
-        if let Some(session) = self.session(headers) {
-            if session.token != token {
+    ) -> Result<BegunSession, Problem> {
+        bearer(headers).ok_or_else(required)?;
+        let caller = self.check_token(pool, headers, Scope::Read, false).await?;
+
+        let mut session = Session {
+            token: caller.token,
+            number: self.clock.wall().0,
+        };
+        if let Some(earlier) = self.session(headers) {
+            if earlier.token != caller.token {
                 self.end_session(pool, headers).await?;
-            } else if session_owner(pool, session).await?.is_some() {
-                return Ok(self.new_cookie(headers, Some(session)));
+            } else if is_valid(pool, earlier).await? {
+                session = earlier;
             }
         }
 
-        let number = self.clock.wall().0;
-        Ok(self.new_cookie(headers, Some(Session { token, number })))
+        Ok(BegunSession {
+            cookie: self.new_cookie(headers, Some(session)),
+            key: session.key(),
+        })
     }
 
     /// Ends the session of the request's cookie, if it has one.
@@ -186,7 +225,7 @@ impl AccessControl {
             return Ok(());
         };
         // A cookie that is no longer valid must not be able to fill the log.
-        if session_owner(pool, session).await?.is_none() {
+        if !is_valid(pool, session).await? {
             return Ok(());
         }
 
@@ -217,7 +256,8 @@ impl AccessControl {
 
         // Without a path, the cookie applies to the directory of the request, which includes the
         // prefix of a proxy.
-        format!("{COOKIE_NAME}={value}; HttpOnly; SameSite=Strict{secure}{end}")
+        let name = &self.cookie_name;
+        format!("{name}={value}; HttpOnly; SameSite=Strict{secure}{end}")
     }
 
     fn seal(&self, session: Session) -> Option<String> {
@@ -238,7 +278,7 @@ impl AccessControl {
     }
 
     fn session(&self, headers: &HeaderMap) -> Option<Session> {
-        self.open(cookie(headers)?)
+        self.open(cookie(headers, &self.cookie_name)?)
     }
 
     /// Returns the owner of a token.
@@ -274,16 +314,23 @@ async fn find_token(pool: &Pool, token: AccessToken) -> Result<TokenAccount, Pro
         .await
 }
 
-/// Returns the owner of a session's token; `None` if the session or the token has ended. The answer
-/// is not cached, because another gateway may just have ended the session.
-async fn session_owner(pool: &Pool, session: Session) -> Result<Option<TokenOwner>, Problem> {
+/// Returns the owner of a session's token. The answer is not cached, because another gateway may
+/// just have ended the session.
+async fn session_owner(pool: &Pool, session: Session) -> Result<TokenOwner, Problem> {
     let found = find_token(pool, session.token).await?;
-    let record = found
-        .account
-        .filter(|_| !found.ended_sessions.contains(session.number));
-    record
-        .map(|record| owner_of(session.token, record))
-        .transpose()
+    if found.ended_sessions.contains(session.number) {
+        return Err(ended());
+    }
+    owner_of(session.token, found.account.ok_or_else(unknown)?)
+}
+
+/// Returns false if the session or its token has ended.
+async fn is_valid(pool: &Pool, session: Session) -> Result<bool, Problem> {
+    match session_owner(pool, session).await {
+        Ok(_) => Ok(true),
+        Err(problem) if problem.code() == ErrorCode::Unauthorized.word() => Ok(false),
+        Err(problem) => Err(problem),
+    }
 }
 
 fn owner_of(token: AccessToken, record: AccountRecord) -> Result<TokenOwner, Problem> {
@@ -300,6 +347,15 @@ fn owner_of(token: AccessToken, record: AccountRecord) -> Result<TokenOwner, Pro
 
 fn required() -> Problem {
     Problem::new(ErrorCode::Unauthorized, "token required").hint("Create one with: zg token add")
+}
+
+fn ended() -> Problem {
+    Problem::new(ErrorCode::Unauthorized, "the session has ended")
+}
+
+fn malformed() -> Problem {
+    let message = "this is not a token: a token has 64 hexadecimal digits";
+    Problem::new(ErrorCode::Unauthorized, message).hint("Create one with: zg token add")
 }
 
 fn unknown() -> Problem {
@@ -322,7 +378,7 @@ pub fn bearer(headers: &HeaderMap) -> Option<&str> {
     )
 }
 
-fn cookie(headers: &HeaderMap) -> Option<&str> {
+fn cookie<'a>(headers: &'a HeaderMap, wanted: &str) -> Option<&'a str> {
     let cookies = headers
         .get_all(COOKIE)
         .into_iter()
@@ -331,7 +387,7 @@ fn cookie(headers: &HeaderMap) -> Option<&str> {
         .flat_map(|line| line.split(';'))
         .filter_map(|pair| pair.trim().split_once('='));
     pairs
-        .find(|(name, _)| *name == COOKIE_NAME)
+        .find(|(name, _)| *name == wanted)
         .map(|(_, value)| value)
 }
 
@@ -378,7 +434,8 @@ mod tests {
             "{set}"
         );
         let sent = headers(&[("cookie", set.split(';').next().unwrap())]);
-        let value = cookie(&sent).unwrap();
+        let value = cookie(&sent, &own.cookie_name).unwrap();
+        assert_ne!(own.cookie_name, other.cookie_name);
         assert_eq!(access([1; 32], "").open(value), Some(session));
         assert_eq!(other.open(value), None);
         assert!(
@@ -388,8 +445,8 @@ mod tests {
         );
         let over_tls = access([1; 32], "certificate = 'a'\nkey = 'b'").no_cookie(&HeaderMap::new());
         assert_eq!(
-            over_tls,
-            "zg_session=; HttpOnly; SameSite=Strict; Secure; Max-Age=0"
+            over_tls.strip_prefix(&own.cookie_name),
+            Some("=; HttpOnly; SameSite=Strict; Secure; Max-Age=0")
         );
     }
 

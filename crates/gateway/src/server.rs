@@ -22,7 +22,7 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::IntervalStream;
 use wire::{ErrorCode, Scope};
 
-use crate::access::AccessControl;
+use crate::access::{AccessControl, BegunSession};
 use crate::call::{BodyKind, Call, Handler, Route, parse_query};
 use crate::config::{Config, Error};
 use crate::field::{FieldType, JsonBody, ObjectType};
@@ -367,16 +367,12 @@ async fn describe(State(gateway): State<Arc<Gateway>>, headers: HeaderMap) -> Ap
     reply::json(openapi::document(server.as_deref().unwrap_or("/")))
 }
 
-/// Sets the session cookie. Browsers need it for downloads and events, because scripts cannot add
-/// the token to these requests.
+/// Sets the cookie of a session of the dashboard, and returns the session's key.
 async fn begin_session(State(gateway): State<Arc<Gateway>>, headers: HeaderMap) -> ApiResult {
     let Gateway { access, pool, .. } = &*gateway;
-    let caller = access
-        .check_token(pool, &headers, Scope::Read, false)
-        .await?;
-    let cookie = access.begin_session(pool, &headers, caller.token).await?;
+    let BegunSession { cookie, key } = access.begin_session(pool, &headers).await?;
 
-    let mut response = StatusCode::NO_CONTENT.into_response();
+    let mut response = key.into_response();
     reply::set(&mut response, SET_COOKIE, &cookie);
     Ok(response)
 }

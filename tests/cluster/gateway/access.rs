@@ -121,7 +121,7 @@ fn requests_without_a_token_or_from_another_origin_are_refused() {
             for headers in [
                 &[][..],
                 &[("authorization", "Bearer wrong")],
-                &[("cookie", &format!("zg_session={}", http.token))],
+                &[("zg-session", &http.token)],
             ] {
                 let status = with(method, &path, headers).status;
                 assert!(
@@ -163,7 +163,9 @@ fn requests_without_a_token_or_from_another_origin_are_refused() {
     let cookie = cookie.unwrap_or_else(|| panic!("{begun:?}"));
     assert_eq!(with("GET", jobs, &[("cookie", cookie)]).status, 200);
     assert_eq!(with("POST", jobs, &[("cookie", cookie)]).status, 401);
-    let (_, value) = cookie.split_once('=').expect("it has a name");
+    let (name, value) = cookie.split_once('=').expect("it has a name");
+    let forged = format!("{name}={}", http.token);
+    assert_eq!(with("GET", jobs, &[("cookie", &forged)]).status, 401);
     assert_eq!(
         with(
             "GET",
@@ -220,6 +222,37 @@ fn signing_out_ends_that_session_for_good_and_no_other() {
     let again = sign_in(&http, &first);
     assert_eq!(status("GET", "/api/v1/jobs", &again), 200);
     assert_eq!(reads(), [401, 401, 200]);
+}
+
+#[test]
+#[ignore = "ci"]
+fn a_key_allows_changes_only_with_the_cookie_of_its_own_session() {
+    rootless!();
+    let dev = Dev::with_gateway(1);
+    let [ann, bob] = ["ann", "bob"].map(|name| Http::of_new_user(&dev, name));
+    let begin = |http: &Http| {
+        let reply = http.ask("POST", "/session", b"");
+        let set = reply.header("set-cookie");
+        let cookie = set.split(';').next().expect("a cookie").to_owned();
+        (cookie, String::from_utf8(reply.body).expect("text"))
+    };
+    let (cookie, key) = begin(&ann);
+    let (cookie_of_bob, _) = begin(&bob);
+
+    let send = |method, path, cookie: &str| {
+        let headers = [("cookie", cookie), ("zg-session", &key)];
+        let body = br#"{"noop": true, "wait_for_workers": true}"#;
+        ann.send(method, path, &headers, body).status
+    };
+    let statuses =
+        |cookie: &str| ["GET", "POST"].map(|method| send(method, "/api/v1/jobs", cookie));
+    assert_eq!(statuses(&cookie), [200, 201]);
+    assert_eq!(statuses(""), [401, 401]);
+    assert_eq!(statuses(&cookie_of_bob), [401, 401]);
+    assert_eq!(send("POST", "/session", &cookie), 401);
+
+    assert_eq!(send("DELETE", "/session", &cookie), 204);
+    assert_eq!(statuses(&cookie), [401, 401]);
 }
 
 mod soak {

@@ -1,54 +1,39 @@
-// Sends requests to the gateway with the user's access token.
+// Sends requests to the gateway.
 //
-// The token is kept in this tab's session storage. Downloads and events are requested by the browser itself, which
-// cannot add the token, so `POST /session` also sets a cookie that allows reading only. With `zg ui`, the dashboard
-// needs neither, because its token is part of every path.
+// At a shared gateway, they carry the key of the session: see session.js. With `zg ui`, the token is part of every path.
 
 /** Converts a gateway path to a relative URL, because a proxy may serve the gateway under a prefix. */
 export const urlOf = (path) => path.replace(/^\//, '');
 
 export const isPersonal = /^\/[0-9a-f]{32}\/$/.test(location.pathname);
 
-const KEY = 'token';
-const dialog = document.querySelector('#access');
-let signingIn = null;
+/** The session of this page. `ending` aborts all its requests. */
+export const session = {
+  key: /** @type {string | null} */ (null),
+  ending: new AbortController(),
+  /** Called with the error if the gateway no longer accepts the session. */
+  onRefused: /** @type {Function} */ (() => {}),
+  /** Called after each request that has changed something. */
+  onChanged: /** @type {Function} */ (() => {}),
+};
 
 /** An error response of the gateway; status 0 means that there was no response. */
 class RequestError extends Error {
-  constructor(status, { code, message, hint } = {}) {
+  constructor(status, { code, message, field, hint } = {}) {
     super(message ?? `The gateway responded with status ${status}`);
-    Object.assign(this, { status, code, hint });
+    Object.assign(this, { status, code, field, hint });
   }
 }
 
-/** Starts a session, with the token from the page's address if there is one, and returns once the user is signed in. */
-export async function signIn() {
-  const token = new URLSearchParams(location.hash.slice(1)).get('token');
-  if (token) {
-    sessionStorage.setItem(KEY, token);
-    // Remove the token from the address bar and from the browser's history.
-    history.replaceState(null, '', location.pathname);
-  }
-  // Without a token, the cookie of another tab's session is enough to read.
-  await (sessionStorage.getItem(KEY) ? request('POST', '/session') : getJson('/api/v1/status'));
-}
+const withKey = (headers) => ({ ...headers, ...(session.key && { 'Zg-Session': session.key }) });
 
-export async function signOut() {
-  sessionStorage.removeItem(KEY);
-  await send('DELETE', '/session').catch((error) => {
-    alert(`The session could not be ended: ${error.message}. To end it, remove its token with: zg token remove KEY`);
-  });
-  location.reload();
-}
-
-function withToken(headers) {
-  const token = sessionStorage.getItem(KEY);
-  return { ...headers, ...(token && { Authorization: `Bearer ${token}` }) };
-}
-
-async function send(method, path, { body, signal, headers } = {}) {
+/**
+ * Sends a request, with `body` as JSON.
+ * @param {{ body?: object, signal?: AbortSignal, headers?: object }} [options]
+ */
+export async function send(method, path, { body, signal, headers } = {}) {
   const type = body && { 'Content-Type': 'application/json' };
-  const options = { method, signal, body: body && JSON.stringify(body), headers: withToken({ ...type, ...headers }) };
+  const options = { method, signal, body: body && JSON.stringify(body), headers: { ...type, ...headers } };
   const response = await fetch(urlOf(path), options).catch((error) => {
     throw error.name === 'AbortError' ? error : new RequestError(0, { message: 'The gateway is not responding' });
   });
@@ -57,42 +42,21 @@ async function send(method, path, { body, signal, headers } = {}) {
   throw new RequestError(response.status, error);
 }
 
-/** Shows the sign-in dialog. Concurrent requests share one dialog. */
-function askForToken() {
-  const [field, message] = [dialog.querySelector('#token'), dialog.querySelector('[role=alert]')];
-  signingIn ??= new Promise((signedIn) => {
-    dialog.showModal();
-    dialog.querySelector('form').onsubmit = async (event) => {
-      event.preventDefault();
-      sessionStorage.setItem(KEY, field.value.trim());
-      try {
-        await send('POST', '/session');
-      } catch (error) {
-        message.textContent = error.message;
-        return;
-      }
-      message.textContent = field.value = '';
-      dialog.close();
-      signingIn = null;
-      signedIn();
-    };
-    // Escape closes a dialog, but nothing works without a token.
-    dialog.onclose = () => signingIn && dialog.showModal();
-  });
-  return signingIn;
-}
-
-/** Sends a request, with `body` as JSON. If the token is missing or refused, asks for one and sends it again. */
-export async function request(method, path, options) {
+/** Sends a request within the session. */
+export async function request(method, path, { body, signal, headers } = {}) {
+  const either = AbortSignal.any([session.ending.signal, signal].filter(Boolean));
   try {
-    return await send(method, path, options);
+    const response = await send(method, path, { body, signal: either, headers: withKey(headers) });
+    if (method !== 'GET') session.onChanged();
+    return response;
   } catch (error) {
-    if (error.status !== 401 || isPersonal) throw error;
-    await askForToken();
-    return request(method, path, options);
+    if (error.code === 'unauthorized') session.onRefused(error);
+    session.ending.signal.throwIfAborted();
+    throw error;
   }
 }
 
+/** @param {AbortSignal} [signal] */
 export const getJson = async (path, signal) => (await request('GET', path, { signal })).json();
 export const postJson = async (path, body, headers) => (await request('POST', path, { body, headers })).json();
 
@@ -145,7 +109,7 @@ function sendFrom(first, file, headers, onProgress) {
     // `fetch` does not report the progress of an upload.
     const transfer = new XMLHttpRequest();
     transfer.open('POST', urlOf(uploadUrl(file)));
-    for (const [name, value] of Object.entries(withToken(headers))) transfer.setRequestHeader(name, value);
+    for (const [name, value] of Object.entries(withKey(headers))) transfer.setRequestHeader(name, value);
     transfer.responseType = 'json';
     transfer.upload.onprogress = ({ loaded }) => onProgress(file.size ? (first + loaded) / file.size : 1);
     transfer.onerror = () => reject(new RequestError(0, { message: 'The upload was interrupted' }));
@@ -153,6 +117,7 @@ function sendFrom(first, file, headers, onProgress) {
       if (transfer.status < 300) resolve(transfer.response);
       else reject(new RequestError(transfer.status, transfer.response?.error));
     };
+    session.ending.signal.addEventListener('abort', () => transfer.abort());
     transfer.send(file.slice(first));
   });
 }

@@ -3,7 +3,7 @@
 import { downloadUrl, getJson, getPage, request, urlOf } from './api.js';
 import { curves } from './curves.js';
 import { definitions, html, placeholder, render } from './element.js';
-import { feed, nodeNames, throttled, whileVisible } from './feed.js';
+import { nodeNames, pause, tryStream, watch } from './feed.js';
 import { isPython, stateLabel, timeAgo } from './jobs.js';
 import { terminal } from './log.js';
 import { gallery, isPicture, preview } from './preview.js';
@@ -20,7 +20,7 @@ const NEAR_END = 40;
 const ATTEMPTS_MAX = 100;
 /** Maximum number of files that get a preview. */
 const PREVIEWS_MAX = 50;
-/** Pause before an interrupted log is requested again. */
+/** Pause before a log is requested again. */
 const PAUSE_MS = 1000;
 /** The output with the value of a call of Python's `spawn`. */
 const PYTHON_RESULT = '.ziggurat-result';
@@ -35,6 +35,12 @@ const CAUSES = {
 
 export const jobPath = (job) => `/api/v1/jobs/${encodeURIComponent(job)}`;
 
+/** Reads the fields of a job that can change. */
+export const readBrief = (job, signal) => getJson(`${jobPath(job.id)}?brief=1`, signal);
+
+/** The query of each job's page as the user has left it, by the job's path in the API. */
+export const jobQueries = new Map();
+
 export const numbersOf = ({ array, chunks }) => numbering(array ?? `0-${chunks.total - 1}`);
 
 export const isCompleted = ({ state }) => !['waiting', 'running', 'stopping'].includes(state);
@@ -48,7 +54,7 @@ export function exitText({ cause, exit_code: exit, signal }) {
   return cause && cause !== 'exit' ? [cause.replaceAll('_', ' '), status].filter(Boolean).join(', ') : `${status}`;
 }
 
-export const outputsOf = ({ outputs }) => outputs?.filter(({ name }) => name !== PYTHON_RESULT) ?? [];
+export const outputsOf = ({ outputs }) => outputs?.filter(({ name, kind }) => name !== PYTHON_RESULT && kind !== 'directory') ?? [];
 
 export const commandLine = (job) =>
   p(isPython(job) ? ['Calls of the Python function ', code(job.name)] : code({ class: 'command' }, job.command));
@@ -92,13 +98,13 @@ const isAtEnd = (log) => log.scrollHeight - log.scrollTop - log.clientHeight < N
  * been received.
  */
 async function follow(log, screen, url, onCut, signal) {
-  const { body } = await request('GET', `${url}&tail=${LOG_MAX}&follow=1`, { signal });
+  const { body } = await request('GET', `${url}&tail=${LOG_MAX}`, { signal });
   // After an interruption the log is sent again from the start, so keep the user's scroll position.
   let scrollTop = isAtEnd(log) ? null : log.scrollTop;
-  screen.clear();
   const [reader, decoder] = [body.getReader(), new TextDecoder()];
   let received = 0;
   for (let piece = await reader.read(); !piece.done; piece = await reader.read()) {
+    if (received === 0) screen.clear();
     const scrollsAlong = scrollTop === null && isAtEnd(log);
     screen.write(decoder.decode(piece.value, { stream: true }));
     received += piece.value.length;
@@ -153,6 +159,7 @@ export async function showResult(main, job, number, signal, onChange = () => {})
   /** The attempt whose log is shown; `null` = the last one. */
   let attempt = null;
   const attempts = div();
+  let drawnFiles = null;
   const head = div({ class: 'head' }, h2('Log'), tabs, attempts, search(find));
   const learning = curves(jobPath(job.id), signal);
   main.append(result, learning.element, section(head, fileNote, cutNote, log), files);
@@ -197,7 +204,10 @@ export async function showResult(main, job, number, signal, onChange = () => {})
         ['Attempt', chunk.attempt > 1 && chunk.attempt],
       ]),
     );
-    render(files, fileList(job, chunk));
+    // Drawing the files again would close their previews.
+    const listed = JSON.stringify([chunk.outputs, chunk.stdout, chunk.stderr]);
+    if (listed !== drawnFiles) render(files, fileList(job, chunk));
+    drawnFiles = listed;
     learning.show([{ ...chunk, name: `chunk ${chunk.chunk}` }]);
     drawFileNote();
     const last = chunk.attempt;
@@ -239,7 +249,17 @@ export async function showResult(main, job, number, signal, onChange = () => {})
       cutNote.hidden = false;
       render(cutNote, `Showing the last ${size(LOG_MAX)}. `, a({ href: urlOf(url), download: name }, 'Download all'));
     };
-    await whileVisible(either, (visible) => follow(log, screen, url, onCut, visible)).catch((error) => {
+    const streamLog = (visible) => follow(log, screen, `${url}&follow=1`, onCut, visible);
+    const read = async () => {
+      // A window that gets no stream reads the log again and again.
+      while (!(await tryStream(streamLog, either))) {
+        const isLast = attempt || isCompleted(chunk);
+        await follow(log, screen, url, onCut, either);
+        if (isLast) return;
+        await pause(PAUSE_MS);
+      }
+    };
+    await read().catch((error) => {
       if (either.aborted) return;
       screen.clear();
       screen.write(error.message);
@@ -249,7 +269,7 @@ export async function showResult(main, job, number, signal, onChange = () => {})
     });
   }
 
-  const update = throttled(async () => {
+  const update = async () => {
     if (isCompleted(chunk) && chunk.outputs) return;
     chunk = await loadFirst('chunks');
     if (!hasChosen && stream !== firstStream(job, chunk)) {
@@ -258,9 +278,8 @@ export async function showResult(main, job, number, signal, onChange = () => {})
     }
     draw();
     if (isCompleted(chunk) && !log.firstChild) log.dataset.empty = 'No output.';
-  });
-  for (const kind of ['jobs', 'refresh']) feed.addEventListener(kind, update, { signal });
-  feed.addEventListener('job', ({ detail }) => detail.id === job.id && update(), { signal });
+  };
+  watch(update, signal, 500);
   showLog();
 }
 
@@ -271,6 +290,8 @@ export async function open(main, { parts, signal }) {
   if (index < 0) return main.append(placeholder(`Job ${job.number} has no chunk ${parts[2]}.`));
   const head = div();
   main.append(head);
+  // The job may be removed, or no longer be shared.
+  watch(() => readBrief(job, signal), signal, 2000);
   const link = (label, number) =>
     number !== undefined && a({ class: 'button', href: `#/jobs/${job.number}/${number}` }, label);
   await showResult(main, job, Number(parts[2]), signal, (chunk) =>
@@ -278,7 +299,7 @@ export async function open(main, { parts, signal }) {
       head,
       div(
         { class: 'head' },
-        h1(a({ href: `#/jobs/${job.number}` }, `Job ${job.number}`), ` chunk ${chunk.chunk}`),
+        h1(a({ href: `#/jobs/${job.number}${jobQueries.get(jobPath(job.id)) ?? ''}` }, `Job ${job.number}`), ` chunk ${chunk.chunk}`),
         stateLabel(chunk.state),
         link('Previous', numbers.number(index - 1)),
         link('Next', numbers.number(index + 1)),

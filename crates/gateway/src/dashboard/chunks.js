@@ -2,10 +2,10 @@
 
 import { request, urlOf } from './api.js';
 import { jobPath, numbersOf } from './chunk.js';
-import { errorBox, html, render } from './element.js';
+import { html, render } from './element.js';
 import { nodeNames, throttled } from './feed.js';
 import { results } from './results.js';
-import { count, plural } from './text.js';
+import { count, parseExact, plural } from './text.js';
 import { timeline } from './timeline.js';
 import { STATES, wall } from './wall.js';
 
@@ -16,13 +16,6 @@ const CHUNKS_MAX = 5000;
 const TIMELINE_CHUNKS = 1000;
 /** Maximum number of links to failed chunks below the wall. */
 const FAILED_LINKS = 12;
-
-/** An integer that a float would round, such as a seed of 64 bits, becomes a string. */
-async function getExactJson(path, signal) {
-  const isRounded = (value, source) => typeof value === 'number' && !Number.isSafeInteger(value) && /^-?\d+$/.test(source);
-  const text = await (await request('GET', path, { signal })).text();
-  return JSON.parse(text, (_, value, context) => (isRounded(value, context?.source) ? context.source : value));
-}
 
 function failedLinks(states, numbers, link) {
   const found = [];
@@ -39,6 +32,7 @@ function tableNotes(job, answer, offset) {
     const [path, query] = location.hash.split('?');
     const choices = new URLSearchParams(query);
     choices.set('offset', to);
+    choices.delete('rows');
     location.hash = `${path}?${choices}`;
   };
   const pageButton = (label, to) => html.button({ type: 'button', class: 'small', onclick: turn(to) }, label);
@@ -60,7 +54,6 @@ function tableNotes(job, answer, offset) {
 export async function showChunks(top, main, job, query, signal) {
   const numbers = numbersOf(job);
   const link = (number) => `#/jobs/${job.number}/${number}`;
-  const offset = Number(query.get('offset')) || 0;
   const nameOf = await nodeNames(signal);
 
   const bricks = wall(numbers, link, signal);
@@ -85,20 +78,21 @@ export async function showChunks(top, main, job, query, signal) {
   async function loadTable() {
     const own = ++newest;
     const latest = list.runningInSight().join(',') || 'none';
-    const wanted = new URLSearchParams({ details: 1, offset, count: CHUNKS_MAX, latest, ...list.sorting() });
-    let answer;
-    try {
-      answer = await getExactJson(`${jobPath(job.id)}/table?${wanted}`, signal);
-    } catch (error) {
-      if (error.name === 'AbortError') throw error;
-      // The address may name a column that this job does not have.
-      if (error.status !== 400 || !wanted.has('sort')) return render(notes, errorBox(error));
-      list.unsort();
-      return loadTable();
-    }
+    const { offset, sorting } = list.selection();
+    const read = async (order) => {
+      const wanted = new URLSearchParams({ details: 1, offset, count: CHUNKS_MAX, latest, ...order });
+      return parseExact(await (await request('GET', `${jobPath(job.id)}/table?${wanted}`, { signal })).text());
+    };
+    let unsortedNote = false;
+    const answer = await read(sorting).catch((error) => {
+      if (error.field !== 'sort') throw error;
+      // The column appears when the first chunk with this field finishes.
+      unsortedNote = p({ class: 'note' }, `Not sorted: no chunk has “${sorting.sort}” so far.`);
+      return read({});
+    });
     if (own !== newest) return;
 
-    render(notes, tableNotes(job, answer, offset));
+    render(notes, unsortedNote, tableNotes(job, answer, offset));
     list.show(answer, job.chunks.total);
     const drawn = answer.chunks.toSorted((one, other) => one.chunk - other.chunk).slice(0, TIMELINE_CHUNKS);
     const note = `Showing ${count(drawn.length)} of the chunks in the table.`;
@@ -106,10 +100,12 @@ export async function showChunks(top, main, job, query, signal) {
     render(times, drawn.length < job.chunks.total && p({ class: 'note' }, note), timeline(drawn, nameOf, open));
   }
 
-  await Promise.all([loadWall(), loadTable()]);
-  const updateTable = throttled(loadTable, 2000);
-  return throttled(async () => {
-    await loadWall();
+  const updateTable = throttled(loadTable, signal, 2000);
+  const updateWall = throttled(loadWall, signal);
+  // The rest of the page is useful without the table.
+  await Promise.all([loadWall(), loadTable().catch(() => void updateTable())]);
+  return () => {
+    updateWall();
     updateTable();
-  });
+  };
 }

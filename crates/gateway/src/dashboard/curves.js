@@ -98,7 +98,7 @@ export function curves(path, signal, choices = {}, onChoice = () => {}) {
       await chunk.metrics.update(!isRunning(chunk), signal).catch(() => {});
     }
     draw();
-  }, PAUSE_MS);
+  }, signal, PAUSE_MS);
   feed.addEventListener('status', () => [...shown.values()].some(isRunning) && update(), { signal });
 
   const onChange = (change) => () => {

@@ -69,15 +69,6 @@ function update(old, fresh) {
   updateChildren(old, fresh);
 }
 
-/** Returns a function that runs `draw` before the next frame, only once no matter how often it is called. */
-export function oncePerFrame(draw) {
-  let frame = 0;
-  return () => {
-    cancelAnimationFrame(frame);
-    frame = requestAnimationFrame(draw);
-  };
-}
-
 const plainHeading = ([title, , kind]) => html.th({ class: kind, scope: 'col' }, title);
 
 /** A table with columns `[title, row => cell, class]`. On narrow screens each cell shows its column's title. */
@@ -139,6 +130,11 @@ export async function attempt(action) {
   } catch (error) {
     if (error.name !== 'AbortError') notify(error.hint ? `${error.message}. ${error.hint}` : error.message);
   }
+}
+
+/** A button that changes something. It ignores the second click of a double click, which was meant for the old page. */
+export function actionButton(label, action, kind) {
+  return html.button({ type: 'button', class: kind, onclick: ({ detail }) => detail < 2 && attempt(action) }, label);
 }
 
 /** Asks for confirmation of an action that cannot be undone; `verb` is the label of the button that confirms. */

@@ -1,183 +1,193 @@
-// Receives events from the gateway over one connection for the whole dashboard.
+// Keeps the page current, and says so when it cannot.
 //
-// Views listen to `feed`:
+// Each view repeats the reads of what it shows. Nothing waits on an open connection, because a browser opens at most six to
+// a host, for all its windows together. Only logs are streamed, and only a few at a time.
+//
+// `feed` has these events:
 // - `status`, once a second: the cluster's state and its nodes
-// - `job`: a job that has changed
-// - `jobs`: the newest jobs, when too many have changed to send each
-// - `ledger`: an event of the ledger
-// - `refresh`: events may have been missed, so views have to read their data again
-//
-// The gateway sends each change only once. All events except `status` therefore wait for earlier reads: see `beforeEvents`.
-//
-// A browser opens at most six connections to a host, for all tabs together, so a hidden tab closes its connection.
+// - `gone`: a job or a task on the page was removed, or is no longer shared
+// - `wake`: the page has become visible, or the user has changed something
 
-import { getJson, getPage, signIn, urlOf } from './api.js';
+import { getJson, session } from './api.js';
+import { sentence } from './text.js';
+
+/** @typedef {{ status: object, nodes: { id: string, full_name: string }[] }} ClusterStatus */
 
 export const feed = new EventTarget();
 
-/** Reconnect after this long without a message. The gateway sends a status every second. */
-const SILENCE_MAX_MS = 8000;
-/** A hidden tab disconnects after this delay, so that switching tabs briefly keeps the connection. */
+/** A read that takes longer than this is reported. */
+const READ_MAX_MS = 8000;
+/** The pause after a slow read is three times as long as the read, but at most this. */
+const PAUSE_MAX_MS = 10_000;
+const HIDDEN_PAUSE_MS = 30_000;
+/** A hidden tab closes its stream after this delay, so that switching tabs briefly keeps it. */
 const HIDDEN_MAX_MS = 1000;
-/** Events wait at most this long for a read, which could hang on a dead connection. */
-const DELAY_MAX_MS = 10_000;
-const KINDS = ['status', 'job', 'jobs', 'ledger'];
+/** Maximum number of streams of all windows. */
+const STREAMS_MAX = 3;
+const GONE_CODES = ['unknown_job', 'task_unknown'];
 
-let source = null;
+const troubleLine = /** @type {HTMLElement} */ (document.querySelector('#trouble'));
+
+/**
+ * Why each failing read has failed.
+ * @type {Map<Function, string>}
+ */
+const troubles = new Map();
+/** @type {ClusterStatus | null} */
 let latest = null;
-// True at first: events may occur between the first reads and the first message.
-let hasMissedEvents = true;
-let silenceTimer = 0;
 let hiddenTimer = 0;
 
-/** Settles when the reads and events that are under way are done. */
-let queue = Promise.resolve();
-
+/**
+ * @param {string} kind
+ * @param {unknown} [detail]
+ */
 const emit = (kind, detail) => feed.dispatchEvent(new CustomEvent(kind, { detail }));
 
 /**
- * Delays later events until the promise `reading` settles, and returns that promise. Otherwise a view could miss an
- * event that arrives before it starts listening, or overwrite an event's data with an older response.
+ * @param {Function} read
+ * @param {string | null} cause
  */
-export function beforeEvents(reading) {
-  const timeout = new Promise((resolve) => setTimeout(resolve, DELAY_MAX_MS));
-  queue = Promise.allSettled([queue, Promise.race([reading, timeout])]).then(() => {});
-  return reading;
+function setTrouble(read, cause) {
+  if (cause) troubles.set(read, cause);
+  else troubles.delete(read);
+
+  const [first] = troubles.values();
+  const text = first ? `This page may be out of date. ${sentence(first)} Retrying…` : '';
+  // A screen reader announces each change.
+  if (troubleLine.textContent !== text) troubleLine.textContent = text;
+  troubleLine.hidden = !text;
 }
-
-/** Emits an event after the earlier reads and events. `detail` may be a promise. */
-const enqueue = (kind, detail) => beforeEvents(Promise.all([detail, queue]).then(([value]) => emit(kind, value)));
-
-/** The latest `{ status, nodes }`. */
-export async function currentStatus(signal) {
-  if (latest) return latest;
-  const [status, nodes] = await Promise.all([getJson('/api/v1/status', signal), getJson('/api/v1/nodes', signal)]);
-  return { status, nodes };
-}
-
-/** Returns a function from a node's UUID to its name, or to the beginning of the UUID if the node was removed. */
-export async function nodeNames(signal) {
-  const { nodes } = await currentStatus(signal);
-  const names = new Map(nodes.map((node) => [node.id, node.full_name]));
-  return (id) => names.get(id) ?? id?.slice(0, 8) ?? '';
-}
-
-function showTrouble(text) {
-  const line = document.querySelector('#trouble');
-  line.textContent = text;
-  line.hidden = !text;
-  if (text) hasMissedEvents = true;
-}
-
-/** Reconnects after a timeout: a connection can be dead without an error. */
-function restartSilenceTimer() {
-  clearTimeout(silenceTimer);
-  silenceTimer = setTimeout(() => {
-    showTrouble('No updates from the gateway. This page may be out of date. Reconnecting…');
-    connect();
-  }, SILENCE_MAX_MS);
-}
-
-function onMessage(kind, value) {
-  restartSilenceTimer();
-  if (kind === 'jobs') return readJobs();
-  if (kind !== 'status') return enqueue(kind, value);
-  latest = value;
-  showTrouble('');
-  if (hasMissedEvents) {
-    enqueue('refresh');
-    readJobs();
-  }
-  hasMissedEvents = false;
-  emit(kind, value);
-}
-
-const readJobs = throttled(() => {
-  const rows = getPage('/api/v1/jobs?last=1&limit=100').then((page) => page.rows);
-  enqueue('jobs', rows).catch(() => {});
-  return rows;
-});
-
-function disconnect() {
-  clearTimeout(silenceTimer);
-  source?.close();
-  source = null;
-}
-
-/** Opens a new connection, unless the page is hidden. */
-export function connect() {
-  disconnect();
-  if (document.hidden) return;
-  restartSilenceTimer();
-  source = new EventSource(urlOf('/api/v1/events'));
-  for (const kind of KINDS) source.addEventListener(kind, ({ data }) => onMessage(kind, JSON.parse(data)));
-  source.addEventListener('trouble', ({ data }) =>
-    showTrouble(`The masters are not responding: ${JSON.parse(data).message}. Retrying…`),
-  );
-  source.onerror = async ({ target }) => {
-    restartSilenceTimer();
-    // The browser reconnects by itself unless the request was refused.
-    const isRefused = target.readyState === EventSource.CLOSED;
-    if (isRefused) {
-      clearTimeout(silenceTimer);
-      await signIn().catch(() => {});
-    }
-    showTrouble('The gateway is not responding. Reconnecting…');
-    if (isRefused) setTimeout(connect, 2000);
-  };
-}
-
-document.addEventListener('visibilitychange', () => {
-  clearTimeout(hiddenTimer);
-  if (document.hidden) {
-    hiddenTimer = setTimeout(() => {
-      disconnect();
-      emit('hidden');
-    }, HIDDEN_MAX_MS);
-    return;
-  }
-  if (!source) {
-    hasMissedEvents = true;
-    connect();
-  }
-  emit('visible');
-});
 
 /**
- * Runs `action`, which holds a connection, only while the page is visible: it is aborted on hiding and restarted later.
+ * Waits until the time has passed, or until the next `wake`.
+ * @param {number} milliseconds
+ * @returns {Promise<unknown>}
  */
-export async function whileVisible(signal, action) {
-  while (!signal.aborted) {
-    if (document.hidden) await new Promise((shown) => feed.addEventListener('visible', shown, { once: true, signal }));
-    const hidden = new AbortController();
-    feed.addEventListener('hidden', () => hidden.abort(), { once: true, signal: hidden.signal });
-    try {
-      return await action(AbortSignal.any([signal, hidden.signal]));
-    } catch (error) {
-      if (!hidden.signal.aborted) throw error;
-    }
+export function pause(milliseconds) {
+  const signal = AbortSignal.timeout(document.hidden ? HIDDEN_PAUSE_MS : milliseconds);
+  return new Promise((resolve) => {
+    signal.addEventListener('abort', resolve);
+    feed.addEventListener('wake', resolve, { signal });
+  });
+}
+
+/**
+ * Runs `read`, and reports it if it fails or hangs. Returns true if it has succeeded.
+ * @param {() => unknown} read
+ * @param {AbortSignal} signal
+ */
+async function tryRead(read, signal) {
+  const timer = setTimeout(setTrouble, READ_MAX_MS, read, 'the gateway has not answered yet');
+  try {
+    await read();
+    setTrouble(read, null);
+    return true;
+  } catch (error) {
+    const { code, message } = /** @type {{ code: string, message: string }} */ (error);
+    setTrouble(read, signal.aborted ? null : message);
+    if (GONE_CODES.includes(code)) emit('gone');
+    return false;
+  } finally {
+    clearTimeout(timer);
   }
 }
 
 /**
- * Returns a function that requests a run of `action`. Runs never overlap, and the pause between two is at least `pauseMs`
- * and three times as long as the last run.
+ * Returns a function that requests a run of `read`. Runs never overlap, and one that has failed is repeated.
+ * @param {() => unknown} read
+ * @param {AbortSignal} signal
  */
-export function throttled(action, pauseMs = 1000) {
+export function throttled(read, signal, pauseMs = 1000) {
   let isRequested = false;
   let isRunning = false;
+  signal.addEventListener('abort', () => setTrouble(read, null));
+
   return async () => {
     isRequested = true;
     if (isRunning) return;
+
     isRunning = true;
-    while (isRequested) {
+    while (isRequested && !signal.aborted) {
       isRequested = false;
       const start = performance.now();
-      // `refresh` follows when the gateway is back, so a failed read is repeated then.
-      await Promise.resolve(action()).catch(() => {});
-      const duration = performance.now() - start;
-      await new Promise((resolve) => setTimeout(resolve, Math.max(pauseMs, 3 * duration)));
+      const hasSucceeded = await tryRead(read, signal);
+      isRequested ||= !hasSucceeded;
+      const restMs = hasSucceeded ? Math.min(3 * (performance.now() - start), PAUSE_MAX_MS) : 0;
+      await pause(Math.ceil(Math.max(pauseMs, restMs)));
     }
     isRunning = false;
   };
 }
+
+/**
+ * Repeats `read` until `signal` aborts. It begins with a pause.
+ * @param {() => unknown} read
+ * @param {AbortSignal} signal
+ */
+export function watch(read, signal, pauseMs = 1000) {
+  const readAndRepeat = () => {
+    request();
+    return read();
+  };
+  const request = throttled(readAndRepeat, signal, pauseMs);
+  pause(pauseMs).then(request);
+}
+
+/** @returns {Promise<ClusterStatus>} */
+export async function readStatus() {
+  const [status, nodes] = await Promise.all([getJson('/api/v1/status'), getJson('/api/v1/nodes')]);
+  latest = { status, nodes };
+  emit('status', latest);
+  return latest;
+}
+
+export const currentStatus = async () => latest ?? readStatus();
+
+/**
+ * Returns a function from a node's UUID to its name, or to the beginning of the UUID if the node was removed.
+ * @param {AbortSignal} signal
+ * @returns {Promise<(id: string | null) => string>}
+ */
+export async function nodeNames(signal) {
+  const names = new Map();
+  const addNames = async () => {
+    for (const node of (await currentStatus()).nodes) names.set(node.id, node.full_name);
+  };
+  await addNames();
+  feed.addEventListener('status', addNames, { signal });
+  return (id) => names.get(id) ?? id?.slice(0, 8) ?? '';
+}
+
+/**
+ * Runs `stream`, which holds a connection, until it ends or the page is hidden. Returns true if it has ended. It does not
+ * start while the page is hidden, or while other windows have `STREAMS_MAX` streams.
+ * @param {(signal: AbortSignal) => Promise<void>} stream
+ * @param {AbortSignal} signal
+ */
+export async function tryStream(stream, signal) {
+  const hiding = new AbortController();
+  feed.addEventListener('hidden', () => hiding.abort(), { signal: hiding.signal });
+  /** @param {Lock | null} lock */
+  const streamWith = async (lock) => {
+    if (lock) await stream(AbortSignal.any([signal, hiding.signal]));
+    return Boolean(lock);
+  };
+
+  try {
+    for (let slot = 0; slot < STREAMS_MAX && !document.hidden; slot++) {
+      if (await navigator.locks.request(`stream ${slot}`, { ifAvailable: true }, streamWith)) return true;
+    }
+  } catch (error) {
+    if (!hiding.signal.aborted) throw error;
+  } finally {
+    hiding.abort();
+  }
+  return false;
+}
+
+session.onChanged = () => emit('wake');
+document.addEventListener('visibilitychange', () => {
+  clearTimeout(hiddenTimer);
+  if (document.hidden) hiddenTimer = setTimeout(emit, HIDDEN_MAX_MS, 'hidden');
+  else emit('wake');
+});

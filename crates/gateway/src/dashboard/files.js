@@ -5,7 +5,7 @@
 
 import { downloadUrl, getPage, mayWrite, request, upload } from './api.js';
 import { attempt, confirmed, copyButton, html, pageLinks, placeholder, render, table } from './element.js';
-import { feed } from './feed.js';
+import { watch } from './feed.js';
 import { timeAgo } from './jobs.js';
 import { count, size } from './text.js';
 
@@ -105,6 +105,6 @@ export async function open(main, { parts, query, signal }) {
     if (event.type === 'drop' && mayWrite()) attempt(() => uploadAll([...event.dataTransfer.files]));
   };
   for (const kind of ['dragover', 'dragleave', 'drop']) document.addEventListener(kind, onDrag, { signal });
-  feed.addEventListener('refresh', () => attempt(load), { signal });
   await load();
+  watch(load, signal, 30_000);
 }

@@ -3,7 +3,7 @@
 import { getJson, getPage } from './api.js';
 import { html, render, svg } from './element.js';
 import { failureBox } from './explanation.js';
-import { feed, throttled } from './feed.js';
+import { throttled } from './feed.js';
 import { completedChunks, jobTable, watchReasons } from './jobs.js';
 import { count } from './text.js';
 
@@ -78,12 +78,14 @@ async function errorsOf(jobs, signal) {
   return Promise.all(jobs.filter(({ chunks }) => chunks.failed > 0).slice(0, ERRORS_MAX).map(boxOf));
 }
 
-/** Shows the jobs of `graph` in `main` and their errors in `errors`, and keeps them up to date. */
+/** Shows the jobs of `graph` in `main` and their errors in `errors`. Returns a function that updates them. */
 export async function showGraph(main, errors, graph, signal) {
   const [picture, list] = [div({ class: 'graph' }), div()];
   main.append(section(h2('Graph'), picture), section(h2('Jobs'), list));
   const limit = Math.min(graph.jobs, JOBS_MAX);
   let jobs = [];
+  /** The number of failed chunks that `errors` covers. */
+  let explainedCount = 0;
   const drawList = () => {
     const note = graph.jobs > limit && p({ class: 'note' }, `Showing the first ${count(limit)} jobs.`);
     render(list, note, jobTable(jobs, 'Jobs of the graph'));
@@ -93,11 +95,12 @@ export async function showGraph(main, errors, graph, signal) {
     jobs = rows.filter((job) => job.graph === graph.number);
     if (jobs.length) render(picture, drawing(jobs));
     drawList();
-    render(errors, await errorsOf(jobs, signal));
+
+    const failedCount = jobs.reduce((sum, { chunks }) => sum + chunks.failed, 0);
+    if (failedCount !== explainedCount) render(errors, await errorsOf(jobs, signal));
+    explainedCount = failedCount;
   };
-  const reload = throttled(load);
-  feed.addEventListener('job', ({ detail }) => detail.graph === graph.number && reload(), { signal });
-  for (const kind of ['jobs', 'refresh']) feed.addEventListener(kind, reload, { signal });
   await load();
   watchReasons(() => jobs, drawList, signal);
+  return throttled(load, signal);
 }

@@ -25,7 +25,7 @@ feed.addEventListener('status', ({ detail: { status } }) => {
   const at = Date.now() / 1000;
   const last = samples.at(-1);
   const interval = at - last?.at;
-  if (interval < INTERVAL_MIN_S) return;
+  if (interval < INTERVAL_MIN_S || document.hidden) return;
   if (last) last.rate = Math.max(0, status.chunks.ended - last.ended) / interval;
   if (interval > INTERVAL_MAX_S) samples.push({ ...last, at: last.at + 1, running: 0, waiting: 0 });
   samples.push({ at, rate: last?.rate ?? 0, ...status.chunks });

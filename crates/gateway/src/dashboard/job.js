@@ -1,17 +1,17 @@
 // One job: its owner, its requested and used resources, its progress, and its chunks. For a graph: its jobs.
 
 import { downloadUrl, getJson, getPage, mayWrite, owns, postJson } from './api.js';
-import { commandLine, filledPath, jobPath, numbersOf, showResult } from './chunk.js';
+import { commandLine, filledPath, jobPath, numbersOf, readBrief, showResult } from './chunk.js';
 import { showChunks } from './chunks.js';
-import { attempt, confirmed, copyButton, definitions, html, render } from './element.js';
+import { actionButton, attempt, confirmed, copyButton, definitions, html, render } from './element.js';
 import { explain, isStalled } from './explanation.js';
-import { beforeEvents, feed, throttled } from './feed.js';
+import { throttled, watch } from './feed.js';
 import { showGraph } from './graph.js';
 import { completedChunks, isPython, progressBar, stateLabel, timeAgo } from './jobs.js';
 import { accountName, count, duration, elapsed, plural, size, usageHours, usagePart } from './text.js';
 import { STATES } from './wall.js';
 
-const { a, button, code, details, div, h1, li, p, span, summary, ul } = html;
+const { a, code, details, div, h1, li, p, span, summary, ul } = html;
 
 /** Number of inputs loaded at first. The rest are loaded on demand. */
 const INPUTS_SHOWN = 12;
@@ -28,35 +28,35 @@ function dependency(text, at) {
   return [at > 0 && ', ', { ok: 'success', any: 'end', fail: 'failure', notok: 'failure or cancellation', each: 'each chunk' }[kind], ' of ', chunk !== undefined && `chunk ${chunk} of `, jobLink(number)];
 }
 
-function buttons(job) {
-  const { chunks, number } = job;
+/** With the idempotency `key`, the failed chunks run again only once, however often that is requested. */
+function buttons(job, key) {
+  const { chunks, number, is_held: isHeld } = job;
   const isRunning = job.exit === null;
   const what = job.jobs === null ? 'job' : 'graph';
   const cancel = async () => {
     const question = `Cancel ${what} ${number}? Results of completed chunks are kept.`;
-    if (await confirmed(question, `Cancel ${what}`)) await attempt(() => postJson(`${jobPath(job.id)}/cancel`));
+    if (await confirmed(question, `Cancel ${what}`)) await postJson(`${jobPath(job.id)}/cancel`);
   };
-  const isHeld = job.reason === 'held';
-  const hold = () => attempt(() => postJson(`${jobPath(job.id)}/${isHeld ? 'release' : 'hold'}`));
-  const runFailed = () =>
-    attempt(async () => {
-      const again = await postJson(`${jobPath(job.id)}/resubmit?state=failed`);
-      location.hash = `#/jobs/${again.number}`;
-    });
+  const hold = () => postJson(`${jobPath(job.id)}/${isHeld ? 'release' : 'hold'}`);
+  const runFailed = async () => {
+    const again = await postJson(`${jobPath(job.id)}/resubmit?state=failed`, undefined, { 'Idempotency-Key': key });
+    location.hash = `#/jobs/${again.number}`;
+  };
   // Only the program that submitted Python calls can receive their results.
   const canRepeat = job.jobs === null && !isPython(job);
   return [
     canRepeat && a({ class: 'button', href: `#/run?again=${number}` }, 'Submit again'),
-    canRepeat && !isRunning && chunks.failed > 0 && button({ type: 'button', onclick: runFailed }, 'Run failed chunks again'),
-    isRunning && button({ type: 'button', onclick: hold }, isHeld ? 'Release' : 'Hold'),
-    isRunning && button({ type: 'button', class: 'grave', onclick: cancel }, 'Cancel'),
+    canRepeat && !isRunning && chunks.failed > 0 && actionButton('Run failed chunks again', runFailed),
+    isRunning && actionButton(isHeld ? 'Release' : 'Hold', hold),
+    isRunning && actionButton('Cancel', cancel, 'grave'),
   ];
 }
 
-const head = (job) => [
+const head = (job, key) => [
   h1(`${job.jobs === null ? 'Job' : 'Graph'} ${job.number} `, job.name && span({ class: 'name' }, job.name)),
   stateLabel(job.state),
-  mayWrite() && owns(job) && buttons(job),
+  job.is_held && job.exit === null && stateLabel('held'),
+  mayWrite() && owns(job) && buttons(job, key),
 ];
 
 const listed = (parts) => parts.flat().filter(Boolean).join(', ');
@@ -94,16 +94,24 @@ function usageText({ usage }) {
   ]);
 }
 
+/** Extrapolates from the chunks that have run in this job. Kept, reused and canceled chunks took none of its time. */
+function timeLeft(job) {
+  const { chunks, usage } = job;
+  const ran = Math.min(usage.chunks_finished, chunks.finished) - (job.reused ?? 0) + chunks.failed;
+  const open = chunks.waiting + chunks.running;
+  // The jobs of a graph may take very different times.
+  const hasEstimate = job.jobs === null && !job.is_held && job.started_at && ran > 0 && open > 0;
+  // On average, a running chunk is half done.
+  return hasEstimate && duration((elapsed(job.started_at) * (open - chunks.running / 2)) / (ran + chunks.running / 2));
+}
+
 /** The job's command and progress. */
 function progress(job) {
   const { chunks } = job;
   const counts = STATES.filter((word) => chunks[word]).map((word) =>
     span(span({ class: `key ${word}` }), `${count(chunks[word])} ${word}`),
   );
-  // The jobs of a graph may take very different times.
-  const done = completedChunks(job);
-  const hasEstimate = job.jobs === null && job.exit === null && job.started_at && done > 0;
-  const left = hasEstimate && duration((elapsed(job.started_at) * (chunks.total - done)) / done);
+  const left = timeLeft(job);
   return [
     job.jobs === null && commandLine(job),
     progressBar(job),
@@ -182,54 +190,44 @@ export async function open(main, { parts, query, signal }) {
   let job = await getJson(jobPath(parts[1]), signal);
   // A cluster without a ledger has no tasks.
   const [run] = await getJson(`/result/?job=${job.id}`, signal).catch(() => []);
-  let updateChunks = null;
-  /** The chunk counts at the last update of the chunks. */
-  let counts = JSON.stringify(job.chunks);
+  const key = crypto.randomUUID();
   const [top, why, state, about, inputs] = [div({ class: 'head' }), div(), div(), div(), div()];
   const table = div({ id: 'results' });
   main.append(top, why, state, table, about, inputs);
   const isGraph = job.jobs !== null;
   const explained = Promise.withResolvers();
-  const explainAgain = throttled(() => isGraph || explain(why, job, signal).finally(explained.resolve), 2000);
+  const explainAgain = throttled(() => isGraph || explain(why, job, signal).finally(explained.resolve), signal, 2000);
   const draw = () => {
-    render(top, head(job));
+    render(top, head(job, key));
     render(state, progress(job));
     render(about, facts(job, run?.task_id));
     // The progress shows in the tab's title, too.
     const percent = Math.floor((100 * completedChunks(job)) / job.chunks.total);
     document.title = `${job.exit === null ? `${percent} %` : job.state} · ${isGraph ? 'Graph' : 'Job'} ${job.number} · Ziggurat`;
   };
-  const onJob = (changed) => {
-    // Events do not have the spec.
-    job = { ...job, ...changed };
-    draw();
+
+  /** Fills the rest of the page. Returns a function that updates it, unless it updates itself. */
+  async function showParts() {
+    if (isGraph) return showGraph(main, why, job, signal);
     explainAgain();
-    if (!updateChunks || JSON.stringify(job.chunks) === counts) return;
-    counts = JSON.stringify(job.chunks);
-    updateChunks();
-  };
-  const load = throttled(() => beforeEvents(getJson(jobPath(job.id), signal).then(onJob)));
-  feed.addEventListener('job', ({ detail }) => detail.id === job.id && onJob(detail), { signal });
-  if (isGraph) feed.addEventListener('job', ({ detail }) => detail.graph === job.number && load(), { signal });
-  feed.addEventListener('jobs', () => job.exit === null && load(), { signal });
-  feed.addEventListener('refresh', load, { signal });
-  feed.addEventListener('refresh', () => updateChunks?.(), { signal });
-  const onStatus = () => {
-    if (job.exit !== null) return;
-    draw();
-    if (isStalled(job)) explainAgain();
-    if (job.chunks.running > 0) updateChunks?.();
-  };
-  feed.addEventListener('status', onStatus, { signal });
+    setTimeout(explained.resolve, EXPLANATION_WAIT_MS);
+    await explained.promise;
+    attempt(() => showInputs(inputs, job, signal));
+    // A job of one chunk shows its log at once.
+    if (job.chunks.total === 1) return showResult(main, job, numbersOf(job).number(0), signal);
+    return showChunks(table, main, job, query, signal);
+  }
 
   draw();
-  if (isGraph) return showGraph(main, why, job, signal);
-  explainAgain();
-  setTimeout(explained.resolve, EXPLANATION_WAIT_MS);
-  await explained.promise;
-  attempt(() => showInputs(inputs, job, signal));
-  // A job of one chunk shows its log at once.
-  if (job.chunks.total === 1) return showResult(main, job, numbersOf(job).number(0), signal);
-  updateChunks = await showChunks(table, main, job, query, signal);
-  onJob(job);
+  const updateParts = await showParts();
+  const summaryOf = ({ chunks, reason, is_held: isHeld }) => JSON.stringify([chunks, reason, isHeld]);
+  const update = async () => {
+    const before = summaryOf(job);
+    job = { ...job, ...(await readBrief(job, signal)) };
+    const hasChanged = summaryOf(job) !== before;
+    draw();
+    if (hasChanged || isStalled(job)) explainAgain();
+    if (hasChanged || job.chunks.running > 0) updateParts?.();
+  };
+  watch(update, signal, 500);
 }

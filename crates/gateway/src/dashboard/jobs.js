@@ -1,15 +1,14 @@
 // The list of jobs, newest first, with a search. The jobs of a graph appear here only as search results.
 
-import { getJson, getPage, owns } from './api.js';
-import { html, oncePerFrame, placeholder, render, stretched, svg, table } from './element.js';
-import { beforeEvents, feed, throttled } from './feed.js';
+import { getJson, owns } from './api.js';
+import { attempt, html, placeholder, render, stretched, svg, table } from './element.js';
+import { feed, throttled, watch } from './feed.js';
+import { JobSearch } from './search.js';
 import { accountName, ago, count, duration, elapsed, localTime, plural } from './text.js';
 
 const { a, code, div, h1, input, option, p, search, select, span, time } = html;
 
 const ROWS = 100;
-/** Rows per request during a search. It is large because most rows will not match. */
-const SEARCHED_ROWS = 1000;
 /** Number of waiting jobs in a list whose reasons are requested. */
 const REASONS_MAX = 10;
 /** The states shown in a progress bar, in order. Its background stands for waiting chunks. */
@@ -70,11 +69,13 @@ export function watchReasons(listed, draw, signal) {
     const waiting = listed().filter((job) => job.state === 'waiting' && job.jobs === null && !isPrivate(job));
     const found = new Map();
     for (const { id } of waiting.slice(0, REASONS_MAX)) {
-      found.set(id, (await getJson(`/api/v1/jobs/${id}/explain`, signal)).detail);
+      // The job may have been removed meanwhile.
+      const explanation = await getJson(`/api/v1/jobs/${id}/explain`, signal).catch(() => ({}));
+      found.set(id, explanation.detail);
     }
     reasons = found;
     if (found.size) draw();
-  }, 3000);
+  }, signal, 3000);
   feed.addEventListener('status', load, { signal });
   load();
 }
@@ -100,48 +101,26 @@ export function jobTable(jobs, label = 'Jobs, newest first') {
   return table(label, columns, jobs, (job) => `job-${job.number}`);
 }
 
-/** Inserts or replaces a job in a list that is sorted newest first. */
-export function insertJob(jobs, job) {
-  const at = jobs.findIndex(({ number }) => number <= job.number);
-  if (at < 0) jobs.push(job);
-  else jobs.splice(at, jobs[at].number === job.number ? 1 : 0, job);
-}
-
-/** Returns a function that tests whether a job has this state and matches all words of `text`. */
-function matcher(text, state) {
+/** Selects the jobs that have this state and match all words of `text`. */
+function jobFilter(text, state) {
   const words = text.toLowerCase().split(/\s+/).filter(Boolean);
-  return (job) => {
-    if (state ? job.state !== state : !words.length && job.graph !== null) return false;
-    const failed = job.chunks.failed > 0 ? 'failed' : '';
-    const fields = [job.number, job.id, job.name, job.command, accountName(job.owner), job.state, failed];
+  const matchesAs = (job, jobState, hasFailures) => {
+    if (state ? jobState !== state : !words.length && job.graph !== null) return false;
+    const fields = [job.number, job.id, job.name, job.command, accountName(job.owner), jobState, hasFailures ? 'failed' : ''];
     const searched = fields.join(' ').toLowerCase();
     return words.every((word) => searched.includes(word));
   };
+
+  const matches = (job) => matchesAs(job, job.state, job.chunks.failed > 0);
+  const mayMatch = (job) => (job.exit === null ? STATES.some((later) => matchesAs(job, later, true)) : matches(job));
+  return { matches, mayMatch };
 }
 
-/**
- * Finds the newest `countMax` jobs that match, older than job `before` (0 = all). Calls `onPage` with those found so far, the
- * count of jobs searched, and whether there are more. `more` has further parameters of the request.
- */
-async function find(matches, before, countMax, signal, onPage = () => {}, more = '') {
-  const found = [];
-  let [searched, next, limit] = [0, before, countMax];
-  do {
-    const after = next ? `&after=${next}` : '';
-    const page = await getPage(`/api/v1/jobs?last=1&limit=${limit}${after}${more}`, signal);
-    [next, limit] = [page.next, SEARCHED_ROWS];
-    searched += page.rows.length;
-    found.push(...page.rows.filter(matches));
-    onPage(found.slice(0, countMax), searched, Boolean(next));
-  } while (next && found.length < countMax);
-  return { jobs: found.slice(0, countMax), hasMore: Boolean(next) || found.length > countMax };
-}
-
-/** The newest jobs and graphs of the caller's account. */
-export const myJobs = async (countMax, signal) => (await find(matcher(''), 0, countMax, signal, undefined, '&mine=1')).jobs;
+/** A search for the newest jobs and graphs of the caller's account. */
+export const myJobs = (countMax) => new JobSearch(jobFilter(''), countMax, { isMine: true });
 
 export async function open(main, { query, signal }) {
-  let before = Number(query.get('before')) || 0;
+  let before = Number(query.get('before')) || undefined;
   const [list, pages] = [div(), div({ class: 'pages' })];
   const field = input({
     type: 'search',
@@ -162,52 +141,38 @@ export async function open(main, { query, signal }) {
     return parameters.length ? `#/jobs?${new URLSearchParams(parameters)}` : '#/jobs';
   };
   let jobs = [];
-  let loading = new AbortController();
+  let searching = new AbortController();
   const draw = () => {
     const isFiltered = field.value || choice.value || before;
     render(list, jobs.length || !isFiltered ? jobTable(jobs) : placeholder('No matching jobs.'));
   };
-  const drawSoon = oncePerFrame(draw);
+  const showProgress = (found, searched) => {
+    jobs = found;
+    render(list, jobs.length > 0 && jobTable(jobs));
+    render(pages, p({ role: 'status' }, `Searched ${count(searched)} jobs…`));
+  };
 
-  async function load() {
-    loading.abort();
-    const own = (loading = new AbortController());
-    const isSearch = field.value.trim() || choice.value;
-    const either = AbortSignal.any([signal, own.signal]);
-    const onPage = (found, searched, hasMore) => {
-      jobs = found;
-      if (jobs.length || !hasMore) draw();
-      if (isSearch) render(pages, p({ role: 'status' }, `Searched ${count(searched)} jobs…`));
+  async function startSearch() {
+    searching.abort();
+    searching = new AbortController();
+    const either = AbortSignal.any([signal, searching.signal]);
+    const jobSearch = new JobSearch(jobFilter(field.value, choice.value), ROWS, { before });
+
+    // The link to the next page is drawn with the rows, so that it always continues after the last one.
+    const load = async (onPage) => {
+      const found = await jobSearch.read(either, onPage);
+      jobs = found.jobs;
+      draw();
+      const link = (label, number) => a({ class: 'button', href: addressOf(number) }, label);
+      render(pages, before && link('Newest'), found.hasMore && link('Older', jobs.at(-1).number));
     };
-    const finding = beforeEvents(find(matcher(field.value, choice.value), before, ROWS, either, onPage));
-    const { hasMore } = await finding.catch((error) => {
-      // Ignore the error if a later load has replaced this one.
-      if (own === loading) throw error;
-      return {};
-    });
-    if (own !== loading) return;
-    const link = (label, number) => a({ class: 'button', href: addressOf(number) }, label);
-    render(pages, before > 0 && link('Newest'), hasMore && link('Older', jobs.at(-1)?.number));
-  }
-  const reload = throttled(load);
-
-  function onJobs(changed) {
-    const matches = matcher(field.value, choice.value);
-    for (const job of changed) {
-      const at = jobs.findIndex(({ number }) => number === job.number);
-      if (at >= 0 && !matches(job)) jobs.splice(at, 1);
-      else if (at >= 0 || (!before && job.number > (jobs[0]?.number ?? 0) && matches(job))) insertJob(jobs, job);
-    }
-    jobs.length = Math.min(jobs.length, ROWS);
-    drawSoon();
-    // A graph's progress depends on its jobs, so reload when one of them changes.
-    if (changed.some(({ graph }) => graph !== null)) reload();
+    await load(showProgress).finally(() => watch(load, either));
   }
 
   const restart = () => {
-    before = 0;
+    before = undefined;
     history.replaceState(null, '', addressOf());
-    load().catch(() => {});
+    attempt(startSearch);
   };
   let typingTimer = 0;
   field.oninput = () => {
@@ -215,9 +180,6 @@ export async function open(main, { query, signal }) {
     typingTimer = setTimeout(restart, 200);
   };
   choice.onchange = restart;
-  feed.addEventListener('job', ({ detail }) => onJobs([detail]), { signal });
-  feed.addEventListener('jobs', ({ detail }) => onJobs(detail.toReversed()), { signal });
-  feed.addEventListener('refresh', () => load().catch(() => {}), { signal });
-  await load();
-  watchReasons(() => jobs, drawSoon, signal);
+  await startSearch();
+  watchReasons(() => jobs, draw, signal);
 }

@@ -2,7 +2,7 @@
 
 import { getJson, getPage } from './api.js';
 import { html, pageLinks, placeholder, render, table } from './element.js';
-import { feed, throttled } from './feed.js';
+import { watch } from './feed.js';
 import { count, localTime, plural } from './text.js';
 
 const { a, code, div, h1, h2, nav, p, pre, span, strong } = html;
@@ -121,7 +121,6 @@ export async function open(main, { parts, query, signal }) {
       pageLinks(`ledger/${path}`, after, next),
     );
   };
-  const update = throttled(load);
-  for (const kind of ['ledger', 'refresh']) feed.addEventListener(kind, update, { signal });
   await load();
+  watch(load, signal, 2000);
 }

@@ -1,12 +1,13 @@
 // Shows the view that the page's address names, and handles the keyboard.
 //
 // Each view is a module with `open(main, { parts, query, signal })`, which fills `main` and returns when there is something
-// to show. `signal` aborts when the user leaves the view.
+// to show. `signal` aborts when the user leaves the view, or the session ends.
 
-import { caller, getJson, isPersonal, loadCaller, mayWrite, signIn, signOut } from './api.js';
+import { caller, getJson, isPersonal, loadCaller, mayWrite, session } from './api.js';
 import { errorBox, html, notify } from './element.js';
-import { beforeEvents, connect, feed, throttled } from './feed.js';
+import { feed, readStatus, throttled, watch } from './feed.js';
 import './history.js';
+import { joinSession, signOut } from './session.js';
 import { accountName, ago, elapsed } from './text.js';
 
 const VIEWS = {
@@ -30,6 +31,7 @@ const THEME = 'theme';
 const prefersDark = matchMedia('(prefers-color-scheme: dark)');
 
 let view = new AbortController();
+/** The scroll positions of the window and of the table of results, by address. */
 const scrollPositions = new Map();
 let shown = '';
 
@@ -41,25 +43,26 @@ function moduleOf([name, id, chunk]) {
 function showCaller() {
   document.querySelector('#caller').textContent = accountName(caller.account) + (mayWrite() ? '' : ', read only');
   document.querySelector('#run').hidden = !mayWrite();
+  document.querySelector('#sign-out').hidden = isPersonal;
 }
 
 async function showUsedViews() {
   for (const [name, lists] of Object.entries(RARE_VIEWS)) {
     const link = document.querySelector(`nav.places a[href='#/${name}']`);
-    if (!link.hidden) continue;
-    const entries = await Promise.all(lists.map((list) => getJson(`${list}?limit=1`)));
+    if (!link?.hidden) continue;
+    // A cluster may have no ledger.
+    const entries = await Promise.all(lists.map((list) => getJson(`${list}?limit=1`).catch(() => [])));
     if (entries.flat().length > 0) link.hidden = false;
   }
 }
 
-const showView = () => beforeEvents(openView());
-
-async function openView() {
+async function showView() {
   const [path, query] = location.hash.replace(/^#\/?/, '').split('?');
   const parts = path.split('/');
-  scrollPositions.set(shown, scrollY);
+  scrollPositions.set(shown, [scrollY, document.querySelector('.sortable')?.scrollTop]);
   view.abort();
-  const { signal } = (view = new AbortController());
+  view = new AbortController();
+  const signal = AbortSignal.any([view.signal, session.ending.signal]);
   document.querySelector('main').setAttribute('aria-busy', 'true');
   const main = html.main({ id: 'main', tabindex: -1 });
   try {
@@ -71,7 +74,8 @@ async function openView() {
   } catch (error) {
     if (signal.aborted) return;
     main.replaceChildren(errorBox(error), html.a({ class: 'button', href: '#/' }, 'Overview'));
-    feed.addEventListener('refresh', showView, { signal });
+    // The next status shows that the gateway and the masters respond again.
+    if ([0, 503].includes(error.status)) feed.addEventListener('status', showView, { signal });
   }
   if (signal.aborted) return;
   document.querySelector('main').replaceWith(main);
@@ -83,7 +87,9 @@ async function openView() {
     link.hidden &&= !isCurrent;
   }
   (main.querySelector('[data-first]') ?? main).focus({ preventScroll: true });
-  if (shown !== location.hash) scrollTo(0, scrollPositions.get(location.hash) ?? 0);
+  const [top, tableTop] = scrollPositions.get(location.hash) ?? [];
+  if (shown !== location.hash) scrollTo(0, top ?? 0);
+  main.querySelector('.sortable')?.scrollTo(0, tableTop ?? 0);
   shown = location.hash;
 }
 
@@ -137,17 +143,27 @@ prefersDark.addEventListener('change', applyTheme);
 document.querySelector('#switch-theme').onclick = switchTheme;
 document.querySelector('#show-help').onclick = showHelp;
 document.querySelector('#sign-out').onclick = signOut;
-document.querySelector('#sign-out').hidden = isPersonal;
-const updateMenu = throttled(showUsedViews, 5000);
-for (const kind of ['ledger', 'refresh']) feed.addEventListener(kind, updateMenu);
-document.addEventListener('keydown', onKey);
-addEventListener('hashchange', ({ oldURL }) => {
+document.querySelector('#skip').onclick = (event) => {
+  // The fragment of the address names the view.
+  event.preventDefault();
+  document.querySelector('main').focus();
+};
+
+function onAddress({ oldURL }) {
   document.querySelector('#help').close();
-  // An address with a token starts a new session.
-  if (location.hash.startsWith('#token=')) return location.reload();
   // A view may have added the user's choices to its address.
   shown = new URL(oldURL).hash;
   showView();
-});
-signIn().then(connect, connect);
-showView();
+  updateMenu();
+}
+
+const { signal } = session.ending;
+const updateMenu = throttled(showUsedViews, signal, 5000);
+if (await joinSession()) {
+  document.addEventListener('keydown', onKey, { signal });
+  addEventListener('hashchange', onAddress, { signal });
+  feed.addEventListener('gone', showView, { signal });
+  watch(readStatus, signal);
+  showView();
+  updateMenu();
+}

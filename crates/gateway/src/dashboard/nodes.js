@@ -1,13 +1,13 @@
 // All machines with their state and free resources, or one machine with its roles.
 
 import { getJson, mayAdminister, postJson } from './api.js';
-import { attempt, copyButton, definitions, html, notify, placeholder, render, table } from './element.js';
-import { currentStatus, feed, throttled } from './feed.js';
+import { actionButton, copyButton, definitions, html, notify, placeholder, render, table } from './element.js';
+import { currentStatus, feed, watch } from './feed.js';
 import { stateLabel, timeAgo } from './jobs.js';
 import { byName, nodeStatus } from './overview.js';
 import { count, duration, elapsed, localTime, pairTexts, size } from './text.js';
 
-const { a, button, code, div, h1, h2, p, section, span } = html;
+const { a, code, div, h1, h2, p, section, span } = html;
 
 /** The roles of a server. */
 const SERVER_ROLES = ['master', 'loadbalancer', 'storage'];
@@ -34,17 +34,16 @@ function drainButton({ id, full_name: name, role, state }) {
   if (!mayAdminister() || state === 'lost' || !['worker', 'storage'].includes(role)) return false;
   const isDraining = state === 'draining';
   // Running chunks continue, so there is nothing to confirm.
-  const toggle = () =>
-    attempt(async () => {
-      await postJson(`/api/v1/nodes/${id}/${isDraining ? 'undrain' : 'drain'}`);
-      notify(`${role} ${name} ${isDraining ? 'accepts new work again' : 'is draining: it accepts no new work'}`);
-    });
-  return button({ type: 'button', class: 'small', onclick: toggle }, isDraining ? 'Undrain' : 'Drain');
+  const toggle = async () => {
+    await postJson(`/api/v1/nodes/${id}/${isDraining ? 'undrain' : 'drain'}`);
+    notify(`${role} ${name} ${isDraining ? 'accepts new work again' : 'is draining: it accepts no new work'}`);
+  };
+  return actionButton(isDraining ? 'Undrain' : 'Drain', toggle, 'small');
 }
 
-/** `3 of 8`, where running chunks hold the rest. Nothing if the node offers none, or is lost. */
+/** `3 of 8`, where running chunks hold the rest. Nothing if the node offers none to chunks, or is lost. */
 function free(node, total, held, format) {
-  if (total === 0 || node.state === 'lost') return false;
+  if (total === 0 || node.role !== 'worker' || node.state === 'lost') return false;
   return [format(Math.max(total - held, 0)), span({ class: 'quiet' }, ` of ${format(total)}`)];
 }
 
@@ -119,8 +118,8 @@ async function showRunning(list, { id, full_name: name }, signal) {
     const rows = table(`Running on ${name}`, CHUNK_COLUMNS, chunks, ({ job, chunk }) => `chunk-${job}-${chunk}`);
     render(list, chunks.length ? rows : placeholder('No chunks that you may see are running on this node.'));
   };
-  feed.addEventListener('status', throttled(load, 2000), { signal });
   await load();
+  watch(load, signal, 2000);
 }
 
 function nodeTable(label, columns, rows) {
@@ -164,7 +163,7 @@ export async function open(main, { parts: [, name], signal }) {
     else render(content, find(status) ? oneMachine(find(status)) : placeholder(`There is no machine ${name}.`));
   };
   feed.addEventListener('status', ({ detail }) => draw(detail), { signal });
-  const status = await currentStatus(signal);
+  const status = await currentStatus();
   draw(status);
   if (find(status)?.role !== 'worker') return;
   const running = div();

@@ -1,11 +1,10 @@
 // The caller's jobs, how full the cluster is, and the cluster as a ziggurat:
 // a terrace per role, a brick per node, and in each worker's brick a light per CPU.
 
-import { caller } from './api.js';
-import { html, oncePerFrame, render, stretched, svg } from './element.js';
-import { beforeEvents, currentStatus, feed, throttled } from './feed.js';
+import { html, render, stretched, svg } from './element.js';
+import { currentStatus, feed, watch } from './feed.js';
 import { plot, rate } from './history.js';
-import { insertJob, jobTable, myJobs, watchReasons } from './jobs.js';
+import { jobTable, myJobs, watchReasons } from './jobs.js';
 import { shareTable, watchShares } from './shares.js';
 import { count, plural, size } from './text.js';
 
@@ -149,28 +148,19 @@ export async function open(main, { signal }) {
       ]),
     );
   };
-  let newest = await myJobs(JOBS_SHOWN, signal);
+  const search = myJobs(JOBS_SHOWN);
+  let newest = [];
   const drawJobs = () => render(jobs, jobTable(newest));
-  const drawJobsSoon = oncePerFrame(drawJobs);
-  const reload = throttled(async () => {
-    newest = await beforeEvents(myJobs(JOBS_SHOWN, signal));
-    drawJobsSoon();
-  });
-  const onJobs = (all) => {
-    const changed = all.filter(({ owner }) => owner === caller.account);
-    // A graph's progress depends on its jobs, so reload when one of them changes.
-    if (changed.some(({ graph }) => graph !== null)) return reload();
-    for (const job of changed) insertJob(newest, job);
-    newest.length = Math.min(newest.length, JOBS_SHOWN);
-    drawJobsSoon();
+  const loadJobs = async () => {
+    newest = (await search.read(signal)).jobs;
+    drawJobs();
   };
 
+  const [status] = await Promise.all([currentStatus(), loadJobs()]);
+  draw(status);
   feed.addEventListener('status', ({ detail }) => draw(detail), { signal });
-  feed.addEventListener('job', ({ detail }) => onJobs([detail]), { signal });
-  feed.addEventListener('jobs', ({ detail }) => onJobs(detail), { signal });
-  draw(await currentStatus(signal));
-  drawJobs();
-  watchReasons(() => newest, drawJobsSoon, signal);
+  watch(loadJobs, signal);
+  watchReasons(() => newest, drawJobs, signal);
   // Shares matter only while several accounts compete.
   await watchShares(signal, (rows) => render(shares, rows.length > 1 && section(h2('Shares'), shareTable(rows))));
 }

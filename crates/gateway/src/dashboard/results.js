@@ -3,19 +3,22 @@
 // The gateway computes and sorts the table. The user's choices are kept in the page's address, so that a reload or a link
 // shows the same.
 
-import { exitText, outputsOf } from './chunk.js';
+import { exitText, jobQueries, outputsOf } from './chunk.js';
 import { COUNTERS, curves } from './curves.js';
-import { attempt, html, placeholder, render, table } from './element.js';
+import { attempt, errorBox, html, placeholder, render, table } from './element.js';
+import { parseFilter } from './filter.js';
 import { stateLabel, timeAgo } from './jobs.js';
 import { numericFields } from './metrics.js';
 import { isPicture, thumbnail } from './preview.js';
 import { scatter } from './scatter.js';
-import { compare, count, duration, elapsed, isNumber, plural, shortNumber, size, words } from './text.js';
+import { compare, count, duration, elapsed, isNumber, plural, shortNumber, size } from './text.js';
 
 const { a, b, button, code, div, input, label, li, option, p, search, select, span, th, ul } = html;
 
 /** Number of rows shown at first, and added by each click on “Show more”. */
 const ROWS = 100;
+/** The choices in the page's address, besides the filter. */
+const CHOICES = ['offset', 'rows', 'sort', 'descending', 'x', 'y', 'curve', 'along'];
 const THUMBNAILS_MAX = 3;
 /** Number of fields whose lowest and highest values are named above the table. */
 const EXTREMES_MAX = 3;
@@ -58,8 +61,8 @@ function shownColumns(columns, link, nameOf) {
   const own = (kind, title, more) => made(ofKind(kind)[0], { title, ...more });
   const measure = (kind, title, format, soFar) => {
     const column = own(kind, title, { format, class: 'number' });
-    const cell = (row) => column.value(row) ?? soFar(row);
-    return { ...column, cell: (row) => isNumber(cell(row)) && format(cell(row)) };
+    const current = (row) => column.value(row) ?? soFar(row);
+    return { ...column, current, cell: (row) => isNumber(current(row)) && format(current(row)) };
   };
   const lastLine = own('last_line', 'Last line', { class: 'line' });
   const field = ({ name, kind }) => {
@@ -89,21 +92,27 @@ function shownColumns(columns, link, nameOf) {
   ];
 }
 
-/** Returns a test for one word of a filter: a comparison such as `lr<0.1`, or text that the row contains. */
-function condition(word, columns, nameOf) {
-  const [, name, sign, wanted] = /^(.+?)(<=|>=|[<=>])(.*)$/.exec(word) ?? [];
-  const column = name && columns.find((it) => it.name === name);
-  if (!column) {
-    const texts = (row) => [...Object.values(row.cells).filter((it) => it !== null).map(cellText), nameOf(row.node)];
-    return (row) => texts(row).some((text) => text.toLowerCase().includes(word.toLowerCase()));
-  }
-  return (row) => {
-    const value = column.value(row);
-    // NaN is neither above nor below a number.
-    if (value === null || (isNumber(wanted) && !isNumber(value))) return false;
-    const order = compare(cellText(value), wanted);
-    return sign.includes(order < 0 ? '<' : order > 0 ? '>' : '=');
+/** All columns of the gateway's table, with the titles and the values that are `shown`, and the node. */
+function columnsToFilter(columns, shown, nameOf) {
+  const toFilter = ({ name }) => {
+    const { title = name, current } = shown.find((column) => column.name === name) ?? {};
+    return { name, title, value: current ?? (({ cells }) => cells[name]) };
   };
+  return [...columns.map(toFilter), { name: 'node', title: 'Node', value: ({ node }) => node && nameOf(node) }];
+}
+
+/** Returns the `selected` rows, and an element that says why there are none. */
+function filtered(filter, columns, rows) {
+  let terms;
+  try {
+    terms = parseFilter(filter, columns, rows);
+  } catch (error) {
+    return { selected: [], whyEmpty: errorBox(error) };
+  }
+
+  const selected = rows.filter((row) => terms.every(({ test }) => test(row)));
+  const unmet = terms.find(({ test }) => !rows.some(test));
+  return { selected, whyEmpty: placeholder(unmet ? `No chunk matches “${unmet.text}”.` : 'No chunk matches all terms.') };
 }
 
 /** A value that has a place on an axis, as text; otherwise null. */
@@ -134,14 +143,15 @@ function extremes(field, parameters, rows, link) {
 
 /**
  * `link` returns the address of a chunk's view, and `nameOf` the name of a node. `reload` reads the table again, in the
- * order that `sorting` returns. `path` is the job's path in the API.
+ * order that `selection` returns. `path` is the job's path in the API.
  */
 export function results(path, query, link, nameOf, reload, signal) {
-  const choices = Object.fromEntries(['sort', 'descending', 'x', 'y', 'curve', 'along'].map((name) => [name, query.get(name)]));
+  const choices = Object.fromEntries(CHOICES.map((name) => [name, query.get(name)]));
   let columns = [];
+  let filterColumns = [];
   let rows = [];
   let isWhole = true;
-  let rowsMax = ROWS;
+  jobQueries.set(path, query.size ? `?${query}` : '');
 
   const filter = input({ type: 'search', 'aria-label': 'Filter chunks', value: query.get('filter') ?? '' });
   const [yChoice, xChoice] = [select(), select()];
@@ -193,44 +203,45 @@ export function results(path, query, link, nameOf, reload, signal) {
     const isSorted = name === (choices.sort ?? columns[0].name);
     const sort = () => {
       choices.descending = isSorted && !choices.descending ? '1' : null;
-      choices.sort = name;
+      Object.assign(choices, { sort: name, offset: null, rows: null });
       onChoice();
-      attempt(reload);
+      attempt(reload).then(() => list.firstChild.scrollTo({ top: 0 }));
     };
     const direction = isSorted && (choices.descending ? 'descending' : 'ascending');
     return th({ class: kind, scope: 'col', 'aria-sort': direction }, button({ type: 'button', onclick: sort }, title));
   }
 
-  function drawTable(selected) {
-    const shown = selected.slice(0, rowsMax);
+  /** `whyEmpty` is shown in place of a table without rows. */
+  function drawTable(selected, whyEmpty) {
+    const shown = selected.slice(0, Number(choices.rows) || ROWS);
     const used = columns.filter(({ kind, cell }) => ['parameter', 'field'].includes(kind) || rows.some((row) => cell(row)));
     const cells = used.map((column) => [column.title, column.cell ?? column.value, column.class]);
     const showMore = () => {
-      rowsMax += ROWS;
+      choices.rows = shown.length + ROWS;
+      onChoice();
       drawTable(selected);
     };
     render(
       list,
       shown.length
         ? div({ class: 'sortable', tabindex: 0 }, table('Results', cells, shown, ({ chunk }) => `chunk-${chunk}`, (_, at) => heading(used[at])))
-        : placeholder('No matching chunks.'),
+        : whyEmpty,
       shown.length < selected.length && div({ class: 'pages' }, button({ type: 'button', onclick: showMore }, 'Show more')),
     );
   }
 
   function draw() {
-    const conditions = (words(filter.value) ?? [filter.value]).map((word) => condition(word, columns, nameOf));
-    const selected = rows.filter((row) => conditions.every((isMet) => isMet(row)));
+    const { selected, whyEmpty } = filtered(filter.value, filterColumns, rows);
     const example = ofKind('parameter')[0]?.name;
     filter.placeholder = example ? `Filter: failed ${example}=…` : 'Filter by state, node or text';
-    render(matches, conditions.length > 0 && `${count(selected.length)} of `, plural(rows.length, 'chunk'));
+    render(matches, filter.value.trim() !== '' && `${count(selected.length)} of `, plural(rows.length, 'chunk'));
 
     // The extremes of one page of a larger job would mislead.
     const fields = ofKind('field').filter((field) => isWhole && isNumeric(field, selected));
     const lines = fields.map((field) => extremes(field, ofKind('parameter'), selected, link));
     render(summary, lines.filter(Boolean).slice(0, EXTREMES_MAX));
     drawPlot(selected);
-    drawTable(selected);
+    drawTable(selected, whyEmpty);
     learning.show(selected.map((row) => ({ ...row, name: rowName(ofKind('parameter'), row), link: link(row.chunk) })));
   }
 
@@ -244,10 +255,10 @@ export function results(path, query, link, nameOf, reload, signal) {
   }
 
   function onChoice() {
-    const all = { offset: query.get('offset'), filter: filter.value.trim(), ...choices };
+    const all = { filter: filter.value.trim(), ...choices };
     const text = `${new URLSearchParams(Object.entries(all).filter(([, value]) => value))}`;
     history.replaceState(null, '', location.hash.split('?')[0] + (text && `?${text}`));
-    rowsMax = ROWS;
+    jobQueries.set(path, text && `?${text}`);
   }
 
   const onInput = (change) => () => {
@@ -255,24 +266,26 @@ export function results(path, query, link, nameOf, reload, signal) {
     onChoice();
     draw();
   };
-  filter.oninput = onInput(() => {});
+  filter.oninput = onInput(() => (choices.rows = null));
   xChoice.onchange = onInput(() => (choices.x = xChoice.value));
   yChoice.onchange = onInput(() => (choices.y = yChoice.value));
 
   return {
     element,
-    /** The parameters of the gateway's table that give the chosen order. */
-    sorting: () => (choices.sort ? { sort: choices.sort, descending: choices.descending ? 1 : 0 } : {}),
+    /** The chosen first row, and the parameters of the gateway's table that give the chosen order. */
+    selection: () => ({
+      offset: Number(choices.offset) || 0,
+      sorting: choices.sort ? { sort: choices.sort, descending: choices.descending ? 1 : 0 } : {},
+    }),
     /** The numbers of the running chunks that the user can see, in ascending order. */
     runningInSight() {
       const running = rows.filter((row) => row.state === 'running' && isInSight(row));
       return running.map(({ chunk }) => chunk).sort(compare);
     },
-    /** Returns to the order of the chunks. */
-    unsort: () => Object.assign(choices, { sort: null, descending: null }),
     /** Shows a table of the gateway, with details. `total` is the number of the job's chunks. */
     show(answer, total) {
       columns = shownColumns(answer.columns, link, nameOf);
+      filterColumns = columnsToFilter(answer.columns, columns, nameOf);
       rows = answer.chunks.map((chunk, at) => ({ ...chunk, cells: answer.rows[at] }));
       isWhole = rows.length === total;
       draw();

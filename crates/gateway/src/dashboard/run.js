@@ -1,12 +1,12 @@
 // The form that submits a job. It also shows the equivalent `zg submit` command.
 //
-// To submit a job again, it sends only the fields that the user has changed. The gateway adds them to the stored request,
-// so no other value passes through the text of a field.
+// Values are sent as text, and the gateway parses them as `zg` does. To submit a job again, the form sends only the fields
+// that the user has changed. The gateway adds them to the stored request, so no other value passes through a field.
 
-import { getJson, mayWrite, postJson, upload } from './api.js';
+import { caller, getJson, mayWrite, postJson, upload } from './api.js';
 import { jobPath } from './chunk.js';
-import { attempt, formRow, html, notify, placeholder, render } from './element.js';
-import { fromLine, inLine, lines, pairs, quoted, words } from './text.js';
+import { attempt, errorBox, formRow, html, notify, placeholder, render } from './element.js';
+import { accountName, assignments, fromLine, inLine, lines, parseExact, plural, quoted, words } from './text.js';
 
 const { button, code, details, div, form, h1, input, label, output, p, summary, textarea } = html;
 
@@ -29,14 +29,33 @@ const RARE = [
   ['cpus', 'CPUs', '1', 'Per chunk, such as 2 or 0.5', String],
   ['mem', 'Memory', '4GiB', 'Per chunk', String],
   ['time_limit', 'Time limit', '1h30m', 'A chunk that runs longer is stopped', String],
-  ['retries', 'Retries', '0', 'How many times to retry a failed chunk', Number],
-  ['env', 'Environment', 'MODE=fast', 'Environment variables, one per line', pairs],
+  ['retries', 'Retries', '0', 'How many times to retry a failed chunk', String],
+  ['env', 'Environment', 'MODE=fast', 'Environment variables, one per line', assignments],
 ];
 const FIELDS = [...COMMON, ...RARE];
 /** A JSON text area for request fields that have no form field of their own. */
-const OTHER = ['other', 'Other fields', '{ "priority": 5 }', 'Any fields of POST /api/v1/jobs, as JSON', JSON.parse];
-/** Fields for which `zg submit` has no flag. */
-const IN_FILE = ['entries', 'table', 'places', 'uses', 'submit_dir', 'project', 'program', 'program_file'];
+const OTHER = ['other', 'Other fields', '{ "priority": 5 }', 'Any fields of POST /api/v1/jobs, as JSON', parseExact];
+/** Fields for which `zg submit` has no flag. The form does not show them as text. */
+const INTERNAL = [
+  ...['entries', 'table', 'places', 'uses', 'submit_dir', 'program', 'program_file', 'in_place_inputs', 'result_names'],
+  ...['stores', 'destination', 'withholds_stdin', 'slurm', 'stack_limit', 'inherited'],
+];
+
+/** The inputs that `zg` and Python add for their own use, such as the workspace. */
+const isInternalInput = (input) => /^[^:]*:\.(zg|ziggurat)\//.test(input);
+
+const hasInternal = (request) => INTERNAL.some((name) => request[name]);
+
+/** An error that is shown at a field of the form. */
+const fieldError = (field, message) => Object.assign(new Error(message), { field });
+
+function parseJson(field, text) {
+  try {
+    return parseExact(text);
+  } catch (error) {
+    throw fieldError(field, `This is not JSON: ${error.message}`);
+  }
+}
 
 /** The values of a field as texts. `write` converts each. */
 function textsOf(value, write = String) {
@@ -47,96 +66,137 @@ function textsOf(value, write = String) {
 /** Fills the form from the definition of an earlier job. */
 function fill(fields, { command = [], shell, hold, ...spec }) {
   fields.command.value = shell ?? command.map(quoted).join(' ');
+  fields.in_shell.checked = shell !== undefined;
+  // An image has a command of its own.
+  fields.command.required = Boolean(fields.command.value);
   for (const [name] of FIELDS) {
     if (name in spec) fields[name].value = textsOf(spec[name], inLine).join('\n');
     delete spec[name];
   }
-  if (Object.keys(spec).length) fields.other.value = JSON.stringify(spec, null, 2);
+
+  for (const name of INTERNAL) delete spec[name];
+  const others = Object.entries(spec).map(([name, value]) => `  "${name}": ${JSON.stringify(value)}`);
+  if (others.length > 0) fields.other.value = `{\n${others.join(',\n')}\n}`;
 }
 
 /** The JSON merge patch that turns `before` into `after`. */
 function changes(before, after) {
-  const patch = {};
-  for (const name of new Set([...Object.keys(before), ...Object.keys(after)])) {
-    const [old, now] = [before[name], after[name] ?? null];
-    if (JSON.stringify(old ?? null) === JSON.stringify(now)) continue;
-    patch[name] = old?.constructor === Object && now?.constructor === Object ? changes(old, now) : now;
-  }
-  return patch;
+  const names = Object.keys({ ...before, ...after });
+  const changed = names.filter((name) => JSON.stringify(before[name]) !== JSON.stringify(after[name]));
+  return Object.fromEntries(changed.map((name) => [name, after[name] ?? null]));
 }
 
-function row([name, title, example, help, parse]) {
+function row([name, title, example, help, parse], text = '') {
   const attributes = { name, id: `field-${name}`, placeholder: example, spellcheck: 'false', autocomplete: 'off' };
-  const isLong = [items, pairs, JSON.parse].includes(parse);
-  return formRow(title, isLong ? textarea({ ...attributes, rows: 2 }) : input(attributes), help);
+  const field = parse === String ? input(attributes) : textarea({ ...attributes, rows: 2 });
+  field.value = text;
+  return formRow(title, field, help);
 }
 
-/** The body of the request, without empty fields. Throws if the other fields are not JSON. */
-function requestOf(fields, isShell) {
-  const program = isShell ? { shell: fields.command.value } : { command: words(fields.command.value) };
-  const body = { ...program, ...JSON.parse(fields.other.value.trim() || '{}') };
+/** Returns the form's `row` for one factor of a table, and a function that reads the factor from the form's fields. */
+function factorField(factor, position) {
+  const name = `factor${position}`;
+  const [, column, values] = /^([^\0=]+)=(.*)$/s.exec(factor.param ?? '') ?? [];
+  if (column) {
+    return {
+      row: row([name, column, '', 'Values of this parameter, such as 0.1,0.01 or 1-10', String], inLine(values)),
+      read: (fields) => ({ param: `${column}=${fromLine(fields[name].value.trim())}` }),
+    };
+  }
+  if (!factor.listed) {
+    const note = factor.stored && `${factor.stored.columns.join(', ')}: the same ${plural(factor.stored.count, 'row')}`;
+    return { row: note && p({ class: 'note' }, note), read: () => factor };
+  }
+
+  const { columns, rows } = factor.listed;
+  const isSingle = columns.length === 1;
+  const text = rows.map((cells) => (isSingle && cells[0] ? inLine(cells[0]) : JSON.stringify(isSingle ? '' : cells)));
+  const cellsOf = (line) => (isSingle ? [fromLine(line)] : parseJson(name, line));
+  return {
+    row: row([name, columns.join(', '), '', 'One row per line', items], text.join('\n')),
+    read: (fields) => ({ listed: { columns, rows: lines(fields[name].value).map(cellsOf) } }),
+  };
+}
+
+/** The body of the request, without empty fields. Throws a `fieldError` for text that it cannot send. */
+function requestOf(fields, factors) {
+  const body = fields.in_shell.checked ? { shell: fields.command.value } : { command: words(fields.command.value) };
+  if (body.command === null) throw fieldError('command', 'A quote is not closed.');
+  if (factors.length > 0) body.table = factors.map(({ read }) => read(fields));
   for (const [name, , , , parse] of FIELDS) {
     const text = fields[name].value.trim();
     if (text) body[name] = parse(text);
   }
-  return body;
+
+  const other = parseJson('other', fields.other.value.trim() || '{}');
+  if (other?.constructor !== Object) throw fieldError('other', `Write a JSON object, such as ${OTHER[2]}`);
+  const repeated = Object.keys(other).find((name) => Object.hasOwn(body, name));
+  if (repeated) throw fieldError('other', `“${repeated}” is also set above. Remove one of them.`);
+  return { ...other, ...body };
 }
 
-/** The command that submits the same job. */
+/** The command that submits the same job, if there is one. */
 function commandLine({ command = [], ...rest }) {
-  if (IN_FILE.some((name) => name in rest)) return 'zg submit --file job.json, with the fields of this form in the file';
+  if (hasInternal(rest)) return '';
   const flags = Object.entries(rest).flatMap(([name, value]) => {
     const flag = `--${name.replaceAll('_', '-')}`;
-    if (typeof value === 'boolean') return value ? [flag] : [];
+    if (value === null || typeof value === 'boolean') return value ? [flag] : [];
     return textsOf(value).flatMap((one) => [flag, quoted(one)]);
   });
   return ['zg submit', ...flags, ...(command.length ? ['--'] : []), ...command.map(quoted)].join(' ');
 }
 
+function earlierNote({ number, owner, spec }) {
+  if (!spec) return p({ class: 'note' }, `The request of job ${number} cannot be read.`);
+  const text = `The new job belongs to ${accountName(owner)}, like job ${number}. It runs with that account’s secrets and quota.`;
+  return owner !== caller.account && p({ class: 'reason' }, text);
+}
+
 export async function open(main, { query, signal }) {
   main.append(h1('Run a job'));
   if (!mayWrite()) return main.append(placeholder('This token only allows reading. To create another:', 'zg token add'));
+  const earlier = query.get('again') && (await getJson(jobPath(query.get('again')), signal));
+  const spec = earlier?.spec;
+  const factors = spec?.table?.map(factorField) ?? [];
+
   const attributes = { name: 'command', id: 'field-command', rows: 2, placeholder: 'echo hi', spellcheck: 'false' };
   const command = textarea({ ...attributes, required: true, 'data-first': true });
-  const [parsed, equivalent] = [output({ class: 'words', for: 'field-command' }), code()];
+  const inShell = input({ type: 'checkbox', name: 'in_shell', checked: true });
+  const [parsed, equivalent, problem] = [output({ class: 'words', for: 'field-command' }), p({ class: 'same' }), div()];
   const picker = input({ type: 'file', multiple: true, class: 'unseen', id: 'picker' });
-  const more = details(summary('Resources and environment'), [...RARE, OTHER].map(row));
+  const more = details(summary('Resources and environment'), [...RARE, OTHER].map((field) => row(field)));
   const whole = form(
-    formRow('Command', command, null, parsed),
-    COMMON.map(row),
+    earlier && earlierNote(earlier),
+    formRow('Command', command, null, [div(label(inShell, ' Run in a shell')), parsed]),
+    factors.map((factor) => factor.row),
+    COMMON.map((field) => row(field)),
     more,
-    p({ class: 'same' }, 'From a shell: ', equivalent),
+    equivalent,
     button({ class: 'main' }, 'Submit'),
   );
   main.append(whole);
   const fields = whole.elements;
   fields.input.after(div(picker, label({ class: 'button small', for: 'picker' }, 'Upload a file')));
 
-  /** The job to submit again: its `id`, its `request` as the form first showed it, and whether it `isShell`. */
-  let earlier = null;
+  const internalInputs = spec?.input?.filter(isInternalInput) ?? [];
+  if (spec) fill(fields, { ...spec, input: spec.input?.filter((input) => !isInternalInput(input)) ?? [] });
+  const unchanged = spec && requestOf(fields, factors);
+  more.open = RARE.some(([name]) => fields[name].value) || Boolean(fields.other.value);
+  if (query.get('input')) fields.input.value = query.get('input');
+
   const draw = () => {
-    const list = earlier?.isShell ? [] : words(command.value);
-    const needsShell = list?.some((word) => /^([|&;<>]|&&|\|\|)|[;|]$/.test(word)) && list[0] !== 'sh';
-    const wrap = () => {
-      command.value = `sh -c ${quoted(command.value)}`;
-      draw();
-    };
-    render(
-      parsed,
-      list?.map((word) => code(word)),
-      needsShell && button({ type: 'button', class: 'small', onclick: wrap }, 'Run in a shell'),
-    );
-    command.setCustomValidity(list ? '' : 'A quote is not closed.');
-    let request = null;
+    render(parsed, !inShell.checked && words(command.value)?.map((word) => code(word)));
+    let line = '';
     try {
-      request = requestOf(fields, earlier?.isShell);
-      fields.other.setCustomValidity('');
-    } catch (error) {
-      fields.other.setCustomValidity(error.message);
+      if (!hasInternal(spec ?? {})) line = commandLine(requestOf(fields, factors));
+    } catch {
+      // The error is shown when the form is submitted.
     }
-    equivalent.textContent = list && request ? commandLine(request) : '';
+    render(equivalent, line && ['From a shell: ', code(line)]);
   };
   whole.oninput = draw;
+  draw();
+
   picker.onchange = () =>
     attempt(async () => {
       for (const file of picker.files) {
@@ -147,32 +207,27 @@ export async function open(main, { query, signal }) {
       }
     });
 
-  // With this idempotency key, sending the request twice submits only one job.
-  const id = crypto.randomUUID();
-  whole.onsubmit = (event) => {
-    event.preventDefault();
-    attempt(async () => {
-      const request = requestOf(fields, earlier?.isShell);
-      const path = earlier ? `${jobPath(earlier.id)}/changed` : '/api/v1/jobs';
-      const body = earlier ? changes(earlier.request, request) : request;
-      const { number } = await postJson(path, body, { 'Idempotency-Key': id });
-      location.hash = `#/jobs/${number}`;
-    });
-  };
-
-  if (query.get('again')) {
-    const { id: jobId, number, spec } = await getJson(jobPath(query.get('again')), signal);
-    if (spec) {
-      fill(fields, spec);
-      const isShell = 'shell' in spec;
-      earlier = { id: jobId, request: requestOf(fields, isShell), isShell };
-      // An image has a command of its own.
-      command.required = Boolean(command.value);
-    } else {
-      whole.prepend(p({ class: 'note' }, `The original request for job ${number} is no longer stored.`));
-    }
-    more.open = RARE.some(([name]) => fields[name].value) || Boolean(fields.other.value);
+  function showError(error) {
+    const name = /^\w+/.exec(error.field ?? '')?.[0];
+    const field = name && fields.namedItem(name === 'shell' ? 'command' : name);
+    render(problem, errorBox(error));
+    (field?.closest('.row') ?? equivalent).after(problem);
+    more.open ||= more.contains(problem);
+    field?.focus();
   }
-  if (query.get('input')) fields.input.value = query.get('input');
-  draw();
+
+  // With this idempotency key, sending the request twice submits only one job.
+  const key = { 'Idempotency-Key': crypto.randomUUID() };
+  whole.onsubmit = async (event) => {
+    event.preventDefault();
+    try {
+      const request = requestOf(fields, factors);
+      const body = spec ? changes(unchanged, request) : request;
+      if ('input' in body) body.input = [...internalInputs, ...[body.input ?? []].flat()];
+      const { number } = await postJson(spec ? `${jobPath(earlier.id)}/changed` : '/api/v1/jobs', body, key);
+      location.hash = `#/jobs/${number}`;
+    } catch (error) {
+      showError(error);
+    }
+  };
 }

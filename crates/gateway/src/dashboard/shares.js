@@ -2,7 +2,7 @@
 
 import { getJson } from './api.js';
 import { stretched, svg, table } from './element.js';
-import { feed, throttled } from './feed.js';
+import { watch } from './feed.js';
 import { accountName, count, size } from './text.js';
 
 const bar = ({ share }) =>
@@ -29,5 +29,5 @@ export const shareTable = (shares) => table('Shares', COLUMNS, shares, ({ accoun
 export async function watchShares(signal, onShares) {
   const load = async () => onShares(await getJson('/api/v1/shares', signal));
   await load();
-  feed.addEventListener('status', throttled(load, 3000), { signal });
+  watch(load, signal, 3000);
 }

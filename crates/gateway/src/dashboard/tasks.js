@@ -2,9 +2,9 @@
 
 import { caller, getJson, getPage, mayAdminister, mayWrite, postJson, request } from './api.js';
 import { attempt, confirmed, definitions, formRow, html, pageLinks, placeholder, render, table } from './element.js';
-import { feed, throttled } from './feed.js';
+import { watch } from './feed.js';
 import { stateLabel, timeAgo } from './jobs.js';
-import { count, duration, pairs, quoted, size, words } from './text.js';
+import { assignments, count, duration, quoted, size, words } from './text.js';
 
 const { a, button, code, div, form, h1, h2, input, p, section, span, textarea } = html;
 
@@ -47,6 +47,11 @@ async function getResults(filter, after, signal) {
 
 /** A request that is sent twice with the same key takes effect once. */
 const newKey = () => ({ 'Idempotency-Key': crypto.randomUUID() });
+
+function nameAndValue(line) {
+  if (!line.includes('=')) throw new Error(`Parameters: “${line}” has no value; use NAME=VALUE`);
+  return line.split(/=(.*)/s, 2);
+}
 
 function registration() {
   const key = newKey();
@@ -114,7 +119,7 @@ async function showTask(main, id, after, signal) {
         operation: 'RUN',
         times: +times.value,
         command: words(command.value) ?? command.value,
-        parameters: pairs(parameters.value),
+        parameters: Object.fromEntries(assignments(parameters.value).map(nameAndValue)),
       };
       const { result_id: result } = await postJson(`/task/${id}/`, body, key);
       location.hash = `#/jobs/${(await getJson(`/result/${result}/`)).job}`;
@@ -185,6 +190,5 @@ async function showTask(main, id, after, signal) {
 export async function open(main, { parts: [, id], query, signal }) {
   const after = query.get('after');
   const load = await (id ? showTask(main, id, after, signal) : showTasks(main, after, signal));
-  const update = throttled(load, 2000);
-  for (const event of ['job', 'jobs', 'ledger', 'refresh']) feed.addEventListener(event, update, { signal });
+  watch(load, signal, 2000);
 }

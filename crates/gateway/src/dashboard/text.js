@@ -11,12 +11,22 @@ export const plural = (number, noun) => `${count(number)} ${noun}${number === 1 
 /** The API has no name for the account of the operators. */
 export const accountName = (account) => account ?? 'operator';
 
-export const isNumber = (value) => `${value}`.trim() !== '' && Number.isFinite(Number(value));
+/** Makes a sentence of a message of the gateway. */
+export const sentence = (message) => `${message.charAt(0).toUpperCase()}${message.slice(1).replace(/\.$/, '')}.`;
 
-/** A short number or an integer as it is. Others are rounded to this many digits, and keep their trailing zeros. */
-export function shortNumber(number, digits = 5) {
-  if (Number.isSafeInteger(number) || `${number}`.length <= digits + 3) return `${number}`;
-  return Math.abs(number) < 1e-4 ? number.toExponential(digits - 1) : number.toPrecision(digits);
+/** Parses JSON. An integer that a float would round, such as a seed of 64 bits, becomes a string. */
+export function parseExact(text) {
+  const isRounded = (value, source) => typeof value === 'number' && !Number.isSafeInteger(value) && /^-?\d+$/.test(source);
+  return JSON.parse(text, (_, value, context) => (isRounded(value, context?.source) ? context.source : value));
+}
+
+export const isNumber = (value) => `${value}`.trim() !== '' && Number.isFinite(Number(`${value}`));
+
+/** Rounds all numbers alike, so that they keep their order. One that has lost digits keeps its trailing zeros. */
+export function shortNumber(number, digits = 6) {
+  if (Math.abs(number) >= 10 ** digits && Number.isSafeInteger(Math.round(number))) return `${Math.round(number)}`;
+  const rounded = Math.abs(number) < 1e-4 ? number.toExponential(digits - 1) : number.toPrecision(digits);
+  return Number(rounded) === number ? `${number}` : rounded;
 }
 
 const natural = new Intl.Collator('en', { numeric: true });
@@ -98,11 +108,8 @@ export function fromLine(text) {
   }
 }
 
-/** An object from lines of the form `NAME=value`. */
-export function pairs(text) {
-  const split = lines(text).map((line) => line.split(/=(.*)/, 2));
-  return Object.fromEntries(split.map(([name, value]) => [name, value && fromLine(value)]));
-}
+/** The lines of the form `NAME=value`, each with its value as `fromLine` reads it. */
+export const assignments = (text) => lines(text).map((line) => line.replace(/(?<==).*/, fromLine));
 
 /** The texts `NAME=value` for the fields of an object. */
 export const pairTexts = (object) => Object.entries(object).map((pair) => pair.join('='));
