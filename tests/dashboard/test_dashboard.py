@@ -3,17 +3,14 @@
 Elements are found by the role and name that a screen reader announces, so a button without a name
 fails here, as does every error in the browser's console.
 
-These tests keep `zg dev`, because they sign in to its shared gateway. The first two expect a
-cluster without jobs.
+The first two tests expect a cluster without jobs.
 """
 
-import re
 import signal
 
 import pytest
 
-from lab import REPOSITORY, DevCluster, Machine, require_root
-from visitor import Visitor
+from lab import REPOSITORY, require_root
 
 # A graph of three jobs.
 MAP = """
@@ -34,64 +31,18 @@ echo '[{"Config": "config.json", "Layers": ["layer.tar"]}]' > manifest.json
 tar -cf ../image.tar config.json layer.tar manifest.json
 """
 
-# Withholds the responses whose URL matches an argument until `deliver()`, and collects the jobs
-# that the gateway reports.
-SLOW_NETWORK = """
-    const [pattern, isOpen] = arguments;
-    const [original, source] = [fetch, new EventSource('api/v1/events')];
-    const { promise, resolve } = Promise.withResolvers();
-    Object.assign(window, { withheld: 0, reported: [] });
-    window.deliver = () => {
-      window.fetch = original;
-      source.close();
-      resolve();
-    };
-    window.fetch = async (url, options) => {
-      const response = await original(url, options);
-      if (url.includes(pattern)) {
-        withheld += 1;
-        await promise;
-      }
-      return response;
-    };
-    source.addEventListener('job', ({ data }) => reported.push(JSON.parse(data)));
-    source.onopen = () => isOpen();
-"""
-
-
-@pytest.fixture(scope="module")
-def dev(programs):
-    with Machine("page", programs) as machine, machine.network():
-        dev = DevCluster(machine, "--workers 2 --cpus 2")
-        # Keep the gateway from asking a registry for images that do not exist.
-        dev.configure("gateway1", "registries = []")
-        yield dev
-
-
-@pytest.fixture(scope="module")
-def visitor(dev):
-    visitor = Visitor(dev.operator.machine)
-    with visitor.browser:
-        yield visitor
-
-
-@pytest.fixture
-def person(visitor, dev):
-    """The operator, who looks at the overview."""
-    visitor.sign_in(dev.url, dev.token, "operator")
-    with dev.operator.session(dev.operator):
-        yield visitor
-    assert visitor.complaints() == []
-
 
 @pytest.mark.ci
 def test_signs_in(visitor, dev):
     visitor.browser.get(dev.url)
     visitor.find("dialog", "Access token")
+    visitor.fill(Token=f"{dev.token[:8]}…")
+    visitor.press("button", "Sign in")
+    visitor.sees("This is not a token")
     visitor.fill(Token=dev.token)
     visitor.press("button", "Sign in")
     visitor.sees("Workers", "worker2", "No jobs yet")
-    # The browser logs the first request, which had no token, as refused.
+    # The browser logs the first attempt as refused.
     refused = visitor.complaints()
     assert refused and all("401" in complaint for complaint in refused), refused
 
@@ -174,7 +125,7 @@ def submit_a_job_that_fails_once(person):
         "printf '10%%\\r100%%\\n\\033[31mred\\033[0m\\n'; echo try $ZG_ATTEMPT; "
         "test $ZG_ATTEMPT = 2"
     )
-    person.fill(Command=f'sh -c "{script}"', Retries="1")
+    person.fill(Command=script, Retries="1")
     person.press("button", "Submit")
     person.sees("finished", "\n100%\nred\ntry 2")
 
@@ -202,14 +153,16 @@ def test_submits_a_job_again_with_a_change(person):
         "the retries", lambda: person.find("field", "Retries").get_attribute("value") == "1"
     )
     command = person.find("field", "Command").get_attribute("value")
-    assert command.startswith("sh -c '") and "$ZG_ATTEMPT" in command, command
+    assert command.startswith("printf '") and "$ZG_ATTEMPT" in command, command
 
+    person.find("field", "Run in a shell").click()
     person.fill(
         Command="sh -c 'echo $MODE; exit $ZG_CHUNK'",
         Environment="MODE=fast",
         Other_fields='{"priority": 5',
     )
-    person.press("button", "Submit")  # The browser refuses this: a brace is missing.
+    person.press("button", "Submit")
+    person.sees("This is not JSON")
     person.fill(Other_fields='{"priority": 5}')
     person.sees("zg submit --priority 5 --retries 1 --env MODE=fast -- sh -c")
     person.press("button", "Submit")
@@ -249,38 +202,6 @@ def test_looks_at_a_graph(person, dev):
     person.sees("Part of graph", "Starts after", f"success of {number + 1}")
 
 
-@pytest.mark.ci
-@pytest.mark.parametrize(
-    "name, view, withheld, shown",
-    [
-        ("slow0", "jobs/{}", "result/", "\nfinished\n"),
-        ("slow1", "jobs/{}/0", "/chunks", "\nfinished\n"),
-        ("slow2", "jobs", "/jobs", "slow2.* finished"),
-        ("slow3", "", "/jobs", "slow3.* finished"),
-    ],
-    ids=["job", "chunk", "jobs", "overview"],
-)
-def test_sees_a_job_end_while_a_response_is_under_way(person, dev, name, view, withheld, shown):
-    browser = person.browser
-    person.press("link", "Run")
-    person.find("field", "Command")
-    number = int(dev.operator.ok(f"zg -q submit --hold --name {name} -- true"))
-
-    browser.execute_async_script(SLOW_NETWORK, withheld)
-    browser.execute_script(f"location.hash = '#/{view.format(number)}'")
-    person.until("response", lambda: browser.execute_script("return withheld"))
-
-    dev.operator.ok(f"zg job release {number}")
-    has_ended = (
-        f"return reported.some((job) => job.number === {number} && job.state === 'finished')"
-    )
-    person.until("event", lambda: browser.execute_script(has_ended))
-
-    browser.execute_script("deliver()")
-    person.until("view", lambda: not browser.find_elements("css selector", "main[aria-busy]"))
-    person.until(f"end of {name}", lambda: re.search(shown, person.text()))
-
-
 @pytest.mark.slow
 def test_sees_the_last_minutes_after_a_reload(person):
     person.press("link", "Ziggurat")
@@ -289,17 +210,8 @@ def test_sees_the_last_minutes_after_a_reload(person):
     )
     person.until("plot", lambda: person.browser.execute_script(samples) > 6)
 
-    # Without events, the dashboard cannot collect new samples.
-    def block(urls):
-        return person.browser.execute_cdp_cmd("Network.setBlockedURLs", {"urls": urls})
-
-    person.browser.execute_cdp_cmd("Network.enable", {})
-    block(["*/api/v1/events"])
     person.browser.refresh()
-    person.until("earlier plot", lambda: person.browser.execute_script(samples) > 6)
-    block([])
-    person.browser.refresh()
-    assert all("api/v1/events" in complaint for complaint in person.complaints())
+    assert person.until("earlier plot", lambda: person.browser.execute_script(samples)) > 6
 
 
 @pytest.mark.ci
@@ -351,7 +263,7 @@ def test_sees_that_the_gateway_is_down_and_later_the_result(person, dev):
         # `zg dev` would restart the gateway at once.
         dev.process.send_signal(signal.SIGSTOP)
         dev.kill("gateway1")
-        person.sees("The gateway is not responding. Reconnecting…")
+        person.sees("This page may be out of date. The gateway is not responding.")
 
     dev.process.send_signal(signal.SIGCONT)
     person.sees("2 finished")

@@ -104,14 +104,13 @@ def test_the_best_parameters_and_the_commonest_error_need_no_scrolling(site, per
 
 @pytest.mark.ci
 def test_values_are_not_rounded_into_other_ones(site, person):
-    site.ann.write(
-        {"line": '{"seed": 9223372036854775809, "acc": 0.999996, "near": 0.99999999999}'}
-    )
+    fields = '"acc": 0.999996, "near": 0.99999999999, "less": 0.9999950000000001'
+    site.ann.write({"line": f'{{"seed": 9223372036854775809, {fields}}}'})
     number = site.ann.ok("zg -q submit --wait --array 1-2 -- cat line").strip()
 
     person.browser.execute_script(f"location.hash = '#/jobs/{number}'")
     cells = person.until("cells", lambda: person.texts("td.field"))
-    assert cells[:3] == ["9223372036854775809", "0.999996", "1.0000"]
+    assert cells[:4] == ["9223372036854775809", "0.999996", "1.00000", "0.999995"]
 
 
 @pytest.mark.ci

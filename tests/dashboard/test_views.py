@@ -186,6 +186,7 @@ def test_sees_shares_and_what_is_free(person):
     person.has_row("^worker1 up 1 0 of 2 .* 1 of 1 site=north")
     person.has_row("^worker2 up 0 2 of 2")
     assert ("Drain" in person.buttons()) == person.is_operator
+    person.has_row("^storage1 up storage( Drain)?$")
     person.opens(
         "nodes/worker1",
         "Free CPUs 0 of 2",
@@ -281,6 +282,7 @@ def test_sees_files_by_name_and_changes_only_own_tasks(person):
 
     person.until("tasks in the menu", lambda: "Tasks" in person.texts("nav.places a"))
     person.opens("tasks", "of-ann", "Register")
+    person.has_row("^of-ann file:.* ann ")
     for number, owner in ((1, "operator"), (2, "ann")):
         person.opens(f"tasks/{number}", f"of-{owner}")
         changes = {"Remove", "Refresh"}

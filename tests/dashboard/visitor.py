@@ -1,5 +1,7 @@
 """A person with a real browser, who finds elements as a screen reader announces them."""
 
+from contextlib import contextmanager
+
 from lab import require_packages, require_programs, until
 
 # Seconds to wait for something to appear.
@@ -26,8 +28,6 @@ FLAGS = [
     "disable-background-networking",
     "disable-component-update",
     "disable-sync",
-    # Cached pages keep their event streams, and six of them use up the connections to a host.
-    "disable-back-forward-cache",
     "window-size=1440,900",
 ]
 
@@ -58,6 +58,23 @@ class Visitor:
         self.browser.get("about:blank")
         self.browser.get(f"{url}/#token={token}")
         self.until(name, lambda: self.texts("#caller") == [name])
+
+    def go(self, view):
+        self.browser.execute_script("location.hash = arguments[0]", f"#/{view}")
+
+    @contextmanager
+    def another(self, kind, url):
+        """Opens a tab or a window, and yields its handle. Returns to the first one at the end."""
+        first = self.browser.current_window_handle
+        self.browser.switch_to.new_window(kind)
+        handle = self.browser.current_window_handle
+        self.browser.get(url)
+        try:
+            yield handle
+        finally:
+            self.browser.switch_to.window(handle)
+            self.browser.close()
+            self.browser.switch_to.window(first)
 
     def resize(self, width, height=800):
         metrics = {"width": width, "height": height, "deviceScaleFactor": 1, "mobile": False}
