@@ -487,7 +487,10 @@ fn cap_reason(job: &JobRecord) -> Option<WaitReason> {
     if running < u64::from(job.control.running_max?) {
         return None;
     }
-    let text = format!("{running} chunks are running, which is the job's limit");
+    let text = match running {
+        1 => "1 chunk is running, which is the job's limit".to_owned(),
+        _ => format!("{running} chunks are running, which is the job's limit"),
+    };
     Some(WaitReason::new("cap", text))
 }
 
